@@ -17,6 +17,7 @@ from raftkv.server.replica.request_tracer import RequestTracer
 from raftkv.server.state import ApplyResult
 from raftkv.server.state.mvcc import Event
 from raftkv.server.state.mvcc.sliced_work import SlicedWork
+from raftkv.server.threshold import Threshold
 
 log = structlog.get_logger(__name__)
 
@@ -26,8 +27,8 @@ since: while requests arrive faster than they are handled, most are rejected, an
 """
 MAX_TURN_SHARE_S = 0.25
 """Well below the election timeout."""
-ENTRIES_PER_CLOCK_READ = 16
-MAX_PENDING_BYTES = 64 * 1024 * 1024
+ENTRIES_PER_CLOCK_READ: Threshold = 16
+MAX_PENDING_BYTES: Threshold = 64 * 1024 * 1024
 """The size of rows waiting for the disk above which applying pauses."""
 
 

@@ -19,11 +19,12 @@ from raftkv.server.storage.engine import Batch, Engine, Table
 from raftkv.server.storage.identity import Identity, save_identity
 from raftkv.server.storage.log import LogStore, init_log
 from raftkv.server.storage.overlay import Overlay
+from raftkv.server.threshold import Threshold
 
 FIRST_INDEX = 1
 FIRST_TERM = 1
 """The entry that the first members' initial state represents."""
-REPLAY_BYTES = 16 * 1024 * 1024
+REPLAY_BYTES: Threshold = 16 * 1024 * 1024
 
 
 def member_id(peer_urls: Iterable[str], token: str) -> int:

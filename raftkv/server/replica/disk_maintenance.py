@@ -16,10 +16,11 @@ from raftkv.server.replica.metrics import ReplicaMetrics
 from raftkv.server.replica.snapshots import on_storage
 from raftkv.server.state.machine import read_snapshot_metadata
 from raftkv.server.storage.snapshot_file import Blob, snapshot_file_blobs
+from raftkv.server.threshold import Threshold
 
 MAX_ARCHIVES = 4
 """Backups that may be read at once, because each keeps old data on disk. More are rejected."""
-BLOBS_AT_ONCE = 4
+BLOBS_AT_ONCE: Threshold = 4
 """Read in one job: 1 to 2 ms on the storage thread, for which log entries may have to wait."""
 
 

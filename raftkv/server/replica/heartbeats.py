@@ -8,10 +8,11 @@ from raftkv.pb.rendezvous import HeartbeatAnswers, HeartbeatRequest, HeartbeatRe
 from raftkv.server.peer.rpc import PeerMethod
 from raftkv.server.replica.leader_request_batcher import BatchSettings, LeaderRequestBatcher
 from raftkv.server.replica.replica import Replica
+from raftkv.server.threshold import Threshold
 
 BATCH_WINDOW_S = 0.02
 """Clients do not wait for the responses, so the requests can wait for each other."""
-MAX_BATCH = 5_000
+MAX_BATCH: Threshold = 5_000
 MAX_WAITING = 100_000
 
 

@@ -13,10 +13,11 @@ from typing import Any, NamedTuple
 
 from raftkv.errors import RequestError, RequestTimeoutError, StoppedError, TooManyRequestsError
 from raftkv.reply import Reply
+from raftkv.server.threshold import Threshold
 
 RETRY_S = 0.5
 """A round without a response is given up after this time (etcd: readIndexRetryTime)."""
-MAX_ROUNDS = 4
+MAX_ROUNDS: Threshold = 4
 """Rounds in progress at once. More would only make the batches smaller."""
 
 

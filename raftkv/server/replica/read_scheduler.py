@@ -12,10 +12,11 @@ from typing import Any
 from raftkv.clock import Clock
 from raftkv.errors import StoppedError, StorageError, TooManyRequestsError
 from raftkv.reply import Reply
+from raftkv.server.threshold import Threshold
 
 TURN_SHARE_S = 0.003
 """Time for long reads in one turn of the event loop."""
-MAX_IN_PROGRESS = 256
+MAX_IN_PROGRESS: Threshold = 256
 """Long reads in progress, each of which holds a view of the database. Further reads wait, and hold nothing."""
 MAX_WAITING = 10_000
 """Reads that may wait. More are rejected."""

@@ -13,10 +13,11 @@ from raftkv.server.peer.rpc import PeerMethod
 from raftkv.server.replica.leader.primary_lessor import pack_disconnects, pack_renewal, unpack_ids
 from raftkv.server.replica.leader_request_batcher import BatchSettings, LeaderRequestBatcher
 from raftkv.server.replica.replica import Replica
+from raftkv.server.threshold import Threshold
 
-MAX_IDS = 10_000
+MAX_IDS: Threshold = 10_000
 MAX_WAITING = 200_000
-MIN_PRUNED = 1000
+MIN_PRUNED: Threshold = 1000
 """Bindings of revoked leases are dropped when the number of bindings has doubled since the last time, plus this number."""
 
 

@@ -55,13 +55,14 @@ from raftkv.server.state import ApplyResult
 from raftkv.server.state.auth.store import AuthInfo
 from raftkv.server.state.mvcc.sliced_work import SlicedWork
 from raftkv.server.state.mvcc.store import MvccStore
+from raftkv.server.threshold import Threshold
 from raftkv.server.watch import Hub, HubDependencies
 from raftkv.tracing import TraceContext
 from raftkv.wire import bytes_field, varint
 
-MAX_OFFER_BYTES = 1024 * 1024
+MAX_OFFER_BYTES: Threshold = 1024 * 1024
 """The size of the proposals that are offered to Raft at once. The rest follows in the same turn."""
-MANY_WATCHERS = 100
+MANY_WATCHERS: Threshold = 100
 """With more watchers, sending them events takes about as long as everything else in a turn."""
 
 

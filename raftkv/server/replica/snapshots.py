@@ -26,6 +26,7 @@ from raftkv.server.state.machine import read_snapshot_metadata
 from raftkv.server.storage.engine import Engine
 from raftkv.server.storage.snapshot import SnapshotMessage, SnapshotReceiver, snapshot_messages
 from raftkv.server.storage.thread import StorageExecutor
+from raftkv.server.threshold import Threshold
 
 log = structlog.get_logger(__name__)
 
@@ -35,7 +36,7 @@ STALL_TIMEOUT_S = 20.0
 """A snapshot is abandoned if no data arrives for this time: a machine that lost power closes no connection, and only one snapshot
 can be received at a time. The log also stops waiting for a follower that makes no progress for this time.
 """
-KEPT_ENTRIES = 1_000_000
+KEPT_ENTRIES: Threshold = 1_000_000
 """The log keeps at most so many entries for followers with a snapshot."""
 LOG_INTERVAL_S = 5.0
 """How often the progress of a snapshot is logged."""

@@ -25,10 +25,11 @@ from raftkv.server.storage.log import LogStore
 from raftkv.server.storage.overlay import Overlay
 from raftkv.server.storage.snapshot import SnapshotReceiver
 from raftkv.server.storage.thread import StorageExecutor
+from raftkv.server.threshold import Threshold
 
 LINGER_S = 0.1
 """The time for which rows wait for the next batch. At 10 writes a second or more, it is the one of the next write."""
-MAX_LINGERING_ROWS = 2000
+MAX_LINGERING_ROWS: Threshold = 2000
 """Above this number rows do not wait: writing a batch holds the interpreter's lock for about 1 us a row."""
 
 

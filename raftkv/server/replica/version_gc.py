@@ -9,6 +9,7 @@ from collections.abc import Callable, Generator
 from raftkv.server.replica.metrics import ReplicaMetrics
 from raftkv.server.state.mvcc.store import MvccStore
 from raftkv.server.storage.overlay import Overlay
+from raftkv.server.threshold import Threshold
 
 PAUSE_S = 0.002
 """The shortest pause between two steps, which take about a millisecond: a million versions are thousands of steps."""
@@ -18,7 +19,7 @@ request, which needs several turns of the event loop, would wait for a step in e
 """
 MAX_PAUSE_S = 0.1
 """The longest pause, also after the whole process was suspended."""
-MAX_PENDING_ROWS = 20_000
+MAX_PENDING_ROWS: Threshold = 20_000
 """The number of rows waiting for the disk above which deletion pauses."""
 
 

@@ -25,14 +25,15 @@ from raftkv.server.rpc.method import Call, Kind, RpcMethod
 from raftkv.server.rpc.stream_handler import ResponseStream, StreamHandler
 from raftkv.server.state.command import LEASE_GRANT, LEASE_REVOKE, body
 from raftkv.server.state.mvcc.sliced_work import SLICE_ROWS, SlicedWork
+from raftkv.server.threshold import Threshold
 
 MAX_TTL_S = 9_000_000_000
 """The longest TTL, as in etcd."""
 LEASE_COST_BYTES = 64
 """Bytes that a lease counts for the space quota, as in etcd."""
-MAX_PENDING = 1000
+MAX_PENDING: Threshold = 1000
 """Keepalives of one stream that may wait for the leader. Above it the stream is not read."""
-MAX_BACKLOG_BYTES = 64 * 1024
+MAX_BACKLOG_BYTES: Threshold = 64 * 1024
 """Responses that a client may leave unread. Above it the stream is not read."""
 
 

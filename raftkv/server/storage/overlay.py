@@ -23,13 +23,14 @@ from itertools import islice
 from typing import NamedTuple, Protocol
 
 from raftkv.server.storage.engine import Engine, Reader, Rows, Table, View
+from raftkv.server.threshold import Threshold
 
-RECENT_BYTES = 16 * 1024 * 1024
+RECENT_BYTES: Threshold = 16 * 1024 * 1024
 """Size of one generation of the rows that stay in memory. There are two."""
 ROW_OVERHEAD = 128
 """The memory that a row needs in addition to its bytes."""
 
-MAX_REMEMBERED_ROWS = 4096
+MAX_REMEMBERED_ROWS: Threshold = 4096
 """Rows of one batch to keep. Keeping a million deletions would block the event loop, so beyond this all are dropped."""
 
 

@@ -19,8 +19,9 @@ from raftkv.errors import PeerError
 from raftkv.pb import raft as pb
 from raftkv.server.raft.messages import Membership, SnapshotMetadata
 from raftkv.server.storage.engine import Batch, Engine, Reader, Staging, Table
+from raftkv.server.threshold import Threshold
 
-CHUNK_BYTES = 256 * 1024
+CHUNK_BYTES: Threshold = 256 * 1024
 """The size of the keys and values in one message, unless a single row is larger."""
 
 SnapshotMessage = pb.SnapshotHead | pb.SnapshotRows

@@ -11,6 +11,7 @@ from collections.abc import Iterator, Sequence
 
 from raftkv.pb.rpc import WatchResponse
 from raftkv.server.state.mvcc import Event
+from raftkv.server.threshold import Threshold
 from raftkv.wire import varint
 
 _EVENT_TYPE_DELETE = b"\x08\x01"
@@ -23,9 +24,9 @@ _RESPONSE_FRAGMENT = b"\x38\x01"
 _RESPONSE_EVENT = b"\x5a"
 
 MAX_TAIL_BYTES = 11
-MAX_RESPONSE_BYTES = 1024 * 1024
+MAX_RESPONSE_BYTES: Threshold = 1024 * 1024
 """The approximate size at which several revisions are split into responses. A single revision may be larger."""
-MAX_SEND_BYTES = 8 * 1024 * 1024
+MAX_SEND_BYTES: Threshold = 8 * 1024 * 1024
 """The limit for everything that the watchers of one stream are sent at once, unless a single revision is larger. The backlog is
 checked before, so it may grow by as much.
 """

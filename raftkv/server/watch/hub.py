@@ -32,6 +32,7 @@ from sortedcontainers import SortedDict
 from raftkv.reply import Reply
 from raftkv.server.state.mvcc import Event, MvccStore
 from raftkv.server.state.mvcc.events import EventSelector
+from raftkv.server.threshold import Threshold
 from raftkv.server.watch.backlog_limit import BacklogLimit
 from raftkv.server.watch.catch_up import CatchUp
 from raftkv.server.watch.encoding import MAX_SEND_BYTES, batches, bodies, event_piece
@@ -39,19 +40,19 @@ from raftkv.server.watch.recent_events import RecentEvents
 from raftkv.server.watch.watch_filter import FilterIndex, WatchFilter
 from raftkv.server.watch.watcher_group import BEHIND, GroupState, Subscriber, WatcherGroup
 
-MAX_LIVE_EVENTS = 1000
+MAX_LIVE_EVENTS: Threshold = 1000
 """Events of one turn that are sent at once. More (a delete of a million keys) are read from history in slices."""
-MAX_BACKLOG_BYTES = 64 * 1024
+MAX_BACKLOG_BYTES: Threshold = 64 * 1024
 """Unread bytes of a stream beyond which it is sent nothing more. A slow client then gets larger responses, which cost both
 sides less than many small ones.
 """
-MAX_CATCHING_UP = 512
+MAX_CATCHING_UP: Threshold = 512
 """Watcher groups that catch up together."""
-CATCH_UP_REVISIONS = 5000
+CATCH_UP_REVISIONS: Threshold = 5000
 """Revisions that one scan reads for them."""
-MAX_EXAMINED = 4 * MAX_CATCHING_UP
+MAX_EXAMINED: Threshold = 4 * MAX_CATCHING_UP
 """Queued groups that are examined to find those that can catch up together."""
-MAX_NOTIFIED = 1000
+MAX_NOTIFIED: Threshold = 1000
 """Watchers that get progress notifications at once."""
 BACKLOG_POLL_INTERVAL_S = 0.05
 """How often the backlogs are checked while they exceed the limit."""

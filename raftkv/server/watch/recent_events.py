@@ -4,12 +4,13 @@ from collections import deque
 from collections.abc import Generator, Iterator
 
 from raftkv.server.state.mvcc import Event
+from raftkv.server.threshold import Threshold
 
-MAX_EVENTS = 20_000
-MAX_BYTES = 16 * 1024 * 1024
+MAX_EVENTS: Threshold = 20_000
+MAX_BYTES: Threshold = 16 * 1024 * 1024
 EVENT_BYTES = 200
 """The memory that an event needs in addition to its KeyValues."""
-SLICE_EVENTS = 500
+SLICE_EVENTS: Threshold = 500
 
 
 class RecentEvents:

@@ -15,10 +15,11 @@ from raftkv.server.replica.leader.straggler_monitor import StragglerMonitor
 from raftkv.server.replica.replica import Replica
 from raftkv.server.state.command import RENDEZVOUS_TIMEOUTS, body
 from raftkv.server.state.jobs import Timer
+from raftkv.server.threshold import Threshold
 
 POLL_INTERVAL_S = 0.05
 """How often the timers are checked."""
-MAX_EXPIRED = 1000
+MAX_EXPIRED: Threshold = 1000
 """Expired timers in one entry."""
 
 

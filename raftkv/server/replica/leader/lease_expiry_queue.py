@@ -22,14 +22,15 @@ from typing import NamedTuple
 
 from raftkv.server.state.lease import Lease
 from raftkv.server.state.mvcc.sliced_work import SLICE_ROWS, SlicedWork
+from raftkv.server.threshold import Threshold
 
 SPREAD = 0.75
 """If many leases expire at the same time under a new leader, they are spread over time at this fraction of the
 revocation rate.
 """
-STEPS = 1000
+STEPS: Threshold = 1000
 """Heap rows that are checked at once: a millisecond."""
-STALE_ROWS = 1000
+STALE_ROWS: Threshold = 1000
 """The heaps are rebuilt when they have so many rows more than twice the number of leases."""
 
 

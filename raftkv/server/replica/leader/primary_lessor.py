@@ -35,12 +35,13 @@ from raftkv.server.replica.replica import Replica
 from raftkv.server.state.command import CHECKPOINT_LEASES, EXPIRE_LEASES, body
 from raftkv.server.state.lease import Lease
 from raftkv.server.state.mvcc.sliced_work import SlicedWork
+from raftkv.server.threshold import Threshold
 
 POLL_INTERVAL_S = 0.05
 """How often expiry times are checked."""
 BURST_S = 0.1
 """The revocation rate allows bursts of this duration."""
-MAX_CHECKPOINTS = 1000
+MAX_CHECKPOINTS: Threshold = 1000
 """Leases in one checkpoint entry, as in etcd."""
 RETRY_EXPIRY_S = 1.0
 """How long a lease lives on if its revocation was rejected, because the cluster is corrupt."""

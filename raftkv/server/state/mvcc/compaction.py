@@ -34,14 +34,15 @@ from raftkv.server.state.mvcc.read_view import ReadView, read_batches
 from raftkv.server.state.mvcc.sliced_work import SlicedWork
 from raftkv.server.storage.engine import Table
 from raftkv.server.storage.overlay import Overlay
+from raftkv.server.threshold import Threshold
 
-STEP_CHANGES = 1000
+STEP_CHANGES: Threshold = 1000
 """Changes visited in one step."""
 
-STEP_LOOKUPS = 60
+STEP_LOOKUPS: Threshold = 60
 """Changes of one step whose previous version must be looked up. At 25 us each, a step takes 1.5 ms."""
 
-MIN_SWEEP_LOOKUPS = 1000
+MIN_SWEEP_LOOKUPS: Threshold = 1000
 """With fewer lookups a sweep is never considered."""
 
 LOOKUP_COST = 15

@@ -14,13 +14,15 @@ from bisect import bisect_left, insort
 from collections import OrderedDict
 from collections.abc import Container
 
-MAX_RANGES = 16
+from raftkv.server.threshold import Threshold
+
+MAX_RANGES: Threshold = 16
 """Indexed ranges at a time. Each is checked whenever a key is created or deleted."""
 MIN_KEYS = 2
 """A lock without contention needs no index. From two waiters on, reading and sorting them costs more than the index."""
-MAX_LOADED = 4096
+MAX_LOADED: Threshold = 4096
 """Keys that are read at once to build an index: about 5 ms."""
-MAX_KEYS = 25_000
+MAX_KEYS: Threshold = 25_000
 """Keys of one index, about 200 bytes each. A larger index is dropped."""
 
 Range = tuple[bytes, bytes | None]

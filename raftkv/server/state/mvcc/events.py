@@ -5,8 +5,9 @@ from collections.abc import Callable, Iterator
 from raftkv.server.state.mvcc.layout import CREATE, DELETE, Event, decode_revision, version_prefix
 from raftkv.server.state.mvcc.read_view import ReadView, get_at_revision, read_batches
 from raftkv.server.storage.engine import Table
+from raftkv.server.threshold import Threshold
 
-LOOKUPS = 60
+LOOKUPS: Threshold = 60
 """Previous versions that are looked up in one slice of work. At 25 us each, a slice takes 1.5 ms."""
 
 EventSelector = Callable[[bytes], bool | None]

@@ -9,8 +9,9 @@ from bisect import bisect_left
 from collections.abc import Iterator
 
 from raftkv.server.state.mvcc.create_revision_index import CreateRevisionIndexes
+from raftkv.server.threshold import Threshold
 
-CHUNK = 1000
+CHUNK: Threshold = 1000
 """Keys of a chunk after a load or a split. A chunk is split at twice this size."""
 
 

@@ -25,11 +25,12 @@ from raftkv.server.state.mvcc.layout import CREATE, DELETE, bounds, version_pref
 from raftkv.server.state.mvcc.read_view import ReadView, get_at_revision, range_at_revision, read_batches
 from raftkv.server.state.mvcc.sliced_work import SLICE_ROWS, SlicedWork
 from raftkv.server.storage.engine import Table
+from raftkv.server.threshold import Threshold
 
-POINT_READS = 4
+POINT_READS: Threshold = 4
 """Up to this number, rows are read one by one: a scan costs as much before its first row."""
 
-MAX_STAGED = 16
+MAX_STAGED: Threshold = 16
 """A transaction with more staged changes sorts the range instead of using the index by create revision."""
 NO_REVISION = 2**63 - 1
 """Greater than every revision."""

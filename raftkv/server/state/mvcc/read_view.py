@@ -15,10 +15,11 @@ from raftkv.server.state.mvcc.index import LiveKeyIndex
 from raftkv.server.state.mvcc.layout import REVISION_BYTES, escape
 from raftkv.server.state.mvcc.sliced_work import SLICE_BYTES, SLICE_ROWS, SlicedWork
 from raftkv.server.storage.engine import Reader, Rows, Table, View
+from raftkv.server.threshold import Threshold
 
 Row = tuple[bytes, bytes]
 
-FIRST_BATCH = 16
+FIRST_BATCH: Threshold = 16
 """Rows of the first batch, whose size is not known yet: 24 MiB in the worst case."""
 
 

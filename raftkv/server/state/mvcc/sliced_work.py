@@ -7,15 +7,17 @@ its first slice is returned as a plain value, so small requests have no overhead
 from collections.abc import Generator
 from typing import TypeAlias, TypeVar, cast, overload
 
+from raftkv.server.threshold import Threshold
+
 T = TypeVar("T")
 
 SlicedWork: TypeAlias = Generator[None, None, T]
 """Work in slices with a result of type T."""
 
-SLICE_ROWS = 500
+SLICE_ROWS: Threshold = 500
 """Approximate number of rows between two yields. At 2 us a row, a slice takes a millisecond."""
 
-SLICE_BYTES = 1 << 20
+SLICE_BYTES: Threshold = 1 << 20
 """Approximate number of bytes between two yields."""
 
 

@@ -66,8 +66,9 @@ from raftkv.server.state.mvcc.txn_encoding import PUT, PlainTxn, plain_puts_fiel
 from raftkv.server.state.mvcc.write_txn import LeaseAttachments, LeaseExists, NoLeaseAttachments, WriteTxn, next_version
 from raftkv.server.storage.engine import Rows, Table
 from raftkv.server.storage.overlay import Overlay
+from raftkv.server.threshold import Threshold
 
-GROUPS_PER_SLICE = 64
+GROUPS_PER_SLICE: Threshold = 64
 """Each group is a transaction of its own, however few keys it has."""
 
 T = TypeVar("T")
