@@ -4,18 +4,17 @@
     python hatch_build.py --check      whether mypyc takes every module, without a C compiler
     RAFTKV_NATIVE=1 pip wheel .        a wheel for this platform (needs a C compiler)
 
-A compiled module lies beside its source and Python prefers it; remove it and the source runs. Both pass the same tests.
+A compiled module lies beside its source and Python prefers it; remove it and the source runs. `make test-wheel` tests the result.
 """
 
 import ast
 import os
-import re
 import shutil
 import subprocess
 import sys
 import tempfile
 from pathlib import Path
-from typing import Any
+from typing import Any, NoReturn
 
 from hatchling.builders.hooks.plugin.interface import BuildHookInterface
 
@@ -81,15 +80,15 @@ follow_imports = skip
 """
 """When pip builds a wheel, the dependencies are not installed. Otherwise mypy would need most of its time to analyse them."""
 TRANSLATE = """
-import sys
+import os, sys
 from mypyc.build import mypycify
-modules = mypycify(sys.argv[1:], opt_level="1", debug_level="0", group_name="raftkv", multi_file=True)
+level = os.environ.get("MYPYC_OPT_LEVEL", "1")
+modules = mypycify(sys.argv[1:], opt_level=level, debug_level="0", group_name="raftkv", multi_file=True)
 """
 """-O2 takes half as long again to compile and makes nothing faster, because most of the time is spent in calls of Python's C API."""
 COMPILE = (
     TRANSLATE
     + """
-import os
 from concurrent.futures import ThreadPoolExecutor
 from setuptools import setup
 from setuptools.command.build_ext import build_ext
@@ -140,71 +139,116 @@ def prepare(folder: Path) -> None:
         target = folder / Path(package).name
         shutil.rmtree(target, ignore_errors=True)
         shutil.copytree(ROOT / package, target, ignore=shutil.ignore_patterns("__pycache__"))
-    _write_constructors(folder)
-    _declare_constants(folder)
+    for module in modules():
+        (folder / module).write_text(rewrite((ROOT / module).read_text(), module))
     (folder / "mypy.ini").write_text(MYPY_SETTINGS)
 
 
-def _write_constructors(folder: Path) -> None:
+def rewrite(text: str, name: str) -> str:
+    """Returns the source that mypyc gets in place of `text`."""
+    source = _Source(text, name)
+    _declare_constants(source)
+    _write_constructors(source)
+    return source.text()
+
+
+class _Source:
+    """A syntax tree that is being changed. mypyc reads text, and `ast.unparse` of a whole module would move the lines that tracebacks
+    name. So only new nodes are unparsed, at the positions of the old ones, and the result must parse to the changed tree.
+    """
+
+    def __init__(self, text: str, name: str) -> None:
+        self.tree = ast.parse(text, name)
+        self._name = name
+        self._lines = [*text.encode().splitlines(), b""]  # the columns of nodes count bytes
+
+    def annotate(self, assignment: ast.Assign, annotation: str) -> None:
+        """Gives an assignment at the top level an annotation."""
+        (target,) = assignment.targets
+        annotated = ast.AnnAssign(target, ast.Name(annotation, ast.Load()), assignment.value, simple=1)
+        self.tree.body[self.tree.body.index(assignment)] = annotated
+        self.print_at(target, f"{ast.unparse(target)}: {annotation}")
+
+    def insert(self, body: list[ast.stmt], after: ast.stmt, statement: str) -> None:
+        """Inserts a statement of one line, in place of the blank line that follows `after`."""
+        if self._lines[after.end_lineno]:
+            self.reject(after, "a blank line must follow this statement")
+        body.insert(body.index(after) + 1, ast.parse(statement).body[0])
+        self._lines[after.end_lineno] = b" " * after.col_offset + statement.encode()
+
+    def print_at(self, node: ast.expr | ast.keyword, text: str) -> None:
+        """Replaces the text of a node that has been changed."""
+        line = self._lines[node.lineno - 1]
+        self._lines[node.lineno - 1] = line[: node.col_offset] + text.encode() + line[node.end_col_offset :]
+
+    def reject(self, node: ast.stmt, reason: str) -> NoReturn:
+        sys.exit(f"{self._name}:{node.lineno}: cannot be compiled: {reason}")
+
+    def text(self) -> str:
+        text = b"\n".join(self._lines).decode()
+        if ast.dump(ast.parse(text, self._name)) != ast.dump(self.tree):
+            sys.exit(f"{self._name}: the rewritten text differs from the rewritten syntax tree")
+        return text
+
+
+def _declare_constants(source: _Source) -> None:
+    """Declares the constants of a module as Final. Otherwise compiled code looks them up by name at each use.
+
+    A name that has an annotation keeps it: `NAME: Threshold = ...` stays a variable, which the simulator can set.
+    """
+    docstring, *statements = source.tree.body
+    source.insert(source.tree.body, docstring, "from typing import Final as _Final")
+    for node in statements:
+        match node:
+            case ast.Assign(targets=[ast.Name(name)]) if name.isupper() and len(name.lstrip("_")) > 1:  # T is a TypeVar
+                source.annotate(node, "_Final")
+
+
+def _write_constructors(source: _Source) -> None:
     """Writes out the constructors of dataclasses, because mypyc leaves the generated ones interpreted: creating a frozen object takes
     0.7 us with a generated constructor, and 0.04 with a written one. Mypy has checked that nothing changes frozen objects.
     """
     fields: dict[str, list[ast.AnnAssign]] = {}  # of each dataclass, with the inherited ones
-    for module in modules():
-        lines = _lines(folder / module)
-        for node in ast.parse("\n".join(lines)).body:
-            if not isinstance(node, ast.ClassDef) or "dataclass" not in "".join(map(ast.unparse, node.decorator_list)):
+    for node in source.tree.body:
+        match node:
+            case ast.ClassDef(decorator_list=[ast.Call(ast.Name("dataclass"), keywords=keywords)]):
+                options = {keyword.arg: ast.literal_eval(keyword.value) for keyword in keywords}
+            case _:
                 continue
-            inherited = [field for base in node.bases for field in fields.get(ast.unparse(base), [])]
-            own = [
-                field
-                for field in node.body
-                if isinstance(field, ast.AnnAssign) and "ClassVar" not in ast.unparse(field.annotation)
-            ]
-            fields[node.name] = inherited + own
-            if "def __post_init__" in ast.unparse(node):
-                sys.exit(f"{module}:{node.lineno}: the written constructor of {node.name} would not call __post_init__")
-            decorator = node.decorator_list[0].lineno - 1
-            _fill(lines, node.end_lineno, _constructor(fields[node.name], keywords="kw_only=True" in lines[decorator]))
-            lines[decorator] = lines[decorator].replace("frozen=True", "unsafe_hash=True")
-        (folder / module).write_text("\n".join(lines))
+        bases = [ast.unparse(base) for base in node.bases]
+        if any(base not in fields for base in bases):
+            source.reject(node, "the bases of a dataclass must be dataclasses of the same module")
+        if any(isinstance(each, ast.FunctionDef) and each.name in {"__init__", "__post_init__"} for each in node.body):
+            source.reject(node, "the written constructor would call neither __init__ nor __post_init__")
+        fields[node.name] = [*(field for base in bases for field in fields[base]), *filter(_is_field, node.body)]
+        source.insert(node.body, node.body[-1], _constructor(source, fields[node.name], kw_only=options.get("kw_only", False)))
+        for keyword in keywords:
+            if keyword.arg == "frozen":  # would forbid the assignments; the hash stays what it was
+                keyword.arg, keyword.value = "unsafe_hash", ast.Constant(options["frozen"] and options.get("eq", True))
+                source.print_at(keyword, ast.unparse(keyword))
 
 
-def _constructor(fields: list[ast.AnnAssign], *, keywords: bool) -> str:
-    parameters, assignments = ["self", *["*"] * keywords], []
+def _is_field(node: ast.stmt) -> bool:
+    match node:
+        case ast.AnnAssign(annotation=ast.Name("ClassVar") | ast.Subscript(ast.Name("ClassVar"))):
+            return False
+    return isinstance(node, ast.AnnAssign)
+
+
+def _constructor(source: _Source, fields: list[ast.AnnAssign], *, kw_only: bool) -> str:
+    parameters, assignments = ["self", *["*"] * kw_only], []
     for field in fields:
-        name, hint, default = ast.unparse(field.target), ast.unparse(field.annotation), field.value
-        value = name
-        if isinstance(default, ast.Call):
-            assert [keyword.arg for keyword in default.keywords] == ["default_factory"], ast.unparse(field)
-            hint, value = f"{hint} | None", f"{ast.unparse(default.keywords[0].value)}() if {name} is None else {name}"
-            default = ast.Constant(None)
-        parameters.append(f"{name}: {hint}" + (f" = {ast.unparse(default)}" if default else ""))
+        value = name = ast.unparse(field.target)
+        parameter = ast.unparse(field)
+        match field.value:
+            case ast.Call(ast.Name("field"), keywords=[ast.keyword("default_factory", factory)]):
+                parameter = f"{name}: {ast.unparse(field.annotation)} | None = None"
+                value = f"({ast.unparse(factory)})() if {name} is None else {name}"
+            case ast.Call(ast.Name("field")):
+                source.reject(field, "default_factory is the only supported argument of field()")
+        parameters.append(parameter)
         assignments.append(f"self.{name} = {value}")
-    return f"    def __init__({', '.join(parameters)}) -> None: {'; '.join(assignments)}"
-
-
-def _declare_constants(folder: Path) -> None:
-    """Declares the constants of the modules as Final. Otherwise compiled code looks them up by name at each use."""
-    for module in modules():
-        lines = _lines(folder / module)
-        docstring, *statements = ast.parse("\n".join(lines)).body
-        _fill(lines, docstring.end_lineno, "from typing import Final as _Final")
-        for node in statements:
-            if isinstance(node, ast.Assign):
-                lines[node.lineno - 1] = re.sub(r"^(_?[A-Z][A-Z0-9_]+) = ", r"\1: _Final = ", lines[node.lineno - 1])
-        (folder / module).write_text("\n".join(lines))
-
-
-def _lines(file: Path) -> list[str]:
-    return [*file.read_text().splitlines(), ""]
-
-
-def _fill(lines: list[str], number: int | None, text: str) -> None:
-    """Replaces the blank line after line `number`, so that tracebacks name the lines of the source."""
-    assert number is not None
-    assert not lines[number], f"a blank line must follow line {number}: {lines[number - 1]}"
-    lines[number] = text
+    return f"def __init__({', '.join(parameters)}) -> None: {'; '.join(assignments) or 'pass'}"
 
 
 def _check_handlers() -> None:

@@ -7,6 +7,8 @@ import sys
 from dataclasses import is_dataclass
 from pathlib import Path
 
+import pytest
+
 import hatch_build
 
 
@@ -31,6 +33,30 @@ def test_prepared_sources_have_the_same_dataclasses_on_the_same_lines(tmp_path: 
                 compared += 1
         del sys.modules[spec.name]
     assert compared > 10
+
+
+def rewritten(source):
+    return hatch_build.rewrite(f'"""Größe."""\n\nfrom dataclasses import dataclass, field\n{source}\n', "example.py")
+
+
+def test_constants_become_final_and_thresholds_stay_variables():
+    lines = rewritten('SIZE=1\nLIMIT: Threshold = 2\nT = TypeVar("T")\nTEXT = """\nKEY = 3"""').splitlines()
+    assert lines[3:] == ["SIZE: _Final=1", "LIMIT: Threshold = 2", 'T = TypeVar("T")', 'TEXT: _Final = """', 'KEY = 3"""']
+
+
+def test_a_dataclass_without_eq_is_still_hashed_by_identity():
+    names = {}
+    exec(rewritten("@dataclass(\n    eq=False,\n    frozen=True,\n)\nclass Route:\n    parts: list"), names)
+    assert len({names["Route"]([]), names["Route"]([])}) == 2
+
+
+@pytest.mark.parametrize(
+    "definition",
+    ["class A(Imported):\n  x: int", "class A:\n  x: int = field(init=False)", "class A:\n  def __post_init__(self): ..."],
+)
+def test_the_build_rejects_a_dataclass_whose_constructor_it_cannot_write(definition):
+    with pytest.raises(SystemExit, match=r"example.py:\d+: cannot be compiled"):
+        rewritten(f"@dataclass(slots=True)\n{definition}")
 
 
 def parameters(dataclass: type) -> list[tuple[str, object, bool]]:
