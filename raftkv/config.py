@@ -11,7 +11,7 @@ from urllib.parse import urlsplit
 
 from raftkv.errors import ConfigError
 from raftkv.setting_text import clean_text as clean_text  # noqa: PLC0414  # importable from here, too
-from raftkv.setting_text import duration_s
+from raftkv.setting_text import duration_s, not_a_duration
 from raftkv.tls.names import is_host
 from raftkv.tls.settings import TLSSettings
 
@@ -75,10 +75,10 @@ def parse_urls(text: str, flag: str) -> tuple[Url, ...]:
 
 
 def parse_duration(text: str, flag: str) -> float:
-    """Returns the seconds in a duration as Go writes it: `1h30m`, `500ms`, `0`. Raises ConfigError for other texts."""
+    """Returns the seconds in a duration such as `1h30m`, `500ms` or `0`. Raises ConfigError for other texts."""
     seconds = duration_s(text)
     if seconds is None:
-        raise ConfigError(f"--{flag}: {text!r} is not a duration such as 500ms, 10s or 1h30m")
+        raise ConfigError(f"--{flag}: {not_a_duration(text)}")
     return seconds
 
 

@@ -1,12 +1,34 @@
-"""Parses settings as environment files, shells and editors write them."""
+"""Parses settings as environment files, shells and editors write them. All times and sizes in text are parsed here."""
 
 import re
+from fractions import Fraction
 
 _INVISIBLE = dict.fromkeys(map(ord, "\ufeff\u200b\u200c\u200d\u2060"))
 """Byte order marks and zero-width characters, which editors and web pages leave in text."""
 _QUOTES = {'"': '"', "'": "'", "\u201c": "\u201d", "\u2018": "\u2019"}
-_DURATION_PART = re.compile(r"(\d+\.?\d*|\.\d+)(ns|us|\N{MICRO SIGN}s|\N{GREEK SMALL LETTER MU}s|ms|s|m|h)")
-_SECONDS = {"ns": 1e-9, "us": 1e-6, "ms": 1e-3, "s": 1.0, "m": 60.0, "h": 3600.0}
+_NUMBER = r"[0-9]{1,30}(?:\.[0-9]{0,30})?|\.[0-9]{1,30}"
+_DURATION_PART = re.compile(rf"({_NUMBER})\s*([^\W\d_]+)\s*")
+_SECONDS = {
+    name: seconds
+    for names, seconds in (
+        ("ns nsec nanosecond nanoseconds", Fraction(1, 10**9)),
+        ("us \N{MICRO SIGN}s \N{GREEK SMALL LETTER MU}s usec microsecond microseconds", Fraction(1, 10**6)),
+        ("ms msec millisecond milliseconds", Fraction(1, 1000)),
+        ("s sec secs second seconds", Fraction(1)),
+        ("m min mins minute minutes", Fraction(60)),
+        ("h hr hrs hour hours", Fraction(3600)),
+        ("d day days", Fraction(86_400)),
+        ("w week weeks", Fraction(7 * 86_400)),
+        ("y year years", Fraction(365 * 86_400)),
+    )
+    for name in names.split()
+}
+_SIZE = re.compile(rf"({_NUMBER})\s*([a-z]*)")
+_BYTES: dict[str, int] = {"": 1, "b": 1, "byte": 1, "bytes": 1} | {
+    prefix + suffix: base**power
+    for power, prefix in enumerate("kmgt", start=1)
+    for suffix, base in (("", 1024), ("i", 1024), ("ib", 1024), ("b", 1000))
+}
 _BROKEN_LIST = re.compile(r"\s*,[ \t]*[\r\n]+\s*")
 
 
@@ -22,11 +44,48 @@ def clean_text(text: str) -> str:
     return text
 
 
-def duration_s(text: str) -> float | None:
-    """Returns the seconds in a duration as Go writes it: `1h30m`, `2.5s`, `100us`, `0`. None: the text is invalid or negative."""
-    if text == "0":
-        return 0.0
+def duration_s(text: str, *, bare: str = "") -> float | None:
+    """Returns the seconds in `100ms`, `1h30m`, `5 min`, `7d` or `0`. None: the text is invalid or negative.
+
+    `bare` is the unit of a number without one, such as "s". By default only 0 needs no unit.
+    """
+    seconds = duration_in("s", text, bare=bare)
+    return None if seconds is None else float(seconds)
+
+
+def duration_in(unit: str, text: str, *, bare: str = "") -> Fraction | None:
+    """Like `duration_s`, but exact and in multiples of `unit`."""
+    text = text.strip()
+    if re.fullmatch(_NUMBER, text):
+        text += "s" if text == "0" else bare
     parts = _DURATION_PART.findall(text)
-    if not parts or "".join(number + unit for number, unit in parts) != text:
+    # systemd reads `M` as months
+    if not parts or _DURATION_PART.sub("", text) or any(name == "M" or name.lower() not in _SECONDS for _, name in parts):
         return None
-    return sum(float(number) * _SECONDS.get(unit, 1e-6) for number, unit in parts)
+    return sum(Fraction(number) * _SECONDS[name.lower()] for number, name in parts) / _SECONDS[unit]
+
+
+def not_a_duration(text: str) -> str:
+    """Returns the error text for what `duration_s` rejects."""
+    if re.fullmatch(_NUMBER, number := text.strip()):
+        return f"{text!r} needs a unit: write {number}s for seconds, or {number}ms, {number}m, {number}h"
+    return f"{text!r} is not a duration such as 500ms, 5s or 1h30m"
+
+
+def size_bytes(text: str, *, bare: str = "B") -> int | None:
+    """Returns the bytes in `4096`, `8G`, `10 MiB` or `1.5GB`. None: the text is invalid or negative.
+
+    As in GNU coreutils, `G` and `GiB` are powers of 1024, and `GB` is a power of 1000. `bare` is the unit of a number without one.
+    """
+    match = _SIZE.fullmatch(text.strip().lower())
+    if match is None:
+        return None
+    factor = _BYTES.get(match[2] or bare.lower())
+    if factor is None or (factor == 1 and "." in match[1]):  # in `1.000` the point may separate thousands
+        return None
+    return int(Fraction(match[1]) * factor)
+
+
+def not_a_size(text: str) -> str:
+    """Returns the error text for what `size_bytes` rejects."""
+    return f"{text!r} is not a size such as 4096, 64kB, 10MiB or 8G"

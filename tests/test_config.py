@@ -40,7 +40,7 @@ def test_defaults_are_a_single_node() -> None:
         ({"initial_cluster": "default=http://h:1,b=http://h:1"}, "--initial-cluster: http://h:1 is given twice"),
         ({"initial_cluster_state": "old"}, "--initial-cluster-state: 'old' is not one of new, existing"),
         ({"log_level": "loud"}, "--log-level: 'loud' is not one of debug, info, warn, error"),
-        ({"auto_compaction_retention": "1y"}, "--auto-compaction-retention: '1y' is not a duration"),
+        ({"auto_compaction_retention": "1x"}, "--auto-compaction-retention: '1x' is not a duration"),
         ({"auto_compaction_mode": "revision", "auto_compaction_retention": "1h"}, "is not a number of revisions"),
     ],
     ids=lambda value: None if isinstance(value, str) else ",".join(map(str, value.items())),

@@ -2,23 +2,21 @@
 
 import os
 import re
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
 import click
 
-from raftkv.setting_text import duration_s
+from raftkv.setting_text import duration_in, duration_s, not_a_duration, not_a_size, size_bytes
 
 MAX_PORT = 65535
-SIZES: dict[str, int] = {"": 1, "B": 1} | {
-    prefix + unit: base**power for power, prefix in enumerate("KMGT", start=1) for unit, base in (("B", 1000), ("IB", 1024))
-}
 MAX_SECONDS = 290 * 365 * 86400
 """Go's durations are 64-bit numbers of nanoseconds."""
 
 
 class DurationType(click.ParamType):  # type: ignore[type-arg]  # generic only from click 8.4 on
-    """A duration as Go writes it: `500ms`, `5s`, `1m30s`. The value is in seconds."""
+    """A duration with a unit: `500ms`, `5s`, `1m30s`. The value is in seconds."""
 
     name = "duration"
 
@@ -30,7 +28,7 @@ class DurationType(click.ParamType):  # type: ignore[type-arg]  # generic only f
             return float(value)
         seconds = duration_s(value)
         if seconds is None:
-            self.fail(f"{value!r} is not a duration such as 500ms, 5s or 1m30s", param, ctx)
+            self.fail(not_a_duration(value), param, ctx)
         if seconds == 0 and not self._may_be_zero:
             self.fail(f"{value!r} must be positive", param, ctx)
         if seconds >= MAX_SECONDS:
@@ -47,6 +45,40 @@ class Number(click.IntRange):
         if self.min is None:
             return ""
         return f"{self.min} or more" if self.max is None else f"{self.min} to {self.max}"
+
+
+class WholeDuration(Number):
+    """A duration whose value is a whole number of `unit`, which is also the unit of a bare number: `90` or `1m30s`."""
+
+    name = "duration"
+
+    def __init__(self, unit: str, min: int | None = None, max: int | None = None) -> None:  # noqa: A002 - click's names
+        super().__init__(min, max)
+        self._unit = unit
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        with suppress(ValueError):
+            return super().convert(int(value), param, ctx)
+        count = duration_in(self._unit, value)
+        if count is None:
+            self.fail(not_a_duration(value), param, ctx)
+        if count.denominator != 1:
+            self.fail(f"{value!r} is not a multiple of 1{self._unit}", param, ctx)
+        return super().convert(int(count), param, ctx)
+
+
+class Seconds(click.FloatRange):
+    """A duration in seconds, which is also the unit of a bare number: `0.5` or `500ms`."""
+
+    name = "duration"
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        with suppress(ValueError):
+            return super().convert(float(value), param, ctx)
+        seconds = duration_s(value)
+        if seconds is None:
+            self.fail(not_a_duration(value), param, ctx)
+        return super().convert(seconds, param, ctx)
 
 
 class BytesType(click.ParamType):  # type: ignore[type-arg]  # generic only from click 8.4 on
@@ -71,17 +103,20 @@ class PathType(click.Path):
 
 
 class SizeType(click.ParamType):  # type: ignore[type-arg]  # generic only from click 8.4 on
-    """A number of bytes: `4096`, `64kB`, `64KiB`, `2MiB`, `1GiB`."""
+    """A number of bytes: `4096`, `64kB`, `10 MiB`, `8G`. `signed`: a bare number may be negative."""
 
     name = "size"
 
+    def __init__(self, *, signed: bool = False) -> None:
+        self._signed = signed
+
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> int:
-        if isinstance(value, int):
-            return value
-        match = re.fullmatch(r"(\d{1,18})(|B|kB|KB|KiB|MB|MiB|GB|GiB|TB|TiB)", value)
-        size = 1 << 63 if match is None else int(match[1]) * SIZES[match[2].upper()]
-        if size >= 1 << 63:
-            self.fail(f"{value!r} is not a size such as 4096, 64kB or 64MiB", param, ctx)
+        if isinstance(value, int) or self._signed:
+            with suppress(ValueError):
+                return int(value)
+        size = size_bytes(value)
+        if size is None or size >= 1 << 63:
+            self.fail(not_a_size(value), param, ctx)
         return size
 
 

@@ -90,7 +90,7 @@ def test_version_prints_the_versions_of_raftkv_and_the_api_and_the_build(capsys:
         (["get", "k", "--nope"], "--nope"),
         (["get", "k", "-w", "yaml"], "'yaml' is not one of"),
         (["get", "k", "-w", "table"], "table not supported as output format"),
-        (["get", "k", "--command-timeout", "5"], "'5' is not a duration such as 500ms, 5s or 1m30s"),
+        (["get", "k", "--command-timeout", "5"], "'5' needs a unit: write 5s for seconds"),
         (["get", "k", "--command-timeout", "0s"], "'0s' must be positive"),
         (["get", "k", "--rev", "-1"], "-1 is not in the range"),
         (["get", "k", "--limit", "x"], "'x' is not a valid number"),
