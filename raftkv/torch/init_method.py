@@ -1,12 +1,13 @@
 """Registers `init_process_group("gloo", init_method="raftkv://h1:2379,h2:2379/JOB?rank=0&world_size=4")`.
 
-Rank and world size come from the address, from init_process_group's arguments, or from the environment. `round` separates the keys of
-repeated runs. User, password and TLS files come from the environment (`client.environment`), and the endpoints do if the address has none.
+Rank and world size come from the address, from init_process_group's arguments, or from the environment. Each run gets new keys, unless
+`round` names them. User, password and TLS files come from the environment (`client.environment`), and the endpoints do if the address has none.
 """
 
 import os
+import uuid
 from collections.abc import Iterator
-from contextlib import suppress
+from contextlib import closing, suppress
 from dataclasses import replace
 from datetime import timedelta
 from difflib import get_close_matches
@@ -25,6 +26,8 @@ SCHEME = "raftkv"
 OPEN = -1
 """The world size of a group that members join and leave at any time."""
 OPTIONS = ("rank", "world_size", "round")
+RUNS = "runs"
+"""The round whose keys the ranks use to agree on the round of their run."""
 
 
 def register() -> None:
@@ -36,7 +39,7 @@ def register() -> None:
 def rendezvous(url: str, timeout: timedelta = timedelta(minutes=30), **_options: Any) -> Iterator[tuple[Store, int, int]]:
     """Torch's interface for schemes: yields a store, the rank and the world size.
 
-    Raises ConfigError, and DistNetworkError if the cluster does not respond within `timeout`.
+    Raises ConfigError, DistNetworkError if the cluster does not respond within `timeout`, and DistStoreError if a rank does not.
     """
     parts = urlsplit(url)
     job = unquote(parts.path.strip("/"))
@@ -53,10 +56,38 @@ def rendezvous(url: str, timeout: timedelta = timedelta(minutes=30), **_options:
     if parts.netloc:
         access = replace(access, endpoints=unquote(parts.netloc))
     parse_endpoints(access.endpoints, tls=access.tls is not None)
-    store = Store(access, Namespace(job, options.get("round", "1")), timeout=timeout)
+    round_name = options.get("round", "1")
+    if "round" not in options and world_size != OPEN:
+        with closing(Store(access, Namespace(job, RUNS), timeout=timeout)) as runs:
+            runs.set_timeout(timeout)
+            round_name = _join_run(runs, rank, world_size) if rank else _open_run(runs, world_size)
+    store = Store(access, Namespace(job, round_name), timeout=timeout)
     store.set_timeout(timeout)
     yield store, rank, world_size
-    raise RuntimeError("a raftkv:// address initializes one process group: use another `round` for the next one")
+    raise RuntimeError("a raftkv:// address initializes one process group: call init_process_group again for the next one")
+
+
+def _open_run(runs: Store, world_size: int) -> str:
+    """For rank 0: waits until all ranks have joined a new run, and returns the name of its round."""
+    run = runs.add("last", 0) + 1
+    runs.compare_set(f"{run - 1}/round", "", "abandoned")  # releases ranks that wait for a rank 0 that has died
+    runs.multi_set([f"{run}/rank/0", "last"], ["1", str(run)])
+    runs.wait([f"{run}/rank/{rank}" for rank in range(world_size)])
+    name = f"{world_size}.{uuid.uuid4().hex}"
+    runs.set(f"{run}/round", name)
+    return name
+
+
+def _join_run(runs: Store, rank: int, world_size: int) -> str:
+    """Returns the name of the round that rank 0 chooses after this process has joined, so it is never that of an earlier run."""
+    run = max(1, runs.add("last", 0))
+    while True:
+        runs.wait([f"{run}/rank/0"])
+        if runs.add(f"{run}/rank/{rank}", 1) == 1:
+            name = runs.get(f"{run}/round").decode()
+            if name.startswith(f"{world_size}."):  # a smaller world may have formed without this rank
+                return name
+        run += 1
 
 
 def _number(options: dict[str, str], name: str) -> int:

@@ -2,14 +2,19 @@
 
 import subprocess
 import sys
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from datetime import timedelta
 from pathlib import Path
 
+import pytest
 import torch
 import torch.distributed as dist
 
 from raftkv.tcpstore import Namespace
 from raftkv.torch import Store, StoreServer
 from raftkv.torch.background import Access
+from raftkv.torch.init_method import rendezvous
 
 WORKER = Path(__file__).with_name("worker_of_group.py")
 
@@ -46,3 +51,30 @@ def test_group_of_one_by_its_address(endpoints: str) -> None:
     assert dist.get_world_size() == 1
     dist.barrier()
     dist.destroy_process_group()
+
+
+def exchange(url, ranks, size, run, timeout_s=30.0):
+    """Each rank publishes its address and reads all, as gloo does. Returns the addresses that were read."""
+
+    def one(rank):
+        store, _, _ = next(rendezvous(f"{url}?rank={rank}&world_size={size}", timedelta(seconds=timeout_s)))
+        with closing(store):
+            assert not store.check([str(rank)])
+            store.set(str(rank), run)
+            return store.multi_get([str(other) for other in range(size)])
+
+    with ThreadPoolExecutor(size) as threads:
+        return {address for found in threads.map(one, ranks) for address in found}
+
+
+def test_each_run_under_one_address_has_new_keys(endpoints):
+    for run, size in enumerate([2, 2, 3, 1, 2]):
+        assert exchange(f"raftkv://{endpoints}/repeated", reversed(range(size)), size, b"%d" % run) == {b"%d" % run}
+
+
+@pytest.mark.parametrize("started", [[0, 1], [1, 2]])
+def test_run_that_some_ranks_never_joined_does_not_disturb_the_next(endpoints, started):
+    url = f"raftkv://{endpoints}/partial-{started[0]}"
+    with pytest.raises(dist.DistError):
+        exchange(url, started, 3, b"first", timeout_s=0.5)
+    assert exchange(url, [2, 1, 0], 3, b"second") == {b"second"}
