@@ -9,10 +9,12 @@ from pathlib import Path
 import pytest
 from hypothesis import settings
 
+import raftkv
 from raftkv_chaos.rigs.server_cluster import ServerCluster
 from tests.campaigns import campaign
 from tests.harness.raftkv import RaftkvCluster
 from tests.harness.shell import raftkv_on_path
+from tests.prerequisites import SkippedModule, reason_to_skip
 
 StartCluster = Callable[..., ServerCluster]
 
@@ -27,6 +29,24 @@ os.environ |= {"RAFTKV_DIAL_TIMEOUT": "15s", "RAFTKV_COMMAND_TIMEOUT": "20s"}
 # Without a deadline, because a busy machine may take any time for an example.
 settings.register_profile("raftkv", max_examples=campaign(30, 100), deadline=None)
 settings.load_profile("raftkv")
+
+
+def pytest_addoption(parser):
+    parser.addoption("--build", choices=("compiled", "interpreted"), help="Fail unless the tests import this build of raftkv.")
+
+
+def pytest_configure(config):
+    if config.getoption("build") not in {None, raftkv.build()}:
+        raise pytest.UsageError(f"{raftkv.__file__} is the {raftkv.build()} build")
+
+
+def pytest_pycollect_makemodule(module_path, parent):
+    return SkippedModule.from_parent(parent, path=module_path) if reason_to_skip(module_path) else None
+
+
+def pytest_runtest_setup(item):
+    if item.get_closest_marker("interpreted") and raftkv.build() == "compiled":
+        pytest.skip("replaces a method or a constant, which the compiled build does not allow")
 
 
 @pytest.fixture

@@ -81,12 +81,9 @@ async def try_each_direction(switch: Namespaces) -> None:
         assert await comes_back(hosts["n1"], b"clear again")
 
 
-def test_packet_faults_apply_to_one_direction_and_stop_cleans_up(tmp_path: Path) -> None:
-    if why_unavailable():
-        refused = CliRunner().invoke(run, ["--network", "namespaces", "--folder", str(tmp_path / "run")])
-        assert refused.exit_code == 2
-        assert why_unavailable() in refused.output
-        return
+def test_packet_faults_apply_to_one_direction_and_stop_cleans_up() -> None:
+    if reason := why_unavailable():
+        pytest.skip(reason)
     home, open_files = HOME.readlink(), len(list(Path("/proc/self/fd").iterdir()))
     switch = Namespaces(Random(1))
     try:
@@ -101,3 +98,6 @@ def test_packet_faults_apply_to_one_direction_and_stop_cleans_up(tmp_path: Path)
 def test_missing_permission_for_namespaces_is_explained(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(namespaces, "DEVICE", tmp_path / "tun")
     assert why_unavailable()
+    refused = CliRunner().invoke(run, ["--network", "namespaces", "--folder", str(tmp_path / "run")])
+    assert refused.exit_code == 2
+    assert why_unavailable() in refused.output

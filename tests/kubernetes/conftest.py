@@ -5,10 +5,8 @@ from collections.abc import Iterator
 import pytest
 
 from tests.harness.certificates import Authority
-from tests.kubernetes.control_plane import PROGRAMS, ControlPlane
+from tests.kubernetes.control_plane import ControlPlane
 from tests.tls.secure import SecureCluster
-
-collect_ignore_glob = [] if PROGRAMS else ["test_*.py"]
 
 ENCRYPTION = """
 apiVersion: apiserver.config.k8s.io/v1

@@ -1,13 +1,10 @@
 """A certificate authority for each test."""
 
-import shutil
 from pathlib import Path
 
 import pytest
 
 from tests.harness.certificates import Authority
-
-collect_ignore_glob = [] if shutil.which("curl") else ["test_curl.py"]
 
 
 @pytest.fixture

@@ -1,14 +1,11 @@
 """Tests with torch itself: `make test-torch`, in an environment of its own, for torch is large. Elsewhere they are no tests."""
 
 from collections.abc import Iterator
-from importlib.util import find_spec
 
 import pytest
 
 from raftkv_chaos.rigs.server_cluster import ServerCluster
 from tests.harness.raftkv import RaftkvCluster
-
-collect_ignore_glob = [] if find_spec("torch") else ["test_*.py"]
 
 
 @pytest.fixture(scope="session")

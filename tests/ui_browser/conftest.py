@@ -16,7 +16,6 @@ from tests.ui_browser.gateway import Gateway
 from tests.ui_browser.seeds import furnish
 
 BROWSER = os.environ.get("RAFTKV_BROWSER", "")
-collect_ignore_glob = [] if BROWSER else ["test_*.py"]
 
 PICTURES = Path(__file__).parents[2] / ".ui-pictures"
 ARGUMENTS = [

@@ -9,10 +9,7 @@ from typing import Any
 
 import pytest
 
-from raftkv_chaos.rigs.etcd import ETCD
 from tests.server.gateway.running import Running, StartGateway
-
-collect_ignore_glob = [] if ETCD.exists() else ["test_*beside_etcd.py"]
 
 
 @pytest.fixture
