@@ -22,7 +22,7 @@ class Endpoint:
         self._tasks = tasks
         self._running: set[asyncio.Task[None]] = set()
 
-    async def listen(self, host: str, port: int, bound: socket | None) -> asyncio.Server:
+    async def listen(self, host: str, port: int, bound: socket | None = None) -> asyncio.Server:
         """Starts to accept clients."""
         where: dict[str, Any] = {"host": host, "port": port} if bound is None else {"sock": bound.dup()}
         server = await asyncio.get_running_loop().create_server(lambda: ClientConnection(self.space, self._start), **where)
