@@ -296,8 +296,8 @@ def modules() -> list[str]:
     return sorted(name for name in found - INTERPRETED if not name.endswith("__init__.py"))
 
 
-class NativeHook(BuildHookInterface[Any]):
-    """Adds the compiled modules to a wheel."""
+class WheelHook(BuildHookInterface[Any]):
+    """Adds the .proto files and the compiled modules to a wheel."""
 
     def dependencies(self) -> list[str]:
         """What building needs beside hatchling."""
@@ -305,7 +305,11 @@ class NativeHook(BuildHookInterface[Any]):
 
     def initialize(self, version: str, build_data: dict[str, Any]) -> None:
         """Called before the wheel is put together."""
-        if not self._wanted() or version == "editable":
+        if version == "editable":
+            return
+        protos = {str(path): f"raftkv/pb/{path.relative_to(ROOT)}" for path in ROOT.glob("proto/*/*.proto")}
+        build_data["force_include"].update(protos)
+        if not self._wanted():
             return
         self._scratch = tempfile.TemporaryDirectory()
         folder = Path(self._scratch.name)

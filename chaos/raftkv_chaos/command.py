@@ -2,6 +2,7 @@
 
 import sys
 from importlib import import_module
+from importlib.util import find_spec
 from typing import cast
 
 import click
@@ -12,6 +13,15 @@ MODULES = {"run": "raftkv_chaos.live.command", "sim": "raftkv_chaos.sim.command"
 """The module of each command, which defines it under the same name."""
 
 
+@click.command("mutants", context_settings={"ignore_unknown_options": True, "allow_extra_args": True})
+def _mutants_without_checkout() -> None:
+    """Plant each bug of the catalogue, one at a time, and report what finds it.
+
+    Needs a checkout of the repository, because the catalogue and the tests are not installed.
+    """
+    raise click.ClickException("run this command in a checkout of the repository: make mutants")
+
+
 class _Commands(click.Group):
     """Imports a command when it is used: the simulator loads the whole server, which takes a second."""
 
@@ -19,6 +29,8 @@ class _Commands(click.Group):
         return sorted(MODULES)
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:  # noqa: ARG002 - as above
+        if cmd_name == "mutants" and find_spec("raftkv_chaos.mutants") is None:
+            return _mutants_without_checkout
         module = MODULES.get(cmd_name)
         return None if module is None else cast("click.Command", getattr(import_module(module), cmd_name))
 

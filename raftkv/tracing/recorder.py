@@ -70,5 +70,7 @@ def open_recorder(
     try:
         from raftkv.tracing.otlp import to_collector  # noqa: PLC0415 (optional, and it takes a while to load)
     except ImportError as error:
-        raise ConfigError("--tracing-endpoint: traces need OpenTelemetry: pip install 'raftkv[tracing]'") from error
+        raise ConfigError(
+            "--tracing-endpoint: traces need OpenTelemetry: pip install opentelemetry-sdk opentelemetry-exporter-otlp-proto-grpc"
+        ) from error
     return to_collector(collector, service=service, node=node, now=now, unix_time=unix_time)

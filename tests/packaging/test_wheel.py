@@ -1,4 +1,4 @@
-"""The content of the wheel. tests/docs/test_tutorial.py installs raftkv into an empty environment and uses it there."""
+"""The content of the wheel. tests/installed uses it in an empty environment."""
 
 import subprocess
 import sys
@@ -30,4 +30,6 @@ def test_the_wheel_holds_the_packages_and_nothing_that_collides(wheel: Path) -> 
         "raftkv/server/ui/static/main.js",
         "raftkv/server/ui/static/views/cluster.js",
     } <= set(names)
+    assert {f"raftkv/pb/{path.relative_to(ROOT)}" for path in ROOT.glob("proto/**/*.proto")} < set(names)
+    assert [name for name in names if "/mutants/" in name] == []
     assert top == {"raftkv", "raftkv_cli", "raftkv_chaos", "raftkv_jepsen", f"raftkv-{__version__}.dist-info"}
