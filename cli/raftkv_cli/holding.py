@@ -4,31 +4,26 @@
        |                   `---- lost --> SIGTERM to the program, SIGKILL after --grace --> failed
        `-- Ctrl-C --> withdrawn
 
-Signals are forwarded to the program. At a terminal it shares the process group of this command, so that the terminal
-sends Ctrl-C and Ctrl-Z to both. Elsewhere it gets its own process group, so that all its processes can be terminated.
+`supervisor` runs the program, and forwards signals to it.
 """
 
 import asyncio
-import os
-import signal
-from asyncio.subprocess import Process
-from collections.abc import Mapping, Sequence
-from contextlib import suppress
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
 from typing import TYPE_CHECKING, TypeVar
 
 import click
 
-from raftkv_cli.program_command import start_program
 from raftkv_cli.signals import SignalQueue
+from raftkv_cli.supervisor import KILLED_BY, TERMINATE, KeepLock, Program, SupervisedProgram
 
 if TYPE_CHECKING:
+    from raftkv.client import Client
     from raftkv.recipes.acquisition import Acquirable
     from raftkv.recipes.held import Held
 
 NOT_ACQUIRED = 75
 """The exit code if another client holds it: a temporary failure (EX_TEMPFAIL), as in BSD's lockf."""
-KILLED_BY = 128
-"""Shells report a program that was terminated by a signal with this exit code plus the signal's number."""
 
 
 class _HeldByAnother(click.ClickException):
@@ -84,79 +79,37 @@ async def hold_until_signal(held: "Held", signals: SignalQueue) -> None:
     raise_if_lost(held)
 
 
-async def run(
-    held: "Held", signals: SignalQueue, program: Sequence[str], variables: Mapping[str, bytes], *, grace: float
-) -> int:
+async def run(held: "Held", signals: SignalQueue, program: Program, keep_lock: KeepLock) -> int:
     """Runs the program while it is held; returns its exit code.
 
     Raises click.ClickException if the hold is lost first; the program has been terminated then.
     """
     held.at_risk.add_callback(lambda: _warn(held))
-    code = await _HeldProgram(program, variables, grace).run(held, signals)
+    supervised = SupervisedProgram(program, keep_lock)
+    held.lost.add_callback(lambda: supervised.send(TERMINATE))
+    with signals.handled_by(supervised.send):
+        code = await supervised.wait()
     raise_if_lost(held)
-    return code if code >= 0 else KILLED_BY - code
+    return code
+
+
+@asynccontextmanager
+async def kept_alive(client: "Client", lease: int, delay_s: float) -> AsyncIterator[None]:
+    """Keeps the lease of a killed holder alive during the block and the lock delay, if the cluster is reachable; then revokes it."""
+    from raftkv.errors import RaftKVError
+
+    adopted = client.adopt_lease(lease, revoke=True)
+    with suppress(RaftKVError):
+        await adopted.open()
+    yield
+    await asyncio.sleep(delay_s)
+    await adopted.close()
 
 
 def raise_if_lost(held: "Held") -> None:
     """Raises click.ClickException if the hold is lost."""
     if held.lost.is_set():
         raise click.ClickException(f"session expired: {held.name} is lost: {held.lost_reason}")
-
-
-class _HeldProgram:
-    """Runs a program and forwards signals to it."""
-
-    def __init__(self, words: Sequence[str], variables: Mapping[str, bytes], grace: float) -> None:
-        self._words = words
-        self._variables = variables
-        self._grace = grace
-        self._at_terminal = _in_foreground()
-        self._process: Process
-        self._kill: asyncio.TimerHandle | None = None
-
-    async def run(self, held: "Held", signals: SignalQueue) -> int:
-        """Returns the exit code, or the negative number of the signal that terminated the program."""
-        self._process = await start_program(self._words, self._variables, process_group=None if self._at_terminal else 0)
-        with signals.handled_by(self._forward):
-            held.lost.add_callback(self._end)
-            try:
-                return await self._process.wait()
-            finally:
-                held.lost.remove_callback(self._end)
-                if self._kill is not None:
-                    self._kill.cancel()
-                    self._signal(signal.SIGKILL)  # remaining processes of its group
-
-    def _forward(self, number: int) -> None:
-        if not (
-            self._at_terminal and number in {signal.SIGINT, signal.SIGQUIT}
-        ):  # the terminal has sent them to the whole process group
-            self._signal(number)
-
-    def _end(self) -> None:
-        self._signal(signal.SIGTERM)
-        self._kill = asyncio.get_running_loop().call_later(self._grace, self._signal, signal.SIGKILL)
-
-    def _signal(self, number: int) -> None:
-        with suppress(ProcessLookupError):
-            if self._at_terminal:
-                self._process.send_signal(number)
-            else:
-                os.killpg(self._process.pid, number)
-
-
-def _in_foreground() -> bool:
-    """Whether this process is in the foreground process group of its terminal."""
-    try:
-        terminal = os.open("/dev/tty", os.O_RDONLY | os.O_CLOEXEC)
-    except OSError:
-        return False
-    try:
-        return os.tcgetpgrp(terminal) == os.getpgrp()
-    except OSError:
-        return False
-    finally:
-        os.close(terminal)
 
 
 def _warn(held: "Held") -> None:

@@ -11,9 +11,10 @@ import click
 
 from raftkv_cli import holding
 from raftkv_cli.cli_context import CliContext, with_cli_context
-from raftkv_cli.parameter_types import DURATION, DURATION_OR_ZERO, Number
+from raftkv_cli.parameter_types import DURATION, DURATION_OR_ZERO, WholeDuration
 from raftkv_cli.program_command import ProgramCommand, program_arguments
 from raftkv_cli.signals import FORWARDED_SIGNALS, STOP_SIGNALS, SignalQueue
+from raftkv_cli.supervisor import Program
 
 if TYPE_CHECKING:
     from raftkv.client import Client
@@ -24,7 +25,7 @@ DISCONNECT_HELP = (
     "Time after the connection of the holder has closed, as when it is killed, until the hold ends.  [default: --ttl]"
 )
 TIMEOUT_HELP = "Maximum wait for another holder, then exit code 75; 0s: do not wait.  [default: no limit]"
-GRACE_HELP = "Time between SIGTERM and SIGKILL for the program when the hold is lost."
+GRACE_HELP = "Time between SIGTERM and SIGKILL when the hold is lost, and for processes that a stopped program leaves behind."
 
 
 @click.command(
@@ -41,7 +42,7 @@ GRACE_HELP = "Time between SIGTERM and SIGKILL for the program when the hold is 
 @click.argument("words", metavar="[PROGRAM [ARGUMENTS]...]", nargs=-1)
 @click.option(
     "--ttl",
-    type=Number(min=1),
+    type=WholeDuration("s", min=1),
     default=10,
     show_default=True,
     help="Seconds after which the lock of a dead holder expires.",
@@ -70,10 +71,10 @@ def lock(
     The program gets ETCD_LOCK_KEY, ETCD_LOCK_REV and the fencing token RAFTKV_LOCK_TOKEN in its environment, and its exit code is
     returned. If the lock is lost, the program is terminated. Without a program, prints the key of the lock once it is acquired.
     """
-    task = _Task([*words, *program_arguments(click.get_current_context())], timeout, grace)
+    task = _Task([*words, *program_arguments(click.get_current_context())], timeout, grace, lock_delay or 0.0)
 
     async def hold(client: "Client") -> int:
-        resource = client.lock(name, ttl=ttl, delay=lock_delay or 0.0, disconnect_grace=disconnect_grace)
+        resource = client.lock(name, ttl=ttl, delay=task.delay, disconnect_grace=disconnect_grace)
         return await _hold(cli, client, resource, task)
 
     _exit(cli.call(hold))
@@ -91,7 +92,13 @@ def lock(
 @click.argument("name")
 @click.argument("proposal", required=False)
 @click.option("-l", "--listen", is_flag=True, help="Print the leader and every change, instead of campaigning.")
-@click.option("--ttl", type=Number(min=1), default=60, show_default=True, help="Seconds after which a dead leader is replaced.")
+@click.option(
+    "--ttl",
+    type=WholeDuration("s", min=1),
+    default=60,
+    show_default=True,
+    help="Seconds after which a dead leader is replaced.",
+)
 @click.option("--disconnect-grace", type=DURATION, help=DISCONNECT_HELP)
 @click.option("--timeout", type=DURATION_OR_ZERO, help=TIMEOUT_HELP)
 @click.option("--grace", type=DURATION, default="5s", show_default=True, help=GRACE_HELP)
@@ -138,6 +145,7 @@ class _Task:
     timeout: float | None
     """Maximum wait for the lock."""
     grace: float
+    delay: float = 0.0
 
 
 async def _hold(cli: CliContext, client: "Client", resource: "Acquirable[holding.AnyHeld]", task: _Task) -> int:
@@ -164,7 +172,8 @@ async def _run_task(cli: CliContext, client: "Client", held: "Held", signals: Si
         "RAFTKV_LOCK_TOKEN": token,
         "RAFTKV_TOKEN": token,  # the name of earlier versions
     }
-    return await holding.run(held, signals, task.program, variables, grace=task.grace)
+    program = Program(task.program, variables, task.grace)
+    return await holding.run(held, signals, program, lambda: holding.kept_alive(client, held.lease, task.delay))
 
 
 async def _listen(cli: CliContext, client: "Client", name: str) -> None:
