@@ -95,17 +95,25 @@ def test_a_node_that_crashes_within_a_callback_logs_no_error() -> None:
     run(scenario())
 
 
-def test_reading_the_clock_advances_it_only_within_a_callback() -> None:
+def test_callbacks_wait_for_the_work_before_them() -> None:
     async def scenario() -> None:
-        time, _ = machine(clock_read_s=0.001)
+        time, _ = machine(step_s=0.25)
+        began: list[float] = []
+        for delay_s in (0.0, 0.125, 0.125, 2.0):
+            time.call_later(delay_s, lambda: began.append(asyncio.get_running_loop().time()))
+        await asyncio.sleep(3)
+        assert began == [0.0, 0.25, 0.5, 2.0]
+
+    run(scenario())
+
+
+def test_a_process_is_preempted_between_some_reads_of_its_clock() -> None:
+    async def scenario() -> None:
+        time, _ = machine(clock_read_s=0.0025)
         looks: list[float] = []
-
-        def work() -> None:
-            looks.extend(time.now() for _ in range(3))
-
-        time.call_soon(work)
+        time.call_soon(lambda: looks.extend(time.now() for _ in range(4)))
         await asyncio.sleep(1)
-        assert looks == [0.001, 0.002, 0.003]
-        assert time.now() < 1.01
+        assert looks == [0.0, 0.005, 0.005, 0.01]
+        assert time.now() == 1.0
 
     run(scenario())

@@ -134,7 +134,7 @@ def test_dask_provides_the_executor_and_its_absence_is_one_line(monkeypatch: pyt
     monkeypatch.setitem(sys.modules, "distributed", None)
     result = CliRunner().invoke(sim, ["--seeds", "1..3", "--executor", "dask://scheduler:8786"])
     assert result.exit_code == 2
-    assert "pip install 'raftkv[dask]'" in result.output
+    assert "pip install distributed" in result.output
 
 
 def test_a_simulation_does_not_change_the_clock_of_other_threads() -> None:

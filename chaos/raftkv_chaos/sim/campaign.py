@@ -42,7 +42,7 @@ def _dask(address: str) -> Any:
     try:
         distributed: Any = importlib.import_module("distributed")
     except ImportError as error:
-        raise ExecutorError(f"dask://{address} needs the package distributed: pip install 'raftkv[dask]'") from error
+        raise ExecutorError(f"dask://{address} needs the package distributed: pip install distributed") from error
     return distributed.Client(f"tcp://{address}", timeout=CONNECT_TIMEOUT_S).get_executor()
 
 

@@ -74,20 +74,16 @@ class SimCluster:
         self.recovery_s = 0.0
         """The duration of the slowest recovery after the end of the faults."""
         self._tasks: set[asyncio.Task[None]] = set()
-        sockets = self._connect() if setup.connected else None
-        self.volumes = Volumes(self, sockets, setup.nodes)
+        self.sockets = Sockets(loop, self.network, random.Random(rng.getrandbits(64)), setup.window_bytes)
+        if setup.connected:
+            assert isinstance(loop, VirtualLoop), "nothing else simulates connections"
+            self.network.connections = loop.connector = self.sockets
+        self.volumes = Volumes(self, self.sockets if setup.connected else None, setup.nodes)
         self.invariants.lost = self.volumes.lost
         """Shared: it changes with each lost volume."""
         self._form(range(1, setup.nodes + 1))
         for number in list(self.machines):
             self.start(number)
-
-    def _connect(self) -> Sockets:
-        """Makes nodes use simulated TCP connections."""
-        assert isinstance(self._loop, VirtualLoop), "nothing else simulates connections"
-        sockets = Sockets(self._loop, self.network, random.Random(self._rng.getrandbits(64)))
-        self.network.connections = self._loop.connector = sockets
-        return sockets
 
     def _form(self, numbers: Iterable[int]) -> None:
         members = [_member(number) for number in numbers]
@@ -181,6 +177,7 @@ class SimCluster:
         if not machine.joined and not self._join(machine):
             self.later(RESTART_S, self.start, number)
             return
+        self.sockets.start(number)
         try:
             machine.start(self.environment)
         except StorageError as error:
@@ -198,6 +195,7 @@ class SimCluster:
         machine = self.machines[number]
         if machine.up:
             machine.end(self.network, power=power, graceful=graceful)
+            self.sockets.end(number, power=power)
 
     def is_corrupted(self, number: int) -> bool:
         """Returns whether stored data of this machine was corrupted."""
@@ -384,7 +382,7 @@ class SimCluster:
         while True:
             await asyncio.sleep(self._rng.uniform(0.05, 0.3))
             machine = self.leader() or (self._rng.choice(self.running()) if self.running() else None)
-            if machine is None or machine.instance is None or machine.instance.time.held is not None:
+            if machine is None or machine.instance is None or machine.instance.time.paused:
                 continue
             try:
                 async with asyncio.timeout(2.0):

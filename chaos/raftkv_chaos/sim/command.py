@@ -19,6 +19,7 @@ from raftkv_chaos.sim.knobs import DURATION_S, STORE, WORKLOADS
 from raftkv_chaos.sim.report import CASE, write_report
 from raftkv_chaos.sim.run import OK, UNKNOWN, VIOLATION, VOID, SeedResult
 from raftkv_chaos.sim.shrinking import Shrinker
+from raftkv_cli.parameter_types import Seconds
 
 NO_RESULT = 2
 """The exit code for runs that prove nothing."""
@@ -89,7 +90,7 @@ class Kinds(click.ParamType[tuple[str, ...]]):
 @click.option(
     "--time",
     "duration_s",
-    type=click.FloatRange(1, 3600),
+    type=Seconds(1, 3600),
     default=DURATION_S,
     show_default=True,
     help="Virtual seconds under faults.",
@@ -109,6 +110,7 @@ class Kinds(click.ParamType[tuple[str, ...]]):
 )
 @click.option("--shrink/--no-shrink", default=True, show_default=True, help="Reduce failing cases.")
 @click.option("--failures", type=click.IntRange(min=1), default=5, show_default=True, help="Stop after this many failures.")
+@click.option("--traces", is_flag=True, help="Print `trace SEED CHECKSUM` for each seed, to compare builds or machines.")
 def sim(  # noqa: PLR0917  (click passes them by name)
     seeds: range,
     jobs: int,
@@ -122,6 +124,7 @@ def sim(  # noqa: PLR0917  (click passes them by name)
     *,
     shrink: bool,
     failures: int,
+    traces: bool,
 ) -> None:
     """Run raftkv in a deterministic simulator under virtual time, with faults from each seed.
 
@@ -145,6 +148,8 @@ def sim(  # noqa: PLR0917  (click passes them by name)
     with closing(results), nullcontext() if pool is None else pool:
         for case, result in results:
             progress.count(result)
+            if traces:
+                click.echo(f"trace {case.seed} {result.trace}")
             if result.verdict == VIOLATION:
                 click.echo(str(result)[:MAX_LINE_LENGTH])
                 failing.append((case, result))

@@ -25,6 +25,9 @@ from raftkv_chaos.sim.machine_time import MachineTime
 
 T = TypeVar("T")
 
+MAX_BACKGROUND_S = 2.0
+"""The longest duration of a defragmentation, which has a thread of its own."""
+
 _HARD_STATE, _LOG_START = b"hard_state", b"log_start"
 _TERM = slice(4, 12)
 """The position of the term in a row of the table LOG (raftkv.server.storage.log)."""
@@ -73,6 +76,21 @@ class DurableLog:
         return index <= self.start or self.terms.get(index) == term
 
 
+class _CountedView(MemoryView):
+    """A view that reports each row of a scan."""
+
+    on_row: Callable[[], None]
+
+    def scan(
+        self, table: Table, first: bytes = b"", end: bytes | None = None, *, reverse: bool = False
+    ) -> Iterator[tuple[bytes, bytes]]:
+        return map(self._count, super().scan(table, first, end, reverse=reverse))
+
+    def _count(self, row: tuple[bytes, bytes]) -> tuple[bytes, bytes]:
+        self.on_row()
+        return row
+
+
 class SimEngine(MemoryEngine):
     """The storage engine of a simulated node."""
 
@@ -80,6 +98,8 @@ class SimEngine(MemoryEngine):
         super().__init__()
         self.at: Callable[[str], None] = no_failpoint
         """Called at each failpoint; may raise PowerLossError."""
+        self.on_row: Callable[[], None] | None = None
+        """Called for each row that is scanned in a view, as sliced work does."""
         self.full = False
         self.torn = False
         """Power is lost during the next write."""
@@ -102,12 +122,22 @@ class SimEngine(MemoryEngine):
             for damaged, key in self.unreadable:
                 if damaged is table and key >= first and (end is None or key < end):
                     raise StorageError(f"checksum mismatch in {table.name}")
-        return super().scan(table, first, end, reverse=reverse)
+        on_row, self.on_row = self.on_row, None  # a long scan has a view of its own
+        try:
+            return super().scan(table, first, end, reverse=reverse)
+        finally:
+            self.on_row = on_row
 
     def view(self) -> MemoryView:
         if self.unreadable:
             raise StorageError("checksum mismatch")
-        return super().view()
+        if self.on_row is None:
+            return super().view()
+        self._check_open()
+        view = _CountedView(dict(self._tables))
+        view.on_row = self.on_row
+        self._views.add(view)
+        return view
 
     # --- writing ---------------------------------------------------------------------------------------------------
 
@@ -213,7 +243,7 @@ class SimStorage:
         self._latency_s = latency_s
         self._jobs: deque[tuple[Callable[[], Any], Callable[[Any], None]]] = deque()
         self._stopped = False
-        self._in_job = False
+        self.in_job = False
         self.delay_s = 0.0
         """Additional latency, as a fault."""
         self.hung = False
@@ -228,7 +258,7 @@ class SimStorage:
             self._work()
 
     def submit_background(self, job: Callable[[], T], done: Callable[[T | BaseException], None]) -> None:
-        self.submit(job, done)
+        self._time.call_later(MAX_BACKGROUND_S * self._rng.random(), lambda: done(result_or_exception(job)))
 
     def full(self) -> bool:
         return len(self._jobs) >= DEFAULT_LIMIT
@@ -239,7 +269,7 @@ class SimStorage:
     def kill(self, *, finish: int = 0) -> None:
         """Stops the thread. The disk still completes the first `finish` waiting jobs, without notifying the node."""
         self._stopped = True
-        if not self._in_job:
+        if not self.in_job:
             for job, _ in list(self._jobs)[:finish]:
                 result_or_exception(job)
         self._jobs.clear()
@@ -252,12 +282,12 @@ class SimStorage:
         if self._stopped or self.hung:
             return
         job, done = self._jobs[0]
-        self._in_job = True
+        self.in_job = True
         result = result_or_exception(job)
-        self._in_job = False
+        self.in_job = False
         if not self._jobs:  # the node was stopped during the job
             return
         self._jobs.popleft()
-        self._time.call_soon(done, result)
         if self._jobs:
             self._work()
+        self._time.deliver(done, result)

@@ -4,13 +4,14 @@ They are chosen so that rare events are frequent: a log that is compacted after 
 that receives one entry at a time always lags. Such settings find more bugs than lost packets do.
 """
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from random import Random
 
 from raftkv.server.raft.config import Config
 from raftkv_chaos.faults import LEADER, FrozenMachine, LostVolume, MemberChange
 from raftkv_chaos.schedule import KINDS, Schedule, draw_schedule
+from raftkv_chaos.sim.thresholds import draw_thresholds
 
 DURATION_S = 20.0
 
@@ -45,7 +46,7 @@ class Knobs:
     checkpoint_interval_s: float = 300.0
     disk_latency_s: float = 0.002
     clock_read_s: float = 0.0
-    """The virtual duration of one read of the clock. Above 0, long work is sliced."""
+    """The mean duration of a read of the clock. Above 0, the process is preempted in the middle of its turns."""
 
     @property
     def election_timeout_s(self) -> float:
@@ -131,6 +132,10 @@ class Setup:
     """Whether nodes use simulated TCP. Frozen machines and lost volumes need it. Otherwise the network handles each message by
     itself, and can repeat and reorder them.
     """
+    window_bytes: int
+    """The size of a socket's buffer."""
+    thresholds: Mapping[str, int]
+    """The server's thresholds that are lowered, on all nodes."""
 
     @property
     def clients(self) -> int:
@@ -170,6 +175,8 @@ def draw_setup(
         training_traffic=training_traffic,
         schedule=schedule,
         connected=connected,
+        window_bytes=rng.choice((1024, 8192, 256 * 1024)),
+        thresholds=draw_thresholds(seed),
     )
 
 
@@ -214,7 +221,7 @@ def _draw_knobs(rng: Random, tick_s: float, election_ticks: int) -> Knobs:
         fragment_bytes=rarely(2 * 1024 * 1024, 64, 200),
         checkpoint_interval_s=float(rarely(300, 1)),
         disk_latency_s=rng.choice((0.0005, 0.002, 0.02)),
-        clock_read_s=rng.choice((0.0, 0.0005, 0.002)),
+        clock_read_s=rng.choice((0.0, 0.0001, 0.0003)),
     )
 
 

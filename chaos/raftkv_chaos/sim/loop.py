@@ -6,8 +6,10 @@ signals, and sockets are simulated. If all tasks wait and no timer is set, it ra
 
 import asyncio
 import selectors
+from collections import deque
 from collections.abc import Callable, Coroutine
-from heapq import heappop
+from contextvars import Context, copy_context
+from heapq import heappop, heappush
 from typing import Any, Protocol, TypeVar
 
 T = TypeVar("T")
@@ -51,18 +53,60 @@ class _NoSelector(selectors.BaseSelector):
         return self._keys
 
 
+class Timer(float):
+    """A callback, like asyncio.TimerHandle. It is the time at which it is due, so the heap compares timers without Python code."""
+
+    __slots__ = ("args", "callback", "context")
+
+    callback: Callable[..., object] | None
+    args: tuple[Any, ...]
+    context: Context
+
+    def __bool__(self) -> bool:
+        return True
+
+    def when(self) -> float:
+        return float(self)
+
+    def cancel(self) -> None:
+        self.callback, self.args = None, ()
+
+    def cancelled(self) -> bool:
+        return self.callback is None
+
+
 class VirtualLoop(asyncio.SelectorEventLoop):
     """The event loop. `time()` starts at 0."""
 
     connector: Connector
     """Must be set before a node opens connections."""
+    _stopping: bool
 
     def __init__(self) -> None:
         self._virtual = _NoSelector()
+        self._due: deque[Timer] = deque()
+        self._timers: list[Timer] = []
         super().__init__(self._virtual)
 
     def time(self) -> float:
         return self._virtual.elapsed
+
+    def call_soon(self, callback: Callable[..., object], *args: Any, context: Context | None = None) -> Any:  # type: ignore[override] # untyped arguments
+        timer = Timer()
+        timer.callback, timer.args, timer.context = callback, args, copy_context() if context is None else context
+        self._due.append(timer)
+        return timer
+
+    call_soon_threadsafe = call_soon  # type: ignore[assignment] # as above
+
+    def call_at(self, when: float, callback: Callable[..., object], *args: Any, context: Context | None = None) -> Any:  # type: ignore[override] # as above
+        timer = Timer(when)
+        timer.callback, timer.args, timer.context = callback, args, copy_context() if context is None else context
+        heappush(self._timers, timer)
+        return timer
+
+    def call_later(self, delay: float, callback: Callable[..., object], *args: Any, context: Context | None = None) -> Any:  # type: ignore[override] # as above
+        return self.call_at(self._virtual.elapsed + delay, callback, *args, context=context)
 
     async def create_connection(  # type: ignore[override] # the part of it that nodes use
         self, make: Callable[[], asyncio.Protocol], host: str, _port: int, **_options: Any
@@ -74,29 +118,30 @@ class VirtualLoop(asyncio.SelectorEventLoop):
     ) -> Any:
         return self.connector.serve(accept)
 
-    def _run_once(self) -> None:
-        """Like the base class, without the handling of sockets, which would take a fifth of the time."""
-        loop: Any = self  # the type stubs lack the private attributes
-        ready, scheduled, virtual = loop._ready, loop._scheduled, self._virtual
-        if not ready:
-            while scheduled and scheduled[0]._cancelled:
-                loop._timer_cancelled_count -= 1
-                heappop(scheduled)._scheduled = False
-            if scheduled:
-                virtual.elapsed = max(virtual.elapsed, scheduled[0].when())
-            elif not loop._stopping:
-                raise DeadlockError("all tasks wait, and no timer is set")
-        while scheduled and scheduled[0].when() <= virtual.elapsed:
-            handle = heappop(scheduled)
-            handle._scheduled = False
-            if handle._cancelled:
-                loop._timer_cancelled_count -= 1
-            else:
-                ready.append(handle)
-        for _ in range(len(ready)):
-            handle = ready.popleft()
-            if not handle._cancelled:
-                handle._run()
+    def _run_once(self) -> None:  # noqa: C901 (the innermost loop of the simulator)
+        """Runs iterations like the base class until the loop stops, without the handling of sockets and of debugging."""
+        due, timers, virtual = self._due, self._timers, self._virtual
+        while True:
+            if not due:
+                while timers and timers[0].callback is None:
+                    heappop(timers)
+                if timers:
+                    virtual.elapsed = max(virtual.elapsed, timers[0].real)
+                elif not self._stopping:
+                    raise DeadlockError("all tasks wait, and no timer is set")
+            while timers and timers[0] <= virtual.elapsed:
+                due.append(heappop(timers))
+            for _ in range(len(due)):
+                timer = due.popleft()
+                try:
+                    if timer.callback is not None:
+                        timer.context.run(timer.callback, *timer.args)
+                except (SystemExit, KeyboardInterrupt):
+                    raise
+                except BaseException as error:  # noqa: BLE001 (as asyncio does)
+                    self.call_exception_handler({"message": f"Exception in callback {timer.callback}", "exception": error})
+            if self._stopping:
+                return
 
 
 class LoopClock:

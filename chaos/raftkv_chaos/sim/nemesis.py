@@ -143,7 +143,7 @@ class SimNemesis:
     def _pause(self, fault: Pause) -> Callable[[], None] | None:
         def pause(number: int) -> None:
             instance = self._cluster.machines[number].instance
-            if instance is not None and instance.time.held is None:
+            if instance is not None and not instance.time.paused:
                 self._cluster.later(fault.for_s, instance.time.pause())
 
         if fault.point:

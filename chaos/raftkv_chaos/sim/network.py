@@ -65,10 +65,6 @@ class Connections(Protocol):
         """Connects a node that starts."""
         ...
 
-    def end(self, number: int, *, power: bool) -> None:
-        """Disconnects a node that stops."""
-        ...
-
 
 class SimNetwork:
     """All links. Nodes have member ids; faults refer to machine numbers."""
@@ -105,9 +101,6 @@ class SimNetwork:
 
     def leave(self, member_id: int, *, notify_peers: bool) -> None:
         """Disconnects a node that stops. With `notify_peers`, its peers see the connections close."""
-        if self.connections is not None:
-            self.connections.end(self.numbers[member_id], power=not notify_peers)
-            return
         self._nodes.pop(member_id, None)
         for node in self._nodes.values() if notify_peers else ():
             if (self.numbers[member_id], node.number) not in self._cuts:
@@ -248,7 +241,7 @@ class SimNetwork:
             return
         self.trace = zlib.crc32(frame, zlib.crc32(_TRACE_HEADER.pack(self._loop.time(), *link), self.trace))
         self.delivered += 1
-        node.time.call_soon(self._deliver, node, frame)
+        node.time.deliver(self._deliver, node, frame)
 
     def _deliver(self, node: ConnectedNode, frame: bytes) -> None:
         message = decode(frame)

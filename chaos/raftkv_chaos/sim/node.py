@@ -24,22 +24,18 @@ from raftkv.server.replica.leader.quorum_coordinator import QuorumCoordinator
 from raftkv.server.replica.pending_quorum_calls import PendingQuorumCalls
 from raftkv.server.replica.publish import publish
 from raftkv.server.replica.replica import Replica
+from raftkv.server.rpc.auth import LogIssuer
+from raftkv.server.rpc.authentication import Authentication
 from raftkv.server.rpc.authorizer import Authorizer
-from raftkv.server.rpc.election import ElectionService
-from raftkv.server.rpc.interceptors import with_interceptors
-from raftkv.server.rpc.job_steps import JobStepsService
-from raftkv.server.rpc.kv import KVService, Limits
-from raftkv.server.rpc.lease import LeaseService
-from raftkv.server.rpc.lighthouse import LighthouseService
-from raftkv.server.rpc.lock import LockService
-from raftkv.server.rpc.loopback import LoopbackClient
+from raftkv.server.rpc.health import HealthService
+from raftkv.server.rpc.kv import Limits
 from raftkv.server.rpc.method import RpcMethod
 from raftkv.server.rpc.quota_limiter import QuotaLimiter
-from raftkv.server.rpc.quotas import QuotasService
-from raftkv.server.rpc.rendezvous import RendezvousService
-from raftkv.server.rpc.watch import WatchService, WatchSettings
+from raftkv.server.rpc.services import services
+from raftkv.server.rpc.watch import WatchSettings
 from raftkv.server.state.auth.tokens import SimpleTokenProvider
 from raftkv.server.state.machine import StateMachine
+from raftkv.server.state.mvcc import sliced_work
 from raftkv.server.state.mvcc.sliced_work import finish
 from raftkv.server.storage.log import LogStore
 from raftkv.server.storage.overlay import Overlay
@@ -47,6 +43,7 @@ from raftkv_chaos.sim.disk import SimEngine, SimStorage, no_failpoint
 from raftkv_chaos.sim.knobs import Knobs
 from raftkv_chaos.sim.machine_time import MachineTime, PowerLossError
 from raftkv_chaos.sim.network import SimNetwork
+from raftkv_chaos.sim.passwords import SimPasswords
 from raftkv_chaos.sim.sockets import CURRENT_HOST, Host
 from raftkv_chaos.sim.violation import ViolationError
 
@@ -55,6 +52,10 @@ T = TypeVar("T")
 CLUSTER_ID = 77
 ALL_WRITES = 1 << 30
 CANCEL_INTERVAL_S = 0.001
+STEP_S = 0.00003
+"""The least duration of a callback."""
+SLICE_S = 0.001
+"""The duration of a slice of rows, as on a real node: with a lowered threshold, one row stands for many."""
 MAX_UPTIME_S = 1e5
 WALL_CLOCK_ERRORS_S = (0.0, 3.0, 3600.0)
 """The initial errors of wall clocks, in seconds."""
@@ -125,7 +126,7 @@ class Environment:
         self.training = training
         self.cluster_id = CLUSTER_ID
         self.ahead_s = 0.0
-        """The largest lead of any clock over virtual time, caused by the duration of clock reads."""
+        """The largest lead of any clock over virtual time, caused by the duration of work."""
 
 
 class NodeInstance:
@@ -141,9 +142,10 @@ class NodeInstance:
         self.stopped = False
         loop = environment.loop
         uptime_s = rng.uniform(0.0, MAX_UPTIME_S)
-        self.time = MachineTime(loop, on_step=self._on_step, clock_read_s=knobs.clock_read_s, uptime_s=uptime_s)
+        self.time = MachineTime(loop, on_step=self._on_step, step_s=STEP_S, clock_read_s=knobs.clock_read_s, uptime_s=uptime_s)
         self.storage = SimStorage(loop, self.time, random.Random(rng.getrandbits(64)), knobs.disk_latency_s)
         self.tasks = ProcessTasks(loop, Host(self.number, self.time), self._on_failure)
+        self.time.create_task = self.tasks.create_task
         self.on_stop: list[Callable[[], None]] = []
         """Called when the process stops, by clients that wait for a response."""
         overlay = Overlay(self.engine)
@@ -177,14 +179,15 @@ class NodeInstance:
             self.time,  # type: ignore[arg-type] # as above
             LeaseSettings(election_timeout_s=knobs.election_timeout_s, checkpoint_interval_s=knobs.checkpoint_interval_s),
         )
-        self.training = _TrainingServices(self.replica, self.time) if environment.training else None
+        self.training = _TrainingServices(self.replica, self.time)
         self.methods = _methods(self.replica, self.engine, self.time, knobs, replica_rng, training=self.training)
 
     def start(self) -> None:
         """Starts the replica and its tasks."""
         self.engine.at = self.on_failpoint
+        self.engine.on_row = self._on_row
         self.primary_lessor.start()
-        if self.training is not None:
+        if self._environment.training:
             self.training.start()
         self.replica.start(self._environment.network.join(self.member_id, self))
         self.tasks.create_task(publish(self.replica, f"n{self.number}", [f"http://n{self.number}:2379"]))
@@ -195,6 +198,7 @@ class NodeInstance:
             return
         self.stopped = True
         self.engine.at = no_failpoint
+        self._environment.ahead_s = max(self._environment.ahead_s, self.time.most_spent_s, self.time.spent_s)
         self.time.kill()
         self.storage.kill(finish=finish)
         self.primary_lessor.stop()
@@ -214,9 +218,12 @@ class NodeInstance:
         """Called before a message is sent."""
         self._environment.sent(message, self)
 
+    def _on_row(self) -> None:
+        if not self.storage.in_job:
+            self.time.spent_s += SLICE_S / sliced_work.SLICE_ROWS
+
     def _on_step(self) -> None:
         if not self.stopped:
-            self._environment.ahead_s = max(self._environment.ahead_s, self.time.spent_s)
             self._environment.on_step(self)
 
     def _on_replica_failure(self, failed: "asyncio.Future[None]") -> None:
@@ -267,9 +274,9 @@ def _methods(
     knobs: Knobs,
     rng: random.Random,
     *,
-    training: _TrainingServices | None,
+    training: _TrainingServices,
 ) -> dict[str, RpcMethod]:
-    """Returns the gRPC services that simulated clients use, with the interceptors of real nodes (raftkv.server.rpc.services)."""
+    """Returns all gRPC methods of a real node, by path."""
     tokens = SimpleTokenProvider(time.now, 300.0)
     replica.machine.auth.tokens = tokens
     authorizer = Authorizer(replica, tokens)
@@ -279,26 +286,18 @@ def _methods(
         fragment_bytes=knobs.fragment_bytes,
         election_timeout_s=knobs.election_timeout_s,
     )
-    by_path: dict[str, RpcMethod] = {}
-    loopback = LoopbackClient(replica, authorizer, by_path)
-    services: list[Any] = [
-        KVService(replica, quota, Limits(), authorizer),
-        LockService(loopback),
-        ElectionService(loopback),
-        WatchService(replica, watch),
-        LeaseService(replica, quota, authorizer, election_timeout_s=knobs.election_timeout_s, rng=rng),
-    ]
-    if training is not None:
-        services += [
-            RendezvousService(replica, quota, authorizer, election_timeout_s=knobs.election_timeout_s),
-            JobStepsService(replica, authorizer),
-            LighthouseService(training.pending_calls, authorizer),
-            QuotasService(replica, QuotaLimiter(replica.machine.quotas, time.now), authorizer),
-        ]
-    for service in services:
-        for method in service.methods():
-            by_path[method.path] = with_interceptors(method, replica, authorizer)
-    return by_path
+    methods = services(
+        replica,
+        HealthService(),
+        quota,
+        Limits(),
+        authentication=Authentication(authorizer, SimPasswords(), LogIssuer(replica)),
+        watch=watch,
+        quota_limiter=QuotaLimiter(replica.machine.quotas, time.now),
+        lighthouse=training.pending_calls,
+        rng=rng,
+    )
+    return {method.path: method for method in methods}
 
 
 def _ignore() -> None:
@@ -365,8 +364,7 @@ class SimMachine:
             return
         if graceful:
             instance.primary_lessor.stop()
-            if instance.training is not None:
-                instance.training.stop()
+            instance.training.stop()
             instance.replica.stop()
         instance.kill(finish=ALL_WRITES if graceful else self.rng.randrange(2))
         network.leave(self.member_id, notify_peers=not power)

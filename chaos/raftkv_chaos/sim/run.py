@@ -43,8 +43,10 @@ from raftkv_chaos.sim.knobs import DURATION_S, STORE, Setup, TrainingTraffic, dr
 from raftkv_chaos.sim.logs import without_logs
 from raftkv_chaos.sim.loop import VirtualLoop
 from raftkv_chaos.sim.nemesis import SimNemesis
+from raftkv_chaos.sim.passwords import seeded_secrets
 from raftkv_chaos.sim.python_time import simulated_time
 from raftkv_chaos.sim.recorder import SimRecorder
+from raftkv_chaos.sim.thresholds import lowered
 from raftkv_chaos.sim.training import TenantRows, drill, judge_training, make_clients, tenant_rows
 from raftkv_chaos.sim.translation import CommittedLogReader
 from raftkv_chaos.sim.violation import Violation, ViolationError
@@ -121,15 +123,15 @@ def run_seed(
         setup = replace(setup, schedule=schedule, connected=setup.connected or needs_connections(schedule))
     run = _Run(seed, setup, clients)
     loop = VirtualLoop()
-    with (
-        _one_at_a_time,
-        without_logs(),
-        _without_garbage_collection(),
-        simulated_time(loop),
-        asyncio.Runner(loop_factory=lambda: loop) as runner,
-    ):
-        runner.run(run.simulate())
-    return run.result(keep=keep, checkers=checkers)
+    with _one_at_a_time, without_logs(), _without_garbage_collection():
+        with (
+            lowered(setup.thresholds),
+            seeded_secrets(seed),
+            simulated_time(loop),
+            asyncio.Runner(loop_factory=lambda: loop) as runner,
+        ):
+            runner.run(run.simulate())
+        return run.result(keep=keep, checkers=checkers)
 
 
 @contextmanager
@@ -333,7 +335,7 @@ class _Run:
     def _trace(self) -> str:
         history = zlib.crc32(repr(self._recorder.events).encode())
         committed = self._cluster.invariants.committed
-        log = zlib.crc32(repr([committed[index] for index in sorted(committed)]).encode())
+        log = zlib.crc32(b"".join(b"%d %d %b" % (index, entry.term, entry.data) for index, entry in sorted(committed.items())))
         return f"{self._cluster.network.trace:08x}{history:08x}{log:08x}"
 
     def _counts(self) -> dict[str, int]:

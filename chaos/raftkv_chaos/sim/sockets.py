@@ -6,6 +6,9 @@
 The event loop forwards `create_connection` and `create_server` to this module, so the code above is that of real nodes. A paused
 machine accepts connections but does not read. Data on a cut or clogged link is retransmitted, as with TCP. The socket options
 decide how long an end tolerates silence.
+
+Buffers are finite: an end sends at most a window of data that the other process has not read. The rest waits in the transport, which
+pauses its protocol. As on Linux, TCP_USER_TIMEOUT also ends a connection whose window stays closed (tcp(7)).
 """
 
 import asyncio
@@ -13,7 +16,7 @@ import errno
 import random
 import socket
 from collections import deque
-from collections.abc import AsyncIterator, Callable, Iterable, Mapping
+from collections.abc import AsyncIterator, Callable, Collection, Iterable, Mapping
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from typing import Any
@@ -89,6 +92,15 @@ class ConnectionEnd(asyncio.Transport):
         self._closing = False
         self._waiting: deque[bytes | None] = deque()
         """Data to send; None closes the connection."""
+        self._waiting_bytes = 0
+        self._window = sockets.window_bytes
+        """The number of bytes that the other end has room for."""
+        self._received: list[bytes] = []
+        """Data that the process has not read."""
+        self._at_end = False
+        """Whether the other end has closed after that data."""
+        self._reading = True
+        self._writing = True
         self._unacknowledged = False
         self._silent_since: float | None = None
         self._half_open_s = 0.0
@@ -109,19 +121,25 @@ class ConnectionEnd(asyncio.Transport):
     def write(self, data: bytes | bytearray | memoryview) -> None:
         if not self._closing and self.known:
             self._waiting.append(bytes(data))
+            self._waiting_bytes += len(data)
             self._send()
+            if self._writing and self._waiting_bytes > self._sockets.window_bytes:
+                self._writing = False
+                self._protocol.pause_writing()
 
     def get_write_buffer_size(self) -> int:
-        return sum(len(data) for data in self._waiting if data is not None)
+        return self._waiting_bytes if self._waiting else 0
 
     def is_closing(self) -> bool:
         return self._closing or not self.known
 
     def pause_reading(self) -> None:
-        """No-op: the simulator does not limit memory."""
+        self._reading = False
 
     def resume_reading(self) -> None:
-        """No-op."""
+        if not self._reading:
+            self._reading = True
+            self.notify(self._read)
 
     def close(self) -> None:
         if not self.is_closing():
@@ -158,13 +176,40 @@ class ConnectionEnd(asyncio.Transport):
         """Sends the waiting data if the link is up."""
         sockets, source = self._sockets, self.host.number
         while self._waiting and self.known and sockets.passes(source, self._target):
-            data = self._waiting.popleft()
+            if self._waiting[0] is not None and not self._window:
+                break
+            data = self._take()
             self._unacknowledged = self._unacknowledged or not sockets.passes(self._target, source)
             arrival = max(sockets.arrival((source, self._target)), self._last_arrival + ORDER_GAP_S)
             self._last_arrival = arrival
             sockets.loop.call_at(arrival, self.other._arrive, data)
             if data is None:
                 self.known = False
+        if not self._writing and not self._waiting:
+            self.notify(self._resume_writing)
+
+    def _take(self) -> bytes | None:
+        """Returns as much of the next write as the window allows."""
+        data = self._waiting.popleft()
+        if data is not None:
+            if len(data) > self._window:
+                self._waiting.appendleft(data[self._window :])
+                data = data[: self._window]
+            self._window -= len(data)
+            self._waiting_bytes -= len(data)
+        return data
+
+    def _resume_writing(self) -> None:
+        if not self._writing and not self._waiting and not self.is_closing():
+            self._writing = True
+            self._protocol.resume_writing()
+
+    def _open_window(self, size: int) -> None:
+        if not self._window:
+            self._silent_since = None
+        self._window += size
+        if self._waiting:
+            self._send()
 
     def _arrive(self, data: bytes | None) -> None:
         if not self.known:
@@ -173,15 +218,24 @@ class ConnectionEnd(asyncio.Transport):
                     self._sockets.latency_s(), self.other.lose, ConnectionResetError(errno.ECONNRESET, "reset")
                 )
         elif data is None:
-            self.lose(None)
+            self._at_end = True
+            self.host.time.deliver(self._read)
         else:
             self._sockets.network.arrived((self._target, self.host.number), data)
-            if not self._closing:
-                self.notify(self._read, data)
+            self._received.append(data)
+            if len(self._received) == 1:
+                self.host.time.deliver(self._read)
 
-    def _read(self, data: bytes) -> None:
-        if not self.is_closing():
-            self._protocol.data_received(data)
+    def _read(self) -> None:
+        if not self._reading:
+            return
+        data, self._received = b"".join(self._received), []
+        if data:
+            self.other._open_window(len(data))
+            if not self.is_closing():
+                self._protocol.data_received(data)
+        if self._at_end:
+            self.lose(None)
 
     def _check_timeouts(self) -> None:
         """Retransmits, or ends the connection after too long a silence."""
@@ -189,7 +243,12 @@ class ConnectionEnd(asyncio.Transport):
         if not self.known:
             return
         sockets.loop.call_later(RETRANSMIT_S, self._check_timeouts)
-        if sockets.passes(self.host.number, self._target) and sockets.passes(self._target, self.host.number):
+        linked = sockets.passes(self.host.number, self._target) and sockets.passes(self._target, self.host.number)
+        blocked = bool(self._waiting) and not self._window
+        if linked and blocked and not self.other.known:  # the response to a window probe
+            self.lose(ConnectionResetError(errno.ECONNRESET, "reset"))
+            return
+        if linked and not blocked:
             self._silent_since, self._unacknowledged = None, False
             self._send()
             self._half_open_s += 0.0 if self.other.known else RETRANSMIT_S
@@ -231,6 +290,7 @@ class Sockets:
     loop: asyncio.AbstractEventLoop
     network: SimNetwork
     rng: random.Random
+    window_bytes: int = 256 * 1024
     _listeners: dict[int, Listener] = field(default_factory=dict)
     _ends: list[ConnectionEnd] = field(default_factory=list)
     _powered_off: set[int] = field(default_factory=set)
@@ -246,14 +306,19 @@ class Sockets:
         listener = self._listeners.get(number)
         if listener is None or listener.host.time.dead:
             raise ConnectionRefusedError(errno.ECONNREFUSED, "connection refused")
-        ours, theirs = ConnectionEnd(self, host, number), ConnectionEnd(self, listener.host, host.number)
+        protocol = make_protocol()
+        return self.establish(host, protocol, listener.host, listener.accept()), protocol
+
+    def establish(self, host: Host, protocol: asyncio.Protocol, server: Host, accepted: asyncio.Protocol) -> ConnectionEnd:
+        """Connects two protocols. Returns the end on `host`."""
+        ours, theirs = ConnectionEnd(self, host, server.number), ConnectionEnd(self, server, host.number)
         ours.other, theirs.other = theirs, ours
         self._ends = [end for end in self._ends if end.known] + [ours, theirs]
-        for end, protocol in ((ours, make_protocol()), (theirs, listener.accept())):
-            end.open(protocol)
-        theirs.notify(theirs._protocol.connection_made, theirs)
-        ours._protocol.connection_made(ours)
-        return ours, ours._protocol
+        ours.open(protocol)
+        theirs.open(accepted)
+        theirs.notify(accepted.connection_made, theirs)
+        protocol.connection_made(ours)
+        return ours
 
     def serve(self, accept: Callable[[], asyncio.Protocol]) -> Listener:
         """Like `loop.create_server`."""
@@ -273,9 +338,8 @@ class Sockets:
 
     def join(self, member_id: int, node: ConnectedNode) -> "SocketTransport":
         """Starts a node and its peer listener."""
-        self.start(node.number)
         peers = SocketTransport(member_id, node)
-        self.listen(Host(node.number, node.time), lambda: InboundConnection(peers))
+        self.listen(Host(node.number, node.time), lambda: InboundConnection(peers.tcp))
         return peers
 
     def start(self, number: int) -> None:
@@ -308,12 +372,12 @@ class Sockets:
         return self.loop.time() + self.latency_s() + self.network.extra_delay_s(link, RETRANSMIT_S)
 
 
-class SocketTransport(TcpTransport):
+class SocketTransport:
     """A node's real peer transport, with the simulator's hooks."""
 
     def __init__(self, member_id: int, node: ConnectedNode) -> None:
-        super().__init__(LocalNode(node.replica.settings.cluster_id, member_id, __version__), node.tasks)
-        self.receiver = node.replica
+        self.tcp = TcpTransport(LocalNode(node.replica.settings.cluster_id, member_id, __version__), node.tasks)
+        self.tcp.receiver = node.replica
         self._node = node
 
     def send(self, messages: Iterable[PeerMessage]) -> None:
@@ -322,12 +386,15 @@ class SocketTransport(TcpTransport):
         for message in messages:
             if not isinstance(message, RPC_MESSAGES):
                 node.on_send(message)
-        super().send(messages)
+        self.tcp.send(messages)
 
     async def send_snapshot(self, message: InstallSnapshot, frames: AsyncIterator[bytes]) -> None:
         self._node.on_failpoint("raftBeforeSaveSnap")
-        await super().send_snapshot(message, frames)
+        await self.tcp.send_snapshot(message, frames)
 
     def set_members(self, addresses: Mapping[int, str]) -> None:
         self._node.on_failpoint("beforeApplyOneConfChange")
-        super().set_members(addresses)
+        self.tcp.set_members(addresses)
+
+    def set_removed(self, node_ids: Collection[int]) -> None:
+        self.tcp.set_removed(node_ids)

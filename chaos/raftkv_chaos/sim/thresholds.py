@@ -1,0 +1,69 @@
+"""Draws the server's thresholds (raftkv.server.threshold) from the seed, so that small states take the paths of large ones.
+
+Thresholds are found in the source, which is installed beside the compiled modules: those keep no annotations.
+"""
+
+import re
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from functools import cache
+from importlib import import_module
+from pathlib import Path
+from random import Random
+from types import ModuleType
+
+import raftkv.server
+
+LOWERED_SHARES = (0.0, 0.3, 0.7, 0.7, 1.0)
+"""The share of the thresholds that a seed lowers. Low ones also hide paths: a cache of one row is never stale."""
+MAX_COUNT = 16
+MAX_BYTES = 4096
+"""The largest lowered values, which the states of the simulator still reach."""
+
+_DECLARATION = re.compile(r"^(\w+): Threshold = ", re.MULTILINE)
+_IMPORT = re.compile(r"^from raftkv\.server\.([\w.]+) import (\([^)]*\)|.*)", re.MULTILINE)
+
+
+@cache
+def find_thresholds() -> dict[str, list[ModuleType]]:
+    """Maps each threshold, such as `watch.hub.MAX_NOTIFIED`, to the module that declares it and those that import it."""
+    root = Path(raftkv.server.__file__).parent
+    sources = {
+        ".".join(path.relative_to(root).with_suffix("").parts).removesuffix(".__init__"): path.read_text(encoding="utf-8")
+        for path in sorted(root.rglob("*.py"))
+    }
+    found = {f"{module}.{name}": [module] for module, source in sources.items() for name in _DECLARATION.findall(source)}
+    for module, source in sources.items():
+        for origin, names in _IMPORT.findall(source):
+            for name in re.findall(r"\w+", names):
+                found.get(f"{origin}.{name}", []).append(module)
+    return {name: [import_module(f"raftkv.server.{module}") for module in modules] for name, modules in found.items()}
+
+
+def draw_thresholds(seed: int) -> dict[str, int]:
+    """Returns the thresholds that a seed lowers. Each has its own random source, so a new threshold changes no other."""
+    share = Random(f"raftkv-chaos thresholds {seed}").choice(LOWERED_SHARES)
+    drawn = {}
+    for name in find_thresholds():
+        rng = Random(f"{name} {seed}")
+        if rng.random() < share and name != "replica.applier.MAX_PENDING_BYTES":
+            drawn[name] = int((MAX_BYTES if "BYTES" in name else MAX_COUNT) ** rng.random())
+    return drawn
+
+
+@contextmanager
+def lowered(thresholds: Mapping[str, int]) -> Iterator[None]:
+    """Within the block, the thresholds of the whole process are at most these values."""
+    places = [
+        (vars(module), name.rpartition(".")[2], value)
+        for name, value in thresholds.items()
+        for module in find_thresholds()[name]
+    ]
+    before = [(variables, name, variables[name]) for variables, name, _ in places]
+    for variables, name, value in places:
+        variables[name] = min(value, variables[name])
+    try:
+        yield
+    finally:
+        for variables, name, value in before:
+            variables[name] = value
