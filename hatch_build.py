@@ -51,6 +51,7 @@ NATIVE = (
     "raftkv/server/replica/replica.py",
     "raftkv/server/replica/read_scheduler.py",
     "raftkv/server/replica/request_tracer.py",
+    "raftkv/server/replica/state_work.py",
     "raftkv/server/replica/storage_writer.py",
     "raftkv/server/replica/timeline.py",
     "raftkv/server/rpc/kv.py",

@@ -48,6 +48,7 @@ class PeerMethod(IntEnum):
     STEPS = 8
     SHORTEN_LEASES = 9
     NEWEST_COMMAND = 10
+    REVISIONS = 11
 
 
 @dataclass(frozen=True, slots=True)
@@ -108,6 +109,8 @@ class PeerRpc:
         self._handlers: dict[int, Handler] = {}
         self._outstanding: dict[int, _Outstanding] = {}
         self._served: Counter[int] = Counter()
+        self.lost_connections: Counter[int] = Counter()
+        """How often the connection to each node was lost. Each time its process may have been replaced."""
         self._outgoing: list[PeerRequest | PeerResponse] = []
         self._stopped = False
 
@@ -165,6 +168,7 @@ class PeerRpc:
 
     def lost(self, node_id: int) -> None:
         """The connection to that node closed. Requests and responses may be lost, so pending requests to it fail."""
+        self.lost_connections[node_id] += 1
         doomed = [number for number, call in self._outstanding.items() if call.target == node_id]
         for number in doomed:
             self._fail(number, PeerUnreachableError())

@@ -76,6 +76,11 @@ class Applier:
         """Whether there is anything left to apply."""
         return bool(self._backlog) or self._long is not None
 
+    @property
+    def waits_for_disk(self) -> bool:
+        """Whether too many rows of earlier entries are not written yet."""
+        return self._overlay.pending_bytes >= MAX_PENDING_BYTES
+
     def clear(self) -> None:
         """Drops all entries, because a snapshot has replaced the state."""
         self._backlog.clear()
@@ -87,7 +92,7 @@ class Applier:
         began = now = self.at = self._clock.now()
         share = began - self._left_at if self._left_at else 0.0
         end = began + min(max(share, TURN_SHARE_S), MAX_TURN_SHARE_S)
-        while self.busy and self._overlay.pending_bytes < MAX_PENDING_BYTES:
+        while self.busy and not self.waits_for_disk:
             self._run_some()
             now = self.at = self._clock.now()
             if now >= end:

@@ -1,17 +1,18 @@
 """Which commands of the log the other members know.
 
 A member of an earlier version stops at a command that it does not know. So a command that was added after a release is proposed only if
-every member has reported that it knows it; until then, the proposer needs another way.
+every member has reported that it knows it; until then, the proposer needs another way. A report holds until the connection to its member
+is lost, because the member may return with another version.
 """
 
 from typing import Final
 
-from raftkv.errors import RequestError
+from raftkv.errors import Code, RequestError
 from raftkv.pb.command import Command
 from raftkv.reply import Reply
-from raftkv.server.peer.rpc import PeerMethod
-from raftkv.server.replica.replica import Replica
+from raftkv.server.peer.rpc import PeerMethod, PeerRpc
 from raftkv.server.state.command import CommandType
+from raftkv.server.state.machine import StateMachine
 
 TIMEOUT_S: Final = 3.0
 NEWEST: Final = max(field.number for field in Command.DESCRIPTOR.oneofs_by_name["body"].fields)
@@ -21,21 +22,28 @@ NEWEST: Final = max(field.number for field in Command.DESCRIPTOR.oneofs_by_name[
 class KnownCommands:
     """One node's knowledge of the others."""
 
-    def __init__(self, replica: Replica) -> None:
-        self._replica = replica
-        self._newest: dict[int, int] = {replica.settings.node_id: NEWEST}
-        """The newest command of each member that has responded."""
+    def __init__(self, machine: StateMachine, peer_rpc: PeerRpc) -> None:
+        self._machine = machine
+        self._peer_rpc = peer_rpc
+        self._newest: dict[int, int] = {}
+        """The newest command of each member that has responded on its present connection."""
         self._requested: set[int] = set()
-        replica.peer_rpc.register(PeerMethod.NEWEST_COMMAND, self._answer)
+        peer_rpc.register(PeerMethod.NEWEST_COMMAND, self._answer)
 
     def by_all(self, command: CommandType) -> bool:
-        """Whether all members know a command. Requests what is not known yet, so a later call may return another result."""
+        """Whether all members know a command. False while a member is unreachable."""
         number = Command.DESCRIPTOR.fields_by_name[command.name].number
-        old = [member for member in self._replica.members if self._newest.get(member, 0) < number]
-        for member in old:
-            if member not in self._requested:
+        return all(self._newest.get(member, 0) >= number for member in self._machine.members)
+
+    def poll(self) -> None:
+        """Requests the missing reports."""
+        for member in self._machine.members:
+            if member not in self._newest and member not in self._requested:
                 self._request(member)
-        return not old
+
+    def forget(self, member: int) -> None:
+        """Drops the report of a member whose connection is lost."""
+        self._newest.pop(member, None)
 
     def _request(self, member: int) -> None:
         self._requested.add(member)
@@ -45,10 +53,10 @@ class KnownCommands:
             error = reply.exception()
             if error is None:
                 self._newest[member] = int.from_bytes(reply.result(), "big")
-            elif not isinstance(error, RequestError):
-                raise error
+            elif isinstance(error, RequestError) and error.code == Code.UNIMPLEMENTED:
+                self._newest[member] = 0
 
-        self._replica.peer_rpc.call(member, PeerMethod.NEWEST_COMMAND, b"", TIMEOUT_S).add_done_callback(on_response)
+        self._peer_rpc.call(member, PeerMethod.NEWEST_COMMAND, b"", TIMEOUT_S).add_done_callback(on_response)
 
     @staticmethod
     def _answer(_body: bytes, _source: int) -> Reply[bytes]:

@@ -67,18 +67,14 @@ class ReadIndexWaiters:
         """The number of waiting reads in all states."""
         return self._count
 
-    def add_confirmed(self, serve: Callable[[], None], reply: Reply[Any], now: float, *, index: int, applied: int) -> None:
-        """Adds a read that arrived at `now` and needs no round, because its read index is known. Raises TooManyRequestsError."""
-        if index <= applied:
-            serve()
-            return
-        if self._count >= self._limit:
-            raise TooManyRequestsError
+    def add_internal(self, reply: Reply[Any], now: float, index: int | None) -> None:
+        """Adds a read of nothing, whatever the limit. `index`: its read index, which is not applied yet; None: it needs a round."""
         self._count += 1
-        waiter = ReadIndexWaiter(serve, reply, now + self._timeout_s)
-        self._until_applied.append(
-            (index, float("-inf"), [waiter])
-        )  # the time at which the read index was determined is unknown here
+        waiter = ReadIndexWaiter(lambda: reply.set_result(None), reply, now + self._timeout_s)
+        if index is None:
+            self._waiting.append(waiter)
+        else:  # the time at which the read index was determined is unknown here
+            self._until_applied.append((index, float("-inf"), [waiter]))
 
     @property
     def waiting(self) -> bool:

@@ -1,7 +1,10 @@
-"""Runs long reads in slices, so that they never block the event loop for long.
+"""Runs long reads in slices, so that they block neither the event loop nor shorter reads.
 
-The store returns a generator if a read takes more than one slice of work. All such reads take turns, one slice each, until the
-time for one turn of the event loop is used up.
+    short read   runs at once, whatever else waits; if it returns a generator after all, it continues in the queue of the shortest
+    long read    waits in the queue of the reads of about its size -> in progress: takes turns with a few of them -> answered
+
+The queues take turns, one slice each, until the time for one turn of the event loop is used up. So a list of a thousand keys does not wait
+for five hundred lists of a million.
 """
 
 from asyncio import AbstractEventLoop
@@ -10,84 +13,130 @@ from collections.abc import Callable, Generator
 from typing import Any
 
 from raftkv.clock import Clock
-from raftkv.errors import StoppedError, StorageError, TooManyRequestsError
+from raftkv.errors import RequestError, StoppedError, StorageError, TooManyRequestsError
 from raftkv.reply import Reply
 from raftkv.server.threshold import Threshold
 
 TURN_SHARE_S = 0.003
 """Time for long reads in one turn of the event loop."""
-MAX_IN_PROGRESS: Threshold = 256
-"""Long reads in progress, each of which holds a view of the database. Further reads wait, and hold nothing."""
+SHORT_ROWS: Threshold = 64
+"""Reads of at most so many rows run at once."""
+MAX_IN_PROGRESS: Threshold = 16
+"""Reads of one queue in progress, each of which holds a view of the database and a part of its response. Waiting reads hold nothing."""
 MAX_WAITING = 10_000
-"""Reads that may wait. More are rejected."""
+"""Reads that may wait in one queue. More are rejected."""
 
 Steps = Generator[None, None, Any]
 
 
+class _Queue:
+    """Reads whose sizes differ by a factor of four at most."""
+
+    def __init__(self) -> None:
+        self.in_progress: deque[tuple[Steps, Reply[Any]]] = deque()
+        self.waiting: deque[tuple[Callable[[], Any], Reply[Any]]] = deque()
+
+
 class ReadScheduler:
-    """The long reads of this node."""
+    """The reads of one state."""
 
     def __init__(self, loop: AbstractEventLoop, clock: Clock, *, failed: Callable[[StorageError], None]) -> None:
         """`failed` is called if the disk cannot be read: the node must stop."""
         self._failed = failed
         self._loop = loop
         self._clock = clock
-        self._in_progress: deque[tuple[Steps, Reply[Any]]] = deque()
-        self._waiting: deque[tuple[Callable[[], Any], Reply[Any]]] = deque()
+        self._queues: dict[int, _Queue] = {}
+        """By size, in the order of their next slices."""
+        self._turn_due = False
+        self._rejection: Callable[[], RequestError] | None = None
 
-    def answer(self, work: Callable[[], Any], reply: Reply[Any]) -> None:
-        """Settles `reply` with the result of `work`, or of the generator that it returns."""
-        if len(self._in_progress) >= MAX_IN_PROGRESS:
-            self._postpone(work, reply)
+    @property
+    def busy(self) -> bool:
+        """Whether long reads wait or are in progress."""
+        return bool(self._queues)
+
+    def answer(self, work: Callable[[], Any], reply: Reply[Any], rows: int = 0) -> None:
+        """Settles `reply` with the result of `work`, or of the generator that it returns. `rows`: an estimate of its size.
+
+        If a short read returns a generator for which there is no room, that is closed, and `work` is called again later.
+        """
+        if self._rejection is not None:
+            reply.set_exception(self._rejection())
+        elif rows > SHORT_ROWS:
+            self._postpone(work, reply, rows.bit_length() // 2)
         else:
-            self.answer_now(work, reply)
+            self._begin(work, reply, 0)
 
-    def answer_now(self, work: Callable[[], Any], reply: Reply[Any]) -> None:
-        """As `answer`, however many reads are in progress."""
-        try:
-            result = work()
-            if isinstance(result, Generator):
-                self._start(result, reply)
-            else:
-                reply.set_result(result)
-        except Exception as error:  # noqa: BLE001 (a bug in a read fails that call, not the node; the transport logs it)
-            self._fail(reply, error)
+    def stop(self, rejection: Callable[[], RequestError] = StoppedError) -> None:
+        """Fails all present and future reads."""
+        self._rejection = rejection
+        queues, self._queues = self._queues, {}
+        for queue in queues.values():
+            for steps, reply in queue.in_progress:
+                steps.close()
+                self._fail(reply, rejection())
+            for _, reply in queue.waiting:
+                self._fail(reply, rejection())
 
-    def _fail(self, reply: Reply[Any], error: Exception) -> None:
-        """A failed read fails only that call, unless the disk has failed."""
-        if isinstance(error, StorageError):
-            self._failed(error)
-            reply.set_exception(StoppedError())
-        else:
-            reply.set_exception(error)
-
-    def _start(self, steps: Steps, reply: Reply[Any]) -> None:
-        self._in_progress.append((steps, reply))
-        if len(self._in_progress) == 1:
+    def _queue(self, size: int) -> _Queue:
+        if not self._turn_due:
+            self._turn_due = True
             self._loop.call_soon(self._turn)
+        if size not in self._queues:
+            self._queues[size] = _Queue()
+        return self._queues[size]
 
-    def _postpone(self, work: Callable[[], Any], reply: Reply[Any]) -> None:
-        if len(self._waiting) < MAX_WAITING:
-            self._waiting.append((work, reply))
+    def _postpone(self, work: Callable[[], Any], reply: Reply[Any], size: int) -> None:
+        waiting = self._queue(size).waiting
+        if len(waiting) < MAX_WAITING:
+            waiting.append((work, reply))
         else:
             reply.set_exception(TooManyRequestsError())
 
+    def _begin(self, work: Callable[[], Any], reply: Reply[Any], size: int) -> None:
+        try:
+            result = work()
+        except Exception as error:  # noqa: BLE001 (a bug in a read fails that call, not the node; the transport logs it)
+            self._fail(reply, error)
+            return
+        if not isinstance(result, Generator):
+            reply.set_result(result)
+            return
+        in_progress = self._queue(size).in_progress
+        if len(in_progress) < MAX_IN_PROGRESS:
+            in_progress.append((result, reply))
+        else:
+            result.close()
+            self._postpone(work, reply, size)
+
     def _turn(self) -> None:
         end = self._clock.now() + TURN_SHARE_S
-        while self._in_progress:
-            steps, reply = self._in_progress.popleft()
-            if not reply.done() and not self._step(steps, reply):
-                self._in_progress.append((steps, reply))
-            elif reply.cancelled():
-                steps.close()
-            if self._clock.now() >= end:
-                break
-        if self._in_progress:
-            self._loop.call_soon(self._turn)
-        while self._waiting and len(self._in_progress) < MAX_IN_PROGRESS:
-            work, reply = self._waiting.popleft()
+        try:
+            while self._queues:
+                size = next(iter(self._queues))
+                queue = self._queues.pop(size)
+                if queue.in_progress or queue.waiting:
+                    self._queues[size] = queue
+                    self._advance(queue, size)
+                    if self._clock.now() >= end:
+                        break
+        finally:
+            self._turn_due = bool(self._queues)
+            if self._turn_due:
+                self._loop.call_soon(self._turn)
+
+    def _advance(self, queue: _Queue, size: int) -> None:
+        """Runs one slice: the first of a waiting read if there is room for it, else the next of one in progress."""
+        if queue.waiting and len(queue.in_progress) < MAX_IN_PROGRESS:
+            work, reply = queue.waiting.popleft()
             if not reply.done():
-                self.answer(work, reply)
+                self._begin(work, reply, size)
+            return
+        steps, reply = queue.in_progress.popleft()
+        if reply.done():
+            steps.close()
+        elif not self._step(steps, reply):
+            queue.in_progress.append((steps, reply))
 
     def _step(self, steps: Steps, reply: Reply[Any]) -> bool:
         """Runs one slice. Returns whether the read is complete."""
@@ -101,11 +150,9 @@ class ReadScheduler:
             return False
         return True
 
-    def stop(self) -> None:
-        """Drops all reads. Their callers get an error from the replica."""
-        while self._in_progress:
-            steps, reply = self._in_progress.popleft()
-            steps.close()
-            reply.cancel()
-        while self._waiting:
-            self._waiting.popleft()[1].cancel()
+    def _fail(self, reply: Reply[Any], error: Exception) -> None:
+        """A failed read fails only that call, unless the disk has failed."""
+        if isinstance(error, StorageError):
+            self._failed(error)
+        if not reply.done():
+            reply.set_exception(StoppedError() if isinstance(error, StorageError) else error)

@@ -19,12 +19,12 @@ from asyncio import AbstractEventLoop, Future, TaskGroup, TimerHandle
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 from typing import Any
 
+from raftkv.clock import Clock
 from raftkv.errors import (
     ProposalDroppedError,
     ReadDroppedError,
     RemovedMemberError,
     StoppedError,
-    StorageError,
     TooManyRequestsError,
     UnavailableError,
 )
@@ -38,6 +38,7 @@ from raftkv.server.raft.ready import Persist, Ready
 from raftkv.server.replica.applier import Applier
 from raftkv.server.replica.components import ReplicaComponents, ReplicaSettings
 from raftkv.server.replica.disk_maintenance import DiskMaintenance
+from raftkv.server.replica.known_commands import KnownCommands
 from raftkv.server.replica.leader.conf_change_queue import ConfChangeQueue
 from raftkv.server.replica.leader.forwarded_proposals import drop_invalid_proposals
 from raftkv.server.replica.leader_client import LeaderClient
@@ -49,11 +50,10 @@ from raftkv.server.replica.read_index import ReadIndexWaiters
 from raftkv.server.replica.read_scheduler import ReadScheduler
 from raftkv.server.replica.request_tracer import RequestTracer
 from raftkv.server.replica.snapshots import IncomingSnapshot, OutgoingSnapshots
+from raftkv.server.replica.state_work import StateWork, load_snapshot
 from raftkv.server.replica.storage_writer import StorageWriter
-from raftkv.server.replica.version_gc import VersionGC
 from raftkv.server.state import ApplyResult
 from raftkv.server.state.auth.store import AuthInfo
-from raftkv.server.state.mvcc.sliced_work import SlicedWork
 from raftkv.server.state.mvcc.store import MvccStore
 from raftkv.server.threshold import Threshold
 from raftkv.server.watch import Hub, HubDependencies
@@ -87,8 +87,7 @@ class Replica:
         self._clock = components.clock
         self._loop = loop
         self._peers: PeerTransport
-        self._stopped = False
-        self._turn_due = False
+        self._stopped = self._turn_due = False
         self._header_start = ResponseHeader(cluster_id=settings.cluster_id, member_id=settings.node_id).SerializeToString()
         """The fields of every response header that never change."""
         self._header_at, self._header = (0, 0), b""
@@ -107,12 +106,13 @@ class Replica:
         self._reads = ReadIndexWaiters(settings.node_id, first_number, **limits)  # type: ignore[arg-type] # as above
         self.peer_rpc = PeerRpc(settings.node_id, components.clock, first_number, wake=self.wake)
         """RPC between nodes."""
+        self.known_commands = KnownCommands(components.machine, self.peer_rpc)
         self._leader_client = LeaderClient(self.peer_rpc, components.clock, lambda: self.leader, timeout_s=settings.timeout_s)
         self._conf_changes = ConfChangeQueue(components, self._proposals, settings)
         self._changing_members = False
         """Whether membership changes were in progress at the last turn."""
-        self._read_scheduler = ReadScheduler(loop, components.clock, failed=self.fail)
         self._history_scheduler = ReadScheduler(loop, components.clock, failed=self.fail)
+        """Reads history for watchers, or loads a snapshot while they wait."""
         self.watches = Hub(
             HubDependencies(
                 store=components.machine.store,
@@ -133,35 +133,34 @@ class Replica:
             clock=components.clock,
             metrics=self.metrics,
             synced=self._synced,
+            written=self._written,
             failed=self.fail,
         )
-        self._applier = Applier(
-            components,
-            self._proposals,
-            settings,
-            answer=self._answer,
-            changed=self.watches.add,
-            metrics=self.metrics,
-            request_tracer=self.request_tracer,
-        )
-        self._version_gc = VersionGC(
-            components.machine.store,
-            components.overlay,
-            loop,
-            changed=self._writer.linger,
-            failed=self.fail,
-            metrics=self.metrics,
-        )
+        self._components = components
+        self._work = self._new_work()
         self._outgoing = OutgoingSnapshots(components.engine, components.storage, loop, tasks, finished=self._snapshot_sent)
         self._incoming = IncomingSnapshot(
             components.engine, components.storage, loop, arrived=self._snapshot_arrived, metrics=self.metrics
         )
         self.maintenance = DiskMaintenance(components, loop, flush=self._writer.flush, failed=self.fail, metrics=self.metrics)
         """Backups and defragmentation."""
-        self._overlay = components.overlay
         self._compacted_at = components.log.start[0]
         self._membership_notifier = MembershipNotifier(
             components.machine, self.peer_rpc, loop, node_id=settings.node_id, removed_from_cluster=self.removed_from_cluster
+        )
+
+    def _new_work(self) -> StateWork:
+        applier = Applier(
+            self._components,
+            self._proposals,
+            self.settings,
+            answer=self._answer,
+            changed=self.watches.add,
+            metrics=self.metrics,
+            request_tracer=self.request_tracer,
+        )
+        return StateWork(
+            self._components, applier, self._loop, changed=self._writer.linger, failed=self.fail, metrics=self.metrics
         )
 
     # --- life --------------------------------------------------------------------------------------------------
@@ -173,7 +172,7 @@ class Replica:
         self._membership_notifier.peers = peers
         self._membership_notifier.notify()
         self._ticker = self._loop.call_later(self.settings.tick_s, self._tick)
-        self._version_gc.wake()
+        self._work.version_gc.wake()
         if self._raft.membership.voters == (self.settings.node_id,):
             self._raft.campaign()  # this node alone is the majority
         self.wake()
@@ -189,9 +188,9 @@ class Replica:
         self._reads.stop()
         self._leader_client.stop()
         self.peer_rpc.stop()
-        self._read_scheduler.stop()
+        self._work.stop(StoppedError)
+        self.watches.hold()
         self._history_scheduler.stop()
-        self._version_gc.stop()
         self._writer.stop(flush=not self.failed.done())
 
     def fail(self, error: BaseException) -> None:
@@ -201,6 +200,11 @@ class Replica:
         self.stop()
 
     # --- state -------------------------------------------------------------------------------------------------
+
+    @property
+    def clock(self) -> Clock:
+        """The monotonic clock of this node."""
+        return self._clock
 
     @property
     def store(self) -> MvccStore:
@@ -343,10 +347,10 @@ class Replica:
         self.wake()
         return reply
 
-    def read(self, work: Callable[[], Any]) -> Reply[Any]:
+    def read(self, work: Callable[[], Any], rows: int = 0) -> Reply[Any]:
         """A linearizable read: calls `work` when the local state contains everything that is committed now.
 
-        The reply gets the result of `work`, which runs in slices if it returns a generator.
+        The reply gets the result of `work`, which runs in slices if it returns a generator. `rows`: see ReadScheduler.answer.
         """
         if self._stopped:
             raise StoppedError
@@ -355,60 +359,57 @@ class Replica:
         trace = None if self.request_tracer.recorder is None else self.request_tracer.context()
         if trace is not None:
             work = self.request_tracer.traced_read(work, trace, since)
-        self._reads.add(lambda: self._serve_read(work, reply, since, trace), reply, since)
+        self._reads.add(lambda: self._serve_read(work, reply, rows, since, trace), reply, since)
         self.wake()
         return reply
 
-    def read_for_peer(self, source: int, term: int, work: Callable[[], Any]) -> Reply[Any]:
-        """As `read`, on the leader, for a node that sent its request in `term`. If leader and follower alone form a quorum, the
-        request itself proves leadership, so no heartbeat round is needed.
+    def confirm_leader(self, source: int, term: int) -> Reply[Any]:
+        """A linearizable read of nothing, on the leader, for a node that sent its request in `term`. If leader and follower alone form a
+        quorum, the request itself proves leadership, so no heartbeat round is needed.
+
+        It neither waits for the reads of clients nor counts towards their limit. The caller must limit its calls.
         """
-        index = None if self._stopped else self._raft.read_index_without_round(source, term)
-        if index is None:
-            return self.read(work)
+        if self._stopped:
+            raise StoppedError
         reply: Reply[Any] = Reply()
-        self._reads.add_confirmed(
-            lambda: self._run_read(work, reply), reply, self._clock.now(), index=index, applied=self.machine.applied_index
-        )
+        index = self._raft.read_index_without_round(source, term)
+        if index is not None and index <= self.machine.applied_index:
+            reply.set_result(None)
+        else:
+            self._reads.add_internal(reply, self._clock.now(), index)
+            self.wake()
         return reply
 
-    def read_local(self, work: Callable[[], Any]) -> Reply[Any]:
+    def read_local(self, work: Callable[[], Any], rows: int = 0) -> Reply[Any]:
         """A serializable read: calls `work` with the local state as it is."""
         reply: Reply[Any] = Reply()
         trace = None if self.request_tracer.recorder is None else self.request_tracer.context()
         if trace is not None:
             work = self.request_tracer.traced_read(work, trace, self._clock.now())
-        self._run_read(work, reply)
+        self._work.reads.answer(work, reply, rows)
         return reply
 
-    def read_bounded(self, work: Callable[[], Any], max_staleness_s: float) -> Reply[Any]:
+    def read_bounded(self, work: Callable[[], Any], max_staleness_s: float, rows: int = 0) -> Reply[Any]:
         """A read of local state that contains everything that was committed `max_staleness_s` ago.
 
         It compares no clocks: a completed read round proves that the state is as recent as the beginning of the round.
         """
         if self._clock.now() - self._reads.fresh_at <= max_staleness_s:
-            return self.read_local(work)
-        return self.read(work)
+            return self.read_local(work, rows)
+        return self.read(work, rows)
 
-    def _serve_read(self, work: Callable[[], Any], reply: Reply[Any], since: float, trace: TraceContext | None) -> None:
+    def _serve_read(
+        self, work: Callable[[], Any], reply: Reply[Any], rows: int, since: float, trace: TraceContext | None
+    ) -> None:
         """Reads the state. Logs the read if the wait was long."""
         began = self._clock.now()
         if began - since > self.request_tracer.slow_s:
             self.request_tracer.waited(since, began, trace)
-        self._run_read(work, reply)
-
-    def _run_read(self, work: Callable[[], Any], reply: Reply[Any]) -> None:
-        self._read_scheduler.answer(lambda: self._checked(work), reply)
-
-    def _checked(self, work: Callable[[], Any]) -> Any:
-        """Checked when the work begins, which may be later than the call."""
-        if self._incoming.installing:
-            raise UnavailableError("raftkv: installing a snapshot")
-        return work()
+        self._work.reads.answer(work, reply, rows)
 
     async def wait_for_gc(self) -> None:
         """Returns when all compacted versions are deleted from the tables."""
-        await self._version_gc.done()
+        await self._work.version_gc.done()
 
     async def transfer_leadership(self, target: int = NO_NODE) -> None:
         """Transfers leadership to `target`, or to the voter with the longest log, and returns when the new leader is known.
@@ -451,14 +452,18 @@ class Replica:
 
     def peer_disconnected(self, node_id: int) -> None:
         if not self._stopped:
-            self.peer_rpc.lost(node_id)
+            self._connection_lost(node_id)
             self._raft.peer_disconnected(node_id)
             self.wake()
 
     def peer_unreachable(self, node_id: int) -> None:
         if not self._stopped:
-            self.peer_rpc.lost(node_id)
+            self._connection_lost(node_id)
             self._raft.report_unreachable(node_id)
+
+    def _connection_lost(self, node_id: int) -> None:
+        self.known_commands.forget(node_id)
+        self.peer_rpc.lost(node_id)
 
     async def receive_snapshot(self, message: InstallSnapshot, frames: AsyncIterator[bytes]) -> None:
         await self._incoming.receive(message, frames)
@@ -498,7 +503,7 @@ class Replica:
             if self.peer_rpc.waiting:
                 self._peers.send(self.peer_rpc.take())
             self.on_turn_end()
-            if self._raft.has_ready() or self._applier.busy:
+            if self._raft.has_ready() or self._can_apply():
                 self.wake()
         except BaseException as error:  # noqa: BLE001 (a bug or a broken disk: the node must stop)
             self.fail(error)
@@ -541,7 +546,7 @@ class Replica:
             self._reads.confirmed(context, index, applied)
         if ready.committed:
             self.request_tracer.committed(ready.committed)
-            self._applier.extend(ready.committed)
+            self._work.applier.extend(ready.committed)
 
     def _send(self, messages: "list[Message]") -> None:
         snapshots = [message for message in messages if isinstance(message, InstallSnapshot)]
@@ -555,7 +560,7 @@ class Replica:
         if persist.entries:
             self.request_tracer.appended(persist.entries)
         if persist.snapshot is not None:
-            self._applier.clear()
+            self._work.stop(lambda: UnavailableError("raftkv: installing a snapshot"))
             self._proposals.replaced(persist.snapshot.term)
             receiver = self._incoming.take(persist.snapshot)
             self.watches.hold()
@@ -585,10 +590,20 @@ class Replica:
         if self._raft.has_ready() or self._proposals.queued:
             self.wake()
 
+    def _written(self) -> None:
+        if self._work.applier.busy:
+            self.wake()
+
+    def _can_apply(self) -> bool:
+        """Whether committed entries wait, and the disk keeps up with the rows of earlier ones. If not, `_written` continues."""
+        applier = self._work.applier
+        if applier.busy and applier.waits_for_disk:
+            self._writer.hurry()
+            return False
+        return applier.busy
+
     def _apply(self) -> None:
-        if not self._applier.busy or self._incoming.installing:
-            return
-        if not self._applier.run():
+        if not self._work.applier.busy or not self._work.applier.run():
             return
         if self.watches.watchers > MANY_WATCHERS:
             self.on_turn_end()  # send the responses before the events, which take long
@@ -597,7 +612,7 @@ class Replica:
         self._raft.applied_to(applied)
         self._reads.applied(applied)
         self._writer.linger()
-        self._version_gc.wake()
+        self._work.version_gc.wake()
         if self.machine.members is not self._membership_notifier.notified:
             self._membership_notifier.notify()
         if applied - self._compacted_at >= self.settings.snapshot_count + self.settings.catch_up_entries:
@@ -617,8 +632,8 @@ class Replica:
             if response is not None:
                 self.fill_header(response.header)
             reply.set_result(response)
-        if waiting.trace is not None or self._applier.at - waiting.since > self.request_tracer.slow_s:
-            self.request_tracer.answered(waiting, self.machine.applied_index, self._applier.at)
+        if waiting.trace is not None or self._work.applier.at - waiting.since > self.request_tracer.slow_s:
+            self.request_tracer.answered(waiting, self.machine.applied_index, self._work.applier.at)
 
     def _compact_log(self, index: int) -> None:
         if index <= self._compacted_at:
@@ -640,6 +655,7 @@ class Replica:
         self._reads.expire(now)
         self.peer_rpc.expire()
         self._leader_client.retry()
+        self.known_commands.poll()
         self.wake()
 
     # --- snapshots -----------------------------------------------------------------------------------------------
@@ -656,7 +672,6 @@ class Replica:
 
     def _swapped(self, persist: Persist) -> None:
         """The snapshot's tables are installed: loads the state machine from them."""
-        self._version_gc.forget()
         loaded: Reply[None] = Reply()
 
         def done(reply: Reply[None]) -> None:
@@ -664,17 +679,13 @@ class Replica:
                 self._or_fail(lambda: self._installed(persist))
 
         loaded.add_done_callback(done)
-        self._read_scheduler.answer_now(self._load, loaded)
-
-    def _load(self) -> SlicedWork[None]:
-        try:
-            yield from self.machine.load()
-        except Exception as error:
-            raise StorageError(f"the snapshot was installed, but cannot be loaded: {error}") from error
+        self._history_scheduler.answer(lambda: load_snapshot(self._components), loaded)
 
     def _installed(self, persist: Persist) -> None:
         assert persist.snapshot is not None
         self._compacted_at = persist.snapshot.index
+        self._work = self._new_work()
+        self._work.version_gc.wake()
         self._incoming.installed()
         self.watches.resume()
         self._membership_notifier.notify()

@@ -47,9 +47,10 @@ class StorageWriter:
         clock: Clock,
         metrics: ReplicaMetrics,
         synced: Callable[[Persist], None],
+        written: Callable[[], None],
         failed: Callable[[BaseException], None],
     ) -> None:
-        """`synced` is called on the event loop when its argument is on disk, `failed` if the disk fails."""
+        """`synced` is called on the event loop when its argument is on disk, `written` after every batch, `failed` if the disk fails."""
         self._engine = engine
         self._log = log
         self._overlay = overlay
@@ -58,6 +59,7 @@ class StorageWriter:
         self._clock = clock
         self._metrics = metrics
         self._synced = synced
+        self._written = written
         self._failed = failed
         self._hard_state: HardState | None = None  # a commit index that waits for a batch
         self._compact_to = 0  # the next batch compacts the log up to here
@@ -125,7 +127,12 @@ class StorageWriter:
             self._due = self._loop.time() + LINGER_S
         if self._timer is None:
             self._timer = self._loop.call_later(LINGER_S, self._on_timer)
-        if not self._under_way and self._overlay.pending_rows > MAX_LINGERING_ROWS:
+        if self._overlay.pending_rows > MAX_LINGERING_ROWS:
+            self.hurry()
+
+    def hurry(self) -> None:
+        """Writes the pending rows now, unless the disk is busy."""
+        if not self._under_way:
             self._write_alone(sync=False)
 
     def stop(self, *, flush: bool) -> None:
@@ -183,5 +190,6 @@ class StorageWriter:
                 self._failed(result)
             else:
                 then()
+                self._written()
 
         self._storage.submit(job, done)

@@ -6,6 +6,7 @@ A compaction takes effect at once on all replicas; each replica deletes the rows
 from asyncio import AbstractEventLoop, Future, TimerHandle
 from collections.abc import Callable, Generator
 
+from raftkv.errors import RequestError
 from raftkv.server.replica.metrics import ReplicaMetrics
 from raftkv.server.state.mvcc.store import MvccStore
 from raftkv.server.storage.overlay import Overlay
@@ -50,33 +51,40 @@ class VersionGC:
         """The duration of the last step."""
         self._timer: TimerHandle | None = None
         self._waiting: list[Future[None]] = []
+        self._rejection: Callable[[], RequestError] | None = None
+
+    @property
+    def running(self) -> bool:
+        """Whether versions are being deleted."""
+        return self._timer is not None
 
     def wake(self) -> None:
         """There may be versions to delete."""
-        if self._timer is None and self._store.gc_pending:
+        if self._timer is None and self._store.gc_pending and self._rejection is None:
             pause_s = min(max(PAUSE_S, PAUSE_FACTOR * self._step_s), MAX_PAUSE_S)
             self._timer = self._loop.call_later(pause_s, self._step)
 
     async def done(self) -> None:
         """Returns when all compacted versions are deleted."""
+        if self._rejection is not None:
+            raise self._rejection()
         if self._store.gc_pending:
             future: Future[None] = self._loop.create_future()
             self._waiting.append(future)
             self.wake()
             await future
 
-    def stop(self) -> None:
-        """Stops. The next start deletes the rest."""
+    def stop(self, rejection: Callable[[], RequestError]) -> None:
+        """Stops for good: `done` raises that error. The next VersionGC of these tables deletes the rest."""
+        self._rejection = rejection
         if self._timer is not None:
             self._timer.cancel()
-        self.forget()
-        for future in self._waiting:
-            future.cancel()
-        self._waiting.clear()
-
-    def forget(self) -> None:
-        """The store was replaced: drops the unfinished work."""
-        self._steps = self._began = None
+        self._timer = None
+        self._steps = None
+        waiting, self._waiting = self._waiting, []
+        for future in waiting:
+            if not future.done():
+                future.set_exception(rejection())
 
     def _step(self) -> None:
         self._timer = None

@@ -84,10 +84,9 @@ class KVService:
         if is_plain_get(call.body, request.key):
             return self.consistent(lambda: self._get(request, call), call, serializable=request.serializable)
         check_range(request)
-        pieces: list[bytes] = []
-        return self._read(
-            lambda: self._replica.store.range(request, pieces), request, call, pieces, serializable=request.serializable
-        )
+        store = self._replica.store
+        rows = store.estimate_rows(request)
+        return self._read(lambda pieces: store.range(request, pieces), request, call, rows, serializable=request.serializable)
 
     def _get(self, request: rpc.RangeRequest, call: Call) -> bytes:
         """Reads a single key, and builds the response from the stored bytes."""
@@ -112,11 +111,14 @@ class KVService:
         if not self._is_plain_txn(call.body):  # a plain one is valid, and writes
             check_txn(request, self._limits.max_txn_ops)
             if is_read_only(request):
-                return self._read(
-                    lambda: self._replica.store.read_txn(request), request, call, [], serializable=is_serializable(request)
-                )
+                return self._read_txn(request, call)
         self._quota.check_txn(request, len(call.body))
         return self._write(TXN, call)
+
+    def _read_txn(self, request: rpc.TxnRequest, call: Call) -> Reply[Any]:
+        store = self._replica.store
+        rows = sum([store.estimate_rows(operation.request_range) for operation in [*request.success, *request.failure]])
+        return self._read(lambda _: store.read_txn(request), request, call, rows, serializable=is_serializable(request))
 
     def _is_plain_txn(self, encoded: bytes) -> bool:
         txn = read_plain_txn(encoded, 0) if len(encoded) <= MAX_VALUE_BYTES else None
@@ -136,9 +138,9 @@ class KVService:
         return self._replica.propose(body(command, call.body), request_id(call.metadata), call.auth_info, encoded=True)
 
     def _read(
-        self, read: Callable[[], Any], request: Message, call: Call, pieces: list[bytes], *, serializable: bool
+        self, read: Callable[[list[bytes]], Any], request: Message, call: Call, rows: int, *, serializable: bool
     ) -> Reply[Any]:
-        """`read` may move encoded parts of a long response into `pieces`. Permissions are checked against the state that the
+        """`read` may move encoded parts of a long response into its argument. Permissions are checked against the state that the
         response comes from.
         """
 
@@ -146,40 +148,38 @@ class KVService:
             if self._auth.enabled:
                 self._authorizer.check(call, request)
             revision = self._replica.store.revision
-            response = read()
+            pieces: list[bytes] = []
+            response = read(pieces)
             if isinstance(response, Generator):
                 return self._filled_later(response, revision, pieces)
             return self.filled(response, revision)
 
-        return self.consistent(work, call, serializable=serializable)
+        return self.consistent(work, call, serializable=serializable, rows=rows)
 
-    def consistent(self, work: Callable[[], Any], call: Call, *, serializable: bool) -> Reply[Any]:
+    def consistent(self, work: Callable[[], Any], call: Call, *, serializable: bool, rows: int = 0) -> Reply[Any]:
         """Runs `work` when the local state is as fresh as the request requires."""
         staleness = max_staleness_s(call.metadata)
         if staleness is not None:  # takes precedence over `serializable`: clients set both, for servers without this header
-            return self._read_bounded(work, staleness)
-        return self._replica.read_local(work) if serializable else self._replica.read(work)
+            return self._read_bounded(work, staleness, rows)
+        return self._replica.read_local(work, rows) if serializable else self._replica.read(work, rows)
 
-    def _read_bounded(self, work: Callable[[], Any], staleness: float) -> Reply[Any]:
+    def _read_bounded(self, work: Callable[[], Any], staleness: float, rows: int) -> Reply[Any]:
         """Reads the local state if it is fresh enough; otherwise the read is linearizable.
 
         A node without a quorum finishes no ReadIndex round. The reply then gets a TooStaleError, early enough for the client to
         try another node.
         """
-        began = False
-
-        def begin() -> Any:
-            nonlocal began
-            began = True
-            return work()
+        replica = self._replica
+        loop = replica.watches.loop
+        fresh_enough_at = replica.clock.now() - staleness
 
         def give_up() -> None:
-            if not began and not reply.done():
+            if replica.read_index_waiters.fresh_at < fresh_enough_at and not reply.done():
                 reply.set_exception(TooStaleError())
 
-        reply = self._replica.read_bounded(begin, staleness)
-        if not began and not reply.done():
-            self._replica.watches.loop.call_later(ROUND_TIMEOUT_S, give_up)
+        reply = replica.read_bounded(work, staleness, rows)
+        if not reply.done():
+            loop.call_later(ROUND_TIMEOUT_S, give_up)
         return reply
 
     def filled(self, response: Any, revision: int) -> Any:

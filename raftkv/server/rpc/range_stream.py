@@ -5,6 +5,7 @@ from collections.abc import AsyncIterator, Callable, Generator
 from typing import Any, Final, cast
 
 from raftkv.pb import rpc
+from raftkv.server.replica.read_scheduler import SHORT_ROWS
 from raftkv.server.replica.replica import Replica
 from raftkv.server.rpc.authorizer import Authorizer
 from raftkv.server.rpc.kv import KVService
@@ -17,7 +18,7 @@ METHOD: Final = "/etcdserverpb.KV/RangeStream"
 RANGE_RESPONSE_TAG: Final = b"\x0a"
 """Field 1 of RangeStreamResponse, a message."""
 MAX_RANGE_STREAMS: Final = 256
-"""Range streams in progress. Each holds a view of the database until its client has read it. Further ones wait."""
+"""Long range streams in progress, and short ones. Each holds a view of the database until its client has read it. Further ones wait."""
 
 
 class RangeStreamService:
@@ -28,6 +29,7 @@ class RangeStreamService:
         self._keys = keys
         self._authorizer = authorizer
         self._running = Semaphore(MAX_RANGE_STREAMS)
+        self._running_short = Semaphore(MAX_RANGE_STREAMS)
 
     def methods(self) -> list[RpcMethod]:
         """Returns the method."""
@@ -49,8 +51,9 @@ class RangeStreamService:
                 self._authorizer.check(call, request)
             return self._replica.store.revision, self._replica.store.range(request, pieces)
 
-        async with self._running:
-            revision, response = await self._keys.consistent(begin, call, serializable=request.serializable)
+        rows = self._replica.store.estimate_rows(request)
+        async with self._running if rows > SHORT_ROWS else self._running_short:
+            revision, response = await self._keys.consistent(begin, call, serializable=request.serializable, rows=rows)
             if isinstance(response, Generator):
                 work, response = response, None
                 try:
@@ -58,7 +61,7 @@ class RangeStreamService:
                         for piece in pieces:
                             yield _stream_response(piece)
                         pieces.clear()
-                        response = await self._replica.read_local(lambda: _next_slice(work))
+                        response = await self._replica.read_local(lambda: _next_slice(work), rows)
                 finally:
                     work.close()
             for piece in pieces:

@@ -14,7 +14,6 @@ from functools import partial
 from raftkv.errors import RequestError
 from raftkv.pb.rendezvous import JoinRequest, Rejoin
 from raftkv.reply import Reply
-from raftkv.server.replica.known_commands import KnownCommands
 from raftkv.server.replica.replica import Replica
 from raftkv.server.rpc.method import Call
 from raftkv.server.state.auth.store import AuthInfo
@@ -32,13 +31,13 @@ class Rejoins:
         self._replica = replica
         self._jobs = replica.machine.rendezvous
         self._respond = respond
-        self._known = KnownCommands(replica)
+        self._known = replica.known_commands
         self._waiting: dict[tuple[str, int, AuthInfo | None], _Waiting] = {}
         """Of this turn, by job, token of the ended world, and caller."""
 
     def take(self, request: JoinRequest, call: Call) -> Reply[bytes] | None:
         """Joins with the others of this turn; returns None if the request needs a log entry of its own."""
-        if not self._known.by_all(REJOIN):  # the first joins of a job request this, long before it matters
+        if not self._known.by_all(REJOIN):
             return None
         rank = self._jobs.rank_if_unchanged(request)
         if rank is None:

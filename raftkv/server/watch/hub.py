@@ -366,7 +366,8 @@ class Hub:
             self._schedule_backlog_poll()
             return
         groups = self._next_groups()
-        if not groups:
+        if not groups:  # all that were examined are compacted
+            self.loop.call_soon(self._start_catch_up)
             return
         reply: Reply[None] = Reply()
         catch_up = self._catch_up = CatchUp(self, self._store, groups, reply, revisions=CATCH_UP_REVISIONS)

@@ -5,7 +5,7 @@ import random
 
 import pytest
 
-from raftkv.errors import CorruptClusterError, StorageError
+from raftkv.errors import CorruptClusterError, StoppedError, StorageError
 from raftkv.pb import rpc
 from raftkv.server.replica.corruption import UNKNOWN_MEMBER, CorruptionChecker, find_corrupt_members
 from raftkv.server.state.command import COMPACT, body
@@ -71,8 +71,7 @@ def test_what_one_member_has_scrubbed_and_another_has_not_makes_no_difference() 
         checks = await filled(cluster)
         leader = await cluster.leader()
         slow = next(node for node in cluster.nodes.values() if node is not leader)
-        slow.replica._version_gc.stop()
-        slow.replica._version_gc.wake = lambda: None  # type: ignore[method-assign] # it never gets round to it
+        slow.replica._work.version_gc.stop(StoppedError)
         await leader.replica.propose(body(COMPACT, rpc.CompactionRequest(revision=35).SerializeToString()))
         await leader.replica.wait_for_gc()
         await cluster.agree()

@@ -106,16 +106,27 @@ async def test_waiting_reads_are_bounded_too() -> None:
     assert isinstance(replies[-1].exception(), TooManyRequestsError)
     assert not replies[-2].done()
     slices.stop()
-    assert replies[-2].cancelled()
+    assert isinstance(replies[-2].exception(), StoppedError)
 
 
-async def test_work_that_cannot_wait_is_done_however_many_reads_are_under_way() -> None:
+async def test_a_short_read_is_answered_however_many_reads_are_under_way() -> None:
     slices = ReadScheduler(asyncio.get_running_loop(), ManualClock(), failed=pytest.fail)
     for _ in range(MAX_IN_PROGRESS):
         slices.answer(lambda: counting("x", 10, []), Reply())
     reply: Reply[Any] = Reply()
-    slices.answer_now(lambda: 42, reply)
+    slices.answer(lambda: 42, reply)
     assert reply.result() == 42
+
+
+async def test_a_read_does_not_wait_for_much_longer_ones() -> None:
+    slices, trace = ReadScheduler(asyncio.get_running_loop(), SlowClock(), failed=pytest.fail), []
+    for _ in range(500):
+        slices.answer(lambda: counting("long", 20, trace), Reply(), rows=10_000)
+    reply = Reply()
+    slices.answer(lambda: counting("medium", 2, trace), reply, rows=1000)
+    await reply
+    assert trace.count("long") < 10
+    slices.stop()
 
 
 async def test_disk_that_cannot_be_read_ends_the_node_in_whatever_slice() -> None:

@@ -9,6 +9,7 @@ from raftkv.errors import TooManyRequestsError
 from raftkv.pb import rendezvous as pb
 from raftkv.pb import rpc
 from raftkv.reply import Reply
+from raftkv.server.peer.rpc import PeerMethod
 from raftkv.server.replica.backend_quota import BackendQuota
 from raftkv.server.rpc.authorizer import Authorizer
 from raftkv.server.rpc.method import Call
@@ -64,10 +65,9 @@ def status_of(answer: bytes) -> pb.Standing:
 
 def with_job(scenario: Callable[[Job], Awaitable[None]], *, old_members: bool = False) -> None:
     async def run(cluster: ReplicaCluster) -> None:
+        if old_members:
+            del cluster.nodes[1].replica.peer_rpc._handlers[PeerMethod.NEWEST_COMMAND]
         leader = await cluster.leader()
-        if not old_members:
-            others = [service(node) for node in cluster.nodes.values() if node is not leader]
-            assert len(others) == 2
         job = Job(cluster, leader)
         await job.start()
         await scenario(job)

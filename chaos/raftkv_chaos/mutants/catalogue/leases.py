@@ -28,7 +28,7 @@ MUTANTS = (
         "a leader renews leases without confirming its leadership",
         PRIMARY_LESSOR,
         "PrimaryLessor._renew",
-        "confirmed = self._replica.read_for_peer(source, term, lambda: None)",
+        "confirmed = self._replica.confirm_leader(source, term)",
         "confirmed = self._replica.read_local(lambda: None)",
     ),
     Mutant(

@@ -134,8 +134,8 @@ MUTANTS = (
     _one(
         "R32e",
         "a node serves a partly loaded snapshot (found in raftkv)",
-        REPLICA,
-        "Replica._load",
+        "raftkv.server.replica.state_work",
+        "load_snapshot",
         'raise StorageError(f"the snapshot was installed, but cannot be loaded: {error}") from error',
         "del error",
         ("tests:tests/server/replica/test_replica.py",),

@@ -63,6 +63,7 @@ class StoredServer(cluster.Server):
             clock=ManualClock(),
             metrics=ReplicaMetrics(),
             synced=lambda _: None,
+            written=lambda: None,
             failed=_fail,
         )
         self._compare()

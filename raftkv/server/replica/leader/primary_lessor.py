@@ -236,7 +236,7 @@ class PrimaryLessor:
         """
         term, lease_ids = unpack_renewal(data)
         reply: Reply[bytes] = Reply()
-        confirmed = self._replica.read_for_peer(source, term, lambda: None)
+        confirmed = self._replica.confirm_leader(source, term)
         confirmed.add_done_callback(lambda read: self._confirmed(lease_ids, source, reply, read.exception()))
         return reply
 
@@ -299,7 +299,7 @@ class PrimaryLessor:
             if not reply.done():
                 reply.set_result(b"")
 
-        self._replica.read_for_peer(source, term, lambda: None).add_done_callback(on_confirmed)
+        self._replica.confirm_leader(source, term).add_done_callback(on_confirmed)
         return reply
 
     # --- queries -----------------------------------------------------------------------------------------------------

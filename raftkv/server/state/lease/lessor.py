@@ -106,20 +106,23 @@ class Lessor:
         return ordered
 
     def load(self) -> SlicedWork[None]:
-        """Loads the leases from the tables."""
-        self._leases.clear()
-        self._by_key.clear()
+        """Reads the leases from the tables in slices, then replaces the current ones at once."""
+        leases: dict[int, Lease] = {}
+        by_key: dict[bytes, int] = {}
         for number, (row, value) in enumerate(self._state.scan(Table.LEASES), start=1):
             lease_id = _unpack_id(row)[0]
-            self._leases[lease_id] = Lease(lease_id, *_times.unpack(value))
+            leases[lease_id] = Lease(lease_id, *_times.unpack(value))
             if number % SLICE_ROWS == 0:
                 yield
         for number, (row, _) in enumerate(self._state.scan(Table.LEASE_KEYS), start=1):
             lease_id, key = _unpack_id(row[:_ID_BYTES])[0], row[_ID_BYTES:]
-            self._leases[lease_id].keys.add(key)
-            self._by_key[key] = lease_id
+            leases[lease_id].keys.add(key)
+            by_key[key] = lease_id
             if number % SLICE_ROWS == 0:
                 yield
+        self._leases = leases
+        self._by_key.clear()  # the store has a view of it
+        self._by_key.update(by_key)
 
     def grant(self, lease_id: int, ttl_s: int) -> Lease:
         """Adds a lease.

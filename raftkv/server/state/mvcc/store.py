@@ -52,6 +52,7 @@ from raftkv.server.state.mvcc.layout import (
     VERSION_OVERHEAD,
     Event,
     StoreMetadata,
+    bounds,
     encode_revision,
     version_prefix,
 )
@@ -118,13 +119,13 @@ class MvccStore:
         return self.finished_compact_revision != self.compact_revision
 
     def load(self) -> SlicedWork[None]:
-        """Loads the counters and the index from the tables."""
-        row = self._state.get(_STATE, METADATA_ROW)
-        self._restore(StoreMetadata() if row is None else StoreMetadata.decode(row))
+        """Reads the index from the tables in slices, then replaces it and the counters at once."""
         index, rows = LiveKeyIndex(), self._state.scan(_LIVE)
         while keys := [key for key, _ in islice(rows, 2 * SLICE_ROWS)]:
             index.extend(keys)
             yield
+        row = self._state.get(_STATE, METADATA_ROW)
+        self._restore(StoreMetadata() if row is None else StoreMetadata.decode(row))
         self._index = self._state.live_keys = index
 
     def record_metadata(self) -> None:
@@ -158,6 +159,14 @@ class MvccStore:
         response = RangeResponse()
         read_key(read_view, request, response)
         return response
+
+    def estimate_rows(self, request: RangeRequest) -> int:
+        """About how many keys the response to a Range request has."""
+        if not request.range_end or request.count_only or request.limit == 1:
+            return 1
+        first, end = bounds(request.key, request.range_end)
+        count = self._index.count(first, end)
+        return min(count, request.limit) if request.limit > 0 else count
 
     def get_plain(self, key: bytes) -> bytes:
         """Executes a Range request that has only a key. Returns the encoded response without its header."""
