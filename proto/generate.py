@@ -2,7 +2,7 @@
 
 protoc's own Python output registers in the default descriptor pool, where it collides with every other etcd client in the
 process, and refuses runtimes older than itself. So only protoc's descriptors and type stubs are used; raftkv/pb/pool.py
-makes the classes, in a pool of our own.
+makes the classes, in a pool of our own. For the same reason the stubs for grpcio (`*_grpc.py`) are written here.
 """
 
 import re
@@ -11,12 +11,13 @@ import tempfile
 from importlib import resources
 from pathlib import Path
 
-from google.protobuf.descriptor_pb2 import FileDescriptorProto, FileDescriptorSet
+from google.protobuf.descriptor_pb2 import FileDescriptorProto, FileDescriptorSet, ServiceDescriptorProto
 from grpc_tools import protoc
 
 PROTO = Path(__file__).resolve().parent
 STUB_IMPORT = re.compile(r"^from \w+ import (\w+)_pb2 as (_\w+)$", re.MULTILINE)
 BYTES_PER_LINE = 48
+STUB_SUFFIXES = {"grpc": "Stub", "grpc.aio": "AsyncStub"}
 
 
 def module_name(proto_file: str) -> str:
@@ -53,11 +54,47 @@ def stub(text: str) -> str:
     return STUB_IMPORT.sub(r"from raftkv.pb import \1 as \2", text)
 
 
+def grpc_code(file: FileDescriptorProto, classes: dict[str, str]) -> str:
+    """The module with grpcio's stubs of a file's services. `classes`: `.etcdserverpb.PutRequest` -> `rpc.PutRequest`."""
+    methods = [method for service in file.service for method in service.method]
+    needs = {classes[name].partition(".")[0] for method in methods for name in (method.input_type, method.output_type)}
+    head = (
+        f'"""Stubs for grpcio. Generated from proto/{file.name} by proto/generate.py. Do not edit."""\n\n'
+        "from __future__ import annotations\n\nimport grpc\nimport grpc.aio\n\n"
+        f"from raftkv.pb import {', '.join(sorted(needs))}\n"
+    )
+    stubs = [grpc_stub(file.package, service, classes, api) for service in file.service for api in STUB_SUFFIXES]
+    return "\n\n".join([head, *stubs])
+
+
+def grpc_stub(package: str, service: ServiceDescriptorProto, classes: dict[str, str], api: str) -> str:
+    """The stub of one service, for the channels of the module `api`."""
+    text = (
+        f"class {service.name}{STUB_SUFFIXES[api]}:\n"
+        f'    """The service {package}.{service.name}."""\n\n'
+        f"    def __init__(self, channel: {api}.Channel) -> None:\n"
+    )
+    for method in service.method:
+        sends, receives = ("stream" if many else "unary" for many in (method.client_streaming, method.server_streaming))
+        request, response = classes[method.input_type], classes[method.output_type]
+        hint = f"{api}.{sends.title()}{receives.title()}MultiCallable[{request}, {response}]"
+        text += (
+            f"        self.{method.name}: {hint} = channel.{sends}_{receives}(\n"
+            f'            "/{package}.{service.name}/{method.name}", {request}.SerializeToString, {response}.FromString\n'
+            "        )\n"
+        )
+    return text
+
+
 def main(output: Path) -> None:
-    """Writes one module and one stub for each .proto file."""
+    """Writes one module and one type stub for each .proto file, and a module for grpcio if it has services."""
     with tempfile.TemporaryDirectory() as scratch:
+        classes: dict[str, str] = {}
         for file in compile_protos(Path(scratch)).file:
             name = module_name(file.name)
+            classes |= {f".{file.package}.{message.name}": f"{name}.{message.name}" for message in file.message_type}
+            if file.service:
+                (output / f"{name}_grpc.py").write_text(grpc_code(file, classes))
             (output / f"{name}.py").write_text(code(file))
             pyi = Path(scratch) / file.name.replace(".proto", "_pb2.pyi")
             (output / f"{name}.pyi").write_text(stub(pyi.read_text()))
