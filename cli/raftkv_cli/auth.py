@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 import click
 
 from raftkv.errors import RoleAlreadyExistsError, RootRoleNotExistError
+from raftkv.pb import rpc
 from raftkv_cli.cli_context import CliContext, with_cli_context
 from raftkv_cli.command import Group
 from raftkv_cli.formats.auth import AuthStatus
@@ -28,13 +29,14 @@ def auth() -> None:
     raftkv auth enable
     """,
 )
+@click.option("--force", is_flag=True, help="Enable it even if root can authenticate neither by password nor by certificate.")
 @with_cli_context
-def enable(cli: CliContext, /) -> None:
+def enable(cli: CliContext, /, *, force: bool) -> None:
     """Enable authentication.
 
     Needs a user root, which gets the role root if it does not have it.
     """
-    cli.call(_enable)
+    cli.call(lambda client: _enable(client, force=force))
     cli.write(b"Authentication Enabled\n")
 
 
@@ -53,9 +55,11 @@ def status(cli: CliContext, /) -> None:
     cli.show(AuthStatus(cli.call(lambda client: client.auth_status())))
 
 
-async def _enable(client: "Client") -> None:
+async def _enable(client: "Client", *, force: bool) -> None:
+    from raftkv.client.admin_methods import AUTH_ENABLE
+
     try:
-        await client.auth_enable()
+        await client.call(AUTH_ENABLE, rpc.AuthEnableRequest(), metadata=() if force else ((b"raftkv-prevent-lockout", b"1"),))
     except RootRoleNotExistError:
         with suppress(RoleAlreadyExistsError):
             await client.role_add(ROOT)

@@ -1,5 +1,6 @@
 """Files of commands. A path may name a regular file, a pipe or a device; `-` is stdout or stdin."""
 
+import codecs
 import os
 import shutil
 import sys
@@ -11,11 +12,17 @@ from typing import BinaryIO
 
 import click
 
-from raftkv.errors import RaftKVError
+from raftkv.errors import ConfigError, RaftKVError
 
 STDIO = Path("-")
 SYNCED_BYTES = 4 * 1024 * 1024
 """A large file is synced in pieces of this size."""
+BYTE_ORDER_MARKS = {
+    codecs.BOM_UTF32_LE: "UTF-32",  # begins with the mark of UTF-16
+    codecs.BOM_UTF32_BE: "UTF-32",
+    codecs.BOM_UTF16_LE: "UTF-16",
+    codecs.BOM_UTF16_BE: "UTF-16",
+}
 
 
 def is_regular_file(path: Path) -> bool:
@@ -60,9 +67,24 @@ def as_regular_file(path: Path) -> Iterator[Path]:
 
 
 def read_text(path: Path) -> str:
-    """Returns the text of a file without a byte order mark."""
-    data = sys.stdin.buffer.read() if path == STDIO else path.read_bytes()
-    return data.decode("utf-8-sig")
+    """Returns the text of a file in UTF-8, or with a byte order mark. All line ends become line feeds.
+
+    Raises:
+        ConfigError: the file cannot be read, or has another encoding. The error has none of its text.
+    """
+    try:
+        data = sys.stdin.buffer.read() if path == STDIO else path.read_bytes()
+    except OSError as error:
+        raise ConfigError(f"cannot read {path}: {error.strerror}") from error
+    encoding = next((name for mark, name in BYTE_ORDER_MARKS.items() if data.startswith(mark)), "UTF-8")
+    try:
+        text = data.decode(encoding)
+    except UnicodeDecodeError as error:
+        line = len(data[: error.start + 1].splitlines())
+        raise ConfigError(f"cannot read {path}: line {line} is not {encoding}; save the file as UTF-8") from None
+    if "\0" in text:
+        raise ConfigError(f"cannot read {path}: it is binary, or UTF-16 without a byte order mark; save the file as UTF-8")
+    return text.lstrip("\ufeff").replace("\r\n", "\n").replace("\r", "\n")
 
 
 def _open_synced(path: str, flags: int) -> int:
@@ -74,10 +96,10 @@ def _atomic_file(path: Path) -> Iterator[BinaryIO]:
     if not path.parent.is_dir():
         raise click.UsageError(f"{path.parent} is not an existing directory")
     part = path.with_name(path.name + ".part")
+    part.unlink(missing_ok=True)  # an existing file would keep its mode
     try:
         # Syncs each buffer. If a large file were written to the disk at once, the log of a node on the same disk would wait for it.
         with open(part, "wb", buffering=SYNCED_BYTES, opener=_open_synced) as file:
-            part.chmod(0o600)
             yield file
             file.flush()
             os.fsync(file.fileno())

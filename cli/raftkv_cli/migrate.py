@@ -8,14 +8,16 @@ from typing import TYPE_CHECKING
 
 import click
 
+from raftkv.errors import Code, RequestError
 from raftkv_cli.cli_context import CliContext, with_cli_context
 from raftkv_cli.command import Command
-from raftkv_cli.files import read_text
 from raftkv_cli.parameter_types import PathType
+from raftkv_cli.password import PasswordLine, read_passwords
 from raftkv_cli.progress import ProgressBar
 from raftkv_cli.signals import SignalQueue, run_interruptible
 
 if TYPE_CHECKING:
+    from raftkv.client import Client
     from raftkv_cli.migration.run import MigrationResult
 
 
@@ -50,9 +52,10 @@ def migrate(cli: CliContext, /, *, users: bool, passwords: Path | None, cut_over
     reports that it follows the old cluster, stop all writers, then press Ctrl-C (or send SIGTERM). It waits for the last change,
     compares both clusters, and reports that the new one can be used. If it is interrupted earlier, run it again: it continues.
     """
-    outcome = run_interruptible(
-        _migrate(cli, _source_context(cli, old), users=users, passwords=_read_passwords(passwords), cut_over=cut_over)
-    )
+    if passwords and not users:
+        click.echo("Warning: --passwords has no effect with --no-users", err=True)
+    given = read_passwords(passwords) if passwords else {}
+    outcome = run_interruptible(_migrate(cli, _source_context(cli, old), users=users, passwords=given, cut_over=cut_over))
     click.echo(
         f"Cut over: {outcome.keys} keys and {outcome.leases} leases of revision {outcome.source_revision} there "
         f"are at revision {outcome.target_revision} here, and nothing differs"
@@ -60,10 +63,9 @@ def migrate(cli: CliContext, /, *, users: bool, passwords: Path | None, cut_over
 
 
 async def _migrate(
-    cli: CliContext, old: CliContext, *, users: bool, passwords: dict[str, str], cut_over: bool
+    cli: CliContext, old: CliContext, *, users: bool, passwords: dict[str, PasswordLine], cut_over: bool
 ) -> "MigrationResult":
     from raftkv_cli.migration.run import Migration
-    from raftkv_cli.migration.users_and_roles import copy_users_and_roles
 
     cut_over_requested = asyncio.Event()
     handlers = ExitStack()
@@ -81,19 +83,34 @@ async def _migrate(
         click.echo(f"Copied {keys} keys. Following the old cluster: stop its writers, then press Ctrl-C to cut over")
 
     async with old.client() as source, cli.client() as target:
+        bar = ProgressBar("copying")
+        migration = Migration(source, target, bar.show)
+        await migration.begin()
         if users:
-            _print_auth_notes(
-                await copy_users_and_roles(source, target, passwords), enabled=(await source.auth_status()).enabled
-            )
-        with handlers, ProgressBar("copying") as bar:
-            return await Migration(source, target, bar.show).run(cut_over_requested, following)
+            await _copy_users(source, target, passwords)
+        with handlers, bar:
+            return await migration.run(cut_over_requested, following)
 
 
-def _print_auth_notes(without: list[str], *, enabled: bool) -> None:
-    if without:
+async def _copy_users(source: "Client", target: "Client", passwords: dict[str, PasswordLine]) -> None:
+    from raftkv_cli.migration.users_and_roles import copy_users_and_roles
+
+    known = set((await source.users()).users)
+    for name, line in passwords.items():
+        if name not in known:
+            click.echo(f"Warning: line {line.number} of --passwords names no user of the old cluster", err=True)
+    if without := await copy_users_and_roles(source, target, {name: line.password for name, line in passwords.items()}):
         click.echo(f"Users without a password yet: {', '.join(without)}. Set them with: raftkv user passwd NAME")
-    if enabled:
-        click.echo("Authentication is on at the old cluster. After the cut-over: raftkv auth enable")
+    try:
+        if (await source.auth_status()).enabled:
+            click.echo("Authentication is on at the old cluster. After the cut-over: raftkv auth enable")
+    except RequestError as error:
+        if error.code != Code.UNIMPLEMENTED:
+            raise
+        if "root" in known:  # without this user it cannot be on
+            click.echo(
+                "etcd 3.4 does not report whether authentication is on. If it is, after the cut-over: raftkv auth enable"
+            )
 
 
 def _source_context(cli: CliContext, options: dict[str, str]) -> CliContext:
@@ -110,12 +127,3 @@ def _source_context(cli: CliContext, options: dict[str, str]) -> CliContext:
         key=options["from_key"],
     )
     return CliContext(settings)
-
-
-def _read_passwords(file: Path | None) -> dict[str, str]:
-    if file is None:
-        return {}
-    lines = [line for line in read_text(file).splitlines() if line.strip()]
-    if wrong := [number for number, line in enumerate(lines, 1) if ":" not in line]:
-        raise click.UsageError(f"{file}: line {wrong[0]} is not NAME:PASSWORD")
-    return dict(line.split(":", 1) for line in lines)

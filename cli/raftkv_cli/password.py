@@ -1,11 +1,18 @@
-"""Reads passwords from the terminal, without echo, or from a pipe."""
+"""Reads passwords from the terminal, without echo, from a pipe, or from a file."""
 
 import getpass
 import sys
+from pathlib import Path
+from typing import NamedTuple
 
 import click
 
+from raftkv.setting_text import clean_text
+from raftkv_cli.parameter_types import is_unicode
 from raftkv_cli.signals import keyboard_interrupts
+
+MAX_PASSWORD_BYTES = 72
+"""The limit of bcrypt."""
 
 
 def prompt_password(prompt: str) -> str:
@@ -30,5 +37,48 @@ def prompt_new_password(user: str) -> str:
 
 
 def read_stdin_line() -> str:
-    """Reads one line of stdin, without the line end."""
-    return sys.stdin.readline().rstrip("\r\n")
+    """Reads one line of stdin, without a byte order mark and the line end."""
+    line = sys.stdin.readline()
+    if not line:
+        raise click.UsageError("standard input has no password")
+    if not is_unicode(line) or "\0" in line:
+        raise click.UsageError("the password on standard input is not UTF-8")
+    return line.removeprefix("\ufeff").rstrip("\r\n")
+
+
+class PasswordLine(NamedTuple):
+    """A password, and the number of its line in a file."""
+
+    password: str
+    number: int
+
+
+def read_passwords(file: Path) -> dict[str, PasswordLine]:
+    """Reads lines of NAME:PASSWORD; skips empty lines and comments. Errors name a line by its number, never by its text."""
+    from raftkv_cli.files import read_text
+
+    found: dict[str, PasswordLine] = {}
+    for number, line in enumerate(read_text(file).split("\n"), 1):
+        name, colon, password = line.partition(":")
+        name = clean_text(name)
+        if name.startswith("#") or not (name or colon):
+            continue
+        if problem := _problem_of(password) if name and colon else "is not NAME:PASSWORD":
+            raise click.UsageError(f"{file}: line {number} {problem}")
+        first = found.setdefault(name, PasswordLine(password, number))
+        if first.password != password:
+            raise click.UsageError(f"{file}: lines {first.number} and {number} have different passwords for one user")
+    return found
+
+
+def _problem_of(password: str) -> str:
+    if not password:
+        return "has an empty password"
+    if len(password.encode()) > MAX_PASSWORD_BYTES:
+        return f"has a password of more than {MAX_PASSWORD_BYTES} bytes"
+    if clean_text(password) != password or not password.isprintable() or " # " in password:
+        return (
+            "has blanks, quotes, a comment or invisible characters around or in its password: remove them; if they belong to it, "
+            "remove the line and use raftkv user passwd"
+        )
+    return ""

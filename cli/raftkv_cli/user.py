@@ -34,12 +34,12 @@ def user() -> None:
 )
 @click.argument("name", metavar="NAME[:PASSWORD]")
 @click.option("--interactive/--no-interactive", **INTERACTIVE)
-@click.option("--new-user-password", default="", help="Password of the new user.")
+@click.option("--new-user-password", help="Password of the new user.")
 @click.option(
     "--no-password", is_flag=True, help="Create a user without a password, for authentication with a client certificate only."
 )
 @with_cli_context
-def add(cli: CliContext, /, *, name: str, interactive: bool, new_user_password: str, no_password: bool) -> None:
+def add(cli: CliContext, /, *, name: str, interactive: bool, new_user_password: str | None, no_password: bool) -> None:
     """Add a user."""
     name, password = _new_user(name, new_user_password, no_password=no_password, interactive=interactive)
     response = cli.call(lambda client: client.user_add(name, password))
@@ -120,13 +120,15 @@ async def _user(client: "Client", name: str, *, detail: bool) -> tuple[rpc.AuthU
     return found, [RolePermissions(role, await client.role_get(role)) for role in found.roles] if detail else []
 
 
-def _new_user(text: str, given: str, *, no_password: bool, interactive: bool) -> tuple[str, str | None]:
+def _new_user(text: str, given: str | None, *, no_password: bool, interactive: bool) -> tuple[str, str | None]:
     """Returns name and password. A name may have a colon if the password is given separately."""
     password: str | None
     if no_password:
         name, password = text, None
     elif given:
         name, password = text, given
+    elif given is not None and ":" in text:
+        raise click.UsageError("--new-user-password is empty; is a variable not set?")
     else:
         name, colon, in_text = text.partition(":")
         password = in_text if colon else None

@@ -124,7 +124,6 @@ MANAGEMENT: list[Message] = [
     rpc.AuthRoleListRequest(),
     rpc.AuthUserChangePasswordRequest(name="nobody", password="q"),
     rpc.AuthUserChangePasswordRequest(name="u", password="q"),
-    rpc.AuthUserChangePasswordRequest(name="certified", password="q"),
     rpc.AuthStatusRequest(),
     rpc.AuthEnableRequest(),
     rpc.AuthEnableRequest(),

@@ -41,9 +41,12 @@ class Migration:
         self._moved = asyncio.Event()
         """Set after changes of the old cluster were applied."""
 
+    async def begin(self) -> None:
+        """Claims the new cluster, before `run`. Raises click.ClickException if it has other data."""
+        await self._target.begin(await self._source.now())
+
     async def run(self, cut_over: asyncio.Event, following: Callable[[int], None]) -> MigrationResult:
         """Copies, follows until `cut_over`, and compares. `following` is called once, with the number of keys copied."""
-        await self._target.begin(await self._source.now())
         async with asyncio.TaskGroup() as tasks:
             leases = tasks.create_task(self._leases.keep())
             copied = await self._copy()

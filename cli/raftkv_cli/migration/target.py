@@ -59,7 +59,10 @@ class TargetCluster:
                 raise click.ClickException(f"the new cluster is being filled from cluster {self._progress.source}, not {name}")
             return
         if (await self.client.range(b"\0", from_key=True, limit=1, keys_only=True)).kvs:
-            raise click.ClickException("the new cluster has keys; a migration needs an empty one")
+            raise click.ClickException(
+                "the new cluster has keys; a migration needs an empty one. Nothing was changed. "
+                "After a cut-over, set passwords with: raftkv user passwd NAME"
+            )
         self._progress = MigrationProgress(name, source.revision)
         done = await self.client.txn([Version(MARKER) == 0], [Put(MARKER, self._progress.encode())])
         self._check(done)

@@ -3,12 +3,13 @@
 Passwords are hashed and verified in a thread. Only the hash is proposed, stored and logged.
 """
 
+import shlex
 from collections.abc import Callable
 from typing import Any, Protocol
 
 import structlog
 
-from raftkv.errors import AuthFailedError, AuthNotEnabledError, AuthOldRevisionError, NoPasswordUserError
+from raftkv.errors import AuthFailedError, AuthNotEnabledError, AuthOldRevisionError, Code, NoPasswordUserError, RequestError
 from raftkv.pb import rpc
 from raftkv.pb.command import IssueToken
 from raftkv.reply import Reply
@@ -18,7 +19,7 @@ from raftkv.server.rpc.metadata import request_id
 from raftkv.server.rpc.method import Call, Kind, RpcMethod
 from raftkv.server.state import command
 from raftkv.server.state.auth.passwords import PasswordHasher
-from raftkv.server.state.auth.store import AuthInfo, sorted_names
+from raftkv.server.state.auth.store import ROOT, AuthInfo, sorted_names
 from raftkv.server.state.auth.tokens import new_token_secret, token_digest
 from raftkv.server.state.command import CommandType, body
 
@@ -26,6 +27,10 @@ log = structlog.get_logger(__name__)
 
 MAX_ATTEMPTS = 10
 """Authenticate fails if users or roles change this often, each time while it verifies the password."""
+PASSWORD_LATER = "!"  # noqa: S105 (a marker, as in shadow(5))
+"""As `hashedPassword` of a new user: no password is valid until one is set. etcd ignores the field if there is a `password`."""
+PREVENT_LOCKOUT = "raftkv-prevent-lockout"
+"""Metadata of AuthEnable: the request fails if no user with the role root could authenticate afterwards."""
 
 
 class Issuer(Protocol):
@@ -73,7 +78,6 @@ class SigningIssuer:
 
 
 _CHANGES: tuple[tuple[str, command.CommandType], ...] = (
-    ("AuthEnable", command.AUTH_ENABLE),
     ("AuthDisable", command.AUTH_DISABLE),
     ("UserDelete", command.USER_DELETE),
     ("UserGrantRole", command.USER_GRANT_ROLE),
@@ -100,6 +104,7 @@ class AuthService:
         """Returns all methods of the service."""
         own: tuple[tuple[str, Callable[[Any, Call], Any]], ...] = (
             ("Authenticate", self.authenticate),
+            ("AuthEnable", self.enable),
             ("AuthStatus", self.status),
             ("UserAdd", self.user_add),
             ("UserChangePassword", self.user_change_password),
@@ -146,9 +151,24 @@ class AuthService:
 
         return propose
 
+    async def enable(self, request: rpc.AuthEnableRequest, call: Call) -> rpc.AuthEnableResponse:
+        """Enables authentication. A caller with a certificate shows that users need no password at this node."""
+        if PREVENT_LOCKOUT in call.metadata and not call.identity:
+            await self._replica.read(lambda: None)
+            roots = [user for name, user in self._auth.users.items() if ROOT in {name, *user.roles}]
+            if ROOT in self._auth.users and not any(user.password for user in roots):
+                raise RequestError(
+                    "root has no password, and this connection has no client certificate: no user could manage the cluster. "
+                    "Run `raftkv user passwd root`, or connect with --cert to a node with --client-cert-auth, or insist with --force",
+                    code=Code.FAILED_PRECONDITION,
+                )
+        response: rpc.AuthEnableResponse = await self._propose(command.AUTH_ENABLE, request, call)
+        return response
+
     async def user_add(self, request: rpc.AuthUserAddRequest, call: Call) -> rpc.AuthUserAddResponse:
         """Adds a user. It has a password unless `options.no_password` is set."""
-        hashed = "" if request.options.no_password else await self._passwords.hash(request.password)
+        without = request.options.no_password or request.hashedPassword == PASSWORD_LATER
+        hashed = "" if without else await self._passwords.hash(request.password)
         proposed = rpc.AuthUserAddRequest(name=request.name, hashedPassword=hashed, options=request.options)
         response: rpc.AuthUserAddResponse = await self._propose(command.USER_ADD, proposed, call)
         return response
@@ -156,11 +176,21 @@ class AuthService:
     async def user_change_password(
         self, request: rpc.AuthUserChangePasswordRequest, call: Call
     ) -> rpc.AuthUserChangePasswordResponse:
-        """Changes the password of a user and revokes its tokens."""
+        """Changes the password of a user and revokes its tokens. For a user without a password etcd reports success, and sets none."""
+        await self._replica.read(lambda: None)
+        user = self._auth.users.get(request.name)
+        if user is not None and user.options.no_password:
+            raise RequestError(self._how_to_give_password(request.name), code=Code.FAILED_PRECONDITION)
         hashed = await self._passwords.hash(request.password)
         proposed = rpc.AuthUserChangePasswordRequest(name=request.name, hashedPassword=hashed)
         response: rpc.AuthUserChangePasswordResponse = await self._propose(command.USER_CHANGE_PASSWORD, proposed, call)
         return response
+
+    def _how_to_give_password(self, name: str) -> str:
+        steps = [["delete", name], ["add", name], *(["grant-role", name, role] for role in self._auth.user(name).roles)]
+        commands = " && ".join(f"raftkv user {shlex.join(step)}" for step in steps)
+        when = " while authentication is disabled" if name == ROOT and self._auth.enabled else ""
+        return f"user {name} was created for certificates only, and cannot get a password; create it again{when}: `{commands}`"
 
     def _propose(self, kind: CommandType, message: Any, call: Call) -> Reply[Any]:
         return self._replica.propose(body(kind, message.SerializeToString()), request_id(call.metadata), call.auth_info)
