@@ -1,9 +1,10 @@
-"""The commands `snapshot save`, `snapshot status` and `snapshot restore`."""
+"""The commands `snapshot save`, `snapshot backup`, `snapshot status` and `snapshot restore`."""
 
 import asyncio
 import hashlib
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, nullcontext
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import BinaryIO
 
@@ -11,6 +12,7 @@ import click
 
 from raftkv.config import parse_cluster, parse_urls
 from raftkv.errors import SnapshotFileError
+from raftkv.server.storage.data_dir import close_to_others, hide_new_files
 from raftkv_cli.cli_context import CliContext, with_cli_context, write_all
 from raftkv_cli.command import Group
 from raftkv_cli.files import as_regular_file, is_regular_file, open_output
@@ -58,6 +60,37 @@ def save(cli: CliContext, /, *, file: Path, file_format: str) -> None:
     with open_output(file) as target:
         run_interruptible(_download(cli, target, etcd_format=file_format == "etcd"))
     click.echo(f"Snapshot saved at {file}", err=not is_regular_file(file))
+
+
+@snapshot.command("backup", examples="raftkv snapshot backup /var/backups/raftkv --keep 48")
+@click.argument("directory", type=PathType(file_okay=False))
+@click.option("--keep", type=Number(1), default=24, show_default=True, help="Number of snapshots to keep.")
+@with_cli_context
+def backup(cli: CliContext, /, *, directory: Path, keep: int) -> None:
+    """Save a snapshot in a directory, verify it, and delete the oldest ones.
+
+    The file gets its name, raftkv-TIME.snapshot, only after it was read again. If anything fails, no snapshot is deleted.
+    """
+    from raftkv.server.replica.restore import snapshot_file_status
+
+    directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+    if not close_to_others(directory):
+        click.echo(f"Warning: cannot change the mode of {directory}: other users can list its files", err=True)
+    file = directory / f"raftkv-{datetime.now(UTC):%Y%m%dT%H%M%SZ}.snapshot"
+    unchecked = directory / f".{file.name}.unchecked"
+    try:
+        with open_output(unchecked) as target:
+            run_interruptible(_download(cli, target, etcd_format=False))
+        with keyboard_interrupts(), _progress("checked") as report:
+            found = snapshot_file_status(unchecked, report)
+        unchecked.rename(file)
+    finally:
+        unchecked.unlink(missing_ok=True)
+    if cli.settings.write_out == "simple":
+        click.echo(f"Snapshot saved at {file}\n{file.name}: ", nl=False)
+    cli.show(SnapshotStatus(found.checksum, found.revision, found.keys, found.size))
+    for old in sorted(set(directory.glob("raftkv-[0-9]*Z.snapshot")) - {file}, reverse=True)[keep - 1 :]:
+        old.unlink(missing_ok=True)
 
 
 async def _download(cli: CliContext, file: BinaryIO, *, etcd_format: bool) -> None:
@@ -143,7 +176,8 @@ def restore(
     """Create the data directory of a new cluster's member from a snapshot.
 
     FILE is a snapshot of raftkv or etcd, - for standard input, or the data directory of a stopped etcd. Restore each member from the
-    same FILE, with its own name and URLs, then start all of them.
+    same FILE, with its own name and URLs, then start all of them. To replace one member of a running cluster, do not restore:
+    start it with an empty data directory and --initial-cluster-state auto.
     """
     from raftkv.server.replica.restore import RestoredMember, restore_file
 
@@ -156,10 +190,18 @@ def restore(
         mark_compacted=mark_compacted,
     )
     directory = data_dir if data_dir is not None else Path(f"{name}.raftkv")
+    hide_new_files()
     source = nullcontext(file) if file.is_dir() else as_regular_file(file)
     with keyboard_interrupts(), source as plain, _progress("restored") as report:
         identity = restore_file(plain, directory, new, report, check=not skip_hash_check)
     click.echo(f"Restored {file} to {directory}: member {identity.node_id:x} of cluster {identity.cluster_id:x}")
+    if len(new.members) == 1:
+        click.echo(
+            "Note: this is a new cluster of one member, which cannot join another cluster. To replace a member that has lost its "
+            "disk, start it with an empty data directory and --initial-cluster-state auto instead. To restore several members, "
+            "give --initial-cluster.",
+            err=True,
+        )
 
 
 @contextmanager

@@ -21,6 +21,7 @@ spec:
   jobTemplate:
     spec:
       backoffLimit: 2
+      activeDeadlineSeconds: 3000
       template:
         spec:
           restartPolicy: OnFailure
@@ -29,7 +30,7 @@ spec:
           containers:
             - name: backup
               image: raftkv:latest
-              command: [raftkv-backup, /backups, "48"]
+              command: [raftkv, snapshot, backup, /backups, --keep=48]
               env:
                 - {name: RAFTKV_ENDPOINTS, value: "raftkv:2379"}
               volumeMounts:

@@ -3,6 +3,7 @@
 import ipaddress
 import os
 from collections.abc import Iterable
+from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
@@ -32,9 +33,10 @@ def ensure_certificate(cert_file: Path, key_file: Path, hosts: Iterable[str], *,
     folder = cert_file.parent
     try:
         folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-        folder.chmod(0o700)
-        if _is_valid(cert_file, key_file, names, now):
+        with suppress(OSError):  # there is no key yet, or only the owner of the volume may change modes
+            folder.chmod(0o700)
             key_file.chmod(0o600)
+        if _is_valid(cert_file, key_file, names, now):
             return
         key = ec.generate_private_key(ec.SECP256R1())
         _write(key_file, key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()))

@@ -5,6 +5,7 @@ import subprocess
 from pathlib import Path
 
 from raftkv.pb import rpc
+from raftkv_cli.root import invoke
 from tests.conftest import StartCluster
 from tests.harness.preloaded import run_raftkv
 from tests.harness.raftkv import RaftkvCluster
@@ -38,15 +39,9 @@ def test_a_snapshot_is_saved_and_verified_and_old_ones_are_deleted(
     assert restored.returncode == 0, restored.stderr
 
 
-def test_a_backup_that_fails_verification_is_deleted(start_cluster: StartCluster, shell_path: str, tmp_path: Path) -> None:
-    (node,) = start_cluster(RaftkvCluster).nodes
-    programs = tmp_path / "bin"
-    programs.mkdir()
-    broken = programs / "raftkv"
-    broken.write_text(f'#!/bin/sh\nPATH={shell_path}\nraftkv "$@" || exit\n[ "$2" = save ] && echo x >> "$3"\nexit 0\n')
-    broken.chmod(0o755)
-    done = run(tmp_path / "backups", node.endpoint, path=f"{programs}{os.pathsep}{shell_path}")
-    assert done.returncode != 0
+def test_a_backup_that_fails_verification_is_deleted(raftkv_node, tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setattr("raftkv_cli.snapshot.write_all", lambda file, data: file.write(data[:-1]))
+    assert invoke(["snapshot", "backup", str(tmp_path / "backups"), "--endpoints", raftkv_node.endpoints[0]]) == 1
     assert list((tmp_path / "backups").iterdir()) == []
 
 

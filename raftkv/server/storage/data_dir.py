@@ -1,10 +1,16 @@
-"""Creates the data directory: accessible to one user, and durable before the first file is written."""
+"""Creates the data directory: closed to other users, and durable before the first file is written."""
 
 import os
 import pwd
+import stat
+from contextlib import suppress
 from pathlib import Path
 
+import structlog
+
 from raftkv.errors import StorageError
+
+log = structlog.get_logger(__name__)
 
 UNFINISHED = ".restoring"
 """In a data directory: the files of `raftkv snapshot restore` until it ends."""
@@ -27,8 +33,7 @@ def create_data_dir(path: Path) -> None:
         if (path / UNFINISHED).exists():
             raise StorageError(f"data directory {path} was not restored completely: run `raftkv snapshot restore` again")
         if path.is_dir():
-            if path.stat().st_mode & 0o077:
-                path.chmod(0o700)
+            _use_existing(path)
             return
         if not path.parent.is_dir():
             create_data_dir(path.parent)
@@ -42,6 +47,37 @@ def create_data_dir(path: Path) -> None:
         raise StorageError(f"data directory {path}: {_access_denied(path)}") from error
     except OSError as error:
         raise StorageError(f"cannot create data directory {path}: {error.strerror}") from error
+
+
+def hide_new_files() -> None:
+    """Closes the files that this process creates to other users. RocksDB creates its files with mode 0644."""
+    os.umask(os.umask(0o077) | stat.S_IRWXO)
+
+
+def close_to_others(directory: Path) -> bool:
+    """Removes the access of other users, and of a group that may not write. Returns False if this process may not do so.
+
+    A group that may write shares the volume, as with Kubernetes' fsGroup.
+    """
+    mode = stat.S_IMODE(directory.stat().st_mode)
+    unwanted = stat.S_IRWXO if mode & stat.S_IWGRP else stat.S_IRWXO | stat.S_IRWXG
+    try:
+        if mode & unwanted and not mode & stat.S_ISVTX:  # a sticky directory, such as /tmp, is meant for all users
+            directory.chmod(mode & ~unwanted)
+    except OSError:
+        return False
+    return True
+
+
+def _use_existing(path: Path) -> None:
+    if not os.access(path, os.R_OK | os.W_OK | os.X_OK, effective_ids=True) and not os.statvfs(path).f_flag & os.ST_RDONLY:
+        raise PermissionError
+    if not close_to_others(path):
+        log.warning("cannot change the mode of the data directory: other users can list its files", path=str(path))
+    for pattern in ("[0-9]*.sst", "[0-9]*.log", "MANIFEST-*"):  # earlier versions left the files with data readable
+        for file in path.glob(pattern):
+            with suppress(OSError):
+                file.chmod(file.stat().st_mode & 0o770)
 
 
 def _access_denied(path: Path) -> str:

@@ -21,7 +21,7 @@ def test_a_directory_of_another_user_is_named_with_its_owner(tmp_path: Path, mon
 
     tmp_path.chmod(0o755)
     monkeypatch.setattr(os, "geteuid", lambda: 4242)
-    monkeypatch.setattr(Path, "chmod", refuse)
+    monkeypatch.setattr(os, "access", lambda *_, **_options: False)
     monkeypatch.setattr(Path, "mkdir", refuse)
     with pytest.raises(StorageError, match=f"it belongs to .*, and this process runs as 4242: sudo chown -R 4242 {tmp_path}"):
         create_data_dir(tmp_path)
