@@ -3,7 +3,9 @@
 Each field is a flag of `raftkv serve`, a variable RAFTKV_<FIELD> or ETCD_<FIELD>, and a key of the configuration file.
 """
 
+import os
 import re
+from collections.abc import Iterator
 from dataclasses import dataclass, field, fields
 from pathlib import Path
 from typing import Any, ClassVar, NamedTuple
@@ -182,6 +184,7 @@ class ServerConfig:
         "Maximum size of a client request in bytes. A value is limited to 32 MiB and a request to 60 MiB in any case.",
     )
     max_txn_ops: int = _option(128, "Maximum number of operations in a transaction.")
+    max_jobs: int = _option(10_000, "Maximum number of training jobs that the cluster keeps; the same on all members.")
     auto_compaction_mode: str = _option("periodic", "`periodic` or `revision`.")
     auto_compaction_retention: str = _option(
         "0",
@@ -311,12 +314,23 @@ class ServerConfig:
     )
     """Settings that `seconds` reads."""
 
+    UNITS: ClassVar[dict[str, str]] = {
+        "heartbeat_interval": "ms",
+        "election_timeout": "ms",
+        "auth_token_ttl": "s",
+        "self_signed_cert_validity": "y",
+        "quota_backend_bytes": "B",
+        "max_request_bytes": "B",
+    }
+    """Times and sizes that are whole numbers, with their units. As text they may have other units."""
+
     POSITIVE: ClassVar[tuple[str, ...]] = (
         "snapshot_count",
         "snapshot_catchup_entries",
         "auth_token_ttl",
         "max_request_bytes",
         "max_txn_ops",
+        "max_jobs",
         "max_learners",
         "self_signed_cert_validity",
         "max_connections",
@@ -335,6 +349,12 @@ class ServerConfig:
                 raise ConfigError(f"--{_flag(option)}: {getattr(self, option)!r} is not one of {', '.join(choices)}")
         if not self.name or any(character in self.name for character in ",="):
             raise ConfigError(f"--name: {self.name!r} must be a word without ',' and '='")
+        try:
+            os.fsencode(self.directory)
+        except UnicodeEncodeError:
+            raise ConfigError(
+                f"--name: the locale of this process cannot encode the directory {self.directory}: set LC_ALL=C.UTF-8, or --data-dir"
+            ) from None
         self._check_times()
         self._check_telemetry()
         self._check_limits()
@@ -343,6 +363,17 @@ class ServerConfig:
                 parse_urls(getattr(self, setting.name), _flag(setting.name))
         self._check_tls()
         _ = self.compaction_retention
+
+    def unlikely_values(self) -> Iterator[str]:
+        """Yields a warning for each valid number that was probably meant in another unit."""
+        if 0 < (size := self.quota_backend_bytes) <= 16_384:
+            yield f"--quota-backend-bytes: {size} means {size} bytes; did you mean {size}{'GiB' if size < 100 else 'MiB'}?"
+        if (size := self.max_request_bytes) < 100:
+            yield f"--max-request-bytes: {size} means {size} bytes; did you mean {size}MiB?"
+        if (timeout := self.election_timeout) < 50:
+            yield f"--election-timeout: {timeout} means {timeout} milliseconds; did you mean {timeout}s?"
+        if self.auto_compaction_mode == "periodic" and (kept := self.auto_compaction_retention).isdigit() and int(kept) >= 1000:
+            yield f"--auto-compaction-retention: {kept} means {kept} hours; did you mean {kept}s, or --auto-compaction-mode revision?"
 
     def _check_telemetry(self) -> None:
         if not 0.0 <= self.tracing_sample_ratio <= 1.0:
@@ -365,6 +396,11 @@ class ServerConfig:
             raise ConfigError(
                 f"--election-timeout: {self.election_timeout} ms should be at least {MIN_ELECTION_TICKS} times "
                 f"--heartbeat-interval ({self.heartbeat_interval} ms)"
+                + (
+                    f"; for seconds write {self.election_timeout}s"
+                    if self.election_timeout <= MAX_ELECTION_TIMEOUT_MS // 1000
+                    else ""
+                )
             )
         if self.election_timeout > MAX_ELECTION_TIMEOUT_MS:
             raise ConfigError(

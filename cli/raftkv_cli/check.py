@@ -10,7 +10,7 @@ import click
 from raftkv.errors import RaftKVError
 from raftkv_cli.cli_context import CliContext, with_cli_context
 from raftkv_cli.command import Group
-from raftkv_cli.parameter_types import Number
+from raftkv_cli.parameter_types import WholeDuration
 
 if TYPE_CHECKING:
     from raftkv.client import Client
@@ -71,7 +71,11 @@ _defrag_option = click.option("--auto-defrag", is_flag=True, help="Defragment th
 @_load_option
 @click.option("--prefix", default="/etcdctl-check-perf/", show_default=True, help="Prefix to write under; must have no keys.")
 @click.option(
-    "--duration", type=Number(min=1), default=PERF_SECONDS, show_default=True, help="Duration in seconds (raftkv only)."
+    "--duration",
+    type=WholeDuration("s", min=1),
+    default=PERF_SECONDS,
+    show_default=True,
+    help="Duration in seconds (raftkv only).",
 )
 @_compact_option
 @_defrag_option

@@ -28,7 +28,7 @@ class GoFlagCommand(click.Command):
         try:
             rest = super().parse_args(ctx, _without_go_forms(flags, args))
         except click.NoSuchOption as error:
-            arguments = [argument.make_metavar(ctx) for argument in self.params if isinstance(argument, click.Argument)]
+            arguments = [piece for parameter in self.params for piece in parameter.get_usage_pieces(ctx)]
             if not arguments or error.possibilities:
                 raise
             hint = f"If it is not meant as one, write -- before it: {ctx.command_path} -- {' '.join(arguments)}"
@@ -80,6 +80,10 @@ class Group(_GlobalOptionsCommand, click.Group):
     """A group of commands."""
 
     command_class = Command
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        """Without arguments, prints the help and succeeds. From click 8.2 on that would be a usage error."""
+        return super().parse_args(ctx, args if args or ctx.resilient_parsing or not self.no_args_is_help else ["--help"])
 
     def format_epilog(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         """Shows the first example of each command, unless the group has its own."""
@@ -147,7 +151,8 @@ def _check_value(ctx: click.Context, parameter: click.Parameter) -> None:
     """
     value = ctx.params.get(parameter.name or "")
     if isinstance(value, str) and not is_unicode(value):
-        raise click.BadParameter(f"{os.fsencode(value)!r} is not UTF-8", ctx, parameter)
+        secret = "password" in f"{parameter.name} {parameter.metavar}".lower()
+        raise click.BadParameter(f"{'the text' if secret else repr(os.fsencode(value))} is not UTF-8", ctx, parameter)
     lowest, end = (-1 << 63, 1 << 63) if isinstance(parameter.type, click.types.IntParamType) else (0, 1 << 64)
     if isinstance(value, int) and not lowest <= value < end:
         raise click.BadParameter("the number is too large" if value > 0 else "the number is too small", ctx, parameter)

@@ -3,7 +3,6 @@
 Keys are flags. etcd groups some of them: `client-transport-security: {cert-file: F}` means `--cert-file F`.
 """
 
-import codecs
 import re
 import tomllib
 from collections.abc import Iterator, Mapping
@@ -13,6 +12,7 @@ from typing import Any
 import yaml
 
 from raftkv.errors import ConfigError
+from raftkv_cli.files import read_text
 
 SECTIONS = {
     "client-transport-security": "",
@@ -27,30 +27,19 @@ RENAMED = {
     "peer-allowed-cn": "peer-cert-allowed-cn",
 }
 """Keys of sections whose flags have other names."""
-BYTE_ORDER_MARKS = {codecs.BOM_UTF8: "utf-8-sig", codecs.BOM_UTF16_LE: "utf-16", codecs.BOM_UTF16_BE: "utf-16"}
 
 
-def read_config_file(path: Path) -> dict[str, str]:
-    """Returns the settings of a file by flag, without empty ones. Lists become comma-separated strings.
+def read_config_file(path: Path) -> list[tuple[str, str]]:
+    """Returns the flags in a file with their values, without empty ones. Lists become comma-separated strings.
 
     Raises:
         ConfigError: the file cannot be read, is empty, or is neither TOML nor YAML.
     """
-    try:
-        data = path.read_bytes()
-    except OSError as error:
-        raise ConfigError(f"cannot read {path}: {error.strerror}") from error
-    encoding = next((name for mark, name in BYTE_ORDER_MARKS.items() if data.startswith(mark)), "utf-8")
-    try:
-        text = data.decode(encoding)
-    except UnicodeDecodeError as error:
-        line = data.count(b"\n", 0, error.start) + 1
-        raise ConfigError(f"cannot read {path}: line {line} is not UTF-8") from error
-    text = text.replace("\r\n", "\n").replace("\r", "\n").replace("\N{NO-BREAK SPACE}", " ")
+    text = read_text(path).replace("\N{NO-BREAK SPACE}", " ")
     if not text.strip():
         raise ConfigError(f"{path} is empty")
     is_toml = path.suffix == ".toml" or (path.suffix not in {".yaml", ".yml", ".json"} and not _YAML_KEY.search(text))
-    return dict(_settings(_toml(path, text) if is_toml else _yaml(path, text), path))
+    return list(_settings(_toml(path, text) if is_toml else _yaml(path, text), path))
 
 
 _YAML_KEY = re.compile(r"^[\w-]+[ \t]*:(\s|$)", re.MULTILINE)
@@ -61,7 +50,19 @@ def _toml(path: Path, text: str) -> Any:
     try:
         return tomllib.loads(text)
     except tomllib.TOMLDecodeError as error:
-        raise ConfigError(f"cannot read {path} as TOML: {error}") from error
+        raise ConfigError(f"cannot read {path} as TOML: {error}{_toml_advice(text, str(error))}") from error
+
+
+def _toml_advice(text: str, error: str) -> str:
+    """Names the setting in the line of an error, and the likely cause."""
+    number = re.search(r"at line (\d+)", error)
+    line = text.split("\n")[int(number[1]) - 1 if number else -1]
+    setting = re.match(r"\s*([\w-]+)\s*[=:]", line)
+    if setting is None:
+        return ""
+    if "overwrite" in error:
+        return f": {setting[1]} is set twice"
+    return f': write {setting[1]} = "VALUE", with straight quotes'
 
 
 def _yaml(path: Path, text: str) -> Any:
@@ -98,12 +99,23 @@ def _settings(document: Any, path: Path) -> Iterator[tuple[str, str]]:
             for inner, text in _settings(value, path):
                 flag = SECTIONS[name] + inner
                 yield RENAMED.get(flag, flag), text
-        elif isinstance(value, Mapping):
-            raise ConfigError(f"{path}: {key} must be one value or a list")
-        else:
-            text = ",".join(map(_text, value)) if isinstance(value, list) else _text(value)
-            if text:
-                yield name, text
+        elif isinstance(value, Mapping) and name != "initial-cluster":
+            raise ConfigError(f"{path}: {key} must be one value or a list; if it is a heading, remove it and keep its settings")
+        elif text := ",".join(_items(value, name, path)):
+            yield name, text
+
+
+def _items(value: Any, name: str, path: Path) -> Iterator[str]:
+    """Yields a value, or the items of a list. The members of initial-cluster may also be written as `name: URL`."""
+    if isinstance(value, list):
+        for item in value:
+            yield from _items(item, name, path)
+    elif not isinstance(value, Mapping):
+        yield _text(value)
+    elif name == "initial-cluster":
+        yield from (f"{member}={url}" for member, urls in value.items() for url in _items(urls, f"{name}: {member}", path))
+    else:
+        raise ConfigError(f"{path}: {name} must be one value or a list of values")
 
 
 def _text(value: Any) -> str:

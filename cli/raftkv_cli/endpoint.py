@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
+from dataclasses import replace
 from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
@@ -15,6 +16,7 @@ from raftkv_cli.command import Command, Group
 from raftkv_cli.formats import EndpointHealth, EndpointStatus, HealthList, StatusList, simple
 from raftkv_cli.formats.snapshot import HashList
 from raftkv_cli.parameter_types import REVISION
+from raftkv_cli.progress import working_on
 from raftkv_cli.signals import run_interruptible
 
 if TYPE_CHECKING:
@@ -48,7 +50,7 @@ def status(cli: CliContext, /, *, cluster: bool) -> None:
     The simple format lists: endpoint, member id, version, database size, is leader, is learner, Raft term, Raft index, applied
     Raft index, errors. Endpoints that do not respond are reported on stderr, and the exit code is 1.
     """
-    results = run_interruptible(query_each(cli, _status_of, cluster=cluster))
+    results = run_interruptible(query_each(cli, status_of, cluster=cluster))
     statuses = [response for response in results if isinstance(response, EndpointStatus)]
     for failure in results:
         if isinstance(failure, EndpointHealth):
@@ -74,9 +76,9 @@ endpoint.add_command(status)
 def health(cli: CliContext, /, *, cluster: bool) -> None:
     """Try a linearizable read at each endpoint.
 
-    The exit code is 1 if an endpoint does not respond or has an alarm.
+    The exit code is 1 if an endpoint does not respond, has an alarm, or belongs to another cluster than most of the endpoints.
     """
-    healths = run_interruptible(query_each(cli, _health_of, cluster=cluster))
+    healths = _compare_clusters(run_interruptible(query_each(cli, _health_of, cluster=cluster)))
     cli.show(HealthList(healths))
     unhealthy = [item for item in healths if item.error]
     if cli.settings.write_out == "simple":
@@ -106,11 +108,13 @@ def hashkv(cli: CliContext, /, *, cluster: bool, rev: int) -> None:
     async def hash_of(cli: CliContext, name: str) -> tuple[str, rpc.HashKVResponse] | EndpointHealth:
         try:
             async with cli.client(name) as client:
-                return name, await client.hash_kv(name, revision=rev)
+                await client.status(name)  # connects and authenticates within the usual timeout
+                return name, await client.hash_kv(name, revision=rev, timeout=cli.settings.work_timeout)
         except RaftKVError as error:
             return EndpointHealth(name, 0.0, str(error))
 
-    results = run_interruptible(query_each(cli, hash_of, cluster=cluster))
+    with working_on("hashing"):
+        results = run_interruptible(query_each(cli, hash_of, cluster=cluster))
     failures = [failure for failure in results if isinstance(failure, EndpointHealth)]
     for failure in failures:
         click.echo(f"Failed to get the hash of endpoint {failure.endpoint} ({failure.error})", err=True)
@@ -130,11 +134,14 @@ async def query_each(cli: CliContext, query: Callable[[CliContext, str], Corouti
 
 async def _endpoints_of_cluster(cli: CliContext) -> list[str]:
     async with cli.client() as client:
-        members = (await client.members()).members
+        try:
+            members = (await client.members()).members
+        except RaftKVError:  # without a quorum, the list of one member still shows which endpoints are down
+            members = (await client.members(linearizable=False)).members
     return list(dict.fromkeys(url for member in members for url in member.clientURLs))
 
 
-async def _status_of(cli: CliContext, name: str) -> EndpointStatus | EndpointHealth:
+async def status_of(cli: CliContext, name: str) -> EndpointStatus | EndpointHealth:
     """Returns the status of an endpoint, or the error."""
     try:
         async with cli.client(name) as client:
@@ -152,14 +159,28 @@ async def _health_of(cli: CliContext, name: str) -> EndpointHealth:
             with suppress(PermissionDeniedError):  # the cluster needs a quorum to deny permission, too
                 await client.range(b"health")
             seconds = clock.now() - begun
-            return EndpointHealth(name, seconds, await _alarms_of(client))
+            return await _with_alarms(client, EndpointHealth(name, seconds))
     except RaftKVError as error:
         return EndpointHealth(name, clock.now() - begun, str(error))
 
 
-async def _alarms_of(client: "Client") -> str:
+async def _with_alarms(client: "Client", health: EndpointHealth) -> EndpointHealth:
     try:
-        alarms = (await client.alarms()).alarms
+        response = await client.alarms()
     except RaftKVError as error:
-        return f"Unable to fetch the alarm list: {error}"
-    return "Active Alarm(s): " + "".join(f"{rpc.AlarmType.Name(alarm.alarm)} " for alarm in alarms) if alarms else ""
+        return replace(health, error=f"Unable to fetch the alarm list: {error}")
+    alarms = "".join(f"{rpc.AlarmType.Name(alarm.alarm)} " for alarm in response.alarms)
+    return replace(health, error=alarms and f"Active Alarm(s): {alarms}", cluster_id=response.header.cluster_id)
+
+
+def _compare_clusters(healths: list[EndpointHealth]) -> list[EndpointHealth]:
+    """Marks the endpoints as unhealthy whose cluster is not that of the majority."""
+    ids = [item.cluster_id for item in healths if item.cluster_id]
+
+    def compared(item: EndpointHealth) -> EndpointHealth:
+        if not item.cluster_id or 2 * ids.count(item.cluster_id) > len(ids):
+            return item
+        others = ", ".join(one.endpoint for one in healths if one.cluster_id not in {0, item.cluster_id})
+        return replace(item, error=f"it belongs to another cluster ({item.cluster_id:x}) than {others}; see raftkv doctor")
+
+    return [compared(item) for item in healths]

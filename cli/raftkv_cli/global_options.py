@@ -6,11 +6,12 @@ ETCDCTL_*.
 
 from collections.abc import Iterable
 from dataclasses import dataclass, fields
+from math import inf
 from typing import Any
 
 import click
 
-from raftkv_cli.parameter_types import DURATION, is_unicode
+from raftkv_cli.parameter_types import DURATION, expand_home, is_unicode
 
 WRITE_OUT = ("simple", "table", "json", "fields", "protobuf")
 DEFAULT_ENDPOINTS = "127.0.0.1:2379"
@@ -33,6 +34,8 @@ class GlobalSettings:
     """Password of `user`, which then is only the name."""
     dial_timeout: float = 2.0
     command_timeout: float = 5.0
+    work_timeout: float = inf
+    """For requests whose time grows with the data: --command-timeout if it was given."""
     hex: bool = False
     debug: bool = False
     write_out: str = "simple"
@@ -89,7 +92,7 @@ def global_settings(context: click.Context) -> GlobalSettings:
     given: dict[str, Any] = {
         item.name: context.meta[_META + item.name] for item in fields(GlobalSettings) if _META + item.name in context.meta
     }
-    return GlobalSettings(**given)
+    return GlobalSettings(**given, work_timeout=given.get("command_timeout", inf))
 
 
 def output_format(context: click.Context) -> str:
@@ -100,7 +103,7 @@ def output_format(context: click.Context) -> str:
 _META = "raftkv_cli."
 
 _FLAG = {"is_flag": True}
-_FILE = {"metavar": "FILE"}
+_FILE = {"metavar": "FILE", "type": expand_home}
 _OPTIONS: tuple[tuple[tuple[str, ...], str, dict[str, Any]], ...] = (
     (
         ("--endpoints",),
@@ -127,7 +130,11 @@ _OPTIONS: tuple[tuple[tuple[str, ...], str, dict[str, Any]], ...] = (
     ),
     (("--password",), "password", {"help": "Password of --user, which then is only the name."}),
     (("--dial-timeout",), "dial_timeout", {"type": DURATION, "help": "Timeout for connecting.  [default: 2s]"}),
-    (("--command-timeout",), "command_timeout", {"type": DURATION, "help": "Timeout for a request.  [default: 5s]"}),
+    (
+        ("--command-timeout",),
+        "command_timeout",
+        {"type": DURATION, "help": "Timeout for a request.  [default: 5s; none for maintenance]"},
+    ),
     (("--hex",), "hex", _FLAG | {"help": "Print keys and values as \\x escapes, and member ids in hexadecimal."}),
     (("--debug",), "debug", _FLAG | {"help": "Print a traceback for errors."}),
     (

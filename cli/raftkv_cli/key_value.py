@@ -9,6 +9,7 @@ from raftkv.pb import rpc
 from raftkv_cli.cli_context import CliContext, with_cli_context
 from raftkv_cli.command import Command
 from raftkv_cli.parameter_types import BYTES, DURATION, LEASE, REVISION
+from raftkv_cli.progress import working_on
 from raftkv_cli.request_arguments import ORDERS, SORT_TARGETS, RangeArguments, delete_arguments, put_arguments, range_arguments
 
 if TYPE_CHECKING:
@@ -22,6 +23,7 @@ if TYPE_CHECKING:
     raftkv get /jobs/7/state
     raftkv get /jobs/ --prefix --keys-only
     raftkv get /jobs/1 /jobs/5 --limit 10 -w json
+    raftkv get /jobs/7/spec --raw > spec.yaml
     raftkv get /jobs/7/state --rev 42
     raftkv get /jobs/7/state --consistency s --max-staleness 500ms
     """,
@@ -42,6 +44,7 @@ if TYPE_CHECKING:
     "--stream", is_flag=True, help="Read the range in parts, which needs less memory on the node (etcd: 3.7 or newer)."
 )
 @click.option("--print-value-only", is_flag=True, help="Print only values (simple format).")
+@click.option("--raw", is_flag=True, help="Print the exact bytes of one value, without a line end; fail if the key is missing.")
 @click.option("--order", type=click.Choice(list(ORDERS), case_sensitive=False), help="Sort order.  [default: ASCEND]")
 @click.option(
     "--sort-by", type=click.Choice(list(SORT_TARGETS), case_sensitive=False), help="Field to sort by.  [default: KEY]"
@@ -57,7 +60,9 @@ if TYPE_CHECKING:
     "--max-staleness", type=DURATION, help="With --consistency s: fail if the node may lag by more than this (raftkv only)."
 )
 @with_cli_context
-def get(cli: CliContext, /, *, print_value_only: bool, max_staleness: float | None, stream: bool, **query: Any) -> None:
+def get(
+    cli: CliContext, /, *, print_value_only: bool, raw: bool, max_staleness: float | None, stream: bool, **query: Any
+) -> None:
     """Read a key or a range of keys.
 
     With RANGE_END, the keys from KEY to RANGE_END, exclusive.
@@ -65,6 +70,8 @@ def get(cli: CliContext, /, *, print_value_only: bool, max_staleness: float | No
     simple = cli.settings.write_out == "simple"
     if print_value_only and not simple:
         raise click.UsageError("--print-value-only is only for --write-out simple")
+    if raw and (not simple or cli.settings.hex or query["keys_only"] or query["count_only"]):
+        raise click.UsageError("--raw cannot be combined with --write-out, --hex, --keys-only and --count-only")
     if max_staleness is not None and query["consistency"] != "s":
         raise click.UsageError("--max-staleness needs --consistency s")
     arguments = range_arguments(**query)
@@ -73,7 +80,14 @@ def get(cli: CliContext, /, *, print_value_only: bool, max_staleness: float | No
     else:
         milliseconds = None if max_staleness is None else round(max_staleness * 1000)
         response = cli.call(lambda client: client.range(**arguments, max_staleness_ms=milliseconds))
-    cli.show(response, values_only=print_value_only, count_only=arguments["count_only"])
+    if not raw:
+        cli.show(response, values_only=print_value_only, count_only=arguments["count_only"])
+    elif len(response.kvs) == 1:
+        cli.write(response.kvs[0].value)
+    else:
+        raise click.ClickException(
+            f"--raw prints one value, but {len(response.kvs)} keys match" if response.kvs else "key not found"
+        )
 
 
 @click.command(
@@ -151,7 +165,14 @@ def compact(cli: CliContext, /, *, revision: int, physical: bool) -> None:
 
     Reads at REVISION and later still succeed; reads at earlier revisions fail.
     """
-    cli.call(lambda client: client.compact(revision, physical=physical))
+
+    async def request(client: "Client") -> None:
+        if physical:
+            await client.alarms()  # without a quorum, fails within the usual timeout
+        await client.compact(revision, physical=physical, timeout=cli.settings.work_timeout if physical else None)
+
+    with working_on("compacting"):
+        cli.call(request)
     cli.write(b"compacted revision %d\n" % revision)
 
 

@@ -12,7 +12,7 @@ from raftkv.pb import rpc
 from raftkv_cli.cli_context import CliContext, with_cli_context
 from raftkv_cli.command import Group
 from raftkv_cli.formats.lease import LeaseGranted, LeaseList, LeaseRenewed, LeaseRevoked, LeaseTimeToLive
-from raftkv_cli.parameter_types import LEASE, Number
+from raftkv_cli.parameter_types import LEASE, WholeDuration
 
 if TYPE_CHECKING:
     from raftkv.client import Client
@@ -33,10 +33,10 @@ def lease() -> None:
     raftkv lease grant 60 -w json --hex
     """,
 )
-@click.argument("ttl", type=Number())
+@click.argument("ttl", type=WholeDuration("s"))
 @with_cli_context
 def grant(cli: CliContext, /, *, ttl: int) -> None:
-    """Grant a lease that expires after TTL seconds unless it is renewed.
+    """Grant a lease that expires after TTL (seconds, or 5m) unless it is renewed.
 
     Keys attached to it (put --lease ID) are deleted when it expires or is revoked.
     """

@@ -9,14 +9,14 @@ import click
 
 from raftkv_cli.cli_context import CliContext, with_cli_context
 from raftkv_cli.command import Group
-from raftkv_cli.parameter_types import Number, parse_listen_address
+from raftkv_cli.parameter_types import Number, WholeDuration, parse_listen_address
 from raftkv_cli.signals import STOP_SIGNALS, SignalQueue, run_interruptible
 
 if TYPE_CHECKING:
     from raftkv.client import Client
     from raftkv.torchft import Endpoint
 
-_MILLISECONDS = Number(min=0, max=24 * 3600 * 1000)
+_MILLISECONDS = WholeDuration("ms", min=0, max=24 * 3600 * 1000)
 
 
 @click.group("lighthouse", cls=Group)
@@ -68,7 +68,7 @@ async def _until_signal(endpoint: "Endpoint") -> None:
 @click.option("--join-timeout-ms", type=_MILLISECONDS, help="Time to wait for live groups that have not requested a quorum.")
 @click.option(
     "--heartbeat-timeout-ms",
-    type=Number(1, _MILLISECONDS.max),
+    type=WholeDuration("ms", 1, _MILLISECONDS.max),
     help="Time without a heartbeat after which a group is considered dead.",
 )
 @with_cli_context

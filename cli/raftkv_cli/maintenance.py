@@ -1,20 +1,17 @@
 """`raftkv defrag`, `move-leader`, `downgrade` and `alarm`."""
 
-from typing import TYPE_CHECKING
-
 import click
 
 from raftkv.errors import NotLeaderError, RaftKVError
 from raftkv.pb import rpc
 from raftkv_cli.cli_context import CliContext, with_cli_context
 from raftkv_cli.command import Command, Group
-from raftkv_cli.endpoint import CLUSTER, query_each
+from raftkv_cli.endpoint import CLUSTER, query_each, status_of
+from raftkv_cli.formats import EndpointHealth, EndpointStatus
 from raftkv_cli.formats.member import DowngradeChanged
 from raftkv_cli.member import MemberId
+from raftkv_cli.progress import working_on
 from raftkv_cli.signals import run_interruptible
-
-if TYPE_CHECKING:
-    from raftkv.client import Client
 
 
 @click.command("defrag", cls=Command, examples="raftkv defrag --cluster")
@@ -23,21 +20,26 @@ if TYPE_CHECKING:
 def defrag(cli: CliContext, /, *, cluster: bool) -> None:
     """Free the disk space of deleted data.
 
-    A raftkv node continues to serve requests meanwhile; an etcd node does not.
+    A raftkv node continues to serve requests meanwhile; an etcd node does not. Waits as long as it takes, unless
+    --command-timeout is given.
     """
-    failures = [failure for failure in run_interruptible(query_each(cli, _defragment, cluster=cluster)) if failure]
-    if failures:
+    with working_on("defragmenting"):
+        results = run_interruptible(query_each(cli, _defragment, cluster=cluster))
+    for name, error in results:
+        if error is None:
+            click.echo(f"Finished defragmenting etcd member[{name}]")
+    if failures := [f"etcd member[{name}]: {error}" for name, error in results if error is not None]:
         raise click.ClickException("failed to defragment " + "; ".join(failures))
 
 
-async def _defragment(cli: CliContext, name: str) -> str:
+async def _defragment(cli: CliContext, name: str) -> tuple[str, RaftKVError | None]:
     try:
         async with cli.client(name) as client:
-            await client.defragment(name)
+            await client.status(name)  # connects and authenticates within the usual timeout
+            await client.defragment(name, timeout=cli.settings.work_timeout)
     except RaftKVError as error:
-        return f"etcd member[{name}]: {error}"
-    click.echo(f"Finished defragmenting etcd member[{name}]")
-    return ""
+        return name, error
+    return name, None
 
 
 @click.command("move-leader", cls=Command, examples="raftkv move-leader 8e9e05c52164694d")
@@ -48,17 +50,20 @@ def move_leader(cli: CliContext, /, *, target: int) -> None:
 
     One of the endpoints must be the leader.
     """
-    leader = cli.call(lambda client: _move(cli, client, target))
+    leader = run_interruptible(_move(cli, target))
     click.echo(f"Leadership transferred from {leader:x} to {target:x}")
 
 
-async def _move(cli: CliContext, client: "Client", target: int) -> int:
-    for name in cli.settings.endpoint_list():
-        status = await client.status(name)
-        if status.leader == status.header.member_id:
-            await client.move_leader(target, endpoint=name)
-            return status.leader
-    raise NotLeaderError(f"no leader endpoint given at {','.join(cli.settings.endpoint_list())}")
+async def _move(cli: CliContext, target: int) -> int:
+    results = await query_each(cli, status_of, cluster=False)
+    leaders = [one for one in results if isinstance(one, EndpointStatus) and one.status.leader == one.status.header.member_id]
+    if not leaders:
+        failures = "".join(f"; {one.error}" for one in results if isinstance(one, EndpointHealth))
+        raise NotLeaderError(f"no leader endpoint given at {','.join(cli.settings.endpoint_list())}{failures}")
+    leader = max(leaders, key=lambda one: one.status.raftTerm)
+    async with cli.client(leader.endpoint) as client:
+        await client.move_leader(target, endpoint=leader.endpoint)
+    return leader.status.leader
 
 
 @click.group("downgrade", cls=Group)

@@ -10,7 +10,7 @@ from raftkv_cli.parameter_types import DURATION, Number
 from raftkv_cli.signals import run_interruptible
 
 
-class MemberId(click.ParamType[int]):
+class MemberId(click.ParamType):  # type: ignore[type-arg]  # generic only from click 8.4 on
     """A member id in hexadecimal, as `member list` prints it."""
 
     name = "member id"

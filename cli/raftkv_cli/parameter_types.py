@@ -99,7 +99,22 @@ class PathType(click.Path):
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
         if value == "":
             self.fail("the path is empty; is a variable not set?", param, ctx)
-        return super().convert(value, param, ctx)
+        try:
+            return super().convert(expand_home(os.fspath(value)), param, ctx)
+        except UnicodeEncodeError:
+            self.fail(f"the locale of this process cannot encode {value!r}: set LC_ALL=C.UTF-8", param, ctx)
+
+
+def expand_home(path: str) -> str:
+    """Expands `~` and `$HOME`, as no shell does in files and in `--flag=~/data`.
+
+    A path that exists as it is written stays so, because earlier versions have put data there.
+    """
+    expanded = os.path.expanduser(re.sub(r"^\$(HOME|\{HOME\})(?=/|$)", "~", path))  # noqa: PTH111 - Path raises for unknown users
+    if expanded != path and os.path.lexists(path):
+        click.echo(f"Warning: {path} means {Path(path).absolute()}, because that exists; move it to use {expanded}", err=True)
+        return path
+    return expanded
 
 
 class SizeType(click.ParamType):  # type: ignore[type-arg]  # generic only from click 8.4 on

@@ -1,6 +1,8 @@
 """Progress bars on stderr. Nothing is printed if stderr is not a terminal."""
 
 import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
 from types import TracebackType
 from typing import Any, Self
 
@@ -30,6 +32,20 @@ class ProgressBar:
         """Updates the bar."""
         if self._progress is not None:
             self._progress.update(self._task, description=what, completed=done, total=max(done, total))
+
+
+@contextmanager
+def working_on(what: str) -> Iterator[None]:
+    """Shows a spinner and the elapsed time, for work whose amount the server does not report."""
+    if not sys.stderr.isatty():
+        yield
+        return
+    from rich.console import Console
+    from rich.progress import Progress, SpinnerColumn, TimeElapsedColumn
+
+    with Progress(SpinnerColumn(), what, TimeElapsedColumn(), console=Console(stderr=True), transient=True) as progress:
+        progress.add_task(what, total=None)
+        yield
 
 
 def _make(*, as_bytes: bool) -> Any:

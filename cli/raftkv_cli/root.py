@@ -108,8 +108,6 @@ def _invoke(arguments: list[str]) -> int:
             raftkv.invoke(context)
     except click.exceptions.Exit as done:
         return done.exit_code
-    except click.exceptions.NoArgsIsHelpError as asked_for_help:
-        click.echo(asked_for_help.format_message())
     except click.Abort as abort:  # Ctrl-C or end of input at a prompt
         raise KeyboardInterrupt from abort
     return 0
@@ -126,6 +124,8 @@ def _describe_error(error: Exception) -> tuple[str, int]:
             return str(error) or type(error).__name__, FAILED
         case OSError():
             return _describe_os_error(error), FAILED
+        case UnicodeError():  # its repr has the whole text, which may contain passwords
+            return f"text in an unexpected encoding: {error}; use UTF-8, and a locale such as LC_ALL=C.UTF-8", USAGE
         case _:
             return f"internal error: {error!r} (--debug shows where)", FAILED
 

@@ -13,14 +13,16 @@ from pathlib import Path
 from typing import Any
 
 import click
+from click.core import ParameterSource
 
 import raftkv_cli.server_imports  # before raftkv.config, which imports structlog
 from raftkv import __version__
-from raftkv.config import ServerConfig
+from raftkv.config import ServerConfig, parse_words
 from raftkv.errors import ConfigError, RaftKVError
 from raftkv.setting_text import clean_text
 from raftkv_cli.config_file import read_config_file
 from raftkv_cli.etcd_flags import IGNORED, apply_feature_gates, read_feature_gates, unsupported_flags
+from raftkv_cli.parameter_types import PathType, SizeType, WholeDuration, expand_home
 from raftkv_cli.version import VERSION_TEXT
 
 EXAMPLES = """\b
@@ -46,6 +48,10 @@ NO_SETTING = re.compile(
 ONE_HYPHEN = re.compile(r"-[a-z][a-z0-9-]+(=|$)")
 ALIKE = 0.9
 """Minimum similarity of a misspelt name."""
+CONFIG_FILE = "raftkv_cli.config_file"
+"""Key in the context's `meta`: the path of --config-file."""
+MIN_BARE_INTERVAL_NS, MIN_BARE_THRESHOLD_NS = 100_000_000, 100_000
+"""Smaller durations without a unit were not meant as nanoseconds. The second applies to the thresholds of warnings."""
 
 
 class SettingOption(click.Option):
@@ -61,7 +67,22 @@ class SettingOption(click.Option):
         text = clean_text(value) if isinstance(value, str) else value
         if text == "" and isinstance(self.type, click.Path):
             return None  # not set, as in etcd; Path("") would be the working directory
-        return super().type_cast_value(ctx, text)
+        if self.name == "log_outputs":
+            text = ",".join(map(expand_home, parse_words(text)))
+        try:
+            return super().type_cast_value(ctx, text)
+        except click.BadParameter as error:
+            if value != (ctx.default_map or {}).get(self.name or ""):
+                raise
+            raise ConfigError(f"{ctx.meta[CONFIG_FILE]}: {self.opts[0]}: {error.message}") from error
+
+
+def _with_file(context: click.Context, message: str) -> str:
+    """Puts the name of the configuration file before a message that begins with one of its settings."""
+    flag = re.match(r"--([\w-]+)", message)
+    if flag and context.get_parameter_source(flag[1].replace("-", "_")) is ParameterSource.DEFAULT_MAP:
+        return f"{context.meta[CONFIG_FILE]}: {message}"
+    return message
 
 
 def ignored_variables(environment: Mapping[str, str]) -> Iterator[str]:
@@ -90,14 +111,26 @@ def _read_file(context: click.Context, _parameter: click.Parameter, path: Path |
         flag.lstrip("-"): option.name or "" for option in serve.params for flag in option.opts if option.name != "config_file"
     }
     settings: dict[str, str] = {}
-    for flag, value in read_config_file(path).items():
+    for flag, value in read_config_file(path):
         if flag not in flags:
-            near = get_close_matches(flag, flags, n=1)
+            near = get_close_matches(flag.lower(), flags, n=1)
             raise ConfigError(f"{path}: unknown setting {flag}" + (f"; did you mean {near[0]}?" if near else ""))
         name = flags[flag]
-        # etcd's files have durations in nanoseconds
-        settings[name] = f"{value}ns" if name in ServerConfig.DURATIONS and value.isdecimal() else value
+        text = _nanoseconds(path, flag, value) if name in ServerConfig.DURATIONS and value.isdecimal() else value
+        if settings.setdefault(name, text) != text:
+            raise ConfigError(f"{path}: {flag} is set twice, in two spellings: to {settings[name]!r} and to {text!r}")
+    context.meta[CONFIG_FILE] = path
     context.default_map = {**(context.default_map or {}), **settings}
+
+
+def _nanoseconds(path: Path, flag: str, number: str) -> str:
+    """Returns a duration that has no unit in a file: etcd's files have nanoseconds."""
+    minimum, meant = (MIN_BARE_THRESHOLD_NS, "ms") if "warning" in flag else (MIN_BARE_INTERVAL_NS, "s")
+    if 0 < int(number) < minimum:
+        raise ConfigError(
+            f'{path}: {flag}: {number} means {number} nanoseconds, as in etcd; write a unit, such as "{number}{meant}"'
+        )
+    return f"{number}ns"
 
 
 def _variables(field: "Field[Any]") -> list[str]:
@@ -124,10 +157,12 @@ def _kind(field: "Field[Any]") -> dict[str, Any]:
     """Returns the click arguments for the type of a setting. The value of a boolean flag is optional, as in Go."""
     if field.type is bool:
         return {"type": bool, "is_flag": False, "flag_value": True, "metavar": "[BOOLEAN]"}
+    if unit := ServerConfig.UNITS.get(field.name):
+        return {"type": SizeType(signed=True) if unit == "B" else WholeDuration(unit)}
     if field.type in {int, float, str}:
         return {"type": field.type}
     directory = field.name.endswith("_dir")
-    return {"type": click.Path(path_type=Path, file_okay=not directory, dir_okay=directory, readable=not directory)}
+    return {"type": PathType(file_okay=not directory, dir_okay=directory, readable=not directory)}
 
 
 class ServeCommand(click.Command):
@@ -144,7 +179,7 @@ class ServeCommand(click.Command):
 @click.option(
     "--config-file",
     cls=SettingOption,
-    type=click.Path(path_type=Path, dir_okay=False),
+    type=PathType(dir_okay=False),
     envvar=["RAFTKV_CONFIG_FILE", "ETCD_CONFIG_FILE"],
     is_eager=True,
     expose_value=False,
@@ -165,6 +200,7 @@ def serve(context: click.Context, /, **settings: Any) -> None:
     """Run one node of a cluster."""
     with raftkv_cli.server_imports.quick_imports():
         from raftkv.server.node import run
+        from raftkv.server.storage.data_dir import hide_new_files
 
     for line in ignored_variables(os.environ):
         click.echo(f"Warning: {line}", err=True)
@@ -172,9 +208,12 @@ def serve(context: click.Context, /, **settings: Any) -> None:
         click.echo(f"Warning: these flags of etcd have no effect in raftkv: {', '.join(ignored)}", err=True)
     try:
         config = ServerConfig(**settings)
+        for line in config.unlikely_values():
+            click.echo(f"Warning: {_with_file(context, line)}", err=True)
+        hide_new_files()
         run(config)
     except ConfigError as error:
-        raise click.UsageError(str(error)) from error
+        raise click.UsageError(_with_file(context, str(error))) from error
     except RaftKVError as error:
         raise click.ClickException(str(error)) from error
 

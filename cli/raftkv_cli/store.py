@@ -7,7 +7,7 @@ import click
 
 from raftkv_cli.cli_context import CliContext, with_cli_context
 from raftkv_cli.command import Group
-from raftkv_cli.parameter_types import Number, parse_listen_address
+from raftkv_cli.parameter_types import WholeDuration, parse_listen_address
 from raftkv_cli.signals import STOP_SIGNALS, SignalQueue, run_interruptible
 
 if TYPE_CHECKING:
@@ -31,7 +31,7 @@ def store() -> None:
 @click.option("--listen", default="127.0.0.1:0", show_default=True, help="Address to listen on; port 0: any free port.")
 @click.option(
     "--ttl",
-    type=Number(min=2),
+    type=WholeDuration("s", min=2),
     default=120,
     show_default=True,
     help="Seconds after the end of the last endpoint until the keys are deleted.",

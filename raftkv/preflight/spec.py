@@ -8,7 +8,7 @@
     network:h1:29500+h2:29500
     command:/opt/check.sh --quick          runs without a shell; exit status 0 passes
 
-`?timeout=30` at the end of a specification sets its timeout in seconds.
+`?timeout=30` at the end of a specification sets its timeout in seconds. Values may have units: `timeout=2m`, `free_gib=1T`.
 """
 
 import re
@@ -24,12 +24,14 @@ from raftkv.preflight.command import CommandCheck
 from raftkv.preflight.disk import DiskCheck
 from raftkv.preflight.gpu import GpuCheck
 from raftkv.preflight.network import Address, NetworkCheck
+from raftkv.setting_text import duration_s, size_bytes
 
 Options = dict[str, float]
 
 _PARTS = re.compile(r"""(?:[^;'"]|'[^']*'|"[^"]*"|['"])+""")
 """Splits at semicolons outside quotes."""
-_DISK_OPTIONS = {"free_gib", "write_mib_s", "read_mib_s", "size_mib"}
+_DISK_OPTIONS = {"free_gib": 2**30, "write_mib_s": 2**20, "read_mib_s": 2**20, "size_mib": 2**20}
+"""The bytes in the unit of each option."""
 
 
 def parse_checks(spec: str, *, endpoints: Sequence[str] = (), peers: Sequence[str] = ()) -> list[Check]:
@@ -75,7 +77,7 @@ def _check(spec: str, network: NetworkCheck) -> Check:
 
 
 def _options(query: str, kind: str) -> Options:
-    known = {"timeout"} | (_DISK_OPTIONS if kind == "disk" else set())
+    known = {"timeout"} | (set(_DISK_OPTIONS) if kind == "disk" else set())
     options: Options = {}
     for name, value in parse_qsl(query, keep_blank_values=True):
         if name not in known:
@@ -83,7 +85,10 @@ def _options(query: str, kind: str) -> Options:
         try:
             options[name] = float(value)
         except ValueError:
-            raise ConfigError(f"{name}={value}: not a number") from None
+            amount = duration_s(value) if name == "timeout" else size_bytes(value.removesuffix("/s"))
+            if amount is None:
+                raise ConfigError(f"{name}={value}: not a number, with or without a unit such as 2m or 8G") from None
+            options[name] = amount / _DISK_OPTIONS.get(name, 1)
     return options
 
 

@@ -167,7 +167,9 @@ def settings_after(arguments: list[str], probed: list[tuple[GlobalSettings, bool
 def test_global_options_stand_before_and_after_the_command(
     arguments: list[str], probed: list[tuple[GlobalSettings, bool]]
 ) -> None:
-    assert settings_after(arguments, probed) == GlobalSettings(endpoints="h:1", write_out="json", hex=True, command_timeout=60)
+    assert settings_after(arguments, probed) == GlobalSettings(
+        endpoints="h:1", write_out="json", hex=True, command_timeout=60, work_timeout=60
+    )
 
 
 def test_global_options_come_from_the_environment(

@@ -28,6 +28,7 @@ class EndpointHealth:
     endpoint: str
     seconds: float
     error: str = ""
+    cluster_id: int = 0
 
 
 @dataclass(frozen=True, slots=True)

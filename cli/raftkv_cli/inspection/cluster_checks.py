@@ -18,7 +18,16 @@ def check_responding(cluster: ClusterFacts) -> Iterator[Finding]:
     for member in cluster.members:
         if member.status is not None:
             continue
-        if member.never_started:
+        if member.other_cluster:
+            yield Finding(
+                severity=Severity.CRITICAL,
+                check="other-cluster",
+                subject=member.name,
+                problem=f"{member.error}: clients that use both read different data",
+                advice="Correct --endpoints. If it should be a member, as after a restore of this member alone: stop it, move its "
+                "data directory away, and start it with --initial-cluster-state auto. Writes that it accepted stay in that directory.",
+            )
+        elif member.never_started:
             yield health_rules.not_started(member.name, member.id)
         else:
             yield health_rules.unreachable(member.name, f"it does not respond at {member.endpoint}: {member.error}")

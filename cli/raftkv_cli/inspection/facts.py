@@ -20,6 +20,8 @@ class MemberFacts:
     status: rpc.StatusResponse | None = None
     error: str = ""
     """Why `status` is missing."""
+    other_cluster: int = 0
+    """The id of its cluster, if that is not the inspected one. It then has no `status`."""
     metrics: Scrape | None = None
     clock_ahead_s: float | None = None
     """Seconds by which its clock is ahead of the local one. The HTTP `Date` header has a resolution of one second."""

@@ -31,11 +31,18 @@ async def inspect_cluster(cli: CliContext, *, hashes: bool = True) -> ClusterFac
     given, (members, unread), (alarms, silent) = await asyncio.gather(
         _query_each(cli, dict.fromkeys(cli.settings.endpoint_list())), _members(cli), _alarms(cli)
     )
+    cluster_id = await _main_cluster(cli, given)
+    given = [_within(cluster_id, facts) for facts in given]
+    if any(facts.other_cluster for facts in given):  # members and alarms may have come from the other cluster
+        own = [facts.endpoint for facts in given if facts.status is not None]
+        (members, unread), (alarms, silent) = await asyncio.gather(_members(cli, *own), _alarms(cli, *own))
     by_id = {facts.id: facts for facts in given if facts.status is not None}
     known = [replace(by_id[member.ID], member=member, name=_name(member)) for member in members if member.ID in by_id]
     missing = [member for member in members if member.ID not in by_id]
     elsewhere = {url: member for member in missing for url in list(member.clientURLs)[:1]}
-    found = known + await _query_each(cli, elsewhere)
+    found = known + [_within(cluster_id, facts) for facts in await _query_each(cli, elsewhere)]
+    reported = {0, *(facts.other_cluster for facts in found)}
+    found += [facts for facts in given if facts.other_cluster not in reported]
     found += [_unstarted_member(member) for member in missing if not member.clientURLs]
     if not members:
         found = list(given)
@@ -46,6 +53,23 @@ async def inspect_cluster(cli: CliContext, *, hashes: bool = True) -> ClusterFac
     return ClusterFacts(members=found, alarms=alarms, unread=unread | silent if answered else {}, now_s=unix_time())
 
 
+async def _main_cluster(cli: CliContext, given: Sequence[MemberFacts]) -> int:
+    """Returns the id of the cluster to inspect: of several, the one with the most members; 0: no endpoint responds."""
+    endpoints = {facts.status.header.cluster_id: facts.endpoint for facts in given if facts.status is not None}
+    if len(endpoints) < 2:
+        return next(iter(endpoints), 0)
+    sizes = {cluster_id: len((await _members(cli, endpoint))[0]) for cluster_id, endpoint in endpoints.items()}
+    return max(sizes, key=sizes.__getitem__)
+
+
+def _within(cluster_id: int, facts: MemberFacts) -> MemberFacts:
+    """Drops the facts of an endpoint of another cluster, so that it counts neither in the quorum nor as a leader."""
+    if facts.status is None or cluster_id in {0, other := facts.status.header.cluster_id}:
+        return facts
+    error = f"{facts.endpoint} belongs to cluster {other:x}, not to {cluster_id:x}"
+    return MemberFacts(name=facts.name, endpoint=facts.endpoint, member=facts.member, error=error, other_cluster=other)
+
+
 def _name(member: rpc.Member) -> str:
     return member.name or f"{member.ID:x}"
 
@@ -54,19 +78,19 @@ def _unstarted_member(member: rpc.Member) -> MemberFacts:
     return MemberFacts(name=_name(member), member=member, error="it has not started: its client URLs are unknown")
 
 
-async def _members(cli: CliContext) -> tuple[Sequence[rpc.Member], dict[str, str]]:
+async def _members(cli: CliContext, *endpoints: str) -> tuple[Sequence[rpc.Member], dict[str, str]]:
     """Returns the members as one endpoint knows them, because that needs no quorum, and the errors."""
     try:
-        async with cli.client() as client:
+        async with cli.client(*endpoints) as client:
             return (await client.members(linearizable=False)).members, {}
     except RaftKVError as error:
         return (), {"the list of members": str(error)}
 
 
-async def _alarms(cli: CliContext) -> tuple[Sequence[rpc.AlarmMember], dict[str, str]]:
+async def _alarms(cli: CliContext, *endpoints: str) -> tuple[Sequence[rpc.AlarmMember], dict[str, str]]:
     """Returns the alarms, and the errors."""
     try:
-        async with cli.client() as client:
+        async with cli.client(*endpoints) as client:
             return (await client.alarms()).alarms, {}
     except RaftKVError as error:
         return (), {"the alarms": str(error)}
@@ -104,7 +128,9 @@ async def _with_hashes(cli: CliContext, members: list[MemberFacts]) -> list[Memb
             return facts
         try:
             async with cli.client(facts.endpoint) as client:
-                return replace(facts, hashed=await client.hash_kv(facts.endpoint, revision=revision))
+                await client.status(facts.endpoint)  # connects and authenticates within the usual timeout
+                response = await client.hash_kv(facts.endpoint, revision=revision, timeout=cli.settings.work_timeout)
+                return replace(facts, hashed=response)
         except RaftKVError as error:
             return _without(facts, "the checksum of its data", error)
 

@@ -5,7 +5,14 @@ from collections.abc import AsyncIterator
 from contextlib import aclosing
 from typing import Any
 
-from raftkv.errors import BadTransfereeError, NotLeaderError, RequestTimeoutError, TransferDroppedError
+from raftkv.errors import (
+    BadTransfereeError,
+    NotLeaderError,
+    RequestError,
+    RequestTimeoutError,
+    StorageError,
+    TransferDroppedError,
+)
 from raftkv.pb import rpc
 from raftkv.reply import Reply
 from raftkv.server.replica.backend_quota import BackendQuota
@@ -51,7 +58,10 @@ class MaintenanceService:
 
     async def defragment(self, request: rpc.DefragmentRequest, call: Call) -> rpc.DefragmentResponse:  # noqa: ARG002 (as above)
         """Compacts the database files, so that the space of deleted rows is free again. Requests are served meanwhile."""
-        await self._replica.maintenance.defragment()
+        try:
+            await self._replica.maintenance.defragment()
+        except StorageError as error:
+            raise RequestError(str(error)) from error
         return rpc.DefragmentResponse()
 
     def hash(self, request: rpc.HashRequest, call: Call) -> Reply[Any]:  # noqa: ARG002 (as above)

@@ -66,8 +66,8 @@ def test_an_invalid_flag_prints_one_line_and_exits_with_2(tmp_path: Path, argume
         ("name = ", "cannot read bad.toml"),
         ("colour = 'red'", "bad.toml: unknown setting colour"),
         ("name = {first = 'a'}", "bad.toml: name must be one value or a list"),
-        ("heartbeat-interval = 'fast'", "'fast' is not a valid integer"),
-        ("log-level = 'loud'", "--log-level: 'loud' is not one of"),
+        ("heartbeat-interval = 'fast'", "bad.toml: --heartbeat-interval: 'fast' is not a duration"),
+        ("log-level = 'loud'", "bad.toml: --log-level: 'loud' is not one of"),
     ],
     ids=["no toml", "unknown", "a table", "no number", "not a choice"],
 )
