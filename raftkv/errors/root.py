@@ -145,6 +145,25 @@ class ClientClosedError(RaftKVError):
         super().__init__("the client is closed")
 
 
+class InheritedError(ClientClosedError):
+    """A forked child has used an object that works only in the process that opened it."""
+
+    def __init__(self, what: str = "this object") -> None:
+        RaftKVError.__init__(self, f"{what} belongs to the process that forked this one: open another one in this process")
+        self.what = what
+
+    def __reduce__(self) -> tuple[type["InheritedError"], tuple[str]]:
+        return type(self), (self.what,)
+
+
+class WaitCancelledError(RaftKVError):
+    """`cancel()` has ended the wait for a lock, a leadership or the like."""
+
+    def __init__(self, name: str) -> None:
+        super().__init__(f"the wait for {name} was cancelled")
+        self.name = name
+
+
 # --- Raft: the replica retries or translates these
 
 
