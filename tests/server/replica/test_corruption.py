@@ -7,6 +7,7 @@ import pytest
 
 from raftkv.errors import CorruptClusterError, StoppedError, StorageError
 from raftkv.pb import rpc
+from raftkv.server.peer.rpc import PeerMethod
 from raftkv.server.replica.corruption import UNKNOWN_MEMBER, CorruptionChecker, find_corrupt_members
 from raftkv.server.state.command import COMPACT, body
 from raftkv.server.state.mvcc.hashing import KeyValueHash
@@ -127,5 +128,45 @@ def test_alarm_that_finds_no_quorum_is_raised_later() -> None:
         await until(lambda: leader.replica.machine.alarms == {(bad.node_id, rpc.CORRUPT)})
         for task in watching:
             task.cancel()
+
+    simulate(scenario)
+
+
+@pytest.mark.parametrize("offset", [-30, 1])
+@pytest.mark.parametrize("leads", [False, True])
+def test_a_member_with_another_revision_after_the_same_entries_is_named_and_stops(offset, leads) -> None:
+    async def scenario(cluster: ReplicaCluster) -> None:
+        checks = await filled(cluster)
+        leader = await cluster.leader()
+        bad = leader if leads else await cluster.follower()
+        bad.replica.store.revision += offset
+        assert await checks[leader.node_id].compare() == {bad.node_id}
+        for check in (checks[bad.node_id].initial_check, lambda: checks[bad.node_id].periodic_check(3600, 60)):
+            with pytest.raises(StorageError, match=f"raftkv member remove {bad.node_id:x}"):
+                await check()
+        for good in checks.keys() - {bad.node_id}:
+            await checks[good].initial_check()
+
+    simulate(scenario)
+
+
+def test_a_member_of_an_earlier_version_that_lacks_a_revision_is_named() -> None:
+    async def scenario(cluster: ReplicaCluster) -> None:
+        checks = await filled(cluster)
+        leader, bad = await cluster.leader(), await cluster.follower()
+        del bad.replica.peer_rpc._handlers[PeerMethod.REVISIONS]
+        bad.replica.store.revision -= 30
+        assert await checks[leader.node_id].compare() == {bad.node_id}
+
+    simulate(scenario)
+
+
+def test_the_last_sound_member_does_not_stop() -> None:
+    async def scenario(cluster: ReplicaCluster) -> None:
+        checks = await filled(cluster)
+        cluster.nodes[1].replica.store.revision -= 10
+        cluster.nodes[2].replica.store.revision -= 20
+        await checks[3].initial_check()
+        assert await checks[3].compare() == {UNKNOWN_MEMBER}
 
     simulate(scenario)

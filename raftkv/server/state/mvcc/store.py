@@ -53,6 +53,7 @@ from raftkv.server.state.mvcc.layout import (
     Event,
     StoreMetadata,
     bounds,
+    decode_revision,
     encode_revision,
     version_prefix,
 )
@@ -186,6 +187,11 @@ class MvccStore:
         """A checksum of all replicated rows as this node has them."""
         read_view = self.read_view()
         return begin(_released(read_view, hash_tables(read_view)))
+
+    def newest_stored_revision(self) -> int:
+        """The revision of the last change in the tables; 0: there is none. In a sound store it never exceeds `revision`."""
+        row = next(self._state.scan(_REVISIONS, reverse=True), None)
+        return 0 if row is None else decode_revision(row[0])[0]
 
     def measure(self, first: bytes, end: bytes | None) -> SlicedWork[tuple[int, int]]:
         """The bytes and the number of the live keys in [first, end). Values count, revisions do not."""
