@@ -24,7 +24,9 @@ from raftkv.server.raft.ready import RaftRole, ReadState
 from raftkv.server.raft.replication import Replication
 
 DISK_STALL_ELECTION_TIMEOUTS = 5
-"""Election timeouts in which no pending entry has reached this node's disk, after which a leader steps down."""
+"""Election timeouts in which no pending entry has reached this node's disk, after which a leader steps down. One is enough if the other
+disks have committed that entry.
+"""
 
 
 class Leader:
@@ -44,6 +46,7 @@ class Leader:
         self._quorum_elapsed = 0
         self._transfer_elapsed = 0
         self._disk_elapsed = 0
+        self._overtaken_elapsed = 0
         self._stable = node.log.stable
         self.transfer_target = NO_NODE
         self.needs_flush = True
@@ -88,16 +91,19 @@ class Leader:
         return False
 
     def _disk_stalled(self) -> bool:
-        """Returns whether this node's disk has stopped working. Its followers would still commit without it, but it could send no
-        snapshots, and all new entries would stay in its memory.
+        """Returns whether this node's disk has stopped working, or is much slower than the others. Its followers would still commit without
+        it, but it could apply nothing, and so renew no leases, send no snapshots, and all new entries would stay in its memory.
         """
         node = self._node
         if node.log.stable != self._stable or node.log.stable == node.log.last_index:
             self._stable = node.log.stable
-            self._disk_elapsed = 0
+            self._disk_elapsed = self._overtaken_elapsed = 0
         self._disk_elapsed += 1
+        if node.log.commit > node.log.stable:
+            self._overtaken_elapsed += 1
         alone = node.memberships.current.voters == (node.node_id,)
-        return self._disk_elapsed > DISK_STALL_ELECTION_TIMEOUTS * node.config.election_ticks and not alone
+        ticks = node.config.election_ticks
+        return (self._overtaken_elapsed >= ticks or self._disk_elapsed > DISK_STALL_ELECTION_TIMEOUTS * ticks) and not alone
 
     def in_leader_lease(self) -> bool:
         return True

@@ -500,6 +500,7 @@ class Replica:
             if self._leadership.moved():
                 self._leader_client.leader_changed()
                 self.request_tracer.leader_known()
+                self.known_commands.poll()
             if self.peer_rpc.waiting:
                 self._peers.send(self.peer_rpc.take())
             self.on_turn_end()

@@ -297,7 +297,7 @@ def test_leader_with_a_stalled_disk_steps_down() -> None:
     cluster = leading(1, 2, 3)
     cluster.servers[1].disk_held = True
     cluster.propose(1, b"x")
-    cluster.pass_time(DISK_STALL_ELECTION_TIMEOUTS * 10)
+    cluster.pass_time(9)
     assert cluster.leader() == 1
     assert cluster[2].commit == cluster[1].status().last_index, "two disks are a quorum"
     cluster.pass_time(2)
@@ -307,13 +307,16 @@ def test_leader_with_a_stalled_disk_steps_down() -> None:
     assert cluster.data(3) == [b"x", b"y"]
 
 
-def test_leader_with_a_slow_disk_keeps_leading() -> None:
+@pytest.mark.parametrize(("slow", "ticks"), [((1,), 9), ((1, 2, 3), DISK_STALL_ELECTION_TIMEOUTS * 10 - 2)])
+def test_leader_whose_disk_is_not_much_slower_than_the_others_keeps_leading(slow, ticks) -> None:
     cluster = leading(1, 2, 3)
-    cluster.servers[1].disk_held = True
+    for node in slow:
+        cluster.servers[node].disk_held = True
     for number in range(5):
         cluster.propose(1, b"%d" % number)
-        cluster.pass_time(DISK_STALL_ELECTION_TIMEOUTS * 10 - 1)
-        cluster.sync(1)
+        cluster.pass_time(ticks)
+        for node in slow:
+            cluster.sync(node)
     assert cluster.leader() == 1
 
 

@@ -15,7 +15,7 @@ over yet get the same answer as afterwards: its time counts from the beginning o
 expires early, and one may expire late only by the duration of the slices.
 """
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Hashable, Iterable, Mapping, Sequence
 from heapq import heapify, heappop, heappush
 from math import ceil
 from typing import NamedTuple
@@ -32,6 +32,8 @@ STEPS: Threshold = 1000
 """Heap rows that are checked at once: a millisecond."""
 STALE_ROWS: Threshold = 1000
 """The heaps are rebuilt when they have so many rows more than twice the number of leases."""
+_EARLIER_LEADERS = "earlier leaders"
+"""The sender of the renewals that this leader has not seen. They are never shortened."""
 
 
 class _LeaseTimer:
@@ -47,30 +49,31 @@ class _LeaseTimer:
         self.checkpoint_row = 0.0
         """As `row`, in the heap of checkpoints."""
         self.ending = False
-        self.renewed_by: int | None = None
+        self.renewed_by: Hashable | None = None
         """The node that sent the last renewal, which lasts until `deadline`. None: there is none, or its client's connection closed."""
-        self.others: dict[int, float] | None = None
+        self.others: dict[Hashable, float] | None = None
         """The ends of earlier renewals, by the nodes that sent them. None: there were none, as for most leases."""
         self.checkpoint = 0
         """The number of the checkpoint by which the log may have less than the whole TTL; 0: there is none."""
 
-    def renew(self, node_id: int, now: float) -> None:
+    def renew(self, sender: Hashable, now: float) -> None:
         """Restarts the TTL."""
-        if self.renewed_by != node_id:
+        if self.renewed_by != sender:
             if self.renewed_by is not None:
-                self.others = {**(self.others or {}), self.renewed_by: self.deadline}
+                self.others = {other: end for other, end in (self.others or {}).items() if end > now}
+                self.others[self.renewed_by] = self.deadline
             if self.others:
-                self.others.pop(node_id, None)
-            self.renewed_by = node_id
+                self.others.pop(sender, None)
+            self.renewed_by = sender
         self.deadline = now + self.ttl_s
 
-    def shorten(self, node_id: int, end: float) -> float:
+    def shorten(self, sender: Hashable, end: float) -> float:
         """Ends the renewals through a node at `end`. Returns the new end of the lease: that of the last renewal through any node."""
-        if self.renewed_by == node_id:
-            self.others = {**(self.others or {}), node_id: min(end, self.deadline)}
+        if self.renewed_by == sender:
+            self.others = {**(self.others or {}), sender: min(end, self.deadline)}
             self.renewed_by = None
-        elif self.others and node_id in self.others:
-            self.others[node_id] = min(end, self.others[node_id])
+        elif self.others and sender in self.others:
+            self.others[sender] = min(end, self.others[sender])
         return self.deadline if self.renewed_by is not None or not self.others else max(self.others.values())
 
 
@@ -148,6 +151,7 @@ class LeaseExpiryQueue:
     def _take_up(self, lease: Lease, deadline: float) -> _LeaseTimer:
         """Adds a lease that existed before this leader."""
         timed = self._add(lease, deadline, self._began_at)
+        timed.renewed_by = _EARLIER_LEADERS
         if lease.remaining_s:
             timed.checkpoint = -1
         return timed
@@ -182,8 +186,8 @@ class LeaseExpiryQueue:
 
     # --- renewing -------------------------------------------------------------------------------------------------
 
-    def renew(self, lease_ids: Sequence[int], now: float, node_id: int = 0) -> RenewalResult:
-        """Restarts the TTL of each lease. `node_id`: the node whose clients sent the keepalives."""
+    def renew(self, lease_ids: Sequence[int], now: float, sender: Hashable = 0) -> RenewalResult:
+        """Restarts the TTL of each lease. `sender`: the node whose clients sent the keepalives."""
         ttls: list[int] = []
         ending = False
         understated: list[int] = []
@@ -197,19 +201,19 @@ class LeaseExpiryQueue:
             if timed.ending:
                 ending = True
                 continue
-            timed.renew(node_id, now)
+            timed.renew(sender, now)
             if timed.checkpoint:
                 understated.append(lease_id)
         return RenewalResult(ttls, ending, understated)
 
-    def shorten(self, lease_id: int, deadline: float, node_id: int) -> None:
+    def shorten(self, lease_id: int, deadline: float, sender: Hashable) -> None:
         """Ends a node's renewals of a lease at `deadline`. Those through other nodes count as before, because a node that stood still
         may send the last renewal and the end of a connection long after its client has moved to another node.
         """
         timed = self._timed.get(lease_id)
         if timed is None or timed.ending:
             return
-        end = timed.shorten(node_id, deadline)
+        end = timed.shorten(sender, deadline)
         if end < timed.deadline:
             timed.deadline = timed.row = end
             heappush(self._heap, (end, lease_id))

@@ -12,8 +12,11 @@ A renewal promises that the lease lives for another TTL. These rules keep that p
     - the leader's entries about time count in its own term only, however late they are applied
       (raftkv.server.state.lease.applier)
     - if a checkpoint has less time than the promise, the log is updated first
-    - a node whose client's connection closed can only shorten what it has renewed itself in this term, and a later renewal gives
-      the lease its whole TTL again
+    - a node whose client's connection closed can only shorten what its present process has renewed in this term, and a later
+      renewal gives the lease its whole TTL again
+
+A renewal that arrives in time saves its lease, however long the leader needs for it: while one waits for a quorum, for the disk or for a long
+entry, only leases expire that were due before it arrived.
 """
 
 from asyncio import AbstractEventLoop
@@ -50,6 +53,9 @@ _DONE = object()
 _question = Struct("<q?")
 _term = Struct("<Q")
 _disconnect = Struct("<qI")
+
+_Sender = tuple[int, int]
+"""A node, and the number of its connection: a restarted node does not know what it has promised before."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -129,8 +135,10 @@ class PrimaryLessor:
         """The leases whose revocation was proposed, without a known result."""
         self._proposed = False
         """Whether a revocation is being committed. At most one at a time."""
-        self._blocked: deque[tuple[Sequence[int], int, Reply[bytes]]] = deque()
+        self._blocked: deque[tuple[Sequence[int], _Sender, Reply[bytes]]] = deque()
         """Renewals that wait for its result."""
+        self._unconfirmed: dict[Reply[bytes], float] = {}
+        """Renewals that wait for the confirmation of this leader, with their times of arrival, the oldest first."""
         self.renewed = 0
         """Leases renewed since the start of the process."""
         self.ttl_s = Histogram(TTL_BOUNDS_S)
@@ -194,7 +202,7 @@ class PrimaryLessor:
         """Proposes to revoke expired leases. First those again whose revocation was proposed without a known result."""
         doomed = self._times.still_ending(self._ending)
         if not doomed:
-            doomed = self._times.due(now, int(self._allowance))
+            doomed = self._times.due(next(iter(self._unconfirmed.values()), now), int(self._allowance))
             self._allowance -= len(doomed)
         self._ending = doomed
         if not doomed:
@@ -213,8 +221,8 @@ class PrimaryLessor:
             self._times.extend(self._ending, self._task.now() + RETRY_EXPIRY_S)
             self._ending = []
         blocked, self._blocked = self._blocked, deque()
-        for lease_ids, source, reply in blocked:
-            self._renew_now(lease_ids, source, reply)
+        for lease_ids, sender, reply in blocked:
+            self._renew_now(lease_ids, sender, reply)
 
     # --- checkpoints -------------------------------------------------------------------------------------------------
 
@@ -237,24 +245,34 @@ class PrimaryLessor:
         term, lease_ids = unpack_renewal(data)
         reply: Reply[bytes] = Reply()
         confirmed = self._replica.confirm_leader(source, term)
-        confirmed.add_done_callback(lambda read: self._confirmed(lease_ids, source, reply, read.exception()))
+        sender = self._sender(source)
+        if not confirmed.done():
+            self._unconfirmed[reply] = self._task.now()
+        confirmed.add_done_callback(lambda read: self._confirmed(lease_ids, sender, reply, read.exception()))
         return reply
 
-    def _confirmed(self, lease_ids: Sequence[int], source: int, reply: Reply[bytes], error: BaseException | None) -> None:
+    def _sender(self, node_id: int) -> _Sender:
+        return node_id, self._replica.peer_rpc.lost_connections.get(node_id, 0)
+
+    def _confirmed(self, lease_ids: Sequence[int], sender: _Sender, reply: Reply[bytes], error: BaseException | None) -> None:
+        self._unconfirmed.pop(reply, None)
+        if not isinstance(error, RequestError) and not reply.done():
+            self._renew_now(lease_ids, sender, reply)
+            return
+        if self._task.term:  # nothing is promised, but the holders are alive and need time for another attempt
+            self._times.renew(lease_ids, self._task.now(), sender)
         if isinstance(error, RequestError):
             _refuse(reply, error)
-        else:
-            self._renew_now(lease_ids, source, reply)
 
-    def _renew_now(self, lease_ids: Sequence[int], source: int, reply: Reply[bytes]) -> None:
+    def _renew_now(self, lease_ids: Sequence[int], sender: _Sender, reply: Reply[bytes]) -> None:
         if reply.done():
             return
         if not self._task.leads():
             _refuse(reply, NotLeaderError())
             return
-        renewed = self._times.renew(lease_ids, self._task.now(), source)
+        renewed = self._times.renew(lease_ids, self._task.now(), sender)
         if renewed.ending:
-            self._blocked.append((lease_ids, source, reply))
+            self._blocked.append((lease_ids, sender, reply))
         elif renewed.understated:
             self._restate(renewed.understated, renewed.ttls, reply)
         else:
@@ -289,13 +307,14 @@ class PrimaryLessor:
         The report waits for a quorum like a renewal does, so that it does not overtake the last keepalive of its connection.
         """
         term, graces = unpack_disconnects(data)
+        sender = self._sender(source)
         reply: Reply[bytes] = Reply()
 
         def on_confirmed(read: Reply[None]) -> None:
             if read.exception() is None and self._task.leads() and term == self._task.term:
                 now = self._task.now()
                 for lease_id, grace_ms in graces:
-                    self._times.shorten(lease_id, now + grace_ms / 1000, source)
+                    self._times.shorten(lease_id, now + grace_ms / 1000, sender)
             if not reply.done():
                 reply.set_result(b"")
 
