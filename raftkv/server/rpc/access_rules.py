@@ -43,7 +43,7 @@ _RULES: Final[Mapping[AccessRule, Iterable[tuple[str, str]]]] = {
     AccessRule.ANY_USER: (
         (_AUTH, "UserGet RoleGet"),  # only the caller's own user and roles, which the handlers check
         (_CLUSTER, "MemberList"),
-        (_LEASE, "LeaseGrant LeaseKeepAlive LeaseLeases"),
+        (_LEASE, "LeaseGrant LeaseKeepAlive LeaseLeases"),  # the handlers check the keys of the leases
         (_MAINTENANCE, "Status Alarm"),  # Alarm is for reading; changes need the role root when they are applied
     ),
     AccessRule.KEYS: (

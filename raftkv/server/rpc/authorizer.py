@@ -62,16 +62,20 @@ class Authorizer:
         """As `check`, for a request of a long stream. The caller is authenticated once; its permissions are checked each time. An
         expired token does not end a stream.
         """
-        auth = self._auth
-        if not auth.enabled:
-            return
-        auth_info = call.auth_info
-        if auth_info is None:
-            auth_info = self.auth_info(call)
-        elif auth_info.revision < auth.revision:
-            auth_info = auth.refresh(auth_info)
-        call.auth_info = auth_info
-        auth.check(auth_info, request)
+        if self._auth.enabled:
+            self._auth.check(self._stream_user(call), request)
+
+    def check_root_stream(self, call: Call) -> None:
+        """As `check_stream`, for a stream that needs the role root."""
+        if self._auth.enabled:
+            self._auth.check_root(self._stream_user(call))
+
+    def _stream_user(self, call: Call) -> AuthInfo | None:
+        if call.auth_info is None:
+            call.auth_info = self.auth_info(call)
+        elif call.auth_info.revision < self._auth.revision:
+            call.auth_info = self._auth.refresh(call.auth_info)
+        return call.auth_info
 
 
 def _token(call: Call) -> str | None:

@@ -10,7 +10,7 @@ from math import ceil
 from random import Random
 from typing import Any
 
-from raftkv.errors import LeaseTooLongError, RequestError
+from raftkv.errors import LeaseTooLongError, PermissionDeniedError, RequestError
 from raftkv.pb import rpc
 from raftkv.reply import Reply
 from raftkv.server.peer.rpc import PeerMethod
@@ -53,7 +53,7 @@ class LeaseService:
         self.renewals = Renewals(replica)
         self.leader_monitor = LeaderMonitor(lambda: replica.leader, replica.watches.loop, election_timeout_s)
         self._quota = quota
-        self._authorizer = authorizer
+        self.authorizer = authorizer
         self._rng = rng
         self._shortest_ttl_s = shortest_ttl_s(election_timeout_s)
 
@@ -101,27 +101,60 @@ class LeaseService:
         encoded = await self.replica.call_leader(PeerMethod.LEASE_TIME_TO_LIVE, pack_question(request.ID, keys=request.keys))
         response = rpc.LeaseTimeToLiveResponse.FromString(encoded)
         for key in response.keys:  # those that the leader returned, because this node may not have applied them yet
-            self._authorizer.check(call, rpc.RangeRequest(key=key))
+            self.authorizer.check(call, rpc.RangeRequest(key=key))
         self.fill_header(response.header)
         return response
 
     def leases(self, request: rpc.LeaseLeasesRequest, call: Call) -> Reply[Any]:  # noqa: ARG002 (the signature of handlers)
-        """Returns the ids of all leases."""
-        return self.replica.read(self._all)
+        """Returns the ids of all leases. The caller needs read permission for all of their keys."""
+        return self.replica.read(lambda: self._all(call), len(self.replica.machine.lessor.leases))
+
+    def disconnected(self, stream: BoundStream, call: Call) -> None:
+        """Ends the leases of a stream whose connection has closed, if its user may revoke them now. Its keepalives were authorized
+        against the state of this node, which may have lagged, and keys may have been attached since.
+        """
+
+        def authorize() -> None:
+            for lease_id in stream.leases:
+                self.authorizer.check_stream(call, rpc.LeaseRevokeRequest(ID=lease_id))
+
+        def on_authorized(reply: Reply[None]) -> None:
+            if reply.exception() is None:
+                self.renewals.disconnected(stream)
+            else:
+                self.renewals.release(stream)
+
+        if not self.replica.machine.auth.enabled:
+            self.renewals.disconnected(stream)
+            return
+        try:
+            self.replica.read(authorize).add_done_callback(on_authorized)
+        except RequestError:
+            self.renewals.release(stream)
 
     def fill_header(self, header: rpc.ResponseHeader) -> None:
         """Fills the header of a response to a request that changes nothing."""
         self.replica.fill_header(header)
         header.revision = self.replica.store.revision
 
-    def _all(self) -> SlicedWork[rpc.LeaseLeasesResponse]:
+    def _all(self, call: Call) -> SlicedWork[rpc.LeaseLeasesResponse]:
         response = rpc.LeaseLeasesResponse()
         self.fill_header(response.header)
         ids = sorted(self.replica.machine.lessor.leases)
+        if self.replica.machine.auth.enabled:
+            yield from self._check_all_keys(call)
         for first in range(0, len(ids), SLICE_ROWS):
             response.leases.extend([rpc.LeaseStatus(ID=lease_id) for lease_id in ids[first : first + SLICE_ROWS]])
             yield
         return response
+
+    def _check_all_keys(self, call: Call) -> SlicedWork[None]:
+        permissions = self.replica.machine.auth.permissions(self.authorizer.current(call))
+        keys = [] if permissions.is_root else list(self.replica.machine.lessor.by_key)
+        for first in range(0, len(keys), SLICE_ROWS):
+            if not all(map(permissions.may_read, keys[first : first + SLICE_ROWS])):
+                raise PermissionDeniedError
+            yield
 
     def _new_id(self) -> int:
         """Returns a random positive id. A collision within 2^63 ids is practically impossible."""
@@ -153,7 +186,8 @@ class _KeepAlives(StreamHandler):
         return len(self._pending) >= MAX_PENDING or self._response_stream.backlog > MAX_BACKLOG_BYTES
 
     def take(self, request: rpc.LeaseKeepAliveRequest) -> None:
-        """Renews one lease."""
+        """Renews one lease. A missing permission ends the stream."""
+        self._service.authorizer.check_stream(self._call, request)
         reply = self._service.renewals.renew(request.ID, self._bound)
         self._pending.append((request.ID, reply))
         reply.add_done_callback(self._send_responses)
@@ -168,7 +202,7 @@ class _KeepAlives(StreamHandler):
     def connection_lost(self) -> None:
         """See StreamHandler."""
         if self._bound is not None:
-            self._service.renewals.disconnected(self._bound)
+            self._service.disconnected(self._bound, self._call)
             self._bound = None
 
     def close(self) -> None:

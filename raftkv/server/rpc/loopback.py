@@ -10,7 +10,7 @@ from typing import Any, TypeVar
 
 from google.protobuf.message import Message
 
-from raftkv.errors import CompactedError, PermissionDeniedError, RequestError, UnavailableError
+from raftkv.errors import CompactedError, RequestError, UnavailableError
 from raftkv.pb import rpc
 from raftkv.server.replica.replica import Replica
 from raftkv.server.rpc.authorizer import Authorizer
@@ -119,10 +119,8 @@ def _lost_permission(authorizer: Authorizer, call: Call, request: Message) -> st
     """Returns why the caller may no longer watch this, or an empty string."""
     try:
         authorizer.check_stream(call, request)
-    except PermissionDeniedError as error:
+    except RequestError as error:
         return str(error)
-    except RequestError:
-        return ""  # an expired token does not end a watch
     return ""
 
 

@@ -17,6 +17,7 @@ from raftkv.pb import rpc
 from raftkv.reply import Reply
 from raftkv.server.replica.backend_quota import BackendQuota
 from raftkv.server.replica.replica import Replica
+from raftkv.server.rpc.authorizer import Authorizer
 from raftkv.server.rpc.downgrades import API_VERSION, STORAGE_VERSION, Downgrades
 from raftkv.server.rpc.metadata import snapshot_format
 from raftkv.server.rpc.method import Call, Kind, RpcMethod
@@ -30,7 +31,8 @@ PREFIX = "/etcdserverpb.Maintenance/"
 class MaintenanceService:
     """The gRPC service."""
 
-    def __init__(self, replica: Replica, quota: BackendQuota) -> None:
+    def __init__(self, replica: Replica, quota: BackendQuota, authorizer: Authorizer) -> None:
+        self._authorizer = authorizer
         self._replica = replica
         self._quota = quota
         self._downgrades = Downgrades(replica)
@@ -76,10 +78,13 @@ class MaintenanceService:
         """Sends the state of this node as a file in blobs, followed by its SHA-256: a bbolt database, as etcd does, unless the
         client requests raftkv's own format.
         """
+        if call.auth_info is not None:  # root was checked at this auth revision, whichever a signed token has
+            call.auth_info = call.auth_info._replace(revision=self._replica.machine.auth.revision)
         left = self._replica.store.size_in_use
         etcd_format = snapshot_format(call.metadata) == "etcd"
         async with aclosing(self._replica.maintenance.archive(etcd_format=etcd_format)) as archive:
             async for blobs in archive:
+                self._authorizer.check_root_stream(call)
                 for blob in blobs:
                     # remaining_bytes is an estimate; only zero is exact, and marks the last chunk
                     left = 0 if blob.last else max(left - len(blob.data), 1)

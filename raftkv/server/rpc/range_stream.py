@@ -62,6 +62,7 @@ class RangeStreamService:
                             yield _stream_response(piece)
                         pieces.clear()
                         response = await self._replica.read_local(lambda: _next_slice(work), rows)
+                        self._authorizer.check_stream(call, request)
                 finally:
                     work.close()
             for piece in pieces:

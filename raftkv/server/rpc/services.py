@@ -69,7 +69,7 @@ def services(
         *LighthouseService(lighthouse, authorizer).methods(),
         *QuotasService(replica, quota_limiter, authorizer).methods(),
         *ClusterService(replica).methods(),
-        *MaintenanceService(replica, quota).methods(),
+        *MaintenanceService(replica, quota, authorizer).methods(),
         *health.methods(),
     ]
     methods += reflection_services(methods)

@@ -8,7 +8,7 @@ from asyncio import Future, get_running_loop
 from collections.abc import AsyncIterator, Callable, Iterator
 from dataclasses import dataclass
 
-from raftkv.errors import PermissionDeniedError, RequestError
+from raftkv.errors import RequestError
 from raftkv.pb import rpc
 from raftkv.server.replica.replica import Replica
 from raftkv.server.rpc.leader_monitor import LeaderMonitor
@@ -139,10 +139,8 @@ class _WatchCall:
 
     def _denied(self, request: rpc.WatchCreateRequest) -> str:
         """Returns why the caller may not watch the range, or an empty string."""
-        try:
-            self._service.authorize(request, self._call)
-        except RequestError as error:
-            return _go_text(error)
+        if reason := self._lost_permission(request):
+            return reason
         quota_limiter = self._service.quota_limiter
         if quota_limiter is None or not quota_limiter.limits_watches:
             return ""
@@ -152,10 +150,8 @@ class _WatchCall:
         """Returns why the caller may no longer watch the range, or an empty string."""
         try:
             self._service.authorize(request, self._call)
-        except PermissionDeniedError as error:
+        except RequestError as error:
             return _go_text(error)
-        except RequestError:
-            return ""
         return ""
 
     def _drained(self) -> None:

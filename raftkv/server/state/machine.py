@@ -10,7 +10,7 @@ the size of the disk, on hash order or on the identity of the node. A RequestErr
 a bug: the node must stop, because half of an entry may be applied.
 """
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Sequence
 from struct import Struct
 from struct import error as StructError  # noqa: N812 (a name of its own, beside Struct)
 from typing import Any, NamedTuple
@@ -349,6 +349,6 @@ class StateMachine:
             events = [*events, *self.rendezvous.leases_ended(lease_ids)]
         return response, events
 
-    def _lease_keys(self, lease_id: int) -> Iterable[bytes]:
+    def _lease_keys(self, lease_id: int) -> Collection[bytes]:
         lease = self.lessor.leases.get(lease_id)
         return () if lease is None else lease.keys

@@ -40,7 +40,7 @@ class LeasesView:
         """
         limit, offset = parameters.limit(50), parameters.number("offset", 0, most=2**31)
         find = parameters.text("find")
-        total, page = await self._replica.read_local(lambda: self._select(find, offset, limit))
+        total, page = await self._replica.read_local(lambda: self._select(call, find, offset, limit))
         return {
             "total": len(self._lessor.leases),
             "found": total,
@@ -70,7 +70,7 @@ class LeasesView:
             if reply.done() and not reply.cancelled() and reply.exception() is None
         }
 
-    def _select(self, find: str, offset: int, limit: int) -> SlicedWork[tuple[int, list[Lease]]]:
+    def _select(self, call: Call, find: str, offset: int, limit: int) -> SlicedWork[tuple[int, list[Lease]]]:
         leases = list(self._lessor.leases.values())
         leases.reverse()
         if not find:
@@ -78,7 +78,9 @@ class LeasesView:
         total, page = 0, []
         wanted = find.encode()
         for number, lease in enumerate(leases, start=1):
-            if find.lower() in f"{lease.id:x}" or any(wanted in key for key in lease.keys):
+            if find.lower() in f"{lease.id:x}" or any(
+                wanted in key and self._authorizer.may_read(call, key) for key in lease.keys
+            ):
                 if offset <= total < offset + limit:
                     page.append(lease)
                 total += 1

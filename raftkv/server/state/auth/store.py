@@ -93,11 +93,13 @@ class AuthStore:
         self._permissions: dict[str, Permissions] = {}
         """Cache of the users' merged permissions since the last change."""
         self._identities: dict[str, int] = {}
-        """The auth revision at which a user was added, deleted or given a password, as far as this process has seen it."""
-        self._loaded = _FIRST_REVISION
+        """The auth revision at which each user was added or given a password, or at which this process loaded that change."""
 
     def load(self) -> None:
-        """Loads users and roles from the table."""
+        """Loads users and roles from the table. Revokes all tokens, because a snapshot skips the entries that may have revoked them.
+        Open streams continue if their user still has the same password.
+        """
+        earlier = self.users
         row = self._state.get(Table.AUTH, _REVISION)
         self.revision = _FIRST_REVISION if row is None else int.from_bytes(row, "big")
         self.enabled = self._state.get(Table.AUTH, _ENABLED) is not None
@@ -106,8 +108,11 @@ class AuthStore:
         roles = (Role.FromString(row) for _, row in self._state.scan(Table.AUTH, _ROLE, b"role0"))
         self.roles = {role.name.decode(): role for role in roles}
         self._permissions = {}
-        self._identities = {}
-        self._loaded = self.revision
+        self._identities = {
+            name: self._identities[name] if name in earlier and earlier[name].password == user.password else self.revision
+            for name, user in self.users.items()
+        }
+        self.tokens.revoke_all()
         self.changed()
 
     # --- authorization ------------------------------------------------------------------------------------------------
@@ -166,7 +171,7 @@ class AuthStore:
         Raises:
             InvalidAuthTokenError: the user is deleted, or its password has changed.
         """
-        if auth_info.user not in self.users or self._identities.get(auth_info.user, self._loaded) > auth_info.revision:
+        if auth_info.user not in self.users or self._identities[auth_info.user] > auth_info.revision:
             raise InvalidAuthTokenError
         return AuthInfo(auth_info.user, self.revision)
 
@@ -336,8 +341,10 @@ class AuthStore:
     def _changed(self, identity: str = "") -> None:
         """Increments the auth revision, so that clients authenticate again, and clears the cache of permissions."""
         self.revision += 1
-        if identity:
+        if identity in self.users:
             self._identities[identity] = self.revision
+        else:
+            self._identities.pop(identity, None)
         self._state.put(Table.AUTH, _REVISION, self.revision.to_bytes(8, "big"))
         self._permissions = {}
         self.changed()

@@ -169,3 +169,28 @@ def test_write_without_a_user_is_rejected_at_every_node() -> None:
         assert leader.look("k") is None
 
     simulate(scenario)
+
+
+def test_a_snapshot_revokes_the_tokens_and_streams_that_its_entries_would_have_revoked() -> None:
+    async def scenario(cluster: ReplicaCluster) -> None:
+        leader, follower = await cluster.leader(), await cluster.follower()
+        await set_up(leader)
+        await cluster.agree()
+        away, root, read = AuthenticatedNode(follower), AuthInfo("root", 0), rpc.RangeRequest(key=b"k")
+        streams = {user: Call(PATH, {"token": await away.token(user)}) for user in ("rw", "root")}
+        for stream in streams.values():
+            away.authorizer.check_stream(stream, read)
+        cluster.network.isolate(follower.node_id)
+        await change(leader, root, user_delete=rpc.AuthUserDeleteRequest(name="rw"))
+        await change(leader, root, user_add=rpc.AuthUserAddRequest(name="rw", hashedPassword="bmV3"))
+        for _ in range(30):
+            await change(leader, root, user_grant_role=rpc.AuthUserGrantRoleRequest(user="rw", role="rw"))
+        cluster.network.heal()
+        await until(lambda: follower.replica.incoming_snapshots.received)
+        with pytest.raises(InvalidAuthTokenError):
+            await away.authenticate(streams["rw"].metadata)
+        with pytest.raises(InvalidAuthTokenError):
+            away.authorizer.check_stream(streams["rw"], read)
+        away.authorizer.check_stream(streams["root"], read)
+
+    simulate(scenario, snapshot_count=10, catch_up_entries=2)

@@ -221,7 +221,7 @@ def test_observing_ends_with_its_users_permission(cluster: ServerCluster) -> Non
         root.user_delete("erin")
 
 
-def test_any_user_renews_leases_and_only_root_deactivates_alarms(cluster: ServerCluster) -> None:
+def test_any_user_renews_a_lease_without_keys_and_only_root_deactivates_alarms(cluster: ServerCluster) -> None:
     with as_user(cluster, "nobody") as nobody, as_user(cluster, "root") as root:
         with nobody.lease(10) as held:
             assert nobody.lease_time_to_live(held.id).TTL > 0
@@ -231,6 +231,54 @@ def test_any_user_renews_leases_and_only_root_deactivates_alarms(cluster: Server
         with pytest.raises(PermissionDeniedError):
             nobody.alarm_disarm()
         assert len(root.alarm_disarm()) == 1
+
+
+def test_renewing_and_listing_leases_needs_permission_for_their_keys(cluster: ServerCluster) -> None:
+    node = cluster.nodes[0].caller
+    alice, nobody = ({"token": token(cluster, user)} for user in ("alice", "nobody"))
+    lease = node.ask(rpc.LeaseGrantRequest(TTL=60), metadata=alice).ID
+    node.ask(rpc.PutRequest(key=b"/a/leased", lease=lease), metadata=alice)
+    renewal = ("/etcdserverpb.Lease/LeaseKeepAlive", rpc.LeaseKeepAliveRequest(ID=lease).SerializeToString())
+    denied = Failure(Code.PERMISSION_DENIED, PermissionDeniedError.text)
+    try:
+        assert node.call_raw(*renewal, metadata=nobody) == denied
+        assert node.call(rpc.LeaseLeasesRequest(), metadata=nobody) == denied
+        assert rpc.LeaseKeepAliveResponse.FromString(node.call_raw(*renewal, metadata=alice)).TTL == 60
+        assert lease in [each.ID for each in node.ask(rpc.LeaseLeasesRequest(), metadata=alice).leases]
+    finally:
+        node.ask(rpc.LeaseRevokeRequest(ID=lease), metadata=alice)
+
+
+@pytest.mark.parametrize("change", ["user deleted", "password changed"])
+async def test_watch_ends_with_its_users_identity(cluster: ServerCluster, change: str) -> None:
+    async with (
+        Client(cluster.endpoints, user="root", password="root's", timeout=20) as root,
+        Client(cluster.endpoints, user=change, password="old", timeout=20) as user,
+    ):
+        await root.user_add(change, "old")
+        await root.user_grant_role(change, "a")
+        async with user.watch("/a/secret") as events:
+            await (root.user_delete(change) if change == "user deleted" else root.user_change_password(change, "new"))
+            await root.put("/a/secret", "1")
+            with pytest.raises(AuthFailedError):
+                await anext(aiter(events))
+
+
+async def test_enabling_authentication_ends_the_watches_of_clients_without_a_user(start_cluster) -> None:
+    endpoints = start_cluster(RaftkvCluster, options=OPTIONS).endpoints
+    async with (
+        Client(endpoints, timeout=20) as anonymous,
+        Client(endpoints, user="root", password="root's", timeout=20) as root,
+        anonymous.watch("k") as ended,
+        root.watch("k") as continued,
+    ):
+        await root.user_add("root", "root's")
+        await root.user_grant_role("root", "root")
+        await root.auth_enable()
+        await root.put("k", "secret")
+        assert await anext(aiter(continued))
+        with pytest.raises(UserEmptyError):
+            await anext(aiter(ended))
 
 
 def test_signed_tokens_work(tmp_path: Path) -> None:
