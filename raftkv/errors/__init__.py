@@ -82,6 +82,7 @@ from raftkv.errors.root import (
     ConnectError,
     ConnectionBrokenError,
     DataDirLockedError,
+    InheritedError,
     InvalidArgumentError,
     NotAllowedError,
     PeerError,
@@ -96,6 +97,7 @@ from raftkv.errors.root import (
     TransferDroppedError,
     UnavailableError,
     UnavailableLogError,
+    WaitCancelledError,
 )
 from raftkv.errors.services import (
     BY_CODE,
@@ -165,6 +167,7 @@ __all__ = [
     "ForeignKeyError",
     "FutureRevisionError",
     "HeldAlreadyError",
+    "InheritedError",
     "InvalidArgumentError",
     "InvalidAuthManagementError",
     "InvalidAuthTokenError",
@@ -256,6 +259,7 @@ __all__ = [
     "UserNotFoundError",
     "ValueProvidedError",
     "VerifyOnlyError",
+    "WaitCancelledError",
     "WatchCompactedError",
     "WriteTimeoutError",
     "WrongDowngradeFormatError",
