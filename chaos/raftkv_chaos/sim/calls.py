@@ -278,15 +278,19 @@ class SimStream:
         if hasattr(handler, "take"):
             self._handler = handler
             while not self._requests.empty():
-                handler.take(self._requests.get_nowait())
+                self._pass_to_handler(self._requests.get_nowait())
         else:
             self._task = self._instance.tasks.create_task(self._iterate(handler))
 
     def _pass_to_handler(self, request: Message) -> None:
-        if self._handler is not None:
-            self._handler.take(request)
-        else:
+        if self._handler is None:
             self._requests.put_nowait(request)
+            return
+        try:
+            self._handler.take(request)
+        except RequestError:
+            self._handler.close()
+            self._reset()
 
     async def _received_requests(self) -> AsyncIterator[Any]:
         while True:

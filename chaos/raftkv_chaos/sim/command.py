@@ -84,7 +84,7 @@ class Kinds(click.ParamType[tuple[str, ...]]):
     type=click.Choice(WORKLOADS),
     default=STORE,
     show_default=True,
-    help="Clients of the store, or of training jobs.",
+    help="Clients of the store, of training jobs, or with users whose permissions change.",
 )
 @click.option("--nodes", type=click.IntRange(1, 7), help="Number of nodes.  [default: from the seed]")
 @click.option(

@@ -14,6 +14,7 @@ from contextlib import suppress
 
 from raftkv.errors import RequestError
 from raftkv.pb import rpc
+from raftkv.server.state.auth.store import ROOT, AuthInfo
 from raftkv.server.state.command import PUT, body
 from raftkv.server.state.mvcc.hashing import KeyValueHash
 from raftkv.server.state.mvcc.sliced_work import finish
@@ -179,7 +180,10 @@ class Convergence:
                     try:
                         if instance is not None and not instance.replica.is_learner:
                             async with asyncio.timeout(2.0):
-                                await instance.replica.propose(put)
+                                auth = instance.machine.auth
+                                await instance.replica.propose(
+                                    put, auth_info=AuthInfo(ROOT, auth.revision) if auth.enabled else None
+                                )
                             return
                     except (RequestError, TimeoutError):
                         pass

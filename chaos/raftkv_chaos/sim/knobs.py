@@ -15,10 +15,10 @@ from raftkv_chaos.sim.thresholds import draw_thresholds
 
 DURATION_S = 20.0
 
-STORE, TRAINING = "store", "training"
-WORKLOADS = (STORE, TRAINING)
-"""Clients of the store (keys, watches, leases, locks), or of training jobs (nodes of jobs, replica groups of torchft, tenants
-with quotas).
+STORE, TRAINING, USERS = "store", "training", "users"
+WORKLOADS = (STORE, TRAINING, USERS)
+"""Clients of the store (keys, watches, leases, locks), of training jobs (nodes of jobs, replica groups of torchft, tenants
+with quotas), or with users whose permissions change.
 """
 
 MAX_GROWN_NODES = 5
@@ -120,6 +120,7 @@ class TrainingTraffic:
 class Setup:
     """Everything that a seed determines."""
 
+    workload: str
     nodes: int
     knobs: Knobs
     newer: Knobs
@@ -168,6 +169,7 @@ def draw_setup(
         traffic = replace(traffic, bound_leaseholders=Random(f"raftkv-chaos connections {seed}").randint(0, 2))
     training_traffic = _draw_training_traffic(Random(f"raftkv-chaos training {seed}")) if workload == TRAINING else None
     return Setup(
+        workload=workload,
         nodes=count,
         knobs=knobs,
         newer=newer,

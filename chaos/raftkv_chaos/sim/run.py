@@ -20,6 +20,7 @@ from typing import Any
 
 from raftkv_chaos.faults import ClockFault
 from raftkv_chaos.schedule import KINDS, Schedule
+from raftkv_chaos.sim.access_checker import AccessChecker
 from raftkv_chaos.sim.clients import (
     Appender,
     BoundLeaseholder,
@@ -30,6 +31,7 @@ from raftkv_chaos.sim.clients import (
     SimClient,
     WatchClient,
 )
+from raftkv_chaos.sim.clients.users import Administrator, SharedKnowledge, User
 from raftkv_chaos.sim.cluster import SimCluster
 from raftkv_chaos.sim.convergence import (
     MAX_RECOVERY_ELECTION_TIMEOUTS,
@@ -39,7 +41,7 @@ from raftkv_chaos.sim.convergence import (
     Convergence,
 )
 from raftkv_chaos.sim.judge import Verdicts, judge
-from raftkv_chaos.sim.knobs import DURATION_S, STORE, Setup, TrainingTraffic, draw_setup, needs_connections
+from raftkv_chaos.sim.knobs import DURATION_S, STORE, USERS, Setup, TrainingTraffic, draw_setup, needs_connections
 from raftkv_chaos.sim.logs import without_logs
 from raftkv_chaos.sim.loop import VirtualLoop
 from raftkv_chaos.sim.nemesis import SimNemesis
@@ -219,15 +221,21 @@ class _Run:
         self._recorder.note("receive", "end", "watch", {"kind": "final", "revision": revision})
 
     def _make_clients(self) -> Iterator[SimClient]:
-        clients = (
-            self._store_clients()
-            if self._setup.training_traffic is None
-            else self._training_clients(self._setup.training_traffic)
-        )
+        if self._setup.training_traffic is not None:
+            clients = self._training_clients(self._setup.training_traffic)
+        else:
+            clients = self._user_clients() if self._setup.workload == USERS else self._store_clients()
         return (client for client in clients if self._client_numbers is None or client.number in self._client_numbers)
 
     def _training_clients(self, training_traffic: TrainingTraffic) -> Iterator[SimClient]:
         return make_clients(training_traffic, self._cluster, self._recorder, self._setup.traffic, self._fork)
+
+    def _user_clients(self) -> Iterator[SimClient]:
+        shared, traffic = SharedKnowledge(AccessChecker(self._cluster.invariants)), self._setup.traffic
+        for number in range(1, traffic.key_clients + 2):
+            client = (Administrator if number == 1 else User)(number, self._cluster, self._recorder, traffic, self._fork())
+            client.shared = shared
+            yield client
 
     def _store_clients(self) -> Iterator[SimClient]:
         traffic = self._setup.traffic
@@ -300,7 +308,7 @@ class _Run:
             violations = judge_training(
                 self._recorder.events, self._cluster.invariants, self._tenant_rows, self._setup.training_traffic
             )
-        elif checkers and self._violation is None:
+        elif checkers and self._violation is None and self._setup.workload != USERS:  # users are checked during the run
             verdicts = self._judge()
             violations = verdicts.violations
         first = self._violation or (violations[0] if violations else None)

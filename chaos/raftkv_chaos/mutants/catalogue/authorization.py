@@ -1,4 +1,4 @@
-"""Bugs of authorization, each from a security advisory of etcd."""
+"""Bugs of authorization, from security advisories of etcd or found in raftkv."""
 
 from raftkv_chaos.mutants.mutant import Impossible, OneEdit
 
@@ -65,6 +65,51 @@ MUTANTS = (
         "if self.auth.enabled:",
         "if self.auth.enabled and not name:",
         ("tests:tests/server/state/auth/test_authorization.py",),
+    ),
+    _one(
+        "S17",
+        "any user can renew any lease (found in raftkv)",
+        "raftkv.server.rpc.lease",
+        "_KeepAlives.take",
+        "self._service.authorizer.check_stream(self._call, request)",
+        "pass",
+        ("users",),
+    ),
+    _one(
+        "S18",
+        "a closed connection ends a lease that another stream has renewed (found in raftkv)",
+        "raftkv.server.replica.renewals",
+        "Renewals.renew",
+        "self._promised_at[lease_id] = self._now()",
+        "pass",
+        ("users",),
+    ),
+    _one(
+        "S19",
+        "a watch outlives its user (found in raftkv)",
+        "raftkv.server.rpc.watch",
+        "_WatchCall.recheck",
+        "self._stream.recheck(self._lost_permission)",
+        'self._stream.recheck(lambda request: reason if "denied" in (reason := self._lost_permission(request)) else "")',
+        ("users",),
+    ),
+    _one(
+        "S20",
+        "revoked tokens outlive a snapshot (found in raftkv)",
+        "raftkv.server.state.auth.store",
+        "AuthStore.load",
+        "self.tokens.revoke_all()",
+        "pass",
+        ("users",),
+    ),
+    _one(
+        "S21",
+        "any user can list all leases (found in raftkv)",
+        "raftkv.server.rpc.lease",
+        "LeaseService._all",
+        "yield from self._check_all_keys(call)",
+        "pass",
+        ("users",),
     ),
 )
 IMPOSSIBLE: tuple[Impossible, ...] = ()

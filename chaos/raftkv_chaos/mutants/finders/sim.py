@@ -1,7 +1,7 @@
 """Runs of the simulator (raftkv_chaos.sim)."""
 
 from raftkv_chaos.schedule import MACHINE_KINDS
-from raftkv_chaos.sim.knobs import TRAINING
+from raftkv_chaos.sim.knobs import TRAINING, USERS
 from raftkv_chaos.sim.run import VIOLATION, SeedResult, run_seed
 
 MACHINE_RUN_S = 8.0
@@ -20,6 +20,11 @@ def find_machines(seed: int) -> None:
 def find_training(seed: int) -> None:
     """Runs training jobs, replica groups and tenants as clients."""
     _check(run_seed(seed, workload=TRAINING))
+
+
+def find_users(seed: int) -> None:
+    """Runs clients whose users, roles and passwords change."""
+    _check(run_seed(seed, workload=USERS))
 
 
 def _check(result: SeedResult) -> None:

@@ -1,0 +1,276 @@
+"""Clients with users: an administrator changes users, roles and passwords, while others use whichever token they last got."""
+
+import asyncio
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from typing import Any, NamedTuple
+
+from google.protobuf.message import Message
+
+from raftkv.errors import AuthFailedError, NotAllowedError, PermissionDeniedError, RequestError, UserEmptyError
+from raftkv.pb import rpc
+from raftkv.pb.auth import Permission
+from raftkv.recipes.requests import prefix_end
+from raftkv_chaos.sim.access_checker import AccessChecker
+from raftkv_chaos.sim.access_model import READ, ROOT, WRITE, Login, Need
+from raftkv_chaos.sim.calls import RefusedError, SimStream, UnknownOutcomeError
+from raftkv_chaos.sim.clients.client import SimClient
+from raftkv_chaos.sim.violation import ViolationError
+
+USERS = ("u1", "u2")
+ROLES = ("r1", "r2")
+FOLDERS = (b"a/", b"b/")
+ONLY_ROOT: Sequence[Need] = [(WRITE, b"")]
+LEASE_TTL_S = 4
+CLOCK_ERROR = 0.5
+"""The part of a TTL that the leader's clock may gain. The store workload checks the exact times."""
+
+
+class HeldLease(NamedTuple):
+    """A lease with a key in `folder` from the index `since` on."""
+
+    id: int
+    folder: bytes
+    since: int
+
+
+@dataclass(slots=True)
+class SharedKnowledge:
+    """All clients know all passwords, tokens and leases, including the outdated ones."""
+
+    checker: AccessChecker
+    passwords: dict[str, list[str]] = field(default_factory=lambda: {name: [name] for name in (ROOT, *USERS)})
+    logins: list[Login] = field(default_factory=lambda: [Login()])
+    leases: list[HeldLease] = field(default_factory=list)
+
+
+class ClientWithUser(SimClient):
+    """Sends requests with a token, and has each decision checked."""
+
+    shared: SharedKnowledge
+    login = Login()
+
+    def applied_index(self) -> int:
+        """Chooses the node for the next request, and returns its applied index."""
+        self._node = self.target()
+        return self._node.state.applied_index if self._node.up else 0
+
+    def metadata(self) -> dict[str, str | bytes]:
+        """The token, if there is one."""
+        return {"token": self.login.token} if self.login.token else {}
+
+    async def request(self, method: str, request: Message, needs: Sequence[Need], *, local: bool = False) -> Any:
+        """Returns the response or the error. `local`: a node may accept the request with the state that it has."""
+        checker = self.shared.checker
+        applied, committed = self.applied_index(), checker.committed
+        result = await self._send(method, request)
+        if isinstance(result, Message):
+            checker.expect_decision(method, self.login, needs, applied if local else committed, allowed=True)
+        elif isinstance(result, PermissionDeniedError) or (isinstance(result, UserEmptyError) and not self.login.token):
+            checker.expect_decision(method, self.login, needs, applied, allowed=False)
+        return result
+
+    async def authenticate(self, user: str) -> None:
+        """Requests a token with one of the user's last passwords."""
+        checker, passwords = self.shared.checker, self.shared.passwords[user]
+        password, since = passwords[-1] if self.rng.random() < 0.7 else self.rng.choice(passwords[-3:]), checker.committed
+        self.applied_index()
+        result = await self._send("Auth/Authenticate", rpc.AuthenticateRequest(name=user, password=password))
+        if isinstance(result, rpc.AuthenticateResponse):
+            checker.expect(lambda model: model.has_password(user, password), since, f"{user} got a token with {password}")
+            self.login = Login(user, result.token)
+            self.shared.logins.append(self.login)
+        elif isinstance(result, AuthFailedError):
+            checker.expect(lambda model: not model.has_password(user, password), since, f"{user} failed with {password}")
+
+    async def _send(self, method: str, request: Message) -> Any:
+        response_type = getattr(rpc, type(request).__name__.replace("Request", "Response"))
+        self.recorder.note("invoke", self.process, method, self.login.user)
+        try:
+            response = await self.caller.call(
+                self._node,
+                f"/etcdserverpb.{method}",
+                request,
+                response_type,
+                timeout_s=self.timeout_s,
+                metadata=self.metadata(),
+            )
+        except RequestError as error:
+            self.recorder.note("ok", self.process, method, {"error": str(error)})
+            return error
+        except (RefusedError, UnknownOutcomeError) as error:
+            self._record_no_response(self.process, method, sent=isinstance(error, UnknownOutcomeError))
+            self.switch_node()
+            return error
+        self.recorder.note("ok", self.process, method)
+        return response
+
+
+class Administrator(ClientWithUser):
+    """Creates users and roles, enables authentication, and then changes all of that at random."""
+
+    kind = "administrator"
+
+    async def run(self) -> None:
+        changes: list[Message] = [rpc.AuthUserAddRequest(name=name, password=name) for name in (ROOT, *USERS)]
+        changes.append(rpc.AuthUserGrantRoleRequest(user=ROOT, role=ROOT))
+        for user, role, folder in zip(USERS, ROLES, FOLDERS, strict=True):
+            changes += [rpc.AuthRoleAddRequest(name=role), _grant(role, folder, Permission.READWRITE)]
+            changes.append(rpc.AuthUserGrantRoleRequest(user=user, role=role))
+        for change in [*changes, rpc.AuthEnableRequest()]:
+            for _ in range(20):
+                if isinstance(await self._change(change), Message) or not self.busy:
+                    break
+                await asyncio.sleep(0.05)
+        await super().run()
+
+    async def act(self) -> None:
+        user, role, folder = self.rng.choice(USERS), self.rng.choice(ROLES), self.rng.choice(FOLDERS)
+        password = self.unique()
+        weighted: list[tuple[int, Message]] = [
+            (6, rpc.AuthUserAddRequest(name=user, password=password)),
+            (1, rpc.AuthUserDeleteRequest(name=user)),
+            (3, rpc.AuthUserChangePasswordRequest(name=user, password=password)),
+            (6, rpc.AuthUserGrantRoleRequest(user=user, role=role)),
+            (2, rpc.AuthUserRevokeRoleRequest(name=user, role=role)),
+            (4, rpc.AuthRoleAddRequest(name=role)),
+            (1, rpc.AuthRoleDeleteRequest(role=role)),
+            (6, _grant(role, folder, self.rng.choice((Permission.READ, Permission.WRITE, Permission.READWRITE)))),
+            (2, rpc.AuthRoleRevokePermissionRequest(role=role, key=folder, range_end=prefix_end(folder))),
+            (8, rpc.AuthEnableRequest()),
+            (1, rpc.AuthDisableRequest()),
+        ]
+        (change,) = self.rng.choices([change for _, change in weighted], [weight for weight, _ in weighted])
+        if isinstance(await self._change(change), Message | UnknownOutcomeError) and hasattr(change, "password"):
+            self.shared.passwords[user].append(password)
+
+    async def _change(self, change: Message) -> Any:
+        name = type(change).__name__.removesuffix("Request")
+        result = await self.request(f"Auth/{name if name.endswith('able') else name.removeprefix('Auth')}", change, ONLY_ROOT)
+        if isinstance(result, NotAllowedError):
+            await self.authenticate(ROOT)
+        return result
+
+
+def _grant(role: str, folder: bytes, kind: Any) -> Message:
+    return rpc.AuthRoleGrantPermissionRequest(
+        name=role, perm=Permission(permType=kind, key=folder, range_end=prefix_end(folder))
+    )
+
+
+class User(ClientWithUser):
+    """Reads, writes and watches keys, and holds, renews and lists leases, with or without the permission."""
+
+    kind = "user"
+
+    async def run(self) -> None:
+        self._watches: list[SimStream] = []
+        self._promised_until_s: dict[int, float] = {}
+        await super().run()
+
+    async def act(self) -> None:
+        chance = self.rng.random()
+        if chance < 0.15:
+            await self.authenticate(self.rng.choice(USERS))
+        elif chance < 0.3:
+            self.login = self.rng.choice([Login(), *self.shared.logins[-12:]])
+            self.switch_node()
+        actions = (
+            self._read,
+            self._read,
+            self._write,
+            self._write,
+            self._watch,
+            self._hold,
+            self._renew,
+            self._renew,
+            self._list,
+        )
+        await self.rng.choice(actions)(self.rng.choice(FOLDERS))
+        self._check_promises()
+
+    async def _read(self, folder: bytes) -> None:
+        local = self.rng.random() < 0.5
+        request = rpc.RangeRequest(key=folder, range_end=prefix_end(folder), serializable=local)
+        await self.request("KV/Range", request, [(READ, folder)], local=local)
+
+    async def _write(self, folder: bytes) -> None:
+        key, other, previous = folder + b"key", self.rng.choice(FOLDERS), self.rng.random() < 0.3
+        put = rpc.PutRequest(key=key, value=self.unique().encode(), prev_kv=previous)
+        txn = rpc.TxnRequest(compare=[rpc.Compare(key=other)], failure=[rpc.RequestOp(request_put=put)])
+        needs = [(WRITE, folder), *[(READ, folder)] * previous]
+        match self.rng.randrange(5):
+            case 0:
+                await self.request("KV/DeleteRange", rpc.DeleteRangeRequest(key=key, prev_kv=previous), needs)
+            case 1:
+                await self.request("KV/Txn", txn, [*needs, (READ, other)])
+            case _:
+                await self.request("KV/Put", put, needs)
+
+    async def _watch(self, folder: bytes) -> None:
+        """Opens a watch, which stays open while users and roles change."""
+        checker, login, since = self.shared.checker, self.login, self.applied_index()
+        if self._node.instance is None:
+            return
+
+        def on_response(message: bytes) -> None:
+            response = rpc.WatchResponse.FromString(message)
+            for event in response.events:
+                written_at = max(since, checker.index_of_put(event.kv.value))
+                checker.expect_decision("a watch event", login, [(READ, folder)], written_at, allowed=True)
+            if PermissionDeniedError.text in response.cancel_reason:
+                checker.expect_decision("a watch", login, [(READ, folder)], since, allowed=False)
+
+        stream = SimStream(self.caller, self._node.instance, "/etcdserverpb.Watch/Watch", on_response, self.metadata())
+        stream.send_request(rpc.WatchRequest(create_request=rpc.WatchCreateRequest(key=folder, range_end=prefix_end(folder))))
+        self._watches.append(stream)
+        if len(self._watches) > 3:
+            self._watches.pop(0).close()
+
+    async def _hold(self, folder: bytes) -> None:
+        granted = await self.request("Lease/LeaseGrant", rpc.LeaseGrantRequest(TTL=LEASE_TTL_S), [])
+        if isinstance(granted, rpc.LeaseGrantResponse):
+            name = self.unique().encode()
+            put = rpc.PutRequest(key=folder + name, value=name, lease=granted.ID)
+            if isinstance(await self.request("KV/Put", put, [(WRITE, folder)]), Message):
+                self.shared.leases.append(HeldLease(granted.ID, folder, self.shared.checker.committed))
+
+    async def _renew(self, _folder: bytes) -> None:
+        """Renews a lease of any client. Sometimes it binds the lease to its connection, and drops that."""
+        since = self.applied_index()
+        if self._node.instance is None or not self.shared.leases:
+            return
+        lease = self.rng.choice(self.shared.leases[-3:])
+        drops = bool(self.traffic.bound_leaseholders) and self.rng.random() < 0.3
+        metadata = self.metadata() | ({"raftkv-disconnect-grace-ms": "0"} if drops else {})
+        loop = asyncio.get_running_loop()
+        response, sent_at_s = loop.create_future(), loop.time()
+        stream = SimStream(
+            self.caller, self._node.instance, "/etcdserverpb.Lease/LeaseKeepAlive", response.set_result, metadata
+        )
+        stream.send_request(rpc.LeaseKeepAliveRequest(ID=lease.id))
+        await asyncio.wait([response, stream.ended], timeout=self.timeout_s, return_when=asyncio.FIRST_COMPLETED)
+        (stream.disconnect if drops else stream.close)()
+        if response.done() and (ttl_s := rpc.LeaseKeepAliveResponse.FromString(response.result()).TTL):
+            needs = [(WRITE, lease.folder)] if since >= lease.since else []
+            self.shared.checker.expect_decision("a renewal", self.login, needs, since, allowed=True)
+            if not drops:
+                self._promised_until_s[lease.id] = sent_at_s + ttl_s * (1 - CLOCK_ERROR)
+
+    async def _list(self, _folder: bytes) -> None:
+        await self.request("Auth/UserList", rpc.AuthUserListRequest(), ONLY_ROOT, local=True)
+        since = self.shared.checker.committed
+        self.applied_index()
+        response = await self._send("Lease/LeaseLeases", rpc.LeaseLeasesRequest())
+        if isinstance(response, rpc.LeaseLeasesResponse):
+            listed = {lease.ID for lease in response.leases}
+            needs = [(READ, lease.folder) for lease in self.shared.leases if lease.id in listed and lease.since <= since]
+            self.shared.checker.expect_decision("a list of leases", self.login, needs, since, allowed=True)
+
+    def _check_promises(self) -> None:
+        for lease_id, until_s in list(self._promised_until_s.items()):
+            if (expired_at_s := self.shared.checker.expiry_time_s(lease_id)) is not None:
+                del self._promised_until_s[lease_id]
+                if expired_at_s < until_s:
+                    text = f"lease {lease_id} expired at {expired_at_s:.3f} s, but was promised until at least {until_s:.3f} s"
+                    raise ViolationError("lease: expired early", text)
