@@ -47,11 +47,14 @@ MAX_FRAGMENTS: Final = 32
 EMPTY_FRAMES_BURST: Final = 1000.0
 EMPTY_FRAMES_PER_SECOND: Final = 10.0
 """DATA frames without content that do not end the stream: they cost a client nothing."""
+RAPID_RESET_SECONDS: Final = 0.005
+"""A reset is rapid if it ends a stream of at most this age that has no response yet (CVE-2023-44487). Other resets are not limited:
+calls time out in any number, and clients end keepalive streams of a single request this way.
+"""
 RESET_BURST: Final = 2000.0
 RESETS_PER_SECOND: Final = 200.0
-"""Streams that a client resets before they have a response. All calls of a client may reach their deadlines at once, and this
-rate is still far below that of a rapid reset attack. Resets after the response are not limited: clients end keepalive streams of
-a single request this way.
+"""Rapid resets. The burst is in addition to one for each stream that may be open: a server that stood still reads calls together
+with the resets of their timeouts.
 """
 SETTINGS_BURST: Final = 100.0
 SETTINGS_PER_SECOND: Final = 1.0
@@ -86,6 +89,7 @@ class ServerConnection:
         "_options",
         "_pings",
         "_preface_received",
+        "_received_at",
         "_required_type",
         "_resets",
         "_rest",
@@ -106,6 +110,7 @@ class ServerConnection:
         self._load = load = load or ServerLoad()
         self._accept = accept
         self._now = now
+        self._received_at = now()
         self.streams: dict[int, Stream] = {}
         self.outbox = Outbox(self._finished, load)
         self.closed = False
@@ -126,7 +131,7 @@ class ServerConnection:
         self._ids = StreamIds()
         self._window = ReceiveWindow(options.connection_window_bytes)
         self._empty_frames = TokenBucket(burst=EMPTY_FRAMES_BURST, per_second=EMPTY_FRAMES_PER_SECOND, now=now())
-        self._resets = TokenBucket(burst=RESET_BURST, per_second=RESETS_PER_SECOND, now=now())
+        self._resets = TokenBucket(burst=RESET_BURST + options.max_concurrent_streams, per_second=RESETS_PER_SECOND, now=now())
         self._settings = TokenBucket(burst=SETTINGS_BURST, per_second=SETTINGS_PER_SECOND, now=now())
         self._pings = PingGuard(
             interval=options.min_ping_interval_seconds,
@@ -217,6 +222,7 @@ class ServerConnection:
         """Receives data in parts of any size. Never raises because of what a client sends."""
         if self.closed:
             return
+        self._received_at = self._now()
         if self._rest:
             data = self._rest + data
             self._rest = b""
@@ -306,7 +312,9 @@ class ServerConnection:
             or self.outbox.unread > options.max_queued_bytes
         ):
             raise StreamProtocolError(ErrorCode.REFUSED_STREAM, "too many streams or unread responses")
-        stream = Stream(stream_id, options.stream_window_bytes, self.outbox.initial_window, head.content_length)
+        stream = Stream(
+            stream_id, options.stream_window_bytes, self.outbox.initial_window, head.content_length, self._received_at
+        )
         self.streams[stream_id] = stream
         self._load.calls += 1
         if not flags & END_STREAM:
@@ -382,11 +390,11 @@ class ServerConnection:
         stream = self.streams.get(stream_id)
         if stream is None:
             self._ids.check_used(stream_id)
-        has_response = stream is not None and stream.headers_sent
-        if not has_response and not self._resets.take(self._now()):
+            return
+        rapid = not stream.headers_sent and self._received_at - stream.opened_at <= RAPID_RESET_SECONDS
+        if rapid and not self._resets.take(self._received_at):
             raise ConnectionProtocolError(ErrorCode.ENHANCE_YOUR_CALM, "too many streams reset")
-        if stream is not None:
-            self._abort_stream(stream, int.from_bytes(payload, "big"))
+        self._abort_stream(stream, int.from_bytes(payload, "big"))
 
     def _on_settings(self, flags: int, stream_id: int, payload: bytes) -> None:
         """SETTINGS, section 6.5."""
@@ -402,8 +410,11 @@ class ServerConnection:
             raise ConnectionProtocolError(ErrorCode.FRAME_SIZE_ERROR, "length of SETTINGS is not a multiple of six")
         if not self._settings.take(self._now()):
             raise ConnectionProtocolError(ErrorCode.ENHANCE_YOUR_CALM, "too many SETTINGS")
+        window = self.outbox.initial_window
         for setting, value in frames.parse_settings(payload):
             self._apply_setting(setting, value)
+        if self.outbox.initial_window != window:  # once, though a frame may repeat the setting thousands of times
+            self._resize_windows(self.outbox.initial_window - window)
         self._required_type = None
         self.ready = True
         self.outbox.reply(frames.SETTINGS_ACK)
@@ -414,9 +425,7 @@ class ServerConnection:
         if setting == SettingId.INITIAL_WINDOW_SIZE:
             if value > MAX_WINDOW:
                 raise ConnectionProtocolError(ErrorCode.FLOW_CONTROL_ERROR, "SETTINGS_INITIAL_WINDOW_SIZE is too large")
-            self._resize_windows(value - outbox.initial_window)
             outbox.initial_window = value
-            outbox.pump()
         elif setting == SettingId.MAX_FRAME_SIZE:
             if not DEFAULT_MAX_FRAME <= value <= frames.LARGEST_MAX_FRAME:
                 raise ConnectionProtocolError(ErrorCode.PROTOCOL_ERROR, "SETTINGS_MAX_FRAME_SIZE is out of range")
@@ -433,6 +442,8 @@ class ServerConnection:
             stream.send_window += change
             if stream.send_window > MAX_WINDOW:
                 raise ConnectionProtocolError(ErrorCode.FLOW_CONTROL_ERROR, "SETTINGS_INITIAL_WINDOW_SIZE overflows a window")
+            self.outbox.schedule(stream)
+        self.outbox.pump()
 
     def _on_push_promise(self, _flags: int, _stream_id: int, _payload: bytes) -> None:
         """PUSH_PROMISE, section 6.6."""

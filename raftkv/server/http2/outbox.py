@@ -4,7 +4,7 @@ A response that fits into the windows is three frames, joined at once. Otherwise
 one frame for each stream in turn, as far as windows, the transport and WRITE_BUDGET allow.
 """
 
-from collections import deque
+from collections import OrderedDict, deque
 from collections.abc import Callable
 from typing import Final
 
@@ -39,7 +39,7 @@ class Outbox:
     """The frames and queues of one connection.
 
     Invariants: `queued` is the sum over all streams; `_size` is the size of `_parts` without the headers of DATA frames; a stream
-    is in `_waiting` if and only if it has a queue.
+    in `_ready` has a queue, and a stream with a queue is in `_ready` unless its own window is closed; no queued piece is empty.
     """
 
     __slots__ = (
@@ -47,10 +47,11 @@ class Outbox:
         "_finished",
         "_load",
         "_parts",
+        "_pumping",
+        "_ready",
         "_replies",
         "_size",
         "_table_size_update",
-        "_waiting",
         "congested",
         "initial_window",
         "max_frame",
@@ -68,7 +69,9 @@ class Outbox:
         self._replies = 0
         self._deferrable = 0
         self._table_size_update = b""
-        self._waiting: dict[int, Stream] = {}
+        self._ready: OrderedDict[int, Stream] = OrderedDict()
+        """The streams that wait for their turn. Not a dict, which takes linear time to find its first item after many deletions."""
+        self._pumping = False
         self.window = DEFAULT_WINDOW
         self.initial_window = DEFAULT_WINDOW
         self.max_frame = DEFAULT_MAX_FRAME
@@ -182,9 +185,11 @@ class Outbox:
             self._parts.append(HEADER.pack(size << 8 | DATA, 0, stream.id))
             self._parts.append(data)
             return
+        if not size:
+            return
         if stream.queue is None:
             stream.queue = deque()
-            self._waiting[stream.id] = stream
+            self.schedule(stream)
         stream.queue.append(memoryview(data))
         stream.queued += size
         self.queued += size
@@ -208,19 +213,29 @@ class Outbox:
     def drop(self, stream: Stream) -> None:
         """Discards the queue of a stream."""
         if stream.queue is not None:
-            del self._waiting[stream.id]
+            self._ready.pop(stream.id, None)
             self.queued -= stream.queued
             self._load.response_bytes -= stream.queued
             stream.queue = None
             stream.queued = 0
 
+    def schedule(self, stream: Stream) -> None:
+        """Gives a stream a turn in `pump`, if it has queued data and its window is open."""
+        if stream.queue is not None and stream.send_window > 0:
+            self._ready[stream.id] = stream
+
     def pump(self) -> None:
-        """Sends queued data as far as possible, one frame for each stream in turn."""
-        progress = True
-        while progress and self._waiting:
-            progress = False
-            for stream in list(self._waiting.values()):
-                progress |= self._send_one(stream)
+        """Sends queued data as far as possible, one frame for each stream in turn. Streams that cannot send cost nothing."""
+        if self._pumping:  # a receiver sends more when it is drained
+            return
+        self._pumping = True
+        try:
+            while self._ready and self.window > 0 and not self.congested and self._size < WRITE_BUDGET:
+                stream = self._ready.popitem(last=False)[1]
+                if stream.send_window > 0:  # SETTINGS may have closed it
+                    self._send_one(stream)
+        finally:
+            self._pumping = False
 
     def _sendable(self, stream: Stream) -> int:
         """Returns how much data can be sent now. Negative if not even an empty frame can."""
@@ -228,15 +243,12 @@ class Outbox:
             return -1
         return min(stream.send_window, self.window)
 
-    def _send_one(self, stream: Stream) -> bool:
-        """Sends one frame of a stream's queue. Returns whether that was possible."""
+    def _send_one(self, stream: Stream) -> None:
+        """Sends one frame of a stream's queue."""
         queue = stream.queue
         assert queue is not None
         piece = queue[0]
-        room = self._sendable(stream)
-        size = min(len(piece), room, self.max_frame)
-        if size < 0 or (size == 0 and len(piece)):
-            return False
+        size = min(len(piece), self._sendable(stream), self.max_frame)
         if size == len(piece):
             queue.popleft()
         else:
@@ -250,13 +262,13 @@ class Outbox:
         self._size += size
         self._parts.append(HEADER.pack(size << 8 | DATA, 0, stream.id))
         self._parts.append(piece[:size])
-        if not queue:
+        if queue:
+            self.schedule(stream)
+        else:
             self._emptied(stream)
-        return True
 
     def _emptied(self, stream: Stream) -> None:
         stream.queue = None
-        del self._waiting[stream.id]
         if stream.trailers is not None:
             self._end(stream, stream.trailers)
         elif stream.receiver is not None:
@@ -267,7 +279,7 @@ class Outbox:
         self.window += increment
         if self.window > MAX_WINDOW:
             raise ConnectionProtocolError(ErrorCode.FLOW_CONTROL_ERROR, "the connection's window is too large")
-        if self._waiting:
+        if self._ready:
             self.pump()
 
     def grow_stream(self, stream: Stream, increment: int) -> None:
@@ -276,6 +288,7 @@ class Outbox:
         if stream.send_window > MAX_WINDOW:
             raise StreamProtocolError(ErrorCode.FLOW_CONTROL_ERROR, "the stream's window is too large")
         if stream.queue is not None:
+            self.schedule(stream)
             self.pump()
 
     def announce_unused_table(self) -> None:

@@ -42,6 +42,10 @@ MAX_UNSENT_BYTES: Final = 1 << 20
 """Bytes in the transport's buffer above which the connection is not read until the client reads: responses wait in the queues of
 their streams, but each further request would add headers, a reset or an error.
 """
+EXPIRY_PAUSE_SECONDS: Final = 10e-6
+"""For each open stream: the pause between two searches for calls whose deadline has passed, so that searching takes a bounded share
+of the time. With 10,000 streams on a connection, a call ends up to 0.1 s late.
+"""
 
 _UNREACHABLE: Final = frozenset({errno.ETIMEDOUT, errno.EHOSTUNREACH, errno.ENETUNREACH})
 """Errors after which the client's process may still run, because its machine or the network does not respond."""
@@ -50,8 +54,8 @@ _UNREACHABLE: Final = frozenset({errno.ETIMEDOUT, errno.EHOSTUNREACH, errno.ENET
 class GrpcProtocol(asyncio.Protocol):
     """A client's HTTP/2 connection.
 
-    Invariants: `_deadline_timer` is set for the earliest deadline of an open call or earlier; `_flush_scheduled` is true if and
-    only if a flush is scheduled; `_stalled_timer` is set if and only if reading is paused.
+    Invariants: `_deadline_timer` is set for the earliest deadline of an open call or earlier, but not before `_next_expiry_at`;
+    `_flush_scheduled` is true if and only if a flush is scheduled; `_stalled_timer` is set if and only if reading is paused.
     """
 
     def __init__(self, shared: ServerContext, on_lost: Callable[[], None]) -> None:
@@ -79,7 +83,7 @@ class GrpcProtocol(asyncio.Protocol):
         self._received_data = True
         """Whether data arrived since the last check that the client is alive."""
         self._deadline_timer: asyncio.TimerHandle | None = None
-        self._deadline_due = 0.0
+        self._deadline_due = self._next_expiry_at = 0.0
         self._alive_timer: asyncio.TimerHandle | None = None
         self._stalled_timer: asyncio.TimerHandle | None = None
         self._unread = 0
@@ -358,6 +362,7 @@ class GrpcProtocol(asyncio.Protocol):
 
     def _set_deadline_timer(self, deadline: float) -> None:
         """Sets the timer to the earliest deadline. All calls share it, because most end long before their deadline."""
+        deadline = max(deadline, self._next_expiry_at)
         timer = self._deadline_timer
         if timer is not None:
             if self._deadline_due <= deadline:
@@ -377,6 +382,7 @@ class GrpcProtocol(asyncio.Protocol):
                 call.expire()
             elif earliest is None or call.deadline < earliest:
                 earliest = call.deadline
+        self._next_expiry_at = now + len(self._connection.streams) * EXPIRY_PAUSE_SECONDS
         if earliest is not None:
             self._set_deadline_timer(earliest)
 

@@ -43,13 +43,14 @@ class Receiver(Protocol):
 class Stream:
     """An open stream.
 
-    Invariant: `queued` is the sum of the lengths in `queue`. A stream with a queue is in the outbox.
+    Invariant: `queued` is the sum of the lengths in `queue`.
     """
 
     __slots__ = (
         "expected",
         "headers_sent",
         "id",
+        "opened_at",
         "queue",
         "queued",
         "receive_window",
@@ -60,8 +61,9 @@ class Stream:
         "uncredited",
     )
 
-    def __init__(self, stream_id: int, receive_window: int, send_window: int, expected: int) -> None:
+    def __init__(self, stream_id: int, receive_window: int, send_window: int, expected: int, opened_at: float = 0.0) -> None:
         self.id = stream_id
+        self.opened_at = opened_at
         self.receiver: Receiver | None = None
         self.receive_window = receive_window
         """Bytes that the client may still send."""

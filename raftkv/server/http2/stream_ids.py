@@ -10,7 +10,7 @@ from typing import Final
 from raftkv.server.http2.frames import ConnectionProtocolError, ErrorCode
 
 MAX_REMEMBERED: Final = 1000
-"""Ids of each kind, ended early or skipped, that are remembered. Older ones count as closed."""
+"""Ids of each kind, ended early or skipped, that are remembered. An older id may have been ended early, so late frames are no error."""
 
 
 class StreamIds:
@@ -19,11 +19,13 @@ class StreamIds:
     Invariant: `last` is the largest id that was opened, 0 before the first.
     """
 
-    __slots__ = ("_ended_early", "_skipped", "last")
+    __slots__ = ("_ended_early", "_forgotten", "_skipped", "last")
 
     def __init__(self) -> None:
         self.last = 0
         self._ended_early: dict[int, None] = {}
+        self._forgotten = 0
+        """The largest id that was dropped from `_ended_early`."""
         self._skipped: dict[int, None] = {}
 
     def open(self, stream_id: int) -> None:
@@ -37,6 +39,8 @@ class StreamIds:
         """Marks a stream that the server ends before the client does. Returns False if it was marked before."""
         if stream_id in self._ended_early:
             return False
+        if len(self._ended_early) >= MAX_REMEMBERED:
+            self._forgotten = max(self._forgotten, next(iter(self._ended_early)))
         _remember(self._ended_early, (stream_id,))
         return True
 
@@ -48,7 +52,7 @@ class StreamIds:
     def check_late(self, stream_id: int) -> None:
         """Raises for DATA or HEADERS on an id that is not open, unless the client may have sent them before it knew of the end."""
         self.check_used(stream_id)
-        if stream_id not in self._ended_early:
+        if stream_id > self._forgotten and stream_id not in self._ended_early:
             raise ConnectionProtocolError(ErrorCode.STREAM_CLOSED, "a frame on a closed stream")
 
 

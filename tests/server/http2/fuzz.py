@@ -170,7 +170,8 @@ def check(wire: Wire) -> None:
     connection, outbox = wire.connection, wire.connection.outbox
     streams = connection.streams
     assert outbox.queued == sum(stream.queued for stream in streams.values())
-    assert set(outbox._waiting) == {number for number, stream in streams.items() if stream.queue is not None}
+    waiting = {number for number, stream in streams.items() if stream.queue is not None}
+    assert {number for number in waiting if streams[number].send_window > 0} <= set(outbox._ready) <= waiting
     assert all(stream.queued == sum(map(len, stream.queue or ())) for stream in streams.values())
     assert len(streams) <= OPTIONS.max_concurrent_streams
     assert len(connection._rest) <= frames.DEFAULT_MAX_FRAME + frames.HEADER_SIZE

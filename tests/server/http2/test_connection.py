@@ -247,12 +247,13 @@ def test_large_responses_are_written_without_copying_them() -> None:
 
 def test_cve_2023_44487_rapid_reset_ends_the_connection() -> None:
     wire = Wire()
-    for index in range(int(RESET_BURST) + 1):
+    allowed = int(RESET_BURST) + ServerOptions().max_concurrent_streams
+    for index in range(allowed + 1):
         sent = wire.send(headers(2 * index + 1), frames.rst_stream(2 * index + 1, ErrorCode.CANCEL))
         if wire.connection.closed:
             break
     assert sent[-1].code == ErrorCode.ENHANCE_YOUR_CALM
-    assert index == RESET_BURST
+    assert index == allowed
 
 
 def test_cancelling_calls_at_a_moderate_rate_is_always_allowed() -> None:
