@@ -13,6 +13,7 @@ from pathlib import Path
 import click
 
 from raftkv.clock import SystemClock
+from raftkv_cli.parameter_types import Seconds
 from raftkv_jepsen import formats, page
 from raftkv_jepsen.benchmark import HEADING, measure
 from raftkv_jepsen.checkers import CHECKERS, CheckRequest
@@ -52,7 +53,7 @@ def cli() -> None:
     "--log", "log_file", type=click.Path(path_type=Path), help="The committed log as JSON lines, which settles open operations."
 )
 @click.option(
-    "--timeout", type=click.FloatRange(min=0, min_open=True), default=300.0, show_default=True, help="Limit in seconds."
+    "--timeout", type=Seconds(min=0, min_open=True), default=300.0, show_default=True, help="Time limit, such as 30s or 5m."
 )
 @click.option("--max-steps", type=click.IntRange(min=1), help="Stop the search after this many steps of the model.")
 @click.option(
@@ -89,10 +90,10 @@ def check(  # noqa: PLR0917  (click passes them by name)
 @click.option("--seed", type=int, default=0, show_default=True, help="Determines the histories.")
 @click.option(
     "--timeout",
-    type=click.FloatRange(min=0, min_open=True),
+    type=Seconds(min=0, min_open=True),
     default=60.0,
     show_default=True,
-    help="Limit in seconds for each history.",
+    help="Time limit for each history.",
 )
 @click.option(
     "--jobs", type=click.IntRange(min=1), help="Number of processes for the history with many keys.  [default: one per CPU]"

@@ -1,5 +1,6 @@
 """The limits of a search."""
 
+from copy import copy
 from dataclasses import dataclass, field
 
 from raftkv.clock import Clock
@@ -27,6 +28,12 @@ class Budget:
         if self.max_steps is not None and steps >= self.max_steps:
             return True
         return self._deadline is not None and self.clock is not None and self.clock.now() >= self._deadline
+
+    def at_most(self, steps: int | None) -> "Budget":
+        """Returns a budget with the same deadline and no more than these steps; None: no further limit."""
+        limited = copy(self)
+        limited.max_steps = min((limit for limit in (self.max_steps, steps) if limit is not None), default=None)
+        return limited
 
     def remaining_s(self) -> float | None:
         """Returns the seconds left; None without a limit."""

@@ -3,6 +3,10 @@
 Partitioning is sound because linearizability is local: a history is linearizable if and only if the operations on each object are
 (Herlihy and Wing 1990; used for checking by Horn and Kroening 2015). The model defines the objects, and whether operations
 involve several of them.
+
+The parts are searched in rounds with growing limits, and the first round that finds a violation is the last, so a hard part does not
+delay it. The limits count steps: the verdict depends neither on the machine nor on the number of processes. Each round begins its
+searches anew, so that a process holds the configurations of only one part.
 """
 
 from collections.abc import Hashable, Iterator, Sequence
@@ -23,6 +27,10 @@ EXPLANATION_STEPS = 100_000
 """The limit for finding an order of the valid prefix of a history that is known to be wrong."""
 OPERATIONS_PER_TASK = 2_000
 """Small parts are sent to another process together."""
+FIRST_STEPS_PER_OPERATION = 32
+"""The limit of the first round. Most linearizable parts need less."""
+GROWTH = 4
+"""Of the limit from one round to the next."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,14 +39,6 @@ class Part:
 
     name: Hashable
     operations: list[Operation]
-
-
-@dataclass(frozen=True, slots=True)
-class BudgetLimits:
-    """The parameters of a budget, which can be sent to another process."""
-
-    max_steps: int | None
-    timeout_s: float | None
 
 
 def check_linearizable(
@@ -54,10 +54,20 @@ def check_linearizable(
     """
     budget = budget or Budget()
     parts = partition(operations, model)
-    results = (
-        _check_in_process(parts, model, budget) if executor is None else _check_in_executor(parts, model, budget, executor)
-    )
-    return _verdict(operations, parts, list(results))
+    results: dict[Hashable, SearchResult] = {}
+    undecided, effort = parts, FIRST_STEPS_PER_OPERATION
+    while undecided:
+        found = _check_round(undecided, model, budget, effort if len(undecided) > 1 else None, executor)
+        results.update((part.name, result) for part, result in zip(undecided, found, strict=True))
+        if any(result.validity is Validity.VIOLATION for result in found):
+            break
+        undecided = [
+            part
+            for part, result in zip(undecided, found, strict=True)
+            if result.validity is Validity.UNKNOWN and not budget.spent(result.steps)
+        ]
+        effort *= GROWTH
+    return _verdict(operations, parts, [results[part.name] for part in parts])
 
 
 def partition(operations: Sequence[Operation], model: Model) -> list[Part]:
@@ -96,16 +106,19 @@ def _cut(operation: Operation, place: int) -> Operation:
     )
 
 
-def _check_in_process(parts: list[Part], model: Model, budget: Budget) -> Iterator[SearchResult]:
-    for part in parts:
-        yield check_part(part, model, budget)
+def _check_round(
+    parts: list[Part], model: Model, budget: Budget, effort: int | None, executor: Executor | None
+) -> list[SearchResult]:
+    """Searches each part with at most `effort` steps for each of its operations; None: with the whole budget."""
+    if executor is None:
+        return _check_parts(parts, model, budget, effort)
+    portable = Budget(budget.max_steps, budget.remaining_s(), SystemClock())  # the processes of a machine share that clock
+    futures = [executor.submit(_check_task, task, model, portable, effort) for task in _tasks(parts)]
+    return [result for future in futures for result in future.result()]
 
 
-def _check_in_executor(parts: list[Part], model: Model, budget: Budget, executor: Executor) -> Iterator[SearchResult]:
-    limits = BudgetLimits(budget.max_steps, budget.remaining_s())
-    futures = [executor.submit(_check_parts, task, model, limits) for task in _tasks(parts)]
-    for future in futures:
-        yield from future.result()
+def _check_parts(parts: list[Part], model: Model, budget: Budget, effort: int | None) -> list[SearchResult]:
+    return [check_part(part, model, budget.at_most(effort and effort * len(part.operations))) for part in parts]
 
 
 def _tasks(parts: list[Part]) -> Iterator[list[Part]]:
@@ -121,10 +134,9 @@ def _tasks(parts: list[Part]) -> Iterator[list[Part]]:
         yield task
 
 
-def _check_parts(parts: list[Part], model: Model, limits: BudgetLimits) -> list[SearchResult]:
+def _check_task(parts: list[Part], model: Model, budget: Budget, effort: int | None) -> list[SearchResult]:
     """Runs in another process. The order is only returned if it explains a violation."""
-    budget = Budget(limits.max_steps, limits.timeout_s, SystemClock())
-    results = [check_part(part, model, budget) for part in parts]
+    results = _check_parts(parts, model, budget, effort)
     return [
         SearchResult(
             result.validity, result.steps, result.order if result.validity is not Validity.OK else [], result.impossible
@@ -139,6 +151,8 @@ def _verdict(operations: Sequence[Operation], parts: list[Part], results: list[S
         "open": sum(operation.end is None for operation in operations),
         "parts": len(parts),
     }
+    if undecided := sum(result.validity is Validity.UNKNOWN for result in results):
+        counts["undecided parts"] = undecided
     verdict = Verdict(
         worst([result.validity for result in results]), counts=counts, steps=sum(result.steps for result in results)
     )
