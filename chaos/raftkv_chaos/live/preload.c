@@ -3,7 +3,8 @@
  * RAFTKV_CHAOS_CONTROL names a file that is mapped here, and that the harness writes while the server runs:
  *   version  odd while it is being written
  *   clocks   the wall clock is off by wall_offset; the monotonic clock runs at `rate` since `rate_from`, when it showed `rate_base`
- *   disk     syncs take sync_delay_us longer and fail with sync_errno, writes fail with write_errno; 0 means no failure
+ *   disk     syncs take sync_delay_us longer and fail with sync_errno, writes fail with write_errno; 0 means no failure;
+ *            table files (*.sst) are written at table_bytes_per_s, all together; 0 means no limit
  * RAFTKV_CHAOS_JOURNAL names a file to which each completed sync appends a line `<inode> <size>`, with the size at the start of the
  * sync; -1 if the file was deleted, because its inode may be reused. After a kill, the harness derives from it what would have
  * survived a power failure.
@@ -30,7 +31,7 @@ struct control {
     volatile uint64_t version;
     volatile int64_t wall_offset_ns, rate_from_ns, rate_base_ns;
     volatile double rate;
-    volatile int64_t sync_delay_us, sync_errno, write_errno;
+    volatile int64_t sync_delay_us, sync_errno, write_errno, table_bytes_per_s;
 };
 
 static struct control *control;
@@ -164,9 +165,24 @@ static int refused(int file) {
     return errno != 0;
 }
 
+static void throttle(int file, size_t size) {
+    static volatile int writers;
+    char path[PATH_MAX];
+    if (control == NULL || control->table_bytes_per_s == 0 || !path_of(file, path)) return;
+    const char *suffix = strrchr(path, '.');
+    if (suffix == NULL || strcmp(suffix, ".sst") != 0) return;
+    const struct timespec step = {0, 10000000};
+    __sync_add_and_fetch(&writers, 1);
+    /* In steps, because the rate and the number of writers may change. */
+    for (double left = (double)size, rate; left > 0 && (rate = (double)settings().table_bytes_per_s) > 0; left -= rate / 100 / writers)
+        nanosleep(&step, NULL);
+    __sync_sub_and_fetch(&writers, 1);
+}
+
 ssize_t write(int file, const void *data, size_t size) {
     static ssize_t (*next)(int, const void *, size_t);
     if (next == NULL) next = dlsym(RTLD_NEXT, "write");
+    throttle(file, size);
     return refused(file) ? -1 : next(file, data, size);
 }
 
@@ -179,6 +195,7 @@ ssize_t writev(int file, const struct iovec *pieces, int count) {
 ssize_t pwrite64(int file, const void *data, size_t size, off64_t place) {
     static ssize_t (*next)(int, const void *, size_t, off64_t);
     if (next == NULL) next = dlsym(RTLD_NEXT, "pwrite64");
+    throttle(file, size);
     return refused(file) ? -1 : next(file, data, size, place);
 }
 

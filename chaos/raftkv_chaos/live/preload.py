@@ -47,6 +47,8 @@ class Settings:
     sync_delay_s: float = 0.0
     sync_errno: int = 0
     write_errno: int = 0
+    table_bytes_per_s: int = 0
+    """The speed at which RocksDB's table files are written; 0: no limit."""
 
 
 class _Block(ctypes.Structure):
@@ -61,6 +63,7 @@ class _Block(ctypes.Structure):
         ("sync_delay_us", ctypes.c_int64),
         ("sync_errno", ctypes.c_int64),
         ("write_errno", ctypes.c_int64),
+        ("table_bytes_per_s", ctypes.c_int64),
     )
 
 
@@ -97,4 +100,5 @@ class Control:
         block.sync_delay_us = int(wanted.sync_delay_s * 1e6)
         block.sync_errno = int(wanted.sync_errno)
         block.write_errno = int(wanted.write_errno)
+        block.table_bytes_per_s = int(wanted.table_bytes_per_s)
         block.version += 1

@@ -19,6 +19,8 @@ Behaviour of rocksdict 0.3.29 that this code depends on:
   - `write` holds the interpreter lock until the disk has responded; `flush_wal`, `flush`, `compact_range` and `close` release
     it. So no write is synced by itself, but by a `flush_wal(True)` after it. That syncs every log file with unsynced writes
     (RocksDB's DBImpl::SyncWAL), including one that was closed since the write;
+  - `write` also holds that lock while RocksDB stalls it because flushes or compactions are behind. So writes have `no_slowdown`,
+    fail instead, and wait here. A batch is consumed by a write that fails, too;
   - opening the database, and creating or dropping a column family, hold that lock, too; the latter two for three syncs each.
     That happens at a start and while a snapshot is received.
 """
@@ -26,20 +28,24 @@ Behaviour of rocksdict 0.3.29 that this code depends on:
 import errno
 import fcntl
 import os
+import re
 import shutil
 import threading
 import weakref
 from collections.abc import Callable, Iterable, Iterator
+from functools import partial
+from itertools import islice
 from pathlib import Path
 
 import structlog
-from rocksdict import ColumnFamily, Options, Rdict, RdictIter, ReadOptions, Snapshot, WriteBatch
+from rocksdict import ColumnFamily, Options, Rdict, RdictIter, ReadOptions, Snapshot, WriteBatch, WriteOptions
 
 from raftkv.errors import DataDirLockedError, StorageError
 from raftkv.server.storage.data_dir import create_data_dir
 from raftkv.server.storage.engine import Batch, Table
 from raftkv.server.storage.rocks_options import RocksOptions, Tuning
 from raftkv.server.storage.wal import MARK_KEY, cut_unfinished_end, mark_value
+from raftkv.server.storage.write_stalls import WriteStalls, is_stall
 
 log = structlog.get_logger(__name__)
 
@@ -107,6 +113,9 @@ class RocksEngine:
         if self._place in _open_here:
             raise DataDirLockedError(str(self._path))
         self._database = _open(self._path, self._tuning)
+        self._no_slowdown = WriteOptions()
+        self._no_slowdown.no_slowdown = True
+        self.stalls = WriteStalls(self._database.property_int_value)
         self._mark = mark_value(self._path)
         self._families = self._settle()
         _open_here.add(self._place)
@@ -125,7 +134,7 @@ class RocksEngine:
 
     def write(self, batch: Batch, *, sync: bool) -> None:
         self._check_open()
-        self.write_encoded(self._encode(batch, self._families.handles), sync=sync)
+        self.write_encoded(lambda: self._encode(batch, self._families.handles), sync=sync)
 
     def view(self) -> "RocksView":
         """Creates a snapshot and an iterator for each table. They show the same state if no write was published meanwhile,
@@ -164,8 +173,9 @@ class RocksEngine:
             for table in Table:
                 self._check_open()
                 try:
-                    self._families.tables[table].compact_range(None, None)
+                    _compact(self._families.tables[table], self.free())
                 except Exception as error:
+                    self._check_open()  # `close` cancels a compaction
                     raise _storage_error(f"compact {table.name}", error) from error
 
     def free(self) -> int:
@@ -192,6 +202,7 @@ class RocksEngine:
         if self._closed:
             return
         self._closed = True
+        self.stalls.give_up()
         if self._staging is not None:
             self._staging.forget()
         for view in list(self._views):
@@ -225,22 +236,26 @@ class RocksEngine:
         if self._closed:
             raise StorageError("the engine is closed")
 
-    def write_encoded(self, batch: WriteBatch, *, sync: bool) -> None:
-        """Also for RocksStaging."""
-        self._append(batch)
+    def write_encoded(self, encode: Callable[[], WriteBatch], *, sync: bool) -> None:
+        """Writes the batch that `encode` returns, which is called for each attempt. Also for RocksStaging."""
+        self.stalls.retry(lambda: self._append(encode()))
         if sync or self._unsynced_bytes >= _UNSYNCED_BYTES:
             self._sync()
 
-    def _append(self, batch: WriteBatch) -> None:
-        """All writes go through here, so that nothing is written after a failure."""
+    def _append(self, batch: WriteBatch) -> bool:
+        """All writes go through here, so that nothing is written after a failure. Returns False if RocksDB stalls writes."""
         if self._failure is not None:
             raise StorageError(f"no writes after a failed one: {self._failure}")
-        self._unsynced_bytes += batch.size_in_bytes()
+        size = batch.size_in_bytes()
         try:
-            self._database.write(batch)
+            self._database.write(batch, self._no_slowdown)
         except Exception as error:
+            if is_stall(error):
+                return False
             self._failure = error
             raise _storage_error("write", error) from error
+        self._unsynced_bytes += size
+        return True
 
     def _sync(self) -> None:
         """Returns when all writes are on disk."""
@@ -287,23 +302,32 @@ class RocksEngine:
             raise _storage_error("open", error) from error
 
     def _check_format(self) -> None:
-        found = self._database.get(_FORMAT_KEY)
-        if found is None:
+        def encode() -> WriteBatch:
             batch = self.new_batch()
             batch.put(_FORMAT_KEY, _FORMAT)
-            self.write_encoded(batch, sync=True)
+            return batch
+
+        found = self._database.get(_FORMAT_KEY)
+        if found is None:
+            self.write_encoded(encode, sync=True)
         elif found != _FORMAT:
             raise StorageError(f"data directory {self._path} has format {found!r}; this version reads {_FORMAT!r}")
 
     def switch_generation(self, batch: Batch, generation: int) -> None:
         """Makes a staged generation current, and writes `batch`. For RocksStaging."""
         assert not any(table.replicated for table in batch.rows), "the staged rows are the whole of the state tables"
-        with self._switch:
-            old = self._families
+        old = self._families
+
+        def attempt() -> bool:
             encoded = self._encode(batch, old.handles)
             encoded.put(_GENERATION_KEY, b"%d" % generation)
-            self._append(encoded)
-            self._families = _Families(self._database, generation)
+            with self._switch:  # not during a stall: the event loop creates views
+                if not self._append(encoded):
+                    return False
+                self._families = _Families(self._database, generation)
+            return True
+
+        self.stalls.retry(attempt)
         self._sync()
         self._staging = None
         try:
@@ -335,14 +359,15 @@ class RocksStaging:
 
     def add(self, table: Table, rows: Iterable[tuple[bytes, bytes]]) -> None:
         self._check_open()
-        handle = self._handles[table]
+        remaining = iter(rows)
+        while some := list(islice(remaining, _STAGING_ROWS_PER_WRITE)):
+            self._engine.write_encoded(partial(self._encode, self._handles[table], some), sync=False)
+
+    def _encode(self, handle: ColumnFamily, rows: list[tuple[bytes, bytes]]) -> WriteBatch:
         batch = self._engine.new_batch()
         for key, value in rows:
             batch.put(key, value, handle)
-            if len(batch) >= _STAGING_ROWS_PER_WRITE:
-                self._engine.write_encoded(batch, sync=False)
-                batch = self._engine.new_batch()
-        self._engine.write_encoded(batch, sync=False)
+        return batch
 
     def commit(self, batch: Batch) -> None:
         self._check_open()
@@ -458,6 +483,24 @@ class _Cursor:
             rows.status()
         except Exception as error:
             raise _storage_error("scan", error) from error
+
+
+def _compact(table: Rdict, free_bytes: int) -> None:
+    """`compact_range` reports no errors. After one that succeeded, earlier files remain only in the last level."""
+    needed = table.property_int_value("rocksdb.estimate-live-data-size") or 0
+    if free_bytes < needed:  # a full volume would also fail the write-ahead log
+        raise OSError(f"needs {(needed >> 20) + 1} MiB of free space")
+    table.flush()
+    before = {file for files in _files_by_level(table) for file in files}
+    table.compact_range(None, None)
+    left = [level for level, files in enumerate(_files_by_level(table)) if files & before]
+    if 0 in left or len(left) > 1:
+        raise OSError("RocksDB could not write the new files; is the disk full?")
+
+
+def _files_by_level(table: Rdict) -> list[set[str]]:
+    levels = (table.property_value("rocksdb.sstables") or "").split("--- level ")[1:]
+    return [set(re.findall(r"^ (\d+):", level, re.MULTILINE)) for level in levels]
 
 
 def _open(path: Path, tuning: Tuning) -> Rdict:

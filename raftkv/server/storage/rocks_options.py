@@ -80,6 +80,9 @@ class Tuning:
         options.set_max_manifest_file_size(4 * _MIB)
         # Write table files to disk while they grow, so that a large flush does not delay the log's fdatasync.
         options.set_bytes_per_sync(_MIB)
+        # Delete old table files in the background, not in the thread that releases the last view of them: that takes 0.3 s after a
+        # compaction of a million keys.
+        options.set_avoid_unnecessary_blocking_io(True)
         # RocksDB's own info log: small, without statistics.
         options.set_max_log_file_size(_MIB)
         options.set_keep_log_file_num(2)

@@ -399,7 +399,9 @@ def test_synced_write_is_two_calls_because_write_holds_the_interpreter_lock(engi
     database = Database(engine)
     write(engine, b"unsynced")
     write(engine, b"synced", sync=True)
-    assert database.calls == [("write",), ("write",), ("flush_wal", True)]
+    *writes, flush = database.calls
+    assert [(name, options.sync) for name, options in writes] == [("write", False)] * 2
+    assert flush == ("flush_wal", True)
 
 
 def test_large_unsynced_writes_are_synced_now_and_then(engine: RocksEngine) -> None:
@@ -425,6 +427,9 @@ def test_close_ends_a_compaction_that_is_under_way(engine: RocksEngine) -> None:
     began, cancelled = threading.Event(), threading.Event()
 
     class Compacting:
+        def __getattr__(self, name: str) -> object:
+            return getattr(engine._families.tables[Table.LOG], name)
+
         def compact_range(self, *_: object) -> None:
             began.set()
             assert cancelled.wait(60)

@@ -90,6 +90,35 @@ for _ in range(10):
 """
 
 
+def test_other_threads_read_while_rocksdb_stalls_a_write(tmp_path: Path, disk: Control) -> None:
+    disk.change(table_bytes_per_s=1)
+    with python_on(disk, STALL, tmp_path / "data") as process:
+        assert process.stdout is not None
+        assert "read during the stall\n" in process.stdout
+        disk.change(table_bytes_per_s=0)
+        assert "48 rows\n" in process.stdout
+
+
+STALL = """
+import os, signal
+signal.alarm(30)  # ends a process whose interpreter lock is held
+
+def fill():
+    for number in range(48):
+        engine.write(Batch({Table.HISTORY: {b"%d" % number: os.urandom(1 << 20)}}), sync=True)
+
+writer = threading.Thread(target=fill)
+writer.start()
+while not engine._database.property_int_value("rocksdb.is-write-stopped"):
+    time.sleep(0.01)
+writer.join(0.1)
+assert writer.is_alive() and engine.view().get(Table.LIVE, b"first") == b"v"
+print("read during the stall", flush=True)
+writer.join()
+print(len(list(engine.scan(Table.HISTORY))), "rows", flush=True)
+"""
+
+
 class Always(Random):
     """Dice that lose all that can be lost."""
 

@@ -158,7 +158,7 @@ MUTANTS = (
             Edit(
                 ROCKS,
                 "RocksEngine._append",
-                "self._database.write(batch)",
+                "self._database.write(batch, self._no_slowdown)",
                 """
                 import rocksdict
                 options = rocksdict.WriteOptions()
