@@ -8,7 +8,7 @@ from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 DESCRIPTOR: _descriptor.FileDescriptor
 
 class Hello(_message.Message):
-    __slots__ = ("protocol", "cluster_id", "source", "target", "purpose", "version", "refusal", "removed")
+    __slots__ = ("protocol", "cluster_id", "source", "target", "purpose", "version", "refusal", "removed", "directory_ids", "token_hash")
     class Purpose(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
         __slots__ = ()
         MESSAGES: _ClassVar[Hello.Purpose]
@@ -17,6 +17,13 @@ class Hello(_message.Message):
     MESSAGES: Hello.Purpose
     SNAPSHOT: Hello.Purpose
     JOIN: Hello.Purpose
+    class DirectoryIdsEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: int
+        value: int
+        def __init__(self, key: _Optional[int] = ..., value: _Optional[int] = ...) -> None: ...
     PROTOCOL_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     SOURCE_FIELD_NUMBER: _ClassVar[int]
@@ -25,6 +32,8 @@ class Hello(_message.Message):
     VERSION_FIELD_NUMBER: _ClassVar[int]
     REFUSAL_FIELD_NUMBER: _ClassVar[int]
     REMOVED_FIELD_NUMBER: _ClassVar[int]
+    DIRECTORY_IDS_FIELD_NUMBER: _ClassVar[int]
+    TOKEN_HASH_FIELD_NUMBER: _ClassVar[int]
     protocol: int
     cluster_id: int
     source: int
@@ -33,7 +42,9 @@ class Hello(_message.Message):
     version: str
     refusal: str
     removed: bool
-    def __init__(self, protocol: _Optional[int] = ..., cluster_id: _Optional[int] = ..., source: _Optional[int] = ..., target: _Optional[int] = ..., purpose: _Optional[_Union[Hello.Purpose, str]] = ..., version: _Optional[str] = ..., refusal: _Optional[str] = ..., removed: _Optional[bool] = ...) -> None: ...
+    directory_ids: _containers.ScalarMap[int, int]
+    token_hash: int
+    def __init__(self, protocol: _Optional[int] = ..., cluster_id: _Optional[int] = ..., source: _Optional[int] = ..., target: _Optional[int] = ..., purpose: _Optional[_Union[Hello.Purpose, str]] = ..., version: _Optional[str] = ..., refusal: _Optional[str] = ..., removed: _Optional[bool] = ..., directory_ids: _Optional[_Mapping[int, int]] = ..., token_hash: _Optional[int] = ...) -> None: ...
 
 class Roster(_message.Message):
     __slots__ = ("members", "removed")

@@ -30,6 +30,7 @@ from raftkv.server.peer.discovery import fetch_members
 from raftkv.server.peer.rpc import PeerRequest, PeerResponse
 from raftkv.server.peer.tcp import LocalNode, TcpTransport
 from raftkv.server.raft.messages import InstallSnapshot, Message
+from raftkv.server.replica.bootstrap import member_id, token_hash
 from raftkv.server.storage.identity import Identity
 from raftkv.tls import ClientTLS, ServerTLS
 
@@ -50,6 +51,18 @@ class ReportedCluster(NamedTuple):
     cluster_id: int
     members: Sequence[Member]
     """If no member has client URLs, the queried one has no data either, or the cluster has no leader yet."""
+    token_hash: int
+    """Of the queried member's --initial-cluster-token; 0 if its version does not report it."""
+
+    def has_other_token(self, token: str, cluster_id: int) -> bool:
+        """Whether a node with this token, whose flags give `cluster_id`, belongs to another cluster. Members that were added or
+        restored may run with any token, so ids that were computed from `token` count, too.
+        """
+        return (
+            self.token_hash not in {0, token_hash(token)}
+            and self.cluster_id != cluster_id
+            and all(member_id(member.peerURLs, token) != member.ID for member in self.members)
+        )
 
 
 def find_by_peer_urls(peer_urls: Iterable[str], members: Iterable[Member]) -> Member | None:
@@ -98,7 +111,7 @@ async def find_existing_cluster(
         return None
     tls = ensure_certificate(config.peer_tls, config)
     async with asyncio.TaskGroup() as tasks:
-        this = LocalNode(identity.cluster_id, identity.node_id, __version__)
+        this = LocalNode(identity.cluster_id, identity.node_id, __version__, token_hash(config.initial_cluster_token))
         peers = TcpTransport(this, tasks, server_tls=ServerTLS(tls) if tls else None)
         try:
             for url in listening_urls(config.listen_peer_urls, "listen-peer-urls"):
@@ -116,6 +129,7 @@ class _ClusterSurvey:
     def __init__(self, config: ServerConfig, identity: Identity, tls: Callable[[], SSLContext] | None) -> None:
         self._identity = identity
         self._tls = tls
+        self._token = config.initial_cluster_token
         self._own_urls = config.members[config.name]
         self._silent = {name: urls for name, urls in config.members.items() if name != config.name}
         """Members that have not responded yet."""
@@ -147,12 +161,16 @@ class _ClusterSurvey:
         for url in self._silent[name]:
             try:
                 async with asyncio.timeout(RESPONSE_TIMEOUT_S):
-                    reported = ReportedCluster(*await fetch_members(url, self._tls))
+                    hello, members = await fetch_members(url, self._tls)
             except (OSError, ValueError, EOFError, DecodeError, PeerError) as error:  # TimeoutError is an OSError
                 self._reasons[name] = f"{url}: {str(error) or 'no response'}"
             else:
-                del self._silent[name]
-                self._reasons.pop(name, None)
+                reported = ReportedCluster(hello.cluster_id, members, hello.token_hash)
+                if reported.has_other_token(self._token, self._identity.cluster_id):  # it is no part of this node's majority
+                    self._reasons[name] = f"{url}: it has another --initial-cluster-token"
+                else:
+                    del self._silent[name]
+                    self._reasons.pop(name, None)
                 return reported
         return None
 

@@ -1,6 +1,7 @@
 """Determines the node's identity: from its data, or by creating or joining a cluster."""
 
 from collections.abc import Sequence
+from urllib.parse import urlsplit
 
 import structlog
 
@@ -21,8 +22,10 @@ from raftkv.server.replica.bootstrap import (
     join_cluster,
     member_id,
 )
+from raftkv.server.state.members import Members
 from raftkv.server.storage.engine import Engine
 from raftkv.server.storage.identity import Identity, read_identity
+from raftkv.server.storage.overlay import Overlay
 from raftkv.tls import ClientTLS
 
 log = structlog.get_logger(__name__)
@@ -33,13 +36,15 @@ async def load_or_create_identity(engine: Engine, config: ServerConfig) -> Ident
     existing one.
 
     Raises:
-        ConfigError: the node has no data, and cannot become a member.
+        ConfigError: the node has no data and cannot become a member, or its data was restored for another cluster.
     """
     found = read_identity(engine)
     if found is not None:
         if config.force_new_cluster:
             log.warning("forcing a new cluster with this node as its only member", member=f"{found.node_id:x}")
             force_new_cluster(engine, found)
+        else:
+            _check_restored_alone(engine, config, found)
         return found
     if config.force_new_cluster:
         raise ConfigError(f"--force-new-cluster: {config.directory} has no data of a member")
@@ -55,12 +60,38 @@ async def load_or_create_identity(engine: Engine, config: ServerConfig) -> Ident
     if formed is None:
         bootstrap_cluster(engine, identity, list(members.values()))
         return identity
+    if formed.has_other_token(config.initial_cluster_token, identity.cluster_id):
+        raise ConfigError(
+            f"--initial-cluster-token: cluster {formed.cluster_id:x}, which runs at the URLs of --initial-cluster, has another token "
+            f"than {config.initial_cluster_token!r}; to join it, use the token of its members; for a new cluster, stop them or use "
+            "other URLs"
+        )
+    _check_added_urls(config, formed.members)
     if config.initial_cluster_state == "new":
         raise ConfigError(_why_not_new(config, formed.members))
     from raftkv.server.node.rejoining import become_member  # noqa: PLC0415 (rarely needed, and slow to load the client)
 
     await become_member(config, formed.members)
     return await join(engine, config)
+
+
+def _check_restored_alone(engine: Engine, config: ServerConfig, identity: Identity) -> None:
+    """Rejects the first start of a restored cluster of one with the flags of a larger cluster: it would accept writes that the
+    other members never see. Later starts ignore --initial-cluster, as in etcd.
+    """
+    members = Members(Overlay(engine))
+    members.load()
+    own = members.by_id.get(identity.node_id)
+    others = [name for name in config.members if name != config.name]
+    if len(members.by_id) > 1 or own is None or own.clientURLs or len(config.members) == 1:
+        return
+    raise ConfigError(
+        f"--initial-cluster: names {', '.join(others)}, but {config.directory} was restored as a new cluster with one member, which "
+        f"would accept writes that they never see. To replace a member of a running cluster no snapshot is needed: remove "
+        f"{config.directory} and start this node with --initial-cluster-state auto. To restore a whole cluster, run `raftkv snapshot "
+        "restore` for each member with its --name, --initial-advertise-peer-urls and --initial-cluster. To run this node alone, "
+        "start it without --initial-cluster"
+    )
 
 
 def warn_about_peer_urls(config: ServerConfig, own: Member) -> None:
@@ -83,6 +114,7 @@ async def join(engine: Engine, config: ServerConfig) -> Identity:
     others = [url for urls in config.members.values() for url in urls if url not in mine]
 
     def choose(members: Sequence[Member]) -> Member:
+        _check_added_urls(config, members)
         own = find_by_peer_urls(mine, members)
         if own is not None and own.name:
             raise ConfigError(_how_to_replace(config, own, members))
@@ -95,6 +127,25 @@ async def join(engine: Engine, config: ServerConfig) -> Identity:
     identity = Identity(found.cluster_id, found.own.ID, config.name)
     join_cluster(engine, identity, found.members)
     return identity
+
+
+def _check_added_urls(config: ServerConfig, members: Sequence[Member]) -> None:
+    """Raises ConfigError if this node seems to have been added with other URLs than its own, such as those for clients."""
+    mine = [str(url) for url in config.peer_urls]
+    others = {url for name, urls in config.members.items() if name != config.name for url in urls}
+    unstarted = [member for member in members if not (member.name or member.clientURLs or others & set(member.peerURLs))]
+    if config.initial_cluster_state == "auto":  # nodes on other machines may be adding themselves
+        hosts = {urlsplit(url).hostname for url in mine}
+        unstarted = [member for member in unstarted if any(urlsplit(url).hostname in hosts for url in member.peerURLs)]
+    if not unstarted or find_by_peer_urls(mine, members) is not None:
+        return
+    added = unstarted[0]
+    update = _command(members, mine, f"member update {added.ID:x} --peer-urls={','.join(mine)}")
+    raise ConfigError(
+        f"the cluster has no member at {', '.join(mine)}, but member {added.ID:x} was added at {', '.join(added.peerURLs)} and has "
+        f"never started; if that is this node, run `{update}`, otherwise start or remove that member first; then start this node "
+        "with --initial-cluster-state existing"
+    )
 
 
 def _why_not_new(config: ServerConfig, members: Sequence[Member]) -> str:

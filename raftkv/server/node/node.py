@@ -2,6 +2,7 @@
 
 import asyncio
 import random
+from collections.abc import Callable, Mapping
 
 from raftkv import __version__
 from raftkv.clock import SystemClock, unix_time
@@ -9,8 +10,10 @@ from raftkv.config import ServerConfig
 from raftkv.server.metrics.jobs import JobTimes
 from raftkv.server.metrics.loop_lag import LoopLag
 from raftkv.server.node.component_settings import auth_options, ensure_certificate, raft_config, replica_settings
+from raftkv.server.peer.directory_ids import DirectoryIds
 from raftkv.server.peer.tcp import LocalNode, TcpTransport
 from raftkv.server.raft.raft import Raft
+from raftkv.server.replica.bootstrap import token_hash
 from raftkv.server.replica.components import ReplicaComponents
 from raftkv.server.replica.leader.job_timers import JobTimers
 from raftkv.server.replica.leader.primary_lessor import LeaseSettings, PrimaryLessor
@@ -24,7 +27,7 @@ from raftkv.server.rpc.quota_limiter import QuotaLimiter
 from raftkv.server.state.machine import StateMachine
 from raftkv.server.state.mvcc.sliced_work import finish
 from raftkv.server.storage.engine import Engine
-from raftkv.server.storage.identity import Identity
+from raftkv.server.storage.identity import Identity, read_directory_ids, write_directory_ids
 from raftkv.server.storage.log import LogStore
 from raftkv.server.storage.overlay import Overlay
 from raftkv.server.storage.rocks import RocksEngine
@@ -48,7 +51,7 @@ class Node:
         self.clock = clock = components.clock
         self.rng = components.rng
         self.replica = replica = Replica(replica_settings(config, identity), components, loop, tasks)
-        self.peers = _peers(config, identity, tasks)
+        self.peers = _peers(config, identity, load_directory_ids(identity.node_id, components, replica.fail), tasks)
         self.health = HealthService()
         self.authentication = authentication(replica, clock, auth_options(config))
         self.quota_limiter = QuotaLimiter(replica.machine.quotas, clock.now)
@@ -85,14 +88,33 @@ class Node:
         self.replica.stop()
 
 
-def _peers(config: ServerConfig, identity: Identity, tasks: asyncio.TaskGroup) -> TcpTransport:
+def _peers(config: ServerConfig, identity: Identity, directories: DirectoryIds, tasks: asyncio.TaskGroup) -> TcpTransport:
     tls = ensure_certificate(config.peer_tls, config)
     return TcpTransport(
-        LocalNode(identity.cluster_id, identity.node_id, __version__),
+        LocalNode(identity.cluster_id, identity.node_id, __version__, token_hash(config.initial_cluster_token)),
         tasks,
         server_tls=ServerTLS(tls) if tls else None,
         client_tls=ClientTLS(tls) if tls else None,
+        directories=directories,
     )
+
+
+def load_directory_ids(node_id: int, components: ReplicaComponents, failed: Callable[[BaseException], None]) -> DirectoryIds:
+    """Loads the ids of the members' data directories, and gives this one an id if it has none. Call it before the replica starts."""
+    engine = components.engine
+    known = read_directory_ids(engine)
+    if node_id not in known:
+        known[node_id] = components.rng.randrange(1, 1 << 64)
+        write_directory_ids(engine, known)
+
+    def saved(error: BaseException | None) -> None:
+        if error is not None:
+            failed(error)
+
+    def save(ids: Mapping[int, int]) -> None:
+        components.storage.submit(lambda: write_directory_ids(engine, ids), saved)
+
+    return DirectoryIds(node_id, known, save)
 
 
 def load_components(

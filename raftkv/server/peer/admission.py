@@ -10,15 +10,21 @@ A node whose known members have all been replaced cannot check any node: remove 
 import asyncio
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 
+import structlog
+
 from raftkv.errors import PeerError
 from raftkv.pb import raft as pb
 from raftkv.pb.rpc import Member
 from raftkv.server.peer.address import Address
 from raftkv.server.peer.dialling import Dialler
+from raftkv.server.peer.directory_ids import REMEDY, DirectoryIds
 from raftkv.server.peer.discovery import request_members
 from raftkv.server.peer.greeting import HELLO_TIMEOUT_S, PROTOCOL, LocalNode
 from raftkv.tls import ServerTLS
+from raftkv.tls.log_throttle import LogThrottle
 from raftkv.tls.names import certificate_hosts, valid_for
+
+log = structlog.get_logger(__name__)
 
 REQUEST_INTERVAL_S = 1.0
 """Between two rounds of requests to the known members."""
@@ -34,6 +40,7 @@ class Admission:
         dialler: Dialler,
         tasks: asyncio.TaskGroup,
         *,
+        directories: DirectoryIds,
         members: Callable[[], Iterable[Member]],
         found: Callable[[], None],
     ) -> None:
@@ -43,6 +50,8 @@ class Admission:
         self._server_tls = server_tls
         self._dialler = dialler
         self._tasks = tasks
+        self._directories = directories
+        self._log_throttle = LogThrottle(asyncio.get_running_loop().time)
         self._known = members
         self._found = found
         self._named: dict[int, Member] = {}
@@ -55,7 +64,7 @@ class Admission:
             return f"peer protocol {hello.protocol} is not supported, only {PROTOCOL}"
         if hello.purpose == pb.Hello.JOIN:  # a joining node does not know its id yet
             return self._bad_certificate(transport, None)
-        return self._mismatch(hello) or self._unknown(hello.source, transport)
+        return self._mismatch(hello) or self._unknown(hello.source, transport) or self._other_history(hello)
 
     def named(self, known: Mapping[int, str]) -> dict[int, str]:
         """The peer URLs of members that other members know, and that are not in `known`."""
@@ -80,6 +89,12 @@ class Admission:
             self._request_members()
             return f"{source:x} is not a member of the cluster, as far as member {self._this.node_id:x} knows"
         return self._bad_certificate(transport, member)
+
+    def _other_history(self, hello: pb.Hello) -> str:
+        reason = self._directories.conflict(hello)
+        if reason and self._log_throttle.allows(reason):
+            log.error("members have different histories and reject each other", reason=reason, remedy=REMEDY)
+        return reason
 
     def _bad_certificate(self, transport: asyncio.BaseTransport, member: Member | None) -> str:
         """Why the client certificate of a connection is rejected; empty if it is that of `member`, or if none is required."""
@@ -116,14 +131,14 @@ class Admission:
             return
         try:
             async with asyncio.timeout(HELLO_TIMEOUT_S):
-                cluster_id, members = await request_members(reader, writer)
+                hello, members = await request_members(reader, writer)
         except (PeerError, OSError, EOFError):  # TimeoutError is an OSError
             return
         finally:
             writer.close()
         known = {member.ID for member in self._members()} | self.removed
         new = {member.ID: member for member in members if member.ID not in known and member.peerURLs}
-        if cluster_id == self._this.cluster_id and new:
+        if hello.cluster_id == self._this.cluster_id and new and not self._other_history(hello):
             self._named |= new
             self._found()
 

@@ -54,8 +54,8 @@ async def discover_cluster(
         for url in urls:
             try:
                 async with asyncio.timeout(ANSWER_TIMEOUT_S):
-                    cluster_id, members = await fetch_members(url, tls)
-                return DiscoveredCluster(cluster_id, members, choose(members))
+                    hello, members = await fetch_members(url, tls)
+                return DiscoveredCluster(hello.cluster_id, members, choose(members))
             except ConfigError as error:
                 refusal = error
             except (OSError, EOFError, PeerError) as error:  # TimeoutError is an OSError
@@ -64,8 +64,8 @@ async def discover_cluster(
     raise refusal or ConfigError(f"--initial-cluster: no member responds: {silence}")
 
 
-async def fetch_members(url: str, tls: Callable[[], ssl.SSLContext] | None) -> tuple[int, list[Member]]:
-    """The cluster id and the members, as the node at a peer URL knows them. Raises OSError, PeerError."""
+async def fetch_members(url: str, tls: Callable[[], ssl.SSLContext] | None) -> tuple[pb.Hello, list[Member]]:
+    """The Hello of the node at a peer URL, and the members that it knows. Raises OSError, PeerError."""
     address = Address.of(url)
     context = tls() if tls is not None and address.secure else None
     reader, writer = await asyncio.open_connection(address.host, address.port, ssl=context)
@@ -75,8 +75,8 @@ async def fetch_members(url: str, tls: Callable[[], ssl.SSLContext] | None) -> t
         writer.close()
 
 
-async def request_members(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> tuple[int, list[Member]]:
-    """Requests the cluster id and the members over a new connection to a member.
+async def request_members(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> tuple[pb.Hello, list[Member]]:
+    """As `fetch_members`, over a new connection to a member.
 
     Raises:
         PeerError: the member rejects the request, or its response is malformed.
@@ -90,4 +90,4 @@ async def request_members(reader: asyncio.StreamReader, writer: asyncio.StreamWr
         members = [Member.FromString(member) for member in pb.Roster.FromString(frame).members]
     except DecodeError as error:
         raise PeerError(f"malformed response from a peer: {error}") from error
-    return answer.cluster_id, members
+    return answer, members

@@ -30,6 +30,8 @@ class LocalNode:
     cluster_id: int
     node_id: int
     version: str
+    token_hash: int = 0
+    """Of --initial-cluster-token."""
 
 
 def tune(transport: asyncio.BaseTransport) -> None:
@@ -40,6 +42,14 @@ def tune(transport: asyncio.BaseTransport) -> None:
     for option, value in {**KEEPALIVE, "TCP_USER_TIMEOUT": USER_TIMEOUT_MS}.items():
         if hasattr(socket, option):  # not every system has all options
             connection.setsockopt(socket.IPPROTO_TCP, getattr(socket, option), value)
+
+
+def allow_closed_window(transport: asyncio.BaseTransport) -> None:
+    """For a connection whose receiver may stop reading. TCP_USER_TIMEOUT also ends a connection whose window stays closed, though
+    the peer acknowledges every probe (tcp(7)). The caller needs a timeout of its own.
+    """
+    if hasattr(socket, "TCP_USER_TIMEOUT"):
+        transport.get_extra_info("socket").setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, 0)
 
 
 async def read_frame(reader: asyncio.StreamReader, limit: int) -> bytes:

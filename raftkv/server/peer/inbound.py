@@ -20,7 +20,7 @@ from raftkv.pb import raft as pb
 from raftkv.server.peer.codec import MalformedFrameError, PeerMessage, decode
 from raftkv.server.peer.framing import MAX_FRAME_BYTES, Deframer, pack
 from raftkv.server.peer.greeting import HELLO_TIMEOUT_S, MAX_HELLO_BYTES, tune
-from raftkv.server.peer.rpc import RPC_MESSAGES
+from raftkv.server.peer.rpc import RPC_MESSAGES, PeerResponse
 from raftkv.server.peer.snapshot_frames import SnapshotFrames
 from raftkv.server.peer.transport import TransportHandler
 from raftkv.server.raft.messages import InstallSnapshot
@@ -54,6 +54,7 @@ class ConnectionOwner(Protocol):
     def roster(self) -> bytes: ...
     def admit(self, connection: "InboundConnection") -> bool: ...
     def register_sender(self, connection: "InboundConnection") -> None: ...
+    def responded(self, node_id: int) -> None: ...
     def closed(self, connection: "InboundConnection") -> None: ...
 
 
@@ -62,6 +63,7 @@ class InboundConnection(asyncio.Protocol):
 
     def __init__(self, peers: ConnectionOwner) -> None:
         self.source = 0  # the member that sends messages here, once it is accepted
+        self.hello = pb.Hello()  # of that member
         self.handshake: asyncio.Task[None] | None = None
         self._peers = peers
         self._transport: asyncio.Transport | None = None
@@ -166,7 +168,7 @@ class InboundConnection(asyncio.Protocol):
             self._snapshot_source = hello.source
             self._handle = self._snapshot_begins
         else:
-            self.source = hello.source
+            self.source, self.hello = hello.source, hello
             self._handle = self._message
             self._peers.register_sender(self)
 
@@ -187,6 +189,8 @@ class InboundConnection(asyncio.Protocol):
         if isinstance(message, InstallSnapshot):
             raise MalformedFrameError("an InstallSnapshot without its rows")
         if isinstance(message, RPC_MESSAGES):
+            if isinstance(message, PeerResponse):
+                self._peers.responded(self.source)
             self._peers.receiver.rpc_received(message)
         else:
             self._peers.receiver.receive(message)

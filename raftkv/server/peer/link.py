@@ -1,6 +1,6 @@
 """The connection to one member, which this node opens, and opens again when it ends.
 
-    dialling --connected--> greeting --accepted--> open --closed--> dialling
+    dialling --connected--> greeting --accepted--> open --closed, or no responses--> dialling
        ^                       |
        '----unreachable, rejected or silent: after a delay that doubles up to LAST_RETRY_S
 
@@ -28,6 +28,12 @@ log = structlog.get_logger(__name__)
 
 MAX_BUFFERED_BYTES = 32 * 1024 * 1024
 """If a member leaves more data unread, its messages are dropped and the connection is opened again."""
+MAX_SILENCE_S = 10.0
+"""If a member responds to no RPC for this time, the connection is opened again. Members probe each other every second. TCP does
+not notice a proxy or a process that reads the data and drops it.
+"""
+MAX_SILENCE_STEP_S = 2.0
+"""No more of the time between two requests counts as silence, because this process may have been paused."""
 FIRST_RETRY_S = 0.02
 LAST_RETRY_S = 1.0
 TLS_ALERT = b"\x15\x03"
@@ -60,7 +66,7 @@ class Link:
     def send(self, frames: list[bytes]) -> bool:
         """Sends the frames. Drops them and returns False if the member cannot take them."""
         transport = self._connection.transport
-        if transport is None or not self._connection.welcome:
+        if transport is None or not self._connection.welcome or transport.is_closing():
             return False
         if transport.get_write_buffer_size() > MAX_BUFFERED_BYTES:
             log.warning("peer does not read its messages, reconnecting", peer=self.url)
@@ -70,6 +76,24 @@ class Link:
         self._owner.sent_bytes[self._node_id] += len(data)
         transport.write(data)
         return True
+
+    def expect_response(self) -> None:
+        """Called for each RPC request. Ends a connection whose requests get no responses."""
+        connection, now = self._connection, asyncio.get_running_loop().time()
+        transport = connection.transport
+        if transport is None or not connection.welcome:
+            return
+        if connection.requested_at is not None and not transport.get_write_buffer_size():  # otherwise the network is slow
+            connection.silent_s += min(now - connection.requested_at, MAX_SILENCE_STEP_S)
+        connection.requested_at = now
+        if connection.silent_s >= MAX_SILENCE_S and not transport.is_closing():
+            log.warning("peer does not respond, reconnecting", peer=self.url, silent_s=round(connection.silent_s))
+            transport.abort()
+
+    def responded(self) -> None:
+        """Called for each RPC response."""
+        self._connection.requested_at = None
+        self._connection.silent_s = 0.0
 
     @property
     def open(self) -> bool:
@@ -129,6 +153,9 @@ class _Outbound(asyncio.Protocol):
         """`lost` is called when the connection closes after the member had accepted this node."""
         self.transport: asyncio.Transport | None = None
         self.welcome = False
+        self.requested_at: float | None = None
+        """The time of the last RPC request; None if a response has arrived since."""
+        self.silent_s = 0.0
         self.ended = asyncio.Event()
         self._lost = lost
         self._deframer = Deframer(MAX_HELLO_BYTES)

@@ -31,10 +31,12 @@ from raftkv.pb import raft as pb
 from raftkv.server.peer.admission import Admission
 from raftkv.server.peer.codec import PeerMessage, encode
 from raftkv.server.peer.dialling import Dialler
+from raftkv.server.peer.directory_ids import DirectoryIds
 from raftkv.server.peer.framing import pack
-from raftkv.server.peer.greeting import HELLO_TIMEOUT_S, PROTOCOL, LocalNode, read_welcome
+from raftkv.server.peer.greeting import HELLO_TIMEOUT_S, PROTOCOL, LocalNode, allow_closed_window, read_welcome
 from raftkv.server.peer.inbound import InboundConnection
 from raftkv.server.peer.link import Link
+from raftkv.server.peer.rpc import PeerRequest
 from raftkv.server.peer.transport import TransportHandler
 from raftkv.server.raft.messages import InstallSnapshot
 from raftkv.tls import ClientTLS, ServerTLS, TLSListener
@@ -56,14 +58,22 @@ class TcpTransport:
         *,
         server_tls: ServerTLS | None = None,
         client_tls: ClientTLS | None = None,
+        directories: DirectoryIds | None = None,
     ) -> None:
         self.this = this
         self.node_id = this.node_id
         self.tasks = tasks
         self.dialler = Dialler(client_tls)
         self._server_tls = server_tls
+        self._directories = directories or DirectoryIds(this.node_id, {}, lambda _: None)
         self._admission = Admission(
-            this, server_tls, self.dialler, tasks, members=lambda: self.receiver.roster()[0], found=self._update_links
+            this,
+            server_tls,
+            self.dialler,
+            tasks,
+            directories=self._directories,
+            members=lambda: self.receiver.roster()[0],
+            found=self._update_links,
         )
         self.held_bytes = 0
         """Incomplete frames of all accepted connections."""
@@ -111,6 +121,7 @@ class TcpTransport:
     def set_members(self, addresses: Mapping[int, str]) -> None:
         self._addresses = addresses
         self._update_links()
+        self._learn_directories()
 
     def set_removed(self, node_ids: Collection[int]) -> None:
         self._admission.removed = removed = frozenset(node_ids)
@@ -121,6 +132,8 @@ class TcpTransport:
         frames: dict[int, list[bytes]] = {}
         for message in messages:
             frames.setdefault(message.target, []).append(encode(message))
+            if type(message) is PeerRequest and message.target in self._links:
+                self._links[message.target].expect_response()
         for target, batch in frames.items():
             if (link := self._links.get(target)) is None or not link.send(batch):
                 self.send_failures[target] += 1
@@ -132,6 +145,7 @@ class TcpTransport:
             raise PeerError(f"node {message.target:x} is not a member")
         reader, writer = await self.dialler.open(link.url)
         try:
+            allow_closed_window(writer.transport)  # the member stops reading while its disk is behind
             writer.write(pack([self.hello(message.target, pb.Hello.SNAPSHOT), encode(message)]))
             async with asyncio.timeout(HELLO_TIMEOUT_S):
                 await read_welcome(reader)
@@ -144,7 +158,7 @@ class TcpTransport:
         except Exception as error:
             raise PeerError(f"snapshot to {link.url} broke off: {str(error) or 'no response'}") from error
         finally:
-            writer.close()
+            writer.transport.abort()  # `close` would wait for a member that does not read
 
     @property
     def connected(self) -> list[int]:
@@ -179,6 +193,11 @@ class TcpTransport:
             if node_id not in self._links:
                 self._links[node_id] = Link(self, node_id, url)
 
+    def _learn_directories(self) -> None:
+        if self._senders and not self._closed:
+            hellos = [connection.hello for connection in self._senders.values()]
+            self._directories.learn(hellos, self.receiver.roster()[0], self._admission.removed)
+
     # --- used by the connections ---
 
     def hello(self, target: int, purpose: "pb.Hello.Purpose", refusal: str = "") -> bytes:
@@ -192,6 +211,8 @@ class TcpTransport:
             version=self.this.version,
             refusal=refusal,
             removed=target in self._admission.removed,
+            directory_ids=self._directories.known,
+            token_hash=self.this.token_hash,
         ).SerializeToString()
 
     @property
@@ -216,7 +237,9 @@ class TcpTransport:
         return connection if self.admit(connection) else None
 
     def admit(self, connection: InboundConnection) -> bool:
-        """Counts a connection, once. Returns False if there are too many."""
+        """Counts a connection, once. Returns False if there are too many, or after `close`."""
+        if self._closed:  # the event loop reports a connection some turns after it has accepted it
+            return False
         if connection not in self._inbound:
             if len(self._inbound) >= MAX_INBOUND:
                 return False
@@ -229,6 +252,12 @@ class TcpTransport:
         self._senders[connection.source] = connection
         if earlier is not None:
             earlier.abort()
+        self._learn_directories()
+
+    def responded(self, node_id: int) -> None:
+        """A member has responded to an RPC, so it receives what this node sends."""
+        if (link := self._links.get(node_id)) is not None:
+            link.responded()
 
     def closed(self, connection: InboundConnection) -> None:
         """An accepted connection closed. The process of its member may have died."""

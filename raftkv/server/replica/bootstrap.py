@@ -37,6 +37,11 @@ def cluster_id(member_ids: Iterable[int]) -> int:
     return _first_eight(hashlib.sha256(b"".join(identifier.to_bytes(8, "big") for identifier in sorted(member_ids))))
 
 
+def token_hash(token: str) -> int:
+    """What nodes compare instead of their tokens."""
+    return _first_eight(hashlib.sha256(token.encode()))
+
+
 def first_members(initial_cluster: Mapping[str, Sequence[str]], token: str) -> dict[int, Member]:
     """The members of a new cluster: id -> Member."""
     members = [Member(ID=member_id(urls, token), name=name, peerURLs=sorted(urls)) for name, urls in initial_cluster.items()]

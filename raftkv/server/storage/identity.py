@@ -4,12 +4,14 @@ A node that started on the data of another node or cluster could break the votes
 """
 
 import struct
+from collections.abc import Mapping
 from typing import NamedTuple
 
 from raftkv.errors import ConfigError, StorageError
-from raftkv.server.storage.engine import Batch, Reader, Table
+from raftkv.server.storage.engine import Batch, Engine, Reader, Table
 
 _KEY = b"identity"
+_DIRECTORY_IDS_KEY = b"directory_ids"
 _ROW = struct.Struct(">QQ")
 
 
@@ -38,6 +40,21 @@ def read_identity(reader: Reader) -> Identity | None:
 def save_identity(batch: Batch, identity: Identity) -> None:
     """Adds the identity to the batch that initializes new data. That batch must be synced."""
     batch.put(Table.META, _KEY, _ROW.pack(identity.cluster_id, identity.node_id) + identity.name.encode())
+
+
+def read_directory_ids(reader: Reader) -> dict[int, int]:
+    """The ids of the members' data directories (raftkv.server.peer.directory_ids); empty before the first start."""
+    try:
+        return dict(_ROW.iter_unpack(reader.get(Table.META, _DIRECTORY_IDS_KEY) or b""))
+    except struct.error as error:
+        raise StorageError("the ids of the data directories are damaged") from error
+
+
+def write_directory_ids(engine: Engine, ids: Mapping[int, int]) -> None:
+    """Replaces them. Returns when they are on disk."""
+    batch = Batch()
+    batch.put(Table.META, _DIRECTORY_IDS_KEY, b"".join(_ROW.pack(*pair) for pair in sorted(ids.items())))
+    engine.write(batch, sync=True)
 
 
 def check_identity(reader: Reader, identity: Identity) -> None:

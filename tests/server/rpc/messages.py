@@ -73,7 +73,10 @@ def _length(chance: random.Random, depth: int) -> int:
 
 def _append(made: Message, field: FieldDescriptor, chance: random.Random, depth: int) -> None:
     repeated: Any = getattr(made, field.name)
-    if field.message_type is not None:
+    if field.message_type is not None and field.message_type.GetOptions().map_entry:
+        key, value = field.message_type.fields
+        repeated[_scalar(key, chance)] = _scalar(value, chance)
+    elif field.message_type is not None:
         repeated.add().CopyFrom(message(field.message_type, chance, depth + 1))
     else:
         repeated.append(_scalar(field, chance))
