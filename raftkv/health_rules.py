@@ -42,6 +42,11 @@ smaller bound would report members of a busy cluster that are not behind.
 MAX_CLOCK_SKEW_S: Final = 1.0
 MAX_QUOTA_SHARE: Final = 0.8
 MIN_FREE_BYTES: Final = 2**30
+DAY_S: Final = 86_400.0
+CERTIFICATE_WARNING_S: Final = 30 * DAY_S
+CERTIFICATE_CRITICAL_S: Final = 7 * DAY_S
+CRL_WARNING_S: Final = 3 * DAY_S
+"""Revocation lists often last only a week."""
 MAX_SYNC_S: Final = 0.016
 MAX_LOOP_LAG_S: Final = 0.128
 """These two bound the 99th percentile. They are bounds of histogram buckets."""
@@ -157,6 +162,34 @@ def check_disk_space(subject: str, free: int, used: int, quota: int) -> Iterator
             problem=f"its volume has {free / 2**20:.0f} MiB free; a member exits when its disk is full",
             advice="Free space on the volume or enlarge it, or lower --quota-backend-bytes on all members.",
         )
+
+
+def check_certificate(subject: str, use: str, left_s: float) -> Iterator[Finding]:
+    """`use`: client or peer. `left_s`: the time until the expiry."""
+    if left_s < CERTIFICATE_WARNING_S:
+        yield Finding(
+            severity=Severity.CRITICAL if left_s < CERTIFICATE_CRITICAL_S else Severity.WARNING,
+            check="certificate",
+            subject=subject,
+            problem=f"its certificate for {use}s {_expiry(left_s)}",
+            advice="Renew it (raftkv cert renew NAME, or at your authority) and replace the file. The node reloads it without a restart.",
+        )
+
+
+def check_revocation_list(subject: str, use: str, left_s: float) -> Iterator[Finding]:
+    """As `check_certificate`. OpenSSL rejects every certificate whose authority's list has expired."""
+    if left_s < CRL_WARNING_S:
+        yield Finding(
+            severity=Severity.WARNING if left_s > 0 else Severity.CRITICAL,
+            check="revocation-list",
+            subject=subject,
+            problem=f"its revocation list for {use}s {_expiry(left_s)}; from then on, all new connections of {use}s are rejected",
+            advice=f"Replace the file of --{use}-crl-file by a current list. The node reloads it without a restart.",
+        )
+
+
+def _expiry(left_s: float) -> str:
+    return f"expires in {left_s / DAY_S:.1f} days" if left_s > 0 else f"expired {-left_s / DAY_S:.1f} days ago"
 
 
 def check_clock(subject: str, ahead_s: float, reference: str) -> Iterator[Finding]:

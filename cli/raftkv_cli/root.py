@@ -45,6 +45,7 @@ COMMANDS = {
     "move-leader": LazyCommand("raftkv_cli.maintenance:move_leader", "Transfer leadership to another member."),
     "downgrade": LazyCommand("raftkv_cli.maintenance:downgrade", "Downgrade the cluster to an earlier version."),
     "alarm": LazyCommand("raftkv_cli.maintenance:alarm", "List and clear alarms."),
+    "cert": LazyCommand("raftkv_cli.cert:cert", "Create and renew certificates for members and clients."),
     "auth": LazyCommand("raftkv_cli.auth:auth", "Enable and disable authentication."),
     "user": LazyCommand("raftkv_cli.user:user", "Manage users and their roles."),
     "role": LazyCommand("raftkv_cli.role:role", "Manage roles and their permissions."),

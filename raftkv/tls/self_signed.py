@@ -56,14 +56,15 @@ def _certificate(key: ec.EllipticCurvePrivateKey, names: list[str], now: datetim
         .serial_number(x509.random_serial_number())
         .not_valid_before(now - CLOCK_SKEW)
         .not_valid_after(now + timedelta(days=DAYS_OF_A_YEAR * years))
-        .add_extension(x509.SubjectAlternativeName([_general_name(name) for name in names]), critical=False)
+        .add_extension(x509.SubjectAlternativeName([general_name(name) for name in names]), critical=False)
         .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
         .add_extension(usage, critical=False)
         .sign(key, hashes.SHA256())
     )
 
 
-def _general_name(host: str) -> x509.GeneralName:
+def general_name(host: str) -> x509.GeneralName:
+    """Returns an address or a host name as a subject alternative name."""
     try:
         return x509.IPAddress(ipaddress.ip_address(host))
     except ValueError:
@@ -78,7 +79,7 @@ def _is_valid(cert_file: Path, key_file: Path, names: list[str], now: datetime) 
         found = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     except (ValueError, x509.ExtensionNotFound):
         return False
-    return certificate.not_valid_after_utc > now and {_general_name(name) for name in names} <= set(found)
+    return certificate.not_valid_after_utc > now and {general_name(name) for name in names} <= set(found)
 
 
 def _write(file: Path, content: bytes) -> None:

@@ -14,8 +14,6 @@ from raftkv_cli.inspection.scrape import Scrape
 
 MIN_SAMPLES = 20
 """Minimum number of samples for a meaningful quantile."""
-DAY_S = 86_400.0
-CERTIFICATE_WARNING_DAYS, CERTIFICATE_CRITICAL_DAYS = 30, 7
 MAX_FRAGMENTATION = 3.0
 MIN_FRAGMENTED_BYTES = 256 * 1024 * 1024
 DESCRIPTOR_SHARE = 0.8
@@ -104,23 +102,16 @@ def _p99(metrics: Scrape, metric: str) -> float:
 
 
 def check_certificates(cluster: ClusterFacts) -> Iterator[Finding]:
-    """Finds certificates that expire soon."""
+    """Finds certificates and revocation lists that expire soon."""
     for member in cluster.members:
         ends = {"client": member.certificate_ends} if member.certificate_ends is not None else {}
         for labels, end in member.metrics.each("raftkv_certificate_expiry_timestamp_seconds") if member.metrics else ():
             ends.setdefault(labels["use"], end)
         for use, end in sorted(ends.items()):
             assert end is not None
-            days = (end - cluster.now_s) / DAY_S
-            if days < CERTIFICATE_WARNING_DAYS:
-                when = f"expires in {days:.1f} days" if days > 0 else f"expired {-days:.1f} days ago"
-                yield Finding(
-                    severity=Severity.CRITICAL if days < CERTIFICATE_CRITICAL_DAYS else Severity.WARNING,
-                    check="certificate",
-                    subject=member.name,
-                    problem=f"its certificate for {use}s {when}",
-                    advice="Renew it and replace the files. The node reloads them without a restart.",
-                )
+            yield from health_rules.check_certificate(member.name, use, end - cluster.now_s)
+        for labels, end in member.metrics.each("raftkv_crl_expiry_timestamp_seconds") if member.metrics else ():
+            yield from health_rules.check_revocation_list(member.name, labels["use"], end - cluster.now_s)
 
 
 def check_space(cluster: ClusterFacts) -> Iterator[Finding]:

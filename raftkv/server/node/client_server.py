@@ -23,7 +23,14 @@ from raftkv.server.metrics.health import HealthCounts
 from raftkv.server.metrics.node import NodeMetrics
 from raftkv.server.metrics.sources import Sources
 from raftkv.server.node.addresses import listening_urls
-from raftkv.server.node.component_settings import certificate_files, ensure_certificate, limits, server_options, watch_settings
+from raftkv.server.node.component_settings import (
+    certificate_files,
+    ensure_certificate,
+    limits,
+    revocation_lists,
+    server_options,
+    watch_settings,
+)
 from raftkv.server.node.descriptors import connections_within_limit
 from raftkv.server.node.node import Node
 from raftkv.server.replica.backend_quota import BackendQuota
@@ -39,6 +46,7 @@ from raftkv.tracing import Recorder, Sampling
 log = structlog.get_logger(__name__)
 
 LISTENING_FLAGS = ("listen-peer-urls", "listen-client-urls", "listen-client-http-urls", "listen-metrics-urls")
+EXPIRY_CHECK_S = 10.0
 MAX_MONITORING_CONNECTIONS = 100
 """For the URLs of --listen-metrics-urls, in addition to --max-connections."""
 
@@ -54,6 +62,8 @@ class ClientServer:
             methods = _traced(node, methods, recorder, config.sample_ratio)
         calls = CallCounts(methods)
         sources = _sources(node, config, calls)
+        self._certificates = sources.certificates
+        self._expiry_check: asyncio.TimerHandle | None = None
         http_apart = bool(config.listen_client_http_urls)
         max_connections = connections_within_limit(config.max_connections, servers=1 + http_apart)
         options = replace(server_options(config), max_connections=max_connections)
@@ -95,9 +105,16 @@ class ClientServer:
             for url in listening_urls(getattr(self._config, flag.replace("-", "_")), flag):
                 with listening_on(url, flag, client_tls):
                     await server.listen(url.host, url.port, tls=tls if url.scheme == "https" else None)
+        self._check_expiry()
+
+    def _check_expiry(self) -> None:
+        self._expiry_check = asyncio.get_running_loop().call_later(EXPIRY_CHECK_S, self._check_expiry)
+        self._certificates.warn(unix_time())
 
     async def stop(self, grace_s: float) -> None:
         """Stops all servers and gateways concurrently, because a server waits for connections that its gateway closes."""
+        if self._expiry_check is not None:
+            self._expiry_check.cancel()
         async with asyncio.TaskGroup() as tasks:
             parts: tuple[GrpcServer | Gateway, ...] = (*self._servers.values(), *self._gateways)
             for part in parts:
@@ -134,7 +151,7 @@ def _sources(node: Node, config: ServerConfig, calls: CallCounts) -> Sources:
         probes=node.probes,
         calls=calls,
         health=HealthCounts(),
-        certificates=Certificates(certificate_files(config)),
+        certificates=Certificates(certificate_files(config), revocation_lists(config)),
         lag=node.lag,
         leases=node.leases,
         job_times=node.job_times,

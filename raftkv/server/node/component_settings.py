@@ -97,6 +97,12 @@ def certificate_files(config: ServerConfig) -> dict[str, Path]:
     return {use: tls.cert_file for use, tls in settings.items() if tls is not None}
 
 
+def revocation_lists(config: ServerConfig) -> dict[str, Path]:
+    """Returns the node's revocation lists by use."""
+    settings = {"client": config.client_tls, "peer": config.peer_tls}
+    return {use: tls.crl_file for use, tls in settings.items() if tls is not None and tls.crl_file is not None}
+
+
 def ensure_certificate(settings: TLSSettings | None, config: ServerConfig) -> TLSSettings | None:
     """Creates the certificate of `settings` if it is self-signed and missing. Returns the settings.
 
