@@ -1,4 +1,4 @@
-# promtool check rules rules.yml
+# docs/monitoring.md explains each alert. If one scrape job has several clusters, give their targets a label such as `cluster`.
 groups:
   - name: raftkv
     rules:
@@ -38,14 +38,14 @@ groups:
           summary: "{{ $labels.instance }}: {{ $value }} proposals failed within 15 minutes"
           description: The cluster was without a quorum, or overloaded.
       - alert: RaftkvFailedRequests
-        expr: 100 * sum without (grpc_type, grpc_code) (rate(grpc_server_handled_total{job=~".*etcd.*",grpc_code=~"Unknown|ResourceExhausted|Internal|Unavailable|DataLoss|DeadlineExceeded"}[5m])) / sum without (grpc_type, grpc_code) (rate(grpc_server_handled_total{job=~".*etcd.*"}[5m])) > 5
+        expr: 100 * sum without (grpc_type, grpc_code) (rate(grpc_server_handled_total{job=~".*etcd.*",grpc_method!~"Lock|Campaign|Barrier|Quorum|Defragment|Compact|Hash|HashKV",grpc_code=~"Unknown|ResourceExhausted|Internal|Unavailable|DataLoss|DeadlineExceeded"}[5m])) / sum without (grpc_type, grpc_code) (rate(grpc_server_handled_total{job=~".*etcd.*"}[5m])) > 5
         for: 5m
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }}: {{ $value }} % of {{ $labels.grpc_method }} fail"
           description: Check the log of the member, and run `raftkv doctor`.
       - alert: RaftkvRequestsSlow
-        expr: histogram_quantile(0.99, sum without (grpc_type) (rate(grpc_server_handling_seconds_bucket{job=~".*etcd.*",grpc_method!="Defragment",grpc_type="unary"}[5m]))) > 0.15
+        expr: histogram_quantile(0.99, sum without (grpc_type) (rate(grpc_server_handling_seconds_bucket{job=~".*etcd.*",grpc_method!~"Lock|Campaign|Barrier|Quorum|Defragment|Compact|Hash|HashKV",grpc_type="unary"}[5m]))) > 0.15
         for: 10m
         labels: {severity: warning}
         annotations:
@@ -66,11 +66,11 @@ groups:
           summary: "{{ $labels.instance }}: round trips to {{ $labels.To }} take {{ $value }} s"
           description: Above a tenth of the election timeout, leaders may change.
       - alert: RaftkvMemberLagging
-        expr: max without (instance, pod) (etcd_server_proposals_committed_total{job=~".*etcd.*"}) - on (job) group_right () etcd_server_proposals_applied_total{job=~".*etcd.*"} > 5000
+        expr: etcd_server_proposals_committed_total{job=~".*etcd.*"} - etcd_server_proposals_applied_total{job=~".*etcd.*"} > 5000 or etcd_server_proposals_committed_total{job=~".*etcd.*"} - ignoring (To) group_right () raftkv_follower_match_index{job=~".*etcd.*"} > 5000
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} is {{ $value }} entries behind"
+          summary: "Member {{ or $labels.To $labels.instance }} is {{ $value }} entries behind"
           description: Its disk, CPU or network is slower than that of the other members.
       - alert: RaftkvQuotaLow
         expr: 100 * etcd_mvcc_db_total_size_in_bytes{job=~".*etcd.*"} / (etcd_server_quota_backend_bytes{job=~".*etcd.*"} > 0) > 90
@@ -105,6 +105,12 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: the certificate for {{ $labels.use }}s expires within a week"
           description: Renew it and replace the files. The node reloads them without a restart.
+      - alert: RaftkvRevocationListEnds
+        expr: raftkv_crl_expiry_timestamp_seconds{job=~".*etcd.*"} - time() < 3 * 86400
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: the revocation list for {{ $labels.use }}s expires within three days"
+          description: From then on, all new connections are rejected. Replace the file; the node reloads it without a restart.
       - alert: RaftkvUnevenVersions
         expr: count without (instance, pod, version) (count without (instance, pod) (raftkv_version{job=~".*etcd.*"})) > 1
         for: 1h
@@ -120,9 +126,9 @@ groups:
           summary: "{{ $labels.instance }}: the event loop is {{ $value }} s late"
           description: The process does not get enough CPU, or requests are very large.
       - alert: RaftkvJobDoesNotForm
-        expr: max without (instance, pod) (raftkv_jobs{job=~".*etcd.*",phase="GATHERING"}) > 0 and max without (instance, pod, phase) (rate(raftkv_jobs_lost_seconds_total{job=~".*etcd.*"}[10m])) > 0.9
+        expr: max without (instance, pod) (raftkv_job_ready_nodes{job=~".*etcd.*"} > 0 and raftkv_job_world_size{job=~".*etcd.*"} == 0)
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "A training job has waited for its nodes for ten minutes"
-          description: "`raftkv job list` shows which; `raftkv job show NAME` names the nodes that are missing."
+          summary: "Training job {{ $labels.training_job }} has waited for its nodes for ten minutes"
+          description: "`raftkv job show {{ $labels.training_job }}` names the nodes that are missing."

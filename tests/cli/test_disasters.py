@@ -64,11 +64,12 @@ def save_backup(file: Path) -> None:
 def test_backup_is_restored_to_three_members(tmp_path: Path) -> None:
     save_backup(tmp_path / "backup")
     new = RaftkvCluster(tmp_path, size=3)
-    *offline, serve, health = commands("Restore a backup")
-    assert [command[2] for command in offline] == ["status", "restore", "restore", "restore"]
+    status, restore, serve, health = commands("Restore a backup")
     try:
-        for command in offline:
-            follow(new, command)
+        follow(new, status)
+        for number, name in enumerate("abc", 1):
+            own = {"a": name, "http://10.0.0.1:2380": f"http://10.0.0.{number}:2380"}
+            follow(new, [own.get(word, word) for word in restore])
         for name, node in zip("abc", new.nodes, strict=True):
             own = [word.replace("10.0.0.1:23", f"10.0.0.{'_abc'.index(name)}:23") for word in serve]
             own[own.index("--initial-cluster") + 1] = serve[serve.index("--initial-cluster") + 1]

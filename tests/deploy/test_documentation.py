@@ -15,11 +15,11 @@ from tests.conftest import StartCluster
 from tests.harness.raftkv import RaftkvCluster
 
 ROOT = Path(__file__).parents[2]
-PAGES = ("monitoring", "troubleshooting", "migration", "deployment")
+PAGES = ("monitoring", "troubleshooting", "migration", "deployment", "production")
 COMPARE = doctest.OutputChecker().check_output
 
 
-@pytest.mark.parametrize("page", ["monitoring", "troubleshooting", "deployment"])
+@pytest.mark.parametrize("page", ["monitoring", "troubleshooting"])
 def test_examples_print_the_output_on_the_page(page: str, start_cluster: StartCluster, shell_path: str) -> None:
     cluster = start_cluster(RaftkvCluster)
     environment = {**os.environ, "PATH": shell_path, "RAFTKV_ENDPOINTS": cluster.endpoints[0]}

@@ -106,8 +106,11 @@ def test_units_start_valid_commands() -> None:
     settings = tomllib.loads((DEPLOY / "systemd" / Path(file).name).read_text())
     config = settings_of([f"--{name}={value}" for name, value in settings.items()])
     assert config.data_dir == Path("/var/lib") / unit["Service"]["StateDirectory"]
+    assert unit["Service"]["LogsDirectory"] == "raftkv"
+    unit.clear()
     unit.read(DEPLOY / "systemd" / "raftkv-backup.service")
-    assert Path(shlex.split(unit["Service"]["ExecStart"])[0]).name == "raftkv-backup"
+    assert shlex.split(unit["Service"]["ExecStart"])[:3] == [program, "snapshot", "backup"]
+    assert "StateDirectory" not in unit["Service"]  # systemd would set the mode of the data directory at each backup
 
 
 @pytest.mark.parametrize("script", SCRIPTS, ids=lambda script: script.name)

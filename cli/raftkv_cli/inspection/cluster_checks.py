@@ -2,6 +2,7 @@
 
 from collections import Counter
 from collections.abc import Iterator
+from dataclasses import replace
 
 from raftkv import health_rules
 from raftkv.health_rules import Finding, Severity
@@ -26,6 +27,12 @@ def check_responding(cluster: ClusterFacts) -> Iterator[Finding]:
                 problem=f"{member.error}: clients that use both read different data",
                 advice="Correct --endpoints. If it should be a member, as after a restore of this member alone: stop it, move its "
                 "data directory away, and start it with --initial-cluster-state auto. Writes that it accepted stay in that directory.",
+            )
+        elif "TLS" in member.error or "certificate" in member.error:
+            yield replace(
+                health_rules.unreachable(member.name, f"TLS fails at {member.endpoint}: {member.error}"),
+                advice="Check --cacert, --cert and --key. A member whose revocation list (--client-crl-file) has expired rejects "
+                'all clients, and logs "CRL has expired": replace that file.',
             )
         elif member.never_started:
             yield health_rules.not_started(member.name, member.id)

@@ -14,6 +14,8 @@ from raftkv.server.replica.metrics import Histogram
 from raftkv.server.rpc.method import CODE_NAMES, Kind, RpcMethod
 
 HANDLING_BOUNDS_S: Final[tuple[float, ...]] = (0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
+WAITING_METHODS: Final = ("Lock", "Campaign", "Barrier", "Quorum", "Defragment", "Compact", "Hash", "HashKV")
+"""Unary calls that wait for other clients or read all data. Their duration is no measure of latency."""
 
 _TYPES: Final[Mapping[Kind, str]] = {
     Kind.UNARY: "unary",
@@ -67,6 +69,12 @@ class CallCounts:
         self._sent += size
 
     # --- samples ----------------------------------------------------------------------------------------------------
+
+    def totals(self) -> tuple[int, list[int]]:
+        """Returns the number of calls, and the durations of unary calls that do not wait, in the buckets of HANDLING_BOUNDS_S."""
+        rows = self._rows.values()
+        timed = [row.seconds.counts for row in rows if row.labels[0] == "unary" and row.labels[2] not in WAITING_METHODS]
+        return sum(row.started for row in rows), [sum(bucket) for bucket in zip(*timed, strict=True)]
 
     def samples(self) -> Iterator[Metric]:
         """Methods without calls have samples with 0, so that started minus handled can always be computed."""

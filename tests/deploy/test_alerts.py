@@ -1,0 +1,137 @@
+"""promtool evaluates every alert on the series of real nodes: with values that must fire it, and with values that must not."""
+
+import json
+import re
+import subprocess
+from urllib.request import urlopen
+
+import pytest
+import yaml
+from prometheus_client.parser import text_string_to_metric_families
+
+from raftkv.server.metrics.calls import WAITING_METHODS
+from tests.clients.programs import ETCDCTL_3_4
+from tests.docs.pages import ROOT
+from tests.harness.certificates import Authority
+from tests.harness.preloaded import run_raftkv
+from tests.harness.raftkv import RaftkvCluster
+from tests.ui_browser.gateway import Gateway, b64
+from tests.ui_browser.seeds import join
+
+PROMTOOL = ETCDCTL_3_4.with_name("promtool")
+RULES_FILE = ROOT / "deploy" / "prometheus" / "rules.yml"
+RULES = {rule["alert"]: rule for group in yaml.safe_load(RULES_FILE.read_text())["groups"] for rule in group["rules"]}
+MINUTES = 65
+
+
+def slow(selector):
+    return {rf'{selector}.*le="\+Inf"': "1000+60"}
+
+
+def fast(selector):
+    return {selector: "0+60"}
+
+
+# For each alert, the changes that fire it and those that do not. A change gives the series that match a pattern a first value and its
+# growth in a minute; all other series keep the value that the node reported. node1 to node3 are one cluster, `other` is a second one.
+CASES = {
+    "MembersDown": ([{"node1": "0+0"}], [{}]),
+    "InsufficientMembers": ([{"node[12]": "0+0"}], [{"node1": "0+0"}]),
+    "NoLeader": ([{"node1": "0+0"}], [{}]),
+    "LeaderChanges": ([{"node1": "0+1"}], [{"node": "50+0.1"}]),
+    "FailedProposals": ([{"node1": "0+1"}], [{"node1": "100+0"}]),
+    "FailedRequests": ([{'ResourceExhausted.*"Put"': "0+9"}], [{'DeadlineExceeded.*"Lock"': "0+9", '"OK"': "0+9"}]),
+    "RequestsSlow": ([slow('"Put"')], [slow('"Lock"') | fast('"Put"')]),
+    "SlowDisk": ([slow("node1")], [fast("node1")]),
+    "SlowNetwork": ([slow("node1")], [fast("node1")]),
+    "MemberLagging": (
+        [{"(committed|applied).*node": "9000+0"}, {"committed.*other": "9000+0"}],
+        [{"other": "900000+100"}],
+    ),
+    "QuotaLow": ([{"size_in_bytes": "2000000000+0"}], [{}]),
+    "TenantRefused": ([{"node1": "0+1"}], [{}]),
+    "Alarm": ([{"NOSPACE": "1+0"}], [{}]),
+    "ClockSkew": ([{"node1": "-3+0"}], [{"node": "0.2+0"}]),
+    "CertificateEnds": ([{"node1": "500000+0"}], [{"node1": "700000+0"}]),  # promtool's time begins at 0
+    "RevocationListEnds": ([{"node1": "200000+0"}], [{"node1": "300000+0"}]),
+    "UnevenVersions": ([{"node1": 'version="9"'}], [{"other": 'version="9"'}]),
+    "LoopLag": ([slow("node1")], [fast("node1")]),
+    "JobDoesNotForm": ([{}], [{"world_size": "8+0"}, {"ready_nodes": "0+0"}]),
+}
+
+
+@pytest.fixture
+def series(start_cluster, tmp_path):
+    """The series of two clusters in one scrape job, as Prometheus stores them."""
+    authority = Authority(tmp_path)
+    pair = authority.issue("node")
+    files = {
+        "cert-file": pair.cert,
+        "key-file": pair.key,
+        "trusted-ca-file": authority.cert,
+        "client-crl-file": authority.revoke(),
+    }
+    cluster, other = start_cluster(RaftkvCluster, size=3, options=files), start_cluster(RaftkvCluster)
+    gateway = Gateway(cluster.endpoints[0])
+    run_raftkv("--endpoints", gateway.endpoint, "quota", "set", "q/", "--keys", "1").check_returncode()
+    for key in ("q/1", "q/2"):
+        gateway.put(key, "")
+    for timeout in ("20S", "50m"):
+        gateway.post("/v3/lock/lock", {"name": b64("lock"), "lease": gateway.lease()}, Grpc_Timeout=timeout)
+    join(gateway, "waiting", "gpu-0")
+    found = {}
+
+    def scrape():
+        for name, instance, node in [("two", "other", other.nodes[0]), *(("one", node.name, node) for node in cluster.nodes)]:
+            with urlopen(f"{node.client_url}/metrics", timeout=20) as response:
+                families = text_string_to_metric_families(response.read().decode() + "up 1\n")
+            for sample in (sample for family in families for sample in family.samples):
+                labels = {**sample.labels, "job": "raftkv-etcd", "cluster": name, "instance": instance}
+                text = ",".join(f'{key}="{value}"' for key, value in sorted(labels.items()))
+                found[f"{sample.name}{{{text}}}"] = sample.value
+        return all(re.search(late, "\n".join(found)) for late in ("clock_ahead.*node1", "match_index"))
+
+    cluster.wait_until(scrape, "the members have probed each other")
+    return found
+
+
+def promtool_case(series, alert, changes, *, fires):
+    used = set(re.findall(r"\w+", RULES[alert]["expr"]))
+    values = {name: f"{value:f}+0" for name, value in series.items() if name.partition("{")[0] in used}
+    for pattern, change in changes.items():
+        matching = [name for name in values if re.search(pattern, name)]
+        assert matching, f"{alert}: no node has a series {pattern}"
+        for name in matching:
+            if "=" in change:
+                values[re.sub(rf'{change.partition("=")[0]}="[^"]*"', change, name)] = values.pop(name)
+            else:
+                values[name] = change
+    expected = {
+        "expr": f'group(ALERTS{{alertname="{alert}",alertstate="firing"}})',
+        "eval_time": f"{MINUTES if RULES[alert].get('for') == '1h' else 25}m",
+        "exp_samples": [{"labels": "{}", "value": 1}] if fires else [],
+    }
+    inputs = [{"series": name, "values": f"{value}x{MINUTES}"} for name, value in values.items()]
+    return {"interval": "1m", "input_series": inputs, "promql_expr_test": [expected]}
+
+
+@pytest.mark.skipif(not PROMTOOL.exists(), reason="needs promtool, which make test installs")
+def test_every_alert_fires_for_its_fault_only(series, tmp_path):
+    cases = [
+        promtool_case(series, f"Raftkv{name}", changes, fires=fires)
+        for name, (firing, quiet) in CASES.items()
+        for fires, all_changes in ((True, firing), (False, quiet))
+        for changes in all_changes
+    ]
+    (tmp_path / "cases.yml").write_text(json.dumps({"rule_files": [str(RULES_FILE)], "tests": cases}))
+    subprocess.run([PROMTOOL, "test", "rules", tmp_path / "cases.yml"], check=True)
+
+
+def test_every_alert_has_cases_and_a_line_in_the_manual():
+    assert {f"Raftkv{name}" for name in CASES} == set(RULES)
+    assert set(re.findall(r"^\| `(Raftkv\w+)`", (ROOT / "docs" / "monitoring.md").read_text(), re.MULTILINE)) == set(RULES)
+
+
+def test_alerts_and_dashboards_leave_out_the_same_waiting_calls():
+    text = RULES_FILE.read_text() + (ROOT / "deploy" / "grafana" / "raftkv.json").read_text()
+    assert set(re.findall(r'grpc_method!~\\?"([\w|]+)', text)) == {"|".join(WAITING_METHODS)}
