@@ -10,9 +10,9 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 
 from raftkv.pb import kv, rpc
+from raftkv_chaos.live import ballast
 from raftkv_chaos.live.streams import watch_stream
 
-ALL_KEYS = b"\0"
 SILENCE_S = 0.5
 MAX_SILENCES = 3
 """The number of silent intervals after which a stream is given up."""
@@ -23,11 +23,11 @@ Changes = dict[int, list[kv.Event]]
 
 
 async def read_changes(endpoint: str, first: int, until: int, changes: Changes, seen: "ReadPosition | None" = None) -> None:
-    """Reads the changes of all keys from one node, from revision `first` until `until` or until the node is silent."""
+    """Reads the changes of all keys but the ballast from one node, from revision `first` until `until` or until the node is silent."""
     stream = watch_stream(endpoint)
     position = seen or ReadPosition()
     position.revision = max(position.revision, first - 1)
-    create = rpc.WatchCreateRequest(key=ALL_KEYS, range_end=ALL_KEYS, start_revision=first)
+    create = rpc.WatchCreateRequest(key=ballast.END, range_end=b"\0", start_revision=first)
     try:
         if not await stream.open() or not await stream.send(rpc.WatchRequest(create_request=create)):
             return

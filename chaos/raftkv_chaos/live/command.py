@@ -21,6 +21,7 @@ from raftkv_chaos.live.sources import AVAILABLE
 from raftkv_chaos.live.target import TARGETS
 from raftkv_chaos.live.workloads import WORKLOADS
 from raftkv_chaos.schedule import Schedule
+from raftkv_cli.parameter_types import SIZE, Seconds
 from raftkv_jepsen.verdict import Validity, worst
 
 NO_RESULT = 2
@@ -30,6 +31,7 @@ EXAMPLES = """
 Examples:
   raftkv-chaos run --time 60 --seed 7
   raftkv-chaos run --nemesis partition,pause --workload register,watch --rate 300
+  raftkv-chaos run --initial-state 100M --nemesis throttle,noise,kill --time 3m
   raftkv-chaos run --target etcd --nodes 5           tests a real etcd
   raftkv-chaos run --seed 0 --rounds 20              seeds 0 to 19
   raftkv-chaos run --schedule chaos-raftkv-7-*/schedule.json   the same faults again
@@ -58,7 +60,7 @@ class Names(click.ParamType[tuple[str, ...]]):
 )
 @click.option("--nodes", type=click.IntRange(1, 9), default=3, show_default=True, help="Number of nodes.")
 @click.option(
-    "--time", "seconds", type=click.FloatRange(1, 86_400), default=60.0, show_default=True, help="Seconds under load."
+    "--time", "seconds", type=Seconds(1, 86_400), default=60.0, show_default=True, help="Time under load, such as 90s or 5m."
 )
 @click.option(
     "--workload", "workloads", type=Names(list(WORKLOADS)), help=f"Comma-separated.  [default: {','.join(WORKLOADS)}]"
@@ -73,6 +75,7 @@ class Names(click.ParamType[tuple[str, ...]]):
 )
 @click.option("--seed", type=int, default=0, show_default=True, help="Determines the faults and the clients' requests.")
 @click.option("--rate", type=click.FloatRange(1, 100_000), default=100.0, show_default=True, help="Operations per second.")
+@click.option("--initial-state", type=SIZE, help="Write this much data before the load begins, such as 100M.")
 @click.option("--server-option", "server_options", multiple=True, help="A flag for every node, such as --snapshot-count=100.")
 @click.option(
     "--folder",
@@ -103,6 +106,7 @@ def run(  # noqa: PLR0917  (click passes them by name)
     nemeses: tuple[str, ...],
     seed: int,
     rate: float,
+    initial_state: int | None,
     server_options: tuple[str, ...],
     folder: Path | None,
     schedule: Path | None,
@@ -122,7 +126,18 @@ def run(  # noqa: PLR0917  (click passes them by name)
         system = TARGETS[target]()
         chosen = tuple(name for name in WORKLOADS if name not in system.skipped_workloads) if workloads is None else workloads
         options = RunOptions(
-            system, folder, nodes, seconds, chosen, nemeses, seed, rate, server_options, given_schedule, namespaces
+            system,
+            folder,
+            nodes,
+            seconds,
+            chosen,
+            nemeses,
+            seed,
+            rate,
+            server_options,
+            given_schedule,
+            namespaces,
+            initial_state or 0,
         )
         found = _rounds(options, rounds, keep_data=keep_data)
     except (LiveError, OSError) as error:

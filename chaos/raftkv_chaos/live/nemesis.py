@@ -37,6 +37,7 @@ from raftkv_chaos.live.cluster import LiveCluster, LiveNode
 from raftkv_chaos.live.figures import FaultSpan
 from raftkv_chaos.live.membership import replace_member
 from raftkv_chaos.live.network import CLIENTS
+from raftkv_chaos.live.overload import NoisyClient, Overload, ThrottledDisk
 from raftkv_chaos.live.recorder import HistoryRecorder
 from raftkv_chaos.live.wire import LinkFaults
 from raftkv_chaos.schedule import Schedule
@@ -63,7 +64,9 @@ Action = Callable[[Any, float], Awaitable[None]]
 class LiveNemesis:
     """The faults of a run. `spans` has those that took place, `skipped` the others with the reason."""
 
-    def __init__(self, cluster: LiveCluster, recorder: HistoryRecorder, rng: Random, log: Callable[[str], None]) -> None:
+    def __init__(
+        self, cluster: LiveCluster, recorder: HistoryRecorder, rng: Random, log: Callable[[str], None], overload: Overload
+    ) -> None:
         self._cluster = cluster
         self._recorder = recorder
         self._rng = rng
@@ -84,6 +87,8 @@ class LiveNemesis:
             LostVolume: self._volume,
             MemberChange: self._member,
             RollingRestart: self._restart,
+            ThrottledDisk: overload.throttle,
+            NoisyClient: overload.noise,
         }
 
     def why_skipped(self, fault: Fault) -> str:
@@ -100,7 +105,7 @@ class LiveNemesis:
             return "too few nodes"
         if isinstance(fault, LostVolume) and not self._cluster.target.replaces_itself:
             return f"{self._cluster.target.name} does not replace members that have lost their data"
-        needs_preload = isinstance(fault, ClockFault | DiskFault) or (isinstance(fault, Crash) and fault.power)
+        needs_preload = isinstance(fault, ClockFault | DiskFault | ThrottledDisk) or (isinstance(fault, Crash) and fault.power)
         return self._cluster.no_preload_reason if needs_preload else ""
 
     async def run(self, schedule: Schedule) -> None:

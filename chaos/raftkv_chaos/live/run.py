@@ -1,7 +1,7 @@
 """One run, from an empty cluster to the verdicts.
 
-    start ─ read the empty store ─ load and faults ─ end all faults ─ last write ─ watches reach it ─ read all nodes' histories
-    ─ check
+    start ─ read the empty store ─ initial state ─ load and faults ─ end all faults ─ last write ─ watches reach it
+    ─ read all nodes' histories ─ check
 
 If the run is interrupted, the recorded part is checked and reported. All processes that it started are ended in any case.
 """
@@ -16,6 +16,7 @@ from random import Random
 from raftkv.client import Client
 from raftkv.clock import Clock
 from raftkv.pb import kv
+from raftkv_chaos.live.ballast import Ballast
 from raftkv_chaos.live.change_recorder import ChangeRecorder, Changes, read_history
 from raftkv_chaos.live.cluster import LiveCluster
 from raftkv_chaos.live.committed_log import FIRST, CommittedLog
@@ -23,6 +24,7 @@ from raftkv_chaos.live.compactions import locate_compactions
 from raftkv_chaos.live.errors import LiveError
 from raftkv_chaos.live.figures import RunStatistics, measure
 from raftkv_chaos.live.nemesis import LiveNemesis, last_write
+from raftkv_chaos.live.overload import NoisyClient, Overload, ThrottledDisk
 from raftkv_chaos.live.plan import NEMESES, draw
 from raftkv_chaos.live.recorder import STORE, HistoryRecorder
 from raftkv_chaos.live.target import Target
@@ -61,6 +63,8 @@ class RunOptions:
     """Replaces the seed's schedule."""
     namespaces: bool = False
     """Whether each node has a network namespace; otherwise proxies are used."""
+    initial_bytes: int = 0
+    """The size of the data that is written before the load begins."""
 
 
 @dataclass(slots=True)
@@ -103,7 +107,9 @@ class Run:
             options=options.server_options,
             namespaces=options.namespaces,
         )
-        self._nemesis = LiveNemesis(self.cluster, self._recorder, self._new_rng(), self._print_line)
+        self._ballast = Ballast(self.cluster.endpoints, self._new_rng())
+        self._overload = Overload(self.cluster, self._ballast, self._recorder.now, compacted=COMPACTION in options.workloads)
+        self._nemesis = LiveNemesis(self.cluster, self._recorder, self._new_rng(), self._print_line, self._overload)
         self._change_recorder = ChangeRecorder(self.cluster.endpoints, self._recorder.now)
         self._horizon = Horizon(lambda: self._change_recorder.revision)
         self._watches = Watches()
@@ -162,9 +168,14 @@ class Run:
         self._print_line(f"{self._options.nodes} nodes of {self._options.target.name} respond")
         await self._check_empty()
         tasks.create_task(self._change_recorder.follow())
+        if self._options.initial_bytes:
+            self._print_line(f"writing an initial state of {self._options.initial_bytes / 2**20:.0f} MiB")
+            await self._ballast.load(self._options.initial_bytes)
         tasks.create_task(self._measure_stalls())
         traffic, watches = self._start_workers(tasks)
         await self._inject_faults(traffic)
+        if any(isinstance(fault, NoisyClient | ThrottledDisk) for fault in self.outcome.schedule.faults):
+            self._verdicts["overload"] = self._overload.verdict(self._nemesis.spans, self.outcome.longest_stall_s)
         await self._settle(watches)
 
     async def _check_empty(self) -> None:
@@ -235,6 +246,8 @@ class Run:
                 Validity.UNKNOWN,
             )
         await self._read_histories()
+        if self._ballast.written_bytes:
+            self._verdicts["ballast"] = await self._ballast.verdict(last)
 
     async def _read_histories(self) -> None:
         """Reads the uncompacted history from each node."""

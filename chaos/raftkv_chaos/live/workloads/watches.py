@@ -9,13 +9,14 @@ from random import Random
 from typing import Any
 
 from raftkv.pb import kv, rpc
+from raftkv_chaos.live import ballast
 from raftkv_chaos.live.recording_client import row
 from raftkv_chaos.live.streams import watch_stream
 from raftkv_chaos.live.workloads.workload import WorkloadContext
 
 HISTORY = "watch"
 WORKERS = 5
-RANGES = (("\0", "\0"), ("r/", "r0"), ("a/", "a0"), ("lock", "locl"), ("lease/", "lease0"), ("r/0/0", ""))
+RANGES = ((ballast.END.decode(), "\0"), ("r/", "r0"), ("a/", "a0"), ("lock", "locl"), ("lease/", "lease0"), ("r/0/0", ""))
 FILTERS = {"noput": rpc.WatchCreateRequest.NOPUT, "nodelete": rpc.WatchCreateRequest.NODELETE}
 MAX_WATCHES_PER_STREAM = 3
 SILENCE_S = 0.4
