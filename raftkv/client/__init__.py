@@ -38,6 +38,7 @@ if TYPE_CHECKING:
     )
     from raftkv.client.blocking_watch import BlockingLease, BlockingTreeCache, BlockingWatch
     from raftkv.client.client import Client
+    from raftkv.client.elector import BlockingElector, Elector
     from raftkv.client.jobs.blocking import (
         BlockingJobConfig,
         BlockingParticipant,
@@ -67,6 +68,7 @@ if TYPE_CHECKING:
         Value,
         Version,
     )
+    from raftkv.client.transport.connection_status import ConnectionState, ConnectionStatus
     from raftkv.client.transport.credentials import TLSConfig
     from raftkv.client.transport.method import Method, Repeat
     from raftkv.client.transport.subscription import WatchBatch
@@ -106,6 +108,7 @@ else:
         ),
         "raftkv.client.blocking_watch": ("BlockingLease", "BlockingTreeCache", "BlockingWatch"),
         "raftkv.client.client": ("Client",),
+        "raftkv.client.elector": ("BlockingElector", "Elector"),
         "raftkv.client.jobs.blocking": (
             "BlockingJobConfig",
             "BlockingParticipant",
@@ -135,6 +138,7 @@ else:
             "Value",
             "Version",
         ),
+        "raftkv.client.transport.connection_status": ("ConnectionState", "ConnectionStatus"),
         "raftkv.client.transport.method": ("Method", "Repeat"),
         "raftkv.client.transport.subscription": ("WatchBatch",),
         "raftkv.client.transport.credentials": ("TLSConfig",),
@@ -181,6 +185,7 @@ __all__ = [
     "BlockingCounter",
     "BlockingDoubleBarrier",
     "BlockingElection",
+    "BlockingElector",
     "BlockingHeld",
     "BlockingJob",
     "BlockingJobConfig",
@@ -203,12 +208,15 @@ __all__ = [
     "BlockingWorker",
     "Campaign",
     "Client",
+    "ConnectionState",
+    "ConnectionStatus",
     "Counter",
     "CreateRevision",
     "Data",
     "Delete",
     "DoubleBarrier",
     "Election",
+    "Elector",
     "Event",
     "Get",
     "Held",

@@ -14,20 +14,21 @@ from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Protocol, Self, T
 from google.protobuf.message import DecodeError, Message
 
 import raftkv.client
-from raftkv.client import forked
+from raftkv.client import forked, threads
 from raftkv.client.blocking_methods import BlockingTwin, blocking, blocking_iterator, documented, wrapping
 from raftkv.client.client import MAX_MESSAGE_BYTES, Client
-from raftkv.client.loop_thread import close_on_loop, loop_thread, run_on_loop
+from raftkv.client.loop_thread import ThreadedCallback, close_on_loop, loop_thread, run_on_loop
 from raftkv.client.request import Data
 from raftkv.client.transport.channel import Metadata, UnaryCall, error_of
+from raftkv.client.transport.connection_status import ConnectionListener, ConnectionStatus
 from raftkv.client.transport.credentials import TLSConfig
-from raftkv.client.transport.dispatcher import REQUEST_ID_HEADER, CallDispatcher, FirstAttempt
+from raftkv.client.transport.dispatcher import MAX_REQUEST_BYTES, REQUEST_ID_HEADER, CallDispatcher, FirstAttempt
 from raftkv.client.transport.endpoint import ServerAddress
 from raftkv.client.transport.method import Method, Repeat, Response
 from raftkv.client.transport.retry import FailedAttempts
 from raftkv.clock import SystemClock
 from raftkv.errors import Code, ConnectionBrokenError, LostError, RaftKVError
-from raftkv.recipes.arguments import DEFAULT_TTL_S, seconds
+from raftkv.recipes.arguments import DEFAULT_TTL_S, check_function, seconds
 
 if TYPE_CHECKING:
     from opentelemetry.trace import Tracer
@@ -37,6 +38,7 @@ if TYPE_CHECKING:
         BlockingCounter,
         BlockingDoubleBarrier,
         BlockingElection,
+        BlockingElector,
         BlockingLeadership,
         BlockingLease,
         BlockingLiveConfig,
@@ -67,8 +69,6 @@ else:  # `wrapping` takes the name, and loads the class when it is first used
 Result = TypeVar("Result")
 
 CLOCK = SystemClock()
-MAX_REQUEST_BYTES = 16_000
-"""Such a request fits into one frame and into the server's flow-control windows. Larger ones use the event loop."""
 MAX_IDLE = 16
 """Connections that are kept for the next calls. Each thread needs one while it calls."""
 
@@ -95,7 +95,7 @@ class DirectClient(Client):
     ) -> Response:
         """As `Client.call`, on the calling thread."""
         dispatcher = self._client._shared_dispatcher()
-        if dispatcher is None or endpoint is not None:
+        if dispatcher is None or endpoint is not None or threads.patched():  # gevent's sockets belong to one thread
             return run_on_loop(self._client.call(method, request, metadata=metadata, endpoint=endpoint, timeout=timeout))
         loop_thread().check_allowed()
         seconds = self._timeout if timeout is None else timeout
@@ -274,6 +274,16 @@ class BlockingClient(BlockingTwin[Client]):
         """The endpoints in use, as `host:port`."""
         return self._inner.endpoints
 
+    @property
+    def connection(self) -> ConnectionStatus:
+        """Whether the cluster responds, and at which endpoint, as of the last call, renewal or event. Makes no call."""
+        return self._inner.connection
+
+    def on_connection_change(self, listener: ConnectionListener) -> Callable[[], None]:
+        """Calls `listener` with each new value of `connection`, on a thread of its own. Returns a function that stops this."""
+        check_function("listener", listener, may_be_coroutine_function=True, called_with=("status",))
+        return self._inner.on_connection_change(ThreadedCallback(listener))
+
     def elect(
         self,
         name: str | bytes,
@@ -303,8 +313,26 @@ class BlockingClient(BlockingTwin[Client]):
 
         return cast("BlockingLeaderOnly", decorate)
 
+    def elector(
+        self,
+        name: str | bytes,
+        *,
+        value: Data = b"",
+        ttl: float = DEFAULT_TTL_S,
+        disconnect_grace: float | None = None,
+        on_started_leading: Callable[["BlockingLeadership"], object] | None = None,
+        on_stopped_leading: Callable[[], object] | None = None,
+    ) -> "BlockingElector":
+        """A candidate that campaigns in the background; see `Client.elector`.
+
+        A thread cannot be cancelled, so an `on_started_leading` that runs for the whole term must return when `leadership.ended`
+        is set.
+        """
+        make = partial(self._inner.elector, name, value=value, ttl=ttl, disconnect_grace=disconnect_grace)
+        return raftkv.client.BlockingElector(make, on_started_leading, on_stopped_leading)
+
     def live_config(
-        self, prefix: Data, defaults: Mapping[str, object] | None = None, *, timeout: float = 2.0
+        self, prefix: Data, defaults: Mapping[str, object] | None = None, *, timeout: float = 2.0, keep_last_good: bool = False
     ) -> "BlockingLiveConfig":
         """The keys under a prefix as settings that follow the cluster, for `with`. It also starts while the cluster is
         unreachable.
@@ -313,8 +341,11 @@ class BlockingClient(BlockingTwin[Client]):
             prefix: The prefix of the keys. The rest of a key is the name of the setting.
             defaults: Values for names without a key, and before the first contact: strings, or anything that JSON can represent.
             timeout: Seconds for which opening it waits for the cluster.
+            keep_last_good: If a value has the wrong type, `get_int` and the like log a warning and return the last valid one.
         """
-        return raftkv.client.BlockingLiveConfig(self._inner.live_config(prefix, defaults, timeout=timeout))
+        return raftkv.client.BlockingLiveConfig(
+            self._inner.live_config(prefix, defaults, timeout=timeout, keep_last_good=keep_last_good)
+        )
 
     def rendezvous(self, job: Data) -> "BlockingRendezvous":
         """A training job: read its status, close it, or take part in it. Makes no call."""

@@ -17,7 +17,9 @@ from types import TracebackType
 from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar
 
 import raftkv.client
+from raftkv.client import forked
 from raftkv.client.loop_thread import close_on_loop, run_on_loop
+from raftkv.errors import InheritedError
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -141,15 +143,19 @@ def documented(call: Callable[P, R], method: Callable[..., object]) -> Callable[
 
 def blocking_iterator(source: AsyncIterator[T]) -> Iterator[T]:
     """Iterates over `source` and waits for each element. Closes it when the iteration ends, even before the last element."""
+    generation = forked.generation()
+    forked.keep_in_child(source)
     try:
-        while True:
+        while generation == forked.generation():
             try:
                 element = run_on_loop(_next(source))
             except StopAsyncIteration:
                 return
             yield element
+        raise InheritedError("the iterator")
     finally:
-        run_on_loop(_close(source))
+        if generation == forked.generation():
+            run_on_loop(_close(source))
 
 
 async def _next(source: AsyncIterator[T]) -> T:

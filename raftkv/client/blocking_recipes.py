@@ -15,10 +15,11 @@ from functools import partial, wraps
 from types import TracebackType
 from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar, overload
 
+from raftkv.client import forked, threads
 from raftkv.client.blocking_methods import BlockingTwin, Inner, blocking, closing, direct, on_loop, wrapping
 from raftkv.client.exit_handlers import HELD_LEASES
-from raftkv.client.loop_thread import ThreadedCallback, close_on_loop, report_errors, run_on_loop
-from raftkv.errors import LostError
+from raftkv.client.loop_thread import ThreadedCallback, Undo, close_on_loop, report_errors, run_on_loop
+from raftkv.errors import InheritedError, LostError
 from raftkv.recipes.acquisition import Acquirable, OpenBlocks
 from raftkv.recipes.arguments import check_function, optional_seconds
 from raftkv.recipes.barrier import Barrier, DoubleBarrier
@@ -43,9 +44,9 @@ Twin = TypeVar("Twin", bound="BlockingHeld")
 class BlockingRecipe(BlockingTwin[Inner]):
     """Base of the blocking recipes."""
 
-    def _run(self, work: Coroutine[Any, Any, Result]) -> Result:
+    def _run(self, work: Coroutine[Any, Any, Result], undo: Undo[Result] | None = None) -> Result:
         HELD_LEASES.handle_signals()  # before the wait: a client that waits for a lock already has a lease
-        return run_on_loop(work)
+        return run_on_loop(work, undo)
 
 
 class BlockingSignal(BlockingRecipe[Signal]):
@@ -55,7 +56,7 @@ class BlockingSignal(BlockingRecipe[Signal]):
 
     def wait(self, timeout: float | None = None) -> bool:
         """Returns True when the signal is set, or False after `timeout` seconds."""
-        is_set = threading.Event()
+        is_set = threads.Event()
         remove = self._add(is_set.set)
         try:
             return is_set.wait(timeout)
@@ -154,8 +155,9 @@ class BlockingAcquirable(BlockingRecipe[Acquirable[AnyHeld]], Generic[AnyHeld, T
             ConnectError, DeadlineExceededError: The cluster did not respond within the client's timeout.
             LostError: The lease ended during the wait.
             ClientClosedError: The client was closed during the wait.
+            WaitCancelledError: `cancel` was called.
         """
-        return self._twin(self._run(self._inner.acquire(blocking, timeout, owner=_thread())))
+        return self._twin(self._run(self._inner.acquire(blocking, timeout, owner=_thread()), Held.release))
 
     def release(self) -> bool:
         """Releases what this thread has acquired through this object, or else what another thread has, as `threading.Lock`
@@ -166,6 +168,7 @@ class BlockingAcquirable(BlockingRecipe[Acquirable[AnyHeld]], Generic[AnyHeld, T
         return self._run(self._inner.release(owner=_thread()))
 
     locked = blocking(Acquirable.locked)
+    cancel = direct(Acquirable.cancel)
 
     def __enter__(self) -> Twin:
         held = self.acquire()
@@ -193,6 +196,12 @@ class BlockingStream(BlockingRecipe[AsyncGenerator[Element, None]], Generic[Elem
         super().__init__(inner)
         self._pending: asyncio.Task[list[Element]] | None = None
         """The request for the next element. After a timeout the next call continues to wait for it."""
+        self._generation: int | None = None
+        """That of the process that has begun to iterate."""
+
+    @property
+    def _inherited(self) -> bool:
+        return self._generation not in {None, forked.generation()}
 
     def __iter__(self) -> Self:
         return self
@@ -216,6 +225,10 @@ class BlockingStream(BlockingRecipe[AsyncGenerator[Element, None]], Generic[Elem
             return pending.result()
 
         seconds = optional_seconds("timeout", timeout)
+        if self._inherited:
+            raise InheritedError("the iterator")
+        self._generation = forked.generation()
+        forked.keep_in_child(self)
         for element in self._run(wait()):
             return element
         raise StopIteration
@@ -229,7 +242,8 @@ class BlockingStream(BlockingRecipe[AsyncGenerator[Element, None]], Generic[Elem
                 await asyncio.wait([self._pending])
             await self._inner.aclose()
 
-        close_on_loop(close())
+        if not self._inherited:
+            close_on_loop(close())
 
     def __enter__(self) -> Self:
         return self
@@ -287,6 +301,7 @@ class BlockingBarrier(BlockingRecipe[Barrier]):
     hold = blocking(Barrier.hold)
     release = blocking(Barrier.release)
     wait = blocking(Barrier.wait)
+    cancel = direct(Barrier.cancel)
 
 
 class BlockingDoubleBarrier(BlockingRecipe[DoubleBarrier]):
@@ -296,8 +311,10 @@ class BlockingDoubleBarrier(BlockingRecipe[DoubleBarrier]):
         super().__init__(inner)
         self._blocks: OpenBlocks[Held] = OpenBlocks()
 
+    cancel = direct(DoubleBarrier.cancel)
+
     def __enter__(self) -> BlockingHeld:
-        held = self._run(self._inner.enter())
+        held = self._run(self._inner.enter(), Held.release)
         self._blocks.enter(threading.get_ident(), held)
         return BlockingHeld(held)
 
@@ -312,10 +329,11 @@ class BlockingQueue(BlockingRecipe[Queue]):
     qsize = blocking(Queue.qsize)
     size = blocking(Queue.size)
     get = blocking(Queue.get)
+    cancel = direct(Queue.cancel)
 
     def claim(self, timeout: float | None = None) -> BlockingJob:
         """As `take`, without a block: end the claim with `done`, `failed` or `release` of the result."""
-        return BlockingJob(self._run(self._inner.claim(timeout)))
+        return BlockingJob(self._run(self._inner.claim(timeout), Held.release))
 
     @contextmanager
     def take(self, timeout: float | None = None) -> Iterator[BlockingJob]:
@@ -383,6 +401,7 @@ class BlockingElection(BlockingRecipe[Election]):
         return BlockingAcquirable(campaign, BlockingLeadership)
 
     leader = blocking(Election.leader)
+    cancel = direct(Election.cancel)
 
     def observe(self) -> BlockingStream[Leader]:
         """Iterates over the leaders from the current one on, and over the values that they proclaim, in order."""

@@ -4,6 +4,7 @@ import threading
 from collections.abc import Callable, Iterator
 from typing import Self
 
+from raftkv.client import forked, threads
 from raftkv.client.blocking_methods import BlockingBlock, blocking, closing, direct, on_loop
 from raftkv.client.blocking_recipes import BlockingStream
 from raftkv.client.exit_handlers import HELD_LEASES
@@ -11,7 +12,7 @@ from raftkv.client.lease import HeldLease, Observer
 from raftkv.client.loop_thread import ThreadedCallback, close_on_loop
 from raftkv.client.transport.subscription import WatchBatch
 from raftkv.client.watch import Watch
-from raftkv.errors import ClientClosedError, LeaseLostError
+from raftkv.errors import LeaseLostError
 from raftkv.pb import kv
 from raftkv.recipes.lease_term import LeaseState
 from raftkv.recipes.tree_cache import KeysAndValues, Snapshot, TreeCache
@@ -40,8 +41,6 @@ class BlockingWatch(BlockingBlock[Watch]):
 
     def next(self, *, timeout: float | None = None) -> WatchBatch | None:
         """Returns the next batch, or None if the watch was closed. Raises TimeoutError if none arrives within `timeout` seconds."""
-        if self._inner.inherited:
-            raise ClientClosedError  # the watch belongs to the parent process
         return self._run(self._inner.next(timeout=timeout))
 
     def __iter__(self) -> Self:
@@ -59,18 +58,6 @@ class BlockingWatch(BlockingBlock[Watch]):
             yield from batch.events
 
 
-class ClockedThreadEvent(threading.Event):
-    """An event that also counts as set while `due` is true; see `raftkv.client.lease.ClockedEvent`."""
-
-    def __init__(self, due: Callable[[], bool]) -> None:
-        super().__init__()
-        self._due = due
-
-    def is_set(self) -> bool:
-        """Whether the event is set, or due by the clock."""
-        return super().is_set() or self._due()
-
-
 class BlockingLease(BlockingBlock[HeldLease]):
     """A lease that is granted at the start of its `with` block, renewed by the client's thread, and revoked at the end of the
     block.
@@ -85,11 +72,11 @@ class BlockingLease(BlockingBlock[HeldLease]):
 
     def __init__(self, lease: HeldLease) -> None:
         super().__init__(lease)
-        self.at_risk: threading.Event = ClockedThreadEvent(lease.at_risk.is_set)
+        self.at_risk: threading.Event = threads.Event(lease.at_risk.is_set)
         """Set while the lease has not been renewed for two thirds of its TTL."""
-        self.lost: threading.Event = ClockedThreadEvent(lease.lost.is_set)
+        self.lost: threading.Event = threads.Event(lease.lost.is_set)
         """Set when the lease is lost, which is final; not set when it is revoked by this client."""
-        self.ended: threading.Event = ClockedThreadEvent(lease.ended.is_set)
+        self.ended: threading.Event = threads.Event(lease.ended.is_set)
         """Set when the lease is lost or revoked."""
         lease.observe(self._on_state)
         HELD_LEASES.handle_signals()
@@ -165,29 +152,50 @@ class BlockingLease(BlockingBlock[HeldLease]):
 class BlockingTreeCache(BlockingBlock[TreeCache], KeysAndValues):
     """As `TreeCache`. A snapshot shows one revision; consecutive reads may show different ones."""
 
+    def __init__(self, inner: TreeCache) -> None:
+        super().__init__(inner)
+        self._generation = forked.generation()
+
     open = blocking(TreeCache.open)
     close = closing(TreeCache.close)
-    entry = direct(TreeCache.entry)
-    snapshot = on_loop(TreeCache.snapshot)
     wait_for = blocking(TreeCache.wait_for)
 
+    def entry(self, key: bytes | str) -> kv.KeyValue | None:
+        """A key-value pair with its revisions and lease; None: the key does not exist."""
+        return self._cache().entry(key)
+
+    def snapshot(self) -> Snapshot:
+        """An immutable copy of the current state."""
+
+        async def take(cache: TreeCache) -> Snapshot:
+            return cache.snapshot()
+
+        return self._run(take(self._cache()))
+
     def __getitem__(self, key: bytes | str) -> bytes:
-        return self._inner[key]
+        return self._cache()[key]
 
     def __contains__(self, key: object) -> bool:
-        return key in self._inner
+        return key in self._cache()
 
     def __iter__(self) -> Iterator[bytes]:
         return iter(self.snapshot().entries)
 
     def __len__(self) -> int:
-        return len(self._inner)
+        return len(self._cache())
 
     @property
     def revision(self) -> int:
         """The revision that the cache shows."""
-        return self._inner.revision
+        return self._cache().revision
 
     def changes(self) -> BlockingStream[Snapshot]:
         """Iterates over the current state and each later one. A slow reader gets only the newest."""
-        return BlockingStream(self._inner.changes())
+        return BlockingStream(self._cache().changes())
+
+    def _cache(self) -> TreeCache:
+        """The first read in a forked child waits for the current keys."""
+        if self._generation != forked.generation():
+            close_on_loop(self._inner._catch_up())
+            self._generation = forked.generation()
+        return self._inner

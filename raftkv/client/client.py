@@ -20,6 +20,7 @@ from raftkv.client.key_methods import KeyMethods, UpdateMethods
 from raftkv.client.lease import LeaseMethods
 from raftkv.client.recipe_methods import RecipeMethods, RendezvousMethods, TimeLimitedKV, WaitingKV
 from raftkv.client.transport.channel import Channel, Metadata
+from raftkv.client.transport.connection_status import ConnectionListener, ConnectionState, ConnectionStatus, ConnectionTracker
 from raftkv.client.transport.control_frames import ConnectionOptions
 from raftkv.client.transport.credentials import Credentials, TLSConfig
 from raftkv.client.transport.dispatcher import CallDispatcher
@@ -30,7 +31,7 @@ from raftkv.client.transport.retry import CLIENT_ID_BYTES
 from raftkv.client.watch import WatchMethods
 from raftkv.errors import ArgumentError, ClientClosedError, ConfigError, RaftKVError
 from raftkv.pb import rpc
-from raftkv.recipes.arguments import seconds, ttl, whole
+from raftkv.recipes.arguments import check_function, seconds, ttl, whole
 from raftkv.recipes.sessions import Sessions
 
 if TYPE_CHECKING:
@@ -123,6 +124,7 @@ class Client(
         )
         self._open_channel = open_channel or self._open_http2_channel
         self._dispatcher: CallDispatcher | None = None
+        self._listeners: dict[object, ConnectionListener] = {}
         self._sessions = Sessions(WaitingKV(self), self._get_dispatcher)
         self._sessions.limit_calls(TimeLimitedKV(self), self._timeout)
         self._closed = False
@@ -178,6 +180,7 @@ class Client(
             await self._sessions.close()
             await self._revoke(dispatcher, HELD_LEASES.of_client(self._revoke_at_exit))
             self._closed = True
+            dispatcher.connection.closed()
             await dispatcher.close()
         self._closed = True
 
@@ -185,6 +188,28 @@ class Client(
     def endpoints(self) -> tuple[str, ...]:
         """The endpoints in use, as `host:port`."""
         return tuple(str(endpoint) for endpoint in self._endpoints)
+
+    @property
+    def connection(self) -> ConnectionStatus:
+        """Whether the cluster responds, and at which endpoint, as of the last call, renewal or event. Makes no call."""
+        dispatcher = self._dispatcher
+        if dispatcher is None or dispatcher.inherited or dispatcher.ended:
+            return ConnectionStatus(ConnectionState.CLOSED if self._closed else ConnectionState.IDLE)
+        return dispatcher.connection.status
+
+    def on_connection_change(self, listener: ConnectionListener) -> Callable[[], None]:
+        """Calls `listener` with each new value of `connection`. Returns a function that stops this.
+
+        `listener` runs on the client's event loop and must not block; it may be a coroutine function.
+        """
+        check_function("listener", listener, may_be_coroutine_function=True, called_with=("status",))
+        key = object()
+        self._listeners[key] = listener
+
+        def end() -> None:
+            self._listeners.pop(key, None)
+
+        return end
 
     # --- the cluster
 
@@ -267,6 +292,7 @@ class Client(
         self._dispatcher = self._new_dispatcher(
             self._client_id if dispatcher is None else None, wait_for_ready=self._wait_for_ready
         )
+        self._dispatcher.connection = ConnectionTracker(self._listeners)
         self._dispatcher.end_with_loop(self._end_with_loop)
         return self._dispatcher
 

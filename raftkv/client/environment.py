@@ -11,15 +11,13 @@ import os
 import sys
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
+from raftkv.client.key_methods import KeyMethods
 from raftkv.client.transport.credentials import TLSConfig
 from raftkv.client.transport.endpoint import split_endpoints
 from raftkv.errors import DeadlineExceededError, PermissionDeniedError, RaftKVError
 from raftkv.setting_text import clean_text
-
-if TYPE_CHECKING:
-    from raftkv.client.client import Client
 
 DEFAULT_ENDPOINTS = "127.0.0.1:2379"
 
@@ -120,7 +118,7 @@ MESSAGE_INTERVAL_S = 30.0
 """Seconds between two messages about the same problem."""
 
 
-async def wait_until_reached(client: "Client", *, timeout: float) -> None:
+async def wait_until_reached(client: KeyMethods, *, timeout: float) -> None:
     """Waits until the cluster responds. Until then prints the reason to stderr from time to time.
 
     For services that may start before the cluster.

@@ -12,7 +12,6 @@ import asyncio
 import atexit
 import os
 import signal
-import socket
 import sys
 import threading
 from collections.abc import Callable, Coroutine, Sequence
@@ -20,6 +19,8 @@ from contextlib import suppress
 from types import FrameType
 from typing import Any
 
+from raftkv.client import threads
+from raftkv.client.event_loop import OwnLoop
 from raftkv.recipes.signal import PROCESS_ENDS
 
 REVOKE_TIMEOUT_S = 2.0
@@ -64,7 +65,7 @@ class _LeasesToRevoke:
         clients = {client for client, _ in list(self._held)}
         if clients:
             PROCESS_ENDS.set()
-            with asyncio.Runner(loop_factory=_LoopWithoutThreads) as runner:
+            with asyncio.Runner(loop_factory=OwnLoop) as runner:
                 runner.run(self._revoke(clients))
 
     async def _revoke(self, clients: set[Revoke]) -> None:
@@ -98,9 +99,7 @@ class _LeasesToRevoke:
         """Revokes the leases, then ends the process as the signal would have. A second signal ends it at once."""
         signal.signal(number, signal.SIG_DFL)
         # In a thread, because the main thread may have a running event loop.
-        revoking = threading.Thread(target=self.revoke_all, daemon=True)
-        revoking.start()
-        revoking.join(REVOKE_TIMEOUT_S + 1)
+        threads.start(self.revoke_all, "raftkv-exit").wait(REVOKE_TIMEOUT_S + 1)
         signal.raise_signal(number)
 
     def reset_in_child(self) -> None:
@@ -114,13 +113,6 @@ class _LeasesToRevoke:
             for number in EXIT_SIGNALS:
                 if signal.getsignal(number) == self._end_by:
                     signal.signal(number, signal.SIG_DFL)
-
-
-class _LoopWithoutThreads(asyncio.SelectorEventLoop):
-    """Resolves names without a thread, because no thread can be started while the interpreter exits."""
-
-    async def getaddrinfo(self, host: Any, port: Any, **options: Any) -> Any:
-        return socket.getaddrinfo(host, port, **options)
 
 
 HELD_LEASES = _LeasesToRevoke()

@@ -13,11 +13,13 @@ imports on first use: it holds `IMPORT_LOCK`, which a fork waits for.
 
 import concurrent.futures.thread  # noqa: F401   # see IMPORT_LOCK
 import os
+from _thread import RLock
 from contextlib import suppress
 from importlib import import_module
-from threading import RLock, Thread, current_thread
 from typing import TYPE_CHECKING, Any, Protocol
 from weakref import WeakSet
+
+from raftkv.client import threads
 
 if TYPE_CHECKING:  # this module is part of every import of the package, which must be fast
     from asyncio import AbstractEventLoop
@@ -89,13 +91,11 @@ def load(module: str) -> Any:
     The import has a thread of its own: a signal handler or destructor that interrupts the caller and needs the same module waits
     for the rest of the import. In the caller's thread it would find the module half initialized.
     """
-    if current_thread().name == IMPORTER:  # a module that imports another one
+    if threads.own_name() == IMPORTER:  # a module that imports another one
         return import_module(module)
     if module not in _loaded:
         try:
-            importing = Thread(target=_import, args=(module,), name=IMPORTER, daemon=True)
-            importing.start()
-            importing.join()
+            threads.start(lambda: _import(module), IMPORTER).wait()
         except RuntimeError:  # the interpreter exits
             _import(module)
     return _loaded.get(module) or import_module(module)  # which raises the error of the import

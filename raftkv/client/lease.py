@@ -8,7 +8,7 @@ from functools import partial
 from itertools import count
 from math import isinf
 from types import TracebackType
-from typing import NamedTuple, Self
+from typing import Literal, NamedTuple, Self
 
 from raftkv.client.client_part import ClientPart
 from raftkv.client.exit_handlers import HELD_LEASES
@@ -40,9 +40,11 @@ from raftkv.recipes.arguments import LeaseId, optional_grace, whole, whole_ttl
 from raftkv.recipes.arguments import lease_id as id_of
 from raftkv.recipes.lease_keeper import LeaseKeeper
 from raftkv.recipes.lease_term import LeaseState
-from raftkv.recipes.signal import call_back
+from raftkv.recipes.session import INHERITED
+from raftkv.recipes.signal import call_back, client_logger
 
 Observer = Callable[[LeaseState], object]
+_LOG = client_logger("lease")
 
 
 class ClockedEvent(asyncio.Event):
@@ -55,6 +57,10 @@ class ClockedEvent(asyncio.Event):
     def is_set(self) -> bool:
         """Whether the event is set, or due by the clock."""
         return super().is_set() or self._due()
+
+    async def wait(self) -> Literal[True]:
+        """Returns when the event is set, or at once if it is due."""
+        return True if self._due() else await super().wait()
 
 
 class LeaseCalls(NamedTuple):
@@ -104,8 +110,7 @@ class HeldLease:
         """Set when the lease is lost, which is final; not set when this client revokes it."""
         self.ended = ClockedEvent(lambda: self.state in {LeaseState.LOST, LeaseState.REVOKED})
         """Set when the lease is lost or revoked."""
-        self.loss: LeaseLostError | None = None
-        """The reason of the loss, once the lease is lost."""
+        self._loss: LeaseLostError | None = None
         self._calls = calls
         self._make_dispatcher = session
         self._adopt = adopt
@@ -198,6 +203,17 @@ class HeldLease:
         """The seconds for which the lease lives at least, even if no further renewal succeeds; 0 if it is not alive."""
         return self._keeper.remaining if self.alive else 0.0
 
+    @property
+    def loss(self) -> LeaseLostError | None:
+        """The reason of the loss, once the lease is lost."""
+        if self._loss is None and self.state is LeaseState.LOST:
+            return LeaseLostError(self.id, INHERITED if self.inherited else self._not_renewed())
+        return self._loss
+
+    def _not_renewed(self) -> str:
+        failure = self._keeper.failure or self._renewer.last_failure
+        return f"not renewed within {self.ttl} s" + (f": {failure}" if failure is not None else "")
+
     def check(self) -> None:
         """Raises LeaseLostError unless the lease is alive."""
         if not self.alive:
@@ -226,8 +242,7 @@ class HeldLease:
 
     def on_lease_state(self, state: LeaseState) -> None:
         if state is LeaseState.LOST:
-            failure = self._keeper.failure or self._renewer.last_failure
-            self._lose(f"not renewed within {self.ttl} s" + (f": {failure}" if failure is not None else ""))
+            self._lose(self._not_renewed())
             return
         self.ttl = self._keeper.term.ttl
         self._become(state)
@@ -260,6 +275,7 @@ class HeldLease:
             return
         self._state = state
         if state is LeaseState.AT_RISK:
+            _LOG.warning("lease %x: at risk: lost in %.1f s unless it is renewed", self.id, self.remaining)
             self.at_risk.set()
         else:
             self.at_risk.clear()
@@ -269,7 +285,8 @@ class HeldLease:
     def _lose(self, reason: str) -> None:
         if self._state in {LeaseState.LOST, LeaseState.REVOKED}:
             return
-        self.loss = LeaseLostError(self.id, reason)
+        self._loss = LeaseLostError(self.id, reason)
+        _LOG.warning("lease %x: lost: %s", self.id, reason)
         self._calls.forget(self.id)
         self._end(LeaseState.LOST)
 
@@ -415,8 +432,8 @@ class _Renewal:
                 await stream.send(self._body)
                 stream.end()
                 message = await stream.receive()
-        except ConnectionBrokenError:
-            self._dispatcher.switch_from(endpoint)
+        except ConnectionBrokenError as error:
+            self._dispatcher.switch_from(endpoint, error)
             raise
         except TimeoutError:
             self._dispatcher.switch_from(endpoint)
@@ -425,7 +442,7 @@ class _Renewal:
             stream.cancel()
         if message is not None:
             return rpc.LeaseKeepAliveResponse.FromString(message)
-        self._dispatcher.switch_from(endpoint)
         result = stream.result
         assert result is not None
+        self._dispatcher.switch_from(endpoint, error_of(result))
         raise error_of(result)

@@ -4,28 +4,43 @@
       `--not read in time--> disconnected
 
 While disconnected, the last known values apply; before the first contact, the defaults.
+
+A forked child follows the cluster from its first read on. With callbacks, a blocking configuration also starts by itself.
 """
 
 import asyncio
 import json
 import logging
+import os
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import aclosing, suppress
 from types import TracebackType
-from typing import Any, Self, TypeVar
+from typing import Any, Self
+from weakref import WeakValueDictionary
 
+from raftkv.client import forked, threads
 from raftkv.client.blocking_methods import BlockingBlock, blocking, closing
-from raftkv.client.loop_thread import ThreadedCallback
+from raftkv.client.loop_thread import ThreadedCallback, close_on_loop
 from raftkv.client.transport.dispatcher import CallDispatcher
-from raftkv.errors import ClientClosedError, ConfigError, RaftKVError
-from raftkv.recipes.signal import call_back
+from raftkv.errors import ClientClosedError, ConfigError, InheritedError, RaftKVError
+from raftkv.recipes.arguments import check_function
+from raftkv.recipes.signal import call_back, loop_of_child
 from raftkv.recipes.tree_cache import Snapshot, TreeCache
 
 RETRY_INTERVAL_S = 1.0
 """Pause before reading is tried again after an error."""
 TRUTHS = {"true": True, "yes": True, "on": True, "1": True, "false": False, "no": False, "off": False, "0": False}
-Parsed = TypeVar("Parsed")
+WHOLE, NUMBER, TRUTH, JSON = "a whole number", "a number", "true or false", "JSON"
+PARSERS: dict[str, Callable[[str], Any]] = {
+    WHOLE: int,
+    NUMBER: float,
+    TRUTH: lambda text: TRUTHS[text.strip().lower()],
+    JSON: json.loads,
+}
+INVALID = (ValueError, KeyError, RecursionError)
+FOLLOW_AFTER_FORK_S = 1.0
+"""Right after a fork, a child may close its descriptors, apply gevent's patches, or execute another program."""
 Changed = Callable[[frozenset[str]], object]
 _LOG = logging.getLogger(__name__)
 
@@ -53,26 +68,29 @@ class Settings(Mapping[str, str], ABC):
 
     def get_int(self, name: str) -> int:
         """`8` for "8"."""
-        return self._parsed(name, int, "a whole number")
+        return int(self._parsed(name, WHOLE))
 
     def get_float(self, name: str) -> float:
         """`0.5` for "0.5"."""
-        return self._parsed(name, float, "a number")
+        return float(self._parsed(name, NUMBER))
 
     def get_bool(self, name: str) -> bool:
         """True for "true", "yes", "on" and "1"; False for "false", "no", "off" and "0"."""
-        return self._parsed(name, lambda text: TRUTHS[text.strip().lower()], "true or false")
+        return bool(self._parsed(name, TRUTH))
 
     def get_json(self, name: str) -> Any:
         """`[1, 2]` for "[1, 2]"."""
-        return self._parsed(name, json.loads, "JSON")
+        return self._parsed(name, JSON)
 
-    def _parsed(self, name: str, parse: Callable[[str], Parsed], kind: str) -> Parsed:
+    def _parsed(self, name: str, kind: str) -> Any:
         text = self[name]
-        try:
-            return parse(text)
-        except (ValueError, KeyError):
-            raise ConfigError(f"setting {name!r} must be {kind}, not {text!r}") from None
+        with suppress(*INVALID):
+            return PARSERS[kind](text)
+        return PARSERS[kind](self._instead_of(name, kind, text))
+
+    @abstractmethod
+    def _instead_of(self, name: str, kind: str, text: str) -> str:
+        """The text to use instead of an invalid one. Raises ConfigError."""
 
 
 class LiveConfig(Settings):
@@ -89,6 +107,8 @@ class LiveConfig(Settings):
         dispatcher: Callable[[], CallDispatcher],
         defaults: Mapping[str, object],
         timeout_s: float,
+        *,
+        keep_last_good: bool = False,
     ) -> None:
         """Called by `Client.live_config`."""
         self._make_cache = make_cache
@@ -101,15 +121,26 @@ class LiveConfig(Settings):
         self._callbacks: dict[object, Changed] = {}
         self._has_read = asyncio.Event()
         self._following: asyncio.Task[None] | None = None
+        self._closed = False
+        self._keep_last_good = keep_last_good
+        self._last_good: dict[str, dict[str, str]] = {}
+        """By name and kind, because the type of a setting is known only when it is read."""
+        self._warned: set[str] = set()
+        self._remember(frozenset(self._defaults))
 
     def __repr__(self) -> str:
         """Includes the number of settings, and whether they follow the cluster now."""
-        state = "connected" if self.connected else "disconnected"
-        return f"<{type(self).__name__} {self._prefix.decode(errors='replace')!r} settings={len(self)} {state}>"
+        state = "connected" if self._is_connected() else "disconnected"
+        return f"<{type(self).__name__} {self._prefix.decode(errors='replace')!r} settings={len(self._current)} {state}>"
 
     @property
     def connected(self) -> bool:
         """Whether the settings are those of the cluster and follow it now."""
+        with suppress(InheritedError):
+            self._follow_in_child()
+        return self._is_connected()
+
+    def _is_connected(self) -> bool:
         if self._dispatcher is None or self._dispatcher.inherited or self._following is None or self._following.done():
             return False
         return self._has_read.is_set() and self._dispatcher.watches.last_failure is None
@@ -119,6 +150,8 @@ class LiveConfig(Settings):
 
         `callback` runs on the client's event loop and must not block; it may be a coroutine function.
         """
+        check_function("callback", callback, may_be_coroutine_function=True)
+        self._follow_in_child()
         key = object()
         self._callbacks[key] = callback
 
@@ -133,12 +166,32 @@ class LiveConfig(Settings):
             raise RuntimeError("a live configuration can be opened only once")
         self._dispatcher = self._make_dispatcher()
         self._following = asyncio.get_running_loop().create_task(self._follow())
-        with suppress(TimeoutError):
-            async with asyncio.timeout(self._timeout_s):
-                await self._has_read.wait()
+        await self._catch_up()
+
+    async def _catch_up(self) -> None:
+        """Waits until this process has read the settings, at most for the timeout."""
+        self._follow_in_child()
+        if self._following is not None and not self._closed:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(self._timeout_s):
+                    await self._has_read.wait()
+
+    def _follow_in_child(self) -> None:
+        """Starts to follow the cluster in a forked child. Raises InheritedError if that has no running event loop."""
+        if self._dispatcher is None or not self._dispatcher.inherited or self._closed:
+            return
+        loop = loop_of_child("the live configuration", self._following)
+        try:
+            self._dispatcher = self._make_dispatcher()
+        except ClientClosedError:
+            self._closed = True
+        else:
+            self._has_read = asyncio.Event()
+            self._following = loop.create_task(self._follow())
 
     async def close(self) -> None:
-        """Stops following the cluster; the values stay. Does nothing in a forked child, because the parent's event loop follows."""
+        """Stops following the cluster in this process; the values stay."""
+        self._closed = True
         if self._following is not None and self._following.get_loop() is asyncio.get_running_loop():
             self._following.cancel()
             await asyncio.wait([self._following])
@@ -153,7 +206,30 @@ class LiveConfig(Settings):
         await self.close()
 
     def _texts(self) -> Mapping[str, str]:
+        self._follow_in_child()
         return self._current
+
+    def _instead_of(self, name: str, kind: str, text: str) -> str:
+        problem = f"setting {name!r} must be {kind}, not {text!r}"
+        good = self._last_good.get(name, {}).get(kind)
+        if good is None:
+            raise ConfigError(problem)
+        if name not in self._warned:
+            self._warned.add(name)
+            _LOG.warning("%s; keeping %r", problem, good)
+        return good
+
+    def _remember(self, changed: frozenset[str]) -> None:
+        """Records for which types the new values are valid."""
+        self._warned -= changed
+        for name in changed if self._keep_last_good else ():
+            if (text := self._current.get(name)) is None:
+                self._last_good.pop(name, None)
+                continue
+            for kind, parse in PARSERS.items():
+                with suppress(*INVALID):
+                    parse(text)
+                    self._last_good.setdefault(name, {})[kind] = text
 
     async def _follow(self) -> None:
         failure = ""
@@ -180,6 +256,7 @@ class LiveConfig(Settings):
         self._has_read.set()
         changed = frozenset(name for name, _ in before.items() ^ self._current.items())
         if changed:
+            self._remember(changed)
             for callback in list(self._callbacks.values()):
                 call_back(callback, changed)
 
@@ -187,17 +264,52 @@ class LiveConfig(Settings):
 class BlockingLiveConfig(BlockingBlock[LiveConfig], Settings):
     """As `LiveConfig`, for `with`. The client's thread follows the cluster."""
 
+    def __init__(self, inner: LiveConfig) -> None:
+        super().__init__(inner)
+        self._generation = forked.generation()
+
     open = blocking(LiveConfig.open)
     close = closing(LiveConfig.close)
 
     @property
     def connected(self) -> bool:
         """Whether the settings are those of the cluster and follow it now."""
-        return self._inner.connected
+        return self._config().connected
 
     def on_change(self, callback: Changed) -> Callable[[], None]:
         """As `LiveConfig.on_change`, but calls `callback` on a thread of its own: it may block and call the client."""
-        return self._inner.on_change(ThreadedCallback(callback))
+        check_function("callback", callback, may_be_coroutine_function=True)
+        _WITH_CALLBACKS[id(self._inner)] = self._inner
+        return self._config().on_change(ThreadedCallback(callback))
 
     def _texts(self) -> Mapping[str, str]:
-        return self._inner._texts()
+        return self._config()._current
+
+    def _instead_of(self, name: str, kind: str, text: str) -> str:
+        return self._inner._instead_of(name, kind, text)
+
+    def _config(self) -> LiveConfig:
+        """The first read in a forked child waits for the current settings, as `open` does."""
+        if self._generation != forked.generation():
+            close_on_loop(self._inner._catch_up())
+            self._generation = forked.generation()
+        return self._inner
+
+
+_WITH_CALLBACKS: WeakValueDictionary[int, LiveConfig] = WeakValueDictionary()
+
+
+def _follow_after_fork() -> None:
+    """A child that relies on callbacks may never read."""
+    configs = [config for config in _WITH_CALLBACKS.values() if config._callbacks and not config._closed]
+
+    def follow() -> None:
+        threads.Event().wait(FOLLOW_AFTER_FORK_S)
+        for config in configs:
+            close_on_loop(config._catch_up())
+
+    if configs:
+        threads.start(follow, "raftkv-after-fork")
+
+
+os.register_at_fork(after_in_child=_follow_after_fork)

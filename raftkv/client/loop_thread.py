@@ -12,32 +12,36 @@ import logging
 import os
 import sys
 import threading
+from _thread import RLock
 from collections import deque
 from collections.abc import Callable, Coroutine
 from concurrent.futures import CancelledError
 from contextlib import suppress
 from typing import Any, Generic, ParamSpec, TypeVar
 
-from raftkv.client import forked
+from raftkv.client import forked, threads
+from raftkv.client.event_loop import OwnLoop
 from raftkv.client.exit_handlers import HELD_LEASES
 from raftkv.errors import ClientClosedError, RaftKVError
 
 Result = TypeVar("Result")
+Undo = Callable[[Result], Coroutine[Any, Any, object]]
+THREAD_NAME = "raftkv-client"
 
 
 class LoopThread:
     """An event loop in a daemon thread, until `stop`."""
 
     def __init__(self) -> None:
-        self._loop = asyncio.SelectorEventLoop()
+        self._loop = OwnLoop()
         self._started: set[asyncio.Task[object]] = set()
-        self._thread = threading.Thread(target=self._loop.run_forever, name="raftkv-client", daemon=True)
-        self._thread.start()
+        self._ended = threads.start(self._loop.run_forever, THREAD_NAME)
 
-    def run(self, coroutine: Coroutine[Any, Any, Result]) -> Result:
+    def run(self, coroutine: Coroutine[Any, Any, Result], undo: Undo[Result] | None = None) -> Result:
         """Runs the coroutine on the event loop and returns its result. If the wait is interrupted, the coroutine is cancelled.
 
         Any other thread may call this, also from a coroutine of another event loop, which it blocks.
+        `undo` gets a result that the caller does not get, because it was interrupted at the last moment.
 
         Raises:
             RaftKVError: The caller is this thread itself.
@@ -47,11 +51,27 @@ class LoopThread:
         except RaftKVError:
             coroutine.close()
             raise
-        future = asyncio.run_coroutine_threadsafe(coroutine, self._loop)
+        done = threads.Event()
+        tasks: list[asyncio.Task[Result]] = []
+
+        def start() -> None:
+            tasks.append(self._loop.create_task(coroutine))
+            tasks[0].add_done_callback(lambda _: done.set())
+
+        def abandon() -> None:
+            for task in tasks:
+                if not task.cancel() and not task.cancelled() and task.exception() is None and undo is not None:
+                    self.run_or_start(undo(task.result()))
+
         try:
-            return future.result()
+            self._loop.call_soon_threadsafe(start)
+            done.wait()
+            if tasks[0].cancelled():
+                raise CancelledError  # noqa: TRY301   # asyncio's own error would cancel a task of the caller
+            return tasks[0].result()
         except BaseException:
-            future.cancel()  # has no effect after the end
+            with suppress(RuntimeError):  # the loop is closed
+                self._loop.call_soon_threadsafe(abandon)
             _end_daemon_thread()
             raise
         finally:
@@ -60,7 +80,7 @@ class LoopThread:
 
     def check_allowed(self) -> None:
         """Raises RaftKVError if the caller is this thread itself."""
-        if threading.current_thread() is self._thread:
+        if threads.own_name() == THREAD_NAME:
             raise RaftKVError(
                 "a blocking call is not allowed on the client's own thread, where it would wait for itself: "
                 "call it from another thread"
@@ -68,7 +88,7 @@ class LoopThread:
 
     def run_or_start(self, coroutine: Coroutine[Any, Any, object]) -> None:
         """As `run`, but on this thread itself it only starts the coroutine."""
-        if threading.current_thread() is not self._thread:
+        if threads.own_name() != THREAD_NAME:
             self.run(coroutine)
             return
         task = self._loop.create_task(coroutine)
@@ -80,7 +100,7 @@ class LoopThread:
         with suppress(CancelledError):
             self.run(_end_everything())
         self._loop.call_soon_threadsafe(self._loop.stop)
-        self._thread.join()
+        self._ended.wait()
         self._loop.close()
 
 
@@ -89,7 +109,7 @@ class _LoopThreadHolder:
 
     def __init__(self) -> None:
         # reentrant: a signal handler or destructor may interrupt the start of the thread, and use the client
-        self._lock = threading.RLock()
+        self._lock = RLock()
         self._running: LoopThread | None = None
         self._inherited: list[LoopThread] = []
         self.process_ends = False
@@ -113,7 +133,7 @@ class _LoopThreadHolder:
 
     def reset_in_child(self) -> None:
         """In a forked child: keeps the parent's event loop unchanged, so that it is not finalized (`forked`)."""
-        self._lock = threading.RLock()
+        self._lock = RLock()
         self.process_ends = False
         if self._running is not None:
             self._inherited.append(self._running)
@@ -145,6 +165,11 @@ os.register_at_fork(after_in_child=_HOLDER.reset_in_child)
 atexit.register(_HOLDER.stop)
 
 
+def process_ends() -> bool:
+    """Whether the interpreter exits."""
+    return _HOLDER.process_ends
+
+
 def _outlives_program() -> bool:
     """Whether the process ends and the caller is a daemon thread: beside the main thread, only those are left then."""
     return _HOLDER.process_ends and threading.current_thread() is not threading.main_thread()
@@ -161,14 +186,14 @@ def loop_thread() -> LoopThread:
     return _HOLDER.get()
 
 
-def run_on_loop(work: Coroutine[Any, Any, Result]) -> Result:
+def run_on_loop(work: Coroutine[Any, Any, Result], undo: Undo[Result] | None = None) -> Result:
     """Runs the coroutine on the LoopThread of this process and returns its result."""
     try:
         thread = loop_thread()
     except BaseException:
         work.close()
         raise
-    return thread.run(work)
+    return thread.run(work, undo)
 
 
 def close_on_loop(work: Coroutine[Any, Any, object]) -> None:
@@ -202,18 +227,25 @@ class ThreadedCallback(Generic[P]):
 
     def __init__(self, callback: Callable[P, object]) -> None:
         self._callback = callback
-        self._lock = threading.Lock()
+        self._start = threads.starter("raftkv-callback")
+        self._reset()
+
+    def _reset(self) -> None:
+        self._generation = forked.generation()
+        self._lock = RLock()
         self._due: deque[Callable[[], object]] = deque()
         self._running = False
 
     def __call__(self, *arguments: P.args, **options: P.kwargs) -> None:
         """Schedules a call and returns at once."""
+        if self._generation != forked.generation():  # the running thread was the parent's
+            self._reset()
         with self._lock:
             self._due.append(lambda: self._callback(*arguments, **options))
             if self._running:
                 return
             self._running = True
-        threading.Thread(target=self._run, name="raftkv-callback", daemon=True).start()
+        self._start(self._run)
 
     def _run(self) -> None:
         while True:

@@ -14,7 +14,7 @@ import raftkv.client
 from raftkv.client.client_part import ClientPart
 from raftkv.client.exit_handlers import HELD_LEASES
 from raftkv.client.forked import load
-from raftkv.client.lease import HeldLease
+from raftkv.client.lease import HeldLease, LeaseMethods
 from raftkv.client.request import Data, is_read
 from raftkv.client.transport.lease_keepalive import LeaseRenewer
 from raftkv.client.transport.method import LEASE_GRANT, RANGE, READ_TXN, TXN
@@ -31,6 +31,7 @@ if TYPE_CHECKING:
         Counter,
         DoubleBarrier,
         Election,
+        Elector,
         Leadership,
         Lock,
         Party,
@@ -43,7 +44,6 @@ if TYPE_CHECKING:
         TreeCache,
         Worker,
     )
-    from raftkv.client.client import Client
     from raftkv.pb.rendezvous import JobSteps, Standing
 
 P = ParamSpec("P")
@@ -230,6 +230,30 @@ class RecipeMethods(ClientPart):
 
         return cast("LeaderOnly", decorate)
 
+    def elector(
+        self,
+        name: str | bytes,
+        *,
+        value: Data = b"",
+        ttl: float = DEFAULT_TTL_S,
+        disconnect_grace: float | None = None,
+        on_started_leading: Callable[["Leadership"], object] | None = None,
+        on_stopped_leading: Callable[[], object] | None = None,
+    ) -> "Elector":
+        """A candidate that campaigns in the background from `start` to `stop`, again after each loss. Poll its `is_leader`.
+
+        Args:
+            name: The name of the election.
+            value: What the other clients see of the leader.
+            ttl: As for `election`.
+            disconnect_grace: As for `election`. A leader that could not reconnect for this time stops leading.
+            on_started_leading: Called with the leadership. A coroutine may run for the whole term, and is cancelled at its end.
+                If it raises an error, that is logged and the next candidate leads.
+            on_stopped_leading: Called at the end of each term, after `on_started_leading` has ended and before resigning.
+        """
+        election = self.election(name, ttl=ttl, disconnect_grace=disconnect_grace)
+        return raftkv.client.Elector(election, self._get_dispatcher, value, on_started_leading, on_stopped_leading)
+
     async def verify(self, token: "Token") -> bool:
         """Whether the holder of a fencing token still holds the lock, according to the cluster."""
         return await token.verify(self._sessions.calls)
@@ -282,7 +306,7 @@ class WaitingKV:
     The recipes apply the caller's own timeout, and closing the client ends all calls.
     """
 
-    def __init__(self, client: "Client") -> None:
+    def __init__(self, client: LeaseMethods) -> None:
         self._client = client
         self._revoke_at_exit = client._revoke_at_exit
         self._renewers: dict[int, LeaseRenewer] = {}

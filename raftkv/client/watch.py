@@ -14,9 +14,9 @@ from raftkv.client.request import Data, describe_range, range_request, watch_req
 from raftkv.client.transport.dispatcher import CallDispatcher
 from raftkv.client.transport.method import RANGE
 from raftkv.client.transport.subscription import Subscription, WatchBatch
-from raftkv.errors import ClientClosedError, ConnectError, DeadlineExceededError
+from raftkv.errors import ConnectError, DeadlineExceededError
 from raftkv.pb import kv, rpc
-from raftkv.recipes.arguments import optional_seconds, seconds
+from raftkv.recipes.arguments import flag, optional_seconds, seconds
 from raftkv.recipes.requests import ALL_KEYS
 from raftkv.recipes.waiters import within
 
@@ -146,8 +146,7 @@ class Watch:
     def _opened(self) -> Subscription:
         if self._subscription is None or self._dispatcher is None:
             raise RuntimeError("the watch is not open: use it in a `with` block (`async with` for asyncio)")
-        if self._dispatcher.inherited:
-            raise ClientClosedError  # it belongs to the parent process
+        self._dispatcher.check_process("the watch")
         return self._subscription
 
 
@@ -202,7 +201,9 @@ class WatchMethods(ClientPart):
         )
         return Watch(self._get_dispatcher, create, timeout=self._timeout if timeout is None else seconds("timeout", timeout))
 
-    def live_config(self, prefix: Data, defaults: Mapping[str, object] | None = None, *, timeout: float = 2.0) -> "LiveConfig":
+    def live_config(
+        self, prefix: Data, defaults: Mapping[str, object] | None = None, *, timeout: float = 2.0, keep_last_good: bool = False
+    ) -> "LiveConfig":
         """The keys under a prefix as settings that follow the cluster, for `async with`. It also starts while the cluster is
         unreachable.
 
@@ -210,7 +211,12 @@ class WatchMethods(ClientPart):
             prefix: The prefix of the keys. The rest of a key is the name of the setting.
             defaults: Values for names without a key, and before the first contact: strings, or anything that JSON can represent.
             timeout: Seconds for which opening it waits for the cluster.
+            keep_last_good: If a value has the wrong type, `get_int` and the like log a warning and return the last valid one.
         """
         return raftkv.client.LiveConfig(
-            partial(self.tree_cache, prefix), self._get_dispatcher, defaults or {}, seconds("timeout", timeout)
+            partial(self.tree_cache, prefix),
+            self._get_dispatcher,
+            defaults or {},
+            seconds("timeout", timeout),
+            keep_last_good=flag("keep_last_good", keep_last_good),
         )

@@ -11,6 +11,7 @@ from typing import Any, Generic, TypeVar
 
 from raftkv.errors import LostError, NotAcquiredError, SessionExpiredError
 from raftkv.recipes import arguments
+from raftkv.recipes.cancellation import Cancellable
 from raftkv.recipes.held import Held, describe
 from raftkv.recipes.session import LeaseOptions, Session, retry_until_known
 from raftkv.recipes.sessions import Sessions
@@ -110,7 +111,7 @@ class OpenBlocks(Generic[Entry]):
         return left[1]
 
 
-class Acquirable(ABC, Generic[AnyHeld]):
+class Acquirable(Cancellable, ABC, Generic[AnyHeld]):
     """Something that can be acquired and held. It can be acquired again, and by several tasks.
 
     `waiting_for` may be set to a function, which is called with the key (bytes) of the client that this one waits for, and again
@@ -128,6 +129,7 @@ class Acquirable(ABC, Generic[AnyHeld]):
         delay: float = 0.0,
         disconnect_grace: float | None = None,
     ) -> None:
+        super().__init__()
         self.name = arguments.text(name)
         self._sessions = sessions
         self._lease_options = LeaseOptions(
@@ -176,6 +178,7 @@ class Acquirable(ABC, Generic[AnyHeld]):
             ConnectError, DeadlineExceededError: The cluster did not respond within the client's timeout.
             LostError: The lease ended during the wait.
             ClientClosedError: The client was closed during the wait.
+            WaitCancelledError: `cancel` was called.
         """
         owner = owner or asyncio.current_task()
         self._sessions.reject_reentry(self._identity, self.name, owner)
@@ -192,7 +195,7 @@ class Acquirable(ABC, Generic[AnyHeld]):
             return f"{NotAcquiredError(self.name)}: not acquired" if others else f"{self.name}: no response from the cluster"
 
         try:
-            async with within(seconds or None, missing):
+            async with self._unless_cancelled(), within(seconds or None, missing):
                 held = await self._sessions.use(
                     self._lease_options,
                     lambda session: self._acquire(session, blocking=wait and seconds != 0, waiting_for=waiting_for),
@@ -216,6 +219,7 @@ class Acquirable(ABC, Generic[AnyHeld]):
         Returns False if there was nothing to release: after a loss, or a second time.
         """
         owner = owner or asyncio.current_task()
+        self._acquired = [entry for entry in self._acquired if not entry[1].inherited]
         held = [each for holder, each in self._acquired if holder == owner] or [each for _, each in self._acquired]
         if held:
             await held[-1].release()
@@ -230,7 +234,7 @@ class Acquirable(ABC, Generic[AnyHeld]):
             self,
             self.name,
             f"ttl={self._lease_options.ttl:g}s",
-            *(f"held token={int(held.token)}" for _, held in self._acquired),
+            *(f"held token={int(held.token)}" for _, held in self._acquired if not held.inherited),
         )
 
     @property

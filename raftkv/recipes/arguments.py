@@ -10,7 +10,8 @@
 Anything else (NaN, a negative number, a bool, a string instead of a number) raises ArgumentError.
 """
 
-from inspect import iscoroutinefunction
+from contextlib import suppress
+from inspect import iscoroutinefunction, signature
 from math import ceil, isfinite
 from numbers import Real
 from typing import Protocol
@@ -125,12 +126,27 @@ def data(value: str | bytes, what: str = "a value") -> bytes:
     raise ArgumentError(f"{what} must be str or bytes, not {type(value).__name__}")
 
 
-def check_function(name: str, value: object, *, may_be_coroutine_function: bool) -> None:
-    """Checks a function that a recipe is to call. Raises ArgumentError."""
+def flag(name: str, value: object) -> bool:
+    """True or False. Raises ArgumentError, because a text such as "false" would count as true."""
+    if not isinstance(value, bool):
+        raise ArgumentError(f"{name} must be True or False, not {value!r}")
+    return value
+
+
+def check_function(
+    name: str, value: object, *, may_be_coroutine_function: bool, called_with: tuple[str, ...] | None = None
+) -> None:
+    """Checks a function that a recipe is to call, with arguments of these names. Raises ArgumentError."""
     if not callable(value):
         raise ArgumentError(f"{name} must be a function, not {value!r}")
     if not may_be_coroutine_function and (iscoroutinefunction(value) or iscoroutinefunction(value.__call__)):
         raise ArgumentError(f"{name} is a coroutine function, which BlockingClient cannot run: use Client, or a plain function")
+    if called_with is not None:
+        try:
+            with suppress(ValueError):  # a built-in function without a signature
+                signature(value, follow_wrapped=False).bind(*called_with)
+        except TypeError as error:
+            raise ArgumentError(f"{name} is called as {name}({', '.join(called_with)}): {error}") from None
 
 
 def _encoded(value: str, what: str) -> bytes:

@@ -8,6 +8,7 @@ from raftkv.errors import DeadlineExceededError, LostError
 from raftkv.recipes import arguments
 from raftkv.recipes.acquisition import OpenBlocks, delete_after
 from raftkv.recipes.arguments import DEFAULT_TTL_S
+from raftkv.recipes.cancellation import Cancellable
 from raftkv.recipes.held import Held, describe
 from raftkv.recipes.protocol import UnaryKV
 from raftkv.recipes.requests import created_at, delete, found, get, none_under, one, put, txn
@@ -16,10 +17,11 @@ from raftkv.recipes.sessions import Sessions
 from raftkv.recipes.waiters import DELETES, LIMIT_GROWTH, PUTS, Position, Waiters, changed, oldest, within
 
 
-class Barrier:
+class Barrier(Cancellable):
     """A barrier that one client raises (`hold`), others wait at (`wait`), and any client removes (`release`)."""
 
     def __init__(self, sessions: Sessions, name: str | bytes) -> None:
+        super().__init__()
         self.name = arguments.text(name)
         self._store = sessions.store
         self._calls, self._limit = sessions.calls, sessions.limit
@@ -49,7 +51,7 @@ class Barrier:
         """
         seconds = arguments.optional_seconds("timeout", timeout)
         calls: UnaryKV = self._calls
-        async with within(seconds or None, lambda: f"the barrier {self.name} was not removed"):
+        async with self._unless_cancelled(), within(seconds or None, lambda: f"the barrier {self.name} was not removed"):
             while (response := await calls.range(one(self._key))).kvs:
                 if seconds == 0:
                     raise TimeoutError(f"the barrier {self.name} exists")
@@ -57,7 +59,7 @@ class Barrier:
                 await changed(self._store, self._key, b"", response.header.revision, DELETES)
 
 
-class DoubleBarrier:
+class DoubleBarrier(Cancellable):
     """`count` clients begin together and end together: `async with`, or `enter` and `leave`.
 
         name/in/...    one key for each client that is inside or wants to enter
@@ -81,6 +83,7 @@ class DoubleBarrier:
         ttl: float = DEFAULT_TTL_S,
         timeout: float | None = None,
     ) -> None:
+        super().__init__()
         self.name = arguments.text(name)
         self._count = arguments.whole("count", count, least=1)
         self._sessions = sessions
@@ -98,7 +101,10 @@ class DoubleBarrier:
 
     async def enter(self) -> Held:
         """Returns when all clients have entered. A client that gives up before leaves no key. Raises TimeoutError, LostError."""
-        async with within(self._timeout, lambda: f"{self.name}: not all {self._count} clients have entered"):
+        async with (
+            self._unless_cancelled(),
+            within(self._timeout, lambda: f"{self.name}: not all {self._count} clients have entered"),
+        ):
             return await self._sessions.use(LeaseOptions(self._ttl), self._enter)
 
     async def _enter(self, session: Session) -> Held:
@@ -120,9 +126,14 @@ class DoubleBarrier:
     async def leave(self, held: Held) -> None:
         """Returns when all clients of the round have left. Raises TimeoutError."""
         began = self._began.pop(held.token)
+        if held.inherited:
+            return
         if not await held.release_in_time():
             raise DeadlineExceededError("the cluster does not respond, so it is unknown whether the others have left")
-        async with within(self._timeout, lambda: f"{self.name}: not all {self._count} clients have left"):
+        async with (
+            self._unless_cancelled(),
+            within(self._timeout, lambda: f"{self.name}: not all {self._count} clients have left"),
+        ):
             await self._wait_until_empty(began)
 
     async def __aenter__(self) -> Held:

@@ -7,6 +7,7 @@ The keys are those of etcd (`candidacy`), so etcd's clients and `etcdctl elect` 
 """
 
 import asyncio
+import logging
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import aclosing
 from inspect import isawaitable
@@ -16,10 +17,11 @@ from raftkv.errors import LostError, NoElectedLeaderError, NotElectedError
 from raftkv.recipes import arguments, candidacy
 from raftkv.recipes.acquisition import Acquirable, take_turn
 from raftkv.recipes.arguments import DEFAULT_TTL_S
+from raftkv.recipes.cancellation import Cancellable
 from raftkv.recipes.held import Held, Token, describe
 from raftkv.recipes.session import RETRY_INTERVAL_S, UNREACHABLE_ERRORS, Session, retry_until_known
 from raftkv.recipes.sessions import Sessions
-from raftkv.recipes.signal import call_back
+from raftkv.recipes.signal import call_back, client_logger
 from raftkv.recipes.waiters import Position, Waiters, WaitingFor
 
 Result = TypeVar("Result")
@@ -36,6 +38,8 @@ class Leader(NamedTuple):
 
 class Leadership(Held):
     """The leadership of an election, until it is released or lost."""
+
+    _LOG, _LEVEL, _BEGUN, _ENDED = client_logger("election"), logging.INFO, "elected", "resigned"
 
     def __init__(self, name: str, session: Session, place: Position) -> None:
         super().__init__(name, session, place)
@@ -75,8 +79,10 @@ class Campaign(Acquirable[Leadership]):
         timeout: float | None,
         blocking: bool,
         disconnect_grace: float | None = None,
+        election: Cancellable | None = None,
     ) -> None:
         super().__init__(sessions, name, ttl=ttl, timeout=timeout, blocking=blocking, disconnect_grace=disconnect_grace)
+        self._parents = () if election is None else (election,)
         self._value = value
         self._prefix = self.name.encode() + b"/"
 
@@ -90,7 +96,7 @@ class Campaign(Acquirable[Leadership]):
         return Leadership(self.name, session, place)
 
 
-class Election:
+class Election(Cancellable):
     """An election.
 
     Args:
@@ -103,6 +109,7 @@ class Election:
     def __init__(
         self, sessions: Sessions, name: str | bytes, *, ttl: float = DEFAULT_TTL_S, disconnect_grace: float | None = None
     ) -> None:
+        super().__init__()
         self.name = arguments.text(name)
         self._sessions = sessions
         self._ttl = arguments.ttl("ttl", ttl)
@@ -128,6 +135,7 @@ class Election:
             timeout=timeout,
             blocking=blocking,
             disconnect_grace=self._disconnect_grace,
+            election=self,
         )
 
     async def leader(self) -> Leader | None:

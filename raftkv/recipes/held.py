@@ -6,6 +6,7 @@ held --session at risk--> at risk --renewed--> held
 """
 
 import asyncio
+import logging
 from collections.abc import Callable, Coroutine, Iterable
 from types import TracebackType
 from typing import Any, NoReturn, Self
@@ -14,8 +15,8 @@ from raftkv.errors import CompactedError, LostError
 from raftkv.pb import rpc
 from raftkv.recipes.protocol import KV, UnaryKV
 from raftkv.recipes.requests import created_at, delete, one, txn
-from raftkv.recipes.session import Session
-from raftkv.recipes.signal import Signal
+from raftkv.recipes.session import CLOSED, Session
+from raftkv.recipes.signal import PROCESS_ENDS, Signal, client_logger
 from raftkv.recipes.waiters import Position, deletion
 
 RELEASED = "it was released"
@@ -75,6 +76,8 @@ class Held:
     A forked child does not hold what its parent holds: there it counts as lost, and releasing it has no effect.
     """
 
+    _LOG, _LEVEL, _BEGUN, _ENDED = client_logger("lock"), logging.DEBUG, "acquired", "released"
+
     def __init__(self, name: str, session: Session, place: Position) -> None:
         self.name = name
         self.key = place.key
@@ -86,8 +89,10 @@ class Held:
         self.ended = Signal(self._is_lost_by_clock)
         """Set when it is lost or released. The holder's helper tasks wait for this one."""
         self._session = session
-        self._released = False
+        self._released = self._releasing = False
         self._watching = session.start(self._watch())
+        self._LOG.log(self._LEVEL, "%s: %s, token %d", name, self._BEGUN, self.token)
+        session.on_risk[self._log_risk] = None
         session.lost.add_callback(self._session_lost)
 
     async def __aenter__(self) -> Self:
@@ -97,6 +102,11 @@ class Held:
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         await self.release()
+
+    @property
+    def inherited(self) -> bool:
+        """Whether this process was forked after it was acquired. It then belongs to the parent."""
+        return self._session.inherited
 
     @property
     def at_risk(self) -> Signal:
@@ -125,6 +135,8 @@ class Held:
         if self._session.inherited:
             self._session.check(self.name)
         self.check_lost()
+        if self._releasing:
+            raise LostError(self.name, RELEASED)
 
     def check_lost(self) -> None:
         """Raises LostError if it was lost, but not if it was released, or if this is a forked child, which never held it."""
@@ -154,7 +166,7 @@ class Held:
 
     async def verify(self) -> bool:
         """Whether it is still held, according to the cluster."""
-        return not self._released and await self.token.verify(self._session.calls)
+        return not (self._released or self._session.inherited) and await self.token.verify(self._session.calls)
 
     def guard(self) -> rpc.Compare:
         """A comparison that makes a transaction effective only while this is held."""
@@ -169,6 +181,8 @@ class Held:
         """Executes a transaction only while this is held. Raises LostError if it is not."""
         if self._released:
             raise LostError(self.name, RELEASED)
+        if self._session.inherited:
+            self._session.check(self.name)
         inner = rpc.RequestOp(request_txn=txn(compare, success, failure))
         response = await self._session.calls.txn(txn([self.guard()], [inner]))
         if not response.succeeded:
@@ -196,9 +210,15 @@ class Held:
         self._mark_released()
         return await self._session.finish(self.name, attempt, ignore_loss=True)
 
+    def _announce_release(self) -> None:
+        """Notifies the holder's work that it must end. Until `release`, no other client gets it and `txn` works."""
+        self._releasing = True
+        self.ended.set()
+
     def _mark_released(self) -> None:
         """From now on the deletion of the key does not count as a loss."""
         self._released = True
+        self._LOG.log(self._LEVEL, "%s: %s", self.name, self._ENDED)
         self._end_watching()
         self.ended.set()
 
@@ -230,11 +250,20 @@ class Held:
         if self._released or self.lost.announced:
             return
         self.lost_reason = reason
+        if not PROCESS_ENDS.is_set():
+            self._LOG.log(self._LEVEL if reason == CLOSED else logging.WARNING, "%s: lost: %s", self.name, reason)
         self._end_watching()
         self.lost.set()
         self.ended.set()
 
+    def _log_risk(self) -> None:
+        if self.at_risk.announced:
+            self._LOG.warning("%s: at risk: lost in %.1f s unless its lease is renewed", self.name, self.remaining)
+        else:
+            self._LOG.info("%s: no longer at risk", self.name)
+
     def _end_watching(self) -> None:
+        self._session.on_risk.pop(self._log_risk, None)
         self._session.lost.remove_callback(self._session_lost)
         if self._watching is not asyncio.current_task():
             self._watching.cancel()

@@ -25,6 +25,7 @@ from raftkv.pb import kv, rpc
 from raftkv.recipes import arguments
 from raftkv.recipes.acquisition import Block, take_turn
 from raftkv.recipes.arguments import DEFAULT_TTL_S, MAX_ATTEMPTS, RETRY_DELAY_S
+from raftkv.recipes.cancellation import Cancellable
 from raftkv.recipes.held import Held, describe
 from raftkv.recipes.protocol import UnaryKV
 from raftkv.recipes.requests import changed_at, created_at, delete, found, get, has_value, one, prefix_end, put, txn, under
@@ -119,7 +120,7 @@ class Job(Held):
         await self._session.store.txn(txn([self.guard()], [delete(self.key)]))
 
 
-class Queue:
+class Queue(Cancellable):
     """A queue of work, shared by all clients. Use `put`, and either `get` or `take`.
 
     Args:
@@ -139,6 +140,7 @@ class Queue:
         max_attempts: int | None = MAX_ATTEMPTS,
         retry_delay: float = RETRY_DELAY_S,
     ) -> None:
+        super().__init__()
         self.name = arguments.text(name)
         self.retries = Retries(
             None if max_attempts is None else arguments.whole("max_attempts", max_attempts, least=1),
@@ -224,7 +226,7 @@ class Queue:
     async def claim(self, timeout: float | None = None) -> Job:
         """As `take`, without a block: end the claim with `done`, `failed` or `release` of the result."""
         seconds = arguments.optional_seconds("timeout", timeout)
-        async with within(seconds or None, lambda: f"no item in the queue {self.name}"):
+        async with self._unless_cancelled(), within(seconds or None, lambda: f"no item in the queue {self.name}"):
             return await self._sessions.use(
                 LeaseOptions(self._ttl), lambda session: self._claim_or_wait(session, wait=seconds != 0)
             )

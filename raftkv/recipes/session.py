@@ -74,6 +74,8 @@ class Session:
         self.lost_reason = ""
         self.abandoned = False
         """Whether its event loop has ended."""
+        self.on_risk: dict[Callable[[], None], None] = {}
+        """Called whenever `at_risk` has changed."""
         self._process = os.getpid()
         self._loop = asyncio.get_running_loop()
         self._keeper = LeaseKeeper(self, partial(store.keep_alive, lease), sent_at=sent, ttl=ttl, delay=delay)
@@ -151,10 +153,10 @@ class Session:
     def on_lease_state(self, state: LeaseState) -> None:
         if state is LeaseState.LOST:
             self._lose(RAN_OUT)
-        elif state is LeaseState.AT_RISK:
-            self.at_risk.set()
-        else:
-            self.at_risk.clear()
+        elif (state is LeaseState.AT_RISK) != self.at_risk.announced:
+            (self.at_risk.set if state is LeaseState.AT_RISK else self.at_risk.clear)()
+            for changed in self.on_risk:
+                changed()
 
     def on_lease_not_found(self) -> None:
         self.expired()

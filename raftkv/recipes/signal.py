@@ -5,15 +5,29 @@ client.
 """
 
 import asyncio
+import logging
+import os
 import threading
 from collections.abc import Callable, Coroutine
 from typing import Any, NoReturn, ParamSpec
+
+from raftkv.errors import InheritedError
 
 P = ParamSpec("P")
 PROCESS_ENDS = threading.Event()
 """Set when the process exits and revokes its leases. That is not a loss, so from then on no signal is set and no callback runs."""
 _RUNNING: set[asyncio.Task[Any]] = set()
 """The running coroutines of callbacks, because the event loop keeps only weak references to its tasks."""
+_INHERITED: list[object] = []
+"""Tasks of the parent process, whose destructors must not run in this one."""
+
+
+def client_logger(subject: str) -> logging.Logger:
+    """The logger `raftkv.client.<subject>`. It prints nothing unless the program has configured logging."""
+    logger = logging.getLogger(f"raftkv.client.{subject}")
+    if not logger.handlers:
+        logger.addHandler(logging.NullHandler())
+    return logger
 
 
 def call_back(callback: Callable[P, object], *arguments: P.args, **options: P.kwargs) -> None:
@@ -41,6 +55,16 @@ def call_back(callback: Callable[P, object], *arguments: P.args, **options: P.kw
             task.add_done_callback(_RUNNING.discard)
 
 
+def loop_of_child(what: str, replaced: "asyncio.Task[None] | None") -> asyncio.AbstractEventLoop:
+    """The event loop on which a forked child replaces a task of its parent. Raises InheritedError if none is running."""
+    try:
+        loop = asyncio.get_running_loop()
+    except RuntimeError:
+        raise InheritedError(what) from None
+    _INHERITED.append(replaced)
+    return loop
+
+
 def is_method_call(work: Callable[..., object], args: tuple[object, ...]) -> bool:
     """Whether `work` was defined in a class, and the call is for an object of that class or for the class itself."""
     within = getattr(work, "__qualname__", "").rpartition(".")[0]
@@ -65,11 +89,12 @@ class Signal:
     before any timer has run. It changes nothing, so any thread may call `is_set`.
     """
 
-    __slots__ = ("_callbacks", "_due", "_set", "_waiters")
+    __slots__ = ("_callbacks", "_due", "_process", "_set", "_waiters")
 
     def __init__(self, due: Callable[[], bool] = _never) -> None:
         self._set = False
         self._due = due
+        self._process = os.getpid()
         self._callbacks: dict[Callable[[], object], None] = {}
         self._waiters: set[asyncio.Future[None]] = set()
 
@@ -100,7 +125,7 @@ class Signal:
 
     async def wait(self) -> None:
         """Returns when the signal is set."""
-        if self._set:
+        if self._settled():
             return
         waiter: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._waiters.add(waiter)
@@ -111,7 +136,7 @@ class Signal:
 
     def add_callback(self, callback: Callable[[], object]) -> None:
         """Calls `callback` when the signal is set; at once if it already is."""
-        if self._set:
+        if self._settled():
             call_back(callback)
         else:
             self._callbacks[callback] = None
@@ -119,3 +144,7 @@ class Signal:
     def remove_callback(self, callback: Callable[[], object]) -> None:
         """Removes a callback."""
         self._callbacks.pop(callback, None)
+
+    def _settled(self) -> bool:
+        """Whether there is nothing to wait for. In a forked child no timer announces what is due."""
+        return self._set or (self._process != os.getpid() and self._due())

@@ -2,11 +2,15 @@
 
 The copy always shows one revision completely: it starts with a read, and then applies whole revisions. It may be behind the
 cluster; `wait_for` waits until it shows a certain write.
+
+In a forked child, the first use reads all keys again and follows them from then on.
 """
 
 import asyncio
+import os
 from collections.abc import AsyncGenerator, Iterator, Mapping
 from contextlib import aclosing
+from math import isinf
 from types import MappingProxyType, TracebackType
 from typing import NamedTuple, Self, TypeVar, overload
 
@@ -16,6 +20,7 @@ from raftkv.recipes.arguments import data, optional_seconds
 from raftkv.recipes.protocol import KV, UnaryKV
 from raftkv.recipes.requests import prefix_end, under
 from raftkv.recipes.sessions import Sessions
+from raftkv.recipes.signal import loop_of_child
 from raftkv.recipes.waiters import within
 
 Default = TypeVar("Default")
@@ -52,11 +57,16 @@ class TreeCache(KeysAndValues):
         self._entries: dict[bytes, kv.KeyValue] = {}
         self._following: asyncio.Task[None] | None = None
         self._changed: asyncio.Future[None]
+        self._limit = sessions.limit
+        self._open_in: int | None = None
+        """The id of the process that follows the cluster."""
+        self._behind = False
+        """Whether the entries are those of the parent process."""
 
     def __repr__(self) -> str:
         """Includes the number of keys and the revision."""
         state = "not open" if self._following is None else "closed" if self._following.done() else f"revision={self.revision}"
-        return f"<{type(self).__name__} {self.prefix.decode(errors='backslashreplace')!r} keys={len(self)} {state}>"
+        return f"<{type(self).__name__} {self.prefix.decode(errors='backslashreplace')!r} keys={len(self._entries)} {state}>"
 
     async def open(self) -> None:
         """Reads all keys, and starts to follow the changes. Raises ConnectError, DeadlineExceededError if the cluster is
@@ -68,11 +78,25 @@ class TreeCache(KeysAndValues):
         self._changed = loop.create_future()
         await self._read(self._calls)
         self._following = loop.create_task(self._follow())
+        self._open_in = os.getpid()
+
+    def _followed(self) -> dict[bytes, kv.KeyValue]:
+        """Returns the entries; starts to follow them in a forked child. Raises InheritedError if that has no running event loop."""
+        if self._open_in is not None and self._open_in != os.getpid():
+            loop = loop_of_child("the cache", self._following)
+            self._open_in, self._behind, self._changed = os.getpid(), True, loop.create_future()
+            self._following = loop.create_task(self._follow())
+        return self._entries
+
+    async def _catch_up(self) -> None:
+        """In a forked child: waits until the keys are read again, at most for the client's timeout."""
+        self._followed()
+        if self._behind:
+            await asyncio.wait([self._changed], timeout=None if isinf(self._limit) else self._limit)
 
     async def close(self) -> None:
-        """Stops following the changes; the copy stays. Does nothing in a forked child, because the parent's event loop follows
-        them.
-        """
+        """Stops following the changes in this process; the copy stays."""
+        self._open_in, self._behind = None, False
         if self._following is not None and self._following.get_loop() is asyncio.get_running_loop():
             self._following.cancel()
             await asyncio.wait([self._following])
@@ -87,24 +111,24 @@ class TreeCache(KeysAndValues):
         await self.close()
 
     def __getitem__(self, key: bytes | str) -> bytes:
-        return self._entries[as_key(key)].value
+        return self._followed()[as_key(key)].value
 
     def __contains__(self, key: object) -> bool:
-        return isinstance(key, bytes | str) and as_key(key) in self._entries
+        return isinstance(key, bytes | str) and as_key(key) in self._followed()
 
     def __iter__(self) -> Iterator[bytes]:
-        return iter(sorted(self._entries))
+        return iter(sorted(self._followed()))
 
     def __len__(self) -> int:
-        return len(self._entries)
+        return len(self._followed())
 
     def entry(self, key: bytes | str) -> kv.KeyValue | None:
         """A key-value pair with its revisions and lease; None: the key does not exist."""
-        return self._entries.get(as_key(key))
+        return self._followed().get(as_key(key))
 
     def snapshot(self) -> Snapshot:
         """An immutable copy of the current state."""
-        return Snapshot(self.revision, MappingProxyType(dict(self._entries)))
+        return Snapshot(self.revision, MappingProxyType(dict(self._followed())))
 
     async def wait_for(self, revision: int, *, timeout: float | None = None) -> None:
         """Returns when the copy shows the writes of that revision. Raises TimeoutError."""
@@ -124,6 +148,7 @@ class TreeCache(KeysAndValues):
 
     async def _next_change(self) -> None:
         """Returns after the next change. Raises the error that has ended the watch."""
+        self._followed()
         if self._following is None:
             raise RuntimeError("the cache is not open: use it in its `with` block")
         if self._following.done():
@@ -133,6 +158,10 @@ class TreeCache(KeysAndValues):
 
     async def _follow(self) -> None:
         try:
+            if self._behind:
+                await self._read(self._store)
+                self._behind = False
+                self._notify()
             while True:
                 try:
                     await self._watch()

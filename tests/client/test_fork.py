@@ -292,7 +292,7 @@ def test_a_forked_child_keeps_the_settings_and_copies_that_it_inherits_and_leave
                 assert os.waitpid(child, 0)[1] == 0
             print(found, flush=True)
     """)
-    assert output == "(False, 8, b'8')\n(True, 8, b'8')\n"
+    assert output == "(True, 8, b'8')\n(True, 8, b'8')\n"
 
 
 @pytest.mark.parametrize(

@@ -28,7 +28,11 @@ def loaded_by(program: str) -> set[str]:
 def test_importing_the_package_loads_neither_the_event_loop_nor_the_messages():
     loaded = loaded_by("import raftkv.client")
     assert not {"asyncio", "google.protobuf", "ssl", "inspect", *FOR_FEW} & loaded
-    assert {module for module in loaded if module.startswith("raftkv.")} == {"raftkv.client", "raftkv.client.forked"}
+    assert {module for module in loaded if module.startswith("raftkv.")} == {
+        "raftkv.client",
+        "raftkv.client.forked",
+        "raftkv.client.threads",
+    }
 
 
 def test_making_a_client_loads_nothing_that_only_some_programs_need():

@@ -20,8 +20,8 @@ from typing import Final
 from hpack import Decoder, HPACKError
 
 from raftkv.client import forked
-from raftkv.client.blocking import MAX_REQUEST_BYTES
 from raftkv.client.transport.channel import CallResult, Metadata, UnaryCall
+from raftkv.client.transport.dispatcher import MAX_REQUEST_BYTES
 from raftkv.client.transport.endpoint import ServerAddress
 from raftkv.client.transport.exchange import Headers, rejection_text, unary_result
 from raftkv.client.transport.http2 import DialOptions

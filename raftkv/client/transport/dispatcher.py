@@ -20,6 +20,7 @@ from google.protobuf.message import DecodeError, Message
 
 from raftkv.client import forked
 from raftkv.client.transport.channel import CallResult, Channel, Metadata, StreamCall, UnaryCall, error_of
+from raftkv.client.transport.connection_status import ConnectionTracker
 from raftkv.client.transport.credentials import MAX_RENEWALS, TOKEN_ERRORS, AuthenticatedStream, Credentials
 from raftkv.client.transport.endpoint import ServerAddress
 from raftkv.client.transport.lease_keepalive import KeepaliveStream
@@ -40,6 +41,7 @@ from raftkv.errors import (
     Code,
     ConnectError,
     ConnectionBrokenError,
+    InheritedError,
     RaftKVError,
     RequestError,
     TooManyRequestsError,
@@ -48,6 +50,8 @@ from raftkv.pb import rpc
 
 VERSION_HEADER = b"raftkv-version"
 REQUEST_ID_HEADER = b"raftkv-request-id"
+MAX_REQUEST_BYTES = 16_000
+"""The largest request that a thread sends itself (`direct_target`). It fits into one frame and the server's flow-control windows."""
 OVERLOADED_ATTEMPTS = 4
 """Attempts at an endpoint that responds "too many requests", before the next one is used. A new connection costs the cluster more
 than a repeated request, and if thousands of clients start at once, each would connect to every node.
@@ -112,6 +116,7 @@ class CallDispatcher:
     ) -> None:
         self.loop = asyncio.get_running_loop()
         self.kind = ServerKind.UNKNOWN
+        self.connection = ConnectionTracker({})
         self._generation = forked.generation()
         self._endpoints = list(endpoints)
         self._current = rng.randrange(len(endpoints))
@@ -125,7 +130,7 @@ class CallDispatcher:
         self._credentials = credentials
         self.background = BackgroundTasks(self.loop)
         context = StreamContext(
-            self.stream, self.switch_from, self.renew_token, self.background, rng, self.loop, wait_for_ready
+            self.stream, self.switch_from, self._responded, self.renew_token, self.background, rng, self.loop, wait_for_ready
         )
         self.stream_context = context
         """The context for further reconnecting streams."""
@@ -145,6 +150,11 @@ class CallDispatcher:
     def inherited(self) -> bool:
         """Whether this process was forked since. The connections then belong to the parent."""
         return self._generation != forked.generation()
+
+    def check_process(self, what: str) -> None:
+        """Raises InheritedError in a forked child. `what`: the object that uses this dispatcher, such as "the watch"."""
+        if self.inherited:
+            raise InheritedError(what)
 
     @property
     def ended(self) -> bool:
@@ -225,9 +235,10 @@ class CallDispatcher:
         """The endpoint and authentication metadata for a call that a thread makes itself; None: the dispatcher must make the
         call.
 
-        Any thread may call this. It is None before the first response, because only that shows whether the cluster is raftkv.
+        Any thread may call this. It is None before the first response, because only that shows whether the cluster is raftkv,
+        and after a failure, so that the dispatcher notices the recovery.
         """
-        if self._closed or self.inherited or self.kind is ServerKind.UNKNOWN:
+        if self._closed or self.inherited or self.kind is ServerKind.UNKNOWN or self.connection.endpoint is None:
             return None
         identity: Metadata | None = () if self._credentials is None else self._credentials.cached_metadata
         return None if identity is None else (self._endpoints[self._current], identity)
@@ -247,7 +258,7 @@ class CallDispatcher:
                 return await self._open_stream(channel, path, metadata), channel.endpoint
             except ConnectionBrokenError as error:
                 failures[error.endpoint] = error.reason
-                self.switch_from(channel.endpoint)
+                self.switch_from(channel.endpoint, error)
         raise ConnectError(failures)
 
     async def _open_stream(self, channel: Channel, path: str, metadata: Metadata) -> StreamCall:
@@ -269,10 +280,17 @@ class CallDispatcher:
         self._credentials.forget()
         return True
 
-    def switch_from(self, endpoint: ServerAddress) -> None:
-        """Switches to the next endpoint, unless another call has already done so."""
+    def switch_from(self, endpoint: ServerAddress, failure: RaftKVError | None = None) -> None:
+        """Switches to the next endpoint, unless another call has already done so. Without `failure`, it was silent."""
+        if not self._closed:
+            self.connection.failed(endpoint, "no response in time" if failure is None else str(failure))
         if self._endpoints[self._current] == endpoint:
             self._current = (self._current + 1) % len(self._endpoints)
+
+    def _responded(self, endpoint: ServerAddress) -> None:
+        """A stream may stay at an earlier endpoint; the status names the one for new calls."""
+        if self.connection.endpoint is None or endpoint == self._endpoints[self._current]:
+            self.connection.connected(endpoint)
 
     async def close(self) -> None:
         """Fails all pending calls and closes the connections. Idempotent."""
@@ -335,6 +353,8 @@ class CallDispatcher:
             return failure
         if call.channel is None:  # a chosen endpoint may belong to another cluster
             self._detect_server_kind(result)
+            if result.code == Code.OK or not error_of(result).retryable:
+                self._responded(channel.endpoint)
         return result if result.code == Code.OK else error_of(result)
 
     async def _prepare_retry(self, call: _PendingCall, channel: Channel, failure: RaftKVError) -> None:
@@ -354,7 +374,7 @@ class CallDispatcher:
         call.failures.add(failure, in_doubt=decision is RetryDecision.IN_DOUBT)
         overloaded = isinstance(failure, TooManyRequestsError) and call.failures.count % OVERLOADED_ATTEMPTS
         if call.channel is None and not overloaded:
-            self.switch_from(channel.endpoint)
+            self.switch_from(channel.endpoint, failure)
         if decision is RetryDecision.IN_DOUBT and not await self._applies_once(call):
             raise call.failures.outcome_unknown() from failure
         await self._pause(call, failure)

@@ -10,6 +10,7 @@ from raftkv.client.transport.reconnecting_stream import ReconnectingStream, Stre
 from raftkv.errors import ClientClosedError, RaftKVError
 from raftkv.pb import rpc
 from raftkv.recipes.lease_term import response_timeout_s
+from raftkv.recipes.signal import Signal
 
 DISCONNECT_GRACE_HEADER = b"raftkv-disconnect-grace-ms"
 
@@ -44,7 +45,7 @@ class KeepaliveStream:
     """
 
     def __init__(self, context: StreamContext, disconnect_grace: float | None = None) -> None:
-        self._binds = disconnect_grace is not None
+        self._grace_s = disconnect_grace
         metadata = () if disconnect_grace is None else ((DISCONNECT_GRACE_HEADER, b"%d" % ceil(1000 * disconnect_grace)),)
         self._stream = ReconnectingStream(LEASE_KEEP_ALIVE_PATH, self, context, metadata)
         self._loop = context.loop
@@ -58,6 +59,9 @@ class KeepaliveStream:
         self._closed = False
         self.last_failure: RaftKVError | None = None
         """Why the stream was last interrupted; None once it works again."""
+        self._grace_timer: asyncio.TimerHandle | None = None
+        self.grace_passed = Signal(lambda: (timer := self._grace_timer) is not None and self._loop.time() >= timer.when())
+        """Set while the stream has been interrupted for longer than `disconnect_grace`, so that its leases may have ended."""
 
     def add(self, lease: KeepaliveUser) -> None:
         """Adds a lease, which then calls `renew`. Raises ClientClosedError, and ValueError if the lease is already on the stream."""
@@ -75,6 +79,7 @@ class KeepaliveStream:
             del self._leases[lease.id]
             if not self._leases:
                 self._stream.release()
+                self._reset_grace()
 
     def renew(self, lease_id: int) -> bool:
         """Sends a keepalive. Returns False if the stream is not open; `stream_opened` is called when it is."""
@@ -84,7 +89,7 @@ class KeepaliveStream:
         return True
 
     def _bind(self, lease_id: int) -> None:
-        if self._binds and self.renew(lease_id):
+        if self._grace_s is not None and self.renew(lease_id):
             self._binding.add(lease_id)
 
     def reconnect_if_silent(self, timeout_s: float) -> None:
@@ -119,6 +124,7 @@ class KeepaliveStream:
         response = rpc.LeaseKeepAliveResponse.FromString(message)
         self._received_at, self._left_silent_server = self._loop.time(), False
         self.last_failure = None
+        self._reset_grace()
         binding = response.ID in self._binding
         self._binding.discard(response.ID)
         if (lease := self._leases.get(response.ID)) and not (binding and response.TTL):
@@ -126,6 +132,14 @@ class KeepaliveStream:
 
     def interrupted(self, error: RaftKVError) -> None:
         self.last_failure = error
+        if self._grace_s is not None and self._grace_timer is None and self._leases:
+            self._grace_timer = self._loop.call_later(self._grace_s, self.grace_passed.set)
+
+    def _reset_grace(self) -> None:
+        if self._grace_timer is not None:
+            self._grace_timer.cancel()
+            self._grace_timer = None
+            self.grace_passed.clear()
 
     def failed(self, error: RaftKVError) -> None:
         leases, self._leases = self._leases, {}

@@ -78,7 +78,8 @@ class StreamContext(NamedTuple):
     """The functions and settings that a dispatcher passes to its reconnecting streams."""
 
     open: Callable[[str, Metadata], Awaitable[tuple[StreamCall, ServerAddress]]]
-    switch_from: Callable[[ServerAddress], None]
+    switch_from: Callable[[ServerAddress, RaftKVError], None]
+    responded: Callable[[ServerAddress], None]
     renew_token: Callable[[RaftKVError], bool]
     """Returns whether a rejected stream may succeed with a new token, which the next stream then uses."""
     background: BackgroundTasks
@@ -185,16 +186,16 @@ class ReconnectingStream:
             else:
                 await self._pause(refused, started_at)
             return
-        failure = await self._exchange_messages(stream)
+        failure = await self._exchange_messages(stream, endpoint)
         if self._released:
             return
         if _is_final(failure) and not self._context.renew_token(failure):
             self._user.failed(failure)
             return
-        self._context.switch_from(endpoint)
+        self._context.switch_from(endpoint, failure)
         await self._pause(failure, started_at)
 
-    async def _exchange_messages(self, stream: StreamCall) -> RaftKVError:
+    async def _exchange_messages(self, stream: StreamCall, endpoint: ServerAddress) -> RaftKVError:
         """Sends and receives until the stream ends. Returns the reason."""
         self._outbox.clear()
         self._stream = stream
@@ -202,7 +203,7 @@ class ReconnectingStream:
             async with asyncio.TaskGroup() as tasks:
                 self._user.opened()
                 sender = tasks.create_task(self._send_all(stream))
-                failure = await self._receive_all(stream)
+                failure = await self._receive_all(stream, endpoint)
                 sender.cancel()
         finally:
             self._stream = None
@@ -223,9 +224,10 @@ class ReconnectingStream:
             self._updated.clear()
             await self._updated.wait()
 
-    async def _receive_all(self, stream: StreamCall) -> RaftKVError:
+    async def _receive_all(self, stream: StreamCall, endpoint: ServerAddress) -> RaftKVError:
         try:
             while (message := await stream.receive()) is not None:
+                self._context.responded(endpoint)
                 self._user.received(message)
         except ConnectionBrokenError as error:
             return error

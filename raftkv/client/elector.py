@@ -1,0 +1,279 @@
+"""Campaigns in the background, for programs that own their main loop. It is `Election.run`, as `leader_only`, in a task.
+
+start --> candidate --elected--> on_started_leading --> leading --lost, failed, or stop--> on_stopped_leading --> resign
+              ^-------------------------------------------- unless stopped ----------------------------------------'
+"""
+
+import asyncio
+import logging
+import threading
+from collections.abc import Callable
+from contextlib import suppress
+from inspect import isawaitable
+from types import TracebackType
+from typing import Self
+
+from raftkv.client import forked, threads
+from raftkv.client.blocking_methods import BlockingTwin
+from raftkv.client.blocking_recipes import BlockingLeadership
+from raftkv.client.exit_handlers import HELD_LEASES
+from raftkv.client.loop_thread import ThreadedCallback, close_on_loop, process_ends
+from raftkv.client.transport.dispatcher import CallDispatcher
+from raftkv.errors import ClientClosedError, LostError, RaftKVError
+from raftkv.recipes import arguments
+from raftkv.recipes.election import Election, Leadership
+from raftkv.recipes.held import describe
+from raftkv.recipes.signal import Signal
+from raftkv.recipes.waiters import within
+
+RETRY_INTERVAL_S = 1.0
+"""Pause before the next campaign after an error."""
+_LOG = logging.getLogger(__name__)
+
+
+class Elector:
+    """A candidate that campaigns from `start` to `stop`, or during an `async with` block; see `Client.elector`.
+
+    A forked child is no candidate until it calls `start` itself.
+    """
+
+    def __init__(
+        self,
+        election: Election,
+        dispatcher: Callable[[], CallDispatcher],
+        value: bytes | str,
+        on_started_leading: Callable[[Leadership], object] | None,
+        on_stopped_leading: Callable[[], object] | None,
+    ) -> None:
+        """Called by `Client.elector`."""
+        _check_callbacks(on_started_leading, on_stopped_leading, may_be_coroutine_function=True)
+        self.name = election.name
+        self._election = election
+        self._get_dispatcher = dispatcher
+        self._value = arguments.data(value, "value")
+        self._on_started, self._on_stopped = on_started_leading, on_stopped_leading
+        self._generation = forked.generation()
+        self._campaign: asyncio.Task[None] | None = None
+        self._ending: asyncio.Task[None] | None = None
+        """Runs `on_stopped_leading`."""
+        self._stopping = False
+        self._leadership: Leadership | None = None
+        self._disconnected = Signal()
+
+    def __repr__(self) -> str:
+        return describe(self, self.name, "stopped" if not self._running else "leader" if self.is_leader else "candidate")
+
+    @property
+    def is_leader(self) -> bool:
+        """False as soon as the lease may have ended, by the clock, so also right after a pause. Makes no call; for any thread."""
+        return self.leadership is not None
+
+    @property
+    def leadership(self) -> Leadership | None:
+        """The leadership with its fencing token while `is_leader`, otherwise None."""
+        if self._generation != forked.generation() and self._campaign is not None and not self._stopping:
+            self._stopping = True
+            _LOG.warning(
+                "%s: the elector was started before a fork; call start() here to make this process a candidate", self.name
+            )
+        leadership = self._leadership
+        if leadership is None or self._stopping or not leadership.remaining or self._disconnected.is_set():
+            return None
+        return leadership
+
+    @property
+    def _running(self) -> bool:
+        return self._campaign is not None and not self._campaign.done() and self._generation == forked.generation()
+
+    async def start(self) -> None:
+        """Starts to campaign and returns at once, also while the cluster is unreachable. Raises RuntimeError if it is running."""
+        if self._running:
+            raise RuntimeError(f"the elector of {self.name} is running")
+        dispatcher = self._get_dispatcher()
+        self._generation, self._stopping, self._leadership = forked.generation(), False, None
+        self._disconnected = dispatcher.keepalives(self._election._disconnect_grace).grace_passed
+        # Not a background task of the dispatcher, which waits for those: a callback may close the client.
+        self._campaign = dispatcher.loop.create_task(self._run(), name=f"elector {self.name}")
+        forked.keep_in_child(self._campaign)
+
+    async def stop(self, timeout: float | None = None) -> None:
+        """Withdraws the candidate. A leader waits for its callbacks, and then lets the next one lead. Idempotent.
+
+        Raises:
+            TimeoutError: The callbacks have not returned within `timeout` seconds. It resigns when they do.
+        """
+        seconds = arguments.optional_seconds("timeout", timeout)
+        campaign = await self._begin_stop()
+        if campaign is not None and asyncio.current_task() not in {campaign, self._ending}:
+            async with within(seconds, lambda: f"the elector of {self.name} has not stopped"):
+                await asyncio.wait([campaign])
+
+    async def _begin_stop(self) -> "asyncio.Task[None] | None":
+        self._stopping = True
+        if self._campaign is None or not self._running:
+            return None
+        self._campaign.cancel()
+        return self._campaign
+
+    async def __aenter__(self) -> Self:
+        await self.start()
+        return self
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        await self.stop()
+
+    async def _run(self) -> None:
+        failure = None
+        while not self._stopping:
+            try:
+                await self._election.run(self._lead, self._value)
+            except ClientClosedError:
+                return
+            except RaftKVError as error:
+                if type(error) is not failure:
+                    failure = type(error)
+                    _LOG.warning("%s: cannot campaign, retrying: %s", self.name, error)
+            await asyncio.sleep(RETRY_INTERVAL_S)
+
+    async def _lead(self, leadership: Leadership) -> None:
+        """One term. A loss and `stop` cancel it. It also ends when the cluster may have ended the lease with its connection."""
+        leadership.check()
+        with suppress(TimeoutError):
+            async with asyncio.timeout(None) as term:
+
+                def end() -> None:
+                    _LOG.warning("%s: disconnected for longer than disconnect_grace, resigning", self.name)
+                    term.reschedule(0)
+
+                self._disconnected.add_callback(end)
+                try:
+                    if not self._disconnected.announced:
+                        await self._call_back(leadership)
+                finally:
+                    self._disconnected.remove_callback(end)
+
+    async def _call_back(self, leadership: Leadership) -> None:
+        self._leadership = leadership
+        try:
+            await _call(self._on_started, leadership)
+            if self.is_leader:  # the callback may have caught the cancellation
+                await leadership.ended.wait()
+        except Exception as error:  # noqa: BLE001   # any exception of the callback
+            if not (isinstance(error, LostError) and error.name == self.name):
+                _LOG.exception("%s: on_started_leading failed, resigning", self.name)
+        finally:
+            self._leadership = None
+            leadership._announce_release()
+            self._ending = asyncio.get_running_loop().create_task(self._end_term())
+            await _finished(self._ending)
+
+    async def _end_term(self) -> None:
+        try:
+            await _call(self._on_stopped)
+        except Exception:  # noqa: BLE001   # any exception of the callback
+            _LOG.exception("%s: on_stopped_leading failed", self.name)
+
+
+async def _call(callback: Callable[..., object] | None, *args: object) -> None:
+    if callback is not None and isawaitable(result := callback(*args)):
+        await result
+
+
+async def _finished(task: "asyncio.Task[None]") -> None:
+    """Waits for a task. A cancellation takes effect only after that."""
+    try:
+        await asyncio.wait([task])
+    finally:
+        while not task.done():
+            with suppress(asyncio.CancelledError):
+                await asyncio.wait([task])
+
+
+def _check_callbacks(started: object, stopped: object, *, may_be_coroutine_function: bool) -> None:
+    for name, callback, parameters in (("on_started_leading", started, ("leadership",)), ("on_stopped_leading", stopped, ())):
+        if callback is not None:
+            arguments.check_function(
+                name, callback, may_be_coroutine_function=may_be_coroutine_function, called_with=parameters
+            )
+
+
+class BlockingElector(BlockingTwin[Elector]):
+    """As `Elector`, for `with`. The callbacks run one after the other on a thread of their own, so they may block."""
+
+    def __init__(
+        self,
+        make: Callable[..., Elector],
+        on_started_leading: Callable[[BlockingLeadership], object] | None,
+        on_stopped_leading: Callable[[], object] | None,
+    ) -> None:
+        """Called by `BlockingClient.elector`."""
+        _check_callbacks(on_started_leading, on_stopped_leading, may_be_coroutine_function=False)
+        super().__init__(
+            make(
+                on_started_leading=lambda leadership: self._on_thread(on_started_leading, BlockingLeadership(leadership)),
+                on_stopped_leading=lambda: self._on_thread(on_stopped_leading),  # also without one, to wait for the other
+            )
+        )
+        self.name = self._inner.name
+        self._in_order: ThreadedCallback[[Callable[[], None]]]
+        self._callback_thread: int | None = None
+
+    @property
+    def is_leader(self) -> bool:
+        """False as soon as the lease may have ended, by the clock, so also right after a pause. Makes no call."""
+        return self._inner.is_leader
+
+    @property
+    def leadership(self) -> BlockingLeadership | None:
+        """The leadership with its fencing token while `is_leader`, otherwise None."""
+        leadership = self._inner.leadership
+        return None if leadership is None else BlockingLeadership(leadership)
+
+    def start(self) -> None:
+        """Starts to campaign and returns at once, also while the cluster is unreachable. Raises RuntimeError if it is running."""
+        HELD_LEASES.handle_signals()
+        if not self._inner._running:
+            self._in_order = ThreadedCallback(lambda call: call())  # here, because gevent may be patched only now
+        self._run(self._inner.start())
+
+    def stop(self, timeout: float | None = None) -> None:
+        """Withdraws the candidate. A leader waits for its callbacks, and then lets the next one lead. Idempotent.
+
+        Raises:
+            TimeoutError: The callbacks have not returned within `timeout` seconds. It resigns when they do.
+        """
+        cannot_wait = threading.get_ident() == self._callback_thread or threads.in_hub()
+        close_on_loop(self._inner._begin_stop() if cannot_wait else self._inner.stop(timeout))
+
+    def __enter__(self) -> Self:
+        self.start()
+        return self
+
+    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
+        self.stop()
+
+    async def _on_thread(self, callback: Callable[..., object] | None, *args: object) -> None:
+        """Runs a callback after the earlier ones have returned, and raises its exception."""
+        loop = asyncio.get_running_loop()
+        outcomes: asyncio.Queue[BaseException | None] = asyncio.Queue(1)
+
+        def call() -> None:
+            self._callback_thread, failure = threading.get_ident(), None
+            try:
+                if callback is not None:
+                    callback(*args)
+            except BaseException as error:  # noqa: BLE001   # raised on the event loop
+                failure = error
+            self._callback_thread = None
+            with suppress(RuntimeError):  # the loop is closed
+                loop.call_soon_threadsafe(outcomes.put_nowait, failure)
+
+        if process_ends():
+            return
+        self._in_order(call)
+        if isinstance(error := await outcomes.get(), Exception):
+            raise error
+        if error is not None:
+            raise RuntimeError(f"{error!r} does not end the program from a callback: use os._exit") from error

@@ -1,0 +1,55 @@
+"""Ends waits from outside of their event loop: from another thread, or from a signal handler."""
+
+import asyncio
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager, suppress
+from functools import partial
+
+from raftkv.errors import WaitCancelledError
+
+
+class Cancellable:
+    """A recipe that waits for other clients. It holds no lock, which a signal handler could not take."""
+
+    name: str
+
+    def __init__(self) -> None:
+        self._cancelled = False
+        self._interrupts: set[Callable[[], object]] = set()
+        self._parents: tuple[Cancellable, ...] = ()
+
+    def cancel(self) -> None:
+        """Ends the waits on this object: they delete their keys and raise WaitCancelledError. What is already held stays held.
+
+        Any thread or signal handler may call this; it returns at once. Later waits on this object raise, too, so it does not
+        matter whether a wait has already begun. To wait again, get a new object from the client.
+        """
+        self._cancelled = True
+        for interrupt in self._interrupts.copy():
+            with suppress(RuntimeError):  # the event loop is closed
+                interrupt()
+
+    @asynccontextmanager
+    async def _unless_cancelled(self) -> AsyncIterator[None]:
+        """Cancels the block when this object or one of its parents is cancelled, and raises WaitCancelledError."""
+        sources, scope = (self, *self._parents), asyncio.timeout(None)
+
+        def expire() -> None:
+            if interrupt in self._interrupts and not scope.expired():
+                scope.reschedule(0)
+
+        interrupt = partial(asyncio.get_running_loop().call_soon_threadsafe, expire)
+        for source in sources:
+            source._interrupts.add(interrupt)  # noqa: SLF001   # of this class
+        try:
+            if any(source._cancelled for source in sources):  # noqa: SLF001
+                raise WaitCancelledError(self.name)
+            async with scope:
+                yield
+        except TimeoutError:
+            if not scope.expired():
+                raise
+            raise WaitCancelledError(self.name) from None
+        finally:
+            for source in sources:
+                source._interrupts.discard(interrupt)  # noqa: SLF001
