@@ -20,7 +20,7 @@ from tempfile import TemporaryFile
 from threading import Lock, RLock
 from typing import Any
 
-from raftkv_chaos.live.processes import Process
+from raftkv.testing.processes import Process
 from raftkv_cli.root import COMMANDS
 
 ROOT = Path(__file__).parents[2]

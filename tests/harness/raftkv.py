@@ -2,7 +2,7 @@
 
 from typing import ClassVar
 
-from raftkv_chaos.live.processes import Process
+from raftkv.testing.processes import Process
 from raftkv_chaos.rigs import raftkv
 from tests.harness.preloaded import PreloadedProcess
 

@@ -1,9 +1,9 @@
 """raftkv as the target of `server_cluster`."""
 
-import sys
 from collections.abc import Mapping, Sequence
 from typing import ClassVar
 
+from raftkv.testing.servers import RAFTKV
 from raftkv_chaos.rigs.server_cluster import ServerCluster
 
 
@@ -11,8 +11,7 @@ class RaftkvCluster(ServerCluster):
     """Nodes of the installed raftkv, started like any other program."""
 
     target: ClassVar[str] = "raftkv"
-    # -P: what PYTHONPATH names (the compiled build) comes before the folder that this runs in.
-    program: ClassVar[Sequence[str]] = (sys.executable, "-P", "-m", "raftkv_cli.main", "serve")
+    program: ClassVar[Sequence[str]] = RAFTKV
     default_options: ClassVar[Mapping[str, str]] = {}
 
     def logs_with_stacks(self) -> str:

@@ -1,177 +1,34 @@
-"""Clusters of real server processes, with the same interface for etcd and raftkv.
+"""The clusters of `raftkv.testing`, with a grpcio connection to each node that does not depend on raftkv's own client."""
 
-Both take etcd's flags, so a target (`etcd`, `raftkv`) only defines the program and its options. A cluster is ready when each node
-serves a linearizable read and the member list has its client URLs.
-"""
-
-import shutil
-from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
-from types import TracebackType
-from typing import ClassVar, Self
 
-from raftkv.clock import SystemClock
-from raftkv.pb import rpc
-from raftkv_chaos.live.ports import Ports
-from raftkv_chaos.live.processes import Process
-from raftkv_chaos.rigs.calls import Caller, Failure
+from google.protobuf.message import Message
 
-READY_TIMEOUT_S = 60.0
-POLL_S = 0.02
-CLOCK = SystemClock()
+from raftkv.client.transport.method import Method, Response
+from raftkv.testing.servers import Node, NotReadyError, Servers
+from raftkv_chaos.rigs.calls import Caller
+
+__all__ = ["NotReadyError", "ServerCluster", "ServerNode"]
 
 
-class NotReadyError(Exception):
-    """A cluster did not reach a state in time. The message contains the ends of the logs."""
-
-
-class ServerNode:
-    """A server: its process, its addresses and a connection to it."""
+class ServerNode(Node):
+    """A node with a `caller`."""
 
     def __init__(self, name: str, *, directory: Path, client_port: int, peer_port: int) -> None:
-        self.name = name
-        self.data = directory / name
-        self.log = directory / f"{name}.log"
-        self.endpoint = f"127.0.0.1:{client_port}"
-        self.peer_url = f"http://127.0.0.1:{peer_port}"
+        super().__init__(name, directory=directory, client_port=client_port, peer_port=peer_port)
         self.caller = Caller(self.endpoint)
-        self.process: Process
 
-    @property
-    def client_url(self) -> str:
-        """The endpoint as a URL."""
-        return f"http://{self.endpoint}"
-
-    def start(self) -> None:
-        """Starts the process without waiting until it is ready."""
-        self.process.start()
-
-    def kill(self) -> None:
-        """Sends SIGKILL."""
-        self.process.kill()
-
-    def status(self, *, timeout_s: float = 2.0) -> rpc.StatusResponse | None:
-        """Returns the node's status; None if it does not respond."""
-        status = self.caller.call(rpc.StatusRequest(), timeout_s=timeout_s, wait=False)
-        return None if isinstance(status, Failure) else status
-
-    def ready(self) -> bool:
-        """Returns whether the node serves a linearizable read, which learners reject, and is in the member list with its client
-        URLs.
-
-        etcd publishes these URLs before it serves clients, raftkv while it serves them.
-        """
-        read = rpc.RangeRequest(key=b"\x00", range_end=b"\x00", limit=1, keys_only=True)
-        if isinstance(self.caller.call(read, timeout_s=1.0), Failure):
-            return False
-        listed = self.caller.call(rpc.MemberListRequest(), timeout_s=1.0)
-        if isinstance(listed, Failure):
-            return False
-        return any(member.clientURLs for member in listed.members if listed.header.member_id == member.ID)
+    def _call(self, method: Method[Response], request: Message, timeout_s: float, *, wait: bool = True) -> Response | None:
+        response = self.caller.call(request, timeout_s=timeout_s, wait=wait)
+        return response if isinstance(response, method.response) else None
 
 
-class ServerCluster:
-    """Nodes on 127.0.0.1. As a context manager it starts them, waits until they are ready, and stops them."""
+class ServerCluster(Servers[ServerNode]):
+    """A target (`etcd`, `raftkv`) defines the program and its options."""
 
-    target: ClassVar[str] = ""
-    program: ClassVar[Sequence[str]] = ()
-    process_type: ClassVar[type[Process]] = Process
-    default_options: ClassVar[Mapping[str, str]] = {}
-
-    def __init__(self, directory: Path, *, size: int = 1, options: Mapping[str, str] | None = None) -> None:
-        directory.mkdir(parents=True, exist_ok=True)
-        self.directory = directory
-        self._ports = Ports()
-        self._options = {**self.default_options, **(options or {})}
-        self.nodes = [self._node(number, directory) for number in range(1, size + 1)]
-        for node in self.nodes:
-            node.process = self.process_type(f"{self.target} {node.name}", self._command(node), log=node.log)
-
-    @property
-    def endpoints(self) -> list[str]:
-        """The client addresses of all nodes as `host:port`."""
-        return [node.endpoint for node in self.nodes]
-
-    def start(self) -> None:
-        """Starts all nodes and waits until they are ready."""
-        for node in self.nodes:
-            node.start()
-        self.wait_ready()
-
-    def wait_ready(self, nodes: Sequence[ServerNode] | None = None, *, timeout_s: float = READY_TIMEOUT_S) -> None:
-        """Waits until the nodes (default: all) are ready."""
-        for node in nodes or self.nodes:
-            self.wait_until(node.ready, f"{node.name} is ready", watched=node, timeout_s=timeout_s)
-
-    def wait_until(
-        self, reached: Callable[[], bool], what: str, *, watched: ServerNode | None = None, timeout_s: float = READY_TIMEOUT_S
-    ) -> None:
-        """Polls a condition. Fails at once if the node `watched` exits."""
-        node = watched or next(node for node in self.nodes if node.process.running)
-        deadline = CLOCK.now() + timeout_s
-        while not reached():
-            if CLOCK.now() > deadline:
-                raise NotReadyError(f"{self.target}: timed out after {timeout_s} s: {what}\n{self.logs_with_stacks()}")
-            if node.process.ended_within(POLL_S):
-                node.process.check_running()
-
-    def leader(self, *, timeout_s: float = READY_TIMEOUT_S) -> ServerNode:
-        """Waits for a leader."""
-        found: list[ServerNode] = []
-
-        def search() -> bool:
-            found.extend(node for node in self.nodes if node.process.running and _leads(node))
-            return bool(found)
-
-        self.wait_until(search, "a node leads", timeout_s=timeout_s)
-        return found[0]
+    node_type = ServerNode
 
     def stop(self) -> None:
-        """Stops all processes and deletes their data, but keeps the logs."""
+        super().stop()
         for node in self.nodes:
-            node.process.end()
             node.caller.close()
-            shutil.rmtree(node.data, ignore_errors=True)
-        self._ports.release()
-
-    def logs(self, lines: int = 40) -> str:
-        """Returns the ends of all logs."""
-        return "\n".join(f"--- {self.target} {node.name}\n{node.process.log_tail(lines)}" for node in self.nodes)
-
-    def logs_with_stacks(self) -> str:
-        """As `logs`, after every node has added what its threads are doing, if it can."""
-        return self.logs()
-
-    def __enter__(self) -> Self:
-        try:
-            self.start()
-        except BaseException:
-            self.stop()
-            raise
-        return self
-
-    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
-        self.stop()
-
-    def _node(self, number: int, directory: Path) -> ServerNode:
-        name = f"node{number}"
-        return ServerNode(name, directory=directory, client_port=self._ports.take(), peer_port=self._ports.take())
-
-    def _command(self, node: ServerNode) -> list[str]:
-        options = {
-            "name": node.name,
-            "data-dir": str(node.data),
-            "listen-client-urls": node.client_url,
-            "advertise-client-urls": node.client_url,
-            "listen-peer-urls": node.peer_url,
-            "initial-advertise-peer-urls": node.peer_url,
-            "initial-cluster": ",".join(f"{other.name}={other.peer_url}" for other in self.nodes),
-            "initial-cluster-state": "new",
-            **self._options,
-        }
-        return [*self.program, *(f"--{name}={value}" for name, value in options.items())]
-
-
-def _leads(node: ServerNode) -> bool:
-    status = node.status(timeout_s=1.0)
-    return status is not None and status.leader != 0 and status.leader == status.header.member_id

@@ -1,0 +1,27 @@
+"""Real clusters for tests. The guide is docs/testing.md.
+
+    cluster.py      Cluster: temporary nodes, and the faults that an application has to survive
+    link.py         Link: a path from clients to the cluster that a test can cut
+    fixtures.py     the plugin for pytest
+    servers.py      the server processes of a cluster, raftkv's or etcd's; built on processes.py and ports.py
+
+pytest imports this package at every start, so its names are loaded on first use.
+"""
+
+from importlib import import_module
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from raftkv.testing.cluster import Cluster
+    from raftkv.testing.link import Link
+    from raftkv.testing.servers import Node, NotReadyError
+else:
+    _MODULES = {"Cluster": "cluster", "Link": "link", "Node": "servers", "NotReadyError": "servers"}
+
+    def __getattr__(name: str) -> object:
+        if name not in _MODULES:
+            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+        return getattr(import_module(f"{__name__}.{_MODULES[name]}"), name)
+
+
+__all__ = ["Cluster", "Link", "Node", "NotReadyError"]

@@ -1,0 +1,114 @@
+"""A temporary raftkv cluster for the tests of an application."""
+
+import atexit
+import os
+import shutil
+import tempfile
+from collections.abc import Mapping, Sequence
+from contextlib import ExitStack
+from pathlib import Path
+from typing import Any, ClassVar
+
+from raftkv.client import BlockingClient
+from raftkv.errors import ArgumentError, LeaseNotFoundError
+from raftkv.recipes.arguments import LeaseId, whole
+from raftkv.testing.link import Link
+from raftkv.testing.processes import Process
+from raftkv.testing.servers import RAFTKV, READY_TIMEOUT_S, Node, Servers
+
+
+class _IsolatedProcess(Process):
+    ignored_variables = ("RAFTKV_", "ETCD_")  # they may name the files of a real node
+
+
+class Cluster(Servers[Node]):
+    """Real server processes on free ports of 127.0.0.1, with temporary data, for `with`; or call `start` and `stop`.
+
+    Args:
+        nodes: The number of nodes. Three survive the loss of one.
+        options: Flags of `raftkv serve`, such as `{"quota-backend-bytes": "1MiB"}`.
+    """
+
+    target: ClassVar[str] = "raftkv"
+    program: ClassVar[Sequence[str]] = RAFTKV
+    process_type: ClassVar[type[Process]] = _IsolatedProcess
+    node_type = Node
+
+    def __init__(self, nodes: int = 1, *, options: Mapping[str, object] | None = None) -> None:
+        size = whole("nodes", nodes, least=1)
+        if not isinstance(options, Mapping | None):
+            raise ArgumentError(f"options must be a mapping from flags to values, not {options!r}")
+        flags = {str(name).lstrip("-").replace("_", "-"): str(value) for name, value in (options or {}).items()}
+        super().__init__(Path(tempfile.mkdtemp(prefix="raftkv-")), size=size, options=flags)
+        self._pid = os.getpid()
+        self._clients_and_links = ExitStack()
+        atexit.register(self.stop)
+
+    def __repr__(self) -> str:
+        return f"<Cluster {','.join(self.endpoints)}>"
+
+    def start(self) -> None:
+        """Starts all nodes and waits until they are ready. Raises RuntimeError the second time."""
+        if not self.directory.exists() or self.nodes[0].log.exists():
+            raise RuntimeError("a cluster can be started only once: call heal() to restart its nodes, or make another Cluster")
+        super().start()
+
+    def stop(self) -> None:
+        """Closes its clients and links, ends the nodes, and deletes their data and logs. Does nothing in a forked child."""
+        if os.getpid() != self._pid:
+            return
+        atexit.unregister(self.stop)
+        try:
+            self._clients_and_links.close()
+        finally:
+            super().stop()
+            shutil.rmtree(self.directory, ignore_errors=True)
+
+    def client(self, link: Link | None = None, **options: Any) -> BlockingClient:
+        """A new client, connected directly or through `link`, that is closed with the cluster. `options`: those of BlockingClient."""
+        if not isinstance(link, Link | None):
+            raise ArgumentError(f"link must be the result of cluster.link(), not {link!r}")
+        return self._clients_and_links.enter_context(BlockingClient((link or self).endpoints, **options))
+
+    # --- faults
+
+    def link(self) -> Link:
+        """New endpoints of this cluster, whose clients can be cut off."""
+        link = Link(self.endpoints)
+        self._clients_and_links.callback(link.close)
+        return link
+
+    def kill_leader(self) -> Node:
+        """Kills the node that leads the cluster, and returns it."""
+        leader = self.leader()
+        leader.kill()
+        return leader
+
+    def pause_leader(self) -> Node:
+        """Pauses the node that leads the cluster, and returns it. Its connections stay open."""
+        leader = self.leader()
+        leader.pause()
+        return leader
+
+    def heal(self) -> None:
+        """Restarts killed nodes with their data, resumes paused ones, and waits until all are ready."""
+        for node in self.nodes:
+            if node.process.running:
+                node.resume()
+            else:
+                node.start()
+        self.wait_ready()
+
+    def end_lease(self, lease: LeaseId | str) -> None:
+        """Ends a lease without a warning to its holder. A str is the name of a lock or election, and means the lease of its holder.
+
+        Raises:
+            LeaseNotFoundError: There is no such lease, or no holder.
+        """
+        with BlockingClient(self.endpoints, timeout=READY_TIMEOUT_S) as client:
+            if isinstance(lease, str):
+                holder = client.election(lease).leader()
+                if holder is None or (entry := client.get(holder.token.key)) is None:
+                    raise LeaseNotFoundError(f"no client holds {lease}")
+                lease = entry.lease
+            client.lease_revoke(lease)

@@ -1,0 +1,207 @@
+"""Clusters of real server processes, with the same interface for etcd and raftkv.
+
+Both take etcd's flags, so a subclass only defines the program and its options. A cluster is ready when each node
+serves a linearizable read and the member list has its client URLs.
+"""
+
+import shutil
+import sys
+import time
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from pathlib import Path
+from types import TracebackType
+from typing import ClassVar, Generic, Self, TypeVar
+
+from google.protobuf.message import Message
+
+from raftkv.client import BlockingClient
+from raftkv.client.transport.method import MEMBER_LIST, RANGE, STATUS, Method, Response
+from raftkv.clock import SystemClock
+from raftkv.errors import RaftKVError
+from raftkv.pb import rpc
+from raftkv.testing.ports import Ports
+from raftkv.testing.processes import Process
+
+RAFTKV = (sys.executable, "-P", "-m", "raftkv_cli.main", "serve")
+"""With -P, a folder `raftkv` in the current one does not hide the installed package."""
+READY_TIMEOUT_S = 60.0
+POLL_S = 0.02
+CLOCK = SystemClock()
+
+
+class NotReadyError(Exception):
+    """A cluster did not reach a state in time. The message contains the ends of the logs."""
+
+
+class Node:
+    """A server: its process and its addresses."""
+
+    def __init__(self, name: str, *, directory: Path, client_port: int, peer_port: int) -> None:
+        self.name = name
+        self.data = directory / name
+        self.log = directory / f"{name}.log"
+        self.endpoint = f"127.0.0.1:{client_port}"
+        self.peer_url = f"http://127.0.0.1:{peer_port}"
+        self.process: Process
+
+    @property
+    def client_url(self) -> str:
+        """The endpoint as a URL."""
+        return f"http://{self.endpoint}"
+
+    def start(self) -> None:
+        """Starts the process without waiting until it is ready."""
+        self.process.start()
+
+    def kill(self) -> None:
+        """Sends SIGKILL."""
+        self.process.kill()
+
+    def pause(self) -> None:
+        """Sends SIGSTOP."""
+        self.process.pause()
+
+    def resume(self) -> None:
+        """Sends SIGCONT."""
+        self.process.resume()
+
+    def status(self, *, timeout_s: float = 2.0) -> rpc.StatusResponse | None:
+        """Returns the node's status; None if it does not respond."""
+        return self._call(STATUS, rpc.StatusRequest(), timeout_s, wait=False)
+
+    def ready(self) -> bool:
+        """Returns whether the node serves a linearizable read, which learners reject, and is in the member list with its client
+        URLs.
+
+        etcd publishes these URLs before it serves clients, raftkv while it serves them.
+        """
+        read = rpc.RangeRequest(key=b"\x00", range_end=b"\x00", limit=1, keys_only=True)
+        if self._call(RANGE, read, 1.0) is None or (listed := self._call(MEMBER_LIST, rpc.MemberListRequest(), 1.0)) is None:
+            return False
+        return any(member.clientURLs for member in listed.members if listed.header.member_id == member.ID)
+
+    def _call(self, method: Method[Response], request: Message, timeout_s: float, *, wait: bool = False) -> Response | None:
+        """Returns None if the call fails. Calls to a chosen endpoint write no lines about the connection to the test's log."""
+        with suppress(RaftKVError), BlockingClient(self.endpoint, timeout=timeout_s, wait_for_ready=wait) as client:
+            return client.call(method, request, endpoint=self.endpoint)
+        return None
+
+
+AnyNode = TypeVar("AnyNode", bound=Node)
+
+
+class Servers(Generic[AnyNode]):
+    """Nodes on 127.0.0.1. As a context manager it starts them, waits until they are ready, and stops them."""
+
+    target: ClassVar[str] = ""
+    program: ClassVar[Sequence[str]] = ()
+    process_type: ClassVar[type[Process]] = Process
+    node_type: type[AnyNode]
+    default_options: ClassVar[Mapping[str, str]] = {}
+
+    def __init__(self, directory: Path, *, size: int = 1, options: Mapping[str, str] | None = None) -> None:
+        directory.mkdir(parents=True, exist_ok=True)
+        self.directory = directory
+        self._ports = Ports()
+        self._options = {**self.default_options, **(options or {})}
+        self.nodes = [self._node(number, directory) for number in range(1, size + 1)]
+        for node in self.nodes:
+            node.process = self.process_type(f"{self.target} {node.name}", self._command(node), log=node.log)
+
+    @property
+    def endpoints(self) -> list[str]:
+        """The client addresses of all nodes as `host:port`."""
+        return [node.endpoint for node in self.nodes]
+
+    def start(self) -> None:
+        """Starts all nodes and waits until they are ready."""
+        for node in self.nodes:
+            node.start()
+        self.wait_ready()
+
+    def wait_ready(self, nodes: Sequence[AnyNode] | None = None, *, timeout_s: float = READY_TIMEOUT_S) -> None:
+        """Waits until the nodes (default: all) are ready."""
+        for node in nodes or self.nodes:
+            self.wait_until(node.ready, f"{node.name} is ready", watched=node, timeout_s=timeout_s)
+
+    def wait_until(
+        self,
+        reached: Callable[[], object],
+        what: str = "the condition",
+        *,
+        watched: AnyNode | None = None,
+        timeout_s: float = READY_TIMEOUT_S,
+    ) -> None:
+        """Polls a condition until it is true; raises NotReadyError after the timeout. Fails at once if the node `watched` exits."""
+        node = watched or next((node for node in self.nodes if node.process.running), None)
+        deadline = CLOCK.now() + timeout_s
+        while not reached():
+            if CLOCK.now() > deadline:
+                raise NotReadyError(f"{self.target}: timed out after {timeout_s} s: {what}\n{self.logs_with_stacks()}")
+            if node is None:
+                time.sleep(POLL_S)
+            elif node.process.ended_within(POLL_S):
+                node.process.check_running()
+
+    def leader(self, *, timeout_s: float = READY_TIMEOUT_S) -> AnyNode:
+        """Waits for a leader."""
+        if not any(node.process.running for node in self.nodes):
+            raise NotReadyError(f"{self.target}: no node is running")
+        found: list[AnyNode] = []
+
+        def search() -> bool:
+            found.extend(node for node in self.nodes if node.process.running and _leads(node))
+            return bool(found)
+
+        self.wait_until(search, "a node leads", timeout_s=timeout_s)
+        return found[0]
+
+    def stop(self) -> None:
+        """Stops all processes and deletes their data, but keeps the logs."""
+        for node in self.nodes:
+            node.process.end()
+            shutil.rmtree(node.data, ignore_errors=True)
+        self._ports.release()
+
+    def logs(self, lines: int = 40) -> str:
+        """Returns the ends of all logs."""
+        return "\n".join(f"--- {self.target} {node.name}\n{node.process.log_tail(lines)}" for node in self.nodes)
+
+    def logs_with_stacks(self) -> str:
+        """As `logs`, after every node has added what its threads are doing, if it can."""
+        return self.logs()
+
+    def __enter__(self) -> Self:
+        try:
+            self.start()
+        except BaseException:
+            self.stop()
+            raise
+        return self
+
+    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
+        self.stop()
+
+    def _node(self, number: int, directory: Path) -> AnyNode:
+        name = f"node{number}"
+        return self.node_type(name, directory=directory, client_port=self._ports.take(), peer_port=self._ports.take())
+
+    def _command(self, node: AnyNode) -> list[str]:
+        options = {
+            "name": node.name,
+            "data-dir": str(node.data),
+            "listen-client-urls": node.client_url,
+            "advertise-client-urls": node.client_url,
+            "listen-peer-urls": node.peer_url,
+            "initial-advertise-peer-urls": node.peer_url,
+            "initial-cluster": ",".join(f"{other.name}={other.peer_url}" for other in self.nodes),
+            "initial-cluster-state": "new",
+            **self._options,
+        }
+        return [*self.program, *(f"--{name}={value}" for name, value in options.items())]
+
+
+def _leads(node: Node) -> bool:
+    status = node.status(timeout_s=1.0)
+    return status is not None and status.leader != 0 and status.leader == status.header.member_id
