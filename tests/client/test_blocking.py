@@ -25,7 +25,7 @@ def public_methods(kind: type[object]) -> dict[str, inspect.Signature]:
     }
 
 
-TAKE_A_FUNCTION = {"elect", "leader_only"}
+TAKE_A_FUNCTION = {"elect", "elector", "leader_only"}
 """Of which the asyncio client's is a coroutine function; all but its type is the same."""
 
 

@@ -116,7 +116,7 @@ def test_callbacks_of_threads_may_call_the_client_and_wait(blocking: BlockingCli
     found = blocking.get("callbacks/state")
     assert found is not None
     assert found.value == b"lost"
-    assert [record.exc_info[0] for record in caplog.records] == [ValueError]
+    assert [record.exc_info[0] for record in caplog.records if record.levelname == "ERROR"] == [ValueError]
 
 
 def test_a_blocking_call_on_the_clients_own_thread_is_an_error_and_no_deadlock(blocking: BlockingClient) -> None:
