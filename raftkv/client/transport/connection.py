@@ -105,6 +105,9 @@ class _Http2(H2Connection):
 class Connection(asyncio.Protocol):
     """One connection. `raw_socket` is its socket, which a forked child closes."""
 
+    needs_close = False
+    """It closes by itself when it has drained."""
+
     def __init__(
         self, endpoint: ServerAddress, raw_socket: socket.socket, options: ConnectionOptions, loop: asyncio.AbstractEventLoop
     ) -> None:

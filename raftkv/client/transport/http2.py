@@ -25,18 +25,21 @@ from collections import deque
 from collections.abc import Callable, Coroutine, Sequence
 from contextlib import suppress
 from dataclasses import replace
-from functools import cache, partial
-from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
+from functools import partial
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from raftkv.client import forked
 from raftkv.client.transport.channel import CallResult, Metadata, StreamCall, UnaryCall
-from raftkv.client.transport.control_frames import ConnectionOptions
 from raftkv.client.transport.credentials import TLSConfig, reason_of
 from raftkv.client.transport.endpoint import DEFAULT_PORT, ServerAddress, address_family
+from raftkv.client.transport.options import DialOptions
 from raftkv.errors import ConnectionBrokenError
 
 if TYPE_CHECKING:
     from raftkv.client.transport.connection import Connection
+    from raftkv.client.transport.grpcio import GrpcioConnection
+
+    AnyConnection = Connection | GrpcioConnection
 
 T = TypeVar("T")
 
@@ -48,32 +51,15 @@ NOT_TLS = {"WRONG_VERSION_NUMBER", "UNKNOWN_PROTOCOL", "PACKET_LENGTH_TOO_LONG",
 """OpenSSL's reasons for a response that is not TLS."""
 
 
-class DialOptions(NamedTuple):
-    """How connections are opened."""
-
-    timeout: float
-    """Seconds for the whole attempt: name resolution, TCP, TLS and the server's first HTTP/2 frame."""
-    tls: ssl.SSLContext | None
-    """None: endpoints with https:// use the system's certificate authorities."""
-    server_name: str | None
-    connection: ConnectionOptions
-
-    def context(self, endpoint: ServerAddress) -> ssl.SSLContext | None:
-        """The SSL context for connections to an endpoint; None: plain text."""
-        return (self.tls or _system_context()) if endpoint.tls else None
-
-
-@cache
-def _system_context() -> ssl.SSLContext:
-    """Trusts the system's certificate authorities. Cached, because loading them takes milliseconds."""
-    return TLSConfig().context()
-
-
-async def dial(endpoint: ServerAddress, options: DialOptions) -> "Connection":
+async def dial(endpoint: ServerAddress, options: DialOptions) -> "AnyConnection":
     """Returns a connection on which the server has sent its HTTP/2 SETTINGS. Raises ConnectionBrokenError (not sent)."""
     _connection_class()  # also loads what name resolution needs
+    grpcio = None if options.grpcio is None else forked.load("raftkv.client.transport.grpcio")
     try:
         async with asyncio.timeout(options.timeout):
+            if grpcio is not None:
+                connection: GrpcioConnection = await grpcio.dial(endpoint, options)
+                return connection
             raw_socket = await _connect_socket(endpoint)
             try:
                 return await _open(endpoint, raw_socket, options)
@@ -287,9 +273,9 @@ class Http2Channel:
     def __init__(self, endpoint: ServerAddress, options: DialOptions) -> None:
         self._endpoint = endpoint
         self._options = options
-        self._connection: Connection | None = None
-        self._alive: set[Connection] = set()
-        self._dialling: asyncio.Task[Connection] | None = None
+        self._connection: AnyConnection | None = None
+        self._alive: set[AnyConnection] = set()
+        self._dialling: asyncio.Task[AnyConnection] | None = None
         self._search: asyncio.Task[ServerAddress | None] | None = None
         """While dialling: the search for a faster endpoint."""
         self._closed = False
@@ -321,7 +307,7 @@ class Http2Channel:
         for connection in list(self._alive):
             await connection.close()
 
-    async def _connect(self, *, only_here: bool) -> "Connection":
+    async def _connect(self, *, only_here: bool) -> "AnyConnection":
         """Returns the connection for new calls. Raises ConnectionBrokenError (not sent)."""
         if self._closed:
             raise self._not_connected("the client is closed")
@@ -338,14 +324,16 @@ class Http2Channel:
             raise self._not_connected(error.reason) from error  # a new exception for each caller
         return dialling.result()
 
-    async def _dial(self) -> "Connection":
+    async def _dial(self) -> "AnyConnection":
+        for replaced in [connection for connection in self._alive if connection.needs_close]:
+            await replaced.close()
         connection = await dial(self._endpoint, self._options)
         self._alive.add(connection)
         connection.closed.add_done_callback(lambda _: self._alive.discard(connection))
         self._connection = connection
         return connection
 
-    async def _wait_for_faster(self, dialling: "asyncio.Task[Connection]") -> None:
+    async def _wait_for_faster(self, dialling: "asyncio.Task[AnyConnection]") -> None:
         """Returns when the attempt has ended, or if no other endpoint is reachable. Raises ConnectionBrokenError if one is."""
         if self._search is None or self._search.done():
             self._search = _start(self._find_faster(dialling), f"compare with {self._endpoint}")
@@ -354,7 +342,7 @@ class Http2Channel:
         if not dialling.done() and not search.cancelled() and (faster := search.result()) is not None:
             raise self._not_connected(f"no connection yet, but {faster} is reachable")
 
-    async def _find_faster(self, dialling: "asyncio.Task[Connection]") -> ServerAddress | None:
+    async def _find_faster(self, dialling: "asyncio.Task[AnyConnection]") -> ServerAddress | None:
         """Returns another endpoint that connects before this one; None: there is none, or this one was fast."""
         await asyncio.wait({dialling}, timeout=HEAD_START_S)
         if dialling.done():
