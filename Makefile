@@ -6,7 +6,13 @@ JOBS ?= $(shell echo $$(( $$(nproc) + 1 )))# one more than there are cores: test
 # Tests start hundreds of processes: without bytecode files each of them compiles the whole source again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: native test-native test-torch test-torchft test-jax test-ui test-kubernetes test-all compilable bench-torch up test lint fix types contracts unit bench docs proto clean fuzz interop mutants chaos chaos-live chaos-sim
+# $(call install,ENVIRONMENT,PACKAGES). uv takes seconds where pip takes a minute. It does not read pip's configuration,
+# so it gets pip's index, and pip takes over if it fails.
+PIP_INDEX = $${PIP_INDEX_URL:-$$($(BIN)/python -m pip config get global.index-url 2>/dev/null)}
+install = { UV_INDEX_URL="$(PIP_INDEX)" $(BIN)/uv pip install --quiet --python $1/bin/python $2 \
+  || $(BIN)/python -m pip --python $1/bin/python install --quiet --disable-pip-version-check $2; }
+
+.PHONY: $(shell sed -n 's/^\([a-z][a-z-]*\):.*/\1/p' Makefile)
 
 up: $(VENV)/.run $(if $(NATIVE),native)  ## a three-node cluster on this machine, with data in ./dev-data; NATIVE=1: with the compiled server
 	$(if $(NATIVE),PYTHONPATH=$(CURDIR)/.native) $(BIN)/raftkv dev
@@ -32,15 +38,34 @@ contracts: $(VENV)/.dev
 SCRATCH = $(shell awk '$$2 == "/dev/shm" && !/noexec/' /proc/mounts 2>/dev/null | grep -q . \
   && test "$$(df -m --output=avail /dev/shm | tail -1)" -ge 4096 && echo TMPDIR=/dev/shm)
 
+PYTEST = $(SCRATCH) $(BIN)/pytest -n $(JOBS) --dist worksteal --durations=10
+# $(call pytest_on,FOLDER): with the packages of a folder in place of the checkout's, also in the processes that tests start.
+pytest_on = PYTHONSAFEPATH=1 PYTHONPATH=$1 $(PYTEST) -o pythonpath="$1 ."
+
 unit: $(VENV)/.dev $(VENV)/clients/.done
-	$(SCRATCH) $(BIN)/pytest -n $(JOBS) --dist worksteal --durations=10
+	$(PYTEST)
+
+test-grpcio: $(VENV)/.dev  ## the client's tests on its other transport
+	RAFTKV_TRANSPORT=grpcio $(PYTEST) tests/client
+
+COVERAGE = COVERAGE_FILE=$(CURDIR)/build/coverage/data $(BIN)/coverage
+coverage: $(VENV)/.dev $(VENV)/clients/.done  ## branch coverage, with pages in build/coverage/html; of some tests: TESTS=tests/client
+	rm -rf build/coverage && mkdir -p build/coverage
+	-$(SCRATCH) $(COVERAGE) run -m pytest -n $(JOBS) --dist worksteal --timeout=600 -o faulthandler_timeout=0 $(TESTS)
+	$(COVERAGE) combine --quiet
+	$(COVERAGE) html --quiet --directory build/coverage/html
+	$(COVERAGE) report
+
+applications: $(VENV)/.dev  ## the client inside Celery, Django, gunicorn and uvicorn, under faults
+	$(call install,$(VENV),celery django gunicorn uvicorn)
+	RAFTKV_APPLICATION_SECONDS=300 $(BIN)/pytest tests/applications
 
 compilable: $(VENV)/.dev  ## whether mypyc takes the hot path; `make native` compiles it
 	$(BIN)/python hatch_build.py --check
 
 test-all: lint types contracts compilable  ## the same with every campaign in its full length, then each environment and every planted bug (hours)
 	RAFTKV_CAMPAIGNS=full $(MAKE) unit PYTEST_ADDOPTS=--timeout=1800
-	$(MAKE) test-torch test-torchft test-jax test-ui mutants
+	$(MAKE) test-grpcio test-torch test-torchft test-frameworks test-jax test-ui applications mutants
 
 docs: $(VENV)/.dev  ## the tables of settings and of etcd's flags, then the site, in build/site; while writing: .venv/bin/mkdocs serve
 	$(BIN)/python docs/generate.py
@@ -65,13 +90,17 @@ test-torchft: $(TORCH_VENV)/.done  ## torchft's own client and Manager
 	$(TORCH_VENV)/bin/python -m pip install --quiet --disable-pip-version-check torchft==0.2.0 opentelemetry-exporter-otlp-proto-http==1.45.2
 	$(TORCH_VENV)/bin/python -m pytest tests/torchft -n 2 --dist loadfile
 
+test-frameworks: $(TORCH_VENV)/.done  ## Hugging Face's Trainer, Lightning and torch.distributed.checkpoint through a job's faults; as root with Debian's slurmctld and slurmd, also the Slurm script
+	$(TORCH_VENV)/bin/python -m pip install --quiet --disable-pip-version-check --no-compile transformers==5.27.1 accelerate==1.16.0 lightning==2.6.6
+	$(TORCH_VENV)/bin/python -m pytest tests/frameworks
+
 # Debian's Chromium: playwright's own cannot be had everywhere.
 CHROMIUM ?= $(shell command -v chromium || echo /usr/bin/chromium)
 test-ui: $(VENV)/.ui $(CHROMIUM)  ## the dashboard in a real Chromium; pictures of all views in .ui-pictures
 	RAFTKV_BROWSER=$(CHROMIUM) $(BIN)/pytest tests/ui_browser -n 2 --dist loadfile
 
 $(VENV)/.ui: $(VENV)/.dev
-	$(BIN)/python -m pip install --quiet --disable-pip-version-check playwright==1.65.2
+	$(call install,$(VENV),playwright==1.65.2)
 	touch $@
 
 $(CHROMIUM):
@@ -97,6 +126,7 @@ bench-torch: $(TORCH_VENV)/.done  ## kills and rendezvous beside c10d and etcd, 
 	$(TORCH_VENV)/bin/python -m benchmarks.kills
 	$(TORCH_VENV)/bin/python -m benchmarks.stores
 	$(TORCH_VENV)/bin/python -m benchmarks.rendezvous
+	$(TORCH_VENV)/bin/python -m benchmarks.goodput
 
 # It sees what is in $(VENV). Of torch's thousands of modules only those that are used are compiled, once, whatever the environment says.
 $(TORCH_VENV)/.done: $(VENV)/.dev
@@ -116,7 +146,7 @@ native: .native/.done  ## the hot path compiled by mypyc, in .native (needs a C 
 	touch $@
 
 test-native: native  ## the tests of what is compiled, on what is compiled
-	PYTHONPATH=.native $(BIN)/pytest -n $(JOBS) -o pythonpath=".native ." -m "not interpreted" tests/server
+	$(call pytest_on,$(CURDIR)/.native) --build compiled tests/server
 
 MUTANT_JOBS ?= 4
 mutants: $(VENV)/.dev  ## every planted bug of the catalogue, and what found it (an hour on 4 cores): docs/mutants.md
@@ -139,24 +169,25 @@ chaos-live: $(VENV)/.dev  ## half of that time on real processes, with reports i
 clean:
 	rm -rf $(VENV) .native dev-data .mypy_cache .pytest_cache .ruff_cache .hypothesis .import_linter_cache
 
-$(VENV)/bin/python:
+$(BIN)/uv:
 	$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' || { echo "raftkv needs Python 3.11 or newer: make PYTHON=python3.x"; exit 1; }
 	$(PYTHON) -m venv $(VENV)
-	$(BIN)/python -m pip install --quiet --disable-pip-version-check --upgrade "pip>=23.2"
+	$(BIN)/python -m pip install --quiet --disable-pip-version-check "pip>=23.2" uv==0.13.15
 
-$(VENV)/.run: $(VENV)/bin/python pyproject.toml
-	$(BIN)/python -m pip install --quiet --disable-pip-version-check -e .
-	touch $@
+$(VENV)/.run: $(BIN)/uv pyproject.toml
+	@$(call install,$(VENV),-e .)
+	@touch $@
 
-# Clients of etcd that tests run unchanged and whose dependencies go with nothing else, and Debian's etcdctl 3.4.
-$(VENV)/clients/.done: $(VENV)/bin/python tests/clients/requirements.txt
-	$(BIN)/python -m venv $(VENV)/clients
-	$(VENV)/clients/bin/python -m pip install --quiet --disable-pip-version-check -r tests/clients/requirements.txt
+# Clients of etcd that tests run unchanged and whose dependencies go with nothing else, and Debian's etcdctl, etcd and promtool.
+DOWNLOAD = apt-get download -qq etcd-client etcd-server && { apt-get download -qq promtool 2>/dev/null || apt-get download -qq prometheus; }
+$(VENV)/clients/.done: $(BIN)/uv tests/clients/requirements.txt Makefile
+	$(BIN)/python -m venv --without-pip $(VENV)/clients
+	$(call install,$(VENV)/clients,-r tests/clients/requirements.txt)
 	mkdir -p $(VENV)/clients/debian
-	cd $(VENV)/clients/debian && { apt-get download -qq etcd-client || { apt-get update -qq && apt-get download -qq etcd-client; }; } \
-	  && dpkg -x etcd-client_*.deb .
+	cd $(VENV)/clients/debian && { { $(DOWNLOAD); } || { apt-get update -qq && $(DOWNLOAD); }; } \
+	  && for package in *.deb; do dpkg -x $$package . && rm $$package || exit; done
 	touch $@
 
-$(VENV)/.dev: $(VENV)/bin/python pyproject.toml
-	$(BIN)/python -m pip install --quiet --disable-pip-version-check -e ".[dev]"
+$(VENV)/.dev: $(BIN)/uv pyproject.toml
+	$(call install,$(VENV),-e ".[dev]")
 	touch $@ $(VENV)/.run
