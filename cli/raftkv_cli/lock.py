@@ -11,6 +11,7 @@ import click
 
 from raftkv_cli import holding
 from raftkv_cli.cli_context import CliContext, with_cli_context
+from raftkv_cli.formats.lock import ContenderList
 from raftkv_cli.parameter_types import DURATION, DURATION_OR_ZERO, WholeDuration
 from raftkv_cli.program_command import ProgramCommand, program_arguments
 from raftkv_cli.signals import FORWARDED_SIGNALS, STOP_SIGNALS, SignalQueue
@@ -25,6 +26,7 @@ DISCONNECT_HELP = (
     "Time after the connection of the holder has closed, as when it is killed, until the hold ends.  [default: --ttl]"
 )
 TIMEOUT_HELP = "Maximum wait for another holder, then exit code 75; 0s: do not wait.  [default: no limit]"
+STATUS_HELP = "Only print the holder and the waiting clients in order, with host, process and since when."
 GRACE_HELP = "Time between SIGTERM and SIGKILL when the hold is lost, and for processes that a stopped program leaves behind."
 
 
@@ -36,6 +38,7 @@ GRACE_HELP = "Time between SIGTERM and SIGKILL when the hold is lost, and for pr
     raftkv lock backup --ttl 30 -- ./backup.sh
     raftkv lock backup --timeout 0s -- ./backup.sh
     raftkv lock backup
+    raftkv lock backup --status
     """,
 )
 @click.argument("name")
@@ -53,6 +56,7 @@ GRACE_HELP = "Time between SIGTERM and SIGKILL when the hold is lost, and for pr
 @click.option("--disconnect-grace", type=DURATION, help=DISCONNECT_HELP)
 @click.option("--timeout", type=DURATION_OR_ZERO, help=TIMEOUT_HELP)
 @click.option("--grace", type=DURATION, default="5s", show_default=True, help=GRACE_HELP)
+@click.option("--status", is_flag=True, help=STATUS_HELP)
 @with_cli_context
 def lock(
     cli: CliContext,
@@ -65,6 +69,7 @@ def lock(
     disconnect_grace: float | None,
     timeout: float | None,
     grace: float,
+    status: bool,
 ) -> None:
     """Acquire a lock, and hold it while a program runs or until Ctrl-C.
 
@@ -72,6 +77,11 @@ def lock(
     returned. If the lock is lost, the program is terminated. Without a program, prints the key of the lock once it is acquired.
     """
     task = _Task([*words, *program_arguments(click.get_current_context())], timeout, grace, lock_delay or 0.0)
+    if status:
+        if task.program:
+            raise click.UsageError("--status runs no program; put the program and its options after --")
+        cli.show(ContenderList(cli.call(lambda client: client.lock(name).contenders())))
+        return
 
     async def hold(client: "Client") -> int:
         resource = client.lock(name, ttl=ttl, delay=task.delay, disconnect_grace=disconnect_grace)
@@ -87,6 +97,7 @@ def lock(
     raftkv elect scheduler node-1
     raftkv elect scheduler node-1 -- ./scheduler
     raftkv elect scheduler --listen
+    raftkv elect scheduler --status
     """,
 )
 @click.argument("name")
@@ -102,6 +113,7 @@ def lock(
 @click.option("--disconnect-grace", type=DURATION, help=DISCONNECT_HELP)
 @click.option("--timeout", type=DURATION_OR_ZERO, help=TIMEOUT_HELP)
 @click.option("--grace", type=DURATION, default="5s", show_default=True, help=GRACE_HELP)
+@click.option("--status", is_flag=True, help=STATUS_HELP)
 @with_cli_context
 def elect(
     cli: CliContext,
@@ -114,6 +126,7 @@ def elect(
     disconnect_grace: float | None,
     timeout: float | None,
     grace: float,
+    status: bool,
 ) -> None:
     """Campaign for leadership, and lead while a program runs or until Ctrl-C.
 
@@ -122,6 +135,11 @@ def elect(
     the program is terminated. Without a program, prints the proposal once it leads.
     """
     task = _Task(program_arguments(click.get_current_context()), timeout, grace)
+    if status:
+        if listen or proposal is not None or task.program:
+            raise click.UsageError("--status takes no proposal, program or --listen")
+        cli.show(ContenderList(cli.call(lambda client: client.election(name).contenders())))
+        return
     if listen:
         if proposal is not None or task.program:
             raise click.UsageError("proposal given but -l is set")

@@ -76,6 +76,7 @@ if TYPE_CHECKING:
     from raftkv.pb.kv import Event, KeyValue
     from raftkv.recipes.arguments import LeaseId
     from raftkv.recipes.barrier import Barrier, DoubleBarrier
+    from raftkv.recipes.contenders import Contender
     from raftkv.recipes.counter import Counter
     from raftkv.recipes.election import Campaign, Election, Leader, Leadership
     from raftkv.recipes.held import Held, Token
@@ -146,6 +147,7 @@ else:
         "raftkv.pb.kv": ("Event", "KeyValue"),
         "raftkv.recipes.arguments": ("LeaseId",),
         "raftkv.recipes.barrier": ("Barrier", "DoubleBarrier"),
+        "raftkv.recipes.contenders": ("Contender",),
         "raftkv.recipes.counter": ("Counter",),
         "raftkv.recipes.election": ("Campaign", "Election", "Leader", "Leadership"),
         "raftkv.recipes.held": ("Held", "Token"),
@@ -210,6 +212,7 @@ __all__ = [
     "Client",
     "ConnectionState",
     "ConnectionStatus",
+    "Contender",
     "Counter",
     "CreateRevision",
     "Data",

@@ -168,6 +168,7 @@ class BlockingAcquirable(BlockingRecipe[Acquirable[AnyHeld]], Generic[AnyHeld, T
         return self._run(self._inner.release(owner=_thread()))
 
     locked = blocking(Acquirable.locked)
+    contenders = blocking(Acquirable.contenders)
     cancel = direct(Acquirable.cancel)
 
     def __enter__(self) -> Twin:
@@ -401,6 +402,7 @@ class BlockingElection(BlockingRecipe[Election]):
         return BlockingAcquirable(campaign, BlockingLeadership)
 
     leader = blocking(Election.leader)
+    contenders = blocking(Election.contenders)
     cancel = direct(Election.cancel)
 
     def observe(self) -> BlockingStream[Leader]:

@@ -125,7 +125,9 @@ class Client(
         self._open_channel = open_channel or self._open_http2_channel
         self._dispatcher: CallDispatcher | None = None
         self._listeners: dict[object, ConnectionListener] = {}
-        self._sessions = Sessions(WaitingKV(self), self._get_dispatcher)
+        store = WaitingKV(self)
+        self._sessions = Sessions(store, self._get_dispatcher)
+        self._sessions.key_owners = store.owners
         self._sessions.limit_calls(TimeLimitedKV(self), self._timeout)
         self._closed = False
         self._spans = None if tracer is None else _spans_of(tracer)

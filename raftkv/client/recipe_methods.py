@@ -15,6 +15,7 @@ from raftkv.client.client_part import ClientPart
 from raftkv.client.exit_handlers import HELD_LEASES
 from raftkv.client.forked import load
 from raftkv.client.lease import HeldLease, LeaseMethods
+from raftkv.client.owners import ReportedOwners
 from raftkv.client.request import Data, is_read
 from raftkv.client.transport.lease_keepalive import LeaseRenewer
 from raftkv.client.transport.method import LEASE_GRANT, RANGE, READ_TXN, TXN
@@ -310,6 +311,7 @@ class WaitingKV:
         self._client = client
         self._revoke_at_exit = client._revoke_at_exit
         self._renewers: dict[int, LeaseRenewer] = {}
+        self.owners = ReportedOwners(client._get_dispatcher, client._timeout)
 
     async def range(self, request: rpc.RangeRequest) -> rpc.RangeResponse:
         return await self._client.call(RANGE, request, timeout=inf)
@@ -330,10 +332,13 @@ class WaitingKV:
         self._renewers = {lease: renewer for lease, renewer in self._renewers.items() if not renewer.dropped}
         HELD_LEASES.add(self._revoke_at_exit, granted.ID)
         self._renewers[granted.ID] = LeaseRenewer(granted.ID, granted.TTL, dispatcher.keepalives(), dispatcher.loop)
+        self.owners.on_term(granted.header.raft_term)
         return granted
 
     async def keep_alive(self, lease: int) -> int:
-        ttl = await self._renewers[lease].renew()
+        renewer = self._renewers[lease]
+        ttl = await renewer.renew()
+        self.owners.on_term(renewer.raft_term)
         if ttl <= 0:
             self._forget(lease)
         return ttl

@@ -6,12 +6,14 @@ async with lock as held: ...         released at the end; if the lock is lost, t
 
 import asyncio
 from abc import ABC, abstractmethod
+from collections.abc import Sequence
 from types import TracebackType
 from typing import Any, Generic, TypeVar
 
 from raftkv.errors import LostError, NotAcquiredError, SessionExpiredError
 from raftkv.recipes import arguments
 from raftkv.recipes.cancellation import Cancellable
+from raftkv.recipes.contenders import Contender
 from raftkv.recipes.held import Held, describe
 from raftkv.recipes.session import LeaseOptions, Session, retry_until_known
 from raftkv.recipes.sessions import Sessions
@@ -56,6 +58,7 @@ async def take_turn(
     try:
         return await _wait_for_turn(session, name, entering, ahead, blocking=blocking, waiting_for=waiting_for)
     except BaseException as error:
+        session.owners.remove(key)
         await session.undo(delete_after(entering, session, key), error)
         if isinstance(error, SessionExpiredError):
             raise LostError(name, "its key was deleted while it waited") from error
@@ -75,6 +78,7 @@ async def _wait_for_turn(
     if entry.before is None:
         return entry.place
     if blocking:
+        session.owners.add(entry.place.key, holds=False)
         await session.run(name, wait_for_turn(session.store, ahead, entry.place, waiting_for=waiting_for))
     elif await session.run(name, must_wait(session.calls, ahead, entry)):
         raise NotAcquiredError(name)
@@ -228,6 +232,23 @@ class Acquirable(Cancellable, ABC, Generic[AnyHeld]):
     async def locked(self) -> bool:
         """Whether any client, including this one, holds it or waits for it, according to the cluster."""
         return (await oldest(self._sessions.calls, self._ahead))[1] is not None
+
+    async def contenders(self) -> list[Contender]:
+        """The holders, and then the waiting clients in their order, each with its host, its process and since when."""
+        line = self._line_of_all
+        found = sorted(line.members((await self._sessions.calls.range(line.all())).kvs), key=lambda each: each.create_revision)
+        holders = set(self._holders_among([each.key for each in found]))
+        contenders = [Contender(each.key, each.value, each.create_revision, each.lease, each.key in holders) for each in found]
+        return await self._sessions.key_owners.describe(sorted(contenders, key=lambda each: not each.holds))
+
+    @property
+    def _line_of_all(self) -> Waiters:
+        """All clients that hold it or wait for it."""
+        return self._ahead
+
+    def _holders_among(self, keys: Sequence[bytes]) -> Sequence[bytes]:
+        """`keys`: those of `_line_of_all`, the oldest first."""
+        return keys[:1]
 
     def __repr__(self) -> str:
         return describe(

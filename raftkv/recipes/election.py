@@ -18,13 +18,17 @@ from raftkv.recipes import arguments, candidacy
 from raftkv.recipes.acquisition import Acquirable, take_turn
 from raftkv.recipes.arguments import DEFAULT_TTL_S
 from raftkv.recipes.cancellation import Cancellable
+from raftkv.recipes.contenders import Contender
 from raftkv.recipes.held import Held, Token, describe
+from raftkv.recipes.requests import get, one, txn
 from raftkv.recipes.session import RETRY_INTERVAL_S, UNREACHABLE_ERRORS, Session, retry_until_known
 from raftkv.recipes.sessions import Sessions
 from raftkv.recipes.signal import call_back, client_logger
 from raftkv.recipes.waiters import Position, Waiters, WaitingFor
 
 Result = TypeVar("Result")
+READS_PER_TXN = 64
+"""Servers allow 128 operations by default."""
 
 
 class Leader(NamedTuple):
@@ -90,6 +94,16 @@ class Campaign(Acquirable[Leadership]):
     def _ahead(self) -> Waiters:
         return Waiters(self._prefix)
 
+    async def contenders(self) -> list[Contender]:
+        """As for a lock. Reads the values by key, because other keys under the prefix may have large ones."""
+        found, values = await super().contenders(), dict[bytes, bytes]()
+        for first in range(0, len(found), READS_PER_TXN):
+            response = await self._sessions.calls.txn(
+                txn([], [get(one(each.key)) for each in found[first : first + READS_PER_TXN]])
+            )
+            values.update((each.key, each.value) for read in response.responses for each in read.response_range.kvs)
+        return [each._replace(value=values[each.key]) for each in found if each.key in values]
+
     async def _acquire(self, session: Session, *, blocking: bool, waiting_for: WaitingFor) -> Leadership:
         key = session.key(self._prefix)
         place = await take_turn(session, self.name, key, self._ahead, self._value, blocking=blocking, waiting_for=waiting_for)
@@ -145,6 +159,10 @@ class Election(Cancellable):
         except NoElectedLeaderError:
             return None
         return _leader(observed)
+
+    async def contenders(self) -> list[Contender]:
+        """The leader, and then the other candidates in their order, each with its host, its process and since when."""
+        return await self.campaign().contenders()
 
     async def observe(self) -> AsyncGenerator[Leader, None]:
         """Yields the leaders from the current one on, and the values that they proclaim, in order. Close it after use

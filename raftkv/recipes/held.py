@@ -92,6 +92,7 @@ class Held:
         self._released = self._releasing = False
         self._watching = session.start(self._watch())
         self._LOG.log(self._LEVEL, "%s: %s, token %d", name, self._BEGUN, self.token)
+        session.owners.add(self.key, holds=True)
         session.on_risk[self._log_risk] = None
         session.lost.add_callback(self._session_lost)
 
@@ -263,6 +264,7 @@ class Held:
             self._LOG.info("%s: no longer at risk", self.name)
 
     def _end_watching(self) -> None:
+        self._session.owners.remove(self.key)
         self._session.on_risk.pop(self._log_risk, None)
         self._session.lost.remove_callback(self._session_lost)
         if self._watching is not asyncio.current_task():

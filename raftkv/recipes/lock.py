@@ -1,5 +1,8 @@
 """Fair locks, which clients get in the order of their requests: `Lock`, and `ReadWriteLock` for many readers or one writer."""
 
+from collections.abc import Sequence
+from itertools import takewhile
+
 from raftkv.recipes import arguments
 from raftkv.recipes.acquisition import Acquirable, take_turn
 from raftkv.recipes.arguments import DEFAULT_TTL_S
@@ -79,6 +82,13 @@ class _ReaderOrWriter(Acquirable[Held]):
     @property
     def _ahead(self) -> Waiters:
         return self._waits_for
+
+    @property
+    def _line_of_all(self) -> Waiters:
+        return Waiters(self.name.encode() + b"/read/", self.name.encode() + b"/write/")
+
+    def _holders_among(self, keys: Sequence[bytes]) -> Sequence[bytes]:
+        return list(takewhile(lambda key: key.startswith(self.name.encode() + b"/read/"), keys)) or keys[:1]
 
     async def _acquire(self, session: Session, *, blocking: bool, waiting_for: WaitingFor) -> Held:
         key = session.key(self._key)

@@ -12,6 +12,7 @@ from raftkv.pb import kv, rpc
 from raftkv.recipes import arguments
 from raftkv.recipes.acquisition import Acquirable, delete_after
 from raftkv.recipes.arguments import DEFAULT_TTL_S
+from raftkv.recipes.contenders import Contender
 from raftkv.recipes.held import Held, describe
 from raftkv.recipes.requests import created_at, get, one, prefix_end, put, txn, under
 from raftkv.recipes.session import Session, retry_until_known
@@ -54,6 +55,10 @@ class Joining(Acquirable[Seat]):
     async def locked(self) -> bool:
         """Always False, because the number of members is not limited."""
         return False
+
+    async def contenders(self) -> list[Contender]:
+        """Always empty, for the same reason; see `Party.members`."""
+        return []
 
     async def _acquire(self, session: Session, *, blocking: bool, waiting_for: WaitingFor) -> Seat:  # noqa: ARG002   # joining never waits
         key = session.key(self.name.encode() + b"/") + b"-seat"

@@ -4,6 +4,7 @@ name/line/...    the waiting clients, in order. The first takes a free place and
 name/held/...    the holders
 """
 
+from collections.abc import Sequence
 from functools import partial
 from math import inf
 
@@ -53,6 +54,13 @@ class Semaphore(Acquirable[Held]):
     def _ahead(self) -> Waiters:
         return Waiters(self._line)
 
+    @property
+    def _line_of_all(self) -> Waiters:
+        return Waiters(self._holders, self._line)
+
+    def _holders_among(self, keys: Sequence[bytes]) -> Sequence[bytes]:
+        return [key for key in keys if key.startswith(self._holders)]
+
     async def locked(self) -> bool:
         """Whether all places are taken, according to the cluster."""
         holders = Waiters(self._holders)
@@ -62,6 +70,7 @@ class Semaphore(Acquirable[Held]):
         key = session.key(self._line)
         place = await take_turn(session, self.name, key, self._ahead, blocking=blocking, waiting_for=waiting_for)
         key = session.key(self._holders)
+        session.owners.add(place.key, holds=False)
         taking = session.start(self._take(session, place, key, blocking=blocking, waiting_for=waiting_for))
         try:
             taken = await session.wait(self.name, taking)
@@ -69,6 +78,8 @@ class Semaphore(Acquirable[Held]):
             taking.cancel()
             await session.undo(_delete_keys(session, place, key), error)
             raise
+        finally:
+            session.owners.remove(place.key)
         return Held(self.name, session, taken)
 
     async def _take(

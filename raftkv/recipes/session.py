@@ -18,6 +18,7 @@ from math import ceil, inf, isinf
 from typing import Any, NamedTuple, TypeVar
 
 from raftkv.errors import ClientClosedError, ConnectError, DeadlineExceededError, LostError, OutcomeUnknownError, RaftKVError
+from raftkv.recipes.contenders import Owners
 from raftkv.recipes.lease_keeper import LeaseKeeper
 from raftkv.recipes.lease_term import LeaseState
 from raftkv.recipes.protocol import KV, SessionKV, UnaryKV
@@ -74,6 +75,7 @@ class Session:
         self.lost_reason = ""
         self.abandoned = False
         """Whether its event loop has ended."""
+        self.owners = Owners()
         self.on_risk: dict[Callable[[], None], None] = {}
         """Called whenever `at_risk` has changed."""
         self._process = os.getpid()

@@ -10,6 +10,7 @@ from math import inf
 from typing import NoReturn, TypeVar
 
 from raftkv.errors import ClientClosedError, HeldAlreadyError, LeaseNotFoundError
+from raftkv.recipes.contenders import Owners
 from raftkv.recipes.protocol import SessionKV, UnaryKV
 from raftkv.recipes.session import LeaseOptions, Session, open_session
 
@@ -28,6 +29,7 @@ class Sessions:
         self.calls: UnaryKV = store
         """For requests that do not wait for other clients; see `limit_calls`."""
         self.limit = inf
+        self.key_owners = Owners()
         self._dependency = dependency
         self._last_dependency: object = None
         self._sessions: dict[LeaseOptions, Session] = {}
@@ -60,6 +62,7 @@ class Sessions:
     async def _open(self, options: LeaseOptions) -> Session:
         try:
             session = await open_session(self.store, self.calls, self.limit, options)
+            session.owners = self.key_owners
             self._sessions[options] = session
             return session
         finally:

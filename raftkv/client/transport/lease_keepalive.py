@@ -59,6 +59,8 @@ class KeepaliveStream:
         self._closed = False
         self.last_failure: RaftKVError | None = None
         """Why the stream was last interrupted; None once it works again."""
+        self.raft_term = 0
+        """That of the last response."""
         self._grace_timer: asyncio.TimerHandle | None = None
         self.grace_passed = Signal(lambda: (timer := self._grace_timer) is not None and self._loop.time() >= timer.when())
         """Set while the stream has been interrupted for longer than `disconnect_grace`, so that its leases may have ended."""
@@ -125,6 +127,7 @@ class KeepaliveStream:
         self._received_at, self._left_silent_server = self._loop.time(), False
         self.last_failure = None
         self._reset_grace()
+        self.raft_term = response.header.raft_term
         binding = response.ID in self._binding
         self._binding.discard(response.ID)
         if (lease := self._leases.get(response.ID)) and not (binding and response.TTL):
@@ -169,6 +172,11 @@ class LeaseRenewer:
     def last_failure(self) -> RaftKVError | None:
         """Why the stream was last interrupted; None if it works."""
         return self._keepalives.last_failure
+
+    @property
+    def raft_term(self) -> int:
+        """The cluster's term at the last renewal."""
+        return self._keepalives.raft_term
 
     def bind(self, keepalives: KeepaliveStream, on_end: Callable[[RaftKVError | None], None]) -> None:
         """Adds the lease to `keepalives`, which is used from now on. Raises ClientClosedError, ValueError.

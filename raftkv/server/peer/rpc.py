@@ -49,6 +49,8 @@ class PeerMethod(IntEnum):
     SHORTEN_LEASES = 9
     NEWEST_COMMAND = 10
     REVISIONS = 11
+    REPORT_OWNERS = 12
+    FIND_OWNERS = 13
 
 
 @dataclass(frozen=True, slots=True)

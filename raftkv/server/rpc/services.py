@@ -19,6 +19,7 @@ from raftkv.server.rpc.lock import LockService
 from raftkv.server.rpc.loopback import LoopbackClient
 from raftkv.server.rpc.maintenance import MaintenanceService
 from raftkv.server.rpc.method import RpcMethod
+from raftkv.server.rpc.owners import OwnersService
 from raftkv.server.rpc.quota_limiter import QuotaLimiter, with_quota_limits
 from raftkv.server.rpc.quotas import QuotasService
 from raftkv.server.rpc.range_stream import RangeStreamService
@@ -60,6 +61,7 @@ def services(
         *range_streams.methods(),
         *LockService(loopback).methods(),
         *ElectionService(loopback).methods(),
+        *OwnersService(replica, authorizer).methods(),
         *AuthService(replica, authorizer, authentication.passwords, authentication.issuer).methods(),
         *watches.methods(),
         *UpdatesService(replica, quota, limits).methods(),

@@ -11,17 +11,20 @@ Locks of etcd's clients have the same names. All keys with leases are searched i
 queues are read only for the rows of a page.
 """
 
+from base64 import b64decode
 from collections.abc import Callable, Iterable
 from typing import Final, NamedTuple
 
 from raftkv.pb.kv import KeyValue
+from raftkv.pb.owners import FindOwnersRequest, KeyOwners
 from raftkv.pb.rpc import RangeRequest
 from raftkv.recipes.requests import prefix_end
+from raftkv.server.peer.rpc import PeerMethod
 from raftkv.server.replica.replica import Replica
 from raftkv.server.rpc.method import Call
 from raftkv.server.state.mvcc.sliced_work import SLICE_ROWS, SlicedWork, finish
 from raftkv.server.ui.api import Json, QueryAuthorizer, QueryParameters, encoded
-from raftkv.server.ui.leases import LeasesView
+from raftkv.server.ui.leases import RESPONSE_TIMEOUT_S, LeasesView, settle
 
 SEARCH_INTERVAL_S: Final = 1.0
 MAX_ENTRIES: Final = 100
@@ -62,11 +65,9 @@ class LocksView:
         limit, offset, find = parameters.limit(50), parameters.number("offset", 0, most=2**31), parameters.text("find").encode()
         queues = [queue for queue in await self._queues() if find in queue.name]
         readable: list[LockQueue] = await self._replica.read_local(lambda: self._readable(call, queues))
-        return {
-            "found": len(readable),
-            "hidden": len(queues) - len(readable),
-            "locks": [self._row(queue) for queue in readable[offset : offset + limit]],
-        }
+        rows = [self._row(queue) for queue in readable[offset : offset + limit]]
+        await self._add_processes([row["holder"] for row in rows if row["holder"]])
+        return {"found": len(readable), "hidden": len(queues) - len(readable), "locks": rows}
 
     async def details(self, call: Call, parameters: QueryParameters) -> Json:
         """Returns the lock with this `name` and its first entries in order."""
@@ -80,6 +81,7 @@ class LocksView:
         holders = owner_keys(kind, name, key_values)
         left = await self._leases.times_left([found.lease for found in key_values[:MAX_TIMES]])
         entries = [{**_entry(found), "holds": found.key in holders, "left": left.get(found.lease)} for found in key_values]
+        await self._add_processes(entries)
         return {"lock": {**self._row(queue), "entries": entries}}
 
     # --- search ---------------------------------------------------------------------------------------------------------
@@ -115,6 +117,20 @@ class LocksView:
         return readable
 
     # --- responses ------------------------------------------------------------------------------------------------------
+
+    async def _add_processes(self, entries: list[Json]) -> None:
+        """Adds the owner to each entry, as far as the leader knows it and responds in time."""
+        if not entries:
+            return
+        by_key = {b64decode(entry["key"]): entry for entry in entries}
+        reply = self._replica.call_leader(PeerMethod.FIND_OWNERS, FindOwnersRequest(keys=list(by_key)).SerializeToString())
+        await settle([reply], RESPONSE_TIMEOUT_S)
+        if reply.done() and not reply.cancelled() and reply.exception() is None:
+            for owner in KeyOwners.FromString(reply.result()).owners:
+                entry = by_key[owner.key]
+                entry["process"] = {"host": owner.host, "pid": owner.pid, "program": owner.program}
+                if owner.HasField("age_ms") and owner.holds == entry.get("holds", True):
+                    entry["age"] = owner.age_ms // 1000
 
     def _row(self, queue: LockQueue) -> Json:
         oldest = self._oldest(queue.name, 1)
@@ -205,4 +221,6 @@ def _entry(found: KeyValue) -> Json:
         "token": found.create_revision,
         "lease": f"{found.lease:x}",
         "value": encoded(found.value[:PREVIEW_BYTES]),
+        "process": None,
+        "age": None,
     }

@@ -16,6 +16,15 @@ function valueOf(entry) {
   return bytes.length ? name(isPlain(bytes) ? textOf(bytes) : show(bytes)) : h("span", { class: "muted" }, NOTHING);
 }
 
+function processOf(entry) {
+  const found = entry?.process;
+  return found ? [name(found.host), h("span", { class: "muted" }, ` ${found.program}, pid ${found.pid}`)] : h("span", { class: "muted" }, NOTHING);
+}
+
+function ageOf(entry) {
+  return typeof entry?.age === "number" ? span(entry.age) : NOTHING;
+}
+
 export const locks = list({
   name: "locks",
   title: "Locks",
@@ -28,7 +37,9 @@ export const locks = list({
     columns: [
       { title: "Name", head: true, kind: "wrap", sign: (one) => one.name, cell: (one) => h("a", { class: "mono name", dir: "auto", href: `#/lock?${new URLSearchParams({ name: toUrl(fromBase64(one.name)) })}` }, title(one.name)) },
       { title: "Kind", sign: (one) => one.kind, cell: (one) => h("span", { class: "tag plain" }, one.kind) },
-      { title: "Held by", kind: "wrap", sign: (one) => JSON.stringify([one.holder, one.held]), cell: holder },
+      { title: "Held by", kind: "wrap", sign: (one) => JSON.stringify([{ ...one.holder, age: 0 }, one.held]), cell: holder },
+      { title: "Process", kind: "wrap", sign: (one) => JSON.stringify(one.holder?.process ?? null), cell: (one) => processOf(one.holder) },
+      { title: "Held for", kind: "number", cell: (one) => ageOf(one.holder) },
       { title: "Fencing token", kind: "number", cell: (one) => count(one.holder?.token) },
       { title: "Lease", sign: (one) => one.holder?.lease ?? "", cell: (one) => leaseLink(one.holder?.lease) },
       { title: "Waiting", kind: "number", cell: (one) => count(one.waiting) },
@@ -61,6 +72,8 @@ export const lock = {
         { title: "State", sign: (entry) => String(entry.holds), cell: (entry) => (entry.holds ? tag("holds", "good") : tag("waits")) },
         { title: "Key", head: true, kind: "wrap", sign: (entry) => entry.key, cell: (entry) => h("a", { class: "mono name", href: `#/keys?${new URLSearchParams({ key: toUrl(fromBase64(entry.key)) })}` }, show(fromBase64(entry.key))) },
         { title: "Fencing token", kind: "number", cell: (entry) => count(entry.token) },
+        { title: "Process", kind: "wrap", sign: (entry) => JSON.stringify(entry.process), cell: processOf },
+        { title: "For", kind: "number", cell: ageOf },
         { title: "Value", kind: "wrap", sign: (entry) => entry.value, cell: valueOf },
         { title: "Lease", sign: (entry) => entry.lease, cell: (entry) => leaseLink(entry.lease) },
         { title: "Lease expires in", kind: "number", cell: (entry) => (entry.left === null ? NOTHING : span(Math.max(0, entry.left))) },
