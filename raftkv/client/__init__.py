@@ -71,6 +71,7 @@ if TYPE_CHECKING:
     from raftkv.client.transport.connection_status import ConnectionState, ConnectionStatus
     from raftkv.client.transport.credentials import TLSConfig
     from raftkv.client.transport.method import Method, Repeat
+    from raftkv.client.transport.options import GrpcioOptions
     from raftkv.client.transport.subscription import WatchBatch
     from raftkv.client.watch import Watch
     from raftkv.pb.kv import Event, KeyValue
@@ -141,6 +142,7 @@ else:
         ),
         "raftkv.client.transport.connection_status": ("ConnectionState", "ConnectionStatus"),
         "raftkv.client.transport.method": ("Method", "Repeat"),
+        "raftkv.client.transport.options": ("GrpcioOptions",),
         "raftkv.client.transport.subscription": ("WatchBatch",),
         "raftkv.client.transport.credentials": ("TLSConfig",),
         "raftkv.client.watch": ("Watch",),
@@ -222,6 +224,7 @@ __all__ = [
     "Elector",
     "Event",
     "Get",
+    "GrpcioOptions",
     "Held",
     "HeldLease",
     "Item",

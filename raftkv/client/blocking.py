@@ -25,6 +25,7 @@ from raftkv.client.transport.credentials import TLSConfig
 from raftkv.client.transport.dispatcher import MAX_REQUEST_BYTES, REQUEST_ID_HEADER, CallDispatcher, FirstAttempt
 from raftkv.client.transport.endpoint import ServerAddress
 from raftkv.client.transport.method import Method, Repeat, Response
+from raftkv.client.transport.options import Transport
 from raftkv.client.transport.retry import FailedAttempts
 from raftkv.clock import SystemClock
 from raftkv.errors import Code, ConnectionBrokenError, LostError, RaftKVError
@@ -148,7 +149,7 @@ class DirectClient(Client):
     def _take(self, dispatcher: CallDispatcher) -> "DirectConnection | None":
         """A connection to the current endpoint; None: the dispatcher has to make this call."""
         target = dispatcher.direct_target()
-        if target is None:
+        if target is None or self._dial_options.grpcio is not None:
             return None
         endpoint, identity = target
         while True:
@@ -237,6 +238,7 @@ class BlockingClient(BlockingTwin[Client]):
         keepalive_timeout: float = 2.0,
         rng: Random | None = None,
         tracer: "Tracer | None" = None,
+        transport: Transport | None = None,
     ) -> None:
         client = Client(
             endpoints,
@@ -252,6 +254,7 @@ class BlockingClient(BlockingTwin[Client]):
             keepalive_timeout=keepalive_timeout,
             rng=rng,
             tracer=tracer,
+            transport=transport,
         )
         super().__init__(client)
         self._direct_client = DirectClient(client)

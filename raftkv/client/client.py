@@ -25,8 +25,9 @@ from raftkv.client.transport.control_frames import ConnectionOptions
 from raftkv.client.transport.credentials import Credentials, TLSConfig
 from raftkv.client.transport.dispatcher import CallDispatcher
 from raftkv.client.transport.endpoint import ServerAddress, parse_endpoint, parse_endpoints
-from raftkv.client.transport.http2 import DialOptions, Http2Channel
+from raftkv.client.transport.http2 import Http2Channel
 from raftkv.client.transport.method import ALARM, LEASE_REVOKE, MEMBER_LIST, STATUS, Method, Response
+from raftkv.client.transport.options import DialOptions, Transport, parse_transport
 from raftkv.client.transport.retry import CLIENT_ID_BYTES
 from raftkv.client.watch import WatchMethods
 from raftkv.errors import ArgumentError, ClientClosedError, ConfigError, RaftKVError
@@ -77,6 +78,8 @@ class Client(
         keepalive_timeout: Seconds to wait for a response to the ping.
         rng: Chooses the first endpoint and the pauses between attempts.
         tracer: An OpenTelemetry tracer: each unary call gets a span, and the server's spans are its children.
+        transport: "builtin", which is faster; or "grpcio" or `GrpcioOptions`, for proxies, interceptors and credentials of grpcio.
+            None: RAFTKV_TRANSPORT, or "builtin".
         open_channel: Opens the transport to an endpoint; None: HTTP/2 over TCP. For simulations and tests.
 
     Raises:
@@ -99,6 +102,7 @@ class Client(
         keepalive_timeout: float = 2.0,
         rng: Random | None = None,
         tracer: "Tracer | None" = None,
+        transport: Transport | None = None,
         open_channel: Callable[[ServerAddress], Channel] | None = None,
     ) -> None:
         access = complete(endpoints, user, password, tls)
@@ -116,6 +120,8 @@ class Client(
             timeout=ttl("dial_timeout", dial_timeout),
             tls=None if tls is None else tls.context(),
             server_name=None if tls is None else tls.server_name,
+            grpcio=parse_transport(transport, tls),
+            tls_files=tls,
             connection=ConnectionOptions(
                 max_message_bytes=whole("max_message_bytes", max_message_bytes, least=1),
                 keepalive_after=ttl("keepalive_after", keepalive_after),
@@ -156,6 +162,7 @@ class Client(
             "user": self._user or "",
             "password": self._password,
             "tls": self._tls,
+            "transport": dial.grpcio or "builtin",
             "wait_for_ready": self._wait_for_ready,
             "max_message_bytes": limits.max_message_bytes,
             "keepalive_after": limits.keepalive_after,
@@ -300,6 +307,7 @@ class Client(
 
     def _new_dispatcher(self, client_id: bytes | None, *, wait_for_ready: bool) -> CallDispatcher:
         """Creates a dispatcher on the running event loop. `client_id`: None: random."""
+        self._dial_options.check_process()
         return CallDispatcher(
             self._endpoints,
             self._open_channel,
