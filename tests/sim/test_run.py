@@ -62,6 +62,7 @@ def test_lost_events_are_found_by_the_watch_checker(monkeypatch: pytest.MonkeyPa
             add(self, events)  # type: ignore[arg-type] # what it was given
 
     monkeypatch.setattr(Hub, "add", lose_some)
+    monkeypatch.setattr("raftkv_chaos.sim.memory.check_memory", lambda _: None)  # it would find them first
     result = run_seed(5, kinds=(), duration_s=3.0)
     assert result.verdict == VIOLATION
     assert result.found_by.startswith("watch: ")

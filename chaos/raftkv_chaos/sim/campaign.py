@@ -1,7 +1,7 @@
 """Runs many cases on a concurrent.futures.Executor, in processes here or on other machines."""
 
 import importlib
-from collections.abc import Generator, Iterable
+from collections.abc import Callable, Generator, Iterable
 from concurrent.futures import FIRST_COMPLETED, Executor, Future, ProcessPoolExecutor, wait
 from itertools import islice
 from multiprocessing import get_context
@@ -46,23 +46,25 @@ def _dask(address: str) -> Any:
     return distributed.Client(f"tcp://{address}", timeout=CONNECT_TIMEOUT_S).get_executor()
 
 
-def run_cases(cases: Iterable[Case], executor: Executor, jobs: int) -> Generator[tuple[Case, SeedResult], None, None]:
+def run_case(case: Case) -> SeedResult:
+    """Runs a case. A function of the module, so that executors can pickle it."""
+    return case.run()
+
+
+def run_cases(
+    cases: Iterable[Case], executor: Executor, jobs: int, run: Callable[[Case], SeedResult] = run_case
+) -> Generator[tuple[Case, SeedResult], None, None]:
     """Returns each case with its result, in the order of completion."""
     remaining = iter(cases)
     running: dict[Future[SeedResult], Case] = {
-        executor.submit(run_case, case): case for case in islice(remaining, jobs * SUBMITTED_PER_JOB)
+        executor.submit(run, case): case for case in islice(remaining, jobs * SUBMITTED_PER_JOB)
     }
     try:
         while running:
             done, _ = wait(running, return_when=FIRST_COMPLETED)
             for future in sorted(done, key=lambda each: running[each].seed):
                 yield running.pop(future), future.result()
-            running.update({executor.submit(run_case, case): case for case in islice(remaining, len(done))})
+            running.update({executor.submit(run, case): case for case in islice(remaining, len(done))})
     finally:
         for future in running:
             future.cancel()
-
-
-def run_case(case: Case) -> SeedResult:
-    """Runs a case. A function of the module, so that executors can pickle it."""
-    return case.run()

@@ -21,7 +21,7 @@ class Case:
     clients: frozenset[int] | None = None
     workload: str = STORE
 
-    def run(self, *, keep: bool = False) -> SeedResult:
+    def run(self, *, keep: bool = False, overlaps: bool = False) -> SeedResult:
         """Runs the simulation."""
         return run_seed(
             self.seed,
@@ -32,6 +32,7 @@ class Case:
             clients=self.clients,
             workload=self.workload,
             keep=keep,
+            overlaps=overlaps,
         )
 
     def as_drawn(self) -> "Case":

@@ -19,9 +19,10 @@ from raftkv.server.raft.messages import Message
 from raftkv.server.replica.bootstrap import bootstrap_cluster, cluster_id, find_added_member, first_members, join_cluster
 from raftkv.server.state.command import CHANGE_MEMBER, body
 from raftkv.server.storage.identity import Identity
+from raftkv_chaos.sim.activities import STOPPING, Activities
 from raftkv_chaos.sim.disk import SimEngine
 from raftkv_chaos.sim.invariants import SimInvariants
-from raftkv_chaos.sim.knobs import Setup
+from raftkv_chaos.sim.knobs import API, Setup
 from raftkv_chaos.sim.loop import VirtualLoop
 from raftkv_chaos.sim.network import SimNetwork
 from raftkv_chaos.sim.node import Environment, NodeInstance, SimMachine
@@ -45,9 +46,11 @@ class SimCluster:
     ) -> None:
         """`found` is called with each violation of an invariant and each unexpected exit of a node."""
         self._loop = loop
-        self._setup = setup
+        self.setup = setup
         self._rng = rng
         self.report = found
+        self.activities: Activities | None = None
+        """Set only if it is needed, because it costs time at each step."""
         self.invariants = SimInvariants(Recount() if setup.training_traffic is not None else None)
         self.network = SimNetwork(loop, random.Random(rng.getrandbits(64)))
         self.environment = Environment(
@@ -57,7 +60,7 @@ class SimCluster:
             on_send=self._on_send,
             on_exit=self._on_exit,
             on_failpoint=self._on_failpoint,
-            training=setup.training_traffic is not None,
+            training=setup.training_traffic is not None or setup.workload == API,
         )
         self.machines: dict[int, SimMachine] = {}
         """By number."""
@@ -87,17 +90,18 @@ class SimCluster:
 
     def _form(self, numbers: Iterable[int]) -> None:
         members = [_member(number) for number in numbers]
-        if self._setup.connected:  # a node that repeats its first start must compute the same ids
+        if self.setup.connected:  # a node that repeats its first start must compute the same ids
             by_id = first_members({member.name: member.peerURLs for member in members}, ServerConfig().initial_cluster_token)
             members = sorted(by_id.values(), key=lambda member: member.name)
             self.environment.cluster_id = cluster_id(by_id)
+        self.first_members = members
         for number, member in zip(numbers, members, strict=True):
             machine = self._machine(number, member.ID)
             bootstrap_cluster(machine.engine, Identity(self.environment.cluster_id, member.ID, member.name), members)
             machine.engine = machine.engine.prepared()
 
     def _machine(self, number: int, member_id: int) -> SimMachine:
-        machine = SimMachine(number, member_id, self._setup.knobs, random.Random(self._rng.getrandbits(64)))
+        machine = SimMachine(number, member_id, self.setup.knobs, random.Random(self._rng.getrandbits(64)))
         self.machines[number] = machine
         self._members[member_id] = machine
         self.network.numbers[member_id] = number
@@ -113,6 +117,8 @@ class SimCluster:
     # --- called by nodes ---------------------------------------------------------------------------------------------
 
     def _on_step(self, instance: NodeInstance) -> None:
+        if self.activities is not None:
+            self.activities.observe(instance)
         try:
             self.invariants.check(self._members[instance.member_id], self._members, self._loop.time())
         except ViolationError as error:
@@ -193,7 +199,9 @@ class SimCluster:
     def end(self, number: int, *, power: bool, graceful: bool = False) -> None:
         """Stops a machine: with a loss of power, gracefully, or like `kill -9`."""
         machine = self.machines[number]
-        if machine.up:
+        if machine.instance is not None:
+            if self.activities is not None:
+                self.activities.observe(machine.instance, STOPPING)
             machine.end(self.network, power=power, graceful=graceful)
             self.sockets.end(number, power=power)
 

@@ -13,14 +13,16 @@ import click
 
 from raftkv.clock import SystemClock
 from raftkv_chaos.schedule import KINDS
-from raftkv_chaos.sim.campaign import ExecutorError, make_executor, run_cases
+from raftkv_chaos.sim.campaign import ExecutorError, make_executor, run_case, run_cases
 from raftkv_chaos.sim.case import Case
+from raftkv_chaos.sim.coverage import Reached, obstacle, run_measured
 from raftkv_chaos.sim.knobs import DURATION_S, STORE, WORKLOADS
 from raftkv_chaos.sim.report import CASE, write_report
 from raftkv_chaos.sim.run import OK, UNKNOWN, VIOLATION, VOID, SeedResult
 from raftkv_chaos.sim.shrinking import Shrinker
 from raftkv_cli.parameter_types import Seconds
 
+ALL = "all"
 NO_RESULT = 2
 """The exit code for runs that prove nothing."""
 PROGRESS_INTERVAL_S = 2.0
@@ -33,6 +35,7 @@ Examples:
   raftkv-chaos sim --seeds 94                           a single seed
   raftkv-chaos sim --seeds 0..200 --nemesis crash,disk  only these faults
   raftkv-chaos sim --seeds 0..200 --workload training   jobs, replica groups and tenants with quotas
+  raftkv-chaos sim --workload all --coverage            what the seeds never reach
   raftkv-chaos sim --case chaos-sim-94/case.json        replays a reduced case
   raftkv-chaos sim --seeds 0..100000 --jobs 64 --executor dask://scheduler:8786
 """
@@ -81,10 +84,10 @@ class Kinds(click.ParamType[tuple[str, ...]]):
 )
 @click.option(
     "--workload",
-    type=click.Choice(WORKLOADS),
+    type=click.Choice([*WORKLOADS, ALL]),
     default=STORE,
     show_default=True,
-    help="Clients of the store, of training jobs, or with users whose permissions change.",
+    help="What the clients do; with all, the seeds take turns.",
 )
 @click.option("--nodes", type=click.IntRange(1, 7), help="Number of nodes.  [default: from the seed]")
 @click.option(
@@ -111,6 +114,7 @@ class Kinds(click.ParamType[tuple[str, ...]]):
 @click.option("--shrink/--no-shrink", default=True, show_default=True, help="Reduce failing cases.")
 @click.option("--failures", type=click.IntRange(min=1), default=5, show_default=True, help="Stop after this many failures.")
 @click.option("--traces", is_flag=True, help="Print `trace SEED CHECKSUM` for each seed, to compare builds or machines.")
+@click.option("--coverage", is_flag=True, help="Print the branches and the pairs of long activities that no seed reached.")
 def sim(  # noqa: PLR0917  (click passes them by name)
     seeds: range,
     jobs: int,
@@ -125,29 +129,30 @@ def sim(  # noqa: PLR0917  (click passes them by name)
     shrink: bool,
     failures: int,
     traces: bool,
+    coverage: bool,
 ) -> None:
     """Run raftkv in a deterministic simulator under virtual time, with faults from each seed.
 
     A seed always gives the same run. A seed that fails leaves a folder with its history, its log, a report, and the smallest case
     found that fails the same check.
     """
-    if case_file is not None:
-        try:
-            cases = [Case.from_json(case_file.read_text(encoding="utf-8"))]
-        except ValueError as error:
-            raise click.BadParameter(str(error), param_hint="--case") from error
-    else:
-        cases = [Case(seed, kinds, nodes, duration_s, workload=workload) for seed in seeds]
+    if coverage and obstacle():
+        raise click.BadParameter(obstacle(), param_hint="--coverage")
+    workloads = WORKLOADS if workload == ALL else (workload,)
+    drawn = (Case(seed, kinds, nodes, duration_s, workload=workloads[seed % len(workloads)]) for seed in seeds)
+    cases = list(drawn) if case_file is None else [_read_case(case_file)]
+    run, reached = run_measured if coverage else run_case, Reached()
     progress = SeedProgress(len(cases))
     try:
         pool = make_executor(executor, jobs) if len(cases) > 1 or executor else None
     except ExecutorError as error:
         raise click.BadParameter(str(error), param_hint="--executor") from error
     failing: list[tuple[Case, SeedResult]] = []
-    results = ((case, case.run()) for case in cases) if pool is None else run_cases(cases, pool, jobs)
+    results = ((case, run(case)) for case in cases) if pool is None else run_cases(cases, pool, jobs, run)
     with closing(results), nullcontext() if pool is None else pool:
         for case, result in results:
             progress.count(result)
+            reached.add(result)
             if traces:
                 click.echo(f"trace {case.seed} {result.trace}")
             if result.verdict == VIOLATION:
@@ -157,9 +162,18 @@ def sim(  # noqa: PLR0917  (click passes them by name)
                     results.close()
                     break
     progress.end()
+    if coverage:
+        click.echo("\n".join(reached.lines()))
     for case, result in failing:
         _explain(case, result, folder / f"chaos-sim-{case.seed}", shrink=shrink)
     sys.exit(progress.exit_code)
+
+
+def _read_case(file: Path) -> Case:
+    try:
+        return Case.from_json(file.read_text(encoding="utf-8"))
+    except ValueError as error:
+        raise click.BadParameter(str(error), param_hint="--case") from error
 
 
 def _explain(case: Case, result: SeedResult, folder: Path, *, shrink: bool) -> None:

@@ -15,11 +15,13 @@ from contextlib import suppress
 from raftkv.errors import RequestError
 from raftkv.pb import rpc
 from raftkv.server.state.auth.store import ROOT, AuthInfo
-from raftkv.server.state.command import PUT, body
+from raftkv.server.state.command import ALARM, PUT, body
 from raftkv.server.state.mvcc.hashing import KeyValueHash
 from raftkv.server.state.mvcc.sliced_work import finish
 from raftkv.server.storage.engine import Table
+from raftkv_chaos.sim.clients.api import disarming
 from raftkv_chaos.sim.cluster import SimCluster
+from raftkv_chaos.sim.knobs import API
 from raftkv_chaos.sim.node import SimMachine
 from raftkv_chaos.sim.violation import ViolationError
 
@@ -173,6 +175,8 @@ class Convergence:
     async def _wait_for_write(self, machines: list[SimMachine], phase: str) -> None:
         """Repeats a write until it succeeds."""
         put = body(PUT, rpc.PutRequest(key=b"healed", value=phase.encode()).SerializeToString())
+        if self._cluster.setup.workload == API:  # its alarms, quotas and users may reject a put
+            put = body(ALARM, b"")
         try:
             async with asyncio.timeout(self._bound_s):
                 while True:
@@ -215,7 +219,12 @@ class Convergence:
         return all(machine.state.applied_index == last for machine in machines)
 
     def _no_leases(self) -> bool:
-        return not any(machine.state.lessor.leases for machine in self._sound_members())
+        """Also disarms the clients' alarms, under which no lease expires."""
+        if (leader := self._cluster.leader()) is not None and leader.instance is not None:
+            for request in disarming(leader.state.alarms):
+                leader.instance.replica.propose_internal(body(ALARM, request.SerializeToString()))
+        leases = [lease for machine in self._sound_members() for lease in machine.state.lessor.leases.values()]
+        return all(lease.ttl_s > LEASE_EXPIRY_TIMEOUT_S for lease in leases)
 
     def _compare_states(self, machines: list[SimMachine]) -> None:
         """Compares the state of all nodes."""

@@ -248,6 +248,12 @@ class SimStorage:
         """Additional latency, as a fault."""
         self.hung = False
         """Whether jobs hang."""
+        self._delayed = False
+
+    @property
+    def impaired(self) -> bool:
+        """Whether the disk has a fault, or is still busy with a job from the time of one."""
+        return bool(self.hung or self.delay_s or (self._delayed and self._jobs))
 
     def submit(self, job: Callable[[], T], done: Callable[[T | BaseException], None]) -> None:
         if self._stopped:
@@ -258,7 +264,7 @@ class SimStorage:
             self._work()
 
     def submit_background(self, job: Callable[[], T], done: Callable[[T | BaseException], None]) -> None:
-        self._time.call_later(MAX_BACKGROUND_S * self._rng.random(), lambda: done(result_or_exception(job)))
+        self._time.call_later(MAX_BACKGROUND_S * self._rng.random(), done, result_or_exception(job))
 
     def full(self) -> bool:
         return len(self._jobs) >= DEFAULT_LIMIT
@@ -275,6 +281,7 @@ class SimStorage:
         self._jobs.clear()
 
     def _work(self) -> None:
+        self._delayed = bool(self.delay_s)
         took = self._latency_s * self._rng.random() + self.delay_s
         self._loop.call_later(took, self._finish)
 

@@ -91,7 +91,7 @@ class SimInvariants:
         if applied != seen.applied:
             seen.applied = applied
             self._check_revision(member, applied)
-            if self._recount is not None:
+            if self._recount is not None and not member.engine.unreadable:
                 self._recount.check(member.state)
         moved = raft.term != seen.term or raft.leader != seen.leader or log.stable != seen.stable
         if not moved and raft.commit == seen.commit and log.last_index == seen.last:

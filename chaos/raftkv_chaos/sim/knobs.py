@@ -9,17 +9,19 @@ from dataclasses import dataclass, replace
 from random import Random
 
 from raftkv.server.raft.config import Config
-from raftkv_chaos.faults import LEADER, FrozenMachine, LostVolume, MemberChange
+from raftkv_chaos.faults import LEADER, DiskFault, Fault, FrozenMachine, LostVolume, MemberChange
 from raftkv_chaos.schedule import KINDS, Schedule, draw_schedule
 from raftkv_chaos.sim.thresholds import draw_thresholds
 
 DURATION_S = 20.0
 
-STORE, TRAINING, USERS = "store", "training", "users"
-WORKLOADS = (STORE, TRAINING, USERS)
-"""Clients of the store (keys, watches, leases, locks), of training jobs (nodes of jobs, replica groups of torchft, tenants
-with quotas), or with users whose permissions change.
+STORE, TRAINING, USERS, LOAD, API = "store", "training", "users", "load", "api"
+WORKLOADS = (STORE, TRAINING, USERS, LOAD, API)
+"""Clients of the store (keys, watches, leases, locks); of training jobs (nodes of jobs, replica groups of torchft, tenants
+with quotas); with users whose permissions change; of the store beside impolite ones; of all methods, with random requests.
 """
+WIRE_CLIENTS = {LOAD: 5, API: 4}
+"""The number of clients that use HTTP/2."""
 
 MAX_GROWN_NODES = 5
 """The largest size of a cluster that starts with one node. Other faults name these nodes, too."""
@@ -47,6 +49,13 @@ class Knobs:
     disk_latency_s: float = 0.002
     clock_read_s: float = 0.0
     """The mean duration of a read of the clock. Above 0, the process is preempted in the middle of its turns."""
+    corrupt_check_s: float = 7.0
+    retained_revisions: int = 0
+    retained_s: float = 0.0
+    """The two modes of automatic compaction; 0: off."""
+    quota_bytes: int | None = None
+    traced_share: float = 0.0
+    probes: bool = False
 
     @property
     def election_timeout_s(self) -> float:
@@ -141,7 +150,9 @@ class Setup:
     @property
     def clients(self) -> int:
         """The number of clients."""
-        return self.traffic.clients if self.training_traffic is None else self.training_traffic.clients
+        if self.workload == API:
+            return WIRE_CLIENTS[API]
+        return (self.training_traffic or self.traffic).clients + WIRE_CLIENTS.get(self.workload, 0)
 
 
 def draw_setup(
@@ -164,6 +175,10 @@ def draw_setup(
     )
     if grows:
         schedule = _grow_and_shrink(schedule, Random(f"raftkv-chaos growth {seed}"))
+    if workload == LOAD:
+        schedule, traffic = _with_calm_periods(schedule, rng), replace(traffic, think_s=0.5)
+    if workload == API:
+        knobs, newer, traffic = _with_features(knobs, rng), _with_features(newer, rng), replace(traffic, think_s=0.05)
     connected = needs_connections(schedule)
     if connected:  # else a report of a lost connection can overtake the keepalives before it, which TCP rules out
         traffic = replace(traffic, bound_leaseholders=Random(f"raftkv-chaos connections {seed}").randint(0, 2))
@@ -186,6 +201,31 @@ def needs_connections(schedule: Schedule) -> bool:
     """Returns whether the schedule has a frozen machine, a lost volume or a hanging disk."""
     return any(
         isinstance(fault, FrozenMachine | LostVolume) or getattr(fault, "damage", "") == "hung" for fault in schedule.faults
+    )
+
+
+def _with_calm_periods(schedule: Schedule, rng: Random) -> Schedule:
+    """Returns a part of the faults, because the checks of load need a healthy quorum. Slow disks may get much slower."""
+    kept = rng.choice((0.1, 0.3, 1.0))
+    faults: list[Fault] = []
+    for fault in schedule.faults:
+        if isinstance(fault, DiskFault) and fault.damage == "slow":
+            faults.append(replace(fault, delay_s=rng.choice((fault.delay_s, round(rng.uniform(1.0, 7.0), 3)))))
+        elif rng.random() < kept:
+            faults.append(fault)
+    return replace(schedule, faults=tuple(faults))
+
+
+def _with_features(knobs: Knobs, rng: Random) -> Knobs:
+    """Turns on optional features, which the models of the other workloads do not know."""
+    return replace(
+        knobs,
+        corrupt_check_s=rng.choice((1.0, 7.0)),
+        retained_revisions=rng.choice((0, 5)),
+        retained_s=rng.choice((0.0, 0.0, 3.0)),
+        quota_bytes=rng.choice((None, None, 8000)),
+        traced_share=rng.choice((0.0, 0.3)),
+        probes=True,
     )
 
 

@@ -20,6 +20,7 @@ from typing import Any, Protocol
 
 from raftkv.errors import PeerError, RaftKVError, StorageError
 from raftkv.server.peer.codec import PeerMessage, decode, encode
+from raftkv.server.peer.directory_ids import DirectoryIds
 from raftkv.server.peer.rpc import RPC_MESSAGES
 from raftkv.server.peer.transport import PeerTransport
 from raftkv.server.raft.messages import InstallSnapshot, Message, Propose
@@ -43,6 +44,7 @@ class ConnectedNode(Protocol):
     number: int
     replica: Replica
     time: MachineTime
+    directories: DirectoryIds
 
     @property
     def tasks(self) -> asyncio.TaskGroup:
@@ -152,6 +154,10 @@ class SimNetwork:
     def passes(self, link: Link) -> bool:
         """Returns whether the link transfers data."""
         return link not in self._cuts and link not in self._clogs
+
+    def is_sound(self) -> bool:
+        """Returns whether no link has a fault."""
+        return not (self._cuts or self._clogs or self._packet_faults)
 
     def extra_delay_s(self, link: Link, retransmit_s: float) -> float:
         """Returns the additional latency of a packet. A lost one is retransmitted after `retransmit_s`."""

@@ -9,18 +9,26 @@ stop.
 
 import asyncio
 import random
-from collections.abc import Callable, Coroutine, Generator
+from collections.abc import Callable, Coroutine, Generator, Iterator
 from contextlib import suppress
 from contextvars import copy_context
 from typing import Any, TypeVar
 
+from raftkv import __version__
+from raftkv.server.http2.options import Hooks, ServerOptions
+from raftkv.server.http2.protocol import GrpcProtocol
+from raftkv.server.http2.server_context import ServerContext
+from raftkv.server.node.node import load_directory_ids
 from raftkv.server.raft.messages import Message
 from raftkv.server.raft.raft import Raft
+from raftkv.server.replica.auto_compaction import PeriodicCompactor, RevisionCompactor, run_auto_compaction
 from raftkv.server.replica.backend_quota import BackendQuota
 from raftkv.server.replica.components import ReplicaComponents, ReplicaSettings
+from raftkv.server.replica.corruption import CorruptionChecker
 from raftkv.server.replica.leader.job_timers import JobTimers
 from raftkv.server.replica.leader.primary_lessor import LeaseSettings, PrimaryLessor
 from raftkv.server.replica.leader.quorum_coordinator import QuorumCoordinator
+from raftkv.server.replica.peer_prober import PeerProber
 from raftkv.server.replica.pending_quorum_calls import PendingQuorumCalls
 from raftkv.server.replica.publish import publish
 from raftkv.server.replica.replica import Replica
@@ -32,6 +40,7 @@ from raftkv.server.rpc.kv import Limits
 from raftkv.server.rpc.method import RpcMethod
 from raftkv.server.rpc.quota_limiter import QuotaLimiter
 from raftkv.server.rpc.services import services
+from raftkv.server.rpc.tracing_interceptor import traced
 from raftkv.server.rpc.watch import WatchSettings
 from raftkv.server.state.auth.tokens import SimpleTokenProvider
 from raftkv.server.state.machine import StateMachine
@@ -39,12 +48,14 @@ from raftkv.server.state.mvcc import sliced_work
 from raftkv.server.state.mvcc.sliced_work import finish
 from raftkv.server.storage.log import LogStore
 from raftkv.server.storage.overlay import Overlay
+from raftkv.tracing import Sampling
 from raftkv_chaos.sim.disk import SimEngine, SimStorage, no_failpoint
 from raftkv_chaos.sim.knobs import Knobs
 from raftkv_chaos.sim.machine_time import MachineTime, PowerLossError
 from raftkv_chaos.sim.network import SimNetwork
 from raftkv_chaos.sim.passwords import SimPasswords
 from raftkv_chaos.sim.sockets import CURRENT_HOST, Host
+from raftkv_chaos.sim.spans import DroppedSpans
 from raftkv_chaos.sim.violation import ViolationError
 
 T = TypeVar("T")
@@ -84,6 +95,13 @@ class ProcessTasks(asyncio.TaskGroup):
         task = self._eventloop.create_task(coro, name=name, context=context or self._context.copy())
         self._running[task] = None
         task.add_done_callback(self._on_task_end)
+        return task
+
+    def create_handler(self, coro: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
+        """Starts a task whose error fails only its call."""
+        task = self.create_task(coro)
+        task.remove_done_callback(self._on_task_end)
+        task.add_done_callback(self._running.pop)
         return task
 
     def kill(self) -> None:
@@ -145,7 +163,7 @@ class NodeInstance:
         self.time = MachineTime(loop, on_step=self._on_step, step_s=STEP_S, clock_read_s=knobs.clock_read_s, uptime_s=uptime_s)
         self.storage = SimStorage(loop, self.time, random.Random(rng.getrandbits(64)), knobs.disk_latency_s)
         self.tasks = ProcessTasks(loop, Host(self.number, self.time), self._on_failure)
-        self.time.create_task = self.tasks.create_task
+        self.time.create_task = self.tasks.create_handler
         self.on_stop: list[Callable[[], None]] = []
         """Called when the process stops, by clients that wait for a response."""
         overlay = Overlay(self.engine)
@@ -173,6 +191,7 @@ class NodeInstance:
         )
         self.replica = Replica(_settings(environment.cluster_id, self.member_id, knobs), components, self.time, self.tasks)  # type: ignore[arg-type] # the part of a loop that it uses
         self.replica.failed.add_done_callback(self._on_replica_failure)
+        self.directories = load_directory_ids(self.member_id, components, self.replica.fail)
         self.primary_lessor = PrimaryLessor(
             self.replica,
             self.time,
@@ -180,7 +199,8 @@ class NodeInstance:
             LeaseSettings(election_timeout_s=knobs.election_timeout_s, checkpoint_interval_s=knobs.checkpoint_interval_s),
         )
         self.training = _TrainingServices(self.replica, self.time)
-        self.methods = _methods(self.replica, self.engine, self.time, knobs, replica_rng, training=self.training)
+        self.methods = _methods(self.replica, self.time, knobs, replica_rng, training=self.training)
+        self._http2: ServerContext | None = None
 
     def start(self) -> None:
         """Starts the replica and its tasks."""
@@ -190,7 +210,33 @@ class NodeInstance:
         if self._environment.training:
             self.training.start()
         self.replica.start(self._environment.network.join(self.member_id, self))
-        self.tasks.create_task(publish(self.replica, f"n{self.number}", [f"http://n{self.number}:2379"]))
+        for task in self._background_tasks():
+            self.tasks.create_task(task)
+
+    def _background_tasks(self) -> Iterator[Coroutine[Any, Any, None]]:
+        """Those of a real node (raftkv.server.node.process)."""
+        replica, knobs = self.replica, self.knobs
+        yield publish(replica, f"n{self.number}", [f"http://n{self.number}:2379"])
+        checker = CorruptionChecker(replica)
+        yield checker.initial_check()
+        yield checker.periodic_check(2 * knobs.corrupt_check_s, knobs.corrupt_check_s)
+        if knobs.probes:
+            yield PeerProber(replica, self.time, self.time.now, __version__).run()
+        if knobs.retained_s:
+            yield run_auto_compaction(replica, PeriodicCompactor(knobs.retained_s, lambda: replica.store.revision, self.time))
+        elif knobs.retained_revisions:
+            yield run_auto_compaction(replica, RevisionCompactor(knobs.retained_revisions, lambda: replica.store.revision))
+
+    def accept_client(self) -> asyncio.Protocol:
+        """Returns the server's side of a new HTTP/2 connection, which takes this machine for the running event loop."""
+        asyncio._set_running_loop(self.time)  # type: ignore[arg-type] # the part of a loop that it uses
+        try:
+            if self._http2 is None:
+                self._http2 = ServerContext(list(self.methods.values()), ServerOptions(), Hooks())
+                self.replica.on_turn_end = self._http2.flusher.run
+            return GrpcProtocol(self._http2, _ignore)
+        finally:
+            asyncio._set_running_loop(self._environment.loop)
 
     def kill(self, *, finish: int = 0) -> None:
         """Stops the process at once. The disk still completes the first `finish` waiting writes."""
@@ -224,7 +270,9 @@ class NodeInstance:
 
     def _on_step(self) -> None:
         if not self.stopped:
+            spent_s = self.time.spent_s
             self._environment.on_step(self)
+            self.time.spent_s = spent_s  # what the checks read costs the node nothing
 
     def _on_replica_failure(self, failed: "asyncio.Future[None]") -> None:
         if failed.cancelled() or self.stopped:
@@ -269,7 +317,6 @@ class _TrainingServices:
 
 def _methods(
     replica: Replica,
-    engine: SimEngine,
     time: MachineTime,
     knobs: Knobs,
     rng: random.Random,
@@ -280,7 +327,7 @@ def _methods(
     tokens = SimpleTokenProvider(time.now, 300.0)
     replica.machine.auth.tokens = tokens
     authorizer = Authorizer(replica, tokens)
-    quota = BackendQuota(None, engine.size, _ignore)
+    quota = BackendQuota(knobs.quota_bytes, lambda: replica.store.size_in_use, _ignore)
     watch = WatchSettings(
         progress_interval_s=knobs.progress_interval_s,
         fragment_bytes=knobs.fragment_bytes,
@@ -297,11 +344,14 @@ def _methods(
         lighthouse=training.pending_calls,
         rng=rng,
     )
+    if knobs.traced_share:
+        spans = replica.request_tracer.recorder = DroppedSpans()
+        methods = [traced(method, spans, Sampling(knobs.traced_share, rng)) for method in methods]
     return {method.path: method for method in methods}
 
 
 def _ignore() -> None:
-    """No-op: simulated nodes have no space quota."""
+    """No-op."""
 
 
 class SimMachine:

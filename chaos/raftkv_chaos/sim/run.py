@@ -21,6 +21,7 @@ from typing import Any
 from raftkv_chaos.faults import ClockFault
 from raftkv_chaos.schedule import KINDS, Schedule
 from raftkv_chaos.sim.access_checker import AccessChecker
+from raftkv_chaos.sim.activities import Activities, Pair
 from raftkv_chaos.sim.clients import (
     Appender,
     BoundLeaseholder,
@@ -31,6 +32,9 @@ from raftkv_chaos.sim.clients import (
     SimClient,
     WatchClient,
 )
+from raftkv_chaos.sim.clients.api import ApiClient, ApiTraffic
+from raftkv_chaos.sim.clients.load import LOAD_CLIENTS, WireClient
+from raftkv_chaos.sim.clients.requests import RequestMaker
 from raftkv_chaos.sim.clients.users import Administrator, SharedKnowledge, User
 from raftkv_chaos.sim.cluster import SimCluster
 from raftkv_chaos.sim.convergence import (
@@ -40,14 +44,17 @@ from raftkv_chaos.sim.convergence import (
     POWERED_OFF,
     Convergence,
 )
+from raftkv_chaos.sim.health import Health
 from raftkv_chaos.sim.judge import Verdicts, judge
-from raftkv_chaos.sim.knobs import DURATION_S, STORE, USERS, Setup, TrainingTraffic, draw_setup, needs_connections
+from raftkv_chaos.sim.knobs import API, DURATION_S, LOAD, STORE, USERS, Setup, TrainingTraffic, draw_setup, needs_connections
 from raftkv_chaos.sim.logs import without_logs
 from raftkv_chaos.sim.loop import VirtualLoop
+from raftkv_chaos.sim.memory import check_memory_at_random
 from raftkv_chaos.sim.nemesis import SimNemesis
 from raftkv_chaos.sim.passwords import seeded_secrets
 from raftkv_chaos.sim.python_time import simulated_time
 from raftkv_chaos.sim.recorder import SimRecorder
+from raftkv_chaos.sim.reference import judge_api
 from raftkv_chaos.sim.thresholds import lowered
 from raftkv_chaos.sim.training import TenantRows, drill, judge_training, make_clients, tenant_rows
 from raftkv_chaos.sim.translation import CommittedLogReader
@@ -89,6 +96,10 @@ class SeedResult:
     """Only with `keep`."""
     log: list[tuple[str, dict[str, Any]]] = field(default_factory=list)
     """The committed requests, only with `keep`."""
+    overlaps: dict[Pair, int] = field(default_factory=dict)
+    """How often two long activities overlapped on a node."""
+    arcs: dict[str, list[tuple[int, int]]] = field(default_factory=dict)
+    """The jumps between lines in each file of the server, only from raftkv_chaos.sim.coverage."""
 
     def __str__(self) -> str:
         line = f"seed {self.seed}: {self.verdict}"
@@ -106,6 +117,7 @@ def run_seed(
     checkers: bool = True,
     clients: frozenset[int] | None = None,
     workload: str = STORE,
+    overlaps: bool = False,
 ) -> SeedResult:
     """Runs one seed.
 
@@ -119,6 +131,7 @@ def run_seed(
         checkers: check the history, not only the invariants.
         clients: the numbers of the clients that take part; None for all.
         workload: one of raftkv_chaos.sim.knobs.WORKLOADS.
+        overlaps: count the activities that overlap.
     """
     setup = draw_setup(seed, kinds=kinds, nodes=nodes, duration_s=duration_s, workload=workload)
     if schedule is not None:
@@ -132,7 +145,7 @@ def run_seed(
             simulated_time(loop),
             asyncio.Runner(loop_factory=lambda: loop) as runner,
         ):
-            runner.run(run.simulate())
+            runner.run(run.simulate(overlaps=overlaps))
         return run.result(keep=keep, checkers=checkers)
 
 
@@ -165,17 +178,19 @@ class _Run:
         self._nemesis: SimNemesis
         self._clients: list[SimClient] = []
         self._tenant_rows: TenantRows = {}
+        self._api = ApiTraffic(seed, RequestMaker(random.Random(f"raftkv-chaos requests {seed}")))
         self._now = 0.0
 
     # --- the phases ------------------------------------------------------------------------------------------------
 
-    async def simulate(self) -> None:
+    async def simulate(self, *, overlaps: bool) -> None:
         """Runs all phases, or up to the first violation."""
         loop = asyncio.get_running_loop()
         loop.set_exception_handler(self._on_loop_error)
         self._violation_found = loop.create_future()
         self._recorder, self._lists, self._fenced = (SimRecorder(loop) for _ in range(3))
         self._cluster = SimCluster(loop, self._setup, self._fork(), self._report)
+        self._cluster.activities = Activities() if overlaps else None
         self._nemesis = SimNemesis(self._cluster, self._recorder, self._setup.newer, self._fork())
         self._nemesis.schedule_faults(self._setup.schedule)
         phases = loop.create_task(self._phases())
@@ -192,6 +207,7 @@ class _Run:
         self._clients = list(self._make_clients())
         loop = asyncio.get_running_loop()
         client_tasks = [loop.create_task(client.run()) for client in self._clients]
+        client_tasks.append(loop.create_task(check_memory_at_random(self._cluster, random.Random(self._seed))))
         for task in client_tasks:
             task.add_done_callback(self._on_client_end)
         await asyncio.sleep(self._setup.schedule.duration_s)
@@ -210,6 +226,8 @@ class _Run:
             client.busy = False
         await convergence.check_all()
         await asyncio.sleep(WIND_DOWN_S)
+        for machine in self._cluster.running():
+            machine.engine.unreadable.clear()  # for the checks
         self._tenant_rows = {} if self._setup.training_traffic is None else tenant_rows(self._cluster)
         self._record_end()
         for task in client_tasks:
@@ -223,8 +241,12 @@ class _Run:
     def _make_clients(self) -> Iterator[SimClient]:
         if self._setup.training_traffic is not None:
             clients = self._training_clients(self._setup.training_traffic)
+        elif self._setup.workload == USERS:
+            clients = self._user_clients()
+        elif self._setup.workload == API:
+            clients = self._api_clients()
         else:
-            clients = self._user_clients() if self._setup.workload == USERS else self._store_clients()
+            clients = self._store_clients()
         return (client for client in clients if self._client_numbers is None or client.number in self._client_numbers)
 
     def _training_clients(self, training_traffic: TrainingTraffic) -> Iterator[SimClient]:
@@ -237,18 +259,29 @@ class _Run:
             client.shared = shared
             yield client
 
+    def _api_clients(self) -> Iterator[SimClient]:
+        for number in range(1, self._setup.clients + 1):
+            client = ApiClient(number, self._cluster, self._recorder, self._setup.traffic, self._fork())
+            client.api = self._api
+            yield client
+
     def _store_clients(self) -> Iterator[SimClient]:
         traffic = self._setup.traffic
         kinds: list[type[SimClient]] = [KeyClient] * traffic.key_clients + [Appender] * traffic.appenders
         kinds += [WatchClient] * traffic.watchers + [Leaseholder] * traffic.leaseholders
         kinds += [Locker] * traffic.lockers + [Campaigner] * traffic.campaigners
         kinds += [BoundLeaseholder] * traffic.bound_leaseholders
+        if self._setup.workload == LOAD:
+            kinds += LOAD_CLIENTS
+            health = Health(self._cluster)
         for number, kind in enumerate(kinds, 1):
             client = kind(number, self._cluster, self._recorder, traffic, self._fork())
             if isinstance(client, Appender):
                 client.lists = self._lists
             if isinstance(client, Locker):
                 client.fenced = self._fenced
+            if isinstance(client, WireClient):
+                client.health = health
             yield client
 
     async def _stop(self, phases: "asyncio.Task[None]") -> None:
@@ -276,7 +309,7 @@ class _Run:
 
     def _on_client_end(self, task: "asyncio.Task[None]") -> None:
         if not task.cancelled():
-            self._report_error(task.exception())
+            self._on_loop_error(task.get_loop(), {"exception": task.exception()})
 
     def _report_error(self, error: BaseException | None) -> None:
         if isinstance(error, ViolationError):
@@ -303,11 +336,14 @@ class _Run:
             self._seed, OK, trace=self._trace(), counts=self._counts(), figures=self._figures(), setup=self._setup
         )
         result.injected = dict(self._cluster.injected)
+        result.overlaps = dict(self._cluster.activities.overlaps) if self._cluster.activities else {}
         verdicts, violations = None, []
         if checkers and self._violation is None and self._setup.training_traffic is not None:
             violations = judge_training(
                 self._recorder.events, self._cluster.invariants, self._tenant_rows, self._setup.training_traffic
             )
+        elif checkers and self._violation is None and self._setup.workload == API:
+            violations = list(judge_api(self._cluster, self._api.exchanges))
         elif checkers and self._violation is None and self._setup.workload != USERS:  # users are checked during the run
             verdicts = self._judge()
             violations = verdicts.violations
@@ -320,7 +356,7 @@ class _Run:
             result.verdict, result.text = UNKNOWN, ", ".join(verdicts.unknown)
         if keep:
             result.history = self._recorder.events
-            result.log = self._log()
+            result.log = [] if self._setup.workload == API else self._log()  # the checkers' format lacks its options
         return result
 
     def _judge(self) -> Verdicts:

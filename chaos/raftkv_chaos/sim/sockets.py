@@ -376,7 +376,9 @@ class SocketTransport:
     """A node's real peer transport, with the simulator's hooks."""
 
     def __init__(self, member_id: int, node: ConnectedNode) -> None:
-        self.tcp = TcpTransport(LocalNode(node.replica.settings.cluster_id, member_id, __version__), node.tasks)
+        self.tcp = TcpTransport(
+            LocalNode(node.replica.settings.cluster_id, member_id, __version__), node.tasks, directories=node.directories
+        )
         self.tcp.receiver = node.replica
         self._node = node
 

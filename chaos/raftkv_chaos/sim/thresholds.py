@@ -46,7 +46,7 @@ def draw_thresholds(seed: int) -> dict[str, int]:
     drawn = {}
     for name in find_thresholds():
         rng = Random(f"{name} {seed}")
-        if rng.random() < share and name != "replica.applier.MAX_PENDING_BYTES":
+        if rng.random() < share:
             drawn[name] = int((MAX_BYTES if "BYTES" in name else MAX_COUNT) ** rng.random())
     return drawn
 

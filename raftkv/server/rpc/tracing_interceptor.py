@@ -1,6 +1,7 @@
 """Records unary calls as spans, if tracing is enabled. Streams are not recorded, because their duration depends on the client."""
 
-from collections.abc import Awaitable, Callable
+import weakref
+from collections.abc import Awaitable, Callable, Coroutine
 from dataclasses import replace
 from typing import Any
 
@@ -31,7 +32,12 @@ def traced(method: RpcMethod, recorder: Recorder, sampling: Sampling) -> RpcMeth
             raise
         finally:
             current.reset(token)
-        return _replied(outcome, span) if type(outcome) is Reply else _awaited(outcome, span)
+        if type(outcome) is Reply:
+            return _replied(outcome, span)
+        awaited = _awaited(outcome, span)
+        if isinstance(outcome, Coroutine):  # never awaited if the call is cancelled before its task starts
+            weakref.finalize(awaited, outcome.close)
+        return awaited
 
     return replace(method, handler=handle)
 

@@ -1,0 +1,266 @@
+"""Clients that make nodes work hard, and two that must not suffer from them.
+
+    live holder     a holder that renews in time at a healthy quorum never loses its lease
+    polite client   a small request to a healthy cluster gets its response within POLITE_S
+
+Their requests are not in the history. The checkers take their writes from the log.
+"""
+
+import asyncio
+from collections import Counter
+from collections.abc import Callable
+from contextlib import suppress
+from math import inf
+from typing import Any
+
+from google.protobuf.message import Message
+
+from raftkv.errors import Code, RequestError
+from raftkv.pb import rpc
+from raftkv.server.rpc.method import Call
+from raftkv.server.state.mvcc import sliced_work
+from raftkv_chaos.sim.activities import HASHING, READING, STOPPING, Activities
+from raftkv_chaos.sim.calls import RefusedError, UnknownOutcomeError
+from raftkv_chaos.sim.clients.client import SimClient
+from raftkv_chaos.sim.clients.leases import renew
+from raftkv_chaos.sim.clients.watches import WATCH
+from raftkv_chaos.sim.cluster import RESTART_S, SimCluster
+from raftkv_chaos.sim.health import Health
+from raftkv_chaos.sim.http2 import Http2Call, Http2Connection
+from raftkv_chaos.sim.node import SLICE_S, NodeInstance, SimMachine
+from raftkv_chaos.sim.translation import PATHS, Fields, request_message
+from raftkv_chaos.sim.violation import ViolationError
+
+POLITE_S = 2.0
+"""In addition to two election timeouts, because the operator may move the leader."""
+BULK_KEYS = 40
+MAX_FLOOD_S = 7.0
+"""The work that one flood causes: longer than the leases and POLITE_S."""
+MAX_FLOOD_CALLS = 300
+RANGE, MAINTENANCE = PATHS["range"][0], "/etcdserverpb.Maintenance/"
+
+
+class WireClient(SimClient):
+    """A client that uses HTTP/2."""
+
+    cluster: SimCluster
+    health: Health
+    _connection: Http2Connection | None = None
+
+    def connect(self, instance: NodeInstance) -> Http2Connection:
+        """Opens a connection."""
+        return Http2Connection(self.cluster.sockets, instance, stream_window=self.rng.choice((512, 65_535)))
+
+    def connection(self) -> Http2Connection | None:
+        """Returns the connection to the current node; None if that is down."""
+        instance, before = self.target().instance, self._connection
+        if instance is None:
+            self.switch_node()
+            return None
+        if before is None or before.instance is not instance or not before.open:
+            if before is not None:
+                before.transport.abort()
+            self._connection = self.connect(instance)
+        return self._connection
+
+    async def request(self, f: str, *requests: Fields) -> bool:
+        """Sends requests to the store at once. Returns whether all succeeded."""
+        connection = self.connection()
+        if connection is None:
+            return False
+        for call in [connection.start(PATHS[f][0], request_message(f, fields)) for fields in requests]:
+            if await call.wait(self.timeout_s) is not Code.OK:
+                self.switch_node()
+                return False
+        return True
+
+
+class BulkWriter(WireClient):
+    """Writes and deletes many keys at once, and lets many leases expire together."""
+
+    kind = "bulk"
+    _leases = 0
+
+    async def act(self) -> None:
+        keys = [f"bulk{number:02}" for number in range(BULK_KEYS)]
+        first = self.number * 1_000_000 + self._leases
+        leases = range(first, first + self.rng.choice((0, 3, 12)))
+        self._leases += len(leases)
+        granted = await self.request("lease_grant", *({"id": lease, "ttl": 1} for lease in leases))
+        owners = [*(leases if granted else ()), *[0] * 20]
+        if self.rng.random() < 0.3:
+            await self.request("delete", {"key": self.rng.choice(keys), "range_end": "bulk~"})
+        puts = [("put", {"key": key, "value": self.unique() * 10, "lease": self.rng.choice(owners)}) for key in keys]
+        await self.request("txn", {"success": puts})
+        await asyncio.sleep(self.rng.uniform(0.0, 5.0))
+
+
+class ImpoliteClient(WireClient):
+    """Floods a node with lists and watches. Then it reads the responses, stops reading, or gives up and tries again."""
+
+    kind = "impolite"
+
+    async def act(self) -> None:
+        await asyncio.sleep(self.rng.uniform(1.0, 8.0))
+        instance = (self.rng.choice((self.cluster.leader(), None)) or self.target()).instance
+        if instance is None or not self.busy:
+            return
+        connection = self.connect(instance)
+        calls = self._flood(connection)
+        manner = self.rng.choice(("floods", "never reads", "gives up"))
+        self.cluster.injected[f"client {manner}"] += 1
+        if manner == "never reads":
+            connection.transport.pause_reading()
+        for _ in range(self.rng.choice((1, 2, 12)) if manner == "gives up" else 0):
+            if await calls[-1].wait(self.rng.uniform(0.05, 0.2)) is None:
+                for call in calls:
+                    connection.cancel(call)
+                calls = self._flood(connection)
+        await calls[-1].wait(MAX_FLOOD_S)
+        if self.rng.random() < 0.5:
+            connection.transport.resume_reading()
+            await asyncio.sleep(0.5)
+        connection.transport.abort()
+
+    def _flood(self, connection: Http2Connection) -> list[Http2Call]:
+        rng, store = self.rng, connection.instance.machine.store
+        calls = []
+        for _ in range(rng.randrange(4)):
+            watch = rpc.WatchCreateRequest(key=b"b", range_end=b"z", start_revision=max(1, store.compact_revision))
+            calls.append(connection.start(WATCH, rpc.WatchRequest(create_request=watch), last=False))
+        request = rpc.RangeRequest(key=b"\0", range_end=b"\0", serializable=rng.random() < 0.5)
+        slices = store.key_count // sliced_work.SLICE_ROWS
+        count = min(MAX_FLOOD_CALLS, int(MAX_FLOOD_S / SLICE_S / slices)) if slices else 20
+        metadata = rng.choice(({}, {}, {"grpc-timeout": "300m"}))
+        return calls + [connection.start(RANGE, request, metadata) for _ in range(rng.choice((10, count)))]
+
+
+class PoliteClient(WireClient):
+    """Sends one small request at a time."""
+
+    kind = "polite"
+
+    async def act(self) -> None:
+        await asyncio.sleep(0.2)
+        connection = self.connection()
+        if connection is None:
+            return
+        f, node, began = self.rng.choice(("put", "range")), connection.instance, self.cluster.now()
+        call = connection.start(PATHS[f][0], request_message(f, {"key": "polite", "value": self.unique()}))
+        bound_s = POLITE_S + 2 * node.knobs.election_timeout_s
+        status = await call.wait(bound_s)
+        if status is None and not node.stopped and self.health.all_since(node) <= began:
+            raise ViolationError("polite client", f"node {node.number} did not answer a {f} of one key within {bound_s:.1f} s")
+        if status is not Code.OK or self.rng.random() < 0.3:
+            self.switch_node()
+
+
+class LiveHolder(WireClient):
+    """Renews its lease three times in each TTL, at every node, so that no node's fault is an excuse."""
+
+    kind = "live holder"
+    ttl_s = 2
+    _leases = 0
+
+    async def act(self) -> None:
+        self._leases += 1
+        lease = self.number * 1000 + self._leases
+        if not await self.request("lease_grant", {"id": lease, "ttl": self.ttl_s}):
+            return
+        renewed: list[float] = []
+        lost_since: list[float] = []
+
+        async def renew_at(machine: SimMachine) -> None:
+            began = self.cluster.now()
+            with suppress(RefusedError, UnknownOutcomeError):
+                if await renew(self.caller, machine, lease, self.ttl_s):
+                    renewed.append(began)
+                elif self.busy:
+                    lost_since.append(self.health.quorum_since())
+
+        async with asyncio.TaskGroup() as tasks:
+            while self.busy and not lost_since:
+                for machine in self.cluster.running():
+                    tasks.create_task(renew_at(machine))
+                await asyncio.sleep(self.ttl_s / 3)
+        if lost_since and lost_since[0] <= max(renewed, default=-inf):
+            text = (
+                f"lease {lease} expired at a healthy quorum, which confirmed no renewal after the one at {max(renewed):.2f} s"
+            )
+            raise ViolationError("live holder", text)
+
+
+class Meddler(WireClient):
+    """An operator with bad timing: when a node begins a long activity, it often starts another one there."""
+
+    kind = "meddler"
+
+    async def run(self) -> None:
+        self._begun: Counter[str] = Counter()
+        self._activities = self.cluster.activities = self.cluster.activities or Activities()
+        self._activities.on_begin = self._on_begin
+        self._actions: list[Callable[[NodeInstance], None]] = [self._hash, self._list, self._defragment, self._back_up]
+        self._actions += [self._watch, self._compact, self._update_member]
+        if self.cluster.setup.schedule.faults and self.rng.random() < 0.5:
+            self._actions += [self._restart, self._transfer]
+
+    def _on_begin(self, node: NodeInstance, activity: str) -> None:
+        """Rare activities get the most attention."""
+        self._begun[activity] += 1
+        under_faults = self.cluster.now() < self.cluster.setup.schedule.duration_s
+        if activity != STOPPING and under_faults and self.rng.random() < 2 / (2 + self._begun[activity]):
+            node.time.call_soon(self._meddle, node)
+
+    def _meddle(self, node: NodeInstance) -> None:
+        with suppress(RequestError):
+            self.rng.choice(self._actions)(node)
+
+    def _read(self, node: NodeInstance, activity: str, path: str, request: Message) -> None:
+        requested = self._activities.requested
+        reply: Any = node.methods[path].handler(request, Call(path, body=request.SerializeToString()))
+        requested[node, activity] += 1
+        reply.add_done_callback(lambda _: requested.subtract([(node, activity)]))
+
+    def _send(self, node: NodeInstance, path: str, request: Message, *, last: bool = True) -> None:
+        connection = self.connect(node)
+        connection.start(path, request, {"raftkv-snapshot-format": "raftkv"}, last=last)
+        self.cluster.later(self.rng.uniform(0.0, 2.0), connection.transport.abort)
+
+    def _hash(self, node: NodeInstance) -> None:
+        self._read(node, HASHING, MAINTENANCE + "HashKV", rpc.HashKVRequest())
+
+    def _list(self, node: NodeInstance) -> None:
+        self._read(node, READING, RANGE, rpc.RangeRequest(key=b"\0", range_end=b"\0", serializable=True))
+
+    def _defragment(self, node: NodeInstance) -> None:
+        node.replica.maintenance.defragment()
+
+    def _back_up(self, node: NodeInstance) -> None:
+        self._send(node, MAINTENANCE + "Snapshot", rpc.SnapshotRequest())
+
+    def _watch(self, node: NodeInstance) -> None:
+        watch = rpc.WatchCreateRequest(key=b"\0", range_end=b"\0", start_revision=max(1, node.machine.store.compact_revision))
+        self._send(node, WATCH, rpc.WatchRequest(create_request=watch), last=False)
+
+    def _compact(self, node: NodeInstance) -> None:
+        """Recorded, because clients of the history may send the same request."""
+        revision, process = node.machine.store.revision, self.unique()
+        self.recorder.note("invoke", process, "compact", {"revision": revision})
+        self.recorder.note("info", process, "compact")
+        self._send(node, PATHS["compact"][0], rpc.CompactionRequest(revision=revision, physical=True))
+
+    def _update_member(self, node: NodeInstance) -> None:
+        if member := node.machine.members.get(node.member_id):
+            self._send(
+                node, "/etcdserverpb.Cluster/MemberUpdate", rpc.MemberUpdateRequest(ID=member.ID, peerURLs=member.peerURLs)
+            )
+
+    def _restart(self, node: NodeInstance) -> None:
+        self.cluster.end(node.number, power=False, graceful=self.rng.random() < 0.5)
+        self.cluster.later(RESTART_S, self.cluster.start, node.number)
+
+    def _transfer(self, _node: NodeInstance) -> None:
+        self.cluster.transfer(self.rng.randrange(1 << 30))
+
+
+LOAD_CLIENTS = (BulkWriter, ImpoliteClient, PoliteClient, LiveHolder, Meddler)

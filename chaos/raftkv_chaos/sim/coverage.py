@@ -1,0 +1,85 @@
+"""`raftkv-chaos sim --coverage`: the pairs of activities and the branches of the server that no seed reached.
+
+Each case is measured where it runs, with coverage.py, so every executor works.
+"""
+
+from collections import Counter, defaultdict
+from collections.abc import Iterator
+from dataclasses import replace
+from importlib.util import find_spec
+from pathlib import Path
+from typing import Any
+
+import raftkv.server
+from raftkv.server.raft import raft
+from raftkv_chaos.sim.activities import POSSIBLE_PAIRS, Pair
+from raftkv_chaos.sim.case import Case
+from raftkv_chaos.sim.run import SeedResult
+
+ROOT = Path(raftkv.server.__file__).resolve().parent
+SIMULATED = ("raft", "replica", "state", "watch")
+"""The folders whose missing branches are listed. The others have code for real sockets, files and browsers."""
+
+
+def obstacle() -> str:
+    """Returns why branches cannot be measured here; empty if they can."""
+    if find_spec("coverage") is None:
+        return "it needs the package coverage: pip install coverage"
+    return "" if raft.__file__.endswith(".py") else "compiled code cannot be measured: install raftkv without RAFTKV_NATIVE"
+
+
+def _measurement() -> Any:
+    from coverage import Coverage  # noqa: PLC0415 (optional)
+
+    return Coverage(data_file=None, config_file=False, branch=True, include=f"{ROOT}/*")
+
+
+def run_measured(case: Case) -> SeedResult:
+    """Runs a case, with the same trace as without measuring."""
+    measurement = _measurement()
+    measurement.start()
+    try:
+        result = case.run(overlaps=True)
+    finally:
+        measurement.stop()
+    data = measurement.get_data()
+    return replace(result, arcs={str(Path(file).relative_to(ROOT)): data.arcs(file) for file in data.measured_files()})
+
+
+class Reached:
+    """What the seeds of a campaign have reached together."""
+
+    def __init__(self) -> None:
+        self._overlaps: Counter[Pair] = Counter()
+        self._arcs: defaultdict[str, set[tuple[int, int]]] = defaultdict(set)
+
+    def add(self, result: SeedResult) -> None:
+        """Adds a result of `run_measured`."""
+        self._overlaps.update(result.overlaps)
+        for file, arcs in result.arcs.items():
+            self._arcs[file].update(arcs)
+
+    def lines(self) -> Iterator[str]:
+        """Returns the report."""
+        yield from self._branches()
+        missing = sorted(POSSIBLE_PAIRS - self._overlaps.keys())
+        yield f"pairs of activities on one node: {len(POSSIBLE_PAIRS) - len(missing)} of {len(POSSIBLE_PAIRS)}"
+        yield from (f"  never: {one} + {other}" for one, other in missing)
+        yield from (f"  unexpected: {one} + {other}" for one, other in sorted(self._overlaps.keys() - POSSIBLE_PAIRS))
+
+    def _branches(self) -> Iterator[str]:
+        measurement = _measurement()
+        measurement.get_data().add_arcs({str(ROOT / file): arcs for file, arcs in self._arcs.items()})
+        total: Counter[str] = Counter()
+        taken: Counter[str] = Counter()
+        yield "lines with a branch that was never taken:"
+        for path in sorted(ROOT.glob("*/**/*.py")):
+            folder, branches = path.relative_to(ROOT).parts[0], measurement.branch_stats(str(path))
+            total[folder] += sum(exits for exits, _ in branches.values())
+            taken[folder] += sum(used for _, used in branches.values())
+            missing = [str(line) for line, (exits, used) in sorted(branches.items()) if used < exits]
+            if missing and folder in SIMULATED:
+                yield f"  {path.relative_to(ROOT)}: {' '.join(missing)}"
+        yield "branches taken:"
+        for folder, count in (+total).items():
+            yield f"  {folder + '/':12}{taken[folder]:5} of {count:4}  {100 * taken[folder] / count:5.1f} %"

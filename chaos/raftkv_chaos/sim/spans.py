@@ -1,0 +1,27 @@
+"""A recorder of spans for simulated nodes, so that traced requests take their own paths through the log."""
+
+from dataclasses import dataclass
+
+from raftkv.tracing import TraceContext
+from raftkv.tracing.recorder import Attributes
+
+
+@dataclass(slots=True)
+class _Span:
+    context: TraceContext
+
+    def end(self, error: BaseException | None = None, attributes: Attributes | None = None) -> None:
+        """No-op."""
+
+
+class DroppedSpans:
+    """A raftkv.tracing.Recorder that keeps nothing."""
+
+    def begin(self, name: str, parent: TraceContext | None, *, attributes: Attributes | None = None) -> _Span:  # noqa: ARG002 (the interface)
+        return _Span(parent or TraceContext(1, 1))
+
+    def record(self, name: str, parent: TraceContext, start: float, end: float, attributes: Attributes | None = None) -> None:
+        """No-op."""
+
+    def close(self) -> None:
+        """No-op."""
