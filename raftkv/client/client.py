@@ -248,7 +248,7 @@ class Client(
         return await self.call(ALARM, rpc.AlarmRequest(action=rpc.AlarmRequest.GET), timeout=timeout)
 
     async def alarm_disarm(
-        self, member_id: int = 0, *, alarm: rpc.AlarmType | None = None, timeout: float | None = None
+        self, member_id: int = 0, *, alarm: "rpc.AlarmType | None" = None, timeout: float | None = None
     ) -> list[rpc.AlarmMember]:
         """Disarms the alarms of one member (0: all members) and one type (None: all types), and returns them."""
         raised = (await self.alarms(timeout=timeout)).alarms
