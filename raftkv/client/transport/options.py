@@ -1,7 +1,9 @@
 """How a client opens its connections: with which transport, certificates and limits."""
 
+import logging
 import os
 import ssl
+import sys
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from functools import cache
@@ -53,7 +55,26 @@ def parse_transport(transport: Transport | None, tls: TLSConfig | None) -> Grpci
         raise ConfigError(f"{'transport' if transport else 'RAFTKV_TRANSPORT'} {chosen!r}: write builtin or grpcio")
     if tls is not None and not tls.verify:
         raise ConfigError("grpcio always verifies certificates: name their authority, or use the transport builtin")
+    _disable_fork_handlers()
     return options
+
+
+@cache
+def _disable_fork_handlers() -> None:
+    """With a stream open, grpcio's fork handlers may crash any child, such as a data loader. It reads the variable on import."""
+    if "GRPC_ENABLE_FORK_SUPPORT" in os.environ:
+        return
+    if "grpc" in sys.modules:
+        os.register_at_fork(after_in_parent=_warn_of_fork)
+    else:
+        os.environ["GRPC_ENABLE_FORK_SUPPORT"] = "0"
+
+
+@cache
+def _warn_of_fork() -> None:
+    logging.getLogger("raftkv.client").warning(
+        "grpcio may crash forked processes: start the program with GRPC_ENABLE_FORK_SUPPORT=0"
+    )
 
 
 class DialOptions(NamedTuple):
