@@ -6,7 +6,7 @@ process (`TypeError: duplicate file name`), and a training job may well hold ano
 
 from typing import Any
 
-from google.protobuf.descriptor import FileDescriptor
+from google.protobuf.descriptor import FieldDescriptor, FileDescriptor
 from google.protobuf.descriptor_pool import DescriptorPool
 from google.protobuf.internal.enum_type_wrapper import EnumTypeWrapper
 from google.protobuf.message_factory import GetMessageClass
@@ -25,6 +25,11 @@ def load(serialized_file: bytes, namespace: dict[str, Any]) -> FileDescriptor:
         namespace[enum.name] = EnumTypeWrapper(enum)
         namespace.update({value.name: value.number for value in enum.values})
     return file
+
+
+def is_repeated(field: FieldDescriptor) -> bool:
+    """Works with all supported versions of protobuf: 5 has no `field.is_repeated`, and 7 no `field.label`."""
+    return isinstance(field.default_value, list)
 
 
 def _file_name(serialized_file: bytes) -> str:

@@ -100,7 +100,7 @@ class GatewayCall:
 
     async def _call(self) -> StreamResponse:
         headers = self._request.headers
-        if not self._request.get(CORS):
+        if not CORS.get({}):
             check_origin(headers)
         wait_s = timeout_s(headers)
         deadline = None if wait_s is None else self._loop.time() + wait_s

@@ -132,12 +132,12 @@ class Gateway:
 
     async def _dispatch(self, request: BaseRequest) -> StreamResponse:
         path = current_path(request.path)
-        if allowed := cors_headers(request.headers, self._origins):
-            request[CORS] = allowed
-            if request.method == HTTPMethod.OPTIONS:
-                response = text_response("")
-                await send(request, response)
-                return response
+        allowed = cors_headers(request.headers, self._origins)
+        CORS.set(allowed)
+        if allowed and request.method == HTTPMethod.OPTIONS:
+            response = text_response("")
+            await send(request, response)
+            return response
         route = self._routes.get(path)
         if route is not None and request.method == HTTPMethod.POST:
             return await GatewayCall(route, request, self._dependencies).run()

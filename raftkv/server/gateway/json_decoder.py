@@ -18,6 +18,7 @@ from typing import Any, Final, NamedTuple
 from google.protobuf.descriptor import Descriptor, EnumDescriptor, FieldDescriptor
 from google.protobuf.message import Message
 
+from raftkv.pb.pool import is_repeated
 from raftkv.server.gateway.go_base64 import decode
 from raftkv.server.gateway.json_text import JsonError, Number, whole_value
 
@@ -80,7 +81,7 @@ def decoder_of(descriptor: Descriptor) -> MessageDecoder:
 
 
 def _field(field: FieldDescriptor) -> _Field:
-    message_type, repeated = field.message_type, field.is_repeated
+    message_type, repeated = field.message_type, is_repeated(field)
     if message_type is None:
         return _Field(field.name, field.json_name, repeated, _scalar(field), _no_decoder)
     if message_type.GetOptions().map_entry:

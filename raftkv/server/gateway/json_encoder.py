@@ -13,6 +13,8 @@ from typing import Any, Final
 from google.protobuf.descriptor import Descriptor, EnumDescriptor, FieldDescriptor
 from google.protobuf.message import Message
 
+from raftkv.pb.pool import is_repeated
+
 Out = list[str]
 Writer = Callable[[Any, Out], None]
 
@@ -52,7 +54,7 @@ def _writer(field: FieldDescriptor) -> Writer:
     write_one = _write if field.message_type is not None else _scalar_writer(field)
     if field.message_type is not None and field.message_type.GetOptions().map_entry:
         raise TypeError(f"{field.full_name}: the gateway does not support maps")
-    if not field.is_repeated:
+    if not is_repeated(field):
         return write_one
 
     def write_all(values: Any, out: Out) -> None:

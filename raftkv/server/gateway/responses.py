@@ -2,15 +2,16 @@
 
 import asyncio
 from collections.abc import Awaitable, Mapping
+from contextvars import ContextVar
 from http import HTTPStatus
 from typing import Final
 
-from aiohttp.web import BaseRequest, RequestKey, Response, StreamResponse
+from aiohttp.web import BaseRequest, Response, StreamResponse
 
 SEND_SECONDS: Final = 30.0
 """How long a client may take to read a response, or one message of a stream."""
-CORS: Final = RequestKey("CORS", Mapping[str, str])
-"""The request's key for the CORS headers of its response."""
+CORS: Final = ContextVar[Mapping[str, str]]("CORS")
+"""The CORS headers for the response to the current request. aiohttp's `RequestKey` would exclude its older versions."""
 JSON: Final = "application/json"
 TEXT: Final = "text/plain; charset=utf-8"
 
@@ -49,8 +50,8 @@ def stream_response() -> StreamResponse:
 
 
 async def prepare(request: BaseRequest, response: StreamResponse) -> None:
-    """Sends the headers, including the CORS headers (`headers.cors_headers`) that `Gateway` stores in the request."""
-    response.headers.update(request.get(CORS, {}))
+    """Sends the headers, including the CORS headers (`headers.cors_headers`) that `Gateway` has chosen."""
+    response.headers.update(CORS.get({}))
     await response.prepare(request)
 
 

@@ -10,6 +10,7 @@ from google.protobuf import json_format
 from google.protobuf.message import Message
 
 from raftkv.pb import rpc
+from raftkv.pb.pool import is_repeated
 from raftkv.server.gateway.json_encoder import to_json
 from raftkv.server.gateway.paths import paths
 from raftkv_chaos.rigs.calls import ROUTES
@@ -71,8 +72,8 @@ class Speller:
     def _field(self, field: Any, value: Any) -> tuple[str, Any]:
         name = self._random.choice((field.name, field.json_name))
         if field.message_type is not None:
-            parts = [self._message(part, field.message_type) for part in (value if field.is_repeated else [value])]
-            return name, parts if field.is_repeated else parts[0]
+            parts = [self._message(part, field.message_type) for part in (value if is_repeated(field) else [value])]
+            return name, parts if is_repeated(field) else parts[0]
         if field.enum_type is not None and value in field.enum_type.values_by_name and self._random.randrange(2):
             return name, field.enum_type.values_by_name[value].number
         is_integer = isinstance(value, str) and field.cpp_type in {field.CPPTYPE_INT64, field.CPPTYPE_UINT64}
