@@ -21,6 +21,10 @@ from raftkv.recipes.contenders import Contender, Owners
 REPORT = Method("/raftkv.v1.Owners/Report", ReportOwnersResponse, Repeat.ALWAYS)
 FIND = Method("/raftkv.v1.Owners/Find", KeyOwners, Repeat.ALWAYS)
 REPORT_AFTER_S = 0.1
+REPORT_INTERVAL_S = 1.0
+"""Between two reports, so that a contended lock causes few."""
+FIND_ATTEMPTS = 8
+"""Enough to outlast both."""
 BATCH_KEYS = 250
 
 
@@ -36,6 +40,7 @@ class ReportedOwners(Owners):
         self._unreported: dict[bytes, None] = {}
         self._reporting: asyncio.Task[None] | None = None
         self._term = 0
+        self._reported_at = -inf
         self._supported = True
 
     def on_term(self, term: int) -> None:
@@ -66,7 +71,7 @@ class ReportedOwners(Owners):
         host, program = _text(socket.gethostname()), _text(_program())
         while self._unreported and self._supported:
             if len(self._unreported) < BATCH_KEYS:
-                await asyncio.sleep(REPORT_AFTER_S)
+                await asyncio.sleep(max(REPORT_AFTER_S, self._reported_at + REPORT_INTERVAL_S - dispatcher.loop.time()))
             keys, request = list(islice(self._unreported, BATCH_KEYS)), KeyOwners()
             for key in keys:
                 del self._unreported[key]
@@ -75,30 +80,34 @@ class ReportedOwners(Owners):
                 request.owners.add(key=key, host=host, pid=os.getpid(), program=program, holds=holds, age_ms=age_ms)
             try:
                 if keys:
+                    self._reported_at = dispatcher.loop.time()
                     await dispatcher.call(REPORT, request, timeout=inf)
             except RaftKVError as error:
                 self._supported = not _is_unimplemented(error)
 
     async def describe(self, contenders: Sequence[Contender]) -> list[Contender]:
+        """Waits for reports that are due: briefly for an unknown process, which may never report, and longer for a known one."""
+        found = {each.key: each for each in contenders}
+        pending = list(found)
+        for attempt in range(FIND_ATTEMPTS):
+            owners = await self._find(pending)
+            found.update({owner.key: _with_owner(found[owner.key], owner) for owner in owners})
+            pending = [key for key in ([owner.key for owner in owners] if attempt else pending) if found[key].since is None]
+            if not pending:
+                break
+            await asyncio.sleep(2 * REPORT_AFTER_S)
+        return list(found.values())
+
+    async def _find(self, keys: Sequence[bytes]) -> list[KeyOwner]:
+        owners: list[KeyOwner] = []
         try:
-            found = await self._find(contenders)
-            if any(each.since is None for each in found):  # its report may be due
-                await asyncio.sleep(2 * REPORT_AFTER_S)
-                found = await self._find(found)
+            for first in range(0, len(keys), BATCH_KEYS):
+                request = FindOwnersRequest(keys=keys[first : first + BATCH_KEYS])
+                owners += (await self._get_dispatcher().call(FIND, request, timeout=self._timeout_s)).owners
         except RequestError as error:
             if not _is_unimplemented(error):
                 raise
-            return list(contenders)
-        return found
-
-    async def _find(self, contenders: Sequence[Contender]) -> list[Contender]:
-        keys = [each.key for each in contenders if each.since is None]
-        owners: dict[bytes, KeyOwner] = {}
-        for first in range(0, len(keys), BATCH_KEYS):
-            request = FindOwnersRequest(keys=keys[first : first + BATCH_KEYS])
-            response = await self._get_dispatcher().call(FIND, request, timeout=self._timeout_s)
-            owners.update((owner.key, owner) for owner in response.owners)
-        return [_with_owner(each, owners[each.key]) if each.key in owners else each for each in contenders]
+        return owners
 
 
 def _with_owner(contender: Contender, owner: KeyOwner) -> Contender:

@@ -19,6 +19,7 @@ from raftkv.recipes.session import LeaseOptions, Session, retry_until_known
 from raftkv.recipes.sessions import Sessions
 from raftkv.recipes.signal import call_back
 from raftkv.recipes.waiters import (
+    FRONT,
     EnterResult,
     Position,
     Waiters,
@@ -26,6 +27,7 @@ from raftkv.recipes.waiters import (
     enter,
     must_wait,
     oldest,
+    wait_at_front,
     wait_for_turn,
     withdraw,
     within,
@@ -54,7 +56,9 @@ async def take_turn(
         LostError: The session or the key was lost.
     """
     calls = session.calls
-    entering = session.start(retry_until_known(lambda: enter(calls, ahead, key, session.lease, value), within=session.limit))
+    entering = session.start(
+        retry_until_known(lambda: enter(calls, ahead, key, session.lease, value, front=FRONT), within=session.limit)
+    )
     try:
         return await _wait_for_turn(session, name, entering, ahead, blocking=blocking, waiting_for=waiting_for)
     except BaseException as error:
@@ -79,7 +83,8 @@ async def _wait_for_turn(
         return entry.place
     if blocking:
         session.owners.add(entry.place.key, holds=False)
-        await session.run(name, wait_for_turn(session.store, ahead, entry.place, waiting_for=waiting_for))
+        if not await session.run(name, wait_at_front(session.store, ahead, entry, waiting_for)):
+            await session.run(name, wait_for_turn(session.store, ahead, entry.place, waiting_for=waiting_for))
     elif await session.run(name, must_wait(session.calls, ahead, entry)):
         raise NotAcquiredError(name)
     return entry.place
@@ -191,9 +196,9 @@ class Acquirable(Cancellable, ABC, Generic[AnyHeld]):
         others: set[bytes] = set()
 
         def waiting_for(key: bytes) -> None:
-            others.add(key)
-            if self.waiting_for is not None:
+            if self.waiting_for is not None and key not in others:
                 call_back(self.waiting_for, key)
+            others.add(key)
 
         def missing() -> str:
             return f"{NotAcquiredError(self.name)}: not acquired" if others else f"{self.name}: no response from the cluster"

@@ -10,13 +10,15 @@ them (ZooKeeper's recipes call this avoiding the herd effect).
     name/694d9a      24                  watches name/694d7e
     name/7/694d9a    20                  waits for name/7, and is ignored here
 
+The first few clients instead watch their own key and all older ones, which saves two reads for each turn (`wait_at_front`).
+
 Only the create revisions determine the order. The keys have leases, so those of dead clients disappear. The keys are the same as
 in etcd's concurrency package, so etcd's clients wait in the same queue.
 """
 
 import asyncio
 import re
-from collections.abc import AsyncIterator, Callable, Iterable
+from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from contextlib import aclosing, asynccontextmanager, suppress
 from math import isinf
 from typing import NamedTuple
@@ -29,6 +31,11 @@ from raftkv.recipes.signal import call_back
 
 LIMIT_GROWTH = 32
 """If the returned key does not belong to a waiting client, the next request is for this many times more keys."""
+
+FRONT = 5
+"""The number of keys that `wait_at_front` may watch. So a deletion wakes fewer than this number of clients."""
+CONFIRM_AFTER_S = 0.5
+"""After a longer wait, a read confirms the turn: the events may be old, because of a pause or a reconnection."""
 
 WaitingFor = Callable[[bytes], object]
 """Called with the key of the client that this one waits for, and again when that changes."""
@@ -110,11 +117,13 @@ class EnterResult(NamedTuple):
     """The previous value, if the key already existed."""
     before: kv.KeyValue | None
     """The oldest key, if it is another one. It may belong to a waiting client or not."""
+    front: Sequence[kv.KeyValue] = ()
+    """The oldest keys, in order."""
 
 
-async def enter(store: UnaryKV, waiters: Waiters, key: bytes, lease: int, value: bytes = b"") -> EnterResult:
-    """Puts the key, or returns its position if it exists. Idempotent."""
-    head = get(waiters.oldest())
+async def enter(store: UnaryKV, waiters: Waiters, key: bytes, lease: int, value: bytes = b"", *, front: int = 1) -> EnterResult:
+    """Puts the key, or returns its position if it exists, and reads the `front` oldest keys. Idempotent."""
+    head = get(waiters.oldest(front))
     request = txn([created_at(key, 0)], [put(key, value, lease), head], [get(one(key)), head])
     response = await store.txn(request)
     oldest = found(response, 1)
@@ -125,7 +134,7 @@ async def enter(store: UnaryKV, waiters: Waiters, key: bytes, lease: int, value:
         assert known is not None, "the comparison has found a key"
         place, before = Position(key, known.create_revision), known.value
     is_first = oldest is None or oldest.create_revision == place.revision
-    return EnterResult(place, response.header, before, None if is_first else oldest)
+    return EnterResult(place, response.header, before, None if is_first else oldest, response.responses[1].response_range.kvs)
 
 
 async def must_wait(store: UnaryKV, waiters: Waiters, entry: EnterResult) -> bool:
@@ -133,6 +142,36 @@ async def must_wait(store: UnaryKV, waiters: Waiters, entry: EnterResult) -> boo
     if entry.before is None or waiters.has(entry.before):
         return entry.before is not None
     return (await _look_ahead(store, waiters, entry.place))[1] is not None
+
+
+async def wait_at_front(store: KV, waiters: Waiters, entry: EnterResult, waiting_for: WaitingFor | None = None) -> bool:
+    """Waits without a read, if `enter` has returned all older keys. Returns whether it has its turn; if not, call `wait_for_turn`.
+
+    No older key can appear, and one watch reports deletions in order. So when it has reported all older keys but not the own one,
+    that was the oldest key at that revision, which is all that a read would show.
+    """
+    own, clock = entry.place.key, asyncio.get_running_loop().time
+    keys = [each.key for each in waiters.members(entry.front)]
+    if own not in keys:
+        return False
+    ahead, began = keys[: keys.index(own)], clock()
+    if not ahead:
+        return True
+    request = rpc.WatchCreateRequest(
+        key=min(keys), range_end=max(keys) + b"\0", start_revision=entry.header.revision + 1, filters=[DELETES]
+    )
+    if waiting_for is not None:
+        call_back(waiting_for, ahead[-1])
+    with suppress(CompactedError):
+        async with aclosing(store.watch(request)) as responses:
+            async for response in responses:
+                deleted = {event.kv.key for event in response.events}
+                if deleted == set(ahead):
+                    return clock() - began < CONFIRM_AFTER_S
+                if ahead[-1] in deleted or not deleted.issubset(ahead):  # a client gave up, or other keys are in the range
+                    break
+                ahead = [key for key in ahead if key not in deleted]
+    return False
 
 
 async def wait_for_turn(

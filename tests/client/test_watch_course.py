@@ -6,7 +6,7 @@ import pytest
 
 from raftkv.client import Watch
 from raftkv.client.transport.subscription import BUFFER_BYTES
-from raftkv.client.transport.watch_stream import PROGRESS_INTERVAL_S
+from raftkv.client.transport.watch_stream import LINGER_S, PROGRESS_INTERVAL_S
 from raftkv.errors import (
     ClientClosedError,
     Code,
@@ -28,7 +28,7 @@ async def revisions(watch: Watch, count: int) -> list[int]:
     return seen
 
 
-def test_watches_share_one_stream_that_ends_with_the_last() -> None:
+def test_watches_share_one_stream_that_ends_soon_after_the_last() -> None:
     async def main() -> None:
         cluster = ClusterInMemory()
         async with cluster.client() as client:
@@ -37,7 +37,10 @@ def test_watches_share_one_stream_that_ends_with_the_last() -> None:
                 cluster.change(b"a1")
                 cluster.change(b"b1")
                 assert (await revisions(first, 1), await revisions(second, 1)) == ([2], [3])
-            await asyncio.sleep(0)
+            async with client.watch("a"):
+                await asyncio.sleep(2 * LINGER_S)
+                assert cluster.only() is stream
+            await asyncio.sleep(2 * LINGER_S)
             assert not stream.open
             async with client.watch("a"):
                 assert cluster.only() is not stream

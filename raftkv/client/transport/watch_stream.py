@@ -37,6 +37,8 @@ VERSION_HEADER = b"raftkv-version"
 """The metadata of raftkv, which responds to a progress request only when every watch has caught up."""
 PROGRESS_INTERVAL_S = 10.0
 """Seconds between two progress requests."""
+LINGER_S = 1.0
+"""The stream stays open for this time after its last watch, because a contended lock needs a watch for each turn."""
 
 
 class WatchGrpcStream:
@@ -59,6 +61,7 @@ class WatchGrpcStream:
         self._unverified: dict[Subscription, Bookmark] = {}
         """Watches that a server may have continued in another history, with the last revision that they saw before."""
         self._progress_timer: TimerHandle | None = None
+        self._linger_timer: TimerHandle | None = None
         self._own_request_pending = False
         """Whether the stream has requested progress itself and has no response yet."""
         self._program_request_pending = False
@@ -194,6 +197,12 @@ class WatchGrpcStream:
         del self._all[subscription]
         self._cancel(subscription)
         subscription.end(error)
+        if not self._all:
+            if self._linger_timer is not None:
+                self._linger_timer.cancel()
+            self._linger_timer = self._context.loop.call_later(LINGER_S, self._release_if_unused)
+
+    def _release_if_unused(self) -> None:
         if not self._all:
             self._stream.release()
 
