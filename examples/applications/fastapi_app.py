@@ -1,0 +1,45 @@
+"""One of all workers on all machines runs the periodic work: uvicorn fastapi_app:app --workers 2"""
+# ruff: noqa: INP001 (a program, not a package)
+
+import asyncio
+import logging
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+
+from fastapi import FastAPI
+
+from raftkv.client import Client, Leadership, Put
+from raftkv.errors import RaftKVError
+
+logging.basicConfig(level=logging.INFO)
+log = logging.getLogger(__name__)
+
+
+async def schedule(leadership: Leadership) -> None:
+    """Runs on the leader, and is cancelled at the end of its term."""
+    while True:
+        try:
+            written = await leadership.txn(success=[Put("example/report", "done")])
+            log.info("wrote revision %d with token %s", written.header.revision, leadership.token.encode())
+        except RaftKVError as error:
+            log.warning("not written: %s", error)
+        await asyncio.sleep(1)
+
+
+client = Client()
+config = client.live_config("example/config/", {"page_size": 20}, keep_last_good=True)
+elector = client.elector("example/scheduler", ttl=5, on_started_leading=schedule)
+
+
+@asynccontextmanager
+async def lifespan(_: FastAPI) -> AsyncIterator[None]:
+    async with client, config, elector:
+        yield
+
+
+app = FastAPI(lifespan=lifespan)
+
+
+@app.get("/")
+async def index() -> dict[str, bool | int]:
+    return {"leader": elector.is_leader, "page_size": config.get_int("page_size")}
