@@ -4,6 +4,9 @@
     blocking.py         BlockingClient; its methods are generated from those of Client (blocking_methods.py)
     transport/          endpoints, HTTP/2, retries, and the streams behind watches and leases
     jobs/               training jobs
+    elector.py          campaigns in the background
+    owners.py           reports and finds the processes behind the keys of locks
+    threads.py          threads and events that also work under gevent
     forked.py           makes clients safe to fork
     exit_handlers.py    revokes leases when the process exits
 

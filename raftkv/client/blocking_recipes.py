@@ -59,7 +59,7 @@ class BlockingSignal(BlockingRecipe[Signal]):
         is_set = threads.Event()
         remove = self._add(is_set.set)
         try:
-            return is_set.wait(timeout)
+            return is_set.wait(timeout) or self.is_set()  # after a pause, no timer may have run yet
         finally:
             remove()
 
@@ -426,6 +426,8 @@ class BlockingElection(BlockingRecipe[Election]):
         for the cluster without a limit.
         """
         check_function("work", work, may_be_coroutine_function=False)
+        if on_lost is not None:
+            check_function("on_lost", on_lost, may_be_coroutine_function=True)
         has_led = False
         while True:
             campaigning = True

@@ -23,7 +23,7 @@ from raftkv.errors import ClientClosedError, LostError, RaftKVError
 from raftkv.recipes import arguments
 from raftkv.recipes.election import Election, Leadership
 from raftkv.recipes.held import describe
-from raftkv.recipes.signal import Signal
+from raftkv.recipes.signal import PROCESS_ENDS, Signal
 from raftkv.recipes.waiters import within
 
 RETRY_INTERVAL_S = 1.0
@@ -77,9 +77,9 @@ class Elector:
                 "%s: the elector was started before a fork; call start() here to make this process a candidate", self.name
             )
         leadership = self._leadership
-        if leadership is None or self._stopping or not leadership.remaining or self._disconnected.is_set():
+        if self._stopping or self._disconnected.is_set() or PROCESS_ENDS.is_set():
             return None
-        return leadership
+        return leadership if leadership is not None and leadership.remaining else None
 
     @property
     def _running(self) -> bool:

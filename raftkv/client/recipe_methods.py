@@ -213,18 +213,14 @@ class RecipeMethods(ClientPart):
         The function gets the leadership as its first argument (a method as its first after `self`), followed by the caller's
         arguments.
         """
+        election = self.election(name, ttl=ttl, disconnect_grace=disconnect_grace)
 
         def decorate(work: Callable[..., Awaitable[Result]]) -> Callable[..., Coroutine[Any, Any, Result]]:
             @wraps(work)
             async def elected(*args: Any, **options: Any) -> Result:
                 own = 1 if is_method_call(work, args) else 0
-                return await self.elect(
-                    name,
-                    lambda leadership: work(*args[:own], leadership, *args[own:], **options),
-                    value=value,
-                    ttl=ttl,
-                    disconnect_grace=disconnect_grace,
-                    on_lost=on_lost,
+                return await election.run(
+                    lambda leadership: work(*args[:own], leadership, *args[own:], **options), value, on_lost=on_lost
                 )
 
             return elected

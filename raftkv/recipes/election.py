@@ -189,6 +189,8 @@ class Election(Cancellable):
         for the cluster without a limit.
         """
         arguments.check_function("work", work, may_be_coroutine_function=True)
+        if on_lost is not None:
+            arguments.check_function("on_lost", on_lost, may_be_coroutine_function=True)
         has_led = False
         while True:
             campaigning = True
