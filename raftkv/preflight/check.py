@@ -70,7 +70,7 @@ async def _run(check: Check, grace_s: float) -> CheckResult:
             finished.set_result(result)
 
     def run_check() -> None:
-        result = check.run()
+        result = getattr(check, "run" if hasattr(check, "run") else "look")()  # `look` in checks for the first release
         if not loop.is_closed():
             loop.call_soon_threadsafe(set_result, result)
 
