@@ -20,6 +20,7 @@ PREREQUISITES = (
     ("tests/jax/test_processes.py", find_spec("jax"), "needs jax: make test-jax"),
     ("tests/ui_browser/*", os.environ.get("RAFTKV_BROWSER"), "needs Chromium: make test-ui"),
     ("tests/kubernetes/*", os.environ.get("RAFTKV_KUBERNETES"), "needs Kubernetes' programs: make test-kubernetes"),
+    ("tests/surface/*", os.environ.get("RAFTKV_RELEASED"), "needs the git history: make test-released"),
     ("tests/installed/*", os.environ.get("RAFTKV_INSTALLED"), "needs an installed wheel: make test-wheel"),
 )
 """The end of a module's path, whether it can run, and otherwise the reason."""

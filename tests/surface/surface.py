@@ -1,94 +1,125 @@
-"""The public interface: everything that programs, scripts and dashboards of users may depend on.
+"""Prints, as JSON, the public interface of the raftkv on the module path, which may be a released one.
 
-`python -m tests.surface.surface > tests/surface/released.txt` records it when a version is released.
+Each item has a list of facts. A later version must keep all of them, and add none that begins with "requires".
+Python's objects are inspected at run time, because the methods of the blocking classes do not exist in the source.
 """
 
 import importlib
 import inspect
+import json
+import pkgutil
 import sys
-import tempfile
-import urllib.request
-from collections.abc import Iterator
-from dataclasses import fields
-from pathlib import Path
+from enum import Enum
+from importlib.util import find_spec
 
 import click
+from google.protobuf.descriptor_pb2 import FileDescriptorProto
 
-from raftkv.config import ServerConfig
-from raftkv_cli.global_options import GlobalOption
-from raftkv_cli.root import raftkv
-from tests.harness.raftkv import RaftkvCluster
+import raftkv.pb
+from raftkv_chaos.command import cli as chaos_command
+from raftkv_cli.root import raftkv as raftkv_command
+from raftkv_jepsen.command import cli as jepsen_command
 
-MODULES = ("raftkv.client", "raftkv.errors", "raftkv.tcpstore", "raftkv.torchft")
-"""The modules that the guides import. raftkv.torch and raftkv.jax need torch and jax, and are covered by tests/torch and tests/jax."""
-MESSAGES = ("kv", "rpc", "auth", "lock", "election", "rendezvous", "update", "quota", "lighthouse")
-
-Surface = Iterator[tuple[str, list[str]]]
-"""(name, parts) of each item: functions with parameters, messages with fields, commands with options."""
-
-
-def surface() -> Surface:
-    """Returns all items, in no particular order."""
-    yield from _python()
-    yield from _messages()
-    yield from _commands(raftkv, "raftkv")
-    yield "settings", [field.name for field in fields(ServerConfig)]
-    yield "metrics", _metrics()
-
-
-def _python() -> Surface:
-    for module_name in MODULES:
-        module = importlib.import_module(module_name)
-        for name in module.__all__:
-            item = getattr(module, name)
-            yield f"{module_name}.{name}", _parameters(item)
-            if inspect.isclass(item):
-                for method in dir(item):
-                    if not method.startswith("_") and not hasattr(Exception, method):
-                        yield f"{module_name}.{name}.{method}", _parameters(getattr(item, method))
+MODULES = {
+    "raftkv": None,
+    "raftkv.client": None,
+    "raftkv.client.blocking_recipes": ["BlockingLeadership"],
+    "raftkv.errors": None,
+    "raftkv.preflight": None,
+    "raftkv.recipes.election": ["Leadership"],
+    "raftkv.recipes.held": ["Held", "Token"],
+    "raftkv.tcpstore": None,
+    "raftkv.testing": None,
+    "raftkv.torchft": None,
+    "raftkv_chaos.sim.run": ["run_seed"],
+    "raftkv_jepsen.history": ["Operation"],
+    "raftkv_jepsen.linearizability": None,
+    "raftkv_jepsen.models": None,
+}
+"""The modules that the guides of any release import, and their public names. None: `__all__`."""
 
 
-def _parameters(item: object) -> list[str]:
-    """Returns the parameters that can be passed by name."""
-    if not callable(item) or (inspect.isclass(item) and issubclass(item, BaseException)):
-        return []
+def python():
+    modules = [importlib.import_module(name) for name in MODULES if find_spec(name)]
+    items = {
+        f"{each.__name__}.{name}": getattr(each, name) for each in modules for name in MODULES[each.__name__] or each.__all__
+    }
+    for path, item in items.items():
+        yield path, list(signature(item))
+        if inspect.isclass(item):
+            public = [name for name, other in items.items() if any(other is base for base in item.__mro__)]
+            yield f"{path} is a", public + [base.__name__ for base in item.__mro__ if base.__module__ == "builtins"]
+            for name in {*dir(item), *getattr(item, "__dataclass_fields__", ())}:
+                if not name.startswith("_") or name in {"__enter__", "__aenter__", "__iter__", "__aiter__", "__call__"}:
+                    yield f"{path}.{name}", list(signature(getattr(item, name, None), method=True))
+
+
+def signature(item, *, method=False):
+    if isinstance(item, Enum):
+        yield f"value {item.value!r}"
     try:
-        parameters = inspect.signature(item).parameters.values()
-    except (TypeError, ValueError):  # implemented in C
-        return []
-    by_name = {inspect.Parameter.POSITIONAL_OR_KEYWORD, inspect.Parameter.KEYWORD_ONLY}
-    return [parameter.name for parameter in parameters if parameter.name != "self" and parameter.kind in by_name]
+        parameters = list(inspect.signature(item).parameters.values())
+    except (TypeError, ValueError):  # not callable, or implemented in C
+        return
+    yield "callable"
+    if method and parameters and parameters[0].name == "self":
+        del parameters[0]
+    for position, each in enumerate(parameters):
+        if each.kind in {each.VAR_POSITIONAL, each.VAR_KEYWORD}:
+            yield each.kind.description
+            continue
+        name = f"#{position}" if each.kind is each.POSITIONAL_ONLY else each.name
+        yield f"takes {name}"
+        if each.kind is each.POSITIONAL_OR_KEYWORD:
+            yield f"takes {name} at {position}"
+        if each.default is each.empty:
+            yield f"requires {name}"
+        elif isinstance(each.default, int | float | str | bytes):
+            yield f"default {name}={each.default!r}"
 
 
-def _messages() -> Surface:
-    for module_name in MESSAGES:
-        for name, item in vars(importlib.import_module(f"raftkv.pb.{module_name}")).items():
-            if found := getattr(getattr(item, "DESCRIPTOR", None), "fields", None):
-                yield f"message {module_name}.{name}", [f"{field.name}={field.number}" for field in found]
+def protos():
+    for module in pkgutil.iter_modules(raftkv.pb.__path__, "raftkv.pb."):
+        if not module.name.endswith("_grpc") and (file := getattr(importlib.import_module(module.name), "DESCRIPTOR", None)):
+            described = FileDescriptorProto.FromString(file.serialized_pb)
+            yield from _types(module.name, described.message_type, described.enum_type)
+            for service in described.service:
+                for method in service.method:
+                    yield f"rpc {file.package}.{service.name}/{method.name}", [" ".join(str(method).split())]
 
 
-def _commands(command: click.Command, path: str) -> Surface:
-    """Returns a command and its subcommands. The options that all commands share are listed only for the root."""
+def _types(scope, messages, enums):
+    for enum in enums:
+        yield f"{scope}.{enum.name}", [f"{value.name}={value.number}" for value in enum.value]
+    for message in messages:
+        path = f"{scope}.{message.name}"
+        yield (
+            path,
+            [f"{each.name}={each.number} label {each.label} type {each.type_name or each.type}" for each in message.field],
+        )
+        yield from _types(path, message.nested_type, message.enum_type)
+
+
+def commands(command, path):
     context = click.Context(command)
-    own = [option for option in command.params if path == "raftkv" or not isinstance(option, GlobalOption)]
-    texts = [text for option in own for text in (*option.opts, *option.secondary_opts)]
-    yield f"$ {path}", [text for text in texts if text.startswith("-")]
+    yield f"$ {path}", list(_parameters(command.get_params(context)))
     if isinstance(command, click.Group):
-        for name in command.list_commands(context):
-            subcommand = command.get_command(context, name)
-            assert subcommand is not None
-            yield from _commands(subcommand, f"{path} {name}")
+        for name in {*command.list_commands(context), *command.commands}:
+            yield from commands(command.get_command(context, name), f"{path} {name}")
 
 
-def _metrics() -> list[str]:
-    with (
-        tempfile.TemporaryDirectory() as directory,
-        RaftkvCluster(Path(directory)) as cluster,
-        urllib.request.urlopen(f"{cluster.nodes[0].client_url}/metrics", timeout=10) as response,
-    ):
-        lines = response.read().decode().splitlines()
-    return [line.split()[2] for line in lines if line.startswith("# TYPE ")]
+def _parameters(parameters):
+    arguments = [each for each in parameters if isinstance(each, click.Argument)]
+    for each in parameters:
+        names = [f"argument {arguments.index(each)}"] if each in arguments else [*each.opts, *each.secondary_opts]
+        yield from names
+        yield from (f"{name}={choice}" for name in names for choice in getattr(each.type, "choices", ()))
+        yield from [each.envvar] if isinstance(each.envvar, str) else each.envvar or ()
+        if each.required:
+            yield f"requires {names[0]}"
 
 
 if __name__ == "__main__":
-    sys.stdout.writelines(f"{item}: {' '.join(sorted(parts))}".rstrip() + "\n" for item, parts in sorted(surface()))
+    programs = {"raftkv": raftkv_command, "raftkv-chaos": chaos_command, "raftkv-jepsen": jepsen_command}
+    lines = [item for name, command in programs.items() for item in commands(command, name)]
+    json.dump({"file": raftkv.__file__, "items": dict([*python(), *protos(), *lines])}, sys.stdout)

@@ -1,20 +1,93 @@
 """Everything that a released version offered still exists."""
 
-from pathlib import Path
+import json
+import shutil
+from functools import cache
 
-from tests.surface.surface import surface
+import griffe
+import pytest
 
-RELEASED = Path(__file__).parent / "released.txt"
+from raftkv.preflight import Finding, run_checks
+from tests.surface.releases import ROOT, python
+from tests.surface.surface import signature
+
+ACCEPTED = {
+    # None means the same address, unless RAFTKV_ENDPOINTS is set.
+    "raftkv.client.BlockingClient: default endpoints='127.0.0.1:2379'",
+    "raftkv.client.Client: default endpoints='127.0.0.1:2379'",
+    # The releases differ from each other in these, and the later one counts.
+    "raftkv.errors.LearnerError.code: value 14",
+    "raftkv.preflight.failures: takes findings",
+    "raftkv.preflight.failures: takes findings at 0",
+    "raftkv.preflight.failures: requires results",
+    # A Protocol. Checks that have only `look` still run.
+    "raftkv.preflight.Check.look: removed",
+    # Only recipes create it.
+    "raftkv.recipes.held.Held: takes undo",
+    "raftkv.recipes.held.Held: takes undo at 3",
+}
 
 
-def test_everything_that_was_released_still_exists():
-    now = {name: set(parts) for name, parts in surface()}
-    missing = []
-    for line in RELEASED.read_text().splitlines():
-        name, _, parts = line.partition(": ")
-        name = name.removesuffix(":")
-        if name not in now:
-            missing.append(name)
-        else:
-            missing += [f"{name}: {part}" for part in set(parts.split()) - now[name]]
-    assert missing == []
+@cache
+def surface(tree):
+    printed = json.loads(python(tree, ROOT / "tests/surface/surface.py"))
+    assert printed["file"] == str(tree / "raftkv/__init__.py")
+    return printed["items"]
+
+
+def breaks(old, new):
+    for name, facts in old.items():
+        if name not in new:
+            yield f"{name}: removed"
+            continue
+        yield from (f"{name}: {fact}" for fact in facts if fact not in new[name] and not fact.startswith("requires"))
+        yield from (f"{name}: {fact}" for fact in new[name] if fact not in facts and fact.startswith("requires"))
+
+
+def test_names_signatures_commands_flags_variables_and_messages_remain(release):
+    found = sorted(set(breaks(surface(release), surface(ROOT))) - ACCEPTED)
+    assert not found, "\n".join(found)
+
+
+@pytest.mark.parametrize("package", ["torch", "jax"])
+def test_the_integrations_remain(release, package, tmp_path):
+    """griffe reads the source, so neither torch nor jax is needed."""
+
+    def load(tree, folder):
+        shutil.copytree(tree / "raftkv" / package, folder / "raftkv" / package)  # all of raftkv would take seconds
+        (folder / "raftkv/__init__.py").touch()
+        module = griffe.load(f"raftkv.{package}", search_paths=[folder], try_relative_path=False, allow_inspection=False)
+        assert module.exports
+        for name, member in module.members.items():
+            member.public = name in module.exports
+        return module
+
+    changes = griffe.find_breaking_changes(load(release, tmp_path / "old"), load(ROOT, tmp_path / "new"))
+    assert [change.explain() for change in changes if change.kind is not griffe.BreakageKind.ATTRIBUTE_CHANGED_VALUE] == []
+
+
+async def test_a_health_check_that_was_written_for_the_first_release_runs():
+    class Fans:
+        name, timeout_s = "fans", 20
+
+        def look(self):
+            return Finding("fans", passed=True, text="turning")
+
+    assert [result.text for result in await run_checks([Fans()])] == ["turning"]
+
+
+@pytest.mark.parametrize(
+    ("later", "compatible"),
+    [
+        (lambda host="", port=0, bound=None: None, True),
+        (lambda host, port=0, *, bound: None, False),
+        (lambda host, bound=None, port=0: None, False),
+        (lambda host, *, port=0: None, False),
+        (lambda address, port=0: None, False),
+        (lambda host, port=1: None, False),
+    ],
+    ids=["optional", "required", "moved", "keyword only", "renamed", "default"],
+)
+def test_the_comparison_notices_changed_signatures(later, compatible):
+    found = breaks({"listen": list(signature(lambda host, port=0: None))}, {"listen": list(signature(later))})
+    assert any(found) != compatible

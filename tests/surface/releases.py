@@ -1,0 +1,22 @@
+"""The released commits, and how to run one."""
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+RELEASES = ("883f559", "6135a4e")
+ROOT = Path(__file__).parents[2]
+
+
+def environment_of(tree):
+    """The environment in which `python -P` imports the packages of a source tree."""
+    return os.environ | {"PYTHONPATH": os.pathsep.join(str(tree / part) for part in ("", "cli", "chaos", "jepsen_like"))}
+
+
+def python(tree, *arguments):
+    """Runs Python with the packages of a source tree, and returns its output."""
+    command = [sys.executable, "-P", *arguments]
+    done = subprocess.run(command, env=environment_of(tree), capture_output=True, text=True, check=False, timeout=100)
+    assert done.returncode == 0, done.stderr
+    return done.stdout
