@@ -63,9 +63,9 @@ applications: $(VENV)/.dev  ## the client inside Celery, Django, gunicorn and uv
 compilable: $(VENV)/.dev  ## whether mypyc takes the hot path; `make native` compiles it
 	$(BIN)/python hatch_build.py --check
 
-test-all: lint types contracts compilable  ## the same with every campaign in its full length, then each environment and every planted bug (hours)
+test-all: lint types contracts  ## the same with every campaign in its full length, then each environment and every planted bug (hours)
 	RAFTKV_CAMPAIGNS=full $(MAKE) unit PYTEST_ADDOPTS=--timeout=1800
-	$(MAKE) test-grpcio test-torch test-torchft test-frameworks test-jax test-ui applications mutants
+	$(MAKE) test-released test-grpcio test-wheel test-lowest test-torch test-torchft test-frameworks test-jax test-ui applications mutants
 
 docs: $(VENV)/.dev  ## the tables of settings and of etcd's flags, then the site, in build/site; while writing: .venv/bin/mkdocs serve
 	$(BIN)/python docs/generate.py
@@ -148,6 +148,45 @@ native: .native/.done  ## the hot path compiled by mypyc, in .native (needs a C 
 test-native: native  ## the tests of what is compiled, on what is compiled
 	$(call pytest_on,$(CURDIR)/.native) --build compiled tests/server
 
+DIST ?= dist
+BUILD_WHEEL = $(BIN)/python -m pip wheel --quiet --disable-pip-version-check --no-deps --no-cache-dir $(DIST)/raftkv-*.tar.gz
+dist: $(VENV)/.dist  ## the sdist, and from it the pure wheel and the compiled one, in dist/
+	rm -rf $(DIST)/raftkv-* $(DIST)/untagged
+	$(BIN)/hatchling build --target sdist --directory $(DIST)
+	RAFTKV_NATIVE=0 $(BUILD_WHEEL) --no-build-isolation --wheel-dir $(DIST)
+	RAFTKV_NATIVE=1 $(BUILD_WHEEL) --wheel-dir $(DIST)/untagged
+	$(BIN)/auditwheel repair --patcher none --wheel-dir $(DIST) $(DIST)/untagged/*.whl
+	rm -r $(DIST)/untagged
+	$(BIN)/twine check --strict $(DIST)/raftkv-*
+
+$(VENV)/.dist: $(VENV)/.dev
+	$(call install,$(VENV),auditwheel==6.8.2 twine==7.0.0)
+	touch $@
+
+PACKAGE ?= .
+BUILD ?= interpreted
+test-installed: $(VENV)/.dev $(VENV)/clients/.done  ## installs PACKAGE outside the checkout, uses it there, and runs TESTS on it
+	empty=$$(mktemp -d) && trap 'rm -rf $$empty' EXIT && $(BIN)/python -m venv --without-pip $$empty \
+	  && $(call install,$$empty,$(PACKAGE)) && packages=$$(echo $$empty/lib/python*/site-packages) \
+	  && RAFTKV_INSTALLED=$$empty $(call pytest_on,$$packages) --build $(BUILD) tests/installed $(TESTS)
+
+test-wheel: dist  ## the compiled wheel as users get it, and the server's tests on it; equal traces of more seeds: TRACE_SEEDS=200
+	$(MAKE) test-installed PACKAGE="$$(echo $(DIST)/*manylinux*.whl)" BUILD=compiled TESTS=tests/server
+
+test-released: $(VENV)/.dev  ## everything that the releases offered still exists, and their data opens
+	RAFTKV_RELEASED=1 $(PYTEST) tests/surface
+
+test-versions: test-lowest test-newest  ## both ends of the version ranges: make test-versions NEWEST_PYTHON=/path/to/python3.14
+
+LOWEST_TESTS ?= tests/server tests/client tests/cli tests/tls tests/test_telemetry.py tests/test_config.py
+test-lowest:  ## the last commit from its git URL, with the lowest version of each dependency
+	$(MAKE) test-installed PACKAGE="--resolution lowest-direct -r pyproject.toml git+file://$(CURDIR)" TESTS="$(LOWEST_TESTS)"
+
+# The newest for which rocksdict has wheels. conda-forge has it: micromamba create -p FOLDER -c conda-forge python=3.14
+NEWEST_PYTHON ?= python3.14
+test-newest:  ## both builds on the newest Python, with the newest version of each dependency
+	$(MAKE) unit test-installed test-wheel PYTHON=$(NEWEST_PYTHON) VENV=build/newest/venv DIST=build/newest/dist
+
 MUTANT_JOBS ?= 4
 mutants: $(VENV)/.dev  ## every planted bug of the catalogue, and what found it (an hour on 4 cores): docs/mutants.md
 	RAFTKV_CAMPAIGNS=full $(BIN)/raftkv-chaos mutants --budget 5000 --seconds 85 --jobs $(MUTANT_JOBS) --write docs/mutants.md
@@ -167,7 +206,7 @@ chaos-live: $(VENV)/.dev  ## half of that time on real processes, with reports i
 	$(BIN)/raftkv-chaos run --time 60 --seed $(SEED) --rounds $$(( $(CHAOS_TIME) / 2 / $(LIVE_ROUND) + 1 ))
 
 clean:
-	rm -rf $(VENV) .native dev-data .mypy_cache .pytest_cache .ruff_cache .hypothesis .import_linter_cache
+	rm -rf $(VENV) .native build dist dev-data .mypy_cache .pytest_cache .ruff_cache .hypothesis .import_linter_cache
 
 $(BIN)/uv:
 	$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' || { echo "raftkv needs Python 3.11 or newer: make PYTHON=python3.x"; exit 1; }
