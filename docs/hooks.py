@@ -48,7 +48,9 @@ def on_page_markdown(markdown: str, *, page: Page, config: MkDocsConfig, files: 
     """Pages point out of this folder, so that their links work in the repository; on the site those files lie in it."""
     del config, files
     up = "../" * page.file.src_uri.count("/")
-    return markdown.replace("](../ARCHITECTURE.md", f"]({up}architecture.md").replace("](../", f"]({up}")
+    for name in ("ARCHITECTURE.md", "CHANGELOG.md"):
+        markdown = markdown.replace(f"](../{name}", f"]({up}{name.lower()}")
+    return markdown.replace("](../", f"]({up}")
 
 
 def command_line() -> str:
