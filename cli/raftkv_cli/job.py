@@ -1,5 +1,6 @@
 """`raftkv job`: shows and manages training jobs."""
 
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
 import click
@@ -8,7 +9,7 @@ from raftkv.errors import JobNotFoundError, UnimplementedError
 from raftkv.pb import rendezvous as pb
 from raftkv_cli.cli_context import CliContext, with_cli_context
 from raftkv_cli.command import Group
-from raftkv_cli.formats.job import JobDetails, JobList, WorkerSteps
+from raftkv_cli.formats.job import JobDetails, JobHistory, JobList, WorkerSteps
 from raftkv_cli.job_check import check
 from raftkv_cli.job_config import config
 from raftkv_cli.parameter_types import DURATION, Number
@@ -25,10 +26,16 @@ NO_HEARTBEATS = (
 
 async def _existing(client: "Client", name: str) -> pb.Standing:
     """Returns the status of a job. Raises JobNotFoundError."""
-    standing = await client.rendezvous(name).look()
+    standing = await client.rendezvous(name).status()
     if standing.phase == pb.NO_JOB:
         raise JobNotFoundError
     return standing
+
+
+def _show(cli: CliContext, details: JobDetails) -> None:
+    cli.show(details)
+    if details.message.warning:
+        click.echo(f"Warning: {details.message.warning}", err=True)
 
 
 @click.group("job", cls=Group)
@@ -55,15 +62,29 @@ def job_list(cli: CliContext, /) -> None:
 @click.argument("name", metavar="JOB")
 @with_cli_context
 def show(cli: CliContext, /, *, name: str) -> None:
-    """Show the state of a job, and the ranks of its nodes."""
+    """Show the state of a job, its lost time, and the ranks of its nodes."""
 
     async def fetch(client: "Client") -> JobDetails:
         rendezvous = client.rendezvous(name)
         standing = await _existing(client, name)
-        try:
-            return JobDetails(standing, await rendezvous.world(), await rendezvous.steps())
-        except UnimplementedError:  # a node of an earlier version
-            return JobDetails(standing, await rendezvous.world())
+        steps, history = None, None
+        with suppress(UnimplementedError):  # a node of an earlier version
+            steps = await rendezvous.steps()
+            history = await rendezvous.history()
+        return JobDetails(standing, await rendezvous.world(), steps, history)
+
+    _show(cli, cli.call(fetch))
+
+
+@job.command("history", tabular=True, examples="raftkv job history mnist")
+@click.argument("name", metavar="JOB")
+@with_cli_context
+def job_history(cli: CliContext, /, *, name: str) -> None:
+    """Show why the last 16 rounds ended, with the stacks of hung workers."""
+
+    async def fetch(client: "Client") -> JobHistory:
+        await _existing(client, name)
+        return JobHistory(await client.rendezvous(name).history())
 
     cli.show(cli.call(fetch))
 
@@ -130,14 +151,14 @@ def watch(cli: CliContext, /, *, name: str) -> None:
 def close(cli: CliContext, /, *, name: str, reason: str, failed: bool) -> None:
     """Close a job permanently. Its nodes stop and receive the reason."""
     outcome = pb.FAILED if failed else pb.CANCELED
-    cli.show(JobDetails(cli.call(lambda client: client.rendezvous(name).close(reason, outcome=outcome))))
+    _show(cli, JobDetails(cli.call(lambda client: client.rendezvous(name).close(reason, outcome=outcome))))
 
 
 @job.command("remove", examples="raftkv job remove mnist")
 @click.argument("name", metavar="JOB")
 @with_cli_context
 def remove(cli: CliContext, /, *, name: str) -> None:
-    """Remove a closed job and all its keys."""
+    """Remove a job that is closed or has no nodes, with its checkpoints and keys."""
     cli.call(lambda client: client.rendezvous(name).remove())
     cli.write(b"Job %s removed\n" % name.encode())
 
@@ -151,12 +172,15 @@ def remove(cli: CliContext, /, *, name: str) -> None:
     """,
 )
 @click.argument("name", metavar="JOB")
-@click.option("--node", default="", help="Node that is about to be preempted.  [default: the whole job]")
+@click.option("--node", default="", help="Node or machine that is about to be preempted.  [default: the whole job]")
 @click.option("--reason", default="", help=REASON_HELP)
 @with_cli_context
 def preempt(cli: CliContext, /, *, name: str, node: str, reason: str) -> None:
-    """Announce a preemption: all nodes agree on a step, finish it, save a checkpoint, and stop."""
-    cli.show(JobDetails(cli.call(lambda client: client.rendezvous(name).preempt(reason, node=node))))
+    """Announce a preemption: all nodes agree on a step, finish it, save a checkpoint, and stop.
+
+    The job is then paused until its command is run again. With --node, the other nodes go on at once.
+    """
+    _show(cli, JobDetails(cli.call(lambda client: client.rendezvous(name).preempt(reason, node=node))))
 
 
 @job.command("exclude", tabular=True, examples="raftkv job exclude mnist node-7 --reason 'ECC errors' --cool-down 1h")
@@ -166,8 +190,8 @@ def preempt(cli: CliContext, /, *, name: str, node: str, reason: str) -> None:
 @click.option("--cool-down", type=DURATION, help="Duration of the exclusion.  [default: until the node is readmitted]")
 @with_cli_context
 def exclude(cli: CliContext, /, *, name: str, node: str, reason: str, cool_down: float | None) -> None:
-    """Exclude a node from a job. If it is in the current world, the next round starts at once without it."""
-    cli.show(JobDetails(cli.call(lambda client: client.rendezvous(name).exclude(node, reason, cool_down=cool_down or 0.0))))
+    """Exclude a node or machine from a job. If it is in the current world, the next round starts at once without it."""
+    _show(cli, JobDetails(cli.call(lambda client: client.rendezvous(name).exclude(node, reason, cool_down=cool_down or 0.0))))
 
 
 @job.command("readmit", tabular=True, examples="raftkv job readmit mnist node-7")
@@ -175,8 +199,8 @@ def exclude(cli: CliContext, /, *, name: str, node: str, reason: str, cool_down:
 @click.argument("node")
 @with_cli_context
 def readmit(cli: CliContext, /, *, name: str, node: str) -> None:
-    """Allow an excluded node to join again."""
-    cli.show(JobDetails(cli.call(lambda client: client.rendezvous(name).readmit(node))))
+    """Allow an excluded node or machine to join again."""
+    _show(cli, JobDetails(cli.call(lambda client: client.rendezvous(name).readmit(node))))
 
 
 job.add_command(check)

@@ -207,6 +207,18 @@ class NodeExcludedError(RaftKVError):
         self.node = node
 
 
+class PreemptedError(RaftKVError):
+    """The node has stopped as planned, before its program had finished. Start it again to go on from the last checkpoint."""
+
+    def __init__(self, job: str, reason: str, *, paused: bool) -> None:
+        then = "is paused, and the same command resumes it" if paused else "goes on without this node"
+        super().__init__(f"job {job} {then} ({reason})")
+        self.job = job
+        self.reason = reason
+        self.paused = paused
+        """Whether the whole job has stopped."""
+
+
 class NodeUnfitError(RaftKVError):
     """The node failed its preflight checks and has not joined the job."""
 

@@ -38,6 +38,14 @@ class RankOrder(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     STABLE: _ClassVar[RankOrder]
     NATURAL: _ClassVar[RankOrder]
     TOPOLOGY: _ClassVar[RankOrder]
+
+class Section(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+    __slots__ = ()
+    STEP: _ClassVar[Section]
+    STARTUP: _ClassVar[Section]
+    RESTORING: _ClassVar[Section]
+    SAVING: _ClassVar[Section]
+    UNWATCHED: _ClassVar[Section]
 NO_JOB: Phase
 GATHERING: Phase
 FORMED: Phase
@@ -57,9 +65,14 @@ CANCELED: Outcome
 STABLE: RankOrder
 NATURAL: RankOrder
 TOPOLOGY: RankOrder
+STEP: Section
+STARTUP: Section
+RESTORING: Section
+SAVING: Section
+UNWATCHED: Section
 
 class JobSettings(_message.Message):
-    __slots__ = ("min_nodes", "max_nodes", "last_call_ms", "gather_timeout_ms", "max_restarts", "max_rounds_without_progress", "max_node_failures", "cool_down_ms", "rank_order", "keep_checkpoints", "hang_timeout_ms", "hang_factor", "restart_hung")
+    __slots__ = ("min_nodes", "max_nodes", "last_call_ms", "gather_timeout_ms", "max_restarts", "max_rounds_without_progress", "max_node_failures", "cool_down_ms", "rank_order", "keep_checkpoints", "hang_timeout_ms", "hang_factor", "restart_hung", "startup_timeout_ms", "restore_timeout_ms", "save_timeout_ms", "stop_timeout_ms", "grow_interval_ms", "same_program")
     MIN_NODES_FIELD_NUMBER: _ClassVar[int]
     MAX_NODES_FIELD_NUMBER: _ClassVar[int]
     LAST_CALL_MS_FIELD_NUMBER: _ClassVar[int]
@@ -73,6 +86,12 @@ class JobSettings(_message.Message):
     HANG_TIMEOUT_MS_FIELD_NUMBER: _ClassVar[int]
     HANG_FACTOR_FIELD_NUMBER: _ClassVar[int]
     RESTART_HUNG_FIELD_NUMBER: _ClassVar[int]
+    STARTUP_TIMEOUT_MS_FIELD_NUMBER: _ClassVar[int]
+    RESTORE_TIMEOUT_MS_FIELD_NUMBER: _ClassVar[int]
+    SAVE_TIMEOUT_MS_FIELD_NUMBER: _ClassVar[int]
+    STOP_TIMEOUT_MS_FIELD_NUMBER: _ClassVar[int]
+    GROW_INTERVAL_MS_FIELD_NUMBER: _ClassVar[int]
+    SAME_PROGRAM_FIELD_NUMBER: _ClassVar[int]
     min_nodes: int
     max_nodes: int
     last_call_ms: int
@@ -86,10 +105,16 @@ class JobSettings(_message.Message):
     hang_timeout_ms: int
     hang_factor: int
     restart_hung: bool
-    def __init__(self, min_nodes: _Optional[int] = ..., max_nodes: _Optional[int] = ..., last_call_ms: _Optional[int] = ..., gather_timeout_ms: _Optional[int] = ..., max_restarts: _Optional[int] = ..., max_rounds_without_progress: _Optional[int] = ..., max_node_failures: _Optional[int] = ..., cool_down_ms: _Optional[int] = ..., rank_order: _Optional[_Union[RankOrder, str]] = ..., keep_checkpoints: _Optional[int] = ..., hang_timeout_ms: _Optional[int] = ..., hang_factor: _Optional[int] = ..., restart_hung: _Optional[bool] = ...) -> None: ...
+    startup_timeout_ms: int
+    restore_timeout_ms: int
+    save_timeout_ms: int
+    stop_timeout_ms: int
+    grow_interval_ms: int
+    same_program: bool
+    def __init__(self, min_nodes: _Optional[int] = ..., max_nodes: _Optional[int] = ..., last_call_ms: _Optional[int] = ..., gather_timeout_ms: _Optional[int] = ..., max_restarts: _Optional[int] = ..., max_rounds_without_progress: _Optional[int] = ..., max_node_failures: _Optional[int] = ..., cool_down_ms: _Optional[int] = ..., rank_order: _Optional[_Union[RankOrder, str]] = ..., keep_checkpoints: _Optional[int] = ..., hang_timeout_ms: _Optional[int] = ..., hang_factor: _Optional[int] = ..., restart_hung: _Optional[bool] = ..., startup_timeout_ms: _Optional[int] = ..., restore_timeout_ms: _Optional[int] = ..., save_timeout_ms: _Optional[int] = ..., stop_timeout_ms: _Optional[int] = ..., grow_interval_ms: _Optional[int] = ..., same_program: _Optional[bool] = ...) -> None: ...
 
 class JoinRequest(_message.Message):
-    __slots__ = ("job", "node", "incarnation", "lease", "after_token", "settings", "address", "data", "segments", "slot", "failure", "failed_at_ms")
+    __slots__ = ("job", "node", "incarnation", "lease", "after_token", "settings", "address", "data", "segments", "slot", "failure", "failed_at_ms", "more_settings", "machine", "temporary_name", "program", "keep_paused")
     JOB_FIELD_NUMBER: _ClassVar[int]
     NODE_FIELD_NUMBER: _ClassVar[int]
     INCARNATION_FIELD_NUMBER: _ClassVar[int]
@@ -102,6 +127,11 @@ class JoinRequest(_message.Message):
     SLOT_FIELD_NUMBER: _ClassVar[int]
     FAILURE_FIELD_NUMBER: _ClassVar[int]
     FAILED_AT_MS_FIELD_NUMBER: _ClassVar[int]
+    MORE_SETTINGS_FIELD_NUMBER: _ClassVar[int]
+    MACHINE_FIELD_NUMBER: _ClassVar[int]
+    TEMPORARY_NAME_FIELD_NUMBER: _ClassVar[int]
+    PROGRAM_FIELD_NUMBER: _ClassVar[int]
+    KEEP_PAUSED_FIELD_NUMBER: _ClassVar[int]
     job: str
     node: str
     incarnation: str
@@ -114,7 +144,12 @@ class JoinRequest(_message.Message):
     slot: int
     failure: str
     failed_at_ms: int
-    def __init__(self, job: _Optional[str] = ..., node: _Optional[str] = ..., incarnation: _Optional[str] = ..., lease: _Optional[int] = ..., after_token: _Optional[int] = ..., settings: _Optional[_Union[JobSettings, _Mapping]] = ..., address: _Optional[str] = ..., data: _Optional[str] = ..., segments: _Optional[_Iterable[str]] = ..., slot: _Optional[int] = ..., failure: _Optional[str] = ..., failed_at_ms: _Optional[int] = ...) -> None: ...
+    more_settings: JobSettings
+    machine: str
+    temporary_name: bool
+    program: str
+    keep_paused: bool
+    def __init__(self, job: _Optional[str] = ..., node: _Optional[str] = ..., incarnation: _Optional[str] = ..., lease: _Optional[int] = ..., after_token: _Optional[int] = ..., settings: _Optional[_Union[JobSettings, _Mapping]] = ..., address: _Optional[str] = ..., data: _Optional[str] = ..., segments: _Optional[_Iterable[str]] = ..., slot: _Optional[int] = ..., failure: _Optional[str] = ..., failed_at_ms: _Optional[int] = ..., more_settings: _Optional[_Union[JobSettings, _Mapping]] = ..., machine: _Optional[str] = ..., temporary_name: _Optional[bool] = ..., program: _Optional[str] = ..., keep_paused: _Optional[bool] = ...) -> None: ...
 
 class LeaveRequest(_message.Message):
     __slots__ = ("job", "node", "incarnation", "reason")
@@ -136,10 +171,12 @@ class ReportRequest(_message.Message):
         SUCCESS: _ClassVar[ReportRequest.Kind]
         FAILURE: _ClassVar[ReportRequest.Kind]
         FATAL: _ClassVar[ReportRequest.Kind]
+        STOPPABLE: _ClassVar[ReportRequest.Kind]
     PROGRESS: ReportRequest.Kind
     SUCCESS: ReportRequest.Kind
     FAILURE: ReportRequest.Kind
     FATAL: ReportRequest.Kind
+    STOPPABLE: ReportRequest.Kind
     JOB_FIELD_NUMBER: _ClassVar[int]
     NODE_FIELD_NUMBER: _ClassVar[int]
     TOKEN_FIELD_NUMBER: _ClassVar[int]
@@ -195,14 +232,18 @@ class ReadmitRequest(_message.Message):
     def __init__(self, job: _Optional[str] = ..., node: _Optional[str] = ...) -> None: ...
 
 class PreemptRequest(_message.Message):
-    __slots__ = ("job", "node", "reason")
+    __slots__ = ("job", "node", "reason", "token", "grow")
     JOB_FIELD_NUMBER: _ClassVar[int]
     NODE_FIELD_NUMBER: _ClassVar[int]
     REASON_FIELD_NUMBER: _ClassVar[int]
+    TOKEN_FIELD_NUMBER: _ClassVar[int]
+    GROW_FIELD_NUMBER: _ClassVar[int]
     job: str
     node: str
     reason: str
-    def __init__(self, job: _Optional[str] = ..., node: _Optional[str] = ..., reason: _Optional[str] = ...) -> None: ...
+    token: int
+    grow: bool
+    def __init__(self, job: _Optional[str] = ..., node: _Optional[str] = ..., reason: _Optional[str] = ..., token: _Optional[int] = ..., grow: _Optional[bool] = ...) -> None: ...
 
 class AcknowledgePreemptionRequest(_message.Message):
     __slots__ = ("job", "node", "token", "step", "worker", "workers", "leaving")
@@ -309,20 +350,32 @@ class CancelBarrierRequest(_message.Message):
     def __init__(self, job: _Optional[str] = ..., token: _Optional[int] = ..., name: _Optional[str] = ..., reason: _Optional[str] = ...) -> None: ...
 
 class AnnounceRequest(_message.Message):
-    __slots__ = ("job", "node", "token", "step", "location", "data")
+    __slots__ = ("job", "node", "token", "step", "location", "data", "worker", "workers")
     JOB_FIELD_NUMBER: _ClassVar[int]
     NODE_FIELD_NUMBER: _ClassVar[int]
     TOKEN_FIELD_NUMBER: _ClassVar[int]
     STEP_FIELD_NUMBER: _ClassVar[int]
     LOCATION_FIELD_NUMBER: _ClassVar[int]
     DATA_FIELD_NUMBER: _ClassVar[int]
+    WORKER_FIELD_NUMBER: _ClassVar[int]
+    WORKERS_FIELD_NUMBER: _ClassVar[int]
     job: str
     node: str
     token: int
     step: int
     location: str
     data: str
-    def __init__(self, job: _Optional[str] = ..., node: _Optional[str] = ..., token: _Optional[int] = ..., step: _Optional[int] = ..., location: _Optional[str] = ..., data: _Optional[str] = ...) -> None: ...
+    worker: int
+    workers: int
+    def __init__(self, job: _Optional[str] = ..., node: _Optional[str] = ..., token: _Optional[int] = ..., step: _Optional[int] = ..., location: _Optional[str] = ..., data: _Optional[str] = ..., worker: _Optional[int] = ..., workers: _Optional[int] = ...) -> None: ...
+
+class DiscardRequest(_message.Message):
+    __slots__ = ("job", "step")
+    JOB_FIELD_NUMBER: _ClassVar[int]
+    STEP_FIELD_NUMBER: _ClassVar[int]
+    job: str
+    step: int
+    def __init__(self, job: _Optional[str] = ..., step: _Optional[int] = ...) -> None: ...
 
 class CheckpointsRequest(_message.Message):
     __slots__ = ("job", "latest", "shards")
@@ -335,16 +388,18 @@ class CheckpointsRequest(_message.Message):
     def __init__(self, job: _Optional[str] = ..., latest: _Optional[bool] = ..., shards: _Optional[bool] = ...) -> None: ...
 
 class CheckpointShard(_message.Message):
-    __slots__ = ("rank", "node", "location", "data")
+    __slots__ = ("rank", "node", "location", "data", "worker")
     RANK_FIELD_NUMBER: _ClassVar[int]
     NODE_FIELD_NUMBER: _ClassVar[int]
     LOCATION_FIELD_NUMBER: _ClassVar[int]
     DATA_FIELD_NUMBER: _ClassVar[int]
+    WORKER_FIELD_NUMBER: _ClassVar[int]
     rank: int
     node: str
     location: str
     data: str
-    def __init__(self, rank: _Optional[int] = ..., node: _Optional[str] = ..., location: _Optional[str] = ..., data: _Optional[str] = ...) -> None: ...
+    worker: int
+    def __init__(self, rank: _Optional[int] = ..., node: _Optional[str] = ..., location: _Optional[str] = ..., data: _Optional[str] = ..., worker: _Optional[int] = ...) -> None: ...
 
 class Checkpoint(_message.Message):
     __slots__ = ("step", "round", "token", "world_size", "shards")
@@ -377,35 +432,53 @@ class LookRequest(_message.Message):
     def __init__(self, job: _Optional[str] = ..., node: _Optional[str] = ...) -> None: ...
 
 class Preemption(_message.Message):
-    __slots__ = ("node", "reason", "agreed", "stop_step", "answers")
+    __slots__ = ("node", "reason", "agreed", "stop_step", "answers", "stopped")
     NODE_FIELD_NUMBER: _ClassVar[int]
     REASON_FIELD_NUMBER: _ClassVar[int]
     AGREED_FIELD_NUMBER: _ClassVar[int]
     STOP_STEP_FIELD_NUMBER: _ClassVar[int]
     ANSWERS_FIELD_NUMBER: _ClassVar[int]
+    STOPPED_FIELD_NUMBER: _ClassVar[int]
     node: str
     reason: str
     agreed: bool
     stop_step: int
     answers: int
-    def __init__(self, node: _Optional[str] = ..., reason: _Optional[str] = ..., agreed: _Optional[bool] = ..., stop_step: _Optional[int] = ..., answers: _Optional[int] = ...) -> None: ...
+    stopped: int
+    def __init__(self, node: _Optional[str] = ..., reason: _Optional[str] = ..., agreed: _Optional[bool] = ..., stop_step: _Optional[int] = ..., answers: _Optional[int] = ..., stopped: _Optional[int] = ...) -> None: ...
+
+class Stack(_message.Message):
+    __slots__ = ("text", "workers", "ranks", "nodes")
+    TEXT_FIELD_NUMBER: _ClassVar[int]
+    WORKERS_FIELD_NUMBER: _ClassVar[int]
+    RANKS_FIELD_NUMBER: _ClassVar[int]
+    NODES_FIELD_NUMBER: _ClassVar[int]
+    text: str
+    workers: int
+    ranks: _containers.RepeatedScalarFieldContainer[int]
+    nodes: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, text: _Optional[str] = ..., workers: _Optional[int] = ..., ranks: _Optional[_Iterable[int]] = ..., nodes: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class Hang(_message.Message):
-    __slots__ = ("nodes", "workers", "whole_job", "step", "still_ms")
+    __slots__ = ("nodes", "workers", "whole_job", "step", "still_ms", "section", "suspects")
     NODES_FIELD_NUMBER: _ClassVar[int]
     WORKERS_FIELD_NUMBER: _ClassVar[int]
     WHOLE_JOB_FIELD_NUMBER: _ClassVar[int]
     STEP_FIELD_NUMBER: _ClassVar[int]
     STILL_MS_FIELD_NUMBER: _ClassVar[int]
+    SECTION_FIELD_NUMBER: _ClassVar[int]
+    SUSPECTS_FIELD_NUMBER: _ClassVar[int]
     nodes: _containers.RepeatedScalarFieldContainer[str]
     workers: int
     whole_job: bool
     step: int
     still_ms: int
-    def __init__(self, nodes: _Optional[_Iterable[str]] = ..., workers: _Optional[int] = ..., whole_job: _Optional[bool] = ..., step: _Optional[int] = ..., still_ms: _Optional[int] = ...) -> None: ...
+    section: Section
+    suspects: int
+    def __init__(self, nodes: _Optional[_Iterable[str]] = ..., workers: _Optional[int] = ..., whole_job: _Optional[bool] = ..., step: _Optional[int] = ..., still_ms: _Optional[int] = ..., section: _Optional[_Union[Section, str]] = ..., suspects: _Optional[int] = ...) -> None: ...
 
 class Standing(_message.Message):
-    __slots__ = ("job", "phase", "round", "token", "role", "rank", "world_size", "master_node", "master_address", "master_data", "ready", "waiting", "spares", "reason", "outcome", "restarts", "step", "preemption", "settings", "awaited", "hang", "incarnation")
+    __slots__ = ("job", "phase", "round", "token", "role", "rank", "world_size", "master_node", "master_address", "master_data", "ready", "waiting", "spares", "reason", "outcome", "restarts", "step", "preemption", "settings", "awaited", "hang", "incarnation", "rules", "paused", "planned_stop", "preempted", "stoppable", "growth_delayed", "hangs", "warning")
     JOB_FIELD_NUMBER: _ClassVar[int]
     PHASE_FIELD_NUMBER: _ClassVar[int]
     ROUND_FIELD_NUMBER: _ClassVar[int]
@@ -428,6 +501,14 @@ class Standing(_message.Message):
     AWAITED_FIELD_NUMBER: _ClassVar[int]
     HANG_FIELD_NUMBER: _ClassVar[int]
     INCARNATION_FIELD_NUMBER: _ClassVar[int]
+    RULES_FIELD_NUMBER: _ClassVar[int]
+    PAUSED_FIELD_NUMBER: _ClassVar[int]
+    PLANNED_STOP_FIELD_NUMBER: _ClassVar[int]
+    PREEMPTED_FIELD_NUMBER: _ClassVar[int]
+    STOPPABLE_FIELD_NUMBER: _ClassVar[int]
+    GROWTH_DELAYED_FIELD_NUMBER: _ClassVar[int]
+    HANGS_FIELD_NUMBER: _ClassVar[int]
+    WARNING_FIELD_NUMBER: _ClassVar[int]
     job: str
     phase: Phase
     round: int
@@ -450,7 +531,15 @@ class Standing(_message.Message):
     awaited: int
     hang: Hang
     incarnation: str
-    def __init__(self, job: _Optional[str] = ..., phase: _Optional[_Union[Phase, str]] = ..., round: _Optional[int] = ..., token: _Optional[int] = ..., role: _Optional[_Union[Role, str]] = ..., rank: _Optional[int] = ..., world_size: _Optional[int] = ..., master_node: _Optional[str] = ..., master_address: _Optional[str] = ..., master_data: _Optional[str] = ..., ready: _Optional[int] = ..., waiting: _Optional[int] = ..., spares: _Optional[int] = ..., reason: _Optional[str] = ..., outcome: _Optional[_Union[Outcome, str]] = ..., restarts: _Optional[int] = ..., step: _Optional[int] = ..., preemption: _Optional[_Union[Preemption, _Mapping]] = ..., settings: _Optional[_Union[JobSettings, _Mapping]] = ..., awaited: _Optional[int] = ..., hang: _Optional[_Union[Hang, _Mapping]] = ..., incarnation: _Optional[str] = ...) -> None: ...
+    rules: int
+    paused: bool
+    planned_stop: bool
+    preempted: bool
+    stoppable: bool
+    growth_delayed: bool
+    hangs: int
+    warning: str
+    def __init__(self, job: _Optional[str] = ..., phase: _Optional[_Union[Phase, str]] = ..., round: _Optional[int] = ..., token: _Optional[int] = ..., role: _Optional[_Union[Role, str]] = ..., rank: _Optional[int] = ..., world_size: _Optional[int] = ..., master_node: _Optional[str] = ..., master_address: _Optional[str] = ..., master_data: _Optional[str] = ..., ready: _Optional[int] = ..., waiting: _Optional[int] = ..., spares: _Optional[int] = ..., reason: _Optional[str] = ..., outcome: _Optional[_Union[Outcome, str]] = ..., restarts: _Optional[int] = ..., step: _Optional[int] = ..., preemption: _Optional[_Union[Preemption, _Mapping]] = ..., settings: _Optional[_Union[JobSettings, _Mapping]] = ..., awaited: _Optional[int] = ..., hang: _Optional[_Union[Hang, _Mapping]] = ..., incarnation: _Optional[str] = ..., rules: _Optional[int] = ..., paused: _Optional[bool] = ..., planned_stop: _Optional[bool] = ..., preempted: _Optional[bool] = ..., stoppable: _Optional[bool] = ..., growth_delayed: _Optional[bool] = ..., hangs: _Optional[int] = ..., warning: _Optional[str] = ...) -> None: ...
 
 class RendezvousResponse(_message.Message):
     __slots__ = ("header", "standing")
@@ -492,6 +581,95 @@ class WorldResponse(_message.Message):
     nodes: _containers.RepeatedCompositeFieldContainer[WorldNode]
     def __init__(self, header: _Optional[_Union[_rpc_pb2.ResponseHeader, _Mapping]] = ..., round: _Optional[int] = ..., token: _Optional[int] = ..., nodes: _Optional[_Iterable[_Union[WorldNode, _Mapping]]] = ...) -> None: ...
 
+class HistoryRequest(_message.Message):
+    __slots__ = ("job",)
+    JOB_FIELD_NUMBER: _ClassVar[int]
+    job: str
+    def __init__(self, job: _Optional[str] = ...) -> None: ...
+
+class RoundEnd(_message.Message):
+    __slots__ = ("round", "reason", "stacks")
+    ROUND_FIELD_NUMBER: _ClassVar[int]
+    REASON_FIELD_NUMBER: _ClassVar[int]
+    STACKS_FIELD_NUMBER: _ClassVar[int]
+    round: int
+    reason: str
+    stacks: _containers.RepeatedCompositeFieldContainer[Stack]
+    def __init__(self, round: _Optional[int] = ..., reason: _Optional[str] = ..., stacks: _Optional[_Iterable[_Union[Stack, _Mapping]]] = ...) -> None: ...
+
+class Goodput(_message.Message):
+    __slots__ = ("spans", "earlier_ms", "reached_step", "started_token")
+    class Activity(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+        __slots__ = ()
+        WORKING: _ClassVar[Goodput.Activity]
+        GATHERING: _ClassVar[Goodput.Activity]
+        STARTUP: _ClassVar[Goodput.Activity]
+        RESTORING: _ClassVar[Goodput.Activity]
+        REPEATING: _ClassVar[Goodput.Activity]
+        HANGING: _ClassVar[Goodput.Activity]
+        PAUSED: _ClassVar[Goodput.Activity]
+        ENDED: _ClassVar[Goodput.Activity]
+    WORKING: Goodput.Activity
+    GATHERING: Goodput.Activity
+    STARTUP: Goodput.Activity
+    RESTORING: Goodput.Activity
+    REPEATING: Goodput.Activity
+    HANGING: Goodput.Activity
+    PAUSED: Goodput.Activity
+    ENDED: Goodput.Activity
+    class Span(_message.Message):
+        __slots__ = ("activity", "start_ms", "round")
+        ACTIVITY_FIELD_NUMBER: _ClassVar[int]
+        START_MS_FIELD_NUMBER: _ClassVar[int]
+        ROUND_FIELD_NUMBER: _ClassVar[int]
+        activity: Goodput.Activity
+        start_ms: int
+        round: int
+        def __init__(self, activity: _Optional[_Union[Goodput.Activity, str]] = ..., start_ms: _Optional[int] = ..., round: _Optional[int] = ...) -> None: ...
+    SPANS_FIELD_NUMBER: _ClassVar[int]
+    EARLIER_MS_FIELD_NUMBER: _ClassVar[int]
+    REACHED_STEP_FIELD_NUMBER: _ClassVar[int]
+    STARTED_TOKEN_FIELD_NUMBER: _ClassVar[int]
+    spans: _containers.RepeatedCompositeFieldContainer[Goodput.Span]
+    earlier_ms: _containers.RepeatedScalarFieldContainer[int]
+    reached_step: int
+    started_token: int
+    def __init__(self, spans: _Optional[_Iterable[_Union[Goodput.Span, _Mapping]]] = ..., earlier_ms: _Optional[_Iterable[int]] = ..., reached_step: _Optional[int] = ..., started_token: _Optional[int] = ...) -> None: ...
+
+class LostTime(_message.Message):
+    __slots__ = ("gathering", "startup", "restoring", "repeating", "hanging", "paused")
+    GATHERING_FIELD_NUMBER: _ClassVar[int]
+    STARTUP_FIELD_NUMBER: _ClassVar[int]
+    RESTORING_FIELD_NUMBER: _ClassVar[int]
+    REPEATING_FIELD_NUMBER: _ClassVar[int]
+    HANGING_FIELD_NUMBER: _ClassVar[int]
+    PAUSED_FIELD_NUMBER: _ClassVar[int]
+    gathering: float
+    startup: float
+    restoring: float
+    repeating: float
+    hanging: float
+    paused: float
+    def __init__(self, gathering: _Optional[float] = ..., startup: _Optional[float] = ..., restoring: _Optional[float] = ..., repeating: _Optional[float] = ..., hanging: _Optional[float] = ..., paused: _Optional[float] = ...) -> None: ...
+
+class HistoryResponse(_message.Message):
+    __slots__ = ("header", "rounds", "missing", "excluded", "working_seconds", "lost_by_cause", "spans")
+    HEADER_FIELD_NUMBER: _ClassVar[int]
+    ROUNDS_FIELD_NUMBER: _ClassVar[int]
+    MISSING_FIELD_NUMBER: _ClassVar[int]
+    EXCLUDED_FIELD_NUMBER: _ClassVar[int]
+    WORKING_SECONDS_FIELD_NUMBER: _ClassVar[int]
+    LOST_BY_CAUSE_FIELD_NUMBER: _ClassVar[int]
+    SPANS_FIELD_NUMBER: _ClassVar[int]
+    header: _rpc_pb2.ResponseHeader
+    rounds: _containers.RepeatedCompositeFieldContainer[RoundEnd]
+    missing: _containers.RepeatedScalarFieldContainer[str]
+    excluded: _containers.RepeatedScalarFieldContainer[str]
+    working_seconds: float
+    lost_by_cause: LostTime
+    spans: _containers.RepeatedCompositeFieldContainer[Goodput.Span]
+    def __init__(self, header: _Optional[_Union[_rpc_pb2.ResponseHeader, _Mapping]] = ..., rounds: _Optional[_Iterable[_Union[RoundEnd, _Mapping]]] = ..., missing: _Optional[_Iterable[str]] = ..., excluded: _Optional[_Iterable[str]] = ..., working_seconds: _Optional[float] = ..., lost_by_cause: _Optional[_Union[LostTime, _Mapping]] = ..., spans: _Optional[_Iterable[_Union[Goodput.Span, _Mapping]]] = ...) -> None: ...
+
 class ListRequest(_message.Message):
     __slots__ = ()
     def __init__(self) -> None: ...
@@ -515,7 +693,7 @@ class StepMemory(_message.Message):
     def __init__(self, step_seconds: _Optional[float] = ..., work_seconds: _Optional[float] = ..., usual_seconds: _Optional[float] = ...) -> None: ...
 
 class HeartbeatRequest(_message.Message):
-    __slots__ = ("job", "node", "token", "worker", "workers", "step", "step_seconds", "work_seconds", "paused", "memory")
+    __slots__ = ("job", "node", "token", "worker", "workers", "step", "step_seconds", "work_seconds", "paused", "memory", "section", "stack", "in_collective")
     JOB_FIELD_NUMBER: _ClassVar[int]
     NODE_FIELD_NUMBER: _ClassVar[int]
     TOKEN_FIELD_NUMBER: _ClassVar[int]
@@ -526,6 +704,9 @@ class HeartbeatRequest(_message.Message):
     WORK_SECONDS_FIELD_NUMBER: _ClassVar[int]
     PAUSED_FIELD_NUMBER: _ClassVar[int]
     MEMORY_FIELD_NUMBER: _ClassVar[int]
+    SECTION_FIELD_NUMBER: _ClassVar[int]
+    STACK_FIELD_NUMBER: _ClassVar[int]
+    IN_COLLECTIVE_FIELD_NUMBER: _ClassVar[int]
     job: str
     node: str
     token: int
@@ -536,19 +717,24 @@ class HeartbeatRequest(_message.Message):
     work_seconds: float
     paused: bool
     memory: StepMemory
-    def __init__(self, job: _Optional[str] = ..., node: _Optional[str] = ..., token: _Optional[int] = ..., worker: _Optional[int] = ..., workers: _Optional[int] = ..., step: _Optional[int] = ..., step_seconds: _Optional[float] = ..., work_seconds: _Optional[float] = ..., paused: _Optional[bool] = ..., memory: _Optional[_Union[StepMemory, _Mapping]] = ...) -> None: ...
+    section: Section
+    stack: str
+    in_collective: bool
+    def __init__(self, job: _Optional[str] = ..., node: _Optional[str] = ..., token: _Optional[int] = ..., worker: _Optional[int] = ..., workers: _Optional[int] = ..., step: _Optional[int] = ..., step_seconds: _Optional[float] = ..., work_seconds: _Optional[float] = ..., paused: _Optional[bool] = ..., memory: _Optional[_Union[StepMemory, _Mapping]] = ..., section: _Optional[_Union[Section, str]] = ..., stack: _Optional[str] = ..., in_collective: _Optional[bool] = ...) -> None: ...
 
 class HeartbeatResponse(_message.Message):
-    __slots__ = ("again_ms", "memory", "relative_score", "individual_score")
+    __slots__ = ("again_ms", "memory", "relative_score", "individual_score", "send_stack")
     AGAIN_MS_FIELD_NUMBER: _ClassVar[int]
     MEMORY_FIELD_NUMBER: _ClassVar[int]
     RELATIVE_SCORE_FIELD_NUMBER: _ClassVar[int]
     INDIVIDUAL_SCORE_FIELD_NUMBER: _ClassVar[int]
+    SEND_STACK_FIELD_NUMBER: _ClassVar[int]
     again_ms: int
     memory: StepMemory
     relative_score: float
     individual_score: float
-    def __init__(self, again_ms: _Optional[int] = ..., memory: _Optional[_Union[StepMemory, _Mapping]] = ..., relative_score: _Optional[float] = ..., individual_score: _Optional[float] = ...) -> None: ...
+    send_stack: bool
+    def __init__(self, again_ms: _Optional[int] = ..., memory: _Optional[_Union[StepMemory, _Mapping]] = ..., relative_score: _Optional[float] = ..., individual_score: _Optional[float] = ..., send_stack: _Optional[bool] = ...) -> None: ...
 
 class StepsRequest(_message.Message):
     __slots__ = ("job", "limit", "interval_ms")
@@ -591,7 +777,7 @@ class WorkerSteps(_message.Message):
     def __init__(self, node: _Optional[str] = ..., worker: _Optional[int] = ..., rank: _Optional[int] = ..., step: _Optional[int] = ..., step_seconds: _Optional[float] = ..., work_seconds: _Optional[float] = ..., score: _Optional[float] = ..., relative_score: _Optional[float] = ..., individual_score: _Optional[float] = ..., straggler: _Optional[bool] = ..., hung: _Optional[bool] = ..., still_seconds: _Optional[float] = ..., silent_seconds: _Optional[float] = ...) -> None: ...
 
 class JobSteps(_message.Message):
-    __slots__ = ("job", "token", "workers", "lowest_step", "highest_step", "step_seconds", "stragglers", "hung", "each", "working_seconds", "lost_seconds", "failures", "observed_seconds")
+    __slots__ = ("job", "token", "workers", "lowest_step", "highest_step", "step_seconds", "stragglers", "hung", "each", "working_seconds", "lost_seconds", "failures", "observed_seconds", "lost_by_cause")
     JOB_FIELD_NUMBER: _ClassVar[int]
     TOKEN_FIELD_NUMBER: _ClassVar[int]
     WORKERS_FIELD_NUMBER: _ClassVar[int]
@@ -605,6 +791,7 @@ class JobSteps(_message.Message):
     LOST_SECONDS_FIELD_NUMBER: _ClassVar[int]
     FAILURES_FIELD_NUMBER: _ClassVar[int]
     OBSERVED_SECONDS_FIELD_NUMBER: _ClassVar[int]
+    LOST_BY_CAUSE_FIELD_NUMBER: _ClassVar[int]
     job: str
     token: int
     workers: int
@@ -618,7 +805,8 @@ class JobSteps(_message.Message):
     lost_seconds: float
     failures: int
     observed_seconds: float
-    def __init__(self, job: _Optional[str] = ..., token: _Optional[int] = ..., workers: _Optional[int] = ..., lowest_step: _Optional[int] = ..., highest_step: _Optional[int] = ..., step_seconds: _Optional[float] = ..., stragglers: _Optional[int] = ..., hung: _Optional[int] = ..., each: _Optional[_Iterable[_Union[WorkerSteps, _Mapping]]] = ..., working_seconds: _Optional[float] = ..., lost_seconds: _Optional[float] = ..., failures: _Optional[int] = ..., observed_seconds: _Optional[float] = ...) -> None: ...
+    lost_by_cause: LostTime
+    def __init__(self, job: _Optional[str] = ..., token: _Optional[int] = ..., workers: _Optional[int] = ..., lowest_step: _Optional[int] = ..., highest_step: _Optional[int] = ..., step_seconds: _Optional[float] = ..., stragglers: _Optional[int] = ..., hung: _Optional[int] = ..., each: _Optional[_Iterable[_Union[WorkerSteps, _Mapping]]] = ..., working_seconds: _Optional[float] = ..., lost_seconds: _Optional[float] = ..., failures: _Optional[int] = ..., observed_seconds: _Optional[float] = ..., lost_by_cause: _Optional[_Union[LostTime, _Mapping]] = ...) -> None: ...
 
 class StepsResponse(_message.Message):
     __slots__ = ("header", "jobs")
@@ -651,7 +839,7 @@ class HeartbeatAnswers(_message.Message):
     def __init__(self, each: _Optional[_Iterable[_Union[HeartbeatAnswer, _Mapping]]] = ...) -> None: ...
 
 class JobChange(_message.Message):
-    __slots__ = ("join", "leave", "report", "close", "remove", "exclude", "readmit", "preempt", "acknowledge_preemption", "barrier", "cancel_barrier", "announce")
+    __slots__ = ("join", "leave", "report", "close", "remove", "exclude", "readmit", "preempt", "acknowledge_preemption", "barrier", "cancel_barrier", "announce", "discard")
     JOIN_FIELD_NUMBER: _ClassVar[int]
     LEAVE_FIELD_NUMBER: _ClassVar[int]
     REPORT_FIELD_NUMBER: _ClassVar[int]
@@ -664,6 +852,7 @@ class JobChange(_message.Message):
     BARRIER_FIELD_NUMBER: _ClassVar[int]
     CANCEL_BARRIER_FIELD_NUMBER: _ClassVar[int]
     ANNOUNCE_FIELD_NUMBER: _ClassVar[int]
+    DISCARD_FIELD_NUMBER: _ClassVar[int]
     join: JoinRequest
     leave: LeaveRequest
     report: ReportRequest
@@ -676,7 +865,8 @@ class JobChange(_message.Message):
     barrier: BarrierRequest
     cancel_barrier: CancelBarrierRequest
     announce: AnnounceRequest
-    def __init__(self, join: _Optional[_Union[JoinRequest, _Mapping]] = ..., leave: _Optional[_Union[LeaveRequest, _Mapping]] = ..., report: _Optional[_Union[ReportRequest, _Mapping]] = ..., close: _Optional[_Union[CloseRequest, _Mapping]] = ..., remove: _Optional[_Union[RemoveRequest, _Mapping]] = ..., exclude: _Optional[_Union[ExcludeRequest, _Mapping]] = ..., readmit: _Optional[_Union[ReadmitRequest, _Mapping]] = ..., preempt: _Optional[_Union[PreemptRequest, _Mapping]] = ..., acknowledge_preemption: _Optional[_Union[AcknowledgePreemptionRequest, _Mapping]] = ..., barrier: _Optional[_Union[BarrierRequest, _Mapping]] = ..., cancel_barrier: _Optional[_Union[CancelBarrierRequest, _Mapping]] = ..., announce: _Optional[_Union[AnnounceRequest, _Mapping]] = ...) -> None: ...
+    discard: DiscardRequest
+    def __init__(self, join: _Optional[_Union[JoinRequest, _Mapping]] = ..., leave: _Optional[_Union[LeaveRequest, _Mapping]] = ..., report: _Optional[_Union[ReportRequest, _Mapping]] = ..., close: _Optional[_Union[CloseRequest, _Mapping]] = ..., remove: _Optional[_Union[RemoveRequest, _Mapping]] = ..., exclude: _Optional[_Union[ExcludeRequest, _Mapping]] = ..., readmit: _Optional[_Union[ReadmitRequest, _Mapping]] = ..., preempt: _Optional[_Union[PreemptRequest, _Mapping]] = ..., acknowledge_preemption: _Optional[_Union[AcknowledgePreemptionRequest, _Mapping]] = ..., barrier: _Optional[_Union[BarrierRequest, _Mapping]] = ..., cancel_barrier: _Optional[_Union[CancelBarrierRequest, _Mapping]] = ..., announce: _Optional[_Union[AnnounceRequest, _Mapping]] = ..., discard: _Optional[_Union[DiscardRequest, _Mapping]] = ...) -> None: ...
 
 class Rejoin(_message.Message):
     __slots__ = ("job", "token", "ranks")
@@ -689,24 +879,44 @@ class Rejoin(_message.Message):
     def __init__(self, job: _Optional[str] = ..., token: _Optional[int] = ..., ranks: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class JobTimeouts(_message.Message):
-    __slots__ = ("term", "timers", "hangs")
+    __slots__ = ("term", "timers", "hangs", "goodputs")
     TERM_FIELD_NUMBER: _ClassVar[int]
     TIMERS_FIELD_NUMBER: _ClassVar[int]
     HANGS_FIELD_NUMBER: _ClassVar[int]
+    GOODPUTS_FIELD_NUMBER: _ClassVar[int]
     term: int
     timers: _containers.RepeatedCompositeFieldContainer[JobTimer]
     hangs: _containers.RepeatedCompositeFieldContainer[JobHang]
-    def __init__(self, term: _Optional[int] = ..., timers: _Optional[_Iterable[_Union[JobTimer, _Mapping]]] = ..., hangs: _Optional[_Iterable[_Union[JobHang, _Mapping]]] = ...) -> None: ...
+    goodputs: _containers.RepeatedCompositeFieldContainer[JobGoodput]
+    def __init__(self, term: _Optional[int] = ..., timers: _Optional[_Iterable[_Union[JobTimer, _Mapping]]] = ..., hangs: _Optional[_Iterable[_Union[JobHang, _Mapping]]] = ..., goodputs: _Optional[_Iterable[_Union[JobGoodput, _Mapping]]] = ...) -> None: ...
+
+class JobRules(_message.Message):
+    __slots__ = ("version", "max_jobs")
+    VERSION_FIELD_NUMBER: _ClassVar[int]
+    MAX_JOBS_FIELD_NUMBER: _ClassVar[int]
+    version: int
+    max_jobs: int
+    def __init__(self, version: _Optional[int] = ..., max_jobs: _Optional[int] = ...) -> None: ...
+
+class JobGoodput(_message.Message):
+    __slots__ = ("job", "goodput")
+    JOB_FIELD_NUMBER: _ClassVar[int]
+    GOODPUT_FIELD_NUMBER: _ClassVar[int]
+    job: str
+    goodput: Goodput
+    def __init__(self, job: _Optional[str] = ..., goodput: _Optional[_Union[Goodput, _Mapping]] = ...) -> None: ...
 
 class JobHang(_message.Message):
-    __slots__ = ("job", "token", "hang")
+    __slots__ = ("job", "token", "hang", "stacks")
     JOB_FIELD_NUMBER: _ClassVar[int]
     TOKEN_FIELD_NUMBER: _ClassVar[int]
     HANG_FIELD_NUMBER: _ClassVar[int]
+    STACKS_FIELD_NUMBER: _ClassVar[int]
     job: str
     token: int
     hang: Hang
-    def __init__(self, job: _Optional[str] = ..., token: _Optional[int] = ..., hang: _Optional[_Union[Hang, _Mapping]] = ...) -> None: ...
+    stacks: _containers.RepeatedCompositeFieldContainer[Stack]
+    def __init__(self, job: _Optional[str] = ..., token: _Optional[int] = ..., hang: _Optional[_Union[Hang, _Mapping]] = ..., stacks: _Optional[_Iterable[_Union[Stack, _Mapping]]] = ...) -> None: ...
 
 class JobTimer(_message.Message):
     __slots__ = ("job", "kind", "subject", "number")
@@ -716,10 +926,14 @@ class JobTimer(_message.Message):
         GATHER: _ClassVar[JobTimer.Kind]
         COOL_DOWN: _ClassVar[JobTimer.Kind]
         BARRIER: _ClassVar[JobTimer.Kind]
+        STOP: _ClassVar[JobTimer.Kind]
+        GROW: _ClassVar[JobTimer.Kind]
     LAST_CALL: JobTimer.Kind
     GATHER: JobTimer.Kind
     COOL_DOWN: JobTimer.Kind
     BARRIER: JobTimer.Kind
+    STOP: JobTimer.Kind
+    GROW: JobTimer.Kind
     JOB_FIELD_NUMBER: _ClassVar[int]
     KIND_FIELD_NUMBER: _ClassVar[int]
     SUBJECT_FIELD_NUMBER: _ClassVar[int]

@@ -51,6 +51,9 @@ class RendezvousStub:
         self.Announce: grpc.UnaryUnaryMultiCallable[rendezvous.AnnounceRequest, rendezvous.RendezvousResponse] = channel.unary_unary(
             "/raftkv.v1.Rendezvous/Announce", rendezvous.AnnounceRequest.SerializeToString, rendezvous.RendezvousResponse.FromString
         )
+        self.Discard: grpc.UnaryUnaryMultiCallable[rendezvous.DiscardRequest, rendezvous.RendezvousResponse] = channel.unary_unary(
+            "/raftkv.v1.Rendezvous/Discard", rendezvous.DiscardRequest.SerializeToString, rendezvous.RendezvousResponse.FromString
+        )
         self.Checkpoints: grpc.UnaryUnaryMultiCallable[rendezvous.CheckpointsRequest, rendezvous.CheckpointsResponse] = channel.unary_unary(
             "/raftkv.v1.Rendezvous/Checkpoints", rendezvous.CheckpointsRequest.SerializeToString, rendezvous.CheckpointsResponse.FromString
         )
@@ -68,6 +71,9 @@ class RendezvousStub:
         )
         self.Watch: grpc.UnaryStreamMultiCallable[rendezvous.LookRequest, rendezvous.RendezvousResponse] = channel.unary_stream(
             "/raftkv.v1.Rendezvous/Watch", rendezvous.LookRequest.SerializeToString, rendezvous.RendezvousResponse.FromString
+        )
+        self.History: grpc.UnaryUnaryMultiCallable[rendezvous.HistoryRequest, rendezvous.HistoryResponse] = channel.unary_unary(
+            "/raftkv.v1.Rendezvous/History", rendezvous.HistoryRequest.SerializeToString, rendezvous.HistoryResponse.FromString
         )
         self.World: grpc.UnaryUnaryMultiCallable[rendezvous.WorldRequest, rendezvous.WorldResponse] = channel.unary_unary(
             "/raftkv.v1.Rendezvous/World", rendezvous.WorldRequest.SerializeToString, rendezvous.WorldResponse.FromString
@@ -120,6 +126,9 @@ class RendezvousAsyncStub:
         self.Announce: grpc.aio.UnaryUnaryMultiCallable[rendezvous.AnnounceRequest, rendezvous.RendezvousResponse] = channel.unary_unary(
             "/raftkv.v1.Rendezvous/Announce", rendezvous.AnnounceRequest.SerializeToString, rendezvous.RendezvousResponse.FromString
         )
+        self.Discard: grpc.aio.UnaryUnaryMultiCallable[rendezvous.DiscardRequest, rendezvous.RendezvousResponse] = channel.unary_unary(
+            "/raftkv.v1.Rendezvous/Discard", rendezvous.DiscardRequest.SerializeToString, rendezvous.RendezvousResponse.FromString
+        )
         self.Checkpoints: grpc.aio.UnaryUnaryMultiCallable[rendezvous.CheckpointsRequest, rendezvous.CheckpointsResponse] = channel.unary_unary(
             "/raftkv.v1.Rendezvous/Checkpoints", rendezvous.CheckpointsRequest.SerializeToString, rendezvous.CheckpointsResponse.FromString
         )
@@ -137,6 +146,9 @@ class RendezvousAsyncStub:
         )
         self.Watch: grpc.aio.UnaryStreamMultiCallable[rendezvous.LookRequest, rendezvous.RendezvousResponse] = channel.unary_stream(
             "/raftkv.v1.Rendezvous/Watch", rendezvous.LookRequest.SerializeToString, rendezvous.RendezvousResponse.FromString
+        )
+        self.History: grpc.aio.UnaryUnaryMultiCallable[rendezvous.HistoryRequest, rendezvous.HistoryResponse] = channel.unary_unary(
+            "/raftkv.v1.Rendezvous/History", rendezvous.HistoryRequest.SerializeToString, rendezvous.HistoryResponse.FromString
         )
         self.World: grpc.aio.UnaryUnaryMultiCallable[rendezvous.WorldRequest, rendezvous.WorldResponse] = channel.unary_unary(
             "/raftkv.v1.Rendezvous/World", rendezvous.WorldRequest.SerializeToString, rendezvous.WorldResponse.FromString

@@ -9,6 +9,7 @@
 Intermediate states within a step are not checked. The clients' histories cover what was sent.
 """
 
+from copy import deepcopy
 from typing import Any
 
 from raftkv.pb import rpc
@@ -94,7 +95,7 @@ class Recount:
         if job.token:
             self._check_agreements(job)
         for step, checkpoint in job.checkpoints.items():
-            parts = len(list(machine.rendezvous.shards(job, step)))
+            parts = len({shard.rank for shard in machine.rendezvous.shards(job, step)})
             if parts != checkpoint.world_size:
                 text = f"{job.name}: checkpoint {step} of a world of {checkpoint.world_size} has {parts} parts"
                 raise ViolationError("job checkpoint", text)
@@ -105,7 +106,7 @@ class Recount:
         nodes = list(world.nodes)
         if len(set(nodes)) != len(nodes) or [world.ranks.get(node) for node in nodes] != list(range(len(nodes))):
             raise ViolationError("job ranks", f"{job.name}: round {world.round} has {nodes} with ranks {dict(world.ranks)}")
-        if not job.settings.min_nodes <= len(nodes) <= job.settings.max_nodes:
+        if job.token and not job.settings.min_nodes <= len(nodes) <= job.settings.max_nodes:
             text = f"{job.name}: a world of {len(nodes)} nodes, of {job.settings.min_nodes} to {job.settings.max_nodes}"
             raise ViolationError("job size", text)
         known = self._worlds.setdefault((job.name, world.token), (world.round, nodes))
@@ -189,5 +190,8 @@ def _job_state(job: Job) -> dict[str, Any]:
         "arrived": {name: sorted(barrier.arrived) for name, barrier in job.barriers.items() if barrier.outcome is None},
         "answers": (dict(job.acknowledged), {node: dict(by) for node, by in job.answering.items()}, sorted(job.succeeded)),
         "checkpoints": dict(job.checkpoints),
-        "being written": {step: sorted(parts) for step, parts in job.being_written.items()},
+        "being written": deepcopy(job.being_written),
+        "stop": deepcopy((job.interrupted, job.preempted, job.stopped)),
+        "goodput": job.goodput.SerializeToString(),
+        "legacy": job.legacy,
     }

@@ -5,6 +5,7 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Any
 
+from raftkv.client.jobs.stacks import format_stacks
 from raftkv.pb import rendezvous as pb
 from raftkv_cli.formats.printable import Field, OutputStyle, Tabular, columns, message_value
 
@@ -23,7 +24,9 @@ def nodes_of(standing: pb.Standing) -> str:
 
 
 def state_of(standing: pb.Standing) -> str:
-    """Returns the outcome of a closed job, `abandoned` for an open job without nodes, and the phase otherwise."""
+    """Returns the outcome of a closed job, `paused`, `abandoned` for an open job without nodes, and the phase otherwise."""
+    if standing.paused:
+        return "paused"
     if standing.phase == pb.GATHERING and not standing.ready and not standing.awaited:
         return "abandoned"
     if standing.phase == pb.CLOSED:
@@ -37,7 +40,7 @@ def seconds_of(seconds: float) -> str:
 
 
 def step_fields(steps: pb.JobSteps) -> Iterator[Field]:
-    """Yields steps, stragglers and lost time, if known. `TimeLost` has the time since when the leader has counted."""
+    """Yields steps, stragglers and lost time, if known. `TimeLost` has the time since when it is counted."""
     if steps.workers:
         yield from (("SlowestStep", steps.lowest_step), ("FastestStep", steps.highest_step))
         yield from (("StepTime", seconds_of(steps.step_seconds)), ("Stragglers", steps.stragglers), ("Hung", steps.hung))
@@ -46,6 +49,19 @@ def step_fields(steps: pb.JobSteps) -> Iterator[Field]:
         counted = f"{steps.lost_seconds:.0f}s of {steps.lost_seconds + steps.working_seconds:.0f}s"
         yield "TimeLost", f"{counted} since {since:%Y-%m-%d %H:%M:%S}"
         yield "BetweenFailures", f"{steps.working_seconds / steps.failures:.0f}s" if steps.failures else "-"
+
+
+def history_fields(history: pb.HistoryResponse) -> Iterator[Field]:
+    """Yields the missing and the excluded nodes, goodput (without pauses), and lost time by cause."""
+    for name, nodes in (("Missing", history.missing), ("Excluded", history.excluded)):
+        if nodes:
+            yield name, ", ".join(nodes)
+    lost = {field.name: seconds for field, seconds in history.lost_by_cause.ListFields()}
+    running_s = history.working_seconds + sum(seconds for cause, seconds in lost.items() if cause != "paused")
+    if running_s:
+        yield "Goodput", f"{history.working_seconds / running_s:.1%}"
+    if lost:
+        yield "LostTo", ", ".join(f"{cause} {seconds:.1f}s" for cause, seconds in lost.items())
 
 
 WORKER_COLUMNS = ("STEP", "STEP TIME", "SCORE", "NOTE")
@@ -97,6 +113,7 @@ class JobDetails(Tabular):
     message: pb.Standing
     world: pb.WorldResponse | None = None
     steps: pb.JobSteps | None = None
+    history: pb.HistoryResponse | None = None
 
     def table(self) -> tuple[list[str], Rows]:
         return ["FIELD", "VALUE"], [[name, str(value)] for name, value in self.fields()]
@@ -118,7 +135,11 @@ class JobDetails(Tabular):
             yield [str(worker.rank), worker.node, addresses.get(worker.node, ""), *worker_row(worker)]
         if len(steps.each) < steps.workers:
             return
-        with_heartbeats, several = {worker.node for worker in steps.each}, any(worker.worker for worker in steps.each)
+        ranks = {node.node: rank for rank, node in enumerate(world.nodes)}
+        with_heartbeats, several = (
+            {worker.node for worker in steps.each},
+            any(worker.worker or worker.rank != ranks.get(worker.node) for worker in steps.each),
+        )
         for rank, node in enumerate(world.nodes):
             if node.node not in with_heartbeats:
                 # ranks belong to workers, and the number of workers of this node is unknown
@@ -132,6 +153,8 @@ class JobDetails(Tabular):
         yield from (("Restarts", job.restarts), ("Step", max(job.step, 0 if self.steps is None else self.steps.lowest_step)))
         if self.steps is not None:
             yield from step_fields(self.steps)
+        if self.history is not None:
+            yield from history_fields(self.history)
         if job.HasField("hang"):
             yield "Hangs", f"{', '.join(job.hang.nodes)}: {job.hang.workers} at step {job.hang.step}"
         if job.awaited:
@@ -153,7 +176,32 @@ class JobDetails(Tabular):
             value = {**value, "nodes": [message_value(node) for node in self.world.nodes]}
         if self.steps is not None and self.steps.workers:
             value = {**value, "steps": message_value(self.steps)}
+        if self.history is not None:
+            value = {**value, "history": JobHistory(self.history).value()}
         return value
+
+
+@dataclass(frozen=True, slots=True)
+class JobHistory(Tabular):
+    """Why the last rounds ended."""
+
+    message: pb.HistoryResponse
+
+    def table(self) -> tuple[list[str], Rows]:
+        return ["ROUND", "REASON"], [[str(ended.round), ended.reason] for ended in self.message.rounds]
+
+    def lines(self, style: OutputStyle) -> Iterator[bytes]:
+        for ended in self.message.rounds:
+            yield from columns([[f"Round {ended.round}:", ended.reason]])
+            for line in format_stacks(ended.stacks).splitlines():
+                yield from columns([["", line]])
+
+    def fields(self) -> Iterator[Field]:
+        for ended in self.message.rounds:
+            yield from (("Round", ended.round), ("Reason", ended.reason))
+
+    def value(self) -> object:
+        return message_value(self.message)
 
 
 @dataclass(frozen=True, slots=True)
@@ -217,7 +265,8 @@ class CheckpointList(Tabular):
     def fields(self) -> Iterator[Field]:
         for found in self.message.checkpoints:
             yield from (("Step", found.step), ("Round", found.round), ("WorldSize", found.world_size))
-            yield from ((f"Location{shard.rank}", shard.location) for shard in found.shards)
+            for shard in found.shards:
+                yield f"Location{shard.rank}" + (f".{shard.worker}" if shard.worker else ""), shard.location
 
     def value(self) -> object:
         return [message_value(found) for found in self.message.checkpoints]

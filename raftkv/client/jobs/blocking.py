@@ -48,6 +48,8 @@ class BlockingSteps(BlockingTwin[Steps]):
 
     done = direct(Steps.done)
     paused = direct(Steps.paused)
+    restoring = direct(Steps.restoring)
+    saving = direct(Steps.saving)
 
     @property
     def scores(self) -> pb.HeartbeatResponse:
@@ -110,6 +112,7 @@ class BlockingWorker(BlockingTwin[Worker]):
     barrier = blocking(Worker.barrier)
     announce = blocking(Worker.announce)
     latest = blocking(Worker.latest)
+    discard = blocking(Worker.discard)
 
 
 class BlockingParticipant(BlockingBlock[Participant]):
@@ -132,9 +135,14 @@ class BlockingParticipant(BlockingBlock[Participant]):
         return self._inner.round
 
     @property
-    def standing(self) -> pb.Standing | None:
+    def status(self) -> pb.Standing | None:
         """The last known status of the job, as it concerns this node."""
-        return self._inner.standing
+        return self._inner.status
+
+    @property
+    def standing(self) -> pb.Standing | None:
+        """The earlier name of `status`."""
+        return self.status
 
     next_round = blocking(Participant.next_round)
     round_over = blocking(Participant.round_over)
@@ -167,7 +175,9 @@ class BlockingRendezvous(BlockingTwin[Rendezvous]):
         """The name of the job."""
         return self._inner.job
 
+    status = blocking(Rendezvous.status)
     look = blocking(Rendezvous.look)
+    history = blocking(Rendezvous.history)
     watch = wrapping(Rendezvous.watch, blocking_iterator)
     world = blocking(Rendezvous.world)
     close = blocking(Rendezvous.close)
@@ -182,6 +192,7 @@ class BlockingRendezvous(BlockingTwin[Rendezvous]):
     watch_steps = wrapping(Rendezvous.watch_steps, blocking_iterator)
     checkpoints = blocking(Rendezvous.checkpoints)
     latest = blocking(Rendezvous.latest)
+    discard = blocking(Rendezvous.discard)
     participant = wrapping(Rendezvous.participant, BlockingParticipant)
     check = blocking(Rendezvous.check)
     require_fit = blocking(Rendezvous.require_fit)

@@ -12,9 +12,12 @@ from raftkv.client.transport.reconnecting_stream import ServerStream, StreamCont
 from raftkv.errors import BarrierFailedError
 from raftkv.pb import rendezvous as pb
 from raftkv.pb.rendezvous import JobSteps, LookRequest, RendezvousResponse, Standing, StepsRequest, StepsResponse
-from raftkv.recipes.arguments import seconds
+from raftkv.recipes.arguments import seconds, whole
 
 Answered = TypeVar("Answered", bound=Message)
+
+JobStatus = Standing
+"""The status of a job. `Standing` is its name on the wire."""
 
 _SERVICE = "/raftkv.v1.Rendezvous/"
 WORLD = Method(_SERVICE + "World", pb.WorldResponse, Repeat.ALWAYS)
@@ -22,6 +25,7 @@ LIST = Method(_SERVICE + "List", pb.ListResponse, Repeat.ALWAYS)
 BARRIER = Method(_SERVICE + "Barrier", pb.BarrierResponse, Repeat.ALWAYS)
 BARRIERS = Method(_SERVICE + "Barriers", pb.BarriersResponse, Repeat.ALWAYS)
 CHECKPOINTS = Method(_SERVICE + "Checkpoints", pb.CheckpointsResponse, Repeat.ALWAYS)
+HISTORY = Method(_SERVICE + "History", pb.HistoryResponse, Repeat.ALWAYS)
 LOOK = Method(_SERVICE + "Look", pb.RendezvousResponse, Repeat.ALWAYS)
 HEARTBEAT = Method(_SERVICE + "Heartbeat", pb.HeartbeatResponse, Repeat.ALWAYS)
 STEPS = Method(_SERVICE + "Steps", pb.StepsResponse, Repeat.ALWAYS)
@@ -75,10 +79,17 @@ async def wait_at_barrier(calls: JobClient, request: pb.BarrierRequest) -> None:
 
 
 async def latest_checkpoint(calls: JobClient, job: str) -> pb.Checkpoint | None:
-    """The complete checkpoint with the highest step, with its shards by rank; None: there is none."""
+    """The latest complete checkpoint, by world and then by step, with its shards by rank; None: there is none."""
     request = pb.CheckpointsRequest(job=job, latest=True, shards=True)
     found = (await calls.call(CHECKPOINTS, request)).checkpoints
     return found[0] if found else None
+
+
+async def discard_checkpoint(calls: JobClient, job: str, step: int) -> bool:
+    """As `Rendezvous.discard`."""
+    known = (await calls.call(CHECKPOINTS, pb.CheckpointsRequest(job=job))).checkpoints
+    await calls.call(change("Discard"), pb.DiscardRequest(job=job, step=whole("step", step)))
+    return any(checkpoint.step == step for checkpoint in known)
 
 
 WATCH_STATUS_PATH = "/raftkv.v1.Rendezvous/Watch"

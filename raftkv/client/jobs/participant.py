@@ -4,31 +4,34 @@ Rendezvous (a job) --participant--> Participant (a node: its lease, the job's st
 """
 
 import asyncio
+import logging
 import os
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from itertools import count
 from types import TracebackType
-from typing import Self
+from typing import Protocol, Self
 
 from google.protobuf.message import Message
 
 from raftkv.client.jobs.calls import (
     JobClient,
+    JobStatus,
     JobStatusWatch,
     barrier_request,
     change,
     wait_at_barrier,
 )
 from raftkv.client.jobs.worker import Place, Worker
-from raftkv.client.lease import HeldLease
 from raftkv.client.transport.dispatcher import CallDispatcher
+from raftkv.clock import unix_time
 from raftkv.errors import (
     JobClosedError,
     LeaseNotFoundError,
     NodeExcludedError,
     NodeReplacedError,
+    PreemptedError,
     RaftKVError,
     RendezvousTimeoutError,
 )
@@ -40,6 +43,10 @@ DEFAULT_TTL_S = 10
 """Seconds without a keepalive after which a node counts as dead."""
 DISCONNECT_GRACE_S = 0.5
 """Seconds for which a node counts as alive after its connection has closed: enough to reconnect to another member."""
+ROUND_START_MS = 1 << 41
+"""Times of failures count from the moment at which the node got its rank, so that no clocks are compared. This is that moment."""
+
+_LOG = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,6 +63,26 @@ class Round:
     master_address: str
     master_data: str
     """The `data` with which rank 0 has joined."""
+    restarts: int = 0
+    """Rounds of the job that have failed before this one."""
+
+
+class NodeLease(Protocol):
+    """What a node needs of a HeldLease."""
+
+    @property
+    def id(self) -> int: ...
+
+    @property
+    def alive(self) -> bool: ...
+
+    async def open(self) -> object:
+        """Grants the lease, and renews it from now on."""
+        ...
+
+    async def close(self, *, timeout: float | None = None) -> object:
+        """Revokes it."""
+        ...
 
 
 class Participant:
@@ -78,6 +105,7 @@ class Participant:
         disconnect_grace: float = DISCONNECT_GRACE_S,
     ) -> None:
         """For `Rendezvous.participant`."""
+        self.job = join.job
         self.node = join.node
         self.round: Round | None = None
         """The last round that this node was part of."""
@@ -87,18 +115,23 @@ class Participant:
         self._join.incarnation = os.urandom(8).hex()
         self._has_joined = False
         self._ttl = ttl
-        self._disconnect_grace = disconnect_grace
+        self.make_lease: Callable[[], NodeLease] = lambda: calls.lease(ttl, disconnect_grace=disconnect_grace)
+        """Replace it before `open` to keep the node alive in another way, such as from another process."""
+        self._opened_with: CallDispatcher | None = None
         self._require_fit = require_fit
-        self._lease: HeldLease | None = None
+        self._lease: NodeLease | None = None
         self._status_watch: JobStatusWatch | None = None
         self._observers: dict[int, Callable[[pb.Standing], None]] = {}
         self._numbers = count()
+        self._round_began = 0.0
+        self._warning = ""
 
     # --- start and end
 
     async def open(self) -> None:
         """Grants the lease and follows the job, without joining it yet. Raises RequestError."""
-        status_watch = JobStatusWatch(self._dispatcher().stream_context, self._join.job, self.node)
+        self._opened_with = self._dispatcher()
+        status_watch = JobStatusWatch(self._opened_with.stream_context, self._join.job, self.node)
         status_watch.on_change = self._on_status
         await self._hold_lease()
         self._status_watch = status_watch
@@ -106,6 +139,8 @@ class Participant:
 
     async def close(self, reason: str = "") -> None:
         """Leaves the job and revokes the lease. If the cluster is unreachable, the end of the lease has the same effect."""
+        if self._inherited:
+            return
         if self._status_watch is not None:
             self._status_watch.end()
             with suppress(RaftKVError, TimeoutError):
@@ -129,15 +164,17 @@ class Participant:
         timeout: float | None = None,
         failure: str = "",
         failed_at: float = 0.0,
+        resume: bool = True,
     ) -> Round:
         """Joins the job, and returns when this node is part of a new round. If its last round is still active, that ends for all
-        nodes.
+        nodes: at once, or in a planned stop when all have saved.
 
         Args:
             timeout: Seconds after which the node gives up and leaves; None: it waits while the job is open.
             failure: If a worker of this node failed in the last round: which one, and how. This counts as a failure of the round.
             failed_at: The time of the failure in seconds since 1970. If workers of several nodes failed, the earliest failure is
                 the round's reason.
+            resume: Whether the node goes on after a notice for itself or for the job. If False, that raises PreemptedError.
 
         Raises:
             JobClosedError: The job is closed.
@@ -150,28 +187,39 @@ class Participant:
         """
         try:
             async with asyncio.timeout(optional_seconds("timeout", timeout)):
-                return await self._next_round(failure[:1000], round(1000 * failed_at))
+                return await self._next_round(failure[:1000], self._time_in_round(failed_at), resume=resume)
         except TimeoutError:
             with suppress(RaftKVError):
                 await self.leave("no world in time")
             raise RendezvousTimeoutError(self._join.job, timeout or 0.0) from None
 
-    async def _next_round(self, failure: str, failed_at_ms: int) -> Round:
+    async def _next_round(self, failure: str, failed_at_ms: int, *, resume: bool) -> Round:
         status_watch = self._opened_status_watch()
         before = 0 if self.round is None else self.round.token
         self._check_replaced()
         if self._require_fit is not None:
             await self._require_fit()
+
+        def leaves(status: JobStatus | None) -> bool:
+            stopped = status is not None and (status.paused or (status.preempted and status.role == pb.SURVIVOR))
+            return stopped and not resume and self._has_joined
+
         while True:
-            await self._join_job(before, failure, failed_at_ms)
-            standing = await status_watch.until(lambda standing: self.replaced or _settled(standing, before))
+            if not leaves(self.standing):
+                self._join.keep_paused = not resume and self._has_joined
+                await self._join_job(before, failure, failed_at_ms)
+            standing = await status_watch.until(
+                lambda standing: self.replaced or leaves(standing) or _settled(standing, before)
+            )
             self._check_replaced()
+            if leaves(standing):
+                raise PreemptedError(standing.job, standing.reason, paused=standing.paused)
             if standing.phase == pb.CLOSED:
                 raise JobClosedError(standing.job, pb.Outcome.Name(standing.outcome), standing.reason)
             if standing.role == pb.EXCLUDED:
                 raise NodeExcludedError(standing.job, self.node)
             if standing.role == pb.MEMBER:
-                self.round = _round_of(standing)
+                self.round, self._round_began = _round_of(standing), asyncio.get_running_loop().time()
                 return self.round
 
     async def _join_job(self, before: int, failure: str, failed_at_ms: int) -> None:
@@ -185,6 +233,9 @@ class Participant:
             except LeaseNotFoundError:
                 self._lease = None  # the lease has ended, and this process has not noticed yet
                 continue
+            if request.HasField("more_settings") and not response.standing.rules:
+                names = ", ".join(field.name for field, _ in request.more_settings.ListFields())
+                self._warn(f"{names}: no effect until all members of the cluster are upgraded")
             self._has_joined = True
             self._opened_status_watch().take(response)
             return
@@ -212,16 +263,19 @@ class Participant:
         await self._report(pb.ReportRequest.PROGRESS, step=step)
 
     async def succeed(self) -> None:
-        """Reports that this node is finished. When all nodes are, the job has succeeded. Raises RoundOverError."""
+        """Reports that this node is finished. When all nodes are, the job has succeeded. Raises RoundOverError.
+
+        If the workers have stopped for a notice of preemption, the node counts as stopped, and the job stays open.
+        """
         await self._report(pb.ReportRequest.SUCCESS)
 
     async def fail(self, reason: str = "", *, fatal: bool = False, failed_at: float = 0.0) -> None:
         """Ends the round for all nodes. With `fatal`, ends the job, even if the round has just ended. Raises RoundOverError.
 
-        `failed_at`: the time of the failure in seconds since 1970. The earliest fatal failure in a round is the job's reason.
+        `failed_at`: the time of the failure in seconds since 1970. Of several such failures, the earliest is the reason.
         """
         kind = pb.ReportRequest.FATAL if fatal else pb.ReportRequest.FAILURE
-        await self._report(kind, reason=reason, failed_at_ms=round(1000 * failed_at))
+        await self._report(kind, reason=reason, failed_at_ms=self._time_in_round(failed_at))
 
     async def preempt(self, reason: str = "") -> None:
         """Gives notice that this node will be preempted. Raises RoundOverError."""
@@ -242,7 +296,9 @@ class Participant:
 
     def worker(self) -> Worker:
         """This process as a worker of the current round: heartbeats, preemption notices, configuration."""
-        return Worker(self._calls, self._dispatcher, Place(self._join.job, self.node, self._present_round().token))
+        world = self._present_round()
+        place = Place(self._join.job, self.node, world.token, round=world.number, restarts=world.restarts)
+        return Worker(self._calls, self._dispatcher, place)
 
     async def barrier(self, name: str, *, nodes: Sequence[str] = (), timeout: float | None = None) -> None:
         """Waits until all nodes of the round, or `nodes`, have entered the barrier.
@@ -258,6 +314,7 @@ class Participant:
             RoundOverError: The round has ended.
         """
         token = 0 if self.round is None else self.round.token
+        self._check_process()
         await wait_at_barrier(
             self._calls, barrier_request(self._join.job, self.node, name, token=token, nodes=nodes, timeout=timeout)
         )
@@ -276,9 +333,14 @@ class Participant:
     # --- state
 
     @property
-    def standing(self) -> pb.Standing | None:
+    def status(self) -> JobStatus | None:
         """The last known status of the job, as it concerns this node."""
-        return None if self._status_watch is None else self._status_watch.standing
+        return None if self._status_watch is None or self._inherited else self._status_watch.standing
+
+    @property
+    def standing(self) -> JobStatus | None:
+        """The earlier name of `status`."""
+        return self.status
 
     @property
     def replaced(self) -> bool:
@@ -297,6 +359,7 @@ class Participant:
 
         Its exceptions go to the event loop's exception handler.
         """
+        self._check_process()
         number = next(self._numbers)
         self._observers[number] = observer
 
@@ -307,7 +370,16 @@ class Participant:
 
     # --- internals
 
+    @property
+    def _inherited(self) -> bool:
+        return self._opened_with is not None and self._opened_with.inherited
+
+    def _check_process(self) -> None:
+        if self._opened_with is not None:
+            self._opened_with.check_process("the participant")
+
     def _opened_status_watch(self) -> JobStatusWatch:
+        self._check_process()
         if self._status_watch is None:
             raise RaftKVError("the participant is not open: use it in `async with`, or await open() first")
         return self._status_watch
@@ -321,15 +393,27 @@ class Participant:
         if self.replaced:
             raise NodeReplacedError
 
+    def _warn(self, text: str) -> None:
+        if text and text != self._warning:
+            self._warning = text
+            _LOG.warning("raftkv: %s", text)
+
+    def _time_in_round(self, at: float) -> int:
+        """Converts seconds since 1970 by this node's clock to JoinRequest.failed_at_ms."""
+        began = unix_time() - (asyncio.get_running_loop().time() - self._round_began)
+        return max(0, ROUND_START_MS + round(1000 * (at - began))) if at else 0
+
     def _on_status(self) -> None:
         if self.standing is not None:
+            if self.standing.incarnation == self._join.incarnation:
+                self._warn(self.standing.warning)
             for observer in list(self._observers.values()):
                 call_back(observer, self.standing)
 
     async def _hold_lease(self) -> int:
         """Returns the id of this node's lease; grants a new one if the last is lost."""
         if self._lease is None or not self._lease.alive:
-            lease = self._calls.lease(self._ttl, disconnect_grace=self._disconnect_grace)
+            lease = self.make_lease()
             await lease.open()
             self._lease = lease
         return self._lease.id
@@ -349,6 +433,7 @@ class Participant:
         await self._request("Report", request)
 
     async def _request(self, name: str, request: Message) -> None:
+        self._check_process()
         response = await self._calls.call(change(name), request)
         if self._status_watch is not None:
             self._status_watch.take(response)
@@ -370,4 +455,5 @@ def _round_of(standing: pb.Standing) -> Round:
         master_node=standing.master_node,
         master_address=standing.master_address,
         master_data=standing.master_data,
+        restarts=standing.restarts,
     )

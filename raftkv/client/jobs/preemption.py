@@ -8,6 +8,8 @@
 
 A step that has begun must be finished, because other ranks may be in the middle of it. No later step begins. So all ranks stop
 after the same step, and none waits for a rank that has stopped.
+
+Once the round has ended there is nothing to agree on, and a signal has its usual effect: that is how an agent restarts its workers.
 """
 
 import asyncio
@@ -15,16 +17,21 @@ import signal
 import threading
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from types import FrameType, TracebackType
-from typing import Any, Self
+from types import TracebackType
+from typing import Self
+
+from google.protobuf.message import Message
 
 from raftkv.client.jobs.calls import JobClient, JobStatusWatch, change
+from raftkv.client.jobs.signals import SignalCatcher
 from raftkv.client.transport.dispatcher import CallDispatcher
 from raftkv.errors import JobNotFoundError, RaftKVError, RoundOverError
 from raftkv.pb import rendezvous as pb
 
 RETRY_INTERVAL_S = 1.0
 LEAVE_TIMEOUT_S = 5.0
+SIGNAL_GRACE_S = 0.25
+"""After a signal and the end of its round, a loop has this long to leave the block with RoundOverError."""
 
 
 class StopAgreement:
@@ -37,6 +44,8 @@ class StopAgreement:
         self._frozen = False
         self.stop_step: int | None = None
         self.over = False
+        self.interrupted = False
+        """Whether `finished` has made the loop stop."""
 
     def finished(self, step: int) -> bool | None:
         """Whether to stop after a step; None: the decision is still pending."""
@@ -44,7 +53,8 @@ class StopAgreement:
             if self.over:
                 raise RoundOverError
             if self.stop_step is not None:
-                return step >= self.stop_step
+                self.interrupted = step >= self.stop_step
+                return self.interrupted
             if not self._frozen:
                 self._begun = step + 1
                 return False
@@ -88,8 +98,8 @@ class Preemption:
         self._calls = calls
         self._dispatcher = session
         self._about = about
-        self._signals = signals
-        self._before: dict[signal.Signals, Any] = {}
+        self._signals = SignalCatcher(signals, self.give)
+        self._announced = False
         self._agreement = StopAgreement()
         self._updated = asyncio.Event()
         self._status_watch: JobStatusWatch | None = None
@@ -111,8 +121,10 @@ class Preemption:
 
     async def leave(self) -> None:
         """The training loop has ended by itself: no further step begins, and no other rank waits for this one."""
+        if self._inherited:
+            return
         begun = self._agreement.freeze()
-        if begun is None or self._answering or self._agreement.settled:
+        if begun is None or self._agreement.interrupted or self._agreement.over:
             return
         self._answering = True
         with suppress(RaftKVError):
@@ -122,6 +134,8 @@ class Preemption:
 
     async def close(self) -> None:
         """Stops receiving notices."""
+        if self._inherited:
+            return
         self._closed = True
         self._updated.set()
         if self._status_watch is not None:
@@ -129,14 +143,11 @@ class Preemption:
 
     def catch_signals(self) -> None:
         """From now on the signals count as notices. Only the main thread may call this."""
-        for number in self._signals:
-            self._before[number] = signal.signal(number, self._caught)
+        self._signals.catch()
 
     def release_signals(self) -> None:
         """Restores the previous signal handlers."""
-        for number, handler in self._before.items():
-            signal.signal(number, handler)
-        self._before = {}
+        self._signals.release()
 
     async def __aenter__(self) -> Self:
         await self.open()
@@ -163,7 +174,7 @@ class Preemption:
         """
         while True:
             self._updated.clear()
-            answer = self._agreement.finished(step)
+            answer = self.decided(step)
             if answer is not None:
                 return answer
             self._answer()
@@ -171,6 +182,8 @@ class Preemption:
 
     def decided(self, step: int) -> bool | None:
         """As `stop_at`, but returns None instead of waiting. Any thread may call it."""
+        if self._active_dispatcher is not None:
+            self._active_dispatcher.check_process("the notice")
         return self._agreement.finished(step)
 
     @property
@@ -183,17 +196,27 @@ class Preemption:
         """Gives notice that this node will be preempted. Returns at once; any thread and any signal handler may call it."""
         if self._active_dispatcher is None:
             raise RaftKVError("the notice is not open: use it in `async with`")
+        self._active_dispatcher.check_process("the notice")
         self._active_dispatcher.loop.call_soon_threadsafe(self._give, reason)
 
     # --- internals
 
-    def _caught(self, number: int, frame: FrameType | None) -> None:  # noqa: ARG002   # the signature of signal handlers
-        self.give(signal.Signals(number).name)
+    @property
+    def _inherited(self) -> bool:
+        return self._active_dispatcher is not None and self._active_dispatcher.inherited
+
+    def _end(self) -> None:
+        self._agreement.end()
+        self._updated.set()
+        if self._agreement.over and self._signals.caught:
+            asyncio.get_running_loop().call_later(SIGNAL_GRACE_S, self._signals.pass_on)
 
     def _give(self, reason: str) -> None:
-        if not self._given and self._active_dispatcher is not None:
+        if self._agreement.over:
+            self._end()
+        elif not self._given and self._active_dispatcher is not None:
             self._given = True
-            request = pb.PreemptRequest(job=self._about.job, node=self._about.node, reason=reason)
+            request = pb.PreemptRequest(job=self._about.job, node=self._about.node, reason=reason, token=self._about.token)
             self._active_dispatcher.background.start(self._repeat_until_done("Preempt", request), "notice of preemption")
 
     def _on_status(self) -> None:
@@ -201,13 +224,22 @@ class Preemption:
         if standing is None:
             return
         if standing.token != self._about.token:
-            self._agreement.end()
+            self._end()
         elif standing.HasField("preemption"):
             if standing.preemption.agreed:
                 self._agreement.agree(standing.preemption.stop_step)
             else:
                 self._answer()
+        elif standing.rules and not standing.stoppable and standing.rank == self._about.worker == 0:
+            self._announce()
         self._updated.set()
+
+    def _announce(self) -> None:
+        """Reports that this world answers notices. All workers have to, so the first one speaks for them."""
+        if not self._announced and self._active_dispatcher is not None:
+            self._announced, about = True, self._about
+            request = pb.ReportRequest(job=about.job, node=about.node, token=about.token, kind=pb.ReportRequest.STOPPABLE)
+            self._active_dispatcher.background.start(self._repeat_until_done("Report", request), "readiness for notices")
 
     def _answer(self) -> None:
         """Lets no further step begin, and sends the current one once it is known."""
@@ -225,14 +257,13 @@ class Preemption:
         request.step, request.leaving = max(0, step), leaving
         return request
 
-    async def _repeat_until_done(self, name: str, request: pb.PreemptRequest | pb.AcknowledgePreemptionRequest) -> None:
+    async def _repeat_until_done(self, name: str, request: Message) -> None:
         """Repeats the call until it succeeds or the round has ended."""
         while not self._closed:
             try:
                 response = await self._calls.call(change(name), request)
             except (RoundOverError, JobNotFoundError):
-                self._agreement.end()
-                self._updated.set()
+                self._end()
                 return
             except RaftKVError:
                 await asyncio.sleep(RETRY_INTERVAL_S)

@@ -11,19 +11,23 @@ from google.protobuf.message import Message
 from raftkv.client.jobs.calls import (
     BARRIERS,
     CHECKPOINTS,
+    HISTORY,
     LOOK,
     STEPS,
     WORLD,
     JobClient,
+    JobStatus,
     JobStatusWatch,
     JobStepsWatch,
     barrier_request,
     change,
+    discard_checkpoint,
     latest_checkpoint,
     wait_at_barrier,
 )
 from raftkv.client.jobs.config import JobConfig
 from raftkv.client.jobs.participant import DEFAULT_TTL_S, DISCONNECT_GRACE_S, Participant
+from raftkv.client.jobs.settings import split
 from raftkv.client.transport.dispatcher import CallDispatcher
 from raftkv.errors import (
     JobNotFoundError,
@@ -59,19 +63,28 @@ class Rendezvous:
     def __repr__(self) -> str:
         return f"<Rendezvous {self.job!r}>"
 
-    async def look(self, node: str = "") -> pb.Standing:
+    async def status(self, node: str = "") -> JobStatus:
         """The status of the job, as it concerns `node` if given. Its phase is NO_JOB if the job does not exist."""
         return (await self._calls.call(LOOK, pb.LookRequest(job=self.job, node=node))).standing
 
+    look = status
+    """The earlier name."""
+
+    async def history(self) -> pb.HistoryResponse:
+        """Why the last rounds ended, with the stacks of hung workers; the missing and the excluded nodes; lost time by cause."""
+        return await self._calls.call(HISTORY, pb.HistoryRequest(job=self.job))
+
     async def watch(self, node: str = "") -> AsyncIterator[pb.Standing]:
         """Yields the status now and after each change. A slow reader may miss intermediate states, but not the latest."""
-        status_watch = JobStatusWatch(self._dispatcher().stream_context, self.job, node)
+        dispatcher = self._dispatcher()
+        status_watch = JobStatusWatch(dispatcher.stream_context, self.job, node)
         status_watch.begin()
         try:
             seen: pb.Standing | None = None
             while True:
                 seen = await status_watch.until(lambda standing, seen=seen: standing is not seen)  # type: ignore[misc]
                 yield seen
+                dispatcher.check_process("the watch")
         finally:
             status_watch.end()
 
@@ -88,7 +101,7 @@ class Rendezvous:
         await self._request("Remove", pb.RemoveRequest(job=self.job))
 
     async def exclude(self, node: str, reason: str = "", *, cool_down: float = 0.0) -> pb.Standing:
-        """Excludes a node for `cool_down` seconds (0: until it is readmitted). If it is part of the current round, the round
+        """Excludes a node or machine for `cool_down` seconds (0: until it is readmitted). If it is part of the current round, the round
         ends. Raises JobNotFoundError.
         """
         request = pb.ExcludeRequest(
@@ -101,8 +114,8 @@ class Rendezvous:
         return await self._request("Readmit", pb.ReadmitRequest(job=self.job, node=node))
 
     async def preempt(self, reason: str = "", *, node: str = "") -> pb.Standing:
-        """Gives notice that a node, or the whole job, will be preempted, so that the round stops. Raises JobNotFoundError,
-        RoundOverError.
+        """Gives notice that a node, or the whole job, will be preempted, so that all workers save. Then the others go on
+        without that node, or the job is paused. Raises JobNotFoundError, RoundOverError.
         """
         return await self._request("Preempt", pb.PreemptRequest(job=self.job, node=node, reason=reason))
 
@@ -119,6 +132,9 @@ class Rendezvous:
         disconnect_grace: float = DISCONNECT_GRACE_S,
         checks: str = "",
         check_cool_down: float = CHECK_COOL_DOWN_S,
+        machine: str = "",
+        temporary_name: bool = False,
+        program: str = "",
     ) -> "Participant":
         """A node of the job, for `async with`.
 
@@ -135,9 +151,23 @@ class Rendezvous:
                 because its process is killed. Has no effect if it is not below `ttl`.
             checks: Preflight checks before each join, as for `check`. A node that fails them does not join.
             check_cool_down: Seconds for which such a node is excluded; 0: until it is readmitted.
+            machine: The name of the host, by which operators can exclude or preempt the node.
+            temporary_name: Whether `node` is different after each start. Its failures then count for the machine.
+            program: What the node runs. Nodes with different programs get a warning, or are rejected with `same_program`.
         """
+        first, more = split(pb.JoinRequest(settings=settings).settings)
         join = pb.JoinRequest(
-            job=self.job, node=node, settings=settings, address=address, data=data, segments=segments, slot=slot
+            job=self.job,
+            node=node,
+            settings=first,
+            more_settings=more,
+            address=address,
+            data=data,
+            segments=segments,
+            slot=slot,
+            machine=machine,
+            temporary_name=temporary_name,
+            program=program,
         )
         return Participant(
             self._calls,
@@ -179,12 +209,12 @@ class Rendezvous:
 
     async def barrier(self, name: str, *, node: str, nodes: Sequence[str] = (), timeout: float | None = None) -> None:
         """Enters a barrier of the current round for one of its nodes, and waits; see `Participant.barrier`."""
-        token = (await self.look()).token
+        token = (await self.status()).token
         await wait_at_barrier(self._calls, barrier_request(self.job, node, name, token=token, nodes=nodes, timeout=timeout))
 
     async def cancel_barrier(self, name: str, reason: str = "") -> None:
         """Cancels a barrier of the current round: all waiting nodes get an error. Raises RoundOverError."""
-        token = (await self.look()).token
+        token = (await self.status()).token
         await self._request("CancelBarrier", pb.CancelBarrierRequest(job=self.job, token=token, name=name, reason=reason))
 
     async def barriers(self) -> Sequence[pb.BarrierState]:
@@ -203,21 +233,27 @@ class Rendezvous:
         request = pb.StepsRequest(
             job=self.job, limit=whole("limit", limit), interval_ms=round(seconds("interval", interval) * 1000)
         )
-        stream = JobStepsWatch(self._dispatcher().stream_context, request)
+        dispatcher = self._dispatcher()
+        stream = JobStepsWatch(dispatcher.stream_context, request)
         stream.begin()
         try:
             while True:
                 yield await stream.next()
+                dispatcher.check_process("the watch")
         finally:
             stream.end()
 
     async def checkpoints(self, *, shards: bool = False) -> Sequence[pb.Checkpoint]:
-        """The complete checkpoints, the highest step first; with `shards`, with their shards by rank."""
+        """The complete checkpoints, the latest first; with `shards`, with their shards by rank."""
         return (await self._calls.call(CHECKPOINTS, pb.CheckpointsRequest(job=self.job, shards=shards))).checkpoints
 
     async def latest(self) -> pb.Checkpoint | None:
-        """The complete checkpoint with the highest step, with its shards by rank; None: there is none."""
+        """The latest complete checkpoint, by world and then by step, with its shards by rank; None: there is none."""
         return await latest_checkpoint(self._calls, self.job)
+
+    async def discard(self, step: int) -> bool:
+        """Forgets the checkpoint of a step; its files stay. Returns whether there was one. Raises JobNotFoundError."""
+        return await discard_checkpoint(self._calls, self.job, step)
 
     async def _request(self, name: str, request: Message) -> pb.Standing:
         return (await self._calls.call(change(name), request)).standing

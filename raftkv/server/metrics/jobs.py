@@ -1,14 +1,14 @@
 """Metrics of training jobs: their number, progress and lost time.
 
-All replicas have the same jobs, so take the maximum over members, not the sum. Up to MAX_JOBS_SHOWN jobs have their own samples,
-open jobs first; the totals cover all jobs.
+All replicas have the same jobs, so take the maximum over members, not the sum. Up to a hundred jobs have their own samples,
+running jobs first; the totals cover all jobs.
 
 The label is `training_job`, because Prometheus uses `job` for scraped targets.
 
     time between failures   raftkv_jobs_working_seconds_total / raftkv_jobs_restarts
     time lost               raftkv_jobs_lost_seconds_total
 
-Values from heartbeats (raftkv.server.stragglers) are known and reported by the leader only, since it became leader.
+Values from heartbeats (raftkv.server.stragglers) are known and reported by the leader only.
 """
 
 import asyncio
@@ -20,8 +20,9 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metri
 
 from raftkv.pb.rendezvous import JobSteps, Phase
 from raftkv.server.state.jobs.job import Job
+from raftkv.server.state.jobs.rules import MAX_JOBS
+from raftkv.server.state.jobs.status import MAX_JOBS_SHOWN, most_active
 
-MAX_JOBS_SHOWN: Final = 100
 INTERVAL_S: Final = 1.0
 
 
@@ -61,11 +62,17 @@ class JobTimes:
             elif job.between_worlds:
                 self.lost_s += passed
         self._polled_at = now
-        self.steps = self._steps()
+        steps, before = self._steps(), {job.job: job for job in self.steps}
+        for seen in steps:
+            last = before.get(seen.job)
+            if last is not None and last.observed_seconds <= seen.observed_seconds:
+                # A hang turns working time into lost time afterwards, and Prometheus takes a lower counter for a reset.
+                seen.working_seconds = max(seen.working_seconds, last.working_seconds)
+        self.steps = steps
         self._timer = self._loop.call_later(INTERVAL_S, self._poll)
 
 
-def job_samples(jobs: Mapping[str, Job], times: JobTimes) -> Iterator[Metric]:
+def job_samples(jobs: Mapping[str, Job], times: JobTimes, limit: int = MAX_JOBS) -> Iterator[Metric]:
     """Returns all samples."""
     known = list(jobs.values())
     phases: Counter[int] = Counter(job.phase for job in known)
@@ -76,7 +83,11 @@ def job_samples(jobs: Mapping[str, Job], times: JobTimes) -> Iterator[Metric]:
     yield GaugeMetricFamily("raftkv_jobs_restarts", "Failed rounds of all jobs.", sum(job.restarts for job in known))
     yield CounterMetricFamily("raftkv_jobs_working_seconds_total", "Time in which a world works.", times.working_s)
     yield CounterMetricFamily("raftkv_jobs_lost_seconds_total", "Time between two worlds, after failures.", times.lost_s)
-    yield from _job_metrics(sorted(known, key=lambda job: (job.phase == Phase.CLOSED, job.name))[:MAX_JOBS_SHOWN])
+    yield GaugeMetricFamily("raftkv_jobs_paused", "Paused jobs.", sum(job.paused for job in known))
+    kept = sum(bool(job.members or job.checkpoints) for job in known)
+    yield GaugeMetricFamily("raftkv_jobs_kept", "Jobs with nodes or checkpoints.", kept)
+    yield GaugeMetricFamily("raftkv_jobs_limit", "Maximum number of jobs (--max-jobs).", limit)
+    yield from _job_metrics(most_active(known))
     yield from _progress_metrics(times.steps[:MAX_JOBS_SHOWN])
 
 
@@ -105,10 +116,11 @@ def _progress_metrics(jobs: Sequence[JobSteps]) -> Iterator[Metric]:
         ("raftkv_job_stragglers", "Workers much slower than the others or than before.", lambda job: job.stragglers),
         ("raftkv_job_hung_workers", "Workers without progress.", lambda job: job.hung),
         ("raftkv_job_seconds_between_failures", "Mean working time between failures.", _between_failures),
+        ("raftkv_job_goodput_ratio", "Share of the time spent on new steps, without pauses.", _goodput),
     )
     counters: tuple[tuple[str, str, Callable[[JobSteps], float]], ...] = (
         ("raftkv_job_working_seconds_total", "Time in which a world works.", lambda job: job.working_seconds),
-        ("raftkv_job_lost_seconds_total", "Time between two worlds, after failures.", lambda job: job.lost_seconds),
+        ("raftkv_job_lost_seconds_total", "Time without new steps.", lambda job: job.lost_seconds),
     )
     for kind, numbers in ((GaugeMetricFamily, gauges), (CounterMetricFamily, counters)):
         for name, documentation, number in numbers:
@@ -116,6 +128,18 @@ def _progress_metrics(jobs: Sequence[JobSteps]) -> Iterator[Metric]:
             for job in jobs:
                 family.add_metric([job.job], number(job))
             yield family
+    by_cause = GaugeMetricFamily(
+        "raftkv_job_lost_seconds_by_cause", "Time without new steps.", labels=["training_job", "cause"]
+    )
+    for job in jobs:
+        for cause in job.lost_by_cause.DESCRIPTOR.fields_by_name:
+            by_cause.add_metric([job.job, cause], getattr(job.lost_by_cause, cause))
+    yield by_cause
+
+
+def _goodput(job: JobSteps) -> float:
+    running_s = job.observed_seconds - job.lost_by_cause.paused
+    return (job.observed_seconds - job.lost_seconds) / running_s if running_s > 0 else 0.0
 
 
 def _between_failures(job: JobSteps) -> float:

@@ -52,7 +52,7 @@ class NodeMetrics(Collector):
         yield from state_samples(sources)
         yield from network_samples(sources)
         machine = sources.replica.machine
-        yield from job_samples(machine.rendezvous.jobs, sources.job_times)
+        yield from job_samples(machine.rendezvous.jobs, sources.job_times, machine.rendezvous.rules.max_jobs)
         yield from lighthouse_samples(machine.lighthouses.jobs, sources.lighthouse, sources.lighthouse_callers)
         yield from quota_samples(sources)
         yield from sources.calls.samples()

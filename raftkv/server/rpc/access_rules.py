@@ -49,9 +49,10 @@ _RULES: Final[Mapping[AccessRule, Iterable[tuple[str, str]]]] = {
     AccessRule.KEYS: (
         (_KV, "Range RangeStream Put DeleteRange Txn"),
         ("raftkv.v1.Updates", "Update"),
+        ("raftkv.v1.Owners", "Report Find"),
         (_QUOTAS, "Get List"),
         (_RENDEZVOUS, "Join Leave Report Close Remove Exclude Readmit Preempt AcknowledgePreemption Look Watch World List"),
-        (_RENDEZVOUS, "Barrier CancelBarrier Barriers Announce Checkpoints Heartbeat Steps WatchSteps"),
+        (_RENDEZVOUS, "Barrier CancelBarrier Barriers Announce Discard Checkpoints History Heartbeat Steps WatchSteps"),
         (_LIGHTHOUSE, "Quorum Heartbeat"),
         (_LEASE, "LeaseRevoke LeaseTimeToLive"),
         ("v3lockpb.Lock", "Lock Unlock"),

@@ -9,7 +9,8 @@ from collections.abc import AsyncGenerator, Callable, Iterable
 from functools import lru_cache
 from typing import Any
 
-from raftkv.errors import NotAllowedError, RequestError, RequestTooLargeError, RoundOverError
+from raftkv.clock import unix_time
+from raftkv.errors import NotAllowedError, RequestError, RequestTooLargeError, RoundOverError, UnimplementedError
 from raftkv.pb import rendezvous as pb
 from raftkv.pb.rpc import RangeRequest, ResponseHeader
 from raftkv.recipes.requests import prefix_end
@@ -21,11 +22,12 @@ from raftkv.server.rpc.leader_monitor import LeaderMonitor
 from raftkv.server.rpc.metadata import needs_leader, request_id
 from raftkv.server.rpc.method import Call, Kind, RpcMethod
 from raftkv.server.rpc.rejoins import Rejoins
-from raftkv.server.state.command import RENDEZVOUS, body
-from raftkv.server.state.jobs import Job, barrier_states, check_change, ranks_of
+from raftkv.server.state.command import RENDEZVOUS, SET_JOB_RULES, body
+from raftkv.server.state.jobs import Job, barrier_states, check_change, ranks_of, rules
 from raftkv.server.state.jobs.barriers import barrier_topic
 from raftkv.server.state.jobs.keys import check_name, job_prefix
 from raftkv.server.state.jobs.status import job_status, node_status
+from raftkv.server.stragglers import goodput
 from raftkv.wire import bytes_field
 
 SERVICE = "/raftkv.v1.Rendezvous/"
@@ -33,6 +35,8 @@ MAX_REQUEST_BYTES = 64 * 1024
 """Limit for all requests of this service."""
 COST_BYTES = 1024
 """Bytes that each request of _TAKE_ROOM counts for the space quota in addition to its size."""
+MAX_NAMED = 100
+"""Missing nodes in a response, and excluded ones."""
 _TAKE_ROOM = {"join", "barrier", "announce"}
 
 _LENGTH_DELIMITED = 2
@@ -55,6 +59,7 @@ class RendezvousService:
         self._subscribers = JobSubscribers()
         self._rendezvous.observer = self._subscribers
         self._rejoins = Rejoins(replica, self._response)
+        self._new_rules: Reply[Any] | None = None
         self._join = self._change("join")
         self._arrive = self._change("barrier")
         self._leader_monitor = LeaderMonitor(lambda: replica.leader, replica.watches.loop, election_timeout_s)
@@ -82,6 +87,8 @@ class RendezvousService:
             RpcMethod(SERVICE + "CancelBarrier", unary, pb.CancelBarrierRequest, answer, self._change("cancel_barrier")),
             RpcMethod(SERVICE + "Barriers", unary, pb.BarriersRequest, pb.BarriersResponse, self.barriers),
             RpcMethod(SERVICE + "Announce", unary, pb.AnnounceRequest, answer, self._change("announce")),
+            RpcMethod(SERVICE + "Discard", unary, pb.DiscardRequest, answer, self._change("discard")),
+            RpcMethod(SERVICE + "History", unary, pb.HistoryRequest, pb.HistoryResponse, self.history),
             RpcMethod(SERVICE + "Checkpoints", unary, pb.CheckpointsRequest, pb.CheckpointsResponse, self.checkpoints),
             RpcMethod(SERVICE + "Look", unary, pb.LookRequest, answer, self.look),
             RpcMethod(SERVICE + "Watch", Kind.SERVER_STREAM, pb.LookRequest, answer, self.watch),
@@ -98,12 +105,23 @@ class RendezvousService:
             check_change(request)
             if len(call.body) > MAX_REQUEST_BYTES:
                 raise RequestTooLargeError
+            if not self._rendezvous.rules.version:
+                self._end_legacy_rules(needed=kind == "discard")
             if kind in _TAKE_ROOM:
                 self._quota.check(COST_BYTES + 2 * len(call.body))
             entry = body(RENDEZVOUS, bytes_field(tag, call.body))
             return self._replica.propose(entry, request_id(call.metadata), call.auth_info)
 
         return change
+
+    def _end_legacy_rules(self, *, needed: bool) -> None:
+        """Does not wait for the leader to do so, because a job may start with its cluster. Raises UnimplementedError if `needed` in vain."""
+        if self._replica.known_commands.by_all(SET_JOB_RULES):
+            if self._new_rules is None or self._new_rules.done():
+                current = pb.JobRules(version=rules.VERSION, max_jobs=self._rendezvous.rules.max_jobs)
+                self._new_rules = self._replica.propose_internal(body(SET_JOB_RULES, current.SerializeToString()))
+        elif needed:
+            raise UnimplementedError("raftkv: this request needs all members of the cluster to be upgraded")
 
     def join(self, request: pb.JoinRequest, call: Call) -> Reply[Any]:
         """Joins a job."""
@@ -201,12 +219,34 @@ class RendezvousService:
 
         return self._replica.read(work)
 
+    def history(self, request: pb.HistoryRequest, call: Call) -> Reply[Any]:
+        """Returns the ends of the last rounds, the missing nodes and the goodput."""
+        check_name(request.job, "a job")
+
+        def work() -> pb.HistoryResponse:
+            self._check(call, request.job)
+            job = self._rendezvous.jobs.get(request.job)
+            if job is None:
+                return pb.HistoryResponse(header=self._header())
+            working_s, lost_s = goodput.totals(job.goodput, round(1000 * unix_time()))
+            return pb.HistoryResponse(
+                header=self._header(),
+                rounds=self._rendezvous.history(job),
+                missing=job.missing()[:MAX_NAMED],
+                excluded=sorted(job.excluded)[:MAX_NAMED],
+                working_seconds=working_s,
+                lost_by_cause=lost_s,
+                spans=job.goodput.spans,
+            )
+
+        return self._replica.read(work)
+
     def _checkpoints(self, request: pb.CheckpointsRequest) -> pb.CheckpointsResponse:
         response = pb.CheckpointsResponse(header=self._header())
         job = self._rendezvous.jobs.get(request.job)
         if job is None:
             return response
-        steps = sorted(job.checkpoints, reverse=True)
+        steps = job.checkpoint_steps()[::-1]
         for step in steps[:1] if request.latest else steps:
             found = response.checkpoints.add(**job.checkpoints[step]._asdict())
             if request.shards:

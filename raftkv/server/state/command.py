@@ -159,6 +159,7 @@ REJOIN = _command("rejoin", JOB, lambda machine, request: machine.rendezvous.rej
 RENDEZVOUS_TIMEOUTS = _command(
     "rendezvous_timeouts", INTERNAL, lambda machine, request: machine.rendezvous.time_out(request, machine.entry_term)
 )
+SET_JOB_RULES = _command("set_job_rules", INTERNAL, lambda machine, request: machine.rendezvous.set_rules(request))
 FORM_QUORUM = _command(
     "form_quorum", INTERNAL, lambda machine, request: machine.lighthouses.form(request, machine.entry_term), writes=True
 )

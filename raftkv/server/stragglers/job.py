@@ -1,16 +1,32 @@
 """The workers of a job's world that send heartbeats: their median, stragglers and hangs.
 
-a worker hangs   its step has not changed for hang_timeout_ms, or for hang_factor times its step time, whichever is shorter. The
-                 second timeout is at least a few heartbeat intervals, and does not apply to paused workers, such as during a
-                 checkpoint
-the job hangs    all of its workers hang. The worker with the lowest step is named first, because the others wait for it
+    section     a worker hangs after
+    STARTUP     startup_timeout_ms, from the forming of the world, and again from the end of RESTORING
+    RESTORING   restore_timeout_ms
+    STEP        hang_timeout_ms without a new step, or hang_factor times its step time if that is shorter. The second limit is at
+                least a few heartbeat intervals, and does not apply to paused workers
+    SAVING      save_timeout_ms, or else hang_timeout_ms
+    UNWATCHED   never
+
+While a worker saves or restores under a limit, the time of the others does not count, because they may be waiting for it.
 """
 
-from collections.abc import Callable, Container, Iterable, Sequence
+from collections.abc import Callable, Container, Iterable
 from heapq import nsmallest
+from math import inf
 from statistics import median
 
-from raftkv.pb.rendezvous import Hang, HeartbeatRequest, HeartbeatResponse, JobSettings, JobSteps
+from raftkv.pb.rendezvous import (
+    RESTORING,
+    SAVING,
+    STARTUP,
+    STEP,
+    UNWATCHED,
+    HeartbeatRequest,
+    HeartbeatResponse,
+    JobSettings,
+    JobSteps,
+)
 from raftkv.server.stragglers.worker import STRAGGLER_SCORE, WorkerHeartbeats
 
 HEARTBEAT_MS = 1000
@@ -18,51 +34,45 @@ WORKERS_PER_MS = 2
 """Limits the heartbeats of one job: larger jobs get a longer interval."""
 MIN_HANG_INTERVALS = 3
 """A hang lasts at least this many heartbeat intervals before it is reported."""
-MAX_NAMED = 16
-"""Nodes that the report of a hang names."""
+MAX_STACKS = 64
+"""Different stacks that are kept for a job."""
 
 Key = tuple[str, int]
 """Node, and number of the worker on it."""
 
 
 class JobHeartbeats:
-    """Heartbeat state of one job."""
+    """Heartbeat state of one world."""
 
-    def __init__(self, now: float) -> None:
-        self.token = 0
-        """The world that the workers are in."""
+    def __init__(self, now: float, token: int = 0) -> None:
+        self.token = token
+        """The world that the workers are in; 0: none is running."""
         self.workers: dict[Key, WorkerHeartbeats] = {}
         self.median_s = 0.0
         """Median of the workers' work_s, as of the last `evaluate`."""
         self.hung: list[WorkerHeartbeats] = []
         """Hung workers as of the last `evaluate`, the lowest step first."""
         self._summary = JobSteps()
-        self.working_s = 0.0
-        self.lost_s = 0.0
-        self.failures = 0
-        """Worlds that ended with a failure. Like both times, counted since this node became leader."""
-        self._began_at = now
-        self._reported = False
-        """Whether an earlier world reported steps. Then a new world works only from its first heartbeat on."""
-        self._counted_at = now
-        self._restarts: int | None = None
+        self.settings = JobSettings()
+        """As of the last `evaluate`."""
+        self.began_at = now
+        """When the world formed, as far as this leader knows."""
+        self.started = False
+        """Whether a worker has got through its start-up."""
+        self.highest_step = 0
+        self.stepped_at = now
+        """When a worker first reported that step."""
+        self._restoring: set[Key] = set()
+        self._excused_at = now
+        """The last time at which a worker was saving or restoring under a limit."""
+        self._stacks_until = now
+        self._stacks: dict[str, str] = {}
+        """One copy of each: most workers have the same."""
 
-    def set_world(self, token: int) -> None:
-        """Drops the workers of the last world if the token is another one. 0: no world is running."""
-        if token != self.token:
-            self._reported = self._reported or bool(self.workers)
-            self.token, self.workers, self.median_s, self.hung, self._summary = token, {}, 0.0, [], JobSteps()
-
-    def add_time(self, now: float, *, working: bool, lost: bool, restarts: int) -> None:
-        """Adds the time since the last call to the working or the lost time, and counts new restarts as failures."""
-        passed, self._counted_at = now - self._counted_at, now
-        if working and (self.workers or not self._reported):
-            self.working_s += passed
-        elif working or lost:
-            self.lost_s += passed
-        if self._restarts is not None:
-            self.failures += restarts - self._restarts
-        self._restarts = restarts
+    @property
+    def restoring(self) -> bool:
+        """Whether a worker is restoring a checkpoint."""
+        return bool(self._restoring)
 
     def record(self, request: HeartbeatRequest, now: float) -> HeartbeatResponse:
         """Records a heartbeat of a worker in this world, and returns the response."""
@@ -70,13 +80,34 @@ class JobHeartbeats:
         worker = self.workers.get(key)
         if worker is None:
             worker = self.workers[key] = WorkerHeartbeats(request, now)
+            if request.section == STARTUP:
+                worker.step_changed_at = self.began_at
         worker.record(request, now)
+        if request.section == RESTORING:
+            self._restoring.add(key)
+        else:
+            self._restoring.discard(key)
+        if request.section in {STEP, UNWATCHED} or request.step:
+            self.started = True
+            if request.step > self.highest_step:
+                self.highest_step, self.stepped_at = request.step, now
+        self._take_stack(worker, request, now)
         return HeartbeatResponse(
+            send_stack=now < self._stacks_until,
             again_ms=self.again_ms,
             memory=worker.memory(),
             relative_score=worker.relative_score(self.median_s or worker.work_s),
             individual_score=worker.individual_score,
         )
+
+    def _take_stack(self, worker: WorkerHeartbeats, request: HeartbeatRequest, now: float) -> None:
+        """Stacks are collected before a limit passes, so that they delay no restart."""
+        ahead_s, still_s = MIN_HANG_INTERVALS * self.again_ms / 1000, now - worker.step_changed_at
+        if still_s and still_s + ahead_s > self._timeout_s(worker, self.settings):
+            self._stacks_until = now + ahead_s
+        if request.stack and len(self._stacks) < MAX_STACKS:
+            self._stacks.setdefault(request.stack, request.stack)
+        worker.stack, worker.in_collective = self._stacks.get(request.stack, ""), request.in_collective
 
     @property
     def again_ms(self) -> int:
@@ -88,6 +119,9 @@ class JobHeartbeats:
         if done:
             self.workers = {key: worker for key, worker in self.workers.items() if key[0] not in done}
         workers = list(self.workers.values())
+        self.settings = settings
+        if self._stacks:
+            self._stacks = {worker.stack: worker.stack for worker in workers if worker.stack}
         times = [worker.work_s for worker in workers if worker.work_s and not worker.paused]
         self.median_s = median(times) if times else 0.0
         self.hung = self._hung(settings, now, workers)
@@ -108,37 +142,45 @@ class JobHeartbeats:
         return slow_s > self.median_s or slow_s > worker.usual_s
 
     def _hung(self, settings: JobSettings, now: float, workers: list[WorkerHeartbeats]) -> list[WorkerHeartbeats]:
-        if not settings.hang_timeout_ms and not settings.hang_factor:
-            return []
-        shortest_s = MIN_HANG_INTERVALS * self.again_ms / 1000
-        if settings.hang_timeout_ms:
-            shortest_s = min(shortest_s, settings.hang_timeout_ms / 1000)
-        suspects = [worker for worker in workers if now - worker.step_changed_at > shortest_s]
-        hung = [worker for worker in suspects if now - worker.step_changed_at > self._timeout_s(worker, settings)]
+        shortest_s = min(MIN_HANG_INTERVALS * self.again_ms, settings.hang_timeout_ms or inf) / 1000
+        still = [worker for worker in workers if worker.section != STEP or now - worker.step_changed_at > shortest_s]
+        limits = [(worker, self._timeout_s(worker, settings)) for worker in still]
+        if any(worker.section in {SAVING, RESTORING} and limit_s < inf for worker, limit_s in limits):
+            self._excused_at = now
+        hung = [worker for worker, limit_s in limits if now - self._counted_from(worker) > limit_s]
         return sorted(hung, key=lambda worker: (worker.step, worker.step_changed_at, worker.node, worker.worker))
 
+    def _counted_from(self, worker: WorkerHeartbeats) -> float:
+        return (
+            worker.step_changed_at if worker.section in {SAVING, RESTORING} else max(worker.step_changed_at, self._excused_at)
+        )
+
     def _timeout_s(self, worker: WorkerHeartbeats, settings: JobSettings) -> float:
+        if worker.section != STEP:
+            by_section = {
+                STARTUP: settings.startup_timeout_ms,
+                RESTORING: settings.restore_timeout_ms,
+                SAVING: settings.save_timeout_ms or settings.hang_timeout_ms,
+            }
+            return by_section.get(worker.section, 0) / 1000 or inf
         limits = [settings.hang_timeout_ms / 1000] if settings.hang_timeout_ms else []
         if settings.hang_factor and worker.step_s and not worker.paused:
             limits.append(max(settings.hang_factor * worker.step_s, MIN_HANG_INTERVALS * self.again_ms / 1000))
-        return min(limits, default=float("inf"))
+        return min(limits, default=inf)
 
     def summary(self, name: str) -> JobSteps:
         """Returns the totals without the workers, as of the last `evaluate`."""
         steps = JobSteps()
         steps.CopyFrom(self._summary)
         steps.job, steps.token = name, self.token
-        steps.working_seconds, steps.lost_seconds, steps.failures = self.working_s, self.lost_s, self.failures
-        steps.observed_seconds = self._counted_at - self._began_at
         return steps
 
     def report(self, name: str, now: float, *, ranks: Callable[[str], int], limit: int) -> JobSteps:
         """Returns the totals and at most `limit` workers: those that hang, then those with the lowest scores."""
         steps = self.summary(name)
         hung = {(worker.node, worker.worker) for worker in self.hung}
-        per_node = 1 + max((worker for _, worker in self.workers), default=0)
         for worker in self._worst(hung, limit):
-            rank = ranks(worker.node) * per_node + worker.worker
+            rank = ranks(worker.node) * worker.workers + worker.worker
             self._add_worker(steps, worker, rank, now, hung=(worker.node, worker.worker) in hung)
         steps.each.sort(key=lambda each: each.rank)
         return steps
@@ -166,15 +208,3 @@ class JobHeartbeats:
             still_seconds=now - worker.step_changed_at,
             silent_seconds=now - worker.last_heartbeat_at,
         )
-
-
-def hang_of(hung: Sequence[WorkerHeartbeats], heartbeats: JobHeartbeats, now: float) -> Hang:
-    """Returns the message that reports hung workers."""
-    nodes = list(dict.fromkeys(worker.node for worker in hung))[:MAX_NAMED]
-    return Hang(
-        nodes=nodes,
-        workers=len(hung),
-        whole_job=len(hung) == len(heartbeats.workers),
-        step=hung[0].step,
-        still_ms=round(1000 * (now - hung[0].step_changed_at)),
-    )

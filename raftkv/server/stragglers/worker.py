@@ -44,23 +44,32 @@ class WorkerHeartbeats:
 
     __slots__ = (
         "_heartbeats",
+        "in_collective",
         "last_heartbeat_at",
         "node",
         "paused",
+        "section",
+        "stack",
         "step",
         "step_changed_at",
         "step_s",
         "usual_s",
         "work_s",
         "worker",
+        "workers",
     )
 
     def __init__(self, first: HeartbeatRequest, now: float) -> None:
         self.node = first.node
         self.worker = first.worker
+        self.workers = first.workers or 1
+        self.section = first.section
+        self.stack = ""
+        """Of its training thread, while a worker of the world is close to a time limit."""
+        self.in_collective = False
         self.step = first.step
         self.step_changed_at = now
-        """The time at which its step last changed, as far as this leader knows."""
+        """The time at which its step or section last changed, as far as this leader knows."""
         self.last_heartbeat_at = now
         self.paused = first.paused
         memory = first.memory
@@ -71,6 +80,8 @@ class WorkerHeartbeats:
         """Updates step and step times. Called for every heartbeat, including the one that created this object."""
         if request.step != self.step or request.paused != self.paused:
             self.step_changed_at = now
+        if request.section != self.section:
+            self.section, self.step_changed_at = request.section, now
         self.step, self.paused, self.last_heartbeat_at = request.step, request.paused, now
         if request.step_seconds:
             self._heartbeats += 1

@@ -251,7 +251,7 @@ def being_written(job: Job) -> list[Json]:
     return [
         {
             "step": step,
-            "parts": len(parts),
+            "parts": len(parts.ranks),
             "world_size": size,
             "missing": list(islice((rank for rank in range(size) if rank not in parts), MAX_NAMES)),
         }

@@ -6,7 +6,8 @@ import pytest
 
 from raftkv.errors import InvalidArgumentError
 from raftkv.pb.rendezvous import HeartbeatRequest, JobSettings, StepMemory
-from raftkv.server.stragglers.job import JobHeartbeats, hang_of
+from raftkv.server.stragglers.hangs import hang_of
+from raftkv.server.stragglers.job import JobHeartbeats
 from raftkv.server.stragglers.worker import WorkerHeartbeats, check_heartbeat
 
 NODES = ["a", "b", "c", "d"]
@@ -19,7 +20,6 @@ def beat(node: str, step: int, step_s: float = 1.0, work_s: float = 0.0, *, paus
 def job(works: dict[str, float], *, seconds: int = 20, step_s: float = 1.0) -> JobHeartbeats:
     """Nodes with one step a second, and the given seconds of work in each step."""
     heartbeats = JobHeartbeats(0.0)
-    heartbeats.set_world(1)
     for second in range(seconds):
         for node, work_s in works.items():
             heartbeats.record(beat(node, second, step_s, work_s), float(second))
@@ -64,7 +64,6 @@ def test_worker_is_no_straggler_before_a_few_heartbeats() -> None:
 def test_new_leader_continues_with_the_scores_of_the_last_one() -> None:
     old = job({"a": 0.4, "b": 0.4, "c": 0.8})
     new = JobHeartbeats(100.0)
-    new.set_world(1)
     for key, worker in old.workers.items():
         request = beat(key[0], 21, 1.0, worker.work_s)
         request.memory.CopyFrom(worker.memory())
@@ -116,29 +115,18 @@ def test_hang_of_all_workers_names_the_lowest_step_first() -> None:
     heartbeats = job({"a": 0.4, "b": 0.4}, seconds=10)
     heartbeats.record(beat("a", 10), 10.0)
     heartbeats.evaluate(JobSettings(hang_timeout_ms=1000), 60.0)
-    hang = hang_of(heartbeats.hung, heartbeats, 60.0)
+    hang = hang_of(heartbeats, {"a": 0, "b": 1}, 60.0).hang
     assert (list(hang.nodes), hang.workers, hang.whole_job, hang.step, hang.still_ms) == (["b", "a"], 2, True, 9, 51_000)
 
 
-def test_workers_of_an_earlier_world_and_of_finished_nodes_are_removed() -> None:
+def test_workers_of_finished_nodes_are_removed() -> None:
     heartbeats = job({"a": 0.4, "b": 0.4})
     heartbeats.evaluate(JobSettings(), 20.0, {"b"})
     assert list(heartbeats.workers) == [("a", 0)]
-    heartbeats.set_world(2)
-    assert (heartbeats.workers, heartbeats.median_s) == ({}, 0.0)
-
-
-def test_time_between_two_worlds_is_lost_time_and_failures_are_counted() -> None:
-    heartbeats = JobHeartbeats(0.0)
-    heartbeats.add_time(10.0, working=False, lost=False, restarts=3)
-    heartbeats.add_time(70.0, working=True, lost=False, restarts=3)
-    heartbeats.add_time(75.0, working=False, lost=True, restarts=4)
-    assert (heartbeats.working_s, heartbeats.lost_s, heartbeats.failures) == (60.0, 5.0, 1)
 
 
 def test_report_of_a_large_job_has_the_worst_workers_and_a_longer_interval() -> None:
     heartbeats = JobHeartbeats(0.0)
-    heartbeats.set_world(1)
     for number in range(10_000):
         for step in range(4):
             heartbeats.record(beat(str(number), step, 1.0, 0.4 if number % 100 else 0.8), float(step))
@@ -161,7 +149,6 @@ def test_invalid_times_are_rejected(seconds: float) -> None:
 
 def test_each_worker_of_a_node_has_its_own_rank() -> None:
     heartbeats = JobHeartbeats(0.0)
-    heartbeats.set_world(1)
     for node in "ab":
         for worker in (0, 1):
             heartbeats.record(HeartbeatRequest(node=node, worker=worker, workers=2, step=1), 0.0)
@@ -173,24 +160,3 @@ def test_step_that_decreases_counts_as_progress() -> None:
     worker = WorkerHeartbeats(beat("a", 10), 0.0)
     worker.record(beat("a", 5), 9.0)
     assert (worker.step, worker.step_changed_at) == (5, 9.0)
-
-
-def test_time_until_the_first_heartbeat_of_a_new_world_is_lost() -> None:
-    heartbeats = job({"a": 0.4}, seconds=1)
-    heartbeats.add_time(10.0, working=True, lost=False, restarts=0)
-    heartbeats.set_world(0)
-    heartbeats.add_time(13.0, working=False, lost=True, restarts=1)
-    heartbeats.set_world(2)
-    heartbeats.add_time(20.0, working=True, lost=False, restarts=1)
-    heartbeats.record(beat("a", 1), 20.0)
-    heartbeats.add_time(25.0, working=True, lost=False, restarts=1)
-    seen = heartbeats.summary("job")
-    assert (seen.working_seconds, seen.lost_seconds, seen.failures, seen.observed_seconds) == (15.0, 10.0, 1, 25.0)
-
-
-def test_world_without_heartbeats_counts_as_working_from_its_start() -> None:
-    heartbeats = JobHeartbeats(0.0)
-    for token, now in ((1, 5.0), (2, 10.0)):
-        heartbeats.set_world(token)
-        heartbeats.add_time(now, working=True, lost=False, restarts=0)
-    assert (heartbeats.working_s, heartbeats.lost_s) == (10.0, 0.0)

@@ -7,6 +7,7 @@ WORKER = "raftkv.server.stragglers.worker"
 BARRIERS = "raftkv.server.state.jobs.barriers"
 CHECKPOINTS = "raftkv.server.state.jobs.checkpoints"
 STATE_MACHINE = "raftkv.server.state.jobs.state_machine"
+STOPS = "raftkv.server.state.jobs.stops"
 JOB = "raftkv.server.state.jobs.job"
 JOBS = "raftkv.server.state.jobs.store"
 
@@ -103,10 +104,10 @@ MUTANTS = (
     _one(
         "J10",
         "a node counts as answered when one of its workers has",
-        STATE_MACHINE,
-        "JobStateMachine.acknowledge",
-        "if len(answers) < workers:",
-        "if not answers:",
+        STOPS,
+        "Stops.answer",
+        "if len(answers) >= request.workers:",
+        "if answers:",
         ("tests:tests/server/state/jobs/test_state_machine.py", *SIM),
     ),
     _one(
@@ -117,6 +118,7 @@ MUTANTS = (
         """
         self.affected[job.name, ""] = None
         if job.agreed:
+            self.stops.disarm(job)
             self.write(job)
         """,
         'self.affected[job.name, ""] = None',
@@ -144,8 +146,8 @@ MUTANTS = (
         "a checkpoint is complete when all but one part are saved",
         CHECKPOINTS,
         "Checkpoints.announce",
-        "if len(parts) < job.world_size:",
-        "if len(parts) < max(1, job.world_size - 1):",
+        "if len(partial.ranks) < job.world_size:",
+        "if len(partial.ranks) < max(1, job.world_size - 1):",
     ),
     _one(
         "J15",
@@ -192,8 +194,8 @@ MUTANTS = (
         "a worker begins the step after the agreed last one",
         PREEMPTION,
         "StopAgreement.finished",
-        "return step >= self.stop_step",
-        "return step > self.stop_step",
+        "self.interrupted = step >= self.stop_step",
+        "self.interrupted = step > self.stop_step",
     ),
     _one(
         "J20",
@@ -208,8 +210,8 @@ MUTANTS = (
         "all workers stop too early if the one with the highest step has finished",
         STATE_MACHINE,
         "JobStateMachine.succeed",
-        "if not agreed and (job.acknowledged.pop(node, None) is not None or job.answering.pop(node, None) is not None):",
-        "if job.acknowledged.pop(node, None) is not None or job.answering.pop(node, None) is not None or not agreed:",
+        "if not agreed:",
+        "if node:",
         ("tests:tests/server/state/jobs/test_state_machine.py",),
     ),
     _one(

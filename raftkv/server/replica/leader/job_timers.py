@@ -1,20 +1,21 @@
 """The leader's timers for training jobs: last calls, rounds, exclusions and barriers. Proposes an entry when one has expired.
 
 As with leases (raftkv.server.replica.leader.primary_lessor), a new leader restarts all timers, and its entries count in its own
-term only.
+term only. The leader also ends the legacy rules (raftkv.server.state.jobs.rules).
 """
 
 from asyncio import AbstractEventLoop
+from collections.abc import Callable
 from heapq import heappop, heappush
 from itertools import count
 
 from raftkv.clock import Clock
-from raftkv.pb.rendezvous import JobTimeouts
+from raftkv.pb.rendezvous import JobRules, JobTimeouts
 from raftkv.server.replica.leader.leader_task import LeaderTask
 from raftkv.server.replica.leader.straggler_monitor import StragglerMonitor
 from raftkv.server.replica.replica import Replica
-from raftkv.server.state.command import RENDEZVOUS_TIMEOUTS, body
-from raftkv.server.state.jobs import Timer
+from raftkv.server.state.command import RENDEZVOUS_TIMEOUTS, SET_JOB_RULES, body
+from raftkv.server.state.jobs import Timer, rules
 from raftkv.server.threshold import Threshold
 
 POLL_INTERVAL_S = 0.05
@@ -26,7 +27,17 @@ MAX_EXPIRED: Threshold = 1000
 class JobTimers:
     """The timers of all jobs. Runs on every node; active only on the leader."""
 
-    def __init__(self, replica: Replica, clock: Clock, loop: AbstractEventLoop) -> None:
+    def __init__(
+        self,
+        replica: Replica,
+        clock: Clock,
+        loop: AbstractEventLoop,
+        unix_time: Callable[[], float] | None = None,
+        *,
+        max_jobs: int = rules.MAX_JOBS,
+    ) -> None:
+        """`unix_time`: for goodput; None: `clock`."""
+        self._rules = JobRules(version=rules.VERSION, max_jobs=max_jobs)
         self._replica = replica
         self._task = LeaderTask(replica, clock, loop, interval_s=POLL_INTERVAL_S, begin=self._begin, tick=self._tick)
         self._timers = replica.machine.rendezvous.timers
@@ -35,7 +46,7 @@ class JobTimers:
         """A tie-breaker, because timers cannot be compared."""
         self._proposed = False
         """Whether an entry is being committed. At most one at a time."""
-        self.stragglers = StragglerMonitor(replica, self._task.now)
+        self.stragglers = StragglerMonitor(replica, self._task.now, unix_time or clock.now)
         """Detects stragglers and hangs. Checked together with the timers."""
 
     def start(self) -> None:
@@ -70,9 +81,19 @@ class JobTimers:
                 self._run(timer, duration_ms)
 
     def _tick(self, now: float) -> None:
+        self._update_rules(now)
         self.stragglers.tick(now)
         if not self._proposed and (expired := self._expired(now)):
             self._propose(expired, now)
+
+    def _update_rules(self, now: float) -> None:
+        current, term = self._replica.machine.rendezvous.rules, self._task.term
+        if self._proposed or current == self._rules:
+            return
+        if current.version == rules.VERSION or self._replica.known_commands.by_all(SET_JOB_RULES):
+            self._proposed = True
+            reply = self._replica.propose_internal(body(SET_JOB_RULES, self._rules.SerializeToString()))
+            reply.add_done_callback(lambda _: self._on_proposed(term, [], now))
 
     def _expired(self, now: float) -> list[Timer]:
         expired: list[Timer] = []

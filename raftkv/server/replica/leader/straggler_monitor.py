@@ -1,7 +1,8 @@
-"""Monitors the steps of all jobs on the leader: heartbeats arrive from every node, and only hangs are written to the log.
+"""Monitors the steps of all jobs on the leader: heartbeats arrive from every node, and are not written to the log.
 
     worker -> any node -> (heartbeats in batches) -> leader: raftkv.server.stragglers, in memory
                                                                      |-- a hang, or its end: one entry, for its own term
+                                                                     '-- a change of activity (goodput): likewise
 
 A new leader learns everything within one heartbeat interval, because workers send back the state that the previous leader
 computed. It measures how long a step takes from the first heartbeat that it gets, so a change of leader never causes a hang.
@@ -21,10 +22,12 @@ from raftkv.errors import (
     TooManyRequestsError,
 )
 from raftkv.pb.rendezvous import (
+    Goodput,
     HeartbeatAnswers,
     HeartbeatRequest,
     HeartbeatResponse,
     Heartbeats,
+    JobHang,
     JobSteps,
     JobTimeouts,
     Phase,
@@ -33,10 +36,13 @@ from raftkv.pb.rendezvous import (
 )
 from raftkv.reply import Reply
 from raftkv.server.peer.rpc import PeerMethod
+from raftkv.server.replica.leader.job_progress import JobProgress
 from raftkv.server.replica.replica import Replica
 from raftkv.server.state.command import RENDEZVOUS_TIMEOUTS, body
-from raftkv.server.state.jobs import Job
-from raftkv.server.stragglers.job import JobHeartbeats, hang_of
+from raftkv.server.state.jobs import Job, rules
+from raftkv.server.state.jobs.status import most_active
+from raftkv.server.stragglers.hangs import hang_of, silent_startup
+from raftkv.server.stragglers.job import JobHeartbeats
 
 MAX_WORKERS = 200_000
 """The limit for all jobs together."""
@@ -44,6 +50,8 @@ POLL_INTERVAL_S = 1.0
 """How often all jobs are checked."""
 HANG_INTERVAL_S = 5.0
 """The minimum interval between two entries about changed hangs of a job."""
+MAX_HANGS, MAX_GOODPUTS = 16, 256
+"""In one entry; the next check proposes the others."""
 DEFAULT_SHOWN = 1000
 MAX_SHOWN = 10_000
 """The default and the maximum number of workers in a response."""
@@ -56,7 +64,8 @@ class StragglerMonitor:
     periodically.
     """
 
-    def __init__(self, replica: Replica, now: Callable[[], float]) -> None:
+    def __init__(self, replica: Replica, now: Callable[[], float], unix_time: Callable[[], float]) -> None:
+        self._unix_time = unix_time
         self._replica = replica
         self._now = now
         self._jobs = replica.machine.rendezvous.jobs
@@ -67,13 +76,18 @@ class StragglerMonitor:
         self._proposed = False
         self._workers = 0
         """The number of known workers of all jobs: counted at each check, and increased by new ones in between."""
-        self.by_job: dict[str, JobHeartbeats] = {}
-        """Of all jobs that are not closed. Empty on followers."""
+        self.by_job: dict[str, JobProgress] = {}
+        """Of all jobs, until their end is recorded. Empty on followers."""
 
     def register(self) -> None:
         """Registers the handlers for requests of other nodes."""
         self._replica.peer_rpc.register(PeerMethod.HEARTBEATS, self._on_heartbeats)
         self._replica.peer_rpc.register(PeerMethod.STEPS, self._steps)
+        self._replica.machine.rendezvous.on_moved = self._on_moved
+
+    def _on_moved(self, job: Job) -> None:
+        if self._term:
+            self._progress_of(job, self._now())
 
     def begin(self, term: int) -> None:
         """This node leads in `term` from now on; 0: it does not lead."""
@@ -107,19 +121,22 @@ class StragglerMonitor:
             return HeartbeatResponse(again_ms=UNKNOWN_WORLD_RETRY_MS, memory=request.memory)
         if job is None or job.token != request.token or not job.works(request.node):
             raise RoundOverError
-        heartbeats = self._heartbeats_of(job, now)
+        progress = self.by_job.get(job.name) or self._progress_of(job, now)
+        heartbeats = progress.heartbeats
         if (request.node, request.worker) not in heartbeats.workers:
             if self._workers >= MAX_WORKERS:
                 raise TooManyRequestsError
             self._workers += 1
-        return heartbeats.record(request, now)
+        response = heartbeats.record(request, now)
+        progress.update(now)
+        return response
 
-    def _heartbeats_of(self, job: Job, now: float) -> JobHeartbeats:
-        heartbeats = self.by_job.get(job.name)
-        if heartbeats is None:
-            heartbeats = self.by_job[job.name] = JobHeartbeats(now)
-        heartbeats.set_world(job.token)
-        return heartbeats
+    def _progress_of(self, job: Job, now: float) -> JobProgress:
+        progress = self.by_job.get(job.name)
+        if progress is None or progress.job is not job:
+            progress = self.by_job[job.name] = JobProgress(job, now, self._unix_time)
+        progress.update(now)
+        return progress
 
     # --- checks ------------------------------------------------------------------------------------------------------------
 
@@ -128,38 +145,39 @@ class StragglerMonitor:
         if now - self._checked_at < POLL_INTERVAL_S:
             return
         self._checked_at = now
-        for name in [name for name in self.by_job if name not in self._jobs or self._jobs[name].phase == Phase.CLOSED]:
+        for name in [name for name in self.by_job if name not in self._jobs or _has_ended(self._jobs[name])]:
             del self.by_job[name]
             self._proposed_at.pop(name, None)
         message = JobTimeouts(term=self._term)
         for job in self._jobs.values():
-            if job.phase != Phase.CLOSED:
-                self._check_job(job, now, message)
-        self._workers = sum(len(heartbeats.workers) for heartbeats in self.by_job.values())
-        if message.hangs and not self._proposed:
+            if _has_ended(job):
+                continue
+            progress = self._progress_of(job, now)
+            if job.token and len(message.hangs) < MAX_HANGS:
+                self._check_job(progress, now, message)
+            if not job.legacy and progress.goodput != job.goodput and len(message.goodputs) < MAX_GOODPUTS:
+                message.goodputs.add(job=job.name, goodput=progress.goodput)
+        self._workers = sum(len(progress.heartbeats.workers) for progress in self.by_job.values())
+        if (message.hangs or message.goodputs) and not self._proposed:
             self._propose(message)
 
-    def _check_job(self, job: Job, now: float, message: JobTimeouts) -> None:
-        heartbeats = self._heartbeats_of(job, now)
-        working = job.phase == Phase.FORMED
-        heartbeats.add_time(now, working=working, lost=job.between_worlds, restarts=job.restarts)
-        if not heartbeats.workers:
-            return
-        heartbeats.evaluate(job.settings, now, job.succeeded)
-        if heartbeats.hung:
-            hang = hang_of(heartbeats.hung, heartbeats, now)
+    def _check_job(self, progress: JobProgress, now: float, message: JobTimeouts) -> None:
+        job, found = progress.job, _find_hang(progress, now)
+        if found is not None:
             known = job.hang
             if known is not None and (
-                known.nodes == hang.nodes or now - self._proposed_at.get(job.name, 0.0) < HANG_INTERVAL_S
+                known.nodes == found.hang.nodes or now - self._proposed_at.get(job.name, 0.0) < HANG_INTERVAL_S
             ):
                 return
-            message.hangs.add(job=job.name, token=job.token, hang=hang)
+            if job.legacy:
+                rules.clear_newer_fields(found.hang)
+            message.hangs.add(job=job.name, token=job.token, hang=found.hang, stacks=found.stacks)
             self._proposed_at[job.name] = now
-        elif job.hang is not None and _moved_on(job, heartbeats):
+        elif job.hang is not None and _moved_on(job, progress.heartbeats):
             message.hangs.add(job=job.name, token=job.token)
 
     def _propose(self, message: JobTimeouts) -> None:
-        """Proposes hangs. Those that are not applied are proposed again after a later check. Raises StoppedError."""
+        """Proposes hangs and goodputs. Those that are not applied are proposed again after a later check. Raises StoppedError."""
         term = self._term
         self._proposed = True
         reply = self._replica.propose_internal(body(RENDEZVOUS_TIMEOUTS, message.SerializeToString()))
@@ -183,36 +201,57 @@ class StragglerMonitor:
         return reply
 
     def summaries(self) -> Sequence[JobSteps]:
-        """The steps of all jobs, without their workers. Empty on followers."""
-        return self.steps(StepsRequest()).jobs
+        """The steps of the most active jobs, without their workers. Empty on followers."""
+        shown = most_active(each.job for each in self.by_job.values() if each.job.phase != Phase.CLOSED)
+        return [self.by_job[job.name].fill(self.by_job[job.name].heartbeats.summary(job.name)) for job in shown]
 
     def steps(self, request: StepsRequest) -> StepsResponse:
         """The steps of one job with its workers, or of all jobs without them."""
         response, now = StepsResponse(), self._now()
         names = [request.job] if request.job else sorted(self.by_job)
         for name in names:
-            job, heartbeats = self._jobs.get(name), self.by_job.get(name)
-            if job is None or heartbeats is None:
+            job = self._jobs.get(name)
+            if job is None or job.phase == Phase.CLOSED or not self._term:
                 continue
-            heartbeats.set_world(job.token)
-            if not request.job:
-                response.jobs.append(heartbeats.summary(name))
-                continue
-            heartbeats.evaluate(job.settings, now, job.succeeded)
-            ranks = {} if job.world is None else job.world.ranks
-            limit = min(request.limit or DEFAULT_SHOWN, MAX_SHOWN)
-            response.jobs.append(
-                heartbeats.report(name, now, ranks=lambda node, ranks=ranks: ranks.get(node, 0), limit=limit)  # type: ignore[misc] # bound now
-            )
+            progress = self._progress_of(job, now)
+            if request.job:
+                _find_hang(progress, now)
+                limit = min(request.limit or DEFAULT_SHOWN, MAX_SHOWN)
+                steps = progress.heartbeats.report(name, now, ranks=job.last.ranks.__getitem__, limit=limit)
+            else:
+                steps = progress.heartbeats.summary(name)
+            response.jobs.append(progress.fill(steps))
         return response
 
 
+def _has_ended(job: Job) -> bool:
+    """Whether a job is closed, and its goodput has no open span."""
+    return job.phase == Phase.CLOSED and (not job.goodput.spans or job.goodput.spans[-1].activity == Goodput.ENDED)
+
+
+def _find_hang(progress: JobProgress, now: float) -> JobHang | None:
+    """Evaluates the heartbeats of the running world."""
+    job, heartbeats = progress.job, progress.heartbeats
+    if not job.token or job.world is None:
+        return None
+    heartbeats.evaluate(job.settings, now, job.succeeded.keys() | job.stopped.keys())
+    silent = not heartbeats.workers and progress.goodput.started_token != job.token and not job.succeeded
+    if heartbeats.hung:
+        found = hang_of(heartbeats, job.world.ranks, now)
+    elif silent and 0 < job.settings.startup_timeout_ms < 1000 * (now - heartbeats.began_at):
+        found = silent_startup(job.world.nodes, now - heartbeats.began_at)
+    else:
+        return None
+    progress.hangs(found.hang.still_ms / 1000)
+    return found
+
+
 def _moved_on(job: Job, heartbeats: JobHeartbeats) -> bool:
-    """Whether the workers that hung have reported a later step, or have left. Workers that a new leader has no heartbeats of do
+    """Whether the workers that hung have reported a later step or another section, or have left. Workers that a new leader has no heartbeats of do
     not count.
     """
     assert job.hang is not None
     named = set(job.hang.nodes)
-    steps = [worker.step for worker in heartbeats.workers.values() if worker.node in named]
+    workers = [worker for worker in heartbeats.workers.values() if worker.node in named]
     left = not any(job.works(node) for node in named)
-    return left or (bool(steps) and min(steps) > job.hang.step)
+    return left or (bool(workers) and all(each.step > job.hang.step or each.section != job.hang.section for each in workers))

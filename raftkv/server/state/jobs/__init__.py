@@ -5,7 +5,10 @@ job             one job and its rows                      ranks           which 
 barriers        barriers of a world                       checkpoints     checkpoints of a job
 timers          running timeouts                          status          status messages for clients
 keys            names of keys                             writer, reader  rows and keys, written and read
-validation      checks of requests
+validation      checks of requests                        stops           notices of preemption and planned stops
+admission       what a joining node must match            retention       which jobs are forgotten first
+history         why rounds ended                          rules           versions of the rules, for upgrades
+failures        limits and reasons of failed rounds       joins           what a request to join means
 """
 
 from raftkv.server.state.jobs.barriers import barrier_states, ranks_of

@@ -1,18 +1,20 @@
 """Checkpoints of a job: nodes announce their shards, and a checkpoint is complete when all have.
 
     first shard      the checkpoint is being written
-    last shard       it is complete: all ranks of one world have announced their shard. Its step counts as progress
+    last shard       it is complete: all ranks of one world have announced their shards. Its step counts as progress, and
+                     it replaces the checkpoint that an earlier world has at this step
     the round ends   incomplete checkpoints are dropped, with their shards
 
 So a checkpoint never has shards of two worlds, and `latest` can always be loaded. The nodes store the files; only their locations are here.
 """
 
-from collections.abc import Iterable
+import json
+from collections.abc import Iterator
 
-from raftkv.errors import TooManyCheckpointsError
-from raftkv.pb.rendezvous import AnnounceRequest
-from raftkv.server.state.jobs.job import Checkpoint, Job, encode
-from raftkv.server.state.jobs.keys import checkpoint_key, shard_key
+from raftkv.errors import InvalidArgumentError, TooManyCheckpointsError
+from raftkv.pb.rendezvous import AnnounceRequest, CheckpointShard
+from raftkv.server.state.jobs.job import Checkpoint, Job, PartialCheckpoint, encode
+from raftkv.server.state.jobs.keys import checkpoint_key, shards_prefix
 from raftkv.server.state.jobs.writer import JobWriter
 
 KEPT = 100
@@ -31,40 +33,68 @@ class Checkpoints:
 
         Raises:
             TooManyCheckpointsError: MAX_BEING_WRITTEN checkpoints are incomplete.
+            InvalidArgumentError: the workers of the node differ in their number.
         """
         assert job.world is not None, "only a world writes checkpoints"
         step, rank = request.step, job.world.ranks[request.node]
-        if step in job.checkpoints:
+        known = job.checkpoints.get(step)
+        if known is not None and (job.legacy or known.token == job.token):
             return False
-        parts = job.being_written.get(step)
-        if parts is None:
+        partial = job.being_written.get(step)
+        if partial is None:
             if len(job.being_written) >= MAX_BEING_WRITTEN:
                 raise TooManyCheckpointsError
-            parts = job.being_written[step] = {}
-        parts[rank] = None
+            partial = job.being_written[step] = PartialCheckpoint(staged=known is not None)
+        key = f"{shards_prefix(job.name, step, staged=partial.staged)}{rank:06d}"
         shard = {"node": request.node, "token": request.token, "location": request.location, "data": request.data}
-        self._writer.put(shard_key(job.name, step, rank), encode(shard))
-        if len(parts) < job.world_size:
+        if request.workers:
+            self._check_workers(key, partial.workers.get(rank), request)
+            key += f".{request.worker:02d}"
+            shard.update(worker=request.worker, workers=request.workers)
+        partial.add(rank, request.worker, request.workers)
+        self._writer.put(key, encode(shard))
+        if len(partial.ranks) < job.world_size:
             return False
         self._complete(job, step)
         return True
 
+    def _check_workers(self, node_key: str, announced: set[int] | None, request: AnnounceRequest) -> None:
+        row = self._writer.read(f"{node_key}.{min(announced):02d}") if announced else None
+        if row is not None and (workers := json.loads(row)["workers"]) != request.workers:
+            raise InvalidArgumentError(
+                f"raftkv: {request.node} has announced a shard of {workers} workers, not {request.workers}"
+            )
+
     def _complete(self, job: Job, step: int) -> None:
-        del job.being_written[step]
+        if job.being_written.pop(step).staged:
+            self.discard(job, step)
+            for name, row in self._writer.take(shards_prefix(job.name, step, staged=True)):
+                self._writer.put(shards_prefix(job.name, step) + name, row)
         checkpoint = Checkpoint(step, job.round, job.token, job.world_size)
         job.checkpoints[step] = checkpoint
         self._writer.put(checkpoint_key(job.name, step), encode(checkpoint._asdict()))
-        surplus = len(job.checkpoints) - (job.settings.keep_checkpoints or KEPT)
-        for oldest in sorted(job.checkpoints)[: max(0, surplus)]:
-            self._delete_shards(job, oldest, range(job.checkpoints.pop(oldest).world_size))
-            self._writer.delete(checkpoint_key(job.name, oldest))
+        for oldest in job.checkpoint_steps()[: -(job.settings.keep_checkpoints or KEPT)]:
+            self.discard(job, oldest)
+
+    def discard(self, job: Job, step: int) -> bool:
+        """Forgets a complete checkpoint. Returns whether the step had one."""
+        if job.checkpoints.pop(step, None) is None:
+            return False
+        self._writer.take(shards_prefix(job.name, step))
+        self._writer.delete(checkpoint_key(job.name, step))
+        return True
 
     def clear(self, job: Job) -> None:
         """Drops the incomplete checkpoints of a world that has ended."""
-        for step, parts in sorted(job.being_written.items()):
-            self._delete_shards(job, step, sorted(parts))
+        for step in sorted(job.being_written):
+            self._writer.take(shards_prefix(job.name, step, staged=job.being_written[step].staged))
         job.being_written = {}
 
-    def _delete_shards(self, job: Job, step: int, ranks: Iterable[int]) -> None:
-        for rank in ranks:
-            self._writer.delete(shard_key(job.name, step, rank))
+    def shards(self, job: Job, step: int) -> Iterator[CheckpointShard]:
+        """Yields the shards of a complete checkpoint by rank, then by worker."""
+        prefix = shards_prefix(job.name, step)
+        for key, value in self._writer.rows(prefix):
+            row, rank = json.loads(value), int(key[len(prefix) :].partition(".")[0])
+            yield CheckpointShard(
+                rank=rank, node=row["node"], location=row["location"], data=row["data"], worker=row.get("worker")
+            )

@@ -13,10 +13,13 @@ r"""The state of one job, and the rows that store it.
     token     of a world: the revision that formed it, so it increases from world to world, also over jobs of the same name
 
 A join outlives the round: a node that waited outside the world of round 3 is ready in round 4.
+A paused job is GATHERING with `paused` set, because clients of earlier versions know no other phase.
+docs/rendezvous.md has the table of all states and events.
 """
 
 import json
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field
 from typing import Any, NamedTuple, Self, cast
 
 from raftkv.pb.rendezvous import (
@@ -24,6 +27,7 @@ from raftkv.pb.rendezvous import (
     FORMED,
     GATHERING,
     BarrierResponse,
+    Goodput,
     Hang,
     JobSettings,
     JoinRequest,
@@ -32,10 +36,16 @@ from raftkv.pb.rendezvous import (
     RankOrder,
 )
 from raftkv.server.state.jobs.ranks import NO_LAST_WORLD, EligibleNode, LastWorld, Path
+from raftkv.server.state.jobs.rules import LAST_LEGACY_SETTING
 
 Json = dict[str, Any]
 
-_SETTINGS = [field.name for field in JobSettings.DESCRIPTOR.fields if field.name != "rank_order"]
+_SETTINGS = [each.name for each in JobSettings.DESCRIPTOR.fields if each.name != "rank_order"]
+_LEGACY_SETTINGS = [name for name in _SETTINGS if JobSettings.DESCRIPTOR.fields_by_name[name].number <= LAST_LEGACY_SETTING]
+_NEWER_FIELDS = (
+    "has_all_settings", "program", "warning", "paused", "pausing", "planned_stop", "stoppable", "stop_timer", "grow_timer", "hangs", "proven_token"
+)  # fmt: skip
+"""Of the head row, which has them unless they are empty. Under the legacy rules they always are."""
 
 
 quote: Callable[[str], str] = json.encoder.encode_basestring
@@ -47,7 +57,21 @@ encode = json.JSONEncoder(separators=(",", ":"), ensure_ascii=False).encode
 class JobNode:
     """A node that takes part, as one incarnation of its process."""
 
-    __slots__ = ("address", "data", "incarnation", "lease", "node", "round", "segments", "sequence", "slot", "survivor")
+    __slots__ = (
+        "address",
+        "data",
+        "incarnation",
+        "lease",
+        "machine",
+        "node",
+        "round",
+        "segments",
+        "sequence",
+        "since",
+        "slot",
+        "survivor",
+        "temporary_name",
+    )
 
     def __init__(self, row: Json) -> None:
         self.node: str = row["node"]
@@ -63,14 +87,26 @@ class JobNode:
         """The round that it joined."""
         self.survivor: bool = row["survivor"]
         """Whether it was in the last world."""
+        self.since: int = row.get("since", 0)
+        """The revision of this incarnation's first join; 0: that was under the legacy rules."""
+        self.machine: str = row.get("machine", "")
+        self.temporary_name: bool = row.get("temporary_name", False)
+
+    @property
+    def lasting_name(self) -> str:
+        """The name under which its failures are counted."""
+        return self.machine if self.temporary_name and self.machine else self.node
 
     def encode(self) -> str:
         """Encodes the row. Each join writes one, and a JSON encoder would need three times as long."""
         segments = ",".join([quote(segment) for segment in self.segments])
+        newer = f',"since":{self.since}' if self.since else ""
+        if self.machine:
+            newer += f',"machine":{quote(self.machine)},"temporary_name":{"true" if self.temporary_name else "false"}'
         return (
             f'{{"node":{quote(self.node)},"incarnation":{quote(self.incarnation)},"lease":{self.lease}'
             f',"address":{quote(self.address)},"data":{quote(self.data)},"segments":[{segments}],"slot":{self.slot}'
-            f',"sequence":{self.sequence},"round":{self.round},"survivor":{"true" if self.survivor else "false"}}}'
+            f',"sequence":{self.sequence},"round":{self.round},"survivor":{"true" if self.survivor else "false"}{newer}}}'
         )
 
     def repeats(self, request: JoinRequest) -> bool:
@@ -171,7 +207,7 @@ class Cause(NamedTuple):
     kind: int
     """DIED, REPORTED or WORKER_FAILED."""
     at_ms: int = 0
-    """WORKER_FAILED: when, by the node's clock, since 1970."""
+    """WORKER_FAILED: as JoinRequest.failed_at_ms."""
     node: str = ""
 
 
@@ -188,12 +224,37 @@ class Checkpoint(NamedTuple):
     world_size: int
 
 
+@dataclass(slots=True)
+class PartialCheckpoint:
+    """The announced shards of an incomplete checkpoint."""
+
+    staged: bool
+    """Whether its step had a complete checkpoint, whose shards must stay until this one replaces it."""
+    ranks: set[int] = field(default_factory=set)
+    """Nodes that have announced all of their shards."""
+    workers: dict[int, set[int]] = field(default_factory=dict)
+    """Workers that have announced their own shard, by the rank of their node."""
+
+    def add(self, rank: int, worker: int, workers: int) -> None:
+        """Counts a shard. `workers`: 0 for that of a whole node."""
+        if workers:
+            self.workers.setdefault(rank, set()).add(worker)
+        if not workers or len(self.workers[rank]) >= workers:
+            self.ranks.add(rank)
+
+
 class Job:
     """One job. Its methods only read; raftkv.server.state.jobs.state_machine changes it."""
 
-    def __init__(self, name: str, settings: JobSettings) -> None:
+    def __init__(self, name: str, settings: JobSettings) -> None:  # noqa: PLR0915 (fields and their docstrings)
         self.name = name
         self.settings = settings
+        self.legacy = False
+        """Whether the cluster still follows the legacy rules (raftkv.server.state.jobs.rules)."""
+        self.has_all_settings = False
+        """False if it began under the legacy rules, which drop the newer settings."""
+        self.program = ""
+        self.warning = ""
         self.phase: Phase = GATHERING
         self.round = 1
         self.world: World | None = None
@@ -236,12 +297,33 @@ class Job:
         """By name, for the current world; decided ones in the order of their decisions."""
         self.checkpoints: dict[int, Checkpoint] = {}
         """By step."""
-        self.being_written: dict[int, dict[int, None]] = {}
-        """Ranks that have announced their part, by step."""
+        self.being_written: dict[int, PartialCheckpoint] = {}
+        """By step."""
         self.acknowledged: dict[str, int] = {}
         """The step that each node answered the notice of preemption with."""
         self.answering: dict[str, dict[int, int]] = {}
         """Answers by worker, for nodes whose workers have not all answered yet."""
+        self.interrupted: dict[str, set[int]] = {}
+        """Workers that have answered the notice from an unfinished loop, by node."""
+        self.preempted: dict[str, None] = {}
+        """Nodes of the last world that have had a notice of their own."""
+        self.stopped: dict[str, bool] = {}
+        """Nodes that have stopped at the agreed step; True: they have left or joined again, too."""
+        self.pausing = False
+        """Whether the whole job has had a notice."""
+        self.paused = False
+        self.planned_stop = False
+        """Whether the last world that ended was `stopping`."""
+        self.stoppable = False
+        """Whether the workers of the world answer notices."""
+        self.stop_timer = 0
+        self.grow_timer = 0
+        self.hangs = 0
+        """Rounds that a hang has ended since the last higher step."""
+        self.proven_token = 0
+        """The last world that reported a step, or had only new nodes. Nodes that came later are newcomers."""
+        self.goodput = Goodput()
+        """As the leader last recorded it."""
 
     # --- queries ---------------------------------------------------------------------------------------------------
 
@@ -270,8 +352,25 @@ class Job:
         return len(self.world.nodes) if self.world is not None and self.phase == FORMED else 0
 
     def works(self, node: str) -> bool:
-        """Whether a node is in the running world, and has not reported success."""
-        return self.token != 0 and self.world is not None and node in self.world.ranks and node not in self.succeeded
+        """Whether a node is in the running world, and has neither succeeded nor stopped."""
+        if node in self.succeeded or node in self.stopped:
+            return False
+        return self.token != 0 and self.world is not None and node in self.world.ranks
+
+    @property
+    def stopping(self) -> bool:
+        """Whether the world has agreed to stop before its program has finished."""
+        return bool(self.interrupted) and self.agreed
+
+    def missing(self) -> list[str]:
+        """The nodes of the last world that have not joined the open round, by rank."""
+        if self.phase != GATHERING or self.paused or self.world is None:
+            return []
+        return [node for node in self.world.nodes if node not in self.ready]
+
+    def checkpoint_steps(self) -> list[int]:
+        """The steps of the complete checkpoints, the latest last: by world, then by step."""
+        return sorted(self.checkpoints, key=lambda step: (0 if self.legacy else self.checkpoints[step].token, step))
 
     @property
     def agreed(self) -> bool:
@@ -287,7 +386,7 @@ class Job:
     def row(self) -> Json:
         """The head row. It is small because every change of the phase writes it."""
         return {
-            "settings": settings_row(self.settings),
+            "settings": settings_row(self.settings, _SETTINGS if self.has_all_settings else _LEGACY_SETTINGS),
             "phase": Phase.Name(self.phase),
             "round": self.round,
             "token": self.token,
@@ -309,6 +408,7 @@ class Job:
             "preemption": None if self.preemption is None else list(self.preemption),
             "hang": None if self.hang is None else hang_row(self.hang),
             "stop_step": self.stop_step if self.agreed else None,
+            **{name: value for name in _NEWER_FIELDS if (value := getattr(self, name))},
         }
 
     @classmethod
@@ -317,10 +417,12 @@ class Job:
         job = cls(name, read_settings(row["settings"]))
         job.phase = cast("Phase", Phase.Value(row["phase"]))
         job.outcome = cast("Outcome", Outcome.Value(row["outcome"]))
-        for field in (
+        for kept in (
             "round", "master_data", "reason", "closed_at", "restarts", "idle_rounds", "step", "step_at_forming", "failures", "last_call", "gather"
         ):  # fmt: skip
-            setattr(job, field, row[field])
+            setattr(job, kept, row[kept])
+        for kept in row.keys() & _NEWER_FIELDS:
+            setattr(job, kept, row[kept])
         if row.get("cause") is not None:  # rows of earlier versions have neither this nor `deaths`
             kind, at_ms, node = row["cause"]
             job.cause = Cause(kind, at_ms, node)
@@ -354,12 +456,13 @@ def hang_row(hang: Hang) -> Json:
         "whole_job": hang.whole_job,
         "step": hang.step,
         "still_ms": hang.still_ms,
+        **({"section": hang.section, "suspects": hang.suspects} if hang.section or hang.suspects else {}),
     }
 
 
-def settings_row(settings: JobSettings) -> Json:
+def settings_row(settings: JobSettings, names: Sequence[str] = _SETTINGS) -> Json:
     """Encodes the settings for the head row."""
-    row: Json = {name: getattr(settings, name) for name in _SETTINGS}
+    row: Json = {name: getattr(settings, name) for name in names}
     row["rank_order"] = RankOrder.Name(settings.rank_order)
     return row
 

@@ -9,7 +9,11 @@
     /raftkv/rendezvous/JOB/barriers/NAME         a barrier of the current world, with its outcome
     /raftkv/rendezvous/JOB/arrived/NAME/NODE     a node that has arrived at an undecided barrier
     /raftkv/rendezvous/JOB/checkpoints/STEP      a complete checkpoint
-    /raftkv/rendezvous/JOB/shards/STEP/RANK      a shard of a checkpoint, complete or not
+    /raftkv/rendezvous/JOB/shards/STEP/RANK      a shard of a checkpoint, complete or not; RANK.WORKER for that of one worker
+    /raftkv/rendezvous/JOB/staged/STEP/RANK      a shard of an incomplete checkpoint whose step has a complete one
+    /raftkv/rendezvous/JOB/preempted/NODE        a node that has had a notice of preemption
+    /raftkv/rendezvous/JOB/stopped/NODE          a node that has stopped at the agreed step, while others are saving
+    /raftkv/rendezvous/JOB/history/00000001      why a round ended; the last 16 are kept
 
 Names of jobs, nodes and barriers have no slash, so keys are unambiguous.
 """
@@ -85,14 +89,29 @@ def checkpoint_key(job: str, step: int) -> str:
     return f"{PREFIX}{job}/checkpoints/{step:020d}"
 
 
-def shard_key(job: str, step: int, rank: int) -> str:
-    """The key of a checkpoint's shard."""
-    return f"{shards_prefix(job, step)}{rank:06d}"
-
-
-def shards_prefix(job: str, step: int) -> str:
+def shards_prefix(job: str, step: int, *, staged: bool = False) -> str:
     """The common prefix of a checkpoint's shards."""
-    return f"{PREFIX}{job}/shards/{step:020d}/"
+    return f"{PREFIX}{job}/{'staged' if staged else 'shards'}/{step:020d}/"
+
+
+def preempted_key(job: str, node: str) -> str:
+    """The key of a node that has had a notice."""
+    return f"{PREFIX}{job}/preempted/{node}"
+
+
+def stopped_key(job: str, node: str) -> str:
+    """The key of a node that has stopped."""
+    return f"{PREFIX}{job}/stopped/{node}"
+
+
+def history_prefix(job: str) -> str:
+    """The common prefix of the ends of a job's rounds."""
+    return f"{PREFIX}{job}/history/"
+
+
+def goodput_key(job: str) -> str:
+    """The name of the row with a job's goodput. It has no key: measurements make no revisions."""
+    return f"{PREFIX}{job}/goodput"
 
 
 def parts_of(key: str) -> tuple[str, str, str]:

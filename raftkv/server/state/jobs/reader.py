@@ -9,7 +9,8 @@ from collections import defaultdict
 from collections.abc import Sequence
 from typing import Any
 
-from raftkv.server.state.jobs.job import Checkpoint, Exclusion, Job, JobNode, World, WorldBarrier
+from raftkv.pb.rendezvous import Goodput
+from raftkv.server.state.jobs.job import Checkpoint, Exclusion, Job, JobNode, PartialCheckpoint, World, WorldBarrier
 from raftkv.server.state.jobs.keys import parts_of
 
 Rows = Sequence[tuple[str, str]]
@@ -33,7 +34,13 @@ def _read_job(name: str, kinds: dict[str, list[tuple[str, Any]]]) -> Job:
     job.members = {node: JobNode(row) for node, row in kinds["members"]}
     job.succeeded = {node: None for node, _ in kinds["succeeded"]}
     job.excluded = {node: Exclusion(row) for node, row in kinds["excluded"]}
+    job.preempted = {node: None for node, _ in kinds["preempted"]}
+    job.stopped = {node: row["gone"] for node, row in kinds["stopped"]}
+    for _, row in kinds["goodput"]:
+        job.goodput = Goodput.FromString(bytes.fromhex(row))
     for node, row in kinds["acknowledged"]:
+        if "interrupted" in row:
+            job.interrupted[node] = set(row["interrupted"])
         if row["step"] is None:
             job.answering[node] = {int(worker): step for worker, step in row["answers"].items()}
         else:
@@ -55,7 +62,9 @@ def _read_barriers(job: Job, kinds: dict[str, list[tuple[str, Any]]]) -> None:
 
 def _read_shards(job: Job, kinds: dict[str, list[tuple[str, Any]]]) -> None:
     """Reads the announced shards of incomplete checkpoints; complete ones need no more than their own row."""
-    for place, _ in kinds["shards"]:
-        step, _, rank = place.partition("/")
-        if int(step) not in job.checkpoints:
-            job.being_written.setdefault(int(step), {})[int(rank)] = None
+    for staged in (False, True):
+        for place, row in kinds["staged" if staged else "shards"]:
+            step, _, shard = place.partition("/")
+            if staged or int(step) not in job.checkpoints:
+                partial = job.being_written.setdefault(int(step), PartialCheckpoint(staged))
+                partial.add(int(shard.partition(".")[0]), row.get("worker", 0), row.get("workers", 0))

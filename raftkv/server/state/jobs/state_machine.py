@@ -6,32 +6,34 @@
     a node joins during a world      it waits for the next round, or is a spare if the world is full
     an open round                    forms when max_nodes have joined, or when all survivors are back (at least one);
                                      otherwise min_nodes start the last call, and it forms when that ends
+    a planned stop is complete       the next round opens, or the job pauses until a node joins
 
 Until the last call ends, no newcomer takes the place of a survivor.
 """
 
 from collections.abc import Sequence
 
-from raftkv.pb.rendezvous import CLOSED, FORMED, GATHERING, Hang, JobTimer, Outcome
+from raftkv.pb.rendezvous import (
+    CLOSED,
+    FORMED,
+    GATHERING,
+    AcknowledgePreemptionRequest,
+    Hang,
+    JobTimer,
+    Outcome,
+    PreemptRequest,
+    Stack,
+)
+from raftkv.server.state.jobs import failures, history, stops
 from raftkv.server.state.jobs.barriers import Barriers
 from raftkv.server.state.jobs.checkpoints import Checkpoints
+from raftkv.server.state.jobs.history import MAX_WORLDS
 from raftkv.server.state.jobs.job import DIED, REPORTED, WORKER_FAILED, Cause, Exclusion, Job, JobNode, encode, world_of
-from raftkv.server.state.jobs.keys import (
-    acknowledged_key,
-    excluded_key,
-    head_key,
-    member_key,
-    succeeded_key,
-    world_key,
-)
+from raftkv.server.state.jobs.keys import excluded_key, head_key, member_key, succeeded_key, world_key
 from raftkv.server.state.jobs.ranks import assign, choose
 from raftkv.server.state.jobs.timers import Timer, Timers
 from raftkv.server.state.jobs.writer import JobWriter
 
-MAX_WORLDS = 16
-"""Worlds that a job keeps, of its latest rounds."""
-MAX_FAILURES = 256
-"""Nodes whose failures are counted, for each job."""
 MAX_NAMED = 3
 """Nodes that the reason of a round's end names."""
 
@@ -45,6 +47,7 @@ class JobStateMachine:
         self._timers = timers
         self._by_lease = by_lease
         self.checkpoints = Checkpoints(writer)
+        self.stops = stops.Stops(writer, timers)
         self.moved: dict[str, Job] = {}
         """Jobs whose status has changed for all of their nodes."""
         self.affected: dict[tuple[str, str], None] = {}
@@ -83,8 +86,15 @@ class JobStateMachine:
         """Removes a node. `failed`: this counts as a failure of the round."""
         worked = job.works(node) and node not in job.ready
         survived = node in job.awaited or job.members[node].survivor
+        stopped = node in job.stopped or (worked and job.stopping and not failed)
+        failed = failed and node not in job.preempted and not job.paused
+        if not job.legacy and job.phase == GATHERING and job.cause is not None and job.cause.kind == WORKER_FAILED:
+            self._count_before_leaving(job, node, job.cause)
         self._forget(job, node)
         self._touch(job, node)
+        if stopped:
+            self.stop(job, node, gone=True)
+            return
         if worked:
             self.open_round(job, f"{node} {why}", Cause(DIED) if failed else None)
             return
@@ -92,6 +102,13 @@ class JobStateMachine:
             self._lose(job, node, why, failed=failed)
         if job.phase == GATHERING:
             self.consider(job)
+
+    def _count_before_leaving(self, job: Job, node: str, cause: Cause) -> None:
+        """Counts the failure of a node that does not stay until the next world forms, while its machine is still known."""
+        if cause.node == node:
+            job.cause = cause._replace(kind=REPORTED)
+            self._count_node(job, node)
+            self._save(job)
 
     def _lose(self, job: Job, node: str, why: str, *, failed: bool) -> None:
         """A member of the last world is lost before the next one forms, which explains failed workers on other nodes."""
@@ -109,11 +126,8 @@ class JobStateMachine:
             else:
                 self.blame(job, f"{node} {why}", Cause(DIED))
         elif cause is not None and cause.kind == WORKER_FAILED and cause.node != node:
-            job.restarts -= (
-                1  # a node that leaves counts for no limit, and neither do workers that lost their connections to it
-            )
-            job.idle_rounds = max(0, job.idle_rounds - 1)
-            job.cause, job.reason = None, f"{node} {why}"
+            failures.forgive_round(job)  # workers that lost their connections to a node that leaves count for no limit
+            job.reason = f"{node} {why}"
         else:
             return
         if job.phase == GATHERING:
@@ -121,7 +135,7 @@ class JobStateMachine:
 
     def blame(self, job: Job, reason: str, cause: Cause) -> None:
         """A failure in the last world becomes known after its end. Of all failures in a world one counts, and the likeliest cause is named."""
-        if job.cause is None and (stopped := self._count_failure(job)):
+        if job.cause is None and (stopped := failures.count_round(job, cause)):
             self.close(job, Outcome.FAILED, f"{stopped}: {reason}")
         elif job.cause is None or cause < job.cause:
             job.cause, job.reason, job.deaths = cause, reason, int(cause.kind == DIED)
@@ -147,6 +161,8 @@ class JobStateMachine:
             self._detach(job, member)
         self._disarm_last_call(job)
         self._disarm_gather(job)
+        self.stops.disarm(job)
+        self.stops.allow_growth(job)
         self.barriers.clear(job)
         for node in job.excluded:
             self._timers.disarm(cool_down(job, node))
@@ -173,8 +189,17 @@ class JobStateMachine:
         self._arm_gather(job)
         self.write(job)
 
+    def reopen(self, job: Job) -> None:
+        """Starts the open round anew: the job was paused, or has new settings."""
+        job.paused = False
+        self._disarm_last_call(job)
+        self._disarm_gather(job)
+        self.begin(job)
+
     def consider(self, job: Job) -> None:
         """Forms the open round if it is complete; otherwise starts or stops its last call."""
+        if job.paused:
+            return
         count, settings = len(job.ready), job.settings
         if count < settings.min_nodes:
             if job.last_call:
@@ -201,6 +226,10 @@ class JobStateMachine:
             job.reason += f"; {', '.join(missing[:MAX_NAMED])}{others} did not join again"
         for node in missing:  # if it joins later, it is a newcomer
             self._forget(job, node)
+        history.record(self._writer, job, job.reason)
+        proven = max(job.proven_token, job.goodput.started_token)
+        if all(job.members[node].since > proven for node in world.nodes):
+            job.proven_token = world.token
         job.phase, job.world = FORMED, world
         job.master_data = job.members[world.nodes[0]].data
         job.step_at_forming = job.step
@@ -217,66 +246,76 @@ class JobStateMachine:
         self.write(job)
 
     def _still_enough(self, job: Job) -> bool:
-        """Excludes the node whose worker ended the last world if its workers fail too often. False: the round cannot form without it, or
-        has formed already.
+        """Excludes the node whose worker ended the last world if its workers fail too often, or have never started. False: the
+        round cannot form without it, or has formed already.
         """
         cause = job.cause
-        if cause is None or cause.kind != WORKER_FAILED or not self.fails_too_often(job, cause.node):
+        if cause is None or cause.kind != WORKER_FAILED:
             return True
-        self.exclude(job, cause.node, f"failed {job.settings.max_node_failures} times", job.settings.cool_down_ms)
+        if failures.failed_at_start(job, cause):
+            self._dismiss(job, cause.node, "failed before its first step")
+        elif name := failures.count_node(job, cause.node):
+            if not job.legacy:
+                job.cause = cause._replace(kind=REPORTED)  # it is counted
+                self._save(job)
+            self.exclude_failing(job, name, cause.node)
+        else:
+            return True
         return job.phase == GATHERING and len(job.ready) >= job.settings.min_nodes
 
-    def fails_too_often(self, job: Job, node: str) -> bool:
-        """Counts a failure of a node: whether that makes max_node_failures. The next one is the first again then."""
-        limit = job.settings.max_node_failures
-        if not limit:
-            return False
-        failures = job.failures.pop(node, 0) + 1
-        if failures >= limit:
-            return True
-        job.failures[node] = failures  # at the end: the first ones are the oldest
-        if len(job.failures) > MAX_FAILURES:
-            del job.failures[next(iter(job.failures))]
-        return False
+    def _dismiss(self, job: Job, node: str, why: str) -> None:
+        """Excludes a newcomer that has failed. That counts for its machine, and for no limit of the job."""
+        if job.cause is not None and job.cause.kind == WORKER_FAILED:
+            failures.forgive_round(job)
+        self._count_node(job, node)
+        if node not in job.excluded:
+            self._bar(job, node, why, job.settings.cool_down_ms or failures.NEWCOMER_COOL_DOWN_MS)
+        self._save(job)
+        self.drop(job, node, f"is excluded: {why}", failed=False)
+
+    def _count_node(self, job: Job, node: str) -> None:
+        if name := failures.count_node(job, node):
+            self._bar(job, name, f"failed {job.settings.max_node_failures} times", job.settings.cool_down_ms)
+
+    def restart(self, job: Job, reason: str, failure: Cause | None) -> None:
+        """A member ends its world. Its failed worker does not count if other nodes are stopping theirs to let waiting nodes in."""
+        growing = job.ready and job.world_size < job.settings.max_nodes and not job.stoppable and not job.grow_timer
+        self.open_round(job, reason, None if growing else failure)
 
     def open_round(self, job: Job, reason: str, cause: Cause | None) -> None:
         """Ends the world. `cause`: the failure that ended it, which counts for the limits; None: there was none."""
         assert job.phase == FORMED, "a round ended that was not formed"
         assert job.world is not None, "a formed round has a world"
-        if cause is not None and (stopped := self._count_failure(job)):
+        paused = stops.pauses(job)
+        if paused:
+            cause = None
+        if cause is not None and (stopped := failures.count_round(job, cause)):
             self.close(job, Outcome.FAILED, f"{stopped}: {reason}")
             return
         job.cause, job.deaths = cause, int(cause is not None and cause.kind == DIED)
         for node in sorted(job.succeeded):  # nodes that have finished do not take part
-            if node in job.members and node not in job.ready:
+            if node in job.members and node not in job.ready and not job.stopping:
                 self._forget(job, node)
         there = [node for node in job.world.nodes if node in job.members and node not in job.ready]
         job.awaited = {node: job.members[node] for node in there}
-        job.phase = GATHERING
+        self._end_world(job)
+        job.phase, job.paused = GATHERING, paused
         job.round += 1
         job.reason = reason
-        self._end_world(job)
-        self._arm_gather(job)
+        history.record(self._writer, job, reason)
+        if not paused:
+            self._arm_gather(job)
         self.write(job)
         self.consider(job)
 
-    def _count_failure(self, job: Job) -> str:
-        """Counts a failed round; returns the limit that this exceeds, or an empty string."""
-        settings = job.settings
-        job.restarts += 1
-        job.idle_rounds = 0 if job.step > job.step_at_forming else job.idle_rounds + 1
-        if settings.max_restarts and job.restarts > settings.max_restarts:
-            return f"more than {settings.max_restarts} restarts"
-        if settings.max_rounds_without_progress and job.idle_rounds >= settings.max_rounds_without_progress:
-            return f"no progress in {job.idle_rounds} rounds"
-        return ""
-
     def close(self, job: Job, outcome: Outcome, reason: str, cause: Cause | None = None) -> None:
         """Ends a job for good. `cause`: the failure that `reason` describes; an earlier one replaces it."""
+        history.record(self._writer, job, reason if job.phase == FORMED else job.reason)
+        self._end_world(job)
+        job.paused = False
         job.phase, job.outcome, job.reason, job.cause = CLOSED, outcome, reason, cause
         job.ready, job.awaited, job.returned = {}, {}, 0
         job.closed_at = self._writer.revision
-        self._end_world(job)
         self._disarm_last_call(job)
         self._disarm_gather(job)
         for node in sorted(job.excluded):
@@ -284,8 +323,15 @@ class JobStateMachine:
         self.write(job)
 
     def fail(self, job: Job, reason: str, cause: Cause) -> None:
-        """A node of the last world has no restarts left, which ends the job. If several report that, the earliest failure is the reason."""
-        if job.phase != CLOSED:
+        """A node of the last world has no restarts left, which ends the job. If several report that, the earliest failure is the reason.
+
+        A node that was about to leave anyway, and a newcomer that the job does not need, leave alone.
+        """
+        if job.paused or (job.phase != CLOSED and cause.node in job.preempted and (job.stopping or not job.token)):
+            self.drop(job, cause.node, "failed after its notice", failed=True)
+        elif job.phase != CLOSED and failures.is_dispensable(job, cause.node):
+            self._dismiss(job, cause.node, reason)
+        elif job.phase != CLOSED:
             died = job.phase == GATHERING and job.cause is not None and job.cause.kind == DIED
             reason = f"{job.reason}; {reason}" if died else reason
             self.close(job, Outcome.FAILED, reason, Cause(DIED) if died else cause)
@@ -297,25 +343,41 @@ class JobStateMachine:
 
     def succeed(self, job: Job, node: str) -> None:
         """A node reports success. If all nodes have answered a notice of preemption, its answer stays: the stop step has been announced."""
+        if job.stopping:
+            self.stop(job, node, gone=False)
+            return
         agreed = job.agreed
         job.succeeded[node] = None
         self._writer.put(succeeded_key(job.name, node), encode({"round": job.round, "token": job.token}))
         self.affected[job.name, node] = None
-        if not agreed and (job.acknowledged.pop(node, None) is not None or job.answering.pop(node, None) is not None):
-            self._writer.delete(acknowledged_key(job.name, node))
+        if not agreed:
+            self.stops.withdraw(job, node)
         if len(job.succeeded) == job.world_size:
             self.close(job, Outcome.SUCCEEDED, "all nodes succeeded")
         elif job.agreed:
+            self.stops.disarm(job)
             self.write(job)
 
     def progress(self, job: Job, step: int) -> None:
         """Records a reported step."""
         if step > job.step:
-            job.step = step
+            job.step, job.hangs = step, 0
+            if not job.legacy:
+                job.proven_token = job.token
             self._save(job)
 
-    def exclude(self, job: Job, node: str, reason: str, cool_down_ms: int) -> None:
-        """Excludes a node, and removes it from the world if it is in it."""
+    def exclude(self, job: Job, name: str, nodes: Sequence[str], reason: str, cool_down_ms: int) -> None:
+        """Excludes a node or a machine, and removes these nodes."""
+        self._bar(job, name, reason, cool_down_ms)
+        for node in sorted(nodes, key=lambda node: node not in job.ready):  # or a round could form with the ready ones
+            if node in job.members:
+                self.drop(job, node, f"is excluded: {reason}", failed=False)
+
+    def exclude_failing(self, job: Job, name: str, node: str) -> None:
+        """Excludes a node that has reached max_node_failures under this name."""
+        self.exclude(job, name, [node, name], f"failed {job.settings.max_node_failures} times", job.settings.cool_down_ms)
+
+    def _bar(self, job: Job, node: str, reason: str, cool_down_ms: int) -> None:
         if node in job.excluded:
             self.readmit(job, node)
         number = self._writer.revision
@@ -325,8 +387,6 @@ class JobStateMachine:
         if cool_down_ms:
             self._timers.arm(cool_down(job, node), cool_down_ms)
         self.affected[job.name, node] = None
-        if node in job.members:
-            self.drop(job, node, f"is excluded: {reason}", failed=False)
 
     def readmit(self, job: Job, node: str) -> None:
         """Ends the exclusion of a node."""
@@ -335,34 +395,46 @@ class JobStateMachine:
         self._writer.delete(excluded_key(job.name, node))
         self.affected[job.name, node] = None
 
-    def preempt(self, job: Job, node: str, reason: str) -> None:
-        """Records a notice of preemption; the first one in a world counts."""
-        if job.preemption is None:
-            job.preemption = (node, reason)
+    def preempt(self, job: Job, request: PreemptRequest, nodes: Sequence[str]) -> None:
+        """Records a notice of preemption for these nodes. The first one in a world starts the stop, and gives its reason."""
+        pausing = not (job.legacy or job.pausing or request.node or request.grow)
+        job.pausing |= pausing
+        for node in nodes:
+            self.stops.notify(job, node)
+            self.affected[job.name, node] = None
+        if job.preemption is None or pausing:
+            job.preemption = (request.node, request.reason)
+            if request.grow and not job.agreed:
+                self.stops.arm(job)  # the waiting nodes get in even if a worker never answers
             self.write(job)
 
-    def acknowledge(self, job: Job, node: str, step: int, *, worker: int, workers: int) -> None:
+    def acknowledge(self, job: Job, request: AcknowledgePreemptionRequest) -> None:
         """Records a worker's answer to the notice. A node has answered when all of its workers have."""
-        if node in job.acknowledged:
+        if not self.stops.answer(job, request):
             return
-        answers = job.answering.setdefault(node, {})
-        answers.setdefault(worker, step)
-        key = acknowledged_key(job.name, node)
-        if len(answers) < workers:
-            by_worker = {str(one): answers[one] for one in sorted(answers)}
-            self._writer.put(key, encode({"step": None, "answers": by_worker}))
-            return
-        del job.answering[node]
-        step = job.acknowledged[node] = max(answers.values())
-        self._writer.put(key, encode({"step": step}))
         self.affected[job.name, ""] = None
         if job.agreed:
+            self.stops.disarm(job)
             self.write(job)
 
-    def hang(self, job: Job, hang: Hang) -> None:
+    def stop(self, job: Job, node: str, *, gone: bool) -> None:
+        """A node has stopped at the agreed step. `gone`: it has left or joined again."""
+        self.stops.stop(job, node, gone=gone)
+        self._save(job)
+        self.consider_stop(job)
+
+    def consider_stop(self, job: Job) -> None:
+        """Ends the world if its planned stop is complete."""
+        if job.stopped and stops.is_complete(job):
+            self.open_round(job, stops.reason(job), None)
+
+    def hang(self, job: Job, hang: Hang, stacks: Sequence[Stack]) -> None:
         """Records hung workers, or the end of a hang if `hang` has no workers."""
+        if hang.workers and not job.legacy:
+            history.record(self._writer, job, failures.reason_of(job, hang), stacks)
         if hang.workers and job.settings.restart_hung:
-            self.open_round(job, reason_of(hang), Cause(REPORTED))
+            job.hangs += not job.legacy
+            self.open_round(job, failures.reason_of(job, hang), Cause(REPORTED))
         elif hang.workers:
             job.hang = hang
             self.write(job)
@@ -387,19 +459,14 @@ class JobStateMachine:
         for node in sorted(job.succeeded):
             self._writer.delete(succeeded_key(job.name, node))
         job.succeeded = {}
-        self._drop_preemption(job)
+        self.stops.begin_world(job)
 
     def _end_world(self, job: Job) -> None:
         """Drops what ends with a world."""
         job.hang = None
-        self._drop_preemption(job)
+        self.stops.end_world(job)
         self.barriers.clear(job)
         self.checkpoints.clear(job)
-
-    def _drop_preemption(self, job: Job) -> None:
-        for node in sorted([*job.acknowledged, *job.answering]):
-            self._writer.delete(acknowledged_key(job.name, node))
-        job.preemption, job.acknowledged, job.answering = None, {}, {}
 
     def _arm_gather(self, job: Job) -> None:
         if job.settings.gather_timeout_ms:
@@ -418,6 +485,7 @@ class JobStateMachine:
 
     def resume(self, job: Job) -> None:
         """Starts the timers of a job that was read from the storage."""
+        self.stops.resume(job)
         if job.last_call:
             self._timers.arm(self._last_call(job), job.settings.last_call_ms)
         if job.gather:
@@ -440,9 +508,3 @@ class JobStateMachine:
 def cool_down(job: Job, node: str) -> Timer:
     """The timer that ends a node's exclusion."""
     return Timer(job.name, JobTimer.COOL_DOWN, node, job.excluded[node].number)
-
-
-def reason_of(hang: Hang) -> str:
-    """The reason of a round that a hang ended."""
-    workers = ", ".join(hang.nodes) if not hang.whole_job else f"all workers, {hang.nodes[0]} behind,"
-    return f"{workers} did not move on from step {hang.step} for {hang.still_ms / 1000:g} s"

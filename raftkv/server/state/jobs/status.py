@@ -1,6 +1,10 @@
 """Status messages of jobs, as clients receive them."""
 
+from collections.abc import Iterable
+from heapq import nsmallest
+
 from raftkv.pb.rendezvous import (
+    CLOSED,
     DONE,
     EXCLUDED,
     GATHERING,
@@ -15,6 +19,16 @@ from raftkv.pb.rendezvous import (
     Standing,
 )
 from raftkv.server.state.jobs.job import Job
+from raftkv.server.state.jobs.rules import VERSION
+
+MAX_JOBS_SHOWN = 100
+
+
+def most_active(jobs: Iterable[Job]) -> list[Job]:
+    """The jobs that have metrics of their own: running ones first, then those with nodes, then those that ran last."""
+    return nsmallest(
+        MAX_JOBS_SHOWN, jobs, key=lambda job: (job.phase == CLOSED, not job.token, not job.members, -job.last_token, job.name)
+    )
 
 
 def job_status(job: Job) -> Standing:
@@ -52,10 +66,16 @@ def fill_job_status(status: Standing, job: Job) -> None:
         node, reason = job.preemption
         answers = len(job.acknowledged)
         status.preemption.CopyFrom(
-            Preemption(node=node, reason=reason, agreed=job.agreed, stop_step=job.stop_step, answers=answers)
+            Preemption(
+                node=node, reason=reason, agreed=job.agreed, stop_step=job.stop_step, answers=answers, stopped=len(job.stopped)
+            )
         )
     if job.hang is not None:
         status.hang.CopyFrom(job.hang)
+    if not job.legacy:
+        status.rules, status.warning, status.hangs = VERSION, job.warning, job.hangs
+        status.paused, status.planned_stop = job.paused, job.planned_stop
+        status.stoppable, status.growth_delayed = job.stoppable, bool(job.grow_timer)
 
 
 def node_status(job: Job, node: str) -> Standing:
@@ -75,6 +95,8 @@ def fill_node_status(status: Standing, job: Job, node: str) -> None:
         status.rank = job.world.ranks[node]
     if (member := job.members.get(node)) is not None:
         status.incarnation = member.incarnation
+    if node in job.preempted and node not in job.ready:
+        status.preempted = True
 
 
 def role_of(job: Job, node: str) -> Role:

@@ -23,6 +23,7 @@ from raftkv.errors import (
 )
 from raftkv.pb.rendezvous import (
     CLOSED,
+    EXCLUDED,
     GATHERING,
     AcknowledgePreemptionRequest,
     AnnounceRequest,
@@ -31,8 +32,11 @@ from raftkv.pb.rendezvous import (
     CancelBarrierRequest,
     CheckpointShard,
     CloseRequest,
+    DiscardRequest,
     ExcludeRequest,
+    Goodput,
     JobChange,
+    JobRules,
     JobTimeouts,
     JobTimer,
     JoinRequest,
@@ -44,24 +48,22 @@ from raftkv.pb.rendezvous import (
     RemoveRequest,
     RendezvousResponse,
     ReportRequest,
+    RoundEnd,
     Standing,
 )
-from raftkv.server.state.jobs.job import REPORTED, WORKER_FAILED, Cause, Job, JobNode, World
-from raftkv.server.state.jobs.keys import shards_prefix, world_key
+from raftkv.server.state.jobs import admission, failures, history, retention, rules, stops
+from raftkv.server.state.jobs.job import REPORTED, WORKER_FAILED, Cause, Job, World, encode, read_settings
+from raftkv.server.state.jobs.joins import Joins
+from raftkv.server.state.jobs.keys import goodput_key, world_key
 from raftkv.server.state.jobs.reader import read_jobs
 from raftkv.server.state.jobs.state_machine import JobStateMachine
 from raftkv.server.state.jobs.status import fill_job_status, fill_node_status
 from raftkv.server.state.jobs.timers import Timer, Timers
 from raftkv.server.state.jobs.validation import check_change
-from raftkv.server.state.jobs.writer import JobWriter, in_slices
+from raftkv.server.state.jobs.writer import RULES, JobWriter, in_slices
 from raftkv.server.state.lease import Lessor
 from raftkv.server.state.mvcc import Event, MvccStore, SlicedWork
 from raftkv.server.storage.overlay import Overlay
-
-MAX_JOBS = 10_000
-"""Including closed ones."""
-MAX_CLOSED_JOBS = 256
-"""Closed jobs that are kept. Above it, the one that closed first is removed."""
 
 
 class JobObserver(Protocol):
@@ -97,6 +99,12 @@ class JobStore:
         self.timers = Timers()
         self._machine = JobStateMachine(self._writer, self.timers, self._by_lease)
         self.observer: JobObserver = _NoObserver()
+        self.on_moved: Callable[[Job], None] = lambda _: None
+        """Called when the status of a job has changed for all of its nodes. It must not change replicated state."""
+        self.rules = JobRules(max_jobs=rules.MAX_JOBS)
+        self._joins = Joins(self._machine, self._writer)
+        self._remark = Standing()
+        """What the response to the current request has beyond the job's status."""
         self._handlers: dict[str, Callable[[Any], Job | None]] = {
             "join": self._join,
             "leave": self._leave,
@@ -110,6 +118,7 @@ class JobStore:
             "barrier": self._barrier,
             "cancel_barrier": self._cancel_barrier,
             "announce": self._announce,
+            "discard": self._discard,
         }
 
     # --- queries ---------------------------------------------------------------------------------------------------
@@ -142,7 +151,9 @@ class JobStore:
         if job is None or job.phase != GATHERING or job.world is None or job.last_token != request.after_token:
             return None
         member = job.awaited.get(node)
-        if member is None or not member.repeats(request) or job.settings != request.settings:
+        if member is None or not member.repeats(request) or job.paused:
+            return None
+        if job.settings != (request.settings if job.legacy else admission.settings_of(request)):
             return None
         # Only a likelier cause than the known one has an effect, and the known one only gives way to likelier ones.
         if request.failure and job.cause is not None and Cause(WORKER_FAILED, request.failed_at_ms, node) < job.cause:
@@ -158,11 +169,26 @@ class JobStore:
 
     def shards(self, job: Job, step: int) -> Iterator[CheckpointShard]:
         """Yields the shards of a checkpoint by rank."""
-        for rank, (_, value) in enumerate(self._writer.rows(shards_prefix(job.name, step))):
-            row = json.loads(value)
-            yield CheckpointShard(rank=rank, node=row["node"], location=row["location"], data=row["data"])
+        return self._machine.checkpoints.shards(job, step)
+
+    def history(self, job: Job) -> list[RoundEnd]:
+        """Returns why the last rounds ended, the oldest first."""
+        rounds = list(history.read(self._writer, job))
+        if rounds and job.phase == GATHERING:
+            rounds[-1].reason = job.reason  # it may change until the next world forms
+        return rounds
 
     # --- changes, in the log's order -------------------------------------------------------------------------------
+
+    def set_rules(self, request: JobRules) -> tuple[None, Sequence[Event]]:
+        """Ends the legacy rules, or changes the limit of jobs."""
+        self.rules = JobRules(version=request.version, max_jobs=request.max_jobs)
+        self._writer.put_row(RULES, encode({"version": request.version, "max_jobs": request.max_jobs}))
+        for job in self._jobs.values():
+            job.legacy = not request.version
+            job.settings = read_settings(job.row()["settings"])  # as a restarted replica has them
+        self.observer.changed(list(self._jobs), ())
+        return None, ()
 
     def apply(self, change: JobChange) -> tuple[RendezvousResponse, Sequence[Event]]:
         """Applies a client's request.
@@ -173,13 +199,17 @@ class JobStore:
             JobNotFoundError, JobInUseError, TooManyJobsError, RoundOverError: see each of them.
         """
         kind = change.WhichOneof("change")
-        if kind is None:
+        if kind is None or (kind == "discard" and not self.rules.version):
             raise InvalidArgumentError("raftkv: a change of a kind that this version does not know")
         request = getattr(change, kind)
+        if not self.rules.version:
+            rules.clear_newer_fields(request)
         check_change(request)
+        self._remark.Clear()
         job = self._handlers[kind](request)
         response = RendezvousResponse()
         self._fill(response.standing, job, request.job, getattr(request, "node", ""))
+        response.standing.MergeFrom(self._remark)
         events = self._flush()
         response.header.revision = self._writer.settled
         return response, events
@@ -205,7 +235,8 @@ class JobStore:
         """Removes the nodes whose leases have ended. The same entry has already deleted the leases and their keys."""
         for lease_id in lease_ids:
             for name, node in sorted(self._by_lease.get(lease_id, ())):
-                self._machine.drop(self._jobs[name], node, "died", failed=True)
+                if node in self._jobs[name].members:  # the death of another node of this lease may have removed it
+                    self._machine.drop(self._jobs[name], node, "died", failed=True)
         return self._flush()
 
     def time_out(self, request: JobTimeouts, term: int) -> tuple[None, Sequence[Event]]:
@@ -216,6 +247,10 @@ class JobStore:
         """
         if request.term != term:
             raise NotLeaderError
+        for measured in request.goodputs:
+            if measured.job in self._jobs:
+                self._jobs[measured.job].goodput = Goodput.FromString(encoded := measured.goodput.SerializeToString())
+                self._writer.put_row(goodput_key(measured.job), encode(encoded.hex()))
         for message in request.timers:
             timer = Timer(message.job, message.kind, message.subject, message.number)
             if timer in self.timers.running:
@@ -223,7 +258,7 @@ class JobStore:
         for found in request.hangs:
             job = self._jobs.get(found.job)
             if job is not None and job.token and job.token == found.token:
-                self._machine.hang(job, found.hang)
+                self._machine.hang(job, found.hang, found.stacks)
         return None, self._flush()
 
     def _expire(self, timer: Timer) -> None:
@@ -232,6 +267,12 @@ class JobStore:
             self._machine.form(job)
         elif timer.kind == JobTimer.COOL_DOWN:
             self._machine.readmit(job, timer.subject)
+        elif timer.kind == JobTimer.GROW:
+            self._machine.stops.allow_growth(job)
+            self._machine.write(job)
+        elif timer.kind == JobTimer.STOP:
+            late = f"not all nodes had stopped within {stops.timeout_ms(job) / 1000:g} s"
+            self._machine.open_round(job, f"{stops.reason(job)}; {late}", None)
         elif timer.kind == JobTimer.BARRIER:
             seconds = job.barriers[timer.subject].timeout_ms / 1000
             self._machine.barriers.fail(
@@ -250,16 +291,18 @@ class JobStore:
         events = self._writer.flush()
         if moved or affected:
             self.observer.changed(list(moved), list(affected))
+            for job in moved.values():
+                self.on_moved(job)
             moved.clear()
             affected.clear()
         return events
 
     def _drop_closed(self, moved: Iterable[Job]) -> None:
-        for job in list(moved):
-            if job.phase == CLOSED and job.name in self._jobs:
-                self._closed[job.name] = None
-        while len(self._closed) > MAX_CLOSED_JOBS:
-            self._delete(next(iter(self._closed)))
+        closed = [job.name for job in moved if job.phase == CLOSED and job.name in self._jobs]
+        self._closed.update(dict.fromkeys(closed))
+        if closed:
+            for job in retention.surplus(self._jobs[name] for name in self._closed):
+                self._delete(job.name)
 
     def _delete(self, name: str) -> None:
         job = self._jobs.pop(name)
@@ -273,61 +316,24 @@ class JobStore:
         if not self._lessor.exists(request.lease):
             raise LeaseNotFoundError
         job = self._jobs.get(request.job) or self._begin(request)
-        if job.settings != request.settings:
-            raise InvalidArgumentError(f"raftkv: job {request.job} was begun with other settings than {request.node} has")
-        if job.phase == CLOSED or request.node in job.excluded:
-            return job
-        known = job.members.get(request.node)
-        if known is not None and known.incarnation != request.incarnation:
-            self._machine.drop(job, request.node, "was started anew", failed=True)
-            known = None
-        if known is not None and not self._joins_next_round(job, request):
-            if known.lease != request.lease:
-                self._machine.move(job, known, request.lease)
-            return job
-        if job.phase != CLOSED:
-            self._machine.enter(job, self._member(job, request, survivor=known is not None))
+        if not self._joins.join(job, request):
+            self._remark.role = EXCLUDED
         return job
 
     def _begin(self, request: JoinRequest) -> Job:
-        if len(self._jobs) >= MAX_JOBS:
-            raise TooManyJobsError
+        if len(self._jobs) >= self.rules.max_jobs:
+            unneeded = retention.least_needed(self._jobs.values()) if self.rules.version else None
+            if unneeded is None:
+                raise TooManyJobsError
+            self._remove(RemoveRequest(job=unneeded.name))
         job = self._jobs[request.job] = Job(request.job, request.settings)
+        job.legacy = not self.rules.version
         self._machine.begin(job)
         return job
 
-    def _joins_next_round(self, job: Job, request: JoinRequest) -> bool:
-        """Whether a member joins the next round, rather than repeats its request. The first one to do so ends the world."""
-        node, failure = request.node, None
-        reason = f"{node} joined again"
-        if request.failure:
-            failure = Cause(WORKER_FAILED, request.failed_at_ms, node)
-            reason = f"worker failed on {node}: {request.failure}"
-        if job.works(node) and node not in job.ready and job.token == request.after_token:
-            if job.ready and job.world_size < job.settings.max_nodes:
-                failure = (
-                    None  # other nodes stop their workers to let newcomers in, and that is what this one's workers noticed
-                )
-            self._machine.open_round(job, reason, failure)
-        elif failure is not None and job.cause is not None and node in job.awaited and job.last_token == request.after_token:
-            self._machine.blame(job, reason, failure)
-        return node in job.awaited
-
-    def _member(self, job: Job, request: JoinRequest, *, survivor: bool) -> JobNode:
-        return JobNode(
-            {
-                "node": request.node,
-                "incarnation": request.incarnation,
-                "lease": request.lease,
-                "address": request.address,
-                "data": request.data,
-                "segments": request.segments,
-                "slot": request.slot,
-                "sequence": self._writer.revision,
-                "round": job.round,
-                "survivor": survivor,
-            }
-        )
+    def _warn(self, job: Job, text: str) -> None:
+        if not job.legacy:
+            self._remark.warning = text
 
     def _leave(self, request: LeaveRequest) -> Job | None:
         job = self._jobs.get(request.job)
@@ -352,15 +358,21 @@ class JobStore:
         self._machine.progress(job, request.step)
         if request.kind == ReportRequest.SUCCESS:
             self._machine.succeed(job, node)
+        elif request.kind == ReportRequest.FAILURE and request.failed_at_ms and not job.legacy:
+            cause = Cause(WORKER_FAILED, request.failed_at_ms, node)
+            self._machine.restart(job, f"worker failed on {node}: {request.reason}", cause)
         elif request.kind == ReportRequest.FAILURE:
             self._fail(job, node, why)
+        elif request.kind == ReportRequest.STOPPABLE and not job.legacy and not job.stoppable:
+            job.stoppable = True
+            self._machine.write(job)
         return job
 
     def _fail(self, job: Job, node: str, why: str) -> None:
-        too_often = self._machine.fails_too_often(job, node)
+        failing = failures.count_node(job, node)
         self._machine.open_round(job, why, Cause(REPORTED, node=node))
-        if too_often and job.phase != CLOSED:
-            self._machine.exclude(job, node, f"failed {job.settings.max_node_failures} times", job.settings.cool_down_ms)
+        if failing and job.phase != CLOSED:
+            self._machine.exclude_failing(job, failing, node)
             self._machine.write(job)
 
     def _close(self, request: CloseRequest) -> Job:
@@ -380,20 +392,31 @@ class JobStore:
     def _exclude(self, request: ExcludeRequest) -> Job:
         job = self._job(request.job)
         if job.phase != CLOSED:
-            self._machine.exclude(job, request.node, request.reason, request.cool_down_ms)
+            nodes = admission.nodes_named(job, request.node)
+            if not nodes:
+                self._warn(job, f"job {job.name} has no node or machine named {request.node}: it is excluded if it joins later")
+            self._machine.exclude(job, request.node, nodes, request.reason, request.cool_down_ms)
         return job
 
     def _readmit(self, request: ReadmitRequest) -> Job:
         job = self._job(request.job)
         if request.node in job.excluded:
             self._machine.readmit(job, request.node)
+        else:
+            self._warn(job, f"{request.node} is not excluded from job {job.name}")
         return job
 
     def _preempt(self, request: PreemptRequest) -> Job:
         job = self._job(request.job)
-        if not job.token:
+        if not job.token or request.token not in {0, job.token}:
             raise RoundOverError
-        self._machine.preempt(job, request.node, request.reason)
+        named = admission.nodes_named(job, request.node) if request.node and not job.legacy else []
+        nodes = [node for node in named if node not in job.ready]
+        if request.node and not nodes:
+            self._warn(
+                job, f"the world of job {job.name} has no node or machine named {request.node}: all nodes save and go on"
+            )
+        self._machine.preempt(job, request, nodes)
         return job
 
     def _acknowledge(self, request: AcknowledgePreemptionRequest) -> Job:
@@ -401,7 +424,7 @@ class JobStore:
         noticed = job.preemption is not None or request.leaving
         if not job.token or job.token != request.token or not job.works(request.node) or not noticed:
             raise RoundOverError
-        self._machine.acknowledge(job, request.node, request.step, worker=request.worker, workers=request.workers or 1)
+        self._machine.acknowledge(job, request)
         return job
 
     def _barrier(self, request: BarrierRequest) -> Job:
@@ -420,6 +443,13 @@ class JobStore:
         job = self._in_world(request.job, request.node, request.token)
         if self._machine.checkpoints.announce(job, request):
             self._machine.progress(job, request.step)
+            self._machine.consider_stop(job)
+        return job
+
+    def _discard(self, request: DiscardRequest) -> Job:
+        job = self._job(request.job)
+        if not self._machine.checkpoints.discard(job, request.step):
+            self._warn(job, f"job {job.name} has no checkpoint of step {request.step}")
         return job
 
     def _in_world(self, name: str, node: str, token: int) -> Job:
@@ -446,7 +476,10 @@ class JobStore:
         for timer in list(self.timers.running):
             self.timers.disarm(timer)
         self._jobs.update(read_jobs(rows))
+        stored = self._writer.read(RULES)
+        self.rules = JobRules(max_jobs=rules.MAX_JOBS) if stored is None else JobRules(**json.loads(stored))
         for job in self._jobs.values():
+            job.legacy = not self.rules.version
             for member in job.members.values():
                 self._by_lease.setdefault(member.lease, {})[job.name, member.node] = None
             self._machine.resume(job)

@@ -7,6 +7,7 @@ from typing import Any
 from raftkv.errors import InvalidArgumentError
 from raftkv.pb.rendezvous import JobSettings, JoinRequest
 from raftkv.server.state.jobs.keys import check_name
+from raftkv.server.state.jobs.rules import LAST_LEGACY_SETTING
 
 MAX_NODES = 100_000
 MAX_TEXT_BYTES = 4096
@@ -15,7 +16,7 @@ MAX_CHECKPOINTS = 1000
 MAX_WORKERS_OF_NODE = 64
 MAX_STEP = 1 << 62
 """Upper limit of steps and of times in milliseconds."""
-_TEXTS = ("reason", "address", "data", "incarnation", "location", "failure")
+_TEXTS = ("reason", "address", "data", "incarnation", "location", "failure", "program", "stack")
 _NUMBERS = ("step", "cool_down_ms", "timeout_ms", "failed_at_ms")
 _NODE_IS_OPTIONAL = {"PreemptRequest", "LookRequest"}
 
@@ -38,13 +39,22 @@ def check_change(request: Any) -> None:
         if getattr(request, name) > MAX_STEP:
             raise InvalidArgumentError(f"raftkv: {name} is too large")
     if type(request) is JoinRequest:
-        if not request.lease:
-            raise InvalidArgumentError("raftkv: a node needs a lease to join")
-        if len(request.segments) > MAX_SEGMENTS:
-            raise InvalidArgumentError(f"raftkv: more than {MAX_SEGMENTS} segments")
-        _check_settings(request.settings.SerializeToString())
+        _check_join(request)
     if "workers" in fields and (request.worker >= max(1, request.workers) or request.workers > MAX_WORKERS_OF_NODE):
         raise InvalidArgumentError(f"raftkv: a node has at most {MAX_WORKERS_OF_NODE} workers, numbered from 0 on")
+
+
+def _check_join(request: JoinRequest) -> None:
+    if not request.lease:
+        raise InvalidArgumentError("raftkv: a node needs a lease to join")
+    if len(request.segments) > MAX_SEGMENTS:
+        raise InvalidArgumentError(f"raftkv: more than {MAX_SEGMENTS} segments")
+    _check_settings(request.settings.SerializeToString())
+    if request.machine:
+        check_name(request.machine, "a machine")
+    for field, value in request.more_settings.ListFields():
+        if field.number <= LAST_LEGACY_SETTING or value > MAX_STEP:
+            raise InvalidArgumentError(f"raftkv: more_settings cannot have {field.name}={value}")
 
 
 @cache

@@ -14,6 +14,8 @@ from raftkv.server.storage.engine import Table
 from raftkv.server.storage.overlay import Overlay
 
 _ROW = b"rendezvous:"
+RULES = "rules"
+"""The row of the cluster's JobRules, outside the prefix of any job."""
 
 
 class JobWriter:
@@ -91,9 +93,20 @@ class JobWriter:
                 del kept[key]
 
     def read(self, key: str) -> str | None:
-        """Returns the row of a key, or None."""
+        """Returns the row of a key, or None. Sees the puts of this entry."""
+        if key in self._puts:
+            return self._puts[key][0]
         row = self._state.get(Table.STATE, _ROW + key.encode())
         return None if row is None else row.decode()
+
+    def take(self, prefix: str) -> list[tuple[str, str]]:
+        """Deletes the keys under a prefix, including those of this entry. Returns the rest of their names and their rows, in order."""
+        found = {key: value for key, value in self.rows(prefix) if key not in self._deletes}
+        found.update({key: value for key, (value, _) in self._puts.items() if key.startswith(prefix)})
+        keys = sorted(found)
+        for key in keys:
+            self.delete(key)
+        return [(key[len(prefix) :], found[key]) for key in keys]
 
     def rows(self, prefix: str = PREFIX) -> Iterator[tuple[str, str]]:
         """Yields keys and rows under a prefix that ends in a slash, in key order."""

@@ -8,6 +8,7 @@ from raftkv.pb import rpc
 from raftkv.pb.command import ExpireLeases
 from raftkv.server.raft.messages import Entry
 from raftkv.server.state import ApplyResult
+from raftkv.server.state.jobs import rules
 from raftkv.server.state.mvcc import finish
 from raftkv.server.storage.memory import MemoryEngine
 from tests.server.state.commands import Machine
@@ -34,10 +35,15 @@ class Recorder(Machine):
 class Jobs:
     """Applies one entry for each thing that happens to the job JOB."""
 
-    def __init__(self, chosen: pb.JobSettings | None = None, engine: MemoryEngine | None = None) -> None:
+    def __init__(self, chosen: pb.JobSettings | None = None, engine: MemoryEngine | None = None, *, legacy=False) -> None:
         self.settings = settings() if chosen is None else chosen
         self.log = Recorder(engine)
         self.leases: dict[str, int] = {}
+        if engine is None and not legacy:
+            self.set_rules()
+
+    def set_rules(self, max_jobs=rules.MAX_JOBS):
+        self.log.apply(set_job_rules=pb.JobRules(version=rules.VERSION, max_jobs=max_jobs))
 
     @property
     def rendezvous(self) -> Any:

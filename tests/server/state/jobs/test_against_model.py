@@ -85,6 +85,8 @@ class Model:
         elif self.cause is not None and self.cause[0] == 2 and self.cause[1] != node:
             self.restarts -= 1
             self.cause = None
+        elif self.cause == (2, node):
+            self.cause = (1, node)
 
     def count(self, cause: tuple[int, str] | None) -> None:
         self.restarts += cause is not None
@@ -221,7 +223,7 @@ class Lives(RuleBasedStateMachine):
         if self.model.phase == "FORMED" and node in self.model.at_work - self.model.done:
             token = self.jobs.look().token
             self.jobs.change(preempt=pb.PreemptRequest(job=JOB))
-            request = pb.AcknowledgePreemptionRequest(job=JOB, node=node, token=token, step=5)
+            request = pb.AcknowledgePreemptionRequest(job=JOB, node=node, token=token, step=5, leaving=True)
             self.jobs.change(acknowledge_preemption=request)
 
     @invariant()

@@ -70,7 +70,7 @@ def test_round_of_many_is_written_once_and_each_rejoin_is_one_key() -> None:
     token = jobs.join_all(*names).token
     jobs.join("spare")
     deaths = jobs.die("0007")
-    assert [event.key.rsplit(b"/", 1)[1] for event in deaths.events] == [b"0007", b"job"]
+    assert [event.key.rsplit(b"/", 1)[1] for event in deaths.events] == [b"0007", b"00000001", b"job"]
     before = jobs.log.machine.store.key_count
     jobs.join_all(*(name for name in names if name != "0007"), after=token)
     assert jobs.world()[7] == "spare"

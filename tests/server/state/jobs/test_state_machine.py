@@ -363,7 +363,7 @@ def test_node_has_answered_a_notice_when_all_of_its_workers_have() -> None:
         answer(jobs, node, worker, step)
         assert not jobs.look().preemption.agreed
         jobs = jobs.restarted()
-    assert jobs.keys()["acknowledged/a"] == {"step": None, "answers": {"1": 10}}
+    assert jobs.keys()["acknowledged/a"] == {"step": None, "answers": {"1": 10}, "interrupted": [1]}
     answer(jobs, "a", 0, 10)
     assert (jobs.look().preemption.agreed, jobs.look().preemption.stop_step) == (True, 11)
     with pytest.raises(InvalidArgumentError, match="workers"):

@@ -1,0 +1,134 @@
+"""What every launcher does for its node, whatever the workers are.
+
+    while True:
+        world = await agent.next_round()             PreemptedError: exit, and be started again later
+        start the workers, and poll them
+            agent.must_restart()                     stop the workers
+            one has failed                           stop the others, and pass the failure to next_round
+            all have exited with 0                   if await agent.finish(): exit
+
+The exit code of workers cannot show whether they have finished or have stopped for a notice. The cluster knows it from their answers.
+"""
+
+import asyncio
+import logging
+from contextlib import suppress
+
+from raftkv.client.jobs.calls import HISTORY, JobStatus, change
+from raftkv.client.jobs.participant import Participant, Round
+from raftkv.client.jobs.stacks import format_stacks
+from raftkv.errors import RaftKVError, RendezvousTimeoutError, RoundOverError
+from raftkv.pb import rendezvous as pb
+from raftkv.recipes.arguments import optional_seconds
+
+HISTORY_TIMEOUT_S = 5.0
+
+_LOG = logging.getLogger(__name__)
+
+
+class NodeAgent:
+    """The decisions of a launcher, for an open Participant."""
+
+    def __init__(self, participant: Participant) -> None:
+        self.participant = participant
+        self._calls, self._dispatcher = participant._calls, participant._dispatcher
+        self._loop: asyncio.AbstractEventLoop | None = None
+        self._making_room = False
+
+    async def next_round(
+        self, *, timeout: float | None = None, failure: str = "", failed_at: float = 0.0, max_hangs: int = 0
+    ) -> Round:
+        """As `Participant.next_round`, but a spare of a full world waits without a limit: `timeout` starts anew when that ends.
+
+        Args:
+            timeout: As for `Participant.next_round`.
+            failure: Likewise.
+            failed_at: Likewise.
+            max_hangs: The job fails if hangs have ended more rounds than this since it last reached a higher step; 0: no limit.
+
+        Raises:
+            PreemptedError: The job is paused, or this node has stopped for a notice of its own.
+        """
+        node, timeout = self.participant, optional_seconds("timeout", timeout)
+        loop = self._loop = asyncio.get_running_loop()
+        limit = asyncio.timeout(timeout)
+
+        def on_status(status: JobStatus) -> None:
+            if timeout is None or limit.expired():
+                return
+            if status.role == pb.SPARE or (status.role == pb.WAITING and status.growth_delayed):
+                limit.reschedule(None)
+            elif limit.when() is None:
+                limit.reschedule(loop.time() + timeout)
+
+        stop_observing = node.observe(on_status)
+        try:
+            async with limit:
+                await self._after_hang(max_hangs)
+                return await node.next_round(failure=failure, failed_at=failed_at, resume=False)
+        except TimeoutError:
+            stop_observing()
+            with suppress(RaftKVError):
+                await node.leave("no world in time")
+            raise RendezvousTimeoutError(node.job, timeout or 0.0) from None
+        finally:
+            stop_observing()
+
+    def must_restart(self) -> bool:
+        """Whether to stop the workers now, and call `next_round`. Any thread may call it; it does not block.
+
+        If nodes wait outside a world whose workers answer notices, it starts a planned stop instead.
+        """
+        status, world = self.participant.status, self.participant.round
+        if status is None or world is None or self._loop is None:
+            return False
+        if status.token != world.token:
+            return status.outcome != pb.SUCCEEDED
+        if not status.waiting or status.growth_delayed:
+            return False
+        if status.stoppable and world.rank == 0 and not status.HasField("preemption"):
+            self._loop.call_soon_threadsafe(self._start_making_room, world.token)
+        return not status.stoppable and not status.preemption.answers
+
+    async def finish(self, timeout: float | None = None) -> bool:
+        """Reports that all workers of this node have exited without an error, and waits up to `timeout` for the end of the round.
+
+        Returns True if the program has finished on this node. Otherwise call `next_round`.
+        """
+        node = self.participant
+        token = 0 if node.round is None else node.round.token
+        try:
+            await node.succeed()
+        except RoundOverError:
+            return (await node.until(lambda status: status.token != token)).outcome == pb.SUCCEEDED
+        with suppress(TimeoutError):
+            async with asyncio.timeout(optional_seconds("timeout", timeout)):
+                status = await node.until(lambda status: status.token != token)
+                return not status.planned_stop and not status.paused
+        return node.status is not None and node.status.role == pb.DONE
+
+    async def _after_hang(self, max_hangs: int) -> None:
+        """Logs the stacks if the last round has hung, and fails the job if that happens too often."""
+        node = self.participant
+        status, world = node.status, node.round
+        if status is None or world is None or not status.hangs:
+            return
+        with suppress(RaftKVError, TimeoutError):
+            async with asyncio.timeout(HISTORY_TIMEOUT_S):
+                for ended in (await self._calls.call(HISTORY, pb.HistoryRequest(job=node.job))).rounds:
+                    if ended.round == world.number and ended.stacks:
+                        _LOG.warning("raftkv: %s\n%s", ended.reason, format_stacks(ended.stacks))
+        if 0 < max_hangs < status.hangs and status.phase != pb.CLOSED:
+            reason = f"more than {max_hangs} restarts for hangs: {status.reason}"[:1000]
+            await self._calls.call(change("Close"), pb.CloseRequest(job=node.job, outcome=pb.FAILED, reason=reason))
+
+    def _start_making_room(self, token: int) -> None:
+        if not self._making_room:
+            self._making_room = True
+            self._dispatcher().background.start(self._make_room(token), "stop to let nodes in")
+
+    async def _make_room(self, token: int) -> None:
+        with suppress(RaftKVError):  # the next call of must_restart tries again
+            request = pb.PreemptRequest(job=self.participant.job, reason="to let nodes in", token=token, grow=True)
+            await self._calls.call(change("Preempt"), request)
+        self._making_room = False

@@ -1,0 +1,103 @@
+"""Signals as notices of preemption.
+
+Python runs a signal handler only when the main thread executes bytecode, and a training loop may be in a collective for minutes. So a
+thread also reads the signals from `signal.set_wakeup_fd`, unless the program or its event loop uses that.
+"""
+
+import os
+import signal
+import socket
+import threading
+from collections.abc import Callable, Sequence
+from types import FrameType
+from typing import Any
+
+DEFAULT_SIGNALS = (signal.SIGTERM,)
+"""With these, SIGUSR1 is caught as well if it would end the process: Slurm's --signal may reach every process of a job."""
+PASS_ON_S = 0.25
+"""How long the main thread gets to run the previous handler."""
+
+
+class SignalCatcher:
+    """Calls `on_signal` with the name of a signal, at least once, from any thread."""
+
+    def __init__(self, signals: Sequence[signal.Signals], on_signal: Callable[[str], None]) -> None:
+        self._signals = signals
+        self._on_signal = on_signal
+        self._before: dict[int, Any] = {}
+        self._wakeup: socket.socket | None = None
+        self._passing_on = False
+        self.caught = 0
+        """The last signal; 0: none."""
+
+    def catch(self) -> None:
+        """Installs the handlers. Only the main thread may call this."""
+        signals = list(self._signals)
+        if self._signals is DEFAULT_SIGNALS and signal.getsignal(signal.SIGUSR1) is signal.SIG_DFL:
+            signals.append(signal.SIGUSR1)
+        if not signals:
+            return
+        for number in signals:
+            self._before[number] = signal.signal(number, self._handle)
+        _CATCHING.append(self)
+        reading, self._wakeup = socket.socketpair()
+        reading.setblocking(True)
+        self._wakeup.setblocking(False)
+        if (other := signal.set_wakeup_fd(self._wakeup.fileno())) != -1:
+            signal.set_wakeup_fd(other)
+        threading.Thread(target=self._read, args=(reading,), name="raftkv signals", daemon=True).start()
+
+    def release(self) -> None:
+        """Restores the previous handlers."""
+        before, self._before = self._before, {}
+        for number, handler in before.items():
+            signal.signal(number, signal.SIG_DFL if handler is None else handler)  # None: it was not installed from Python
+        wakeup, self._wakeup = self._wakeup, None
+        if wakeup is not None:
+            if (other := signal.set_wakeup_fd(-1)) != wakeup.fileno():
+                signal.set_wakeup_fd(other)
+            wakeup.close()
+            _CATCHING.remove(self)
+
+    def pass_on(self) -> None:
+        """Gives the caught signal the effect that it would have had without this object, unless that is released by now."""
+        if self.caught in self._before and not self._passing_on:
+            self._passing_on = True
+            os.kill(os.getpid(), self.caught)
+            timer = threading.Timer(PASS_ON_S, self._exit_if_blocked)
+            timer.daemon = True
+            timer.start()
+
+    def _exit_if_blocked(self) -> None:
+        if self._before.get(self.caught) is signal.SIG_DFL:
+            os._exit(128 + self.caught)
+
+    def _handle(self, number: int, _frame: FrameType | None) -> None:
+        if self._passing_on:
+            self.release()
+            signal.raise_signal(number)
+        else:
+            self._notify(number)
+
+    def _read(self, reading: socket.socket) -> None:
+        with reading:
+            while numbers := reading.recv(64):
+                for number in numbers:
+                    if signal.getsignal(number) == self._handle:
+                        self._notify(number)
+
+    def _notify(self, number: int) -> None:
+        self.caught = number
+        self._on_signal(signal.Signals(number).name)
+
+
+_CATCHING: list[SignalCatcher] = []
+
+
+def _release_in_child() -> None:
+    """A forked child, such as a worker of a data loader, takes no part in a stop, and its signals are not its parent's."""
+    for catcher in _CATCHING[::-1]:
+        catcher.release()
+
+
+os.register_at_fork(after_in_child=_release_in_child)

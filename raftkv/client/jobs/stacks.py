@@ -1,0 +1,36 @@
+"""The stack of a training loop, for the report of a hang."""
+
+import re
+import sys
+import traceback
+from collections.abc import Iterable
+
+from raftkv.pb.rendezvous import Stack
+
+MAX_FRAMES = 24
+MAX_BYTES = 4000
+_WAITS_FOR_OTHERS = re.compile(r"torch/(distributed/(?!elastic/|checkpoint/)|autograd/|nn/parallel/)|jax/_src/|multihost_utils")
+"""Files whose functions, as the innermost call, mostly wait for other workers. DDP waits in the backward pass."""
+
+
+def stack_of(thread: int) -> tuple[str, bool]:
+    """The innermost calls of a thread, and whether it seems to wait for other workers. Reads no source, because the disk may hang."""
+    innermost = sys._current_frames().get(thread)
+    if innermost is None:
+        return "", False
+    calls = [(frame.f_code, line) for frame, line in traceback.walk_stack(innermost)][:MAX_FRAMES]
+    text = "\n".join(f'File "{code.co_filename}", line {line}, in {code.co_name}' for code, line in reversed(calls))
+    waits = _WAITS_FOR_OTHERS.search(innermost.f_code.co_filename) or any(code.co_name == "stop_at" for code, _ in calls)
+    return text.encode(errors="replace")[-MAX_BYTES:].decode(errors="ignore"), bool(waits)
+
+
+def format_stacks(stacks: Iterable[Stack]) -> str:
+    """The stacks of a hang, each below the workers that have it."""
+    lines = []
+    for stack in stacks:
+        named = ", ".join(f"rank {rank} on {node}" for rank, node in zip(stack.ranks, stack.nodes, strict=True))
+        more = stack.workers - len(stack.ranks)
+        lines.append(f"{named} and {more} more:" if more else f"{named}:")
+        text = stack.text or "no stack: the process stands still, or a call holds the interpreter's lock"
+        lines += [f"  {line}" for line in text.splitlines()]
+    return "\n".join(lines)

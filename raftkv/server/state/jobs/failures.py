@@ -1,0 +1,70 @@
+"""Counts failed rounds and failing nodes against the limits of a job, and words the reasons of hangs."""
+
+from raftkv.pb.rendezvous import RESTORING, SAVING, STARTUP, Hang
+from raftkv.server.state.jobs.job import WORKER_FAILED, Cause, Job
+
+MAX_FAILURES = 256
+"""Nodes whose failures are counted, for each job."""
+NEWCOMER_COOL_DOWN_MS = 60_000
+"""For how long a newcomer that has failed is excluded, if the settings have no cool-down."""
+
+_SECTIONS = {STARTUP: "did not start up in", RESTORING: "did not finish restoring in", SAVING: "did not finish saving in"}
+
+
+def count_round(job: Job, cause: Cause) -> str:
+    """Counts a failed round; returns the limit that this exceeds, or an empty string."""
+    settings = job.settings
+    job.restarts += 1
+    job.idle_rounds = 0 if job.step > job.step_at_forming else job.idle_rounds + 1
+    if failed_at_start(job, cause):
+        return ""
+    if settings.max_restarts and job.restarts > settings.max_restarts:
+        return f"more than {settings.max_restarts} restarts"
+    if settings.max_rounds_without_progress and job.idle_rounds >= settings.max_rounds_without_progress:
+        return f"no progress in {job.idle_rounds} rounds"
+    return ""
+
+
+def forgive_round(job: Job) -> None:
+    """Takes back `count_round`."""
+    job.restarts -= 1
+    job.idle_rounds = max(0, job.idle_rounds - 1)
+    job.cause = None
+
+
+def count_node(job: Job, node: str) -> str:
+    """Counts a failure of a node. If that makes max_node_failures, returns the name to exclude, and counts from 0 again."""
+    limit = job.settings.max_node_failures
+    if not limit:
+        return ""
+    name = job.members[node].lasting_name if node in job.members else node
+    failures = job.failures.pop(name, 0) + 1
+    if failures >= limit:
+        return name
+    job.failures[name] = failures  # at the end: the first ones are the oldest
+    if len(job.failures) > MAX_FAILURES:
+        del job.failures[next(iter(job.failures))]
+    return ""
+
+
+def is_dispensable(job: Job, node: str) -> bool:
+    """Whether a node has joined a running job, no step is known since, and min_nodes remain without it."""
+    member, proven = job.members.get(node), max(job.proven_token, job.goodput.started_token)
+    return member is not None and member.since > proven and len(job.members) > job.settings.min_nodes
+
+
+def failed_at_start(job: Job, cause: Cause) -> bool:
+    """Whether the worker of such a node has failed before its first step. Only heartbeats show that."""
+    return cause.kind == WORKER_FAILED and bool(job.goodput.started_token) and is_dispensable(job, cause.node)
+
+
+def reason_of(job: Job, hang: Hang) -> str:
+    """The reason of a round that a hang ended."""
+    if job.legacy:
+        workers = f"all workers, {hang.nodes[0]} behind," if hang.whole_job else ", ".join(hang.nodes)
+    elif hang.suspects:
+        workers = ", ".join(hang.nodes[: hang.suspects])
+    else:
+        workers = "all workers" if hang.whole_job else ", ".join(hang.nodes)
+    what = _SECTIONS.get(hang.section, f"did not move on from step {hang.step} for")
+    return f"{workers} {what} {hang.still_ms / 1000:g} s"

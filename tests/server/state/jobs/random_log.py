@@ -1,0 +1,120 @@
+"""Random logs of jobs, with every kind of entry and every field."""
+
+import random
+
+from raftkv.pb import rendezvous as pb
+from raftkv.pb import rpc
+from raftkv.pb.command import ExpireLeases
+from tests.server.state.jobs.jobs import Recorder
+
+
+class RandomLog:
+    """Draws each entry from the state so far, so that most of them have an effect."""
+
+    def __init__(self, seed):
+        self.rng = rng = random.Random(seed)
+        self.log = Recorder()
+        self.name = "job"
+        self.settings = pb.JobSettings(
+            min_nodes=rng.randint(1, 2),
+            max_nodes=rng.randint(2, 3),
+            last_call_ms=5,
+            max_restarts=rng.choice((0, 6)),
+            max_node_failures=rng.choice((0, 1, 2)),
+            gather_timeout_ms=rng.choice((0, 0, 9)),
+            cool_down_ms=7,
+            keep_checkpoints=2,
+            restart_hung=self.chance(),
+        )
+        self.more = pb.JobSettings(grow_interval_ms=rng.choice((0, 8)), stop_timeout_ms=6)
+        self.workers = rng.choice((0, 2))
+
+    def chance(self, share=0.5):
+        return self.rng.random() < share
+
+    def step(self):
+        job, node = self.log.machine.rendezvous.jobs.get(self.name), self.rng.choice("abcd")
+        if job is not None and job.phase == pb.CLOSED and self.chance(0.3):
+            self.change(remove=pb.RemoveRequest(job=self.name))
+        elif job is None or self.chance(0.15 if job.token else 0.6):
+            self.join(job, node)
+        else:
+            self.rng.choice((self.go, self.report, self.stop, self.announce, self.announce, self.operate, self.lead))(job, node)
+
+    def change(self, **change):
+        self.log.apply(rendezvous=pb.JobChange(**change), request_id=(b"client", len(self.log.fed) + 1))
+
+    def join(self, job, node):
+        member = None if job is None or self.chance(0.1) else job.members.get(node)
+        lease = len(self.log.fed) + 1 if member is None else member.lease
+        if member is None:
+            self.log.apply(lease_grant=rpc.LeaseGrantRequest(ID=lease, TTL=10))
+        request = pb.JoinRequest(
+            job=self.name,
+            node=node,
+            incarnation=str(lease),
+            lease=lease,
+            after_token=0 if member is None else job.last_token,
+            settings=self.settings,
+            more_settings=self.more,
+            failure=self.rng.choice(("", "exit code 1")),
+            failed_at_ms=self.rng.randrange(3),
+            machine=f"host{ord(node) % 2}",
+            temporary_name=node != "a",
+            program=self.rng.choice(("a.py", "b.py")),
+            keep_paused=self.chance(),
+        )
+        request.settings.max_nodes += job is not None and self.chance(0.02)
+        rank = self.log.machine.rendezvous.rank_if_unchanged(request)
+        if rank is not None and self.chance():
+            self.log.apply(rejoin=pb.Rejoin(job=self.name, token=job.last_token, ranks=[rank]))
+        else:
+            self.change(join=request)
+
+    def go(self, job, node):
+        if node in job.members and self.chance():
+            self.log.apply(expire_leases=ExpireLeases(term=3, ids=[job.members[node].lease]))
+        elif node in job.members:
+            self.change(leave=pb.LeaveRequest(job=self.name, node=node, incarnation=job.members[node].incarnation))
+
+    def report(self, job, node):
+        kind = self.rng.choice(("PROGRESS", "SUCCESS", "SUCCESS", "SUCCESS", "FAILURE", "FATAL", "STOPPABLE"))
+        numbers = {"step": self.rng.randrange(5), "failed_at_ms": self.rng.randrange(3)}
+        self.change(report=pb.ReportRequest(job=self.name, node=node, token=job.last_token, kind=kind, **numbers))
+
+    def most_workers(self, job):
+        for node in self.rng.sample(sorted(job.last.ranks), job.world_size):
+            for worker in range(self.workers or 1):
+                if self.chance(0.85):
+                    yield {"job": self.name, "token": job.token, "node": node, "worker": worker, "workers": self.workers}
+
+    def stop(self, job, node):
+        name = self.rng.choice(("", "", node, "host0"))
+        self.change(preempt=pb.PreemptRequest(job=self.name, node=name, grow=not name and self.chance(), token=job.token))
+        for worker in self.most_workers(job):
+            answer = pb.AcknowledgePreemptionRequest(**worker, step=self.rng.randrange(3), leaving=self.chance(0.2))
+            self.change(acknowledge_preemption=answer)
+
+    def announce(self, job, node):
+        step = self.rng.randrange(4)
+        for worker in self.most_workers(job):
+            self.change(announce=pb.AnnounceRequest(**worker, step=step, location=f"/{job.token}", data=node))
+
+    def operate(self, _job, node):
+        name = self.rng.choice((node, "host1"))
+        changes = (
+            {"exclude": pb.ExcludeRequest(job=self.name, node=name, cool_down_ms=5)},
+            {"readmit": pb.ReadmitRequest(job=self.name, node=name)},
+            {"discard": pb.DiscardRequest(job=self.name, step=self.rng.randrange(4))},
+        )
+        self.change(**self.rng.choice(changes))
+
+    def lead(self, job, node):
+        timers = sorted(self.log.machine.rendezvous.timers.running)
+        entry = pb.JobTimeouts(term=3, timers=[timer._asdict() for timer in timers if self.chance(0.7)])
+        if self.chance(0.3):
+            hang = pb.Hang(nodes=[node], workers=self.rng.randrange(2), whole_job=self.chance(), suspects=int(not job.legacy))
+            entry.hangs.add(job=self.name, token=job.token, hang=hang, stacks=[pb.Stack(text="here")])
+        if job.token and not job.legacy:
+            entry.goodputs.add(job=self.name, goodput=pb.Goodput(started_token=job.token))
+        self.log.apply(rendezvous_timeouts=entry)

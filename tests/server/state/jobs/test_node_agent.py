@@ -1,0 +1,216 @@
+"""Launchers and their workers against a real node: notices, pauses, growing, spares, hangs, signals."""
+
+import asyncio
+import os
+import signal
+import sys
+from contextlib import asynccontextmanager
+from subprocess import PIPE
+
+import pytest
+
+from raftkv.client import Client
+from raftkv.client.jobs.agent import NodeAgent
+from raftkv.client.jobs.settings import SETTINGS, job_settings, requeue_exit_code
+from raftkv.clock import unix_time
+from raftkv.errors import ConfigError, JobClosedError, PreemptedError, RendezvousTimeoutError
+from raftkv.pb import rendezvous as pb
+from tests.harness.raftkv import RaftkvCluster
+from tests.server.state.jobs.test_workers import eventually, pair
+
+
+@pytest.fixture(scope="module")
+def endpoint(tmp_path_factory):
+    with RaftkvCluster(tmp_path_factory.mktemp("agents")) as cluster:
+        yield cluster.endpoints[0]
+
+
+@pytest.fixture
+async def job(endpoint, request):
+    async with Client(endpoint, timeout=20) as client:
+        yield client.rendezvous(request.node.name)
+
+
+class Run:
+    """Launchers of one job, whose program saves only when it is stopped."""
+
+    def __init__(self, job, tasks, low, high, **options):
+        self.job, self.tasks = job, tasks
+        self.settings = job_settings(low, high, {"last_call_timeout": "20" if low == high else "0.3", **options})
+        self.steps = {}
+        self.finishing = False
+
+    def start(self, name):
+        return self.tasks.create_task(self._launch(name))
+
+    async def _launch(self, name):
+        async with self.job.participant(name, self.settings) as node:
+            agent = NodeAgent(node)
+            while True:
+                try:
+                    await agent.next_round(timeout=20)
+                except PreemptedError as error:
+                    return "paused" if error.paused else "left"
+                program = self.tasks.create_task(self._train(node.worker()))
+                while not program.done() and not agent.must_restart():
+                    await asyncio.wait([program], timeout=0.01)
+                if not program.cancel() and await agent.finish():
+                    return "finished"
+
+    async def _train(self, worker):
+        latest = await worker.latest()
+        step = 0 if latest is None else latest.step
+        async with worker.preemption(()) as notice:
+            while not self.finishing:
+                step += 1
+                self.steps.setdefault(worker.place.node, []).append(step)
+                if await notice.stop_at(step):
+                    await worker.announce(step, "/ckpt")
+                    return
+                await asyncio.sleep(0.01)
+
+    async def works(self, size, after=0):
+        async def found():
+            status = await self.job.status()
+            return status.stoppable and status.world_size == size and status.round > after
+
+        await eventually(found)
+
+
+async def test_no_step_is_lost_through_growing_a_notice_and_a_pause(job):
+    async with asyncio.TaskGroup() as tasks:
+        run = Run(job, tasks, 1, 2, grow_interval="200ms")
+        a = run.start("a")
+        await run.works(1)
+        b = run.start("b")
+        await run.works(2)
+        await job.preempt(node="b")
+        assert await b == "left"
+        await run.works(1)
+        await job.preempt()
+        assert await a == "paused"
+        a = run.start("a")
+        await run.works(1)
+        run.finishing = True
+        assert await a == "finished"
+    assert run.steps["a"] == list(range(1, len(run.steps["a"]) + 1))
+    status = await job.status()
+    assert (status.outcome, status.restarts) == (pb.SUCCEEDED, 0)
+    assert [ended.reason.split()[0] for ended in (await job.history()).rounds] == ["stopped", "stopped", "paused", "all"]
+
+
+async def test_a_spare_waits_without_a_limit_until_its_world_ends(endpoint):
+    async with pair(endpoint, "spare") as (client, a, b), asyncio.TaskGroup() as tasks:
+        c = client.rendezvous("spare").participant("c", a.status.settings)
+        async with c:
+
+            async def wait():
+                with pytest.raises(RendezvousTimeoutError):
+                    await NodeAgent(c).next_round(timeout=1)
+
+            waiting = tasks.create_task(wait())
+            await asyncio.wait([waiting], timeout=1.3)
+            assert (waiting.done(), c.status.role) == (False, pb.SPARE)
+            await b.leave()
+            assert (await client.rendezvous("spare").history()).missing == ["a", "b"]
+            await waiting
+
+
+async def test_a_node_that_has_finished_is_released_when_the_round_ends(endpoint):
+    async with pair(endpoint, "released") as (_, a, b), asyncio.TaskGroup() as tasks:
+        finishing = tasks.create_task(NodeAgent(a).finish())
+        await a.until(lambda status: status.role == pb.DONE)
+        await b.fail()
+        assert await finishing
+
+
+async def test_the_first_failure_is_the_reason_whatever_the_clocks(endpoint, monkeypatch):
+    async with pair(endpoint, "clocks") as (_, a, b):
+        now = unix_time()
+        await a.fail("a consequence", fatal=True, failed_at=now + 10)
+        monkeypatch.setattr("raftkv.client.jobs.participant.unix_time", lambda: unix_time() + 30)
+        await b.fail("the cause", fatal=True, failed_at=now + 30)
+        assert b.status.reason == "b failed: the cause"
+
+
+async def test_restarts_for_hangs_end_at_the_limit(job):
+    async with job.participant("a", job_settings(1, 1, {"startup_timeout": "1ms", "restart_hung": "yes"})) as node:
+        agent = NodeAgent(node)
+        for _ in range(2):
+            await agent.next_round(max_hangs=1)
+            await node.round_over()
+        with pytest.raises(JobClosedError, match="more than 1 restarts for hangs: all workers did not start up in"):
+            await agent.next_round(max_hangs=1)
+
+
+async def test_a_worker_that_has_left_its_loop_does_not_hang(job):
+    async with job.participant("a", job_settings(1, 1, {"hang_timeout": "1ms"})) as node:
+        await node.next_round()
+        async with node.worker().steps() as steps:
+            steps.done(1)
+            await node.until(lambda status: status.HasField("hang"))
+        assert (await job.steps()).hung == 0
+
+
+WORKER = """
+import ctypes, os, signal, sys
+from raftkv.client import BlockingClient
+from raftkv.errors import InheritedError
+
+def stuck_in_c():
+    mutex = ctypes.create_string_buffer(64)
+    for _ in range(2):
+        ctypes.CDLL(None).pthread_mutex_lock(mutex)
+
+job = BlockingClient(sys.argv[1]).job()
+with job.steps() as steps, job.preemption() as notice:
+    steps.done(60)
+    if not (child := os.fork()):
+        try:
+            notice.stop_at(60)
+        except InheritedError:
+            signal.raise_signal(signal.SIGTERM)
+        os._exit(0)
+    print(os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]), job.place.round, flush=True)
+    stuck_in_c()
+"""
+
+
+@asynccontextmanager
+async def stuck_worker(endpoint, node):
+    environment = os.environ | node.worker().place.environment()
+    process = await asyncio.create_subprocess_exec(sys.executable, "-c", WORKER, endpoint, env=environment, stdout=PIPE)
+    try:
+        yield process
+    finally:
+        if process.returncode is None:
+            process.kill()
+        await process.communicate()
+
+
+async def test_a_worker_that_hangs_in_c_leaves_its_stack_and_ends_by_sigterm(job, endpoint, caplog):
+    async with job.participant("a", job_settings(1, 1, {"hang_timeout": "3", "restart_hung": "1"})) as node:
+        await node.next_round()
+        async with stuck_worker(endpoint, node) as process:
+            assert await process.stdout.readline() == b"-15 1\n", "a forked child has its own signals"
+            assert "did not move on from step 60" in await node.round_over()
+            process.terminate()
+            assert await process.wait() == 128 + signal.SIGTERM
+        await NodeAgent(node).next_round()
+    assert "rank 0 on a:" in caplog.text
+    assert "in stuck_in_c" in caplog.text
+
+
+def test_every_setting_is_an_option_of_launchers():
+    assert {each.field for each in SETTINGS.values()} | {"min_nodes", "max_nodes"} == set(
+        pb.JobSettings.DESCRIPTOR.fields_by_name
+    )
+    assert job_settings(1, 1, {"save_timeout": " 2m ", "rank_order": "Natural"}).save_timeout_ms == 120_000
+    assert (requeue_exit_code({}), requeue_exit_code({"requeue_exit_code": 75})) == (0, 75)
+
+
+@pytest.mark.parametrize("text", ["-1", "soon", "nan", "9" * 30])
+@pytest.mark.parametrize("name", ["cool_down", "max_restarts", "rank_order", "restart_hung"])
+def test_an_invalid_option_is_named(name, text):
+    with pytest.raises(ConfigError, match=f"{name.upper()}={text}: write"):
+        job_settings(1, 1, {name: text}, str.upper)
