@@ -74,7 +74,8 @@ class SupervisedProgram:
         """Returns the program's exit code when none of its processes is left."""
         with self._socket, suppress(ConnectionResetError):
             if code := await asyncio.get_running_loop().sock_recv(self._socket, 1):
-                await asyncio.to_thread(os.waitpid, self._pid, 0)
+                with suppress(ChildProcessError):  # SIGCHLD is ignored
+                    await asyncio.to_thread(os.waitpid, self._pid, 0)
                 return code[0]
         while left := process_tree.descendants(without=self._unrelated):
             process_tree.send([process.pid for process in left], signal.SIGKILL)
@@ -118,10 +119,17 @@ class _Supervisor:
 
     async def run(self) -> int:
         """Returns the exit code of the program."""
+        loop = asyncio.get_running_loop()
+        if process_tree.SUPPORTED:
+            loop.add_signal_handler(signal.SIGCHLD, self._child_exited.set)
+        try:
+            return await self._run()
+        finally:
+            loop.remove_signal_handler(signal.SIGCHLD)  # the loop closes its wakeup descriptor before it removes handlers
+
+    async def _run(self) -> int:
         if not self._at_terminal:
             os.setpgid(0, 0)
-        if process_tree.SUPPORTED:
-            asyncio.get_running_loop().add_signal_handler(signal.SIGCHLD, self._child_exited.set)
         with SignalQueue(FORWARDED_SIGNALS) as signals, signals.handled_by(lambda _: None):  # raftkv gets them, too
             group = None if self._at_terminal else 0
             self._process = await start_program(self._program.words, self._program.variables, process_group=group)
