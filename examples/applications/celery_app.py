@@ -30,7 +30,7 @@ class ElectedScheduler(Scheduler):  # type: ignore[misc]  # Celery has no types
         """Returns the seconds until the next call."""
         if leadership := elector.leadership:
             try:
-                for entry in self.schedule.values():
+                for entry in (self.schedule or {}).values():
                     self.send_if_due(entry, leadership)
             except RaftKVError as error:
                 log.warning("not written: %s", error)
@@ -40,7 +40,8 @@ class ElectedScheduler(Scheduler):  # type: ignore[misc]  # Celery has no types
         key = f"example/{entry.name}"
         if last := client.get(key):
             entry.last_run_at = datetime.fromisoformat(last.value.decode())
-        if entry.is_due().is_due:
+        is_due, _ = entry.is_due()
+        if is_due:
             written = leadership.txn(success=[Put(key, app.now().isoformat())])
             log.info("wrote revision %d with token %s", written.header.revision, leadership.token.encode())
             self.apply_entry(entry, self.producer)

@@ -78,7 +78,7 @@ class Client(
         keepalive_timeout: Seconds to wait for a response to the ping.
         rng: Chooses the first endpoint and the pauses between attempts.
         tracer: An OpenTelemetry tracer: each unary call gets a span, and the server's spans are its children.
-        transport: "builtin", which is faster; or "grpcio" or `GrpcioOptions`, for proxies, interceptors and credentials of grpcio.
+        transport: "builtin", or "grpcio" or `GrpcioOptions`, for proxies, interceptors and credentials of grpcio.
             None: RAFTKV_TRANSPORT, or "builtin".
         open_channel: Opens the transport to an endpoint; None: HTTP/2 over TCP. For simulations and tests.
 

@@ -11,6 +11,7 @@ import pytest
 from raftkv.client import ConnectionState
 from raftkv.errors import ArgumentError, LeaseNotFoundError
 from raftkv.testing import Cluster
+from tests.docs.pages import ROOT, blocks
 
 
 def test_cluster_survives_its_faults_and_leaves_nothing_behind(monkeypatch, tmp_path, caplog):
@@ -63,7 +64,8 @@ def test_used(raftkv_client):
         raftkv_client.txn([], [Put("a", ""), Put("b", "")], timeout=60)
     assert "grpc" not in sys.modules
 """)
+    (tmp_path / "test_guide.py").write_text(next(iter(blocks(ROOT / "docs" / "testing.md"))).text)
     command = [sys.executable, "-m", "pytest", "-p", "raftkv.testing.fixtures", "--strict-markers", "-W", "error"]
     environment = {**os.environ, "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "RAFTKV_TRANSPORT": "builtin"}
     done = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True, check=False, timeout=100)
-    assert "2 passed" in done.stdout, done.stdout + done.stderr
+    assert "3 passed" in done.stdout, done.stdout + done.stderr
