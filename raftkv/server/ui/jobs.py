@@ -6,18 +6,19 @@ steps of the workers; they are requested with the gRPC method for clients and th
 
 import json
 from collections.abc import Awaitable, Iterable, Mapping
-from heapq import nlargest
 from itertools import islice
 from typing import Any, Final, cast
 
+from raftkv.clock import unix_time
 from raftkv.errors import RequestError
-from raftkv.pb.rendezvous import BarrierResponse, JobSettings, Outcome, Phase, RankOrder
+from raftkv.pb.rendezvous import BarrierResponse, Goodput, JobSettings, Outcome, Phase, RankOrder
 from raftkv.server.gateway.routes import GatewayRoute
 from raftkv.server.replica.replica import Replica
 from raftkv.server.rpc.method import Call, RpcMethod
 from raftkv.server.state.jobs import Job
 from raftkv.server.state.jobs.job import World, WorldBarrier
 from raftkv.server.state.mvcc.sliced_work import SLICE_ROWS, SlicedWork
+from raftkv.server.stragglers.goodput import totals
 from raftkv.server.ui.api import Json, QueryAuthorizer, QueryParameters
 from raftkv.server.ui.quorums import QuorumsView
 from raftkv.server.ui.round_history import RoundHistory
@@ -88,6 +89,7 @@ class JobsView:
                 **summary(job),
                 "settings": settings_of(job.settings),
                 "rounds": rounds,
+                "goodput": goodput(job, round(1000 * unix_time())),
                 "states": states(job),
                 "offset": offset,
                 "ranks": ranks(job, offset, limit),
@@ -134,7 +136,8 @@ def summary(job: Job) -> Json:
         "restarts": job.restarts,
         "step": job.step,
         "open_barriers": sum(barrier.outcome is None for barrier in job.barriers.values()),
-        "last_checkpoint": max(job.checkpoints, default=None),
+        "last_checkpoint": job.checkpoint_steps()[-1] if job.checkpoints else None,
+        "paused": job.paused,
         "preemption": None if preemption is None else _preemption(job),
     }
 
@@ -149,6 +152,23 @@ def _preemption(job: Job) -> Json:
         "stop_step": job.stop_step,
         "acknowledged": len(job.acknowledged),
     }
+
+
+def goodput(job: Job, now_ms: int) -> Json:
+    """Returns the seconds of each activity, and the latest spans."""
+    working_s, lost_s = totals(job.goodput, now_ms)
+    ends = [*(span.start_ms for span in job.goodput.spans[1:]), now_ms]
+    spans = [
+        {
+            "activity": Goodput.Activity.Name(span.activity).lower(),
+            "round": span.round,
+            "at": span.start_ms / 1000,
+            "seconds": (end_ms - span.start_ms) / 1000,
+        }
+        for span, end_ms in zip(job.goodput.spans, ends, strict=False)
+        if span.activity != Goodput.ENDED and end_ms > span.start_ms
+    ]
+    return {"seconds": {"working": working_s, **lost_s}, "spans": spans}
 
 
 def settings_of(settings: JobSettings) -> Json:
@@ -190,7 +210,7 @@ def _rank(job: Job, world: World, rank: int) -> Json:
         "address": world.addresses[rank],
         "segments": list(world.last.segments[rank]),
         "state": _state(job, node),
-        "failures": job.failures.get(node, 0),
+        "failures": job.failures.get(job.members[node].lasting_name if node in job.members else node, 0),
     }
 
 
@@ -241,7 +261,7 @@ def _by_rank(job: Job, nodes: Iterable[str]) -> list[Json]:
 
 def checkpoints(job: Job) -> list[Json]:
     """Returns complete checkpoints, the newest first."""
-    newest = nlargest(MAX_CHECKPOINTS, job.checkpoints)
+    newest = job.checkpoint_steps()[::-1][:MAX_CHECKPOINTS]
     return [job.checkpoints[step]._asdict() for step in newest]
 
 
@@ -253,7 +273,7 @@ def being_written(job: Job) -> list[Json]:
             "step": step,
             "parts": len(parts.ranks),
             "world_size": size,
-            "missing": list(islice((rank for rank in range(size) if rank not in parts), MAX_NAMES)),
+            "missing": list(islice((rank for rank in range(size) if rank not in parts.ranks), MAX_NAMES)),
         }
         for step, parts in sorted(job.being_written.items(), reverse=True)
     ]

@@ -205,11 +205,11 @@ class JobStore:
         if not self.rules.version:
             rules.clear_newer_fields(request)
         check_change(request)
-        self._remark.Clear()
         job = self._handlers[kind](request)
         response = RendezvousResponse()
         self._fill(response.standing, job, request.job, getattr(request, "node", ""))
         response.standing.MergeFrom(self._remark)
+        self._remark.Clear()
         events = self._flush()
         response.header.revision = self._writer.settled
         return response, events

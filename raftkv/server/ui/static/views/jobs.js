@@ -10,6 +10,7 @@ import { quorumLink } from "./quorums.js";
 const RANKS = 50;
 
 function phase(job) {
+  if (job.paused) return tag("paused", "accent");
   if (job.phase === "formed") return job.preemption ? tag("stopping", "warn") : tag("at work", "good");
   if (job.phase === "gathering") return job.ready || job.awaited ? tag("gathering", "warn") : tag("abandoned", "bad");
   if (job.outcome === "succeeded") return tag("succeeded", "good");
@@ -36,7 +37,7 @@ export const jobs = list({
     empty: empty("jobs", "No jobs", "A job begins when its first node joins: with torchrun and raftkv's rendezvous, or client.rendezvous(\"name\")."),
     columns: [
       { title: "Job", head: true, kind: "wrap", sign: (job) => job.name, cell: (job) => jobLink(job.name) },
-      { title: "State", sign: (job) => job.phase + job.outcome + Boolean(job.preemption) + Boolean(job.ready || job.awaited), cell: phase },
+      { title: "State", sign: (job) => job.phase + job.outcome + job.paused + Boolean(job.preemption) + Boolean(job.ready || job.awaited), cell: phase },
       { title: "Round", kind: "number", cell: (job) => count(job.round) },
       { title: "Nodes", kind: "number", sign: (job) => `${job.phase}${job.ready}/${job.world_size}/${job.max_nodes}`, cell: nodes },
       { title: "Step", kind: "number", hint: "Highest reported step", cell: (job) => count(job.step) },
@@ -61,13 +62,14 @@ export const job = {
 
   open(content, parameters) {
     const head = h("div", { class: "stack" });
+    const goodput = goodputCard();
     const rounds = roundsCard();
     const ranks = ranksCard(parameters.name, (offset) => running.restart({ name: parameters.name, offset, limit: RANKS }));
     const steps = stepsCard();
     const barriers = barriersCard();
     const checkpoints = checkpointsCard();
     const rest = h("div", { class: "columns" });
-    content.append(head, rounds.element, ranks.element, steps.element, h("div", { class: "columns" }, barriers.element, checkpoints.element), rest);
+    content.append(head, goodput.element, rounds.element, ranks.element, steps.element, h("div", { class: "columns" }, barriers.element, checkpoints.element), rest);
     let before = null;
 
     const running = {
@@ -77,9 +79,9 @@ export const job = {
           content.replaceChildren(card("Job", {}, empty("jobs", "There is no such job", "It was removed or has not started yet. It appears here when it starts.")));
           return;
         }
-        if (!head.isConnected) content.replaceChildren(head, rounds.element, ranks.element, steps.element, h("div", { class: "columns" }, barriers.element, checkpoints.element), rest);
+        if (!head.isConnected) content.replaceChildren(head, goodput.element, rounds.element, ranks.element, steps.element, h("div", { class: "columns" }, barriers.element, checkpoints.element), rest);
         head.replaceChildren(...summaryOf(found));
-        for (const part of [rounds, ranks, steps, barriers, checkpoints]) part.update(found);
+        for (const part of [goodput, rounds, ranks, steps, barriers, checkpoints]) part.update(found);
         rest.replaceChildren(settings(found), withoutRank(found));
         if (before && before.phase !== found.phase) announce(`${found.name} is ${found.phase} now, round ${found.round}.`);
         before = found;
@@ -117,6 +119,44 @@ function why(found) {
   const kind = found.phase !== "closed" ? "warn" : found.outcome === "succeeded" ? "good" : found.outcome === "failed" ? "bad" : "info";
   const words = found.phase === "closed" ? "The job ended" : "The last round ended";
   return h("p", { class: `notice ${kind}` }, icon(kind), h("span", {}, `${words}: `, name(found.reason)));
+}
+
+const ACTIVITIES = {
+  working: ["new steps", "var(--accent)"],
+  gathering: ["gathering", "var(--amber)"],
+  startup: ["start-up", "var(--line-strong)"],
+  restoring: ["restoring", "var(--good)"],
+  repeating: ["repeated steps", "var(--text)"],
+  hanging: ["hangs", "var(--bad)"],
+  paused: ["paused", "var(--line)"],
+};
+
+function goodputCard() {
+  const note = h("span", { class: "note" });
+  const body = h("div", { class: "card-body stack" });
+  const element = card("Goodput", { note }, body);
+
+  function piece(one) {
+    const [words, background] = ACTIVITIES[one.activity];
+    const title = `Round ${one.round}, ${moment(one.at)}: ${words} for ${span(one.seconds)}`;
+    return h("span", { title, style: { background, flex: `${1000 * one.seconds} 0 2px` } });
+  }
+
+  return {
+    element,
+    update({ goodput: { seconds, spans } }) {
+      element.hidden = !spans.length;
+      if (element.hidden) return;
+      const running = Object.values(seconds).reduce((sum, one) => sum + one) - seconds.paused;
+      setText(note, running > 0 ? `${((100 * seconds.working) / running).toFixed(1)} % of the time on new steps` : "");
+      const label = `Time line since ${moment(spans[0].at)}`;
+      const sums = Object.entries(ACTIVITIES).filter(([activity]) => seconds[activity]);
+      body.replaceChildren(
+        h("div", { role: "img", "aria-label": label, style: { display: "flex", height: "24px" } }, spans.map(piece)),
+        h("div", { class: "legend" }, sums.map(([activity, [words, background]]) => h("span", {}, h("i", { style: { background } }), `${words} ${span(seconds[activity])}`)), h("span", {}, label)),
+      );
+    },
+  };
 }
 
 function roundsCard() {
