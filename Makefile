@@ -58,7 +58,7 @@ coverage: $(VENV)/.dev $(VENV)/clients/.done  ## branch coverage, with pages in 
 
 applications: $(VENV)/.dev  ## the client inside Celery, Django, gunicorn and uvicorn, under faults
 	$(call install,$(VENV),celery django gunicorn uvicorn)
-	RAFTKV_APPLICATION_SECONDS=300 $(BIN)/pytest tests/applications
+	RAFTKV_APPLICATION_SECONDS=300 $(BIN)/pytest -s -o faulthandler_timeout=0 tests/applications
 
 compilable: $(VENV)/.dev  ## whether mypyc takes the hot path; `make native` compiles it
 	$(BIN)/python hatch_build.py --check
