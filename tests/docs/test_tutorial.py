@@ -13,10 +13,8 @@ import pytest
 
 from raftkv_chaos.live.ports import Ports
 from tests.campaigns import FULL
-from tests.conftest import StartCluster
 from tests.docs.pages import ROOT, Example, blocks, examples
 from tests.docs.shell import TIMEOUT_S, Shell
-from tests.harness.raftkv import RaftkvCluster
 
 USUAL_PORTS = ("2379", "22379", "32379")
 LEADER = "4243"  # the leader's process in the pages' examples
@@ -110,18 +108,15 @@ def test_the_tutorial_from_an_empty_directory(tmp_path: Path, reader: dict[str, 
             )
 
 
-def test_the_first_commands_of_the_readme(tmp_path: Path, reader: dict[str, str], start_cluster: StartCluster) -> None:
-    commands = commands_of(ROOT / "README.md")
-    assert [example.command for example in commands[:2]] == [
-        "make up",
-        "export ETCDCTL_ENDPOINTS=" + ",".join(f"127.0.0.1:{port}" for port in USUAL_PORTS),
-    ]
-    assert "$(BIN)/raftkv dev" in (ROOT / "Makefile").read_text()  # `make up` runs it; the other test covers it
-    (tmp_path / ".venv").symlink_to(sys.prefix)
+def test_the_readme(tmp_path: Path, reader: dict[str, str]) -> None:
+    """tests/installed runs its chaos run, and tests/torch its training job."""
+    page = ROOT / "README.md"
+    start, *commands, chaos = commands_of(page)
+    assert (start.command, chaos.command.split()[0]) == ("raftkv dev", "raftkv-chaos")
+    (program,) = (block.text for block in blocks(page) if block.language == "python")
     environment = reader | {"PATH": f"{sys.prefix}/bin{os.pathsep}{reader['PATH']}"}
-    cluster = start_cluster(RaftkvCluster, size=3)
-    leader_and_ports = str(cluster.leader().process.pid), [endpoint.partition(":")[2] for endpoint in cluster.endpoints]
-    with Shell(tmp_path, environment) as shell:
-        for example in commands[1:]:
+    with dev(Path(sys.prefix, "bin", "raftkv"), tmp_path, reader) as leader_and_ports, Shell(tmp_path, environment) as shell:
+        (tmp_path / "scheduler.py").write_text(adapt(program, *leader_and_ports))
+        shell.type("python scheduler.py", "leading with token ...\n")
+        for example in commands:
             shell.type(adapt(example.command, *leader_and_ports), adapt(example.output, *leader_and_ports))
-        shell.type("raftkv put /jobs/7/state done", "OK\n")

@@ -1,5 +1,6 @@
 """Uses raftkv as installed in the environment RAFTKV_INSTALLED, which has its declared dependencies and nothing else."""
 
+import doctest
 import json
 import os
 import subprocess
@@ -9,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from tests.campaigns import campaign
+from tests.docs.pages import blocks, examples
 from tests.surface.releases import ROOT, environment_of
 
 INSTALLED = Path(os.environ["RAFTKV_INSTALLED"])
@@ -105,9 +107,10 @@ def test_a_seed_gives_the_same_trace_as_with_the_source(run, first):
     assert installed == source
 
 
-def test_a_live_run_passes_and_the_checker_reads_its_history(run):
-    faults = ("--time=8", "--nemesis=kill,partition", "--workload=register,watch", "--network=relays")
-    assert "\nok\n" in run("raftkv-chaos", "run", *faults, "--folder=run")
+def test_the_chaos_run_of_the_readme_passes_and_the_checker_reads_its_history(run):
+    (example,) = examples(next(block.text for block in blocks(ROOT / "README.md") if "$ raftkv-chaos" in block.text))
+    printed = run(*example.command.split(), "--folder=run")
+    assert doctest.OutputChecker().check_output(example.output, printed, doctest.ELLIPSIS), printed
     history = ("run/history/store.jsonl", "--log=run/history/log.jsonl")
     assert run("raftkv-jepsen", "check", *history, "--model=etcd", "--html=report.html").startswith("ok")
 
