@@ -42,6 +42,7 @@ if TYPE_CHECKING:
     from raftkv.client.blocking_watch import BlockingLease, BlockingTreeCache, BlockingWatch
     from raftkv.client.client import Client
     from raftkv.client.elector import BlockingElector, Elector
+    from raftkv.client.jobs.agent import NodeAgent
     from raftkv.client.jobs.blocking import (
         BlockingJobConfig,
         BlockingParticipant,
@@ -50,6 +51,7 @@ if TYPE_CHECKING:
         BlockingSteps,
         BlockingWorker,
     )
+    from raftkv.client.jobs.calls import JobStatus
     from raftkv.client.jobs.config import JobConfig, Setting
     from raftkv.client.jobs.participant import Participant, Round
     from raftkv.client.jobs.preemption import Preemption
@@ -114,6 +116,7 @@ else:
         "raftkv.client.blocking_watch": ("BlockingLease", "BlockingTreeCache", "BlockingWatch"),
         "raftkv.client.client": ("Client",),
         "raftkv.client.elector": ("BlockingElector", "Elector"),
+        "raftkv.client.jobs.agent": ("NodeAgent",),
         "raftkv.client.jobs.blocking": (
             "BlockingJobConfig",
             "BlockingParticipant",
@@ -122,6 +125,7 @@ else:
             "BlockingSteps",
             "BlockingWorker",
         ),
+        "raftkv.client.jobs.calls": ("JobStatus",),
         "raftkv.client.jobs.config": ("JobConfig", "Setting"),
         "raftkv.client.jobs.participant": ("Participant", "Round"),
         "raftkv.client.jobs.preemption": ("Preemption",),
@@ -233,6 +237,7 @@ __all__ = [
     "Item",
     "Job",
     "JobConfig",
+    "JobStatus",
     "KeyValue",
     "Leader",
     "Leadership",
@@ -244,6 +249,7 @@ __all__ = [
     "Member",
     "Method",
     "ModRevision",
+    "NodeAgent",
     "Order",
     "Participant",
     "Party",
