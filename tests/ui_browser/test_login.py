@@ -69,6 +69,7 @@ def test_a_user_sees_what_it_may_and_is_told_what_it_may_not(open_page: OpenPage
     expect(page.get_by_text("You may not write this key.")).to_be_visible()
     page.goto(f"http://{guarded.endpoints[0]}/ui/#/keys?key={for_url('other')}")
     expect(page.get_by_text("You may not read this key.")).to_be_visible()
+    expect(page.locator("#value")).to_have_count(0)  # an empty editor would look like an empty value
     page.goto(f"http://{guarded.endpoints[0]}/ui/#/cluster")
     expect(page.get_by_role("rowheader", name="node1").first).to_be_visible()
 

@@ -35,6 +35,8 @@ class ProbeResult:
     """The offset of the member's clock from this node's; wrong by at most half of the round trip."""
     version: str
     """The member's version of raftkv."""
+    received_at: float
+    """On this node's monotonic clock."""
 
 
 class PeerProber:
@@ -82,7 +84,7 @@ class PeerProber:
         histogram.observe(took)
         (theirs,) = _answer.unpack_from(reply.result())
         version = reply.result()[_answer.size :].decode(errors="replace")
-        self.last = {**self.last, member: ProbeResult(theirs - (wall + took / 2), version)}
+        self.last = {**self.last, member: ProbeResult(theirs - (wall + took / 2), version, began + took)}
 
     def _answer(self, body: bytes, source: int) -> Reply[bytes]:  # noqa: ARG002 (all members may probe)
         if body:

@@ -7,7 +7,7 @@ Members are queried over their existing connections, only while a dashboard is o
 """
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final
 
@@ -18,6 +18,7 @@ from raftkv.reply import Reply
 from raftkv.server.metrics.sources import Sources
 from raftkv.server.peer.rpc import PeerMethod
 from raftkv.server.rpc.method import Call
+from raftkv.server.ui.activity import Sample, charts
 from raftkv.server.ui.api import Json, QueryParameters
 from raftkv.server.ui.findings import findings
 from raftkv.server.ui.overview import encoded_reply, overview, unpack
@@ -47,7 +48,8 @@ class _Observation:
 class ClusterView:
     """This node's view of all members."""
 
-    def __init__(self, sources: Sources, clock: Clock) -> None:
+    def __init__(self, sources: Sources, clock: Clock, activity: Sequence[Sample] = ()) -> None:
+        self._activity = activity
         self._sources = sources
         self._clock = clock
         self._began_s = clock.now()
@@ -80,7 +82,8 @@ class ClusterView:
                 {"member": f"{member:x}", "alarm": AlarmType.Name(alarm)} for member, alarm in sorted(replica.machine.alarms)
             ],
         }
-        return {**snapshot, "findings": findings(snapshot)}
+        others = [(self._clock.now() - seen.responded_at, seen.overview.get("activity", ())) for seen in self._seen.values()]
+        return {**snapshot, "findings": findings(snapshot), "charts": charts(self._activity, others)}
 
     # --- polling ------------------------------------------------------------------------------------------------------
 
@@ -145,15 +148,18 @@ class ClusterView:
     def _serve_overview(self, body: bytes, source: int) -> Reply[bytes]:  # noqa: ARG002 (all members may request it)
         if body:
             raise MalformedRequestError
-        return encoded_reply(overview(self._sources, self._clock.now() - self._began_s))
+        return encoded_reply(overview(self._sources, self._clock.now() - self._began_s) | {"activity": list(self._activity)})
 
     # --- responses ----------------------------------------------------------------------------------------------------
 
     def _member(self, member: Member) -> Json:
         seen = self._seen.get(member.ID) or _Observation(self._clock.now())
-        silent_s = self._clock.now() - seen.responded_at
+        heard_at = seen.responded_at
+        if (probe := self._sources.probes.last.get(member.ID)) is not None:  # probes continue while no page is open
+            heard_at = max(heard_at, probe.received_at) if seen.overview else probe.received_at
+        silent_s = self._clock.now() - heard_at
         return {
-            **{name: value for name, value in seen.overview.items() if name not in _HISTOGRAMS},
+            **{name: value for name, value in seen.overview.items() if name not in _RAW_SERIES},
             "id": f"{member.ID:x}",
             "name": member.name,
             "peer_urls": list(member.peerURLs),
@@ -174,7 +180,7 @@ class ClusterView:
         }
 
 
-_HISTOGRAMS: Final = frozenset({"sync", "lag"})
+_RAW_SERIES: Final = frozenset({"sync", "lag", "activity"})
 """Fields of an overview that the page does not need."""
 
 

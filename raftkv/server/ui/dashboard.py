@@ -11,6 +11,7 @@ from raftkv.server.gateway.gateway import Page
 from raftkv.server.metrics.sources import Sources
 from raftkv.server.rpc.authorizer import Authorizer
 from raftkv.server.rpc.method import Call, RpcMethod
+from raftkv.server.ui.activity import Activity
 from raftkv.server.ui.api import (
     MAX_PAGE,
     Json,
@@ -51,7 +52,8 @@ class Dashboard:
         self._sources = sources
         self._unix_time = unix_time
         self._authorizer = authorizer = QueryAuthorizer(replica, rpc_authorizer)
-        self._cluster = ClusterView(sources, clock)
+        self._activity = Activity(sources)
+        self._cluster = ClusterView(sources, clock, self._activity.samples)
         self._event_log = EventLog(sources, authorizer, unix_time)
         self._rounds = RoundHistory(replica.machine.rendezvous, self._event_log, unix_time)
         keys, leases = KeysView(replica, authorizer), LeasesView(replica, authorizer)
@@ -82,12 +84,14 @@ class Dashboard:
 
     def start(self) -> None:
         """Starts to record events and to respond to other members."""
+        self._activity.start()
         self._cluster.start()
         self._rounds.start()
         self._event_log.start()
 
     def stop(self) -> None:
         """Ends all streams, so that the node does not wait for open pages."""
+        self._activity.stop()
         self._event_log.stop()
         self._event_streams.stop()
 
@@ -132,6 +136,7 @@ class Dashboard:
             "revision": replica.store.revision,
             "behind": max(0, replica.commit_index - replica.machine.applied_index),
             "alarms": len(replica.machine.alarms),
+            "has_quorums": bool(replica.machine.lighthouses.jobs),
             "peers": [url for member in others for url in member.clientURLs],
             "lost": [member.name or f"{member.ID:x}" for member in others if member.ID not in connected],
         }

@@ -8,12 +8,14 @@ from raftkv.reply import Reply
 from raftkv.server.metrics.sources import Sources
 from raftkv.server.peer.rpc import PeerMethod
 from raftkv.server.replica.metrics import Histogram
+from raftkv.server.replica.peer_prober import PeerProber
+from raftkv.server.ui.activity import charts
 from raftkv.server.ui.cluster import RESPONSE_TIMEOUT_S, SILENT_S, ClusterView
 from raftkv_chaos.rigs.replicas import ReplicaCluster, ReplicaNode, simulate
 from raftkv_chaos.sim.loop import LoopClock
 
 
-def open_view(node: ReplicaNode) -> ClusterView:
+def open_view(node: ReplicaNode, probes=None) -> ClusterView:
     """Returns the view of an in-memory node."""
     sources = SimpleNamespace(
         replica=node.replica,
@@ -22,7 +24,7 @@ def open_view(node: ReplicaNode) -> ClusterView:
         quota_bytes=None,
         size_on_disk=lambda: 1000,
         free_on_disk=lambda: 1 << 40,
-        probes=SimpleNamespace(match_indexes={}, last={}),
+        probes=probes or SimpleNamespace(match_indexes={}, last={}),
         peers=SimpleNamespace(connected=[]),
         lag=SimpleNamespace(seconds=Histogram([1.0])),
     )
@@ -72,6 +74,30 @@ def test_a_silent_member_delays_the_response_briefly_and_keeps_its_last_state() 
         assert found["snapshot"]["findings"][0]["subject"] == f"n{dead.node_id}"
 
     simulate(scenario)
+
+
+def test_silence_counts_from_the_failure_not_from_the_last_open_page() -> None:
+    async def scenario(cluster: ReplicaCluster) -> None:
+        leader, clock = await cluster.leader(), LoopClock(asyncio.get_running_loop())
+        probers = {node: PeerProber(node.replica, clock, clock.now, "1") for node in cluster.nodes.values()}
+        view = {node: open_view(node, probes) for node, probes in probers.items()}[leader]
+        await members_in(view)
+        await asyncio.sleep(40)
+        probers[leader].probe()
+        await asyncio.sleep(0.1)
+        dead = await cluster.follower()
+        dead.crash()
+        await asyncio.sleep(4)
+        assert (await members_in(view))[f"n{dead.node_id}"]["silent_s"] in {4, 5}
+
+    simulate(scenario)
+
+
+def test_charts_add_requests_and_keep_the_samples_of_a_silent_member_in_their_place() -> None:
+    found = charts([(1, None, 1), (2, 5, 0)], [(0.3, [(10, 7, 0), (20, 3, 1)]), (6.0, [(100, 50, 0)])])
+    assert found["requests_per_s"][-3:] == [None, 122, 11]
+    assert found["p99_ms"][-3:] == [None, 50, 7]
+    assert found["leader_changes"][-3:] == [None, 0, 1]
 
 
 def test_members_are_queried_once_a_second_for_any_number_of_pages() -> None:

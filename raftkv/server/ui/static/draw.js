@@ -20,6 +20,12 @@ export function sparkline() {
   };
 }
 
+/** A bar for each value, from zero to `top`. Unknown values leave a gap. */
+export function barChart(values, top) {
+  const bars = values.map((value, at) => (value === null ? "" : `M${at} 100v${-Math.max(1.5, top ? (value / top) * 100 : 0).toFixed(1)}h1V100z`));
+  return s("svg", { class: "chart", viewBox: `0 0 ${values.length} 100`, preserveAspectRatio: "none", "aria-hidden": "true" }, s("path", { d: bars.join("") }));
+}
+
 /** Ranks as small squares, by state: `states` has a letter for each. One path for each state, however many ranks there are. */
 export function rankGrid(states, pixels) {
   const cell = states.length > 2048 ? 6 : states.length > 512 ? 10 : 14;

@@ -138,7 +138,14 @@ function frame() {
   return { links, title, nodeStatus, notice, content };
 }
 
+/** Only clusters that serve torchft have quorums. */
+function showQuorumsLink(parts, nodeStatus) {
+  const link = parts.links[MENU.indexOf("quorums")];
+  link.parentElement.hidden = !nodeStatus.has_quorums && !link.hasAttribute("aria-current");
+}
+
 function showNodeStatus(parts, nodeStatus, before) {
+  showQuorumsLink(parts, nodeStatus);
   const alarms = nodeStatus.alarms ? h("span", { class: "tag bad" }, `${count(nodeStatus.alarms)} ${nodeStatus.alarms === 1 ? "alarm" : "alarms"}`) : null;
   const lost = nodeStatus.lost.length ? h("span", { class: "tag bad" }, `${nodeStatus.lost.join(", ")} disconnected`) : null;
   const leader = nodeStatus.leader ? h("span", {}, "Leader ", h("b", { class: "name" }, nodeStatus.leader_name || nodeStatus.leader)) : h("span", { class: "tag bad" }, "No leader");
@@ -154,6 +161,7 @@ function show(parts) {
   const shown = VIEWS[view];
   const listed = shown.menu ?? view;
   parts.links.forEach((link, at) => (MENU[at] === listed ? link.setAttribute("aria-current", "page") : link.removeAttribute("aria-current")));
+  showQuorumsLink(parts, session);
   parts.links[MENU.indexOf(listed)].scrollIntoView({ block: "nearest", inline: "nearest" }); // a phone has no room for all of them
   setText(parts.title, shown.heading?.(parameters) ?? shown.title);
   document.title = `${parts.title.textContent} · raftkv`;

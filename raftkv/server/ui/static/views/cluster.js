@@ -1,7 +1,7 @@
 // The cluster: findings, leader, progress and disks of the members.
 
 import { announce, card, empty, figures as figuresOf, h, icon, name, setText, tag } from "../dom.js";
-import { sparkline } from "../draw.js";
+import { barChart, sparkline } from "../draw.js";
 import { NOTHING, count, milliseconds, plural, rate, size, span } from "../format.js";
 import { table } from "../table.js";
 
@@ -51,6 +51,21 @@ function meter(share) {
   return h("span", { class: `meter wide ${share > 0.8 ? "low" : ""}`, "aria-hidden": "true" }, bar);
 }
 
+/** The last minutes, as the nodes have recorded them. */
+function charts({ step_s: step, requests_per_s: requests, p99_ms: latencies, leader_changes: changes }) {
+  function chart(title, values, summary) {
+    const known = values.filter((value) => value !== null);
+    const top = Math.max(0, ...known);
+    const axis = h("div", { class: "chart-axis muted small" }, h("span", {}, `${span(step * values.length)} ago`), h("span", {}, "now"));
+    return card(title, { note: h("span", { class: "note" }, known.length ? summary(top, known) : "no values yet") }, h("div", { class: "card-body" }, h("div", {}, barChart(values, top), axis)));
+  }
+  return [
+    chart("Requests a second", requests, (top) => `peak ${rate(top)}`),
+    chart("Latency p99", latencies, (top) => (top <= 5 ? "below 5 ms" : `peak ${milliseconds(top)}`)), // the first bucket ends at 5 ms
+    chart("Leader changes", changes, (_, known) => plural(known.reduce((sum, one) => sum + one), "change")),
+  ];
+}
+
 export const cluster = {
   title: "Cluster",
 
@@ -63,15 +78,15 @@ export const cluster = {
 
     const state = h("div", { role: "status", "aria-label": "State of the cluster" });
     const numbers = h("dl", { class: "figures ten" });
+    const recent = h("div", { class: "columns charts" });
     const members = table({
       caption: "Members of the cluster",
       key: (member) => member.id,
       faded: (member) => !member.responds,
       columns: [
-        { title: "Member", head: true, sign: (one) => `${one.name}${one.id}${one.id === snapshot.node}`, cell: (one) => [name(one.name || "unnamed"), one.id === snapshot.node ? h("span", { class: "muted small" }, " (this node)") : null] },
+        { title: "Member", head: true, kind: "wrap", sign: (one) => `${one.name}${one.id}${one.id === snapshot.node}`, cell: (one) => [name(one.name || "unnamed"), one.id === snapshot.node ? h("span", { class: "muted small" }, " (this node)") : null] },
         { title: "Role", sign: (one) => `${one.started}${one.responds}${one.id === snapshot.leader}${one.learner}`, cell: (one) => role(one, snapshot) },
         { title: "Term", kind: "number", cell: (one) => known(one, count(one.term)) },
-        { title: "Committed", kind: "number", hint: "Index of the last log entry that the member knows to be committed", cell: (one) => known(one, count(one.committed)) },
         { title: "Applied", kind: "number", hint: "Index of the last log entry that the member has applied", cell: (one) => known(one, count(one.applied)) },
         { title: "Lag", kind: "number", hint: "Committed entries that the member has not applied", cell: (one) => count(lag(one, snapshot)) },
         { title: "Sync median", kind: "number", hint: "Duration of synced writes in the last ten seconds, or since its start if there were none", cell: (one) => milliseconds(one.responds ? one.now.sync_p50_ms : null) },
@@ -98,8 +113,8 @@ export const cluster = {
       columns: [
         { title: "Member", head: true, cell: (one) => one.name || "unnamed" },
         { title: "Id", cell: (one) => one.id, kind: "mono" },
-        { title: "Clients", cell: (one) => one.client_urls.join(", ") || NOTHING },
-        { title: "Peers", cell: (one) => one.peer_urls.join(", ") },
+        { title: "Clients", kind: "wrap", cell: (one) => one.client_urls.join(", ") || NOTHING },
+        { title: "Peers", kind: "wrap", cell: (one) => one.peer_urls.join(", ") },
         { title: "Version", cell: (one) => one.version ?? NOTHING },
         { title: "Clock", kind: "number", hint: "How far it is ahead of the clock of this node", cell: (one) => clock(one, snapshot) },
       ],
@@ -108,8 +123,10 @@ export const cluster = {
     content.append(
       state,
       numbers,
+      recent,
       card("Members", { note: membersNote }, members.element),
-      h("div", { class: "columns uneven" }, card("Addresses", {}, where.element), card("Alarms", {}, alarms.element)),
+      card("Addresses", {}, where.element),
+      card("Alarms", {}, alarms.element),
     );
 
     return {
@@ -123,6 +140,7 @@ export const cluster = {
           shownFindings = now;
         }
         numbers.replaceChildren(...figuresOf(figures(snapshot)).children);
+        recent.replaceChildren(...charts(snapshot.charts));
         setText(membersNote, `${plural(snapshot.members.filter((one) => !one.learner).length, "voter")}, cluster ${snapshot.cluster}`);
         members.update(snapshot.members);
         where.update(snapshot.members);

@@ -84,7 +84,8 @@ export function keyPanel(bytes, { written }) {
       } catch (error) {
         if (closed) return;
         if (error instanceof ApiError && error.code === 7) {
-          problem.replaceChildren(h("p", { class: "notice bad" }, icon("bad"), "You may not read this key."));
+          const notice = h("p", { class: "notice bad", role: "alert" }, icon("bad"), "You may not read this key.");
+          element.replaceChildren(element.firstChild, h("div", { class: "card-body" }, notice));
           return;
         }
       }
