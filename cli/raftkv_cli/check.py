@@ -160,7 +160,11 @@ async def _clean_up(cli: CliContext, client: "Client", load: "LoadPlan", *, comp
     if defragment:
         for endpoint in cli.settings.endpoint_list():
             click.echo(f'Defragmenting "{endpoint}"')
-            await client.defragment(endpoint, timeout=inf)
+            try:
+                await client.defragment(endpoint, timeout=inf)
+            except RaftKVError as error:
+                click.echo(f'Warning: failed to defragment "{endpoint}": {error}', err=True)
+                continue
             click.echo(f'Defragmented "{endpoint}"')
 
 

@@ -3,8 +3,10 @@
 The client takes a tenth of a second to import, so modules import it only when a command contacts the cluster, not for --help.
 """
 
+import shutil
 import sys
 from collections.abc import Callable, Coroutine
+from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from functools import cache, wraps
 from math import inf
@@ -15,6 +17,7 @@ import click
 from raftkv_cli.formats import OutputStyle, PrintableResponse, render
 from raftkv_cli.global_options import GlobalSettings, global_settings
 from raftkv_cli.password import prompt_password
+from raftkv_cli.progress import spinner
 from raftkv_cli.signals import run_interruptible
 
 if TYPE_CHECKING:
@@ -63,9 +66,15 @@ class CliContext:
 
         return run_interruptible(run())
 
+    def working_on(self, what: str) -> AbstractContextManager[None]:
+        """Shows a spinner at a terminal. First checks the options and prompts for the password, which the spinner would hide."""
+        self.client()
+        return spinner(what)
+
     def show(self, response: PrintableResponse, *, values_only: bool = False, count_only: bool = False) -> None:
         """Prints a response in the format of --write-out."""
-        style = OutputStyle(hex=self.settings.hex, values_only=values_only, count_only=count_only)
+        width = shutil.get_terminal_size().columns if sys.stdout.isatty() else sys.maxsize
+        style = OutputStyle(hex=self.settings.hex, values_only=values_only, count_only=count_only, width=width)
         self.write(render(self.settings.write_out, response, style))
 
     def write(self, output: bytes) -> None:

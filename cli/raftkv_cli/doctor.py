@@ -10,7 +10,6 @@ from raftkv_cli.command import Command
 from raftkv_cli.inspection import cluster_checks, member_checks
 from raftkv_cli.inspection.facts import ClusterFacts
 from raftkv_cli.inspection.gather import inspect_cluster
-from raftkv_cli.progress import working_on
 from raftkv_cli.signals import run_interruptible
 
 COLOURS = {Severity.CRITICAL: "red", Severity.WARNING: "yellow", Severity.NOTE: "cyan"}
@@ -33,8 +32,7 @@ def doctor(cli: CliContext, /, *, hashes: bool) -> None:
     """
     if cli.settings.write_out not in {"simple", "json"}:
         raise click.UsageError("doctor supports the formats simple and json")
-    cli.client()  # invalid options fail the command once, not once per endpoint
-    with working_on("inspecting"):
+    with cli.working_on("inspecting"):
         cluster = run_interruptible(inspect_cluster(cli, hashes=hashes))
     findings = diagnose(cluster)
     if cli.settings.write_out == "json":

@@ -16,7 +16,6 @@ from raftkv_cli.command import Command, Group
 from raftkv_cli.formats import EndpointHealth, EndpointStatus, HealthList, StatusList, simple
 from raftkv_cli.formats.snapshot import HashList
 from raftkv_cli.parameter_types import REVISION
-from raftkv_cli.progress import working_on
 from raftkv_cli.signals import run_interruptible
 
 if TYPE_CHECKING:
@@ -113,7 +112,7 @@ def hashkv(cli: CliContext, /, *, cluster: bool, rev: int) -> None:
         except RaftKVError as error:
             return EndpointHealth(name, 0.0, str(error))
 
-    with working_on("hashing"):
+    with cli.working_on("hashing"):
         results = run_interruptible(query_each(cli, hash_of, cluster=cluster))
     failures = [failure for failure in results if isinstance(failure, EndpointHealth)]
     for failure in failures:

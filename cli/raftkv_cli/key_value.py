@@ -9,7 +9,6 @@ from raftkv.pb import rpc
 from raftkv_cli.cli_context import CliContext, with_cli_context
 from raftkv_cli.command import Command
 from raftkv_cli.parameter_types import BYTES, DURATION, LEASE, REVISION
-from raftkv_cli.progress import working_on
 from raftkv_cli.request_arguments import ORDERS, SORT_TARGETS, RangeArguments, delete_arguments, put_arguments, range_arguments
 
 if TYPE_CHECKING:
@@ -171,7 +170,7 @@ def compact(cli: CliContext, /, *, revision: int, physical: bool) -> None:
             await client.alarms()  # without a quorum, fails within the usual timeout
         await client.compact(revision, physical=physical, timeout=cli.settings.work_timeout if physical else None)
 
-    with working_on("compacting"):
+    with cli.working_on("compacting"):
         cli.call(request)
     cli.write(b"compacted revision %d\n" % revision)
 

@@ -10,7 +10,6 @@ from raftkv_cli.endpoint import CLUSTER, query_each, status_of
 from raftkv_cli.formats import EndpointHealth, EndpointStatus
 from raftkv_cli.formats.member import DowngradeChanged
 from raftkv_cli.member import MemberId
-from raftkv_cli.progress import working_on
 from raftkv_cli.signals import run_interruptible
 
 
@@ -23,7 +22,7 @@ def defrag(cli: CliContext, /, *, cluster: bool) -> None:
     A raftkv node continues to serve requests meanwhile; an etcd node does not. Waits as long as it takes, unless
     --command-timeout is given.
     """
-    with working_on("defragmenting"):
+    with cli.working_on("defragmenting"):
         results = run_interruptible(query_each(cli, _defragment, cluster=cluster))
     for name, error in results:
         if error is None:

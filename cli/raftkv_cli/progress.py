@@ -35,7 +35,7 @@ class ProgressBar:
 
 
 @contextmanager
-def working_on(what: str) -> Iterator[None]:
+def spinner(what: str) -> Iterator[None]:
     """Shows a spinner and the elapsed time, for work whose amount the server does not report."""
     if not sys.stderr.isatty():
         yield

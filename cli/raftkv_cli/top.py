@@ -12,6 +12,7 @@ import click
 from raftkv_cli.cli_context import CliContext, with_cli_context
 from raftkv_cli.command import Command
 from raftkv_cli.formats import go
+from raftkv_cli.formats.narrow import fitting
 from raftkv_cli.inspection.facts import ClusterFacts, MemberFacts
 from raftkv_cli.inspection.gather import inspect_cluster
 from raftkv_cli.parameter_types import DURATION
@@ -73,7 +74,8 @@ async def _once(cli: CliContext, interval: float) -> None:
     await asyncio.sleep(interval)
     rates.update(await inspect_cluster(cli, hashes=False))
     width = None if sys.stdout.isatty() else PLAIN_WIDTH
-    Console(width=width, highlight=False).print(overview(rates))
+    console = Console(width=width, highlight=False)
+    console.print(overview(rates, sys.maxsize if width else console.width))
 
 
 async def _live(cli: CliContext, interval: float) -> None:
@@ -82,18 +84,18 @@ async def _live(cli: CliContext, interval: float) -> None:
 
     console: Console = Console(highlight=False)
     rates = CounterRates(await inspect_cluster(cli, hashes=False))
-    with Live(overview(rates), console=console, screen=True, auto_refresh=False) as live:
+    with Live(overview(rates, console.width), console=console, screen=True, auto_refresh=False) as live:
         while True:
             await asyncio.sleep(interval)
             rates.update(await inspect_cluster(cli, hashes=False))
-            live.update(overview(rates), refresh=True)
+            live.update(overview(rates, console.width), refresh=True)
 
 
-def overview(rates: CounterRates) -> "Group":
-    """Returns the overview to print."""
+def overview(rates: CounterRates, width: int = PLAIN_WIDTH) -> "Group":
+    """Returns the overview, with the columns that fit into `width`."""
     from rich.console import Group
 
-    return Group(_headline(rates.now), _table(rates), *_alarms(rates.now), *_unread(rates.now))
+    return Group(_headline(rates.now), _table(rates, width), *_alarms(rates.now), *_unread(rates.now))
 
 
 def _headline(cluster: ClusterFacts) -> str:
@@ -113,14 +115,18 @@ def _headline(cluster: ClusterFacts) -> str:
     return f"{known}   {members}   revision {revision}   {keys} keys   {jobs:.0f} jobs"
 
 
-def _table(rates: CounterRates) -> "Table":
+def _table(rates: CounterRates, width: int) -> "Table":
     from rich.table import Table
+    from rich.text import Text
 
+    rows = [_row(rates, member) for member in rates.now.members]
+    widths = [max(Text.from_markup(cell).cell_len for cell in column) + 3 for column in zip(COLUMNS, *rows, strict=True)]
+    kept = fitting(COLUMNS, rows, widths, width - 1)
     table = Table(expand=False)
-    for column in COLUMNS:
-        table.add_column(column, justify="left" if column in {"member", "role"} else "right", no_wrap=True)
-    for member in rates.now.members:
-        table.add_row(*_row(rates, member))
+    for at in kept:
+        table.add_column(COLUMNS[at], justify="left" if COLUMNS[at] in {"member", "role"} else "right", no_wrap=True)
+    for row in rows:
+        table.add_row(*(row[at] for at in kept))
     return table
 
 

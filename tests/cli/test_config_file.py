@@ -1,5 +1,7 @@
 """The file of --config-file: TOML, or YAML with etcd's keys, as editors and people save it."""
 
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -90,9 +92,52 @@ def test_a_file_is_read_as_it_was_saved(tmp_path: Path, text: str, change) -> No
         ("wal-dir: /wal\n", "--wal-dir: not supported by raftkv"),
         (b"max-txn-ops: 7\nname: M\xfcller\n", "line 2 is not UTF-8"),
         (" \n", "is empty"),
+        ("data-dir: a\ndata_dir: b\n", "node.yaml: data-dir is set twice"),
+        ("max-learners: 2\nexperimental-max-learners: 3\n", "max-learners is set twice"),
+        ("server:\n  name: a\n", "if it is a heading, remove it"),
+        ("log-outputs:\n  - file: a\n", "log-outputs must be one value or a list of values"),
+        ("corrupt-check-time: 3600\n", '3600 nanoseconds, as in etcd; write a unit, such as "3600s"'),
+        ("quota-backend-bytes: 1,5G\n", "node.yaml: --quota-backend-bytes: '1,5G' is not a size"),
+        ("election-timeout: 5\n", "for seconds write 5s"),
     ],
 )
 def test_errors_in_a_file_name_the_line(tmp_path: Path, text: str | bytes, error_text: str) -> None:
     with pytest.raises(ConfigError) as caught:
         read(tmp_path / "node.yaml", text)
     assert error_text in str(caught.value)
+
+
+def test_times_and_sizes_take_units(tmp_path):
+    text = "election-timeout: 2.5s\nauth-token-ttl: 1h\nquota-backend-bytes: 8G\nmax-request-bytes: 10 MiB\n"
+    expected = ServerConfig(election_timeout=2500, auth_token_ttl=3600, quota_backend_bytes=8 << 30, max_request_bytes=10 << 20)
+    assert read(tmp_path / "node", text) == expected
+    assert not list(expected.unlikely_values())
+    assert "8 bytes; did you mean 8GiB?" in next(read(tmp_path / "node", "quota-backend-bytes = 8").unlikely_values())
+    with pytest.raises(ConfigError, match='write quota-backend-bytes = "VALUE"'):
+        read(tmp_path / "node", "name = 'a'\nquota-backend-bytes = 8G\n")
+
+
+@pytest.mark.parametrize("form", ["- {}={}", "- {}: {}", "{}: {}"])
+def test_members_may_be_a_list_or_a_mapping(tmp_path, form):
+    text = "initial-cluster:\n" + "".join(f"  {form.format(name, f'http://{name}:1')}\n" for name in "ab")
+    assert read(tmp_path / "node", text).initial_cluster == "a=http://a:1,b=http://b:1"
+
+
+@pytest.mark.parametrize("home", ["~", "$HOME", "${HOME}"])
+def test_the_home_directory_is_expanded_unless_data_lies_in_a_folder_of_that_name(tmp_path, monkeypatch, capsys, home):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("HOME", "/home/a")
+    text = f"data-dir: {home}/data\nlog-outputs: stderr,{home}/log\n"
+    assert read(tmp_path / "node", text) == ServerConfig(data_dir=Path("/home/a/data"), log_outputs="stderr,/home/a/log")
+    Path(home, "data").mkdir(parents=True)
+    assert read(tmp_path / "node", text).directory == Path(home, "data")
+    assert "move it to use /home/a/data" in capsys.readouterr().err
+
+
+def test_a_name_that_the_locale_cannot_encode_is_explained(tmp_path):
+    (tmp_path / "node").write_bytes("name: Zürich".encode())
+    command = [sys.executable, "-m", "raftkv_cli", "serve", "--config-file", "node"]
+    done = subprocess.run(
+        command, cwd=tmp_path, env={"LC_ALL": "C", "PYTHONUTF8": "0"}, capture_output=True, check=False, timeout=50
+    )
+    assert done.stderr.startswith(b"Error: node: --name: the locale of this process cannot encode")

@@ -1,5 +1,6 @@
 """Printable values: responses of the cluster, and results that commands compose."""
 
+import sys
 from abc import ABC, abstractmethod
 from base64 import b64encode
 from collections.abc import Iterator
@@ -11,6 +12,7 @@ from google.protobuf.descriptor import Descriptor, FieldDescriptor
 from google.protobuf.message import Message
 
 from raftkv.pb import rpc
+from raftkv_cli.formats.narrow import dropped_note, fitting
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,6 +57,8 @@ class OutputStyle:
     """simple: no keys."""
     count_only: bool = False
     """simple: only the number of keys."""
+    width: int = sys.maxsize
+    """Columns of the terminal; unlimited for pipes and files."""
 
 
 class Printable(ABC):
@@ -89,7 +93,10 @@ class Tabular(Printable):
 
     def lines(self, style: OutputStyle) -> Iterator[bytes]:
         names, rows = self.table()
-        return columns([names, *rows])
+        widths = [max(map(len, column)) + 2 for column in zip(names, *rows, strict=True)]
+        kept = fitting(names, rows, widths, style.width + 2)
+        yield from columns([[row[at] for at in kept] for row in (names, *rows)])
+        yield from (line.encode() for line in dropped_note(names, kept))
 
 
 Field = tuple[str, int | str]

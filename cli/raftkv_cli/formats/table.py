@@ -9,6 +9,7 @@ import click
 
 from raftkv.pb import rpc
 from raftkv_cli.formats import go
+from raftkv_cli.formats.narrow import dropped_note, fitting
 from raftkv_cli.formats.printable import (
     EndpointStatus,
     HealthList,
@@ -44,17 +45,17 @@ def render(response: PrintableResponse, style: OutputStyle) -> bytes:
     """The response as a table."""
     match response:
         case rpc.MemberListResponse():
-            return _table(MEMBER_COLUMNS, [member_row(member) for member in response.members])
+            return _table(MEMBER_COLUMNS, [member_row(member) for member in response.members], style.width)
         case StatusList():
-            return _table(*_statuses(response.items))
+            return _table(*_statuses(response.items), style.width)
         case HealthList():
             rows = [
                 [item.endpoint, "false" if item.error else "true", go.duration(item.seconds), item.error]
                 for item in response.items
             ]
-            return _table(HEALTH_COLUMNS, rows)
+            return _table(HEALTH_COLUMNS, rows, style.width)
         case Tabular():
-            return _table(*response.table())
+            return _table(*response.table(), style.width)
         case _:
             raise click.UsageError("table not supported as output format")
 
@@ -85,16 +86,18 @@ def _statuses(items: Sequence[EndpointStatus]) -> tuple[Sequence[str], list[list
     return columns, wide
 
 
-def _table(columns: Sequence[str], rows: list[list[str]]) -> bytes:
+def _table(columns: Sequence[str], rows: list[list[str]], room: int) -> bytes:
     broken = [[_broken(cell) for cell in row] for row in rows]
     widths = [
         max([len(columns[i]), *(_width(row[i], cells[i]) for row, cells in zip(rows, broken, strict=True))])
         for i in range(len(columns))
     ]
+    kept = fitting(columns, rows, [width + 3 for width in widths], room - 1)
+    widths = [widths[at] for at in kept]
     frame = "+" + "+".join("-" * (width + 2) for width in widths) + "+"
-    head = _line([_centred(name, width) for name, width in zip(columns, widths, strict=True)])
-    body = [line for cells in broken for line in _row(cells, widths)]
-    return "".join(f"{line}\n" for line in [frame, head, frame, *body, frame]).encode()
+    head = _line([_centred(columns[at], width) for at, width in zip(kept, widths, strict=True)])
+    body = [line for cells in broken for line in _row([cells[at] for at in kept], widths)]
+    return "".join(f"{line}\n" for line in [frame, head, frame, *body, frame, *dropped_note(columns, kept)]).encode()
 
 
 def _row(cells: list[list[str]], widths: list[int]) -> Iterator[str]:

@@ -1,0 +1,29 @@
+"""Runs commands of raftkv, and those that its messages advise."""
+
+import re
+import shlex
+
+from tests.harness.preloaded import run_raftkv
+
+
+def raftkv(nodes, *arguments, code=0, **options):
+    """Runs a command at these nodes, checks its exit code, and returns all that it printed."""
+    endpoints = ["--endpoints", ",".join(node.endpoint for node in nodes)] if nodes else []
+    done = run_raftkv(*endpoints, *arguments, **options)
+    printed = (done.stdout + done.stderr).decode()
+    assert done.returncode == code, printed
+    return printed
+
+
+def follow_advice(nodes, message, **options):
+    """Runs the first `raftkv ...` of a message."""
+    for command in re.search("`(raftkv .*?)`", message)[1].split(" && "):
+        raftkv(nodes, *shlex.split(command)[1:], **options)
+
+
+def restart(node, *flags):
+    """Starts a node again, with flags that override its earlier ones."""
+    if node.process.running:
+        node.kill()
+    node.process = type(node.process)(node.name, [*node.process.command, *map(str, flags)], log=node.log)
+    node.start()

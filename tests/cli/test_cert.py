@@ -1,0 +1,107 @@
+"""`raftkv cert`, and the expiry of revocation lists."""
+
+import subprocess
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+
+import pytest
+from cryptography import x509
+from cryptography.hazmat.primitives.hashes import SHA256
+from cryptography.hazmat.primitives.serialization import Encoding, load_pem_private_key
+from structlog.testing import capture_logs
+
+from raftkv.server.metrics.certificates import Certificates
+from raftkv_cli.root import invoke
+from tests.cli.commands import raftkv, restart
+
+
+def cert(command):
+    return invoke(["cert", *command.split()])
+
+
+def read(name):
+    return x509.load_pem_x509_certificate(Path(f"pki/{name}.pem").read_bytes())
+
+
+def contents(pattern):
+    return {file: file.read_bytes() for file in Path().rglob(pattern)}
+
+
+def verifies(options):
+    return subprocess.call(["openssl", "verify", "-x509_strict", *options.split()]) == 0
+
+
+def write_crl(hours, encoding=Encoding.PEM):
+    expiry = datetime.now(UTC) + timedelta(hours=hours)
+    builder = x509.CertificateRevocationListBuilder().issuer_name(read("ca").subject)
+    builder = builder.last_update(expiry - timedelta(days=30)).next_update(expiry)
+    key = load_pem_private_key(Path("pki/ca.key.pem").read_bytes(), None)
+    Path("crl").write_bytes(builder.sign(key, SHA256()).public_bytes(encoding))
+    return expiry.timestamp()
+
+
+@pytest.fixture(autouse=True)
+def pki(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    assert [cert("ca --valid-for 90d"), cert("member a --host a.example.org,127.0.0.1"), cert("client root")] == [0, 0, 0]
+
+
+def test_a_client_cannot_act_as_a_server():
+    assert verifies("-CAfile pki/ca.pem -purpose sslclient pki/a.pem pki/root.pem")
+    assert not verifies("-CAfile pki/ca.pem -purpose sslserver pki/root.pem")
+
+
+def test_a_renewal_keeps_keys_and_hosts_and_works_with_the_old_authority():
+    keys, expiry = contents("*.key.pem"), read("a").not_valid_after_utc
+    assert expiry == read("ca").not_valid_after_utc
+    Path("old.pem").write_bytes(Path("pki/ca.pem").read_bytes())
+    assert cert("renew a ca") == 0
+    assert (read("a").not_valid_after_utc - expiry).days == 365 - 90
+    assert contents("*.key.pem") == keys
+    assert {file.stat().st_mode & 0o777 for file in keys} == {0o600}
+    assert verifies("-CAfile old.pem -purpose sslserver -verify_hostname a.example.org -verify_ip 127.0.0.1 pki/a.pem")
+    assert verifies("-CAfile pki/ca.pem pki/root.pem")
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        "ca",
+        "member a",
+        "client root",
+        "client ca",
+        "renew a.key",
+        "client ../x",
+        "client raftkv-member",
+        "member b --host b:2379",
+    ],
+)
+def test_mistakes_change_no_file(command):
+    Path("pki/root.pem").unlink()
+    before = contents("*.pem")
+    assert cert(command) == 2
+    assert contents("*.pem") == before
+
+
+@pytest.mark.parametrize("encoding", [Encoding.PEM, Encoding.DER])
+def test_the_log_warns_before_and_at_the_expiry_of_a_revocation_list(encoding):
+    expiry = write_crl(1, encoding)
+    certificates = Certificates({}, {"client": Path("crl")})
+    with capture_logs() as logs:
+        for offset_s in (-4 * 86_400, -20, -10, 1, 11):
+            certificates.warn(expiry + offset_s)
+    assert ["expired" in line["problem"] for line in logs] == [False, True]
+
+
+def test_doctor_reports_a_revocation_list_before_and_after_its_expiry(raftkv_node):
+    (node,) = raftkv_node.nodes
+    write_crl(24)
+    files = ("--cert-file=pki/a.pem", "--key-file=pki/a.key.pem", "--trusted-ca-file=pki/ca.pem", "--client-crl-file=crl")
+    restart(node, f"--listen-client-urls=https://{node.endpoint}", *files)
+    raftkv_node.wait_until(lambda: "revocation list for clients expires" in node.log.read_text(), "the node warns")
+    tls = ("--cacert=pki/ca.pem", "--cert=pki/root.pem", "--key=pki/root.key.pem")
+    assert "WARNING revocation-list" in raftkv([node], *tls, "doctor", code=1)
+    write_crl(-1)
+    assert "--client-crl-file" in raftkv([node], *tls, "doctor", code=1)
+    write_crl(240)
+    raftkv([node], *tls, "put", "k", "v")

@@ -1,0 +1,88 @@
+"""Commands on clusters in trouble: they name the cause, and their advice repairs it."""
+
+import json
+import os
+import resource
+import shutil
+from math import inf
+
+from raftkv.client import Client
+from raftkv.pb import rpc
+from raftkv_cli.root import invoke
+from tests.cli.commands import follow_advice, raftkv, restart
+from tests.harness.preloaded import run_raftkv
+from tests.harness.raftkv import RaftkvCluster
+
+
+def test_a_member_that_was_restored_alone_is_found_and_replaced(start_cluster, tmp_path):
+    cluster = start_cluster(RaftkvCluster, size=3)
+    lost, second, _ = nodes = cluster.nodes
+    raftkv(nodes, "snapshot", "save", tmp_path / "s")
+    lost.kill()
+    shutil.rmtree(lost.data)
+    assert "new cluster of one" in raftkv([], "snapshot", "restore", tmp_path / "s", "--data-dir", lost.data)
+    restart(lost, "--initial-cluster=")
+    cluster.wait_ready()
+    printed = raftkv(nodes, "endpoint", "health", code=1)
+    assert (printed.count("is healthy"), printed.count("belongs to another cluster")) == (2, 1)
+    for given in ([lost, second], [second]):
+        findings = json.loads(raftkv(given, "doctor", "-w", "json", code=1))
+        assert [(one["check"], one["subject"]) for one in findings if one["severity"] == "critical"] == [
+            ("other-cluster", lost.name)
+        ]
+    lost.kill()
+    shutil.rmtree(lost.data)
+    restart(lost, "--initial-cluster-state=auto", "--initial-cluster", ",".join(f"{one.name}={one.peer_url}" for one in nodes))
+    cluster.wait_ready()
+    raftkv(nodes, "endpoint", "health")
+
+
+def test_a_dead_member_is_skipped_and_its_replacement_with_the_client_port_is_corrected(start_cluster):
+    cluster = start_cluster(RaftkvCluster, size=3)
+    leader = cluster.leader()
+    dead, follower = (node for node in cluster.nodes if node is not leader)
+    dead_id, follower_id = (f"{node.status(timeout_s=20).header.member_id:x}" for node in (dead, follower))
+    dead.kill()
+    assert f"to {follower_id}" in raftkv([dead, follower, leader], "move-leader", follower_id)
+    raftkv([follower], "member", "remove", dead_id)
+    raftkv([follower], "member", "add", dead.name, "--peer-urls", dead.client_url)
+    shutil.rmtree(dead.data)
+    serve = dead.process.command[dead.process.command.index("serve") :]
+    for state in ("new", "existing", "auto"):
+        error = raftkv([], *serve, f"--initial-cluster-state={state}", code=2)
+        assert f"was added at {dead.client_url}" in error
+    follow_advice([], error)
+    restart(dead, "--initial-cluster-state=existing")
+    cluster.wait_ready()
+    assert len(dead.caller.ask(rpc.MemberListRequest()).members) == 3
+
+
+def test_maintenance_has_no_time_limit_unless_one_is_given(raftkv_node, monkeypatch):
+    timeouts, call = [], Client.call
+
+    def recorded(*arguments, **options):
+        timeouts.append(options.get("timeout"))
+        return call(*arguments, **options)
+
+    monkeypatch.setattr(Client, "call", recorded)
+    monkeypatch.delenv("RAFTKV_COMMAND_TIMEOUT")
+    for command in ("defrag", "endpoint hashkv", "compact 1 --physical", "defrag --command-timeout 1m"):
+        assert invoke(["--endpoints", raftkv_node.endpoints[0], *command.split()]) == 0
+    assert [timeout for timeout in timeouts if timeout] == [inf, inf, inf, 60]
+
+
+def test_a_defragmentation_that_cannot_write_fails(raftkv_node):
+    (node,) = raftkv_node.nodes
+    node.caller.ask(rpc.PutRequest(key=b"m", value=os.urandom(1 << 20)))
+    raftkv([node], "defrag")
+    for key in (b"a", b"z"):  # a small file that must be merged with the large one
+        node.caller.ask(rpc.PutRequest(key=key))
+    resource.prlimit(node.process.pid, resource.RLIMIT_FSIZE, (1 << 19, 1 << 19))
+    assert "cannot compact" in raftkv([node], "defrag", code=1)
+
+
+def test_raw_returns_the_bytes_that_were_put(raftkv_node):
+    value = bytes(range(256)) + b"\r\n"
+    raftkv(raftkv_node.nodes, "put", "f", text=value)
+    assert run_raftkv("--endpoints", raftkv_node.endpoints[0], "get", "f", "--raw").stdout == value
+    assert raftkv(raftkv_node.nodes, "get", "g", "--raw", code=1) == "Error: key not found\n"
