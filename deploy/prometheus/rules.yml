@@ -125,6 +125,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: the event loop is {{ $value }} s late"
           description: The process does not get enough CPU, or requests are very large.
+      - alert: RaftkvTooManyJobs
+        expr: max without (instance, pod) (100 * raftkv_jobs_kept{job=~".*etcd.*"} / raftkv_jobs_limit{job=~".*etcd.*"}) >= 80
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }}: {{ $value }} % of --max-jobs are in use"
+          description: At the limit, closed jobs lose their checkpoints, then new jobs are rejected. Remove old ones with `raftkv job remove`.
       - alert: RaftkvJobDoesNotForm
         expr: max without (instance, pod) (raftkv_job_ready_nodes{job=~".*etcd.*"} > 0 and raftkv_job_world_size{job=~".*etcd.*"} == 0)
         for: 10m

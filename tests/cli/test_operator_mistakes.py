@@ -12,6 +12,8 @@ from raftkv_cli.root import invoke
 from tests.cli.commands import follow_advice, raftkv, restart
 from tests.harness.preloaded import run_raftkv
 from tests.harness.raftkv import RaftkvCluster
+from tests.ui_browser.gateway import Gateway
+from tests.ui_browser.seeds import join
 
 
 def test_a_member_that_was_restored_alone_is_found_and_replaced(start_cluster, tmp_path):
@@ -79,6 +81,12 @@ def test_a_defragmentation_that_cannot_write_fails(raftkv_node):
         node.caller.ask(rpc.PutRequest(key=key))
     resource.prlimit(node.process.pid, resource.RLIMIT_FSIZE, (1 << 19, 1 << 19))
     assert "cannot compact" in raftkv([node], "defrag", code=1)
+
+
+def test_doctor_warns_before_the_limit_of_jobs(start_cluster):
+    nodes = start_cluster(RaftkvCluster, options={"max-jobs": "1"}).nodes
+    join(Gateway(nodes[0].endpoint), "mnist", "gpu-0")
+    assert "many-jobs: cluster: 1 of 1 jobs" in raftkv(nodes, "doctor", code=1)
 
 
 def test_raw_returns_the_bytes_that_were_put(raftkv_node):

@@ -56,6 +56,7 @@ CASES = {
     "RevocationListEnds": ([{"node1": "200000+0"}], [{"node1": "300000+0"}]),
     "UnevenVersions": ([{"node1": 'version="9"'}], [{"other": 'version="9"'}]),
     "LoopLag": ([slow("node1")], [fast("node1")]),
+    "TooManyJobs": ([{"kept": "8000+0"}], [{"kept": "7999+0"}]),
     "JobDoesNotForm": ([{}], [{"world_size": "8+0"}, {"ready_nodes": "0+0"}]),
 }
 

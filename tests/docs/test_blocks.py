@@ -34,6 +34,8 @@ OTHER_PROGRAMS = {
     "export",
     "kube-apiserver",
     "pip",
+    "python",
+    "python3",
     "source",
     "torchrun",
 }
@@ -53,6 +55,7 @@ RUN_BY = {
     "quotas": "server/state/quotas/test_quotas_served.py",
     "recipes": "client/test_recipe_guides.py",
     "rendezvous": "server/state/jobs/test_rendezvous_guide.py",
+    "testing": "testing/test_cluster.py",
     "training": "server/state/jobs/test_rendezvous_guide.py",
     "tutorial": "docs/test_tutorial.py",
     "watches": "client/test_guide.py",

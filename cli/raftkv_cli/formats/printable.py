@@ -12,6 +12,7 @@ from google.protobuf.descriptor import Descriptor, FieldDescriptor
 from google.protobuf.message import Message
 
 from raftkv.pb import rpc
+from raftkv.pb.pool import is_repeated
 from raftkv_cli.formats.narrow import dropped_note, fitting
 
 
@@ -160,13 +161,13 @@ def message_value(message: Message) -> dict[str, Any]:
     """Converts a message. Fields keep their declared order; those of a oneof are in an object with its name, as in Go's structs."""
     result: dict[str, Any] = {}
     for name, oneof, field in _layout(message.DESCRIPTOR):
-        if field.message_type is not None and not field.is_repeated and not message.HasField(name):
+        if field.message_type is not None and not is_repeated(field) and not message.HasField(name):
             continue
         value = getattr(message, name)
         if oneof:
             if message.HasField(name):
                 result[oneof] = {name: _single(field, value)}
-        elif field.is_repeated:
+        elif is_repeated(field):
             if value:
                 result[name] = [_single(field, element) for element in value]
         elif value or field.message_type is not None:

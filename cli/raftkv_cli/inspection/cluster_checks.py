@@ -132,6 +132,22 @@ def check_alarms(cluster: ClusterFacts) -> Iterator[Finding]:
         yield health_rules.alarm(subject, rpc.AlarmType.Name(alarm.alarm))
 
 
+def check_jobs(cluster: ClusterFacts) -> Iterator[Finding]:
+    """Checks how close the training jobs are to --max-jobs."""
+    if cluster.leader is None or (metrics := cluster.leader.metrics) is None:
+        return
+    kept, limit = metrics.value("raftkv_jobs_kept"), metrics.value("raftkv_jobs_limit")
+    if limit and kept >= health_rules.MAX_QUOTA_SHARE * limit:
+        yield Finding(
+            severity=Severity.WARNING,
+            check="many-jobs",
+            subject="cluster",
+            problem=f"{kept:.0f} of {limit:.0f} jobs have nodes or checkpoints; at the limit closed jobs lose their checkpoints, "
+            "then new jobs are rejected",
+            advice="Remove old ones with `raftkv job remove NAME`, or raise --max-jobs on all members.",
+        )
+
+
 def check_hashes(cluster: ClusterFacts) -> Iterator[Finding]:
     """Finds members whose data differs from that of the majority."""
     by_revision: dict[int, list[MemberFacts]] = {}
@@ -163,5 +179,6 @@ CHECKS = (
     check_lag,
     check_learners,
     check_alarms,
+    check_jobs,
     check_hashes,
 )
