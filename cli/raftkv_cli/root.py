@@ -32,7 +32,7 @@ COMMANDS = {
     "elect": LazyCommand("raftkv_cli.lock:elect", "Campaign for leadership, and lead while a program runs or until Ctrl-C."),
     "job": LazyCommand("raftkv_cli.job:job", "Show and close training jobs, and exclude nodes."),
     "barrier": LazyCommand("raftkv_cli.barrier:barrier", "Wait until all nodes of a job are at the same point."),
-    "checkpoint": LazyCommand("raftkv_cli.checkpoint:checkpoint", "List the checkpoints of a job."),
+    "checkpoint": LazyCommand("raftkv_cli.checkpoint:checkpoint", "List and discard the checkpoints of a job."),
     "status": LazyCommand("raftkv_cli.endpoint:status", "Show the state of each endpoint."),
     "endpoint": LazyCommand("raftkv_cli.endpoint:endpoint", "Show status and health of single endpoints."),
     "doctor": LazyCommand("raftkv_cli.doctor:doctor", "Check the cluster for problems, and advise what to do."),

@@ -68,8 +68,9 @@ def _request(name: str, arguments: dict[str, Any]) -> rpc.RequestOp:
     if name == "get":
         if arguments.pop("max_staleness") is not None:
             raise click.UsageError("--max-staleness is not supported in a transaction")
-        if arguments.pop("stream"):
-            raise click.UsageError("--stream is not supported in a transaction")
+        for flag in ("stream", "raw"):
+            if arguments.pop(flag):
+                raise click.UsageError(f"--{flag} is not supported in a transaction")
         arguments.pop("print_value_only")
         return Get(**range_arguments(**arguments))
     return Put(**put_arguments(**arguments)) if name == "put" else Delete(**delete_arguments(**arguments))

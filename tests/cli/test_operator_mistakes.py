@@ -8,12 +8,13 @@ from math import inf
 
 from raftkv.client import Client
 from raftkv.pb import rpc
+from raftkv_cli.doctor import diagnose
+from raftkv_cli.inspection.facts import ClusterFacts, MemberFacts
+from raftkv_cli.inspection.scrape import Scrape
 from raftkv_cli.root import invoke
 from tests.cli.commands import follow_advice, raftkv, restart
 from tests.harness.preloaded import run_raftkv
 from tests.harness.raftkv import RaftkvCluster
-from tests.ui_browser.gateway import Gateway
-from tests.ui_browser.seeds import join
 
 
 def test_a_member_that_was_restored_alone_is_found_and_replaced(start_cluster, tmp_path):
@@ -83,10 +84,11 @@ def test_a_defragmentation_that_cannot_write_fails(raftkv_node):
     assert "cannot compact" in raftkv([node], "defrag", code=1)
 
 
-def test_doctor_warns_before_the_limit_of_jobs(start_cluster):
-    nodes = start_cluster(RaftkvCluster, options={"max-jobs": "1"}).nodes
-    join(Gateway(nodes[0].endpoint), "mnist", "gpu-0")
-    assert "many-jobs: cluster: 1 of 1 jobs" in raftkv(nodes, "doctor", code=1)
+def test_doctor_warns_before_the_limit_of_jobs():
+    status = rpc.StatusResponse(leader=1, header=rpc.ResponseHeader(member_id=1))
+    for kept, expected in ((79, []), (80, ["many-jobs"])):
+        leader = MemberFacts(name="a", status=status, metrics=Scrape.parse(f"raftkv_jobs_kept {kept}\nraftkv_jobs_limit 100"))
+        assert [finding.check for finding in diagnose(ClusterFacts(members=[leader]))] == expected
 
 
 def test_raw_returns_the_bytes_that_were_put(raftkv_node):
