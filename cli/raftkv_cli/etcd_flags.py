@@ -175,7 +175,7 @@ ETCD_FLAGS = (
     ),
     _ignored(
         *("experimental-enable-lease-checkpoint", "experimental-enable-lease-checkpoint-persist"),
-        note="The remaining time of leases is always replicated.",
+        note="Always on: leases of more than five minutes are checkpointed.",
     ),
     _ignored("downgrade-check-time", "experimental-downgrade-check-time", note="Downgrades need no periodic check."),
     _ignored(
