@@ -5,7 +5,6 @@ start --> candidate --elected--> on_started_leading --> leading --lost, failed, 
 """
 
 import asyncio
-import logging
 import threading
 from collections.abc import Callable
 from contextlib import suppress
@@ -23,12 +22,13 @@ from raftkv.errors import ClientClosedError, LostError, RaftKVError
 from raftkv.recipes import arguments
 from raftkv.recipes.election import Election, Leadership
 from raftkv.recipes.held import describe
+from raftkv.recipes.log import ClientLogger
 from raftkv.recipes.signal import PROCESS_ENDS, Signal
 from raftkv.recipes.waiters import within
 
 RETRY_INTERVAL_S = 1.0
 """Pause before the next campaign after an error."""
-_LOG = logging.getLogger(__name__)
+_LOG = ClientLogger("elector", quiet=False)
 
 
 class Elector:
@@ -217,7 +217,7 @@ class BlockingElector(BlockingTwin[Elector]):
             )
         )
         self.name = self._inner.name
-        self._in_order: ThreadedCallback[[Callable[[], None]]]
+        self._in_order: ThreadedCallback[[Callable[[], None]]] = ThreadedCallback(lambda call: call())
         self._callback_thread: int | None = None
 
     @property
@@ -234,8 +234,6 @@ class BlockingElector(BlockingTwin[Elector]):
     def start(self) -> None:
         """Starts to campaign and returns at once, also while the cluster is unreachable. Raises RuntimeError if it is running."""
         HELD_LEASES.handle_signals()
-        if not self._inner._running:
-            self._in_order = ThreadedCallback(lambda call: call())  # here, because gevent may be patched only now
         self._run(self._inner.start())
 
     def stop(self, timeout: float | None = None) -> None:

@@ -7,6 +7,9 @@ from functools import partial
 from typing import Any
 
 from raftkv.client import threads
+from raftkv.recipes.log import ClientLogger
+
+ClientLogger.defer = threads.hand_to_gevent
 
 
 class OwnLoop(asyncio.SelectorEventLoop):

@@ -40,11 +40,12 @@ from raftkv.recipes.arguments import LeaseId, optional_grace, whole, whole_ttl
 from raftkv.recipes.arguments import lease_id as id_of
 from raftkv.recipes.lease_keeper import LeaseKeeper
 from raftkv.recipes.lease_term import LeaseState
+from raftkv.recipes.log import ClientLogger
 from raftkv.recipes.session import INHERITED
-from raftkv.recipes.signal import call_back, client_logger
+from raftkv.recipes.signal import call_back
 
 Observer = Callable[[LeaseState], object]
-_LOG = client_logger("lease")
+_LOG = ClientLogger("lease")
 
 
 class ClockedEvent(asyncio.Event):

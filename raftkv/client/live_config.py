@@ -10,7 +10,6 @@ A forked child follows the cluster from its first read on. With callbacks, a blo
 
 import asyncio
 import json
-import logging
 import os
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator, Mapping
@@ -25,6 +24,7 @@ from raftkv.client.loop_thread import ThreadedCallback, close_on_loop
 from raftkv.client.transport.dispatcher import CallDispatcher
 from raftkv.errors import ClientClosedError, ConfigError, InheritedError, RaftKVError
 from raftkv.recipes.arguments import check_function
+from raftkv.recipes.log import ClientLogger
 from raftkv.recipes.signal import call_back, loop_of_child
 from raftkv.recipes.tree_cache import Snapshot, TreeCache
 
@@ -42,7 +42,7 @@ INVALID = (ValueError, KeyError, RecursionError)
 FOLLOW_AFTER_FORK_S = 1.0
 """Right after a fork, a child may close its descriptors, apply gevent's patches, or execute another program."""
 Changed = Callable[[frozenset[str]], object]
-_LOG = logging.getLogger(__name__)
+_LOG = ClientLogger("live_config", quiet=False)
 
 
 class Settings(Mapping[str, str], ABC):

@@ -227,7 +227,6 @@ class ThreadedCallback(Generic[P]):
 
     def __init__(self, callback: Callable[P, object]) -> None:
         self._callback = callback
-        self._start = threads.starter("raftkv-callback")
         self._reset()
 
     def _reset(self) -> None:
@@ -245,7 +244,8 @@ class ThreadedCallback(Generic[P]):
             if self._running:
                 return
             self._running = True
-        self._start(self._run)
+        if not threads.hand_to_gevent(self._run):
+            threads.start(self._run, "raftkv-callback")
 
     def _run(self) -> None:
         while True:

@@ -5,7 +5,7 @@ the running loop for each thread; it would not renew leases while a greenlet com
 
     the client's own threads    are threads of the operating system, and use the original functions of the standard library
     a greenlet that waits       yields to its hub, and is woken by `run_callback_threadsafe` (gevent 21.1)
-    a callback of the program   is a greenlet of the hub in which it was registered
+    callbacks and log lines     are greenlets of the main thread, because gevent's locks can hang if two threads contend for them
 
 gevent is used only if the program has imported it.
 """
@@ -23,6 +23,8 @@ _NAMES: dict[int, str] = {}
 """The threads that `start` has started, by `ident`."""
 os.register_at_fork(after_in_child=_NAMES.clear)
 _KEPT_HUBS: WeakKeyDictionary[Any, object] = WeakKeyDictionary()
+_MAIN_HUB: list[Any] = []
+"""The hub of the main thread, once it is known."""
 
 
 def patched() -> bool:
@@ -63,6 +65,10 @@ def start(work: Callable[[], object], name: str) -> "Event":
             _NAMES.pop(ident(), None)
             ended.set()
 
+    if may_be_patched() and own_name() is None and _hub() is None:  # the program may make no call after the patches
+        subscribers = import_module("gevent.events").subscribers
+        if _on_gevent_event not in subscribers:
+            subscribers.append(_on_gevent_event)
     if may_be_patched():  # a threading.Thread that was started before the patches fails at its end
         original("_thread", "start_new_thread")(run, ())
     else:
@@ -70,12 +76,17 @@ def start(work: Callable[[], object], name: str) -> "Event":
     return ended
 
 
-def starter(name: str) -> Callable[[Callable[[], object]], object]:
-    """Returns a function with which any thread starts code of the program: in a thread, or in a greenlet of the caller's hub."""
-    hub = _hub()
-    if hub is None:
-        return partial(start, name=name)
-    return partial(hub.loop.run_callback_threadsafe, sys.modules["gevent"].spawn)
+def hand_to_gevent(work: Callable[[], object]) -> bool:
+    """On one of the client's own threads under gevent, starts `work` in a greenlet of the main thread. Returns whether it did."""
+    if not _MAIN_HUB or own_name() is None or not sys.modules["gevent.monkey"].is_module_patched("threading"):
+        return False
+    _MAIN_HUB[0].loop.run_callback_threadsafe(sys.modules["gevent"].spawn, work)
+    return True
+
+
+def _on_gevent_event(event: object) -> None:
+    if isinstance(event, sys.modules["gevent.events"].GeventDidPatchAllEvent):
+        _hub()
 
 
 def in_hub() -> bool:
@@ -92,6 +103,8 @@ def _hub() -> Any:
     if hub not in _KEPT_HUBS:  # without an active watcher, a hub raises LoopExit instead of waiting for another thread
         watcher = _KEPT_HUBS[hub] = hub.loop.async_()
         watcher.start(bool)
+        if hub.main_hub:
+            _MAIN_HUB[:] = [hub]
     return hub
 
 

@@ -20,10 +20,11 @@ from raftkv.recipes.arguments import DEFAULT_TTL_S
 from raftkv.recipes.cancellation import Cancellable
 from raftkv.recipes.contenders import Contender
 from raftkv.recipes.held import Held, Token, describe
+from raftkv.recipes.log import ClientLogger
 from raftkv.recipes.requests import get, one, txn
 from raftkv.recipes.session import RETRY_INTERVAL_S, UNREACHABLE_ERRORS, Session, retry_until_known
 from raftkv.recipes.sessions import Sessions
-from raftkv.recipes.signal import call_back, client_logger
+from raftkv.recipes.signal import call_back
 from raftkv.recipes.waiters import Position, Waiters, WaitingFor
 
 Result = TypeVar("Result")
@@ -43,7 +44,7 @@ class Leader(NamedTuple):
 class Leadership(Held):
     """The leadership of an election, until it is released or lost."""
 
-    _LOG, _LEVEL, _BEGUN, _ENDED = client_logger("election"), logging.INFO, "elected", "resigned"
+    _LOG, _LEVEL, _BEGUN, _ENDED = ClientLogger("election"), logging.INFO, "elected", "resigned"
 
     def __init__(self, name: str, session: Session, place: Position) -> None:
         super().__init__(name, session, place)

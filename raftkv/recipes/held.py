@@ -13,10 +13,11 @@ from typing import Any, NoReturn, Self
 
 from raftkv.errors import CompactedError, LostError
 from raftkv.pb import rpc
+from raftkv.recipes.log import ClientLogger
 from raftkv.recipes.protocol import KV, UnaryKV
 from raftkv.recipes.requests import created_at, delete, one, txn
 from raftkv.recipes.session import CLOSED, Session
-from raftkv.recipes.signal import PROCESS_ENDS, Signal, client_logger
+from raftkv.recipes.signal import PROCESS_ENDS, Signal
 from raftkv.recipes.waiters import Position, deletion
 
 RELEASED = "it was released"
@@ -76,7 +77,7 @@ class Held:
     A forked child does not hold what its parent holds: there it counts as lost, and releasing it has no effect.
     """
 
-    _LOG, _LEVEL, _BEGUN, _ENDED = client_logger("lock"), logging.DEBUG, "acquired", "released"
+    _LOG, _LEVEL, _BEGUN, _ENDED = ClientLogger("lock"), logging.DEBUG, "acquired", "released"
 
     def __init__(self, name: str, session: Session, place: Position) -> None:
         self.name = name

@@ -5,7 +5,6 @@ client.
 """
 
 import asyncio
-import logging
 import os
 import threading
 from collections.abc import Callable, Coroutine
@@ -20,14 +19,6 @@ _RUNNING: set[asyncio.Task[Any]] = set()
 """The running coroutines of callbacks, because the event loop keeps only weak references to its tasks."""
 _INHERITED: list[object] = []
 """Tasks of the parent process, whose destructors must not run in this one."""
-
-
-def client_logger(subject: str) -> logging.Logger:
-    """The logger `raftkv.client.<subject>`. It prints nothing unless the program has configured logging."""
-    logger = logging.getLogger(f"raftkv.client.{subject}")
-    if not logger.handlers:
-        logger.addHandler(logging.NullHandler())
-    return logger
 
 
 def call_back(callback: Callable[P, object], *arguments: P.args, **options: P.kwargs) -> None:

@@ -14,7 +14,7 @@ warnings.simplefilter("ignore")  # gevent's about ssl, Python's about forks
 if patched == "first":
     gevent.monkey.patch_all()
 
-import asyncio, os, queue, signal, time
+import asyncio, logging, os, threading, queue, signal, time
 from raftkv.client import BlockingClient
 from raftkv.errors import WaitCancelledError
 
@@ -22,6 +22,12 @@ client = BlockingClient(endpoint, timeout=30)
 client.put(name, "")
 if patched == "after the first call":
     gevent.monkey.patch_all()
+
+# No other thread takes gevent's locks, such as those of logging.
+logging_threads, handler = set(), logging.Handler()
+handler.emit = lambda _: logging_threads.add(threading.get_native_id())
+logging.getLogger("raftkv").addHandler(handler)
+logging.getLogger("raftkv").setLevel("DEBUG")
 
 # A wait blocks only its greenlet, and no greenlet sees an event loop.
 inside = []
@@ -33,6 +39,7 @@ def count():
         inside.pop()
 gevent.joinall([gevent.spawn(count) for _ in range(10)], raise_error=True)
 assert client.get(name).value == b"x" * 10
+assert logging_threads == {threading.get_native_id()}
 
 # Callbacks are greenlets of the program's hub.
 hubs = queue.Queue()

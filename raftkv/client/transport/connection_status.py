@@ -11,9 +11,10 @@ from enum import Enum
 from typing import NamedTuple
 
 from raftkv.client.transport.endpoint import ServerAddress
-from raftkv.recipes.signal import call_back, client_logger
+from raftkv.recipes.log import ClientLogger
+from raftkv.recipes.signal import call_back
 
-_LOG = client_logger("connection")
+_LOG = ClientLogger("connection")
 
 
 class ConnectionState(Enum):
