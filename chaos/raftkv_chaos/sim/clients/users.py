@@ -22,6 +22,7 @@ ROLES = ("r1", "r2")
 FOLDERS = (b"a/", b"b/")
 ONLY_ROOT: Sequence[Need] = [(WRITE, b"")]
 LEASE_TTL_S = 4
+QUICK_TIMEOUT_S = 0.02
 CLOCK_ERROR = 0.5
 """The part of a TTL that the leader's clock may gain. The store workload checks the exact times."""
 
@@ -165,6 +166,8 @@ class User(ClientWithUser):
 
     async def run(self) -> None:
         self._watches: list[SimStream] = []
+        self._accepted: dict[int, Login] = {}
+        """For each node, a token that it has not rejected yet."""
         self._promised_until_s: dict[int, float] = {}
         await super().run()
 
@@ -188,6 +191,18 @@ class User(ClientWithUser):
         )
         await self.rng.choice(actions)(self.rng.choice(FOLDERS))
         self._check_promises()
+        await self._reuse_token()
+
+    async def _reuse_token(self) -> None:
+        """Shows any node the same token again and again, until it rejects it."""
+        current, target = self.login, self._target
+        node = self._target = self.rng.choice(self.cluster.reachable())
+        self.login = self._accepted.setdefault(node.number, self.shared.logins[-1])
+        self.timeout_s = QUICK_TIMEOUT_S
+        result = await self.request("Maintenance/Status", rpc.StatusRequest(), [], local=True)
+        if isinstance(result, NotAllowedError) or self.login.user not in USERS:
+            del self._accepted[node.number]
+        self.login, self._target, self.timeout_s = current, target, self.traffic.timeout_s
 
     async def _read(self, folder: bytes) -> None:
         local = self.rng.random() < 0.5
@@ -234,13 +249,19 @@ class User(ClientWithUser):
             put = rpc.PutRequest(key=folder + name, value=name, lease=granted.ID)
             if isinstance(await self.request("KV/Put", put, [(WRITE, folder)]), Message):
                 self.shared.leases.append(HeldLease(granted.ID, folder, self.shared.checker.committed))
+                for _ in range(self.rng.randrange(4)):
+                    await self._keep_alive(self.shared.leases[-1])
 
     async def _renew(self, _folder: bytes) -> None:
-        """Renews a lease of any client. Sometimes it binds the lease to its connection, and drops that."""
+        """Renews a lease of any client."""
+        if self.shared.leases:
+            await self._keep_alive(self.rng.choice(self.shared.leases[-3:]))
+
+    async def _keep_alive(self, lease: HeldLease) -> None:
+        """Sometimes it binds the lease to its connection, and drops that."""
         since = self.applied_index()
-        if self._node.instance is None or not self.shared.leases:
+        if self._node.instance is None:
             return
-        lease = self.rng.choice(self.shared.leases[-3:])
         drops = bool(self.traffic.bound_leaseholders) and self.rng.random() < 0.3
         metadata = self.metadata() | ({"raftkv-disconnect-grace-ms": "0"} if drops else {})
         loop = asyncio.get_running_loop()
