@@ -14,6 +14,8 @@ import click
 from google.protobuf.message import Message
 
 from raftkv.pb import election, lock, quota, rendezvous, rpc, update
+from raftkv.recipes.requests import get, put, txn
+from raftkv.recipes.waiters import FRONT, Waiters
 from raftkv.server.http2 import frames, hpack
 from raftkv.wire import MessageReader, frame_message
 from raftkv_chaos.rigs.raftkv import RaftkvCluster
@@ -193,10 +195,18 @@ async def _history(node: Connection, entries: range) -> Phases:
     yield "events"
 
 
+def _enter(prefix: bytes, number: int) -> rpc.TxnRequest:
+    """How a client begins to wait for a lock."""
+    return txn([], [put(prefix + b"%x" % number, b"", 0), get(Waiters(prefix).oldest(FRONT))])
+
+
 async def _locks(node: Connection, entries: range) -> Phases:
     await node.call(rpc.LeaseGrantRequest(ID=each, TTL=200) for each in entries)
     await node.call(lock.LockRequest(name=key(each), lease=each) for each in entries)
     yield "many locks"
+    for locks in (1, 20):
+        await node.call(_enter(b"%d/%d/" % (locks, each % locks), each) for each in entries)
+        yield f"clients wait for {locks}"
     for each in entries:
         node.start(lock.LockRequest(name=b"one", lease=each))
     await node.receive(1)

@@ -23,6 +23,7 @@ from raftkv.errors import (
     RequestError,
     StoppedError,
     TooManyRequestsError,
+    UnavailableError,
 )
 from raftkv.reply import Reply
 from raftkv.server.http2.frames import ErrorCode
@@ -36,6 +37,11 @@ from raftkv.wire import MessageReader
 
 MAX_UNREAD_RESPONSE_BYTES: Final = 64 * 1024
 """Data that a client may leave unread before the handler of a stream is paused."""
+LARGE_RESPONSE_BYTES: Final = 4096
+"""A larger response is dropped if too much is unread. Limits for new calls are not enough: thousands of calls may have begun before
+the first has its response. The number of calls limits the memory of smaller ones.
+"""
+UNREAD_RESPONSES_TEXT: Final = "raftkv: the client does not read its responses"
 
 
 class CallTransport(Protocol):
@@ -55,6 +61,7 @@ class CallTransport(Protocol):
         """Runs a handler in a task of the server. Raises StoppedError."""
         ...
 
+    def holds_too_much(self) -> bool: ...
     def send_response(self, stream: Stream, message: bytes) -> None: ...
     def send_pieces(self, stream: Stream, pieces: list[bytes]) -> None: ...
     def send_message(self, stream: Stream, message: bytes) -> None: ...
@@ -209,6 +216,9 @@ class ServerCall(ABC):
             self.fail_with(error)
             return
         if stream.receiver is not self:
+            return
+        if (isinstance(message, list) or len(message) > LARGE_RESPONSE_BYTES) and transport.holds_too_much():
+            self.fail(UnavailableError(UNREAD_RESPONSES_TEXT))  # not RESOURCE_EXHAUSTED: a write has been applied
             return
         stream.receiver = None
         if self._held or self._handler_bytes:

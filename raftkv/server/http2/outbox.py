@@ -25,10 +25,11 @@ from raftkv.server.http2.frames import (
 )
 from raftkv.server.http2.limits import ServerLoad
 from raftkv.server.http2.stream import Stream
+from raftkv.server.threshold import Threshold
 
-WRITE_BUDGET: Final = 256 * 1024
+WRITE_BUDGET: Threshold = 256 * 1024
 """Bytes of queued data in one write. The rest stays in the queues, where it counts against the limits."""
-GATHERED_WRITE_BYTES: Final = 64 * 1024
+GATHERED_WRITE_BYTES: Threshold = 64 * 1024
 """From this size on, writing several pieces is cheaper than joining them, because the kernel must provide the memory for the copy.
 """
 MAX_UNSENT_REPLIES: Final = 1000

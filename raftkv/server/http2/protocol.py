@@ -25,6 +25,7 @@ from raftkv.server.http2.stream import Stream
 from raftkv.server.http2.streaming import StreamingCall
 from raftkv.server.http2.unary import ServerStreamCall, UnaryServerCall
 from raftkv.server.rpc.method import Kind
+from raftkv.server.threshold import Threshold
 from raftkv.tls.names import common_name
 from raftkv.wire import frame_message, frame_prefix
 
@@ -34,7 +35,7 @@ PING_ACK_DELAY_SECONDS: Final = 0.002
 """How long the acknowledgement of a PING waits for a response that can share its write. Go's clients send a PING with nearly
 every lone request.
 """
-SHARED_BODY_BYTES: Final = 16 * 1024
+SHARED_BODY_BYTES: Threshold = 16 * 1024
 """Messages above this size are not copied for each recipient."""
 CLOSE_DELAY_SECONDS: Final = 1.0
 """How long a client may take to read the last data before the connection closes."""
@@ -281,6 +282,11 @@ class GrpcProtocol(asyncio.Protocol):
         return True
 
     # --- from the calls -------------------------------------------------------------------------------------------
+
+    def holds_too_much(self) -> bool:
+        """Whether unread responses fill the server's limit, or those of this client half of it, which leaves room for others."""
+        limit = self.options.max_held_bytes
+        return 2 * self._outbox.unread > limit or (self.load.response_bytes > limit and self._outbox.queued > 0)
 
     def send_response(self, stream: Stream, message: bytes) -> None:
         """Sends a whole response: headers, one message, status OK."""

@@ -8,7 +8,7 @@ from typing import Any, Final
 from google.protobuf.message import Message
 
 from raftkv.errors import RequestError, UnavailableError
-from raftkv.server.http2.calls import CallTransport, ServerCall
+from raftkv.server.http2.calls import UNREAD_RESPONSES_TEXT, CallTransport, ServerCall
 from raftkv.server.http2.connection import CONNECTION_LOST
 from raftkv.server.http2.frames import ErrorCode
 from raftkv.server.http2.routing import Route
@@ -20,7 +20,6 @@ QUEUED_PIECE_BYTES: Final = 256
 """Memory that a queued piece of data takes in addition to its bytes."""
 _EMPTY_INBOX: Final[deque[bytes]] = deque(maxlen=0)
 """The inbox of a call whose handler does not iterate the requests."""
-UNREAD_RESPONSES_TEXT: Final = "raftkv: the client does not read its responses"
 MAX_UNREAD_REQUEST_BYTES: Final = 64 * 1024
 """Requests that a handler may leave unread before the client's flow-control window stops growing."""
 

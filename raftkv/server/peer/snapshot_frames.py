@@ -3,7 +3,9 @@
 import asyncio
 from collections.abc import AsyncIterator
 
-MAX_BYTES_AHEAD = 2 * 1024 * 1024
+from raftkv.server.threshold import Threshold
+
+MAX_BYTES_AHEAD: Threshold = 2 * 1024 * 1024
 """Frames that may wait for the disk before reading from the connection pauses."""
 
 

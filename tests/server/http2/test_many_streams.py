@@ -2,10 +2,14 @@
 
 import pytest
 
+from raftkv.pb.rpc import PutRequest
 from raftkv.server.http2 import frames
 from raftkv.server.http2.frames import ErrorCode, SettingId
 from raftkv.server.http2.options import ServerOptions
+from raftkv.wire import frame_message
 from tests.growth import assert_linear
+from tests.server.http2.raw import RawClient, request_headers
+from tests.server.http2.test_overload import BODY, load_of, until
 from tests.server.http2.wire import Wire, data, headers, request
 
 OPTIONS = ServerOptions(max_concurrent_streams=10_000)
@@ -40,6 +44,22 @@ def test_responses_that_wait_cost_linear_work(obstacle):
         assert not wire.connection.streams
 
     assert_linear(respond, 30)
+
+
+async def test_responses_to_calls_that_have_begun_count_against_the_limit_of_memory(start):
+    running = await start(max_held_bytes=100_000)
+    large = frame_message(PutRequest(key=b"wait", value=bytes(10_000)).SerializeToString())
+    async with RawClient(running.port) as deaf, RawClient(running.port) as other:
+        await deaf.ask(request_headers(), BODY)
+        deaf.http.update_settings({SettingId.INITIAL_WINDOW_SIZE: 0})
+        for _ in range(30):
+            deaf.http.send_data(deaf.open(request_headers()), large, end_stream=True)
+            deaf.flush()
+            await running.echo.begun.get()
+        running.echo.go_on.set()
+        await until(lambda: load_of(running).response_bytes)
+        assert (await other.ask(request_headers(), BODY)).status == (0, "")
+        assert load_of(running).response_bytes < 100_000
 
 
 def test_a_setting_that_is_repeated_in_a_frame_costs_linear_work():

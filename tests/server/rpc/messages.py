@@ -8,6 +8,8 @@ from google.protobuf.descriptor import FieldDescriptor
 from google.protobuf.message import Message
 from google.protobuf.message_factory import GetMessageClass
 
+from raftkv.pb.pool import is_repeated
+
 MAX_DEPTH = 6
 KEYS = (b"", b"\0", b"a", b"b", b"ab", b"a\xff", b"\xff", b"\xff\xff", b"lock/", b"x" * 300)
 VALUES = (*KEYS, b"v" * 5000)
@@ -57,7 +59,7 @@ def message(descriptor: Any, chance: random.Random, depth: int = 0) -> Message:
         wanted = chosen[oneof.name] == field.name if oneof is not None else True
         if not wanted or chance.random() < 0.3 or (field.message_type is not None and depth >= MAX_DEPTH):
             continue
-        if field.is_repeated:
+        if is_repeated(field):
             for _ in range(_length(chance, depth)):
                 _append(made, field, chance, depth)
         elif field.message_type is not None:
