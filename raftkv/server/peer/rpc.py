@@ -51,6 +51,7 @@ class PeerMethod(IntEnum):
     REVISIONS = 11
     REPORT_OWNERS = 12
     FIND_OWNERS = 13
+    RECEIVES_SNAPSHOT = 14
 
 
 @dataclass(frozen=True, slots=True)

@@ -138,9 +138,11 @@ class Replica:
         )
         self._components = components
         self._work = self._new_work()
-        self._outgoing = OutgoingSnapshots(components.engine, components.storage, loop, tasks, finished=self._snapshot_sent)
+        self._outgoing = OutgoingSnapshots(
+            components.engine, components.storage, loop, tasks, rpc=self.peer_rpc, finished=self._snapshot_sent
+        )
         self._incoming = IncomingSnapshot(
-            components.engine, components.storage, loop, arrived=self._snapshot_arrived, metrics=self.metrics
+            components.engine, components.storage, loop, rpc=self.peer_rpc, arrived=self._snapshot_arrived, metrics=self.metrics
         )
         self.maintenance = DiskMaintenance(components, loop, flush=self._writer.flush, failed=self.fail, metrics=self.metrics)
         """Backups and defragmentation."""

@@ -7,9 +7,10 @@ A view costs nothing except the old files that it keeps. Rows are read and writt
 between the log's own writes.
 """
 
-from asyncio import AbstractEventLoop, Future, TaskGroup, Timeout, timeout
+from asyncio import AbstractEventLoop, Future, TaskGroup, Timeout, sleep, timeout
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import Protocol, TypeVar
@@ -17,8 +18,10 @@ from typing import Protocol, TypeVar
 import structlog
 from google.protobuf.message import DecodeError
 
-from raftkv.errors import PeerError
+from raftkv.errors import PeerError, RequestError
 from raftkv.pb import raft as pb
+from raftkv.reply import Reply
+from raftkv.server.peer.rpc import PeerMethod, PeerRpc
 from raftkv.server.peer.transport import PeerTransport
 from raftkv.server.raft.messages import InstallSnapshot, SnapshotMetadata
 from raftkv.server.replica.metrics import ReplicaMetrics
@@ -35,6 +38,10 @@ INSTALL_TIMEOUT_S = 30.0
 STALL_TIMEOUT_S = 20.0
 """A snapshot is abandoned if no data arrives for this time: a machine that lost power closes no connection, and only one snapshot
 can be received at a time. The log also stops waiting for a follower that makes no progress for this time.
+"""
+DISK_TIMEOUT_S = 600.0
+"""Instead of STALL_TIMEOUT_S while the follower waits for its own disk. RocksDB stalls writes for tens of seconds on a slow one, and
+would do so again in the next attempt.
 """
 KEPT_ENTRIES: Threshold = 1_000_000
 """The log keeps at most so many entries for followers with a snapshot."""
@@ -116,13 +123,21 @@ class OutgoingSnapshots:
     """
 
     def __init__(
-        self, engine: Engine, storage: StorageExecutor, loop: AbstractEventLoop, tasks: TaskGroup, *, finished: Finished
+        self,
+        engine: Engine,
+        storage: StorageExecutor,
+        loop: AbstractEventLoop,
+        tasks: TaskGroup,
+        *,
+        rpc: PeerRpc,
+        finished: Finished,
     ) -> None:
         self.peers: PeerTransport
         self._engine = engine
         self._storage = storage
         self._loop = loop
         self._tasks = tasks
+        self._rpc = rpc
         self._finished = finished
         self._under_way: set[int] = set()
         self._needs: dict[int, _Need] = {}
@@ -189,10 +204,25 @@ class OutgoingSnapshots:
                 "sending snapshot", "snapshot sent", message.target, about_bytes=size, now=self._loop.time
             )
             async with timeout(STALL_TIMEOUT_S) as stalled:
-                await self.peers.send_snapshot(replace(message, snapshot=point), self._frames(messages, stalled, transfer))
+                extending = self._tasks.create_task(self._extend_while_received(message.target, stalled))
+                try:
+                    await self.peers.send_snapshot(replace(message, snapshot=point), self._frames(messages, stalled, transfer))
+                finally:
+                    extending.cancel()
             transfer.finish()
         finally:
             await on_storage(self._storage, self._loop, view.release)
+
+    async def _extend_while_received(self, target: int, stalled: Timeout) -> None:
+        """A follower that does not read may be frozen, or wait for its disk. In the second case it responds."""
+        while True:
+            await sleep(STALL_TIMEOUT_S / 4)
+            with suppress(RequestError):
+                if (
+                    await self._rpc.call(target, PeerMethod.RECEIVES_SNAPSHOT, b"", STALL_TIMEOUT_S / 4)
+                    and not stalled.expired()
+                ):
+                    stalled.reschedule(max(stalled.when() or 0.0, self._loop.time() + STALL_TIMEOUT_S))
 
     async def _frames(
         self, messages: Iterator[SnapshotMessage], stalled: Timeout, transfer: SnapshotProgress
@@ -217,6 +247,7 @@ class IncomingSnapshot:
         storage: StorageExecutor,
         loop: AbstractEventLoop,
         *,
+        rpc: PeerRpc,
         arrived: Callable[[InstallSnapshot], bool],
         metrics: ReplicaMetrics,
     ) -> None:
@@ -240,6 +271,17 @@ class IncomingSnapshot:
         self._done: Future[None] | None = None
         self.installing = False
         """True from the time when Raft accepts a snapshot until it is loaded: the local state must not be read then."""
+        self._written: tuple[int, float] | None = None
+        """The sender of the rows that are being written or installed, and the time at which they arrived."""
+        rpc.register(PeerMethod.RECEIVES_SNAPSHOT, self._answer)
+
+    def _answer(self, _body: bytes, source: int) -> Reply[bytes]:
+        """The response is empty unless the snapshot of `source` waits for this node."""
+        written = self._written
+        waits = written is not None and written[0] == source and self._loop.time() - written[1] < DISK_TIMEOUT_S
+        reply: Reply[bytes] = Reply()
+        reply.set_result(b"\x01" if waits else b"")
+        return reply
 
     async def receive(self, message: InstallSnapshot, frames: AsyncIterator[bytes]) -> None:
         """Stages the rows, passes the message to Raft, and returns when the snapshot is installed."""
@@ -263,7 +305,7 @@ class IncomingSnapshot:
         finally:
             self._receiving = False
             self._stalled = None
-            self.transfer = None
+            self.transfer = self._written = None
             (self.received if installed else self.failed)[message.source] += 1
 
     def _give_up(self) -> None:
@@ -284,7 +326,8 @@ class IncomingSnapshot:
         receiver: SnapshotReceiver | None = None
         try:
             async for frame in frames:
-                stalled.reschedule(self._loop.time() + STALL_TIMEOUT_S)
+                self._written = (message.source, self._loop.time())
+                stalled.reschedule(self._loop.time() + DISK_TIMEOUT_S)
                 if receiver is None:
                     head = pb.SnapshotHead.FromString(frame)
                     receiver = await self._run(partial(SnapshotReceiver, self._engine, head))
@@ -296,6 +339,8 @@ class IncomingSnapshot:
                         self.transfer.advance(len(frame))
                 if receiver.complete:
                     break
+                self._written = None
+                stalled.reschedule(self._loop.time() + STALL_TIMEOUT_S)
             return _whole(receiver, message.snapshot)
         except BaseException as error:
             if receiver is not None:  # otherwise its rows would stay on the disk until the next snapshot

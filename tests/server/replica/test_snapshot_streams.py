@@ -12,7 +12,7 @@ from raftkv.server.replica.snapshots import STALL_TIMEOUT_S, _Need
 from raftkv.server.state.machine import read_snapshot_metadata
 from raftkv.server.storage.engine import Reader
 from raftkv.server.storage.snapshot import snapshot_messages
-from raftkv_chaos.rigs.replicas import ReplicaCluster, ReplicaNode, simulate
+from raftkv_chaos.rigs.replicas import ReplicaCluster, ReplicaNode, simulate, until
 
 
 def offer(source: int, target: int) -> InstallSnapshot:
@@ -84,6 +84,31 @@ def test_the_log_is_kept_for_who_took_a_snapshot_until_it_has_caught_up_or_stand
         assert outgoing.compaction_limit(50, dict) == 50, "who does not lead waits for nobody"
 
     simulate(scenario)
+
+
+@pytest.mark.parametrize("responds", [True, False])
+def test_a_snapshot_waits_for_the_disk_of_a_follower_that_responds(*, responds: bool) -> None:
+    async def scenario(cluster: ReplicaCluster) -> None:
+        leader, follower = await cluster.leader(), await cluster.follower()
+        follower.crash()
+        for number in range(30):
+            await leader.put("key", str(number))
+        follower.start()
+        incoming, outgoing = follower.replica.incoming_snapshots, leader.replica.outgoing_snapshots
+        run = incoming._run
+
+        async def run_after_a_stall(job: Callable[[], object]) -> object:
+            incoming._run = run
+            await asyncio.sleep(2 * STALL_TIMEOUT_S)
+            return await run(job)
+
+        incoming._run = run_after_a_stall
+        if not responds:
+            follower.replica.peer_rpc.stop()
+        await until(lambda: outgoing.sent)
+        assert outgoing.failed.total() == (0 if responds else 1)
+
+    simulate(scenario, snapshot_count=5, catch_up_entries=2)
 
 
 async def half(view: Reader) -> AsyncIterator[bytes]:
