@@ -63,8 +63,10 @@ nav:
       - Leader election: leader-election.md
       - Locks, queues and more: recipes.md
       - Fencing tokens: fencing.md
+      - Testing: testing.md
       - Command line: cli.md
   - Operations:
+      - Production: production.md
       - Configuration: configuration.md
       - Deployment: deployment.md
       - Kubernetes on raftkv: kubernetes.md
@@ -82,6 +84,7 @@ nav:
       - Commands: reference/cli.md
       - Python API: reference/python.md
       - gRPC services: reference/grpc.md
+      - gRPC clients: grpc.md
       - HTTP and JSON: gateway.md
       - Compatibility with etcd: compatibility.md
       - Consistency: consistency.md
