@@ -50,9 +50,8 @@ def test_members_are_told_with_their_indexes_and_sync_times(open_page: OpenPage,
     expect(page.get_by_role("table", name="Members of the cluster").get_by_role("row")).to_have_count(4)
     cells = row(page, "Members of the cluster", "node2")
     assert cells[1] in {"leader", "follower"}
-    assert cells[3] == cells[4]  # committed, applied
-    assert cells[5] == "0"
-    assert cells[6].endswith("ms")
+    assert cells[4] == "0"  # lag
+    assert cells[5].endswith("ms")
     expect(page.get_by_text("No alarms")).to_be_visible()
 
 
