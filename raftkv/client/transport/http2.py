@@ -26,7 +26,7 @@ from collections.abc import Callable, Coroutine, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
 
 from raftkv.client import forked
 from raftkv.client.transport.channel import CallResult, Metadata, StreamCall, UnaryCall
@@ -39,7 +39,7 @@ if TYPE_CHECKING:
     from raftkv.client.transport.connection import Connection
     from raftkv.client.transport.grpcio import GrpcioConnection
 
-    AnyConnection = Connection | GrpcioConnection
+    AnyConnection: TypeAlias = Connection | GrpcioConnection
 
 T = TypeVar("T")
 
