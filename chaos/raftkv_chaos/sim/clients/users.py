@@ -123,6 +123,8 @@ class Administrator(ClientWithUser):
                 if isinstance(await self._change(change), Message) or not self.busy:
                     break
                 await asyncio.sleep(0.05)
+        self._password_weight = self.rng.choice((3, 20))
+        self.timeout_s = min(self.timeout_s, 0.3)  # so that changes go on while a node is away
         await super().run()
 
     async def act(self) -> None:
@@ -131,7 +133,7 @@ class Administrator(ClientWithUser):
         weighted: list[tuple[int, Message]] = [
             (6, rpc.AuthUserAddRequest(name=user, password=password)),
             (1, rpc.AuthUserDeleteRequest(name=user)),
-            (3, rpc.AuthUserChangePasswordRequest(name=user, password=password)),
+            (self._password_weight, rpc.AuthUserChangePasswordRequest(name=user, password=password)),
             (6, rpc.AuthUserGrantRoleRequest(user=user, role=role)),
             (2, rpc.AuthUserRevokeRoleRequest(name=user, role=role)),
             (4, rpc.AuthRoleAddRequest(name=role)),
