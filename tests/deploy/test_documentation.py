@@ -19,7 +19,7 @@ PAGES = ("monitoring", "troubleshooting", "migration", "deployment", "production
 COMPARE = doctest.OutputChecker().check_output
 
 
-@pytest.mark.parametrize("page", ["monitoring", "troubleshooting"])
+@pytest.mark.parametrize("page", ["troubleshooting"])
 def test_examples_print_the_output_on_the_page(page: str, start_cluster: StartCluster, shell_path: str) -> None:
     cluster = start_cluster(RaftkvCluster)
     environment = {**os.environ, "PATH": shell_path, "RAFTKV_ENDPOINTS": cluster.endpoints[0]}

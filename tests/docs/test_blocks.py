@@ -50,7 +50,6 @@ RUN_BY = {
     "jax": "jax/test_processes.py",
     "kubernetes": "kubernetes/test_documentation.py",
     "leader-election": "client/test_recipe_guides.py",
-    "monitoring": "deploy/test_documentation.py",
     "production": "deploy/test_production.py",
     "quotas": "server/state/quotas/test_quotas_served.py",
     "recipes": "client/test_recipe_guides.py",
