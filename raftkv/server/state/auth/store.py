@@ -92,6 +92,8 @@ class AuthStore:
         """Called after every change, so that open streams are authorized again."""
         self._permissions: dict[str, Permissions] = {}
         """Cache of the users' merged permissions since the last change."""
+        self._users_by_role: dict[str, set[str]] = {}
+        """Without empty sets."""
         self._identities: dict[str, int] = {}
         """The auth revision at which each user was added or given a password, or at which this process loaded that change."""
 
@@ -108,6 +110,10 @@ class AuthStore:
         roles = (Role.FromString(row) for _, row in self._state.scan(Table.AUTH, _ROLE, b"role0"))
         self.roles = {role.name.decode(): role for role in roles}
         self._permissions = {}
+        self._users_by_role = {}
+        for name, user in self.users.items():
+            for role in user.roles:
+                self._users_by_role.setdefault(role, set()).add(name)
         self._identities = {
             name: self._identities[name] if name in earlier and earlier[name].password == user.password else self.revision
             for name, user in self.users.items()
@@ -242,7 +248,8 @@ class AuthStore:
     def user_delete(self, request: rpc.AuthUserDeleteRequest) -> rpc.AuthUserDeleteResponse:
         if self.enabled and request.name == ROOT:
             raise InvalidAuthManagementError
-        self.user(request.name)
+        for role in self.user(request.name).roles:
+            self._unlink(role, request.name)
         del self.users[request.name]
         self._state.delete(Table.AUTH, _USER + request.name.encode())
         self.tokens.revoke(request.name)
@@ -264,6 +271,7 @@ class AuthStore:
             self.role(request.role)
         if request.role not in user.roles:
             user.roles[:] = sorted([*user.roles, request.role])
+            self._users_by_role.setdefault(request.role, set()).add(request.user)
             self._put_user(user)
             self._changed()
         return rpc.AuthUserGrantRoleResponse()
@@ -274,6 +282,7 @@ class AuthStore:
         user = self.user(request.name)
         if request.role not in user.roles:
             raise RoleNotGrantedError
+        self._unlink(request.role, request.name)
         user.roles.remove(request.role)
         self._put_user(user)
         self._changed()
@@ -296,10 +305,10 @@ class AuthStore:
         self.role(request.role)
         del self.roles[request.role]
         self._state.delete(Table.AUTH, _ROLE + request.role.encode())
-        for user in self.users.values():
-            if request.role in user.roles:
-                user.roles.remove(request.role)
-                self._put_user(user)
+        for name in sorted(self._users_by_role.pop(request.role, ())):
+            user = self.users[name]
+            user.roles.remove(request.role)
+            self._put_user(user)
         self._changed()
         return rpc.AuthRoleDeleteResponse()
 
@@ -333,6 +342,11 @@ class AuthStore:
     def _put_user(self, user: User) -> None:
         self.users[user.name.decode()] = user
         self._state.put(Table.AUTH, _USER + user.name, user.SerializeToString(deterministic=True))
+
+    def _unlink(self, role: str, user: str) -> None:
+        self._users_by_role[role].remove(user)
+        if not self._users_by_role[role]:
+            del self._users_by_role[role]
 
     def _put_role(self, role: Role) -> None:
         self.roles[role.name.decode()] = role

@@ -7,7 +7,7 @@ The rules are etcd's (server/etcdserver/txn/range.go), including one oddity: a s
 sorts in ascending order, but only the first limit + 1 rows in key order (unless there are filters).
 
 The cost of a range does not depend on the size of the store. In key order it reads limit + 1 rows, and the count comes from the
-index. Only sorting by another target reads the whole range, except for the oldest or newest key of a range, which locks read
+index. Only sorting by another target reads the whole range, except for the oldest or newest keys of a range, which locks read
 again and again (raftkv.server.state.mvcc.create_revision_index).
 """
 
@@ -32,6 +32,8 @@ POINT_READS: Threshold = 4
 
 MAX_STAGED: Threshold = 16
 """A transaction with more staged changes sorts the range instead of using the index by create revision."""
+MAX_INDEXED_LIMIT: Threshold = 32
+"""So does a request for more keys. Clients that wait for a lock request a few."""
 NO_REVISION = 2**63 - 1
 """Greater than every revision."""
 
@@ -224,7 +226,7 @@ def _collect_sorted(read_view: ReadView, selection: _Selection, response: RangeR
 def _take_first_by_create_revision(
     read_view: ReadView, selection: _Selection, request: RangeRequest, response: RangeResponse
 ) -> bool:
-    """Answers a request for the oldest or newest key from an index. Returns False if the range must be sorted instead.
+    """Answers a request for the oldest or newest keys from an index. Returns False if the range must be sorted instead.
 
     The staged changes of a transaction are not in the index. They are few, so each is compared.
     """
@@ -239,22 +241,26 @@ def _take_first_by_create_revision(
     candidates = [one for one in own if low <= one[0] <= high]
     hidden = [key for key in staged if key in index.created and low <= index.created[key] <= high]
     matching = index.count(low, high) - len(hidden) + len(candidates)
-    indexed = index.newest(low, high, staged) if selection.reverse else index.oldest(low, high, staged)
-    if indexed is not None:
+    excluded = set(staged)
+    for _ in range(selection.limit):
+        indexed = index.newest(low, high, excluded) if selection.reverse else index.oldest(low, high, excluded)
+        if indexed is None:
+            break
         candidates.append(indexed)
-    if candidates:
-        _, key = min(candidates, key=_newest_first if selection.reverse else None)
+        excluded.add(indexed[1])
+    for _, key in sorted(candidates, key=_newest_first if selection.reverse else None)[: selection.limit]:
         encoded = read_view.get(key)
         assert encoded is not None, f"key {key!r} is in the index, but not in the table"
         _append_kv(response, encoded, keys_only=selection.keys_only)
-    response.more = matching > 1
+        read_view.charge(1, len(encoded))
+    response.more = matching > selection.limit
     return True
 
 
 def _wants_first_by_create_revision(read_view: ReadView, selection: _Selection, request: RangeRequest) -> bool:
-    """Whether the request selects one live key by its create revision alone."""
+    """Whether the request selects a few live keys by their create revision alone."""
     return (
-        selection.limit == 1
+        0 < selection.limit <= MAX_INDEXED_LIMIT
         and request.sort_target == RangeRequest.CREATE
         and not selection.max_rows
         and selection.at == read_view.revision

@@ -55,7 +55,7 @@ class Requests:
         return get(
             key,
             end,
-            limit=dice.choice([1, 1, 1, 2, 0]),
+            limit=dice.choice([1, 1, 2, 5, 0]),
             sort_order=dice.choice([ASCEND, DESCEND, rpc.RangeRequest.NONE]),
             sort_target=dice.choice([CREATE, CREATE, CREATE, rpc.RangeRequest.MOD]),
             keys_only=dice.random() < 0.2,
