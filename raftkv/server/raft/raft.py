@@ -22,6 +22,7 @@ from raftkv.server.raft.membership import MembershipHistory
 from raftkv.server.raft.messages import (
     NO_NODE,
     Append,
+    Entry,
     EntryKind,
     HardState,
     Heartbeat,
@@ -188,6 +189,10 @@ class Raft:
         self._persistence.on_persisted(persist)
         if isinstance(self._role, Leader):
             self._role.persisted()
+
+    def committed_after(self, index: int, max_bytes: int) -> list[Entry]:
+        """Returns some committed entries after `index`, which must be at least the applied index."""
+        return self._log.slice(index + 1, self._log.commit + 1, max_bytes) if index < self._log.commit else []
 
     def applied_to(self, index: int) -> None:
         """The state machine has applied everything up to `index`."""

@@ -106,6 +106,10 @@ class ReadIndexWaiters:
         else:
             self._until_applied.append((index, began, waiters))
 
+    def confirmed_until(self, last: int) -> list[Reply[Any]]:
+        """The reads that only wait until their read index is applied, if that is at most `last`."""
+        return [waiter.reply for index, _, waiters in self._until_applied if index <= last for waiter in waiters]
+
     def applied(self, applied: int) -> None:
         """The state contains everything up to `applied`."""
         if not self._until_applied:

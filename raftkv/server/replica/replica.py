@@ -33,7 +33,7 @@ from raftkv.pb.rpc import Member, ResponseHeader
 from raftkv.reply import Reply
 from raftkv.server.peer.rpc import PeerRequest, PeerResponse, PeerRpc
 from raftkv.server.peer.transport import PeerTransport
-from raftkv.server.raft.messages import NO_NODE, EntryKind, InstallSnapshot, Message, Propose
+from raftkv.server.raft.messages import NO_NODE, Entry, EntryKind, InstallSnapshot, Message, Propose
 from raftkv.server.raft.ready import Persist, Ready
 from raftkv.server.replica.applier import Applier
 from raftkv.server.replica.components import ReplicaComponents, ReplicaSettings
@@ -275,6 +275,10 @@ class Replica:
     def log_entries(self) -> int:
         """The number of committed entries that are not compacted."""
         return self._raft.commit - self._compacted_at
+
+    def committed_after(self, index: int, max_bytes: int) -> list[Entry]:
+        """Some committed entries after `index`, which must be at least the applied index."""
+        return self._raft.committed_after(index, max_bytes)
 
     def match_indexes(self) -> dict[int, int]:
         """On the leader: the match index of each other member. Not for the hot path."""

@@ -1,13 +1,14 @@
 """A holder that renews in time keeps its lease, whatever other clients and the leader's disk do."""
 
 import asyncio
-from contextlib import suppress
 from functools import partial
 
 import pytest
 
 from raftkv.errors import RequestError
+from raftkv.pb import rpc
 from raftkv.server.replica.renewals import BoundStream
+from raftkv.server.state.command import LEASE_REVOKE, body
 from raftkv_chaos.rigs.leases import Leases
 from raftkv_chaos.rigs.replicas import simulate, until
 
@@ -67,17 +68,42 @@ def test_slow_disks_end_no_renewed_lease_and_only_a_slower_leader_hands_over(slo
     simulate(scenario)
 
 
-def test_a_lease_does_not_expire_while_its_renewal_waits_for_a_long_entry():
+def begin_long_entry(node):
+    """Raft returns no further entries until the returned function is called."""
+    raft = node.replica._raft
+    raft._node.log.applied -= 1
+    return lambda: raft.applied_to(node.replica.machine.applied_index)
+
+
+def test_a_renewal_overtakes_a_long_entry_but_not_the_grant_or_revocation_of_its_lease():
+    async def scenario(cluster):
+        leases, leader, follower = Leases(cluster), await cluster.leader(), await cluster.follower()
+        await leases.grant(leader, 7, 10)
+        await leases.grant(leader, 8, 10)
+        end_long_entry = begin_long_entry(leader)
+        await follower.replica.propose(body(LEASE_REVOKE, rpc.LeaseRevokeRequest(ID=8).SerializeToString()))
+        await leases.grant(follower, 9, 10)
+        revoked, granted = leases.renewals[leader.node_id].renew(8), leases.renewals[follower.node_id].renew(9)
+        await asyncio.sleep(1)
+        async with asyncio.timeout(0.2):
+            assert await leases.renew(leader, 7) == 10
+        end_long_entry()
+        assert (await revoked, await granted) == (0, 10)
+
+    simulate(scenario)
+
+
+def test_a_lease_does_not_expire_while_its_renewal_waits():
     async def scenario(cluster):
         leases, leader = Leases(cluster), await cluster.leader()
         await leases.grant(leader, 7, 2)
         await leases.grant(leader, 8, 2)
-        raft = leader.replica._raft
-        raft._node.log.applied -= 1  # Raft returns no further entries until this one is applied
-        await (await cluster.follower()).put("key", "value")
-        with suppress(RequestError):
+        end_long_entry = begin_long_entry(leader)
+        await leases.grant(await cluster.follower(), 9, 2)
+        leases.renewals[leader.node_id].renew(9)  # holds back its whole batch
+        with pytest.raises(RequestError):
             await leases.renew(leader, 7)
-        raft.applied_to(leader.replica.machine.applied_index)
+        end_long_entry()
         await until(lambda: not leases.has(leader, 8))
         assert await leases.renew(leader, 7) == 2
 

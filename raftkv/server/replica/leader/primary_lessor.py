@@ -15,8 +15,8 @@ A renewal promises that the lease lives for another TTL. These rules keep that p
     - a node whose client's connection closed can only shorten what its present process has renewed in this term, and a later
       renewal gives the lease its whole TTL again
 
-A renewal that arrives in time saves its lease, however long the leader needs for it: while one waits for a quorum, for the disk or for a long
-entry, only leases expire that were due before it arrived.
+A renewal that arrives in time saves its lease, however long the leader needs for it: while one waits, only leases expire that were due before it
+arrived. It waits at most two polls for earlier entries, unless they grant or revoke one of its leases.
 """
 
 from asyncio import AbstractEventLoop
@@ -33,6 +33,7 @@ from raftkv.reply import Reply
 from raftkv.server.peer.rpc import PeerMethod
 from raftkv.server.replica.leader.leader_task import LeaderTask
 from raftkv.server.replica.leader.lease_expiry_queue import LeaseExpiryQueue
+from raftkv.server.replica.leader.unapplied_revocations import UnappliedRevocations
 from raftkv.server.replica.metrics import TTL_BOUNDS_S, Histogram
 from raftkv.server.replica.replica import Replica
 from raftkv.server.state.command import CHECKPOINT_LEASES, EXPIRE_LEASES, body
@@ -137,8 +138,11 @@ class PrimaryLessor:
         """Whether a revocation is being committed. At most one at a time."""
         self._blocked: deque[tuple[Sequence[int], _Sender, Reply[bytes]]] = deque()
         """Renewals that wait for its result."""
-        self._unconfirmed: dict[Reply[bytes], float] = {}
-        """Renewals that wait for the confirmation of this leader, with their times of arrival, the oldest first."""
+        self._unconfirmed: dict[Reply[None], tuple[float, Sequence[int]]] = {}
+        """The confirmations of this leader that renewals wait for, the oldest first, with their times of arrival and their leases."""
+        self._unconfirmed_reports: dict[Reply[None], list[tuple[int, int]]] = {}
+        """The same for reports of closed connections."""
+        self._revocations = UnappliedRevocations(replica)
         self.renewed = 0
         """Leases renewed since the start of the process."""
         self.ttl_s = Histogram(TTL_BOUNDS_S)
@@ -192,8 +196,11 @@ class PrimaryLessor:
         rate = self._settings.revokes_per_s
         self._allowance = min(self._allowance + rate * (now - self._allowed_at), rate * BURST_S)
         self._allowed_at = now
+        oldest, _ = next(iter(self._unconfirmed.values()), (now, ()))
+        if now - oldest >= POLL_INTERVAL_S:
+            self._overtake_entries()
         if not self._proposed:
-            self._expire(now)
+            self._expire(oldest)
         self._checkpoint(now)
 
     # --- expiry ------------------------------------------------------------------------------------------------------
@@ -202,7 +209,7 @@ class PrimaryLessor:
         """Proposes to revoke expired leases. First those again whose revocation was proposed without a known result."""
         doomed = self._times.still_ending(self._ending)
         if not doomed:
-            doomed = self._times.due(next(iter(self._unconfirmed.values()), now), int(self._allowance))
+            doomed = self._times.due(now, int(self._allowance))
             self._allowance -= len(doomed)
         self._ending = doomed
         if not doomed:
@@ -247,15 +254,26 @@ class PrimaryLessor:
         confirmed = self._replica.confirm_leader(source, term)
         sender = self._sender(source)
         if not confirmed.done():
-            self._unconfirmed[reply] = self._task.now()
-        confirmed.add_done_callback(lambda read: self._confirmed(lease_ids, sender, reply, read.exception()))
+            self._unconfirmed[confirmed] = (self._task.now(), lease_ids)
+        confirmed.add_done_callback(lambda read: self._confirmed(lease_ids, sender, reply, read))
         return reply
+
+    def _overtake_entries(self) -> None:
+        """Continues the renewals that a quorum has confirmed, and that only wait for entries which do not concern their leases."""
+        self._revocations.update()
+        concerned = {lease_id for graces in self._unconfirmed_reports.values() for lease_id, _ in graces}
+        concerned.update(self._revocations.leases)
+        for read in self._replica.read_index_waiters.confirmed_until(self._revocations.known_until):
+            _, lease_ids = self._unconfirmed.get(read, (0.0, ()))
+            if lease_ids and concerned.isdisjoint(lease_ids) and all(map(self._lessor.exists, lease_ids)):
+                read.set_result(None)
 
     def _sender(self, node_id: int) -> _Sender:
         return node_id, self._replica.peer_rpc.lost_connections.get(node_id, 0)
 
-    def _confirmed(self, lease_ids: Sequence[int], sender: _Sender, reply: Reply[bytes], error: BaseException | None) -> None:
-        self._unconfirmed.pop(reply, None)
+    def _confirmed(self, lease_ids: Sequence[int], sender: _Sender, reply: Reply[bytes], read: Reply[None]) -> None:
+        self._unconfirmed.pop(read, None)
+        error = read.exception()
         if not isinstance(error, RequestError) and not reply.done():
             self._renew_now(lease_ids, sender, reply)
             return
@@ -311,6 +329,7 @@ class PrimaryLessor:
         reply: Reply[bytes] = Reply()
 
         def on_confirmed(read: Reply[None]) -> None:
+            del self._unconfirmed_reports[read]
             if read.exception() is None and self._task.leads() and term == self._task.term:
                 now = self._task.now()
                 for lease_id, grace_ms in graces:
@@ -318,7 +337,9 @@ class PrimaryLessor:
             if not reply.done():
                 reply.set_result(b"")
 
-        self._replica.confirm_leader(source, term).add_done_callback(on_confirmed)
+        waiting = self._replica.confirm_leader(source, term)
+        self._unconfirmed_reports[waiting] = graces
+        waiting.add_done_callback(on_confirmed)
         return reply
 
     # --- queries -----------------------------------------------------------------------------------------------------
