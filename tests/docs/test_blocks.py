@@ -15,6 +15,7 @@ from pathlib import Path
 import click
 import pytest
 
+from raftkv.errors import ConfigError
 from raftkv_chaos.command import cli as raftkv_chaos
 from raftkv_cli.root import raftkv
 from raftkv_jepsen.command import cli as raftkv_jepsen
@@ -102,8 +103,8 @@ def _parse(command: click.Command, words: list[str], parent: click.Context | Non
     """Parses a command line with all its options, without running the command."""
     try:
         context = command.make_context(command.name, words, parent=parent)
-    except click.BadParameter as error:
-        if not re.search("does not exist|No such file", error.message):  # files of the reader do not exist here
+    except (click.BadParameter, ConfigError) as error:
+        if not re.search("does not exist|No such file", str(error)):  # files of the reader do not exist here
             raise
         return
     if isinstance(command, click.Group):
