@@ -38,7 +38,7 @@ Examples:
 """
 
 
-class Names(click.ParamType[tuple[str, ...]]):
+class Names(click.ParamType):  # type: ignore[type-arg]  # not generic in click 8.1
     """Comma-separated names from a fixed set; `none` is the empty list."""
 
     name = "names"
