@@ -99,7 +99,8 @@ class SimEngine(MemoryEngine):
         self.at: Callable[[str], None] = no_failpoint
         """Called at each failpoint; may raise PowerLossError."""
         self.on_row: Callable[[], None] | None = None
-        """Called for each row that is scanned in a view, as sliced work does."""
+        """Called for each row that is scanned by sliced work: in a view, or while a snapshot is loaded."""
+        self.is_loading: Callable[[], bool] = bool
         self.full = False
         self.torn = False
         """Power is lost during the next write."""
@@ -122,6 +123,8 @@ class SimEngine(MemoryEngine):
             for damaged, key in self.unreadable:
                 if damaged is table and key >= first and (end is None or key < end):
                     raise StorageError(f"checksum mismatch in {table.name}")
+        if self.is_loading():
+            return self.view().scan(table, first, end, reverse=reverse)
         on_row, self.on_row = self.on_row, None  # a long scan has a view of its own
         try:
             return super().scan(table, first, end, reverse=reverse)
@@ -248,12 +251,14 @@ class SimStorage:
         """Additional latency, as a fault."""
         self.hung = False
         """Whether jobs hang."""
+        self.stall_s = 0.0
+        """Additional latency of the next job."""
         self._delayed = False
 
     @property
     def impaired(self) -> bool:
         """Whether the disk has a fault, or is still busy with a job from the time of one."""
-        return bool(self.hung or self.delay_s or (self._delayed and self._jobs))
+        return bool(self.hung or self.delay_s or self.stall_s or (self._delayed and self._jobs))
 
     def submit(self, job: Callable[[], T], done: Callable[[T | BaseException], None]) -> None:
         if self._stopped:
@@ -281,8 +286,9 @@ class SimStorage:
         self._jobs.clear()
 
     def _work(self) -> None:
-        self._delayed = bool(self.delay_s)
-        took = self._latency_s * self._rng.random() + self.delay_s
+        self._delayed = bool(self.delay_s or self.stall_s)
+        took = self._latency_s * self._rng.random() + self.delay_s + self.stall_s
+        self.stall_s = 0.0
         self._loop.call_later(took, self._finish)
 
     def _finish(self) -> None:

@@ -9,9 +9,9 @@ from dataclasses import dataclass, replace
 from random import Random
 
 from raftkv.server.raft.config import Config
-from raftkv_chaos.faults import LEADER, DiskFault, Fault, FrozenMachine, LostVolume, MemberChange
+from raftkv_chaos.faults import LEADER, FrozenMachine, LostVolume, MemberChange
 from raftkv_chaos.schedule import KINDS, Schedule, draw_schedule
-from raftkv_chaos.sim.thresholds import draw_thresholds
+from raftkv_chaos.sim.thresholds import draw_limits, draw_thresholds
 
 DURATION_S = 20.0
 
@@ -56,6 +56,9 @@ class Knobs:
     quota_bytes: int | None = None
     traced_share: float = 0.0
     probes: bool = False
+    max_pending: int = 20_000
+    """Of writes, of reads, and of entries that are committed but not applied."""
+    watch_backlog_bytes: int = 256 * 1024 * 1024
 
     @property
     def election_timeout_s(self) -> float:
@@ -67,6 +70,7 @@ class Knobs:
         return Config(
             member_id,
             election_ticks=self.election_ticks,
+            max_pending_reads=self.max_pending,
             max_append_bytes=self.max_append_bytes,
             max_inflight_messages=self.max_inflight_messages,
             max_inflight_bytes=self.max_inflight_messages * self.max_append_bytes,
@@ -146,6 +150,7 @@ class Setup:
     """The size of a socket's buffer."""
     thresholds: Mapping[str, int]
     """The server's thresholds that are lowered, on all nodes."""
+    limits: Mapping[str, int]
 
     @property
     def clients(self) -> int:
@@ -175,11 +180,14 @@ def draw_setup(
     )
     if grows:
         schedule = _grow_and_shrink(schedule, Random(f"raftkv-chaos growth {seed}"))
+    thresholds = draw_thresholds(seed)
     if workload == LOAD:
+        thresholds["state.mvcc.sliced_work.SLICE_ROWS"] = rng.choice((1, 1, 2, 4))  # so that its keys are a large state
         schedule, traffic = _with_calm_periods(schedule, rng), replace(traffic, think_s=0.5)
+        knobs = replace(knobs, watch_backlog_bytes=rng.choice((knobs.watch_backlog_bytes, 2000)))
     if workload == API:
         knobs, newer, traffic = _with_features(knobs, rng), _with_features(newer, rng), replace(traffic, think_s=0.05)
-    connected = needs_connections(schedule)
+    connected = needs_connections(schedule) or (workload == LOAD and rng.random() < 0.7)
     if connected:  # else a report of a lost connection can overtake the keepalives before it, which TCP rules out
         traffic = replace(traffic, bound_leaseholders=Random(f"raftkv-chaos connections {seed}").randint(0, 2))
     training_traffic = _draw_training_traffic(Random(f"raftkv-chaos training {seed}")) if workload == TRAINING else None
@@ -193,7 +201,8 @@ def draw_setup(
         schedule=schedule,
         connected=connected,
         window_bytes=rng.choice((1024, 8192, 256 * 1024)),
-        thresholds=draw_thresholds(seed),
+        thresholds=thresholds,
+        limits=draw_limits(rng) if workload == API else {},
     )
 
 
@@ -205,15 +214,9 @@ def needs_connections(schedule: Schedule) -> bool:
 
 
 def _with_calm_periods(schedule: Schedule, rng: Random) -> Schedule:
-    """Returns a part of the faults, because the checks of load need a healthy quorum. Slow disks may get much slower."""
+    """Returns a part of the faults, because the checks of load need a healthy quorum."""
     kept = rng.choice((0.1, 0.3, 1.0))
-    faults: list[Fault] = []
-    for fault in schedule.faults:
-        if isinstance(fault, DiskFault) and fault.damage == "slow":
-            faults.append(replace(fault, delay_s=rng.choice((fault.delay_s, round(rng.uniform(1.0, 7.0), 3)))))
-        elif rng.random() < kept:
-            faults.append(fault)
-    return replace(schedule, faults=tuple(faults))
+    return replace(schedule, faults=tuple(fault for fault in schedule.faults if rng.random() < kept))
 
 
 def _with_features(knobs: Knobs, rng: Random) -> Knobs:
@@ -226,6 +229,8 @@ def _with_features(knobs: Knobs, rng: Random) -> Knobs:
         quota_bytes=rng.choice((None, None, 8000)),
         traced_share=rng.choice((0.0, 0.3)),
         probes=True,
+        max_pending=rng.choice((20_000, 20_000, 2)),
+        watch_backlog_bytes=rng.choice((knobs.watch_backlog_bytes, 100)),
     )
 
 

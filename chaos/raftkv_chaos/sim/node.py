@@ -15,9 +15,11 @@ from contextvars import copy_context
 from typing import Any, TypeVar
 
 from raftkv import __version__
-from raftkv.server.http2.options import Hooks, ServerOptions
+from raftkv.config import ServerConfig
+from raftkv.server.http2.options import Hooks
 from raftkv.server.http2.protocol import GrpcProtocol
 from raftkv.server.http2.server_context import ServerContext
+from raftkv.server.node.component_settings import server_options
 from raftkv.server.node.node import load_directory_ids
 from raftkv.server.raft.messages import Message
 from raftkv.server.raft.raft import Raft
@@ -48,6 +50,7 @@ from raftkv.server.state.mvcc import sliced_work
 from raftkv.server.state.mvcc.sliced_work import finish
 from raftkv.server.storage.log import LogStore
 from raftkv.server.storage.overlay import Overlay
+from raftkv.server.watch.backlog_limit import BacklogLimit
 from raftkv.tracing import Sampling
 from raftkv_chaos.sim.disk import SimEngine, SimStorage, no_failpoint
 from raftkv_chaos.sim.knobs import Knobs
@@ -191,6 +194,7 @@ class NodeInstance:
         )
         self.replica = Replica(_settings(environment.cluster_id, self.member_id, knobs), components, self.time, self.tasks)  # type: ignore[arg-type] # the part of a loop that it uses
         self.replica.failed.add_done_callback(self._on_replica_failure)
+        self.replica.watches.backlog_limit = BacklogLimit(knobs.watch_backlog_bytes)
         self.directories = load_directory_ids(self.member_id, components, self.replica.fail)
         self.primary_lessor = PrimaryLessor(
             self.replica,
@@ -206,6 +210,7 @@ class NodeInstance:
         """Starts the replica and its tasks."""
         self.engine.at = self.on_failpoint
         self.engine.on_row = self._on_row
+        self.engine.is_loading = lambda: self.replica.incoming_snapshots.installing
         self.primary_lessor.start()
         if self._environment.training:
             self.training.start()
@@ -232,7 +237,7 @@ class NodeInstance:
         asyncio._set_running_loop(self.time)  # type: ignore[arg-type] # the part of a loop that it uses
         try:
             if self._http2 is None:
-                self._http2 = ServerContext(list(self.methods.values()), ServerOptions(), Hooks())
+                self._http2 = ServerContext(list(self.methods.values()), server_options(ServerConfig()), Hooks())
                 self.replica.on_turn_end = self._http2.flusher.run
             return GrpcProtocol(self._http2, _ignore)
         finally:
@@ -293,6 +298,8 @@ def _settings(cluster_id: int, member_id: int, knobs: Knobs) -> ReplicaSettings:
         tick_s=knobs.tick_s,
         snapshot_count=knobs.snapshot_count,
         catch_up_entries=knobs.catch_up_entries,
+        max_pending=knobs.max_pending,
+        max_apply_gap=knobs.max_pending,
         timeout_s=5.0 + 2 * knobs.election_timeout_s,
     )
 

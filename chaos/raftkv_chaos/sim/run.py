@@ -138,7 +138,7 @@ def run_seed(
         setup = replace(setup, schedule=schedule, connected=setup.connected or needs_connections(schedule))
     run = _Run(seed, setup, clients)
     loop = VirtualLoop()
-    with _one_at_a_time, without_logs(), _without_garbage_collection():
+    with _one_at_a_time, without_logs(), _without_garbage_collection(), lowered(setup.limits):
         with (
             lowered(setup.thresholds),
             seeded_secrets(seed),

@@ -29,6 +29,7 @@ from raftkv.server.peer.tcp import LocalNode, TcpTransport
 from raftkv.server.raft.messages import InstallSnapshot
 from raftkv_chaos.sim.machine_time import MachineTime
 from raftkv_chaos.sim.network import LATENCY_S, ORDER_GAP_S, ConnectedNode, SimNetwork
+from raftkv_chaos.sim.violation import ViolationError
 
 RETRANSMIT_S = 0.25
 """The interval of retransmissions and of checks whether the other machine is alive."""
@@ -103,6 +104,8 @@ class ConnectionEnd(asyncio.Transport):
         self._writing = True
         self._unacknowledged = False
         self._silent_since: float | None = None
+        self._refused_s = 0.0
+        """For how long the other process has kept the window closed on purpose."""
         self._half_open_s = 0.0
         """For how long the other machine has no longer known this connection."""
         self._last_arrival = 0.0
@@ -227,7 +230,7 @@ class ConnectionEnd(asyncio.Transport):
                 self.host.time.deliver(self._read)
 
     def _read(self) -> None:
-        if not self._reading:
+        if not self._reading and not self._closing:
             return
         data, self._received = b"".join(self._received), []
         if data:
@@ -245,6 +248,7 @@ class ConnectionEnd(asyncio.Transport):
         sockets.loop.call_later(RETRANSMIT_S, self._check_timeouts)
         linked = sockets.passes(self.host.number, self._target) and sockets.passes(self._target, self.host.number)
         blocked = bool(self._waiting) and not self._window
+        self._refused_s = self._refused_s + RETRANSMIT_S if linked and blocked and not self.other._reading else 0.0
         if linked and blocked and not self.other.known:  # the response to a window probe
             self.lose(ConnectionResetError(errno.ECONNRESET, "reset"))
             return
@@ -260,6 +264,8 @@ class ConnectionEnd(asyncio.Transport):
             self._silent_since = now
         timeout_s = self.get_extra_info("socket").timeout_s(unacknowledged=self._unacknowledged or bool(self._waiting))
         if now - self._silent_since >= timeout_s:
+            if self._refused_s >= timeout_s:
+                raise ViolationError("connection", f"node {self.host.number} times out on a peer that only asked it to wait")
             self.lose(TimeoutError(errno.ETIMEDOUT, "timed out"))
 
 

@@ -20,6 +20,23 @@ MAX_COUNT = 16
 MAX_BYTES = 4096
 """The largest lowered values, which the states of the simulator still reach."""
 
+LIMITS = {
+    "replica.disk_maintenance": ("MAX_ARCHIVES",),
+    "replica.leader.quorum_coordinator": ("MAX_JOBS", "MAX_GROUPS"),
+    "replica.leader.straggler_monitor": ("MAX_WORKERS",),
+    "replica.leader_client": ("MAX_OUTSTANDING",),
+    "replica.pending_quorum_calls": ("MAX_CALLS", "MAX_HEARTBEATS"),
+    "state.jobs.barriers": ("MAX_DECIDED",),
+    "state.jobs.checkpoints": ("MAX_BEING_WRITTEN",),
+    "state.jobs.state_machine": ("MAX_WORLDS",),
+    "state.jobs.store": ("MAX_JOBS", "MAX_CLOSED_JOBS"),
+    "state.lighthouse.quorums": ("MAX_JOBS",),
+    "state.quotas.tenant_quotas": ("MAX_QUOTAS",),
+}
+"""Constants above which requests are rejected or old state is dropped, for clients that accept any rejection. Only in modules that are
+not compiled: the others have their values inlined.
+"""
+
 _DECLARATION = re.compile(r"^(\w+): Threshold = ", re.MULTILINE)
 _IMPORT = re.compile(r"^from raftkv\.server\.([\w.]+) import (\([^)]*\)|.*)", re.MULTILINE)
 
@@ -51,13 +68,20 @@ def draw_thresholds(seed: int) -> dict[str, int]:
     return drawn
 
 
+def draw_limits(rng: Random) -> dict[str, int]:
+    """Returns some of LIMITS with low values."""
+    return {
+        f"{module}.{name}": rng.choice((1, 1, 2)) for module, names in LIMITS.items() for name in names if rng.random() < 0.3
+    }
+
+
 @contextmanager
 def lowered(thresholds: Mapping[str, int]) -> Iterator[None]:
-    """Within the block, the thresholds of the whole process are at most these values."""
+    """Within the block, these thresholds or limits of the whole process are at most these values."""
     places = [
         (vars(module), name.rpartition(".")[2], value)
         for name, value in thresholds.items()
-        for module in find_thresholds()[name]
+        for module in find_thresholds().get(name) or [import_module("raftkv.server." + name.rpartition(".")[0])]
     ]
     before = [(variables, name, variables[name]) for variables, name, _ in places]
     for variables, name, value in places:

@@ -17,6 +17,7 @@ A row names the module, the function or class, the code that is replaced, and it
 
 from raftkv_chaos.mutants.catalogue import (
     authorization,
+    busy_nodes,
     disk,
     jobs,
     keys,
@@ -49,6 +50,7 @@ GROUPS = {
     "H": "lighthouse",
     "P": "peer",
     "M": "machine",
+    "B": "busy node",
 }
 """The group of each first letter of an id."""
 
@@ -67,6 +69,7 @@ _PARTS = (
     lighthouses,
     peers,
     machines,
+    busy_nodes,
 )
 
 

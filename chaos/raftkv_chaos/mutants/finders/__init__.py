@@ -27,13 +27,23 @@ FINDERS = {
     "machines": "short runs of the simulator with frozen machines, lost volumes, hanging disks and full log disks",
     "users": "the simulator with changing users, roles and passwords, and a model of their permissions",
     "training": "the simulator with training jobs, replica groups of torchft and tenants with quotas",
+    "load": "the simulator with clients that flood, never read or give up, and an operator with bad timing",
+    "api": "the simulator with random requests to all methods",
     "disk": "a stored log with corrupted, misplaced and missing rows",
     "directory": "the syncs that make a new directory durable",
 }
 """A description of each finder, for the report. There is also `tests:PATH`, which runs the tests at that path."""
 
 
-_IN_MODULE = {"failing": "cluster", "machines": "sim", "training": "sim", "users": "sim", "directory": "disk"}
+_IN_MODULE = {
+    "failing": "cluster",
+    "machines": "sim",
+    "training": "sim",
+    "users": "sim",
+    "load": "sim",
+    "api": "sim",
+    "directory": "disk",
+}
 """The finders that are functions `find_NAME` in the module of another one. All others are the function `find` of their module."""
 
 

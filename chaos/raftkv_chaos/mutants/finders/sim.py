@@ -1,7 +1,7 @@
 """Runs of the simulator (raftkv_chaos.sim)."""
 
 from raftkv_chaos.schedule import MACHINE_KINDS
-from raftkv_chaos.sim.knobs import TRAINING, USERS
+from raftkv_chaos.sim.knobs import API, LOAD, TRAINING, USERS
 from raftkv_chaos.sim.run import VIOLATION, SeedResult, run_seed
 
 MACHINE_RUN_S = 8.0
@@ -25,6 +25,16 @@ def find_training(seed: int) -> None:
 def find_users(seed: int) -> None:
     """Runs clients whose users, roles and passwords change."""
     _check(run_seed(seed, workload=USERS))
+
+
+def find_load(seed: int) -> None:
+    """Runs impolite clients beside those of the store."""
+    _check(run_seed(seed, workload=LOAD))
+
+
+def find_api(seed: int) -> None:
+    """Runs random requests to all methods."""
+    _check(run_seed(seed, workload=API))
 
 
 def _check(result: SeedResult) -> None:

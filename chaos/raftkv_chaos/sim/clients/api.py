@@ -9,19 +9,47 @@ from google.protobuf.message import Message
 
 from raftkv.errors import Code
 from raftkv.pb import rpc
+from raftkv.server.rpc.lighthouse import JOB
 from raftkv.server.rpc.metadata import DISCONNECT_GRACE, HAS_LEADER, MAX_STALENESS, REQUEST_ID, SNAPSHOT_FORMAT
 from raftkv.server.rpc.method import Kind, RpcMethod
+from raftkv.server.state.lighthouse.layout import options_key
 from raftkv_chaos.sim.clients.load import WireClient
 from raftkv_chaos.sim.clients.requests import RequestMaker
 from raftkv_chaos.sim.http2 import Http2Call, Http2Connection
 
 AUTH = "/etcdserverpb.Auth/"
-WEIGHTS = {"Put": 12, "Txn": 20, "Range": 12, "Update": 8, "LeaseGrant": 6, "Watch": 3, "Join": 12, "Report": 3, "Announce": 4}
+WEIGHTS: dict[str, float] = {
+    "Put": 12,
+    "Txn": 20,
+    "Range": 12,
+    "Update": 8,
+    "LeaseGrant": 6,
+    "Watch": 3,
+    "Join": 12,
+    "Report": 6,
+    "Announce": 4,
+}
 WEIGHTS |= {"Barrier": 4, "AcknowledgePreemption": 3, "Heartbeat": 4, "Quorum": 4, "Set": 3, "RoleGrantPermission": 4}
-WEIGHTS |= {"UserAdd": 2, "RoleAdd": 2, "UserGrantRole": 3, "MemberAdd": 0, "ServerReflectionInfo": 0}
+WEIGHTS |= {"Close": 0.3, "UserAdd": 2, "RoleAdd": 2, "UserGrantRole": 3, "MemberAdd": 0, "ServerReflectionInfo": 0}
 """By the name of the method; 1 for all others. A member that no machine runs would block the operator's changes."""
 ALWAYS = ("/etcdserverpb.KV", "/etcdserverpb.Lease")
-"""Each other service is used by half of the seeds."""
+"""Each other service is used by some of the seeds."""
+FOCUSES = (
+    "KV",
+    "KV",
+    "Rendezvous",
+    "Rendezvous",
+    "Rendezvous",
+    "Auth",
+    "Updates",
+    "Watch",
+    "Lighthouse",
+    "Maintenance",
+    "Cluster",
+)
+FOCUS_FACTOR = 8
+"""One service gets most calls of a seed, because its deeper states need many."""
+LIGHTHOUSE_OPTIONS = (b'{"min_replicas": 2, "join_timeout_ms": 100}', b'{"min_replicas": 0}', b"[]", b"{")
 PATIENCE_S = 0.1
 """A client goes on after this time, and leaves the call open."""
 
@@ -43,10 +71,12 @@ class ApiTraffic:
     maker: RequestMaker
     exchanges: list[Exchange] = field(default_factory=list)
 
-    def weight(self, path: str) -> int:
+    def weight(self, path: str) -> float:
         """Returns how often a method is called."""
         service, _, name = path.rpartition("/")
-        return WEIGHTS.get(name, 1) * (service in ALWAYS or Random(f"{service} {self.seed}").random() < 0.5)
+        if Random(self.seed).choice(FOCUSES) in service:
+            return FOCUS_FACTOR * WEIGHTS.get(name, 1)
+        return WEIGHTS.get(name, 1) * (service in ALWAYS or Random(f"{service} {self.seed}").random() < 0.4)
 
 
 class ApiClient(WireClient):
@@ -54,7 +84,7 @@ class ApiClient(WireClient):
 
     kind = "api"
     api: ApiTraffic
-    _weights: tuple[int, ...] = ()
+    _weights: tuple[float, ...] = ()
     _token = ""
     _last: tuple[RpcMethod, Message] | None = None
 
@@ -65,7 +95,7 @@ class ApiClient(WireClient):
         if self._last is None or rng.random() > 0.05:  # otherwise a retry
             self._weights = self._weights or tuple(map(self.api.weight, connection.instance.methods))
             (method,) = rng.choices(list(connection.instance.methods.values()), self._weights)
-            self._request_ids += rng.choice((1,) * 20 + (100,))
+            self._request_ids += rng.choice((1,) * 20 + (100, 200))
             self._last = method, self._request(method, connection)
         method, request = self._last
         if isinstance(request, rpc.AuthEnableRequest):
@@ -89,7 +119,9 @@ class ApiClient(WireClient):
         member = self.rng.choice([*connection.instance.machine.members.values(), rpc.Member(ID=99)])
         if self.cluster.now() > self.cluster.setup.schedule.duration_s or isinstance(request, rpc.MemberRemoveRequest):
             member = rpc.Member(ID=99)  # the simulator must know which nodes form a quorum
-        if isinstance(request, rpc.MoveLeaderRequest):
+        if isinstance(request, rpc.PutRequest) and self.rng.random() < 0.05:
+            request.key, request.value = options_key("j").encode(), self.rng.choice(LIGHTHOUSE_OPTIONS)
+        elif isinstance(request, rpc.MoveLeaderRequest):
             request.targetID = member.ID
         elif isinstance(request, rpc.MemberRemoveRequest | rpc.MemberPromoteRequest | rpc.MemberUpdateRequest):
             request.ID = 99 if member.isLearner else member.ID
@@ -101,6 +133,7 @@ class ApiClient(WireClient):
         rare = {HAS_LEADER: "true", MAX_STALENESS: "100", DISCONNECT_GRACE: "200", "grpc-timeout": "20m"}
         metadata = {name: value for name, value in rare.items() if self.rng.random() < 0.1}
         metadata[REQUEST_ID] = f"{self.number:04x}-{self._request_ids}"
+        metadata[JOB] = self.rng.choice(("j", "j", "k"))
         metadata[SNAPSHOT_FORMAT] = self.rng.choice(("etcd", "raftkv"))
         return metadata | ({"token": self._token} if self._token else {})
 

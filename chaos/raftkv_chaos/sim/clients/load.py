@@ -36,7 +36,7 @@ POLITE_S = 2.0
 BULK_KEYS = 40
 MAX_FLOOD_S = 7.0
 """The work that one flood causes: longer than the leases and POLITE_S."""
-MAX_FLOOD_CALLS = 300
+MAX_FLOOD_CALLS = 400
 RANGE, MAINTENANCE = PATHS["range"][0], "/etcdserverpb.Maintenance/"
 
 
@@ -106,23 +106,24 @@ class ImpoliteClient(WireClient):
         if instance is None or not self.busy:
             return
         connection = self.connect(instance)
-        calls = self._flood(connection)
+        share = self.rng.choice((0.05, 1.0, 1.0))
+        calls = self._flood(connection, share)
         manner = self.rng.choice(("floods", "never reads", "gives up"))
         self.cluster.injected[f"client {manner}"] += 1
         if manner == "never reads":
             connection.transport.pause_reading()
-        for _ in range(self.rng.choice((1, 2, 12)) if manner == "gives up" else 0):
-            if await calls[-1].wait(self.rng.uniform(0.05, 0.2)) is None:
+        for _ in range(self.rng.choice((1, 1, 25)) if manner == "gives up" else 0):
+            if await calls[-1].wait(self.rng.uniform(0.02, 0.1)) is None:
                 for call in calls:
                     connection.cancel(call)
-                calls = self._flood(connection)
+                calls = self._flood(connection, share)
         await calls[-1].wait(MAX_FLOOD_S)
         if self.rng.random() < 0.5:
             connection.transport.resume_reading()
             await asyncio.sleep(0.5)
         connection.transport.abort()
 
-    def _flood(self, connection: Http2Connection) -> list[Http2Call]:
+    def _flood(self, connection: Http2Connection, share: float) -> list[Http2Call]:
         rng, store = self.rng, connection.instance.machine.store
         calls = []
         for _ in range(rng.randrange(4)):
@@ -131,8 +132,8 @@ class ImpoliteClient(WireClient):
         request = rpc.RangeRequest(key=b"\0", range_end=b"\0", serializable=rng.random() < 0.5)
         slices = store.key_count // sliced_work.SLICE_ROWS
         count = min(MAX_FLOOD_CALLS, int(MAX_FLOOD_S / SLICE_S / slices)) if slices else 20
-        metadata = rng.choice(({}, {}, {"grpc-timeout": "300m"}))
-        return calls + [connection.start(RANGE, request, metadata) for _ in range(rng.choice((10, count)))]
+        metadata = {"grpc-timeout": "300m"} if rng.random() < 0.15 else {}
+        return calls + [connection.start(RANGE, request, metadata) for _ in range(1 + int(share * count))]
 
 
 class PoliteClient(WireClient):
@@ -201,19 +202,20 @@ class Meddler(WireClient):
         self._activities.on_begin = self._on_begin
         self._actions: list[Callable[[NodeInstance], None]] = [self._hash, self._list, self._defragment, self._back_up]
         self._actions += [self._watch, self._compact, self._update_member]
-        if self.cluster.setup.schedule.faults and self.rng.random() < 0.5:
-            self._actions += [self._restart, self._transfer]
+        if self.cluster.setup.schedule.faults:
+            self._actions += [fault for fault in (self._restart, self._transfer, self._stall) if self.rng.random() < 0.5]
 
     def _on_begin(self, node: NodeInstance, activity: str) -> None:
         """Rare activities get the most attention."""
         self._begun[activity] += 1
-        under_faults = self.cluster.now() < self.cluster.setup.schedule.duration_s
-        if activity != STOPPING and under_faults and self.rng.random() < 2 / (2 + self._begun[activity]):
+        if activity != STOPPING and self.rng.random() < 2 / (1 + self._begun[activity]):
             node.time.call_soon(self._meddle, node)
 
     def _meddle(self, node: NodeInstance) -> None:
-        with suppress(RequestError):
-            self.rng.choice(self._actions)(node)
+        for action in self.rng.sample(self._actions, self.rng.randint(1, 2)):
+            with suppress(RequestError):
+                if not node.stopped and self.cluster.now() < self.cluster.setup.schedule.duration_s:
+                    action(node)
 
     def _read(self, node: NodeInstance, activity: str, path: str, request: Message) -> None:
         requested = self._activities.requested
@@ -258,6 +260,11 @@ class Meddler(WireClient):
     def _restart(self, node: NodeInstance) -> None:
         self.cluster.end(node.number, power=False, graceful=self.rng.random() < 0.5)
         self.cluster.later(RESTART_S, self.cluster.start, node.number)
+
+    def _stall(self, node: NodeInstance) -> None:
+        """Slows down one write, while no other disk is slow."""
+        if not any(machine.instance and machine.instance.storage.impaired for machine in self.cluster.running()):
+            node.storage.stall_s = self.rng.uniform(1.0, MAX_FLOOD_S)
 
     def _transfer(self, _node: NodeInstance) -> None:
         self.cluster.transfer(self.rng.randrange(1 << 30))

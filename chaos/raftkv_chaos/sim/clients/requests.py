@@ -10,6 +10,8 @@ from typing import Any
 
 from google.protobuf.message import Message
 
+from raftkv.pb import rpc
+
 KEYS = (b"a", b"a/1", b"a/2", b"a/3", b"a/4", b"a/b/1", b"a/b/2", b"a/\0", b"b", b"b/1", b"b/2", b"c", b"c\xff", b"d" * 130)
 _LEASES = (1, 2, 3, 4)
 _NAMES = ("x", "y", "z")
@@ -17,6 +19,9 @@ _MILLISECONDS = (0, 0, 100, 1000)
 _VALUES = (b"", b"1", b"7", b"-3", b"text", b"v" * 300)
 USUAL: dict[str, Sequence[Any]] = {
     "key": KEYS,
+    "Change.key": KEYS[:2],
+    "UpdateRequest.prefix": (b"a/",),
+    "limit": (0, 0, 1, 1, 3),
     "range_end": (b"", b"", b"", b"\0", b"a0", b"c"),
     "prefix": (b"", b"a/", b"a/", b"a/b/", b"b"),
     "value": _VALUES,
@@ -28,9 +33,9 @@ USUAL: dict[str, Sequence[Any]] = {
     "TTL": (1, 3, 8, 8),
     "ignore_value": (False,) * 15 + (True,),
     "ignore_lease": (False,) * 15 + (True,),
-    "name": _NAMES,
-    "user": _NAMES,
-    "role": _NAMES,
+    "name": (*_NAMES * 2, "root"),
+    "user": (*_NAMES, "root"),
+    "role": (*_NAMES, "root"),
     "Quota.role": ("", "", "", "x", "y"),
     "GetQuotaRequest.role": ("", "", "x"),
     "RemoveQuotaRequest.role": ("", "", "x"),
@@ -38,8 +43,8 @@ USUAL: dict[str, Sequence[Any]] = {
     "max_bytes": (100, 2000, 50_000),
     "max_keys": (2, 8, 100),
     "requests_per_second": (20, 1000),
-    "job": ("j",) * 9 + ("k",),
-    "node": _NAMES,
+    "job": ("j",) * 12 + ("k", "l"),
+    "node": (*_NAMES, "w"),
     "nodes": _NAMES,
     "segments": _NAMES,
     "replica_id": _NAMES,
@@ -47,6 +52,12 @@ USUAL: dict[str, Sequence[Any]] = {
     "step": (1, 2, 3),
     "worker": (0, 0, 0, 1),
     "workers": (1, 1, 2),
+    "last_call_ms": (0, 50, 300),
+    "gather_timeout_ms": (200, 1000),
+    "hang_timeout_ms": (0, 100),
+    "restart_hung": (False, True),
+    "max_node_failures": (0, 1, 2),
+    "keep_checkpoints": (0, 1),
     "min_nodes": (1, 2),
     "max_nodes": (2, 3),
     "max_restarts": (0, 2, 100, 100),
@@ -86,6 +97,7 @@ class RequestMaker:
         """Remembers the numbers that later requests must repeat."""
         for field, value in response.ListFields():
             if isinstance(value, Message):
+                self._settings = value if field.name == "settings" else self._settings
                 self.learn(value)
             elif field.name in self._learned and isinstance(value, int):
                 self._learned[field.name] = value
@@ -95,9 +107,10 @@ class RequestMaker:
         request: Any = kind()
         self._fill(request, self._rng.choice((0.15, 1.0)), 0)
         if hasattr(request, "settings"):  # the nodes of a job must agree on them
-            if self._settings is None or self._rng.random() < ODD_SHARE:
+            if self._settings is None:
                 self._settings = request.settings
-            request.settings.CopyFrom(self._settings)
+            elif self._rng.random() < 0.9:
+                request.settings.CopyFrom(self._settings)
         return request
 
     def _fill(self, message: Any, options: float, depth: int) -> None:
@@ -115,11 +128,16 @@ class RequestMaker:
                 except ValueError:  # outside the range of the field
                     continue
             elif hasattr(current, "append") and depth < MAX_DEPTH:
-                for _ in range(rng.choice((0, 1, 1, 1, 2, 4))):
-                    if field.message_type is not None:
-                        self._fill(current.add(), options, depth + 1)
-                    elif field.enum_type is not None or field.type == field.TYPE_STRING:
-                        current.append(self._value(field, str, options))
+                self._extend(current, field, options, depth)
+        if isinstance(message, rpc.Compare) and rng.random() < 0.9:
+            message.target = rpc.Compare.CompareTarget.Value(chosen[0].name.partition("_")[0].upper())
+
+    def _extend(self, items: Any, field: Any, options: float, depth: int) -> None:
+        for _ in range(self._rng.choice((0, 1, 1, 1, 2, 4) if field.message_type else (0, 0, 0, 0, 1, 2, 2, 9))):
+            if field.message_type is not None:
+                self._fill(items.add(), options, depth + 1)
+            elif field.enum_type is not None or field.type == field.TYPE_STRING:
+                items.append(self._value(field, str, options))
 
     def _value(self, field: Any, kind: type, options: float) -> Any:
         rng, name = self._rng, field.name
@@ -134,7 +152,9 @@ class RequestMaker:
             value = rng.choice(usual)
             return value if isinstance(value, kind) else value.encode() if kind is bytes else kind()
         learned = self._learned.get(name.rpartition("_")[2]) if kind is int else None
-        if learned is not None and (field.containing_type.name != "RangeRequest" or rng.random() < options / 5):
+        if learned is not None and (
+            field.containing_type.name != "RangeRequest" or rng.random() < options / (2 if name == "revision" else 8)
+        ):
             return max(0, learned - rng.choice((0, 0, 1, 3, 10, -2, learned) if "revision" in name else (0,) * 9 + (1,)))
         if learned is not None or rng.random() > options:
             return kind()
