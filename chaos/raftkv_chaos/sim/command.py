@@ -41,7 +41,7 @@ Examples:
 """
 
 
-class Seeds(click.ParamType[range]):
+class Seeds(click.ParamType):  # type: ignore[type-arg]  # not generic in click 8.1
     """One seed, or A..B for the seeds from A to B-1."""
 
     name = "seeds"
@@ -58,7 +58,7 @@ class Seeds(click.ParamType[range]):
         return seeds
 
 
-class Kinds(click.ParamType[tuple[str, ...]]):
+class Kinds(click.ParamType):  # type: ignore[type-arg]  # not generic in click 8.1
     """Comma-separated kinds of faults."""
 
     name = "kinds"

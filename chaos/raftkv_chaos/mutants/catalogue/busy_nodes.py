@@ -8,13 +8,14 @@ from raftkv_chaos.mutants.mutant import Edit, Impossible, Mutant, OneEdit
 LOAD = ("load",)
 REPLICA = "raftkv.server.replica.replica"
 LESSOR = "raftkv.server.replica.leader.primary_lessor"
+SCHEDULER = "raftkv.server.replica.read_scheduler"
 TCP = "raftkv.server.peer.tcp"
 HISTORIES = ("tests:tests/server/node/test_other_histories.py",)
 
 _one = OneEdit(LOAD)
 _EXPIRES_WHILE_RENEWALS_WAIT = Edit(LESSOR, "PrimaryLessor._expire", "next(iter(self._unconfirmed.values()), now)", "now")
 _ONE_QUEUE = Edit(
-    "raftkv.server.replica.read_scheduler",
+    SCHEDULER,
     "ReadScheduler.answer",
     "elif rows > SHORT_ROWS: self._postpone(work, reply, rows.bit_length() // 2)",
     "elif self.busy: self._postpone(work, reply, 0)",
@@ -68,7 +69,13 @@ MUTANTS = (
                 LESSOR,
                 "PrimaryLessor._renew",
                 "self._replica.confirm_leader(source, term)",
-                "self._replica.read(lambda: None, self._replica.store.key_count)",
+                "self._replica.read(lambda: None, -1)",
+            ),
+            Edit(
+                SCHEDULER,
+                "ReadScheduler.answer",
+                "elif rows > SHORT_ROWS:",
+                "elif rows < 0 and self.busy: self._postpone(work, reply, max(self._queues))\nelif rows > SHORT_ROWS:",
             ),
             _EXPIRES_WHILE_RENEWALS_WAIT,
         ),

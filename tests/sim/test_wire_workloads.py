@@ -1,0 +1,59 @@
+"""The workloads `load` and `api`: their seeds pass and replay, their checks can fail, and `--coverage` reports what they miss."""
+
+import re
+
+import pytest
+from click.testing import CliRunner
+
+from raftkv.pb import rpc
+from raftkv.reply import Reply
+from raftkv.server.replica.leader.primary_lessor import PrimaryLessor
+from raftkv_chaos.sim import reference
+from raftkv_chaos.sim.command import sim
+from raftkv_chaos.sim.coverage import obstacle
+from raftkv_chaos.sim.knobs import API, LOAD
+from raftkv_chaos.sim.run import OK, run_seed
+from tests.campaigns import campaign
+
+
+@pytest.mark.parametrize("workload", [LOAD, API])
+@pytest.mark.parametrize("seed", campaign([4], [4, 5, 8, 10]))
+def test_a_seed_passes_and_replays_whether_it_is_observed_or_not(workload, seed):
+    first, second = (run_seed(seed, workload=workload, duration_s=campaign(3.0, 20.0), overlaps=each) for each in (False, True))
+    assert first.verdict == OK, str(first)
+    assert first.trace == second.trace
+    assert second.overlaps
+
+
+def test_a_leader_that_stops_renewing_is_found(monkeypatch):
+    renew = PrimaryLessor._renew
+
+    def renew_at_first(self, data, source):
+        return Reply() if 3.0 < self._loop.time() < 6.0 else renew(self, data, source)
+
+    monkeypatch.setattr(PrimaryLessor, "_renew", renew_at_first)
+    assert run_seed(4, workload=LOAD, nodes=1, kinds=()).found_by == "live holder"
+
+
+def test_a_late_response_is_found(monkeypatch):
+    monkeypatch.setattr("raftkv_chaos.sim.clients.load.POLITE_S", -10.0)
+    assert run_seed(4, workload=LOAD, nodes=1, kinds=()).found_by == "polite client"
+
+
+def test_a_response_that_differs_from_the_reference_is_found(monkeypatch):
+    def miscount(cluster, exchanges):
+        next(one for each in exchanges for one in each.responses if isinstance(one, rpc.RangeResponse)).count += 1
+        return reference.judge_api(cluster, exchanges)
+
+    monkeypatch.setattr("raftkv_chaos.sim.run.judge_api", miscount)
+    assert run_seed(4, workload=API, nodes=1, kinds=(), duration_s=3.0).found_by == "reference"
+
+
+@pytest.mark.skipif(bool(obstacle()), reason=f"--coverage: {obstacle()}")
+def test_coverage_names_what_a_single_node_never_does():
+    result = CliRunner().invoke(sim, "--seeds 5 --nodes 1 --nemesis none --time 1 --coverage --traces")
+    assert result.exit_code == 0, result.output
+    assert f"trace 5 {run_seed(5, nodes=1, kinds=(), duration_s=1.0).trace}" in result.output
+    assert "never: hashing + sending a snapshot" in result.output
+    assert "raft/follower.py: " in result.output
+    assert 10 < float(re.search(r"raft/ .* ([\d.]+) %", result.output)[1]) < 60
