@@ -13,11 +13,11 @@ from raftkv_chaos.sim.command import sim
 from raftkv_chaos.sim.coverage import obstacle
 from raftkv_chaos.sim.knobs import API, LOAD
 from raftkv_chaos.sim.run import OK, run_seed
-from tests.campaigns import campaign
+from tests.campaigns import FULL, campaign
 
 
 @pytest.mark.parametrize("workload", [LOAD, API])
-@pytest.mark.parametrize("seed", campaign([4], [4, 5, 8, 10]))
+@pytest.mark.parametrize("seed", campaign([5], [4, 5, 8, 10]))
 def test_a_seed_passes_and_replays_whether_it_is_observed_or_not(workload, seed):
     first, second = (run_seed(seed, workload=workload, duration_s=campaign(3.0, 20.0), overlaps=each) for each in (False, True))
     assert first.verdict == OK, str(first)
@@ -49,6 +49,7 @@ def test_a_response_that_differs_from_the_reference_is_found(monkeypatch):
     assert run_seed(4, workload=API, nodes=1, kinds=(), duration_s=3.0).found_by == "reference"
 
 
+@pytest.mark.skipif(not FULL, reason="parses the whole server, which takes seconds: make test-all")
 @pytest.mark.skipif(bool(obstacle()), reason=f"--coverage: {obstacle()}")
 def test_coverage_names_what_a_single_node_never_does():
     result = CliRunner().invoke(sim, "--seeds 5 --nodes 1 --nemesis none --time 1 --coverage --traces")

@@ -28,8 +28,9 @@ LIMITS = {
     "replica.pending_quorum_calls": ("MAX_CALLS", "MAX_HEARTBEATS"),
     "state.jobs.barriers": ("MAX_DECIDED",),
     "state.jobs.checkpoints": ("MAX_BEING_WRITTEN",),
-    "state.jobs.state_machine": ("MAX_WORLDS",),
-    "state.jobs.store": ("MAX_JOBS", "MAX_CLOSED_JOBS"),
+    "state.jobs.history": ("MAX_WORLDS",),
+    "state.jobs.retention": ("MAX_CLOSED_JOBS",),
+    "state.jobs.rules": ("MAX_JOBS",),
     "state.lighthouse.quorums": ("MAX_JOBS",),
     "state.quotas.tenant_quotas": ("MAX_QUOTAS",),
 }

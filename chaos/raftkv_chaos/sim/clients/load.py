@@ -198,7 +198,7 @@ class Meddler(WireClient):
 
     async def run(self) -> None:
         self._begun: Counter[str] = Counter()
-        self._activities = self.cluster.activities = self.cluster.activities or Activities()
+        self._activities = self.cluster.activities = Activities()
         self._activities.on_begin = self._on_begin
         self._actions: list[Callable[[NodeInstance], None]] = [self._hash, self._list, self._defragment, self._back_up]
         self._actions += [self._watch, self._compact, self._update_member]
