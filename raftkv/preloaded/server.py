@@ -165,6 +165,8 @@ def main() -> None:
     listener = socket.socket(fileno=int(descriptor))
     address = Path(listener.getsockname())
     program = None
+    # A scheduler may signal every process of the job, and the workers need time to save.
+    mask = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTERM, signal.SIGUSR1})
     try:
         for module in modules:
             importlib.import_module(module)
@@ -175,6 +177,7 @@ def main() -> None:
             address.unlink()
             address.parent.rmdir()
     if program is not None:
+        signal.pthread_sigmask(signal.SIG_SETMASK, mask)
         program.run()
 
 

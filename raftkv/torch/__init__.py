@@ -3,13 +3,15 @@
 StoreServer   serves TCPStore's clients from a thread of this process; workers connect to it
 Store         a torch.distributed.Store over the same keys, for use in this process
 
+The modules `checkpoint`, `lightning` and `transformers` connect training frameworks to a job (docs/frameworks.md).
 raftkv.tcpstore implements the endpoint, and does not need torch.
 """
 
 from raftkv.torch.init_method import register as _register
+from raftkv.torch.loaders import ignore_notices
 from raftkv.torch.server import StoreServer
 from raftkv.torch.store import Store
 
 _register()
 
-__all__ = ["Store", "StoreServer"]
+__all__ = ["Store", "StoreServer", "ignore_notices"]

@@ -4,7 +4,8 @@ next_rendezvous   joins, waits for the world, and starts this node's endpoint of
 num_nodes_waiting reads the status that the cluster has pushed; the agent calls it ten times a second, and no request is sent
 shutdown          reports success, or the failure that ends the job. If a signal ends the agent, torch does not call it, and the node leaves
 
-If this node's round has ended, num_nodes_waiting returns at least 1, which makes the agent restart its workers.
+If this node's round has ended, num_nodes_waiting returns at least 1, which makes the agent restart its workers. agent.py has
+what this interface lacks for planned stops.
 
 One client, and so one connection to the cluster, carries the node's lease, its status and the rounds' stores. Streams have their own
 flow-control windows, so neither a slow watch nor a long response delays a heartbeat.
@@ -15,7 +16,8 @@ import os
 import socket
 import sys
 from collections.abc import AsyncIterator, Callable, Iterator
-from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager
+from contextlib import asynccontextmanager, contextmanager
+from functools import partial
 from typing import NamedTuple
 
 from torch.distributed.elastic.multiprocessing.errors import ChildFailedError
@@ -31,28 +33,37 @@ from torch.distributed.elastic.rendezvous import (
 )
 
 from raftkv import errors
-from raftkv.client import Client, Place
+from raftkv.client import Client, Place, Round
 from raftkv.client.environment import Access, access_from, split_user, tls_from
+from raftkv.client.jobs import settings
+from raftkv.client.jobs.address import address_towards, is_local_only
+from raftkv.client.jobs.agent import NodeAgent
 from raftkv.client.jobs.participant import DISCONNECT_GRACE_S, Participant
 from raftkv.client.jobs.rendezvous import CHECK_COOL_DOWN_S, unique_node_name
 from raftkv.client.transport.endpoint import parse_endpoints
 from raftkv.clock import SystemClock, unix_time
-from raftkv.errors import ConfigError, JobClosedError, NodeExcludedError, NodeReplacedError, NodeUnfitError, RaftKVError
+from raftkv.errors import (
+    ConfigError,
+    JobClosedError,
+    NodeExcludedError,
+    NodeReplacedError,
+    NodeUnfitError,
+    PreemptedError,
+    RaftKVError,
+)
 from raftkv.pb import rendezvous as pb
 from raftkv.preloaded.server import PreloadedServer
 from raftkv.tcpstore import Namespace
+from raftkv.torch.agent import REPORT_S, AgentHooks
 from raftkv.torch.background import Resident, connected
-from raftkv.torch.launcher import WorkerFailure, failed_workers, first_failure, raised_through, under_torchrun
-from raftkv.torch.rdzv_conf import RdzvConf, check_names
+from raftkv.torch.launcher import WorkerFailure, calling_agent, first_failure, program_of, raised_through, under_torchrun
+from raftkv.torch.rdzv_conf import RdzvConf, check_names, label
 from raftkv.torch.server import StoreServer
 
 BACKEND = "raftkv"
 JOIN_TIMEOUT_S = 600
-LAST_CALL_S = 30
 TTL_S = 10
 STORE_TTL_S = 120
-REPORT_S = 30
-"""How long an agent that ends tries to report its result. After that, its lease expires."""
 LOCAL = "127.0.0.1"
 TORCHRUNS_DEFAULT = "none"
 """The --rdzv-id if none is given. Unrelated jobs would join each other under it."""
@@ -83,6 +94,7 @@ class Agent(NamedTuple):
     client: Client
     """Carries all requests of the agent."""
     participant: Participant
+    node: NodeAgent
 
 
 class RaftkvRendezvous(RendezvousHandler):
@@ -93,13 +105,21 @@ class RaftkvRendezvous(RendezvousHandler):
         self._access = access
         self._host: str = parameters.local_addr or socket.getfqdn()
         options = RdzvConf(parameters.config)
-        self._bound = _bound(self._host) if options.choice("master_addr", MASTERS, "local") == "RANK0" else None
+        serves_all = options.choice("master_addr", MASTERS, "local") == "RANK0"
+        address = self._host
+        if serves_all and not parameters.local_addr and is_local_only(address):
+            address = address_towards(parse_endpoints(access.endpoints, tls=access.tls is not None)) or address
+        self._bound = _bound(address) if serves_all else None
         """The address of this node's endpoint if it becomes rank 0. The port is bound before the node joins, because joining announces it."""
-        take_part = _participation(parameters, "" if self._bound is None else str(self._bound.getsockname()[1]))
+        self._take_part = _participation(parameters, address, "" if self._bound is None else str(self._bound.getsockname()[1]))
         self._join_timeout_s = options.seconds("join_timeout", JOIN_TIMEOUT_S)
         self._store_ttl_s = options.number("store_ttl", STORE_TTL_S)
         self._modules = options.modules("preload")
-        self._make: Callable[[], AbstractAsyncContextManager[Agent]] = lambda: _agent(access, take_part, self._join_timeout_s)
+        self._requeue_code = settings.requeue_exit_code(parameters.config, label)
+        self._hooks: AgentHooks | None = None
+        self._program = ""
+        self._max_hangs = 0
+        self._left = False
         self._resident: Resident[Agent] | None = None
         self._server: StoreServer | None = None
         self._preloaded: PreloadedServer | None = None
@@ -116,19 +136,16 @@ class RaftkvRendezvous(RendezvousHandler):
         self._close_store()
         if self._modules and self._preloaded is None:
             self._preloaded = PreloadedServer(self._modules)  # imports them while this node waits for the others
-        began = CLOCK.now()
+        self._hook_agent()
         with _translated():
-            failures = failed_workers()
-            failure = first_failure(failures, self._host) if failures else WorkerFailure("", 0)
-            agent = self._joined()
-            client, participant = agent.value
-            left_s = max(0.0, round(self._join_timeout_s - (CLOCK.now() - began), 1))  # the error message has this number
-            joining = participant.next_round(timeout=left_s, failure=failure.text, failed_at=failure.at_ms / 1000)
-            world = agent.run(joining)
+            world = self._next_round()
+            client, participant, node = self._joined().value
             namespace = Namespace(self._job, f"{world.number}.{world.token}", self._store_ttl_s)
             bound = self._bound if world.rank == 0 else None
             self._server = StoreServer(self._access, namespace, host=LOCAL, bound=bound, client=client)
-        place = Place(self._job, participant.node, world.token)
+        if self._hooks is not None:
+            self._hooks.begin_round(node)
+        place = Place(self._job, participant.node, world.token, round=world.number, restarts=world.restarts)
         os.environ.update(self._access.environment() | place.environment())  # the workers inherit these
         address = RendezvousStoreInfo(self._server.host, self._server.port)
         if self._bound is not None:
@@ -148,13 +165,10 @@ class RaftkvRendezvous(RendezvousHandler):
 
     def num_nodes_waiting(self) -> int:
         standing = self._standing()
-        world = None if self._resident is None else self._resident.value.participant.round
-        if standing is None or world is None:
+        if standing is None:
             return 0
-        if standing.phase == pb.CLOSED:  # while its workers run, the agent calls no other method
-            return int(standing.outcome != pb.SUCCEEDED)
-        waiting: int = standing.waiting
-        return waiting if standing.token == world.token else max(1, waiting)
+        stopped = self._hooks is not None and self._hooks.finished is False
+        return max(1, standing.waiting) if stopped or self._joined().value.node.must_restart() else 0
 
     def get_run_id(self) -> str:
         return self._job
@@ -162,21 +176,57 @@ class RaftkvRendezvous(RendezvousHandler):
     def shutdown(self) -> bool:
         failure = raised_through(sys._getframe(1))  # noqa: SLF001 (torch calls this in the `finally` of its launch)
         try:
-            if self._resident is not None:
+            if self._resident is not None and not self._left and not (self._hooks and self._hooks.finished):
                 self._resident.run(self._report(self._resident.value.participant, failure))
         except (RaftKVError, TimeoutError):
             return False  # the lease will expire
         finally:
-            self._close_store()
-            if self._preloaded is not None:
-                self._preloaded.close()
-            if self._bound is not None:
-                self._bound.close()
-            if self._resident is not None:
-                self._resident.close()
+            self._leave()
         return True
 
     # --- implementation
+
+    def _hook_agent(self) -> None:
+        if self._hooks is None and (agent := calling_agent()) is not None:
+            self._hooks = AgentHooks(agent, self._host, self._after_signal)
+            self._program, self._max_hangs = program_of(agent), agent.get_worker_group().spec.max_restarts
+            if self._requeue_code and under_torchrun():
+                self._hooks.catch_sigterm()
+
+    def _next_round(self) -> Round:
+        began, hooks = CLOCK.now(), self._hooks
+        agent = self._joined()
+        left_s = max(0.0, round(self._join_timeout_s - (CLOCK.now() - began), 1))  # the error message has this number
+        text, at_ms = ("", 0) if hooks is None or hooks.failure is None else hooks.failure
+        try:
+            return agent.run(
+                agent.value.node.next_round(timeout=left_s, failure=text, failed_at=at_ms / 1000, max_hangs=self._max_hangs)
+            )
+        except PreemptedError as error:
+            if hooks is not None and hooks.interrupted:
+                return agent.run(agent.value.participant.next_round(timeout=left_s))
+            self._leave()
+            if not under_torchrun():
+                raise RendezvousClosedError(str(error)) from None
+            sys.stderr.write(f"{error}\n")
+            raise SystemExit(self._requeue_code) from None
+
+    def _after_signal(self) -> None:
+        self._leave()
+        if self._requeue_code and under_torchrun():
+            raise SystemExit(self._requeue_code)
+
+    def _leave(self) -> None:
+        """Leaves the job first, because the other nodes wait for that. Idempotent."""
+        self._left = True
+        self._close_store()
+        if self._resident is not None:
+            self._resident.close()
+        if self._preloaded is not None:
+            self._preloaded.close()
+            self._preloaded = None
+        if self._bound is not None:
+            self._bound.close()
 
     async def _report(self, participant: Participant, failure: BaseException | None) -> None:
         if participant.round is None or (failure is None and self.is_closed()):
@@ -190,12 +240,13 @@ class RaftkvRendezvous(RendezvousHandler):
 
     def _first_failure(self, raised: BaseException) -> WorkerFailure:
         if isinstance(raised, ChildFailedError) and raised.failures:
-            return first_failure(raised.failures, self._host)
+            return (self._hooks.failure if self._hooks else None) or first_failure(raised.failures, self._host)
         return WorkerFailure(f"{type(raised).__name__}: {raised}".strip().splitlines()[0], round(1000 * unix_time()))
 
     def _joined(self) -> Resident[Agent]:
         if self._resident is None:
-            self._resident = Resident(self._make, f"agent of {self._job}")
+            take_part = partial(self._take_part, self._program)
+            self._resident = Resident(lambda: _agent(self._access, take_part, self._join_timeout_s), f"agent of {self._job}")
         return self._resident
 
     def _standing(self) -> pb.Standing | None:
@@ -210,7 +261,7 @@ class RaftkvRendezvous(RendezvousHandler):
 @asynccontextmanager
 async def _agent(access: Access, take_part: Callable[[Client], Participant], timeout_s: float) -> AsyncIterator[Agent]:
     async with connected(access, timeout=timeout_s) as client, take_part(client) as participant:
-        yield Agent(client, participant)
+        yield Agent(client, participant, NodeAgent(participant))
 
 
 def _bound(host: str) -> socket.socket:
@@ -226,22 +277,24 @@ def _bound(host: str) -> socket.socket:
     return bound
 
 
-def _participation(parameters: RendezvousParameters, data: str) -> Callable[[Client], Participant]:
+def _participation(parameters: RendezvousParameters, address: str, data: str) -> Callable[[str, Client], Participant]:
     """Parses the node's options at once, so that an invalid one fails before anything is sent."""
     options = RdzvConf(parameters.config)
-    settings = job_settings(parameters)
-    address = parameters.local_addr or socket.getfqdn()
+    of_job = job_settings(parameters)
     node = options.text("node") or unique_node_name(address)
     segments = [segment for segment in options.text("segments").split("/") if segment]
     slot, ttl = options.number("slot", 0), options.number("ttl", TTL_S)
     grace = options.seconds("disconnect_grace", DISCONNECT_GRACE_S)
     checks, cool_down = options.text("health_check"), options.seconds("health_check_cool_down", CHECK_COOL_DOWN_S)
 
-    def take_part(client: Client) -> Participant:
+    def take_part(program: str, client: Client) -> Participant:
         job = client.rendezvous(parameters.run_id)
         return job.participant(
             node,
-            settings,
+            of_job,
+            machine=options.text("machine") or socket.gethostname(),
+            temporary_name=not options.text("node"),
+            program=program,
             address=address,
             data=data,
             segments=segments,
@@ -257,25 +310,7 @@ def _participation(parameters: RendezvousParameters, data: str) -> Callable[[Cli
 
 def job_settings(parameters: RendezvousParameters) -> pb.JobSettings:
     """The settings of the job. Times in --rdzv-conf are in seconds."""
-    options = RdzvConf(parameters.config)
-
-    def milliseconds(name: str, default: float) -> int:
-        return round(1000 * options.seconds(name, default))
-
-    return pb.JobSettings(
-        min_nodes=parameters.min_nodes,
-        max_nodes=parameters.max_nodes,
-        last_call_ms=milliseconds("last_call_timeout", LAST_CALL_S),
-        gather_timeout_ms=milliseconds("gather_timeout", 0),
-        max_restarts=options.number("max_restarts", 0),
-        max_rounds_without_progress=options.number("max_rounds_without_progress", 0),
-        max_node_failures=options.number("max_node_failures", 0),
-        cool_down_ms=milliseconds("cool_down", 0),
-        rank_order=options.choice("rank_order", pb.RankOrder.keys(), "stable"),
-        hang_timeout_ms=milliseconds("hang_timeout", 0),
-        hang_factor=options.number("hang_factor", 0),
-        restart_hung=options.flag("restart_hung"),
-    )
+    return settings.job_settings(parameters.min_nodes, parameters.max_nodes, parameters.config, label)
 
 
 def _access(parameters: RendezvousParameters) -> Access:

@@ -1,9 +1,9 @@
-"""Finds out from torch's launcher and agent which worker failed and what ends the launch. They do not pass this to a rendezvous handler.
+"""Finds torch's agent, its program, which worker failed and what ends the launch. torch passes none of these to a rendezvous handler.
 
-Both have it in local variables of the frames that call the handler, so it is read from there. tests/torch/test_same_as_torch.py fails if
-torch renames them; the handler then reports restarts without a reason.
+They are in local variables of the frames that call the handler, so they are read from there.
 """
 
+import os
 import signal
 import sys
 from collections.abc import Iterator, Mapping
@@ -12,6 +12,7 @@ from types import FrameType
 from typing import NamedTuple
 
 import torch
+from torch.distributed.elastic.agent.server.local_elastic_agent import LocalElasticAgent
 from torch.distributed.elastic.multiprocessing.errors import ProcessFailure
 
 from raftkv.clock import unix_time
@@ -44,14 +45,18 @@ def first_failure(failures: Mapping[int, ProcessFailure], host: str) -> WorkerFa
     return WorkerFailure(text, round(1000 * _failed_at(failure)))
 
 
-def failed_workers() -> Mapping[int, ProcessFailure]:
-    """The failures for which the calling agent restarts its workers; none if it does that for another reason."""
-    for frame in _callers():
-        failures = getattr(frame.f_locals.get("run_result"), "failures", None)
-        if failures:
-            found: Mapping[int, ProcessFailure] = failures
-            return found
-    return {}
+def calling_agent() -> LocalElasticAgent | None:
+    """The agent that calls the handler; None: another program does."""
+    return next((found for frame in _callers() if isinstance(found := frame.f_locals.get("self"), LocalElasticAgent)), None)
+
+
+def program_of(agent: LocalElasticAgent) -> str:
+    """The name of the script, module or function that the workers run, without folder and arguments."""
+    spec = agent.get_worker_group().spec
+    name: str = spec.get_entrypoint_name()
+    if name == "run_script_path" or spec.entrypoint == os.environ.get("PYTHON_EXEC", sys.executable):
+        name = next((each for each in map(str, spec.args) if each not in {"-u", "-m", "raftkv.preloaded"}), name)
+    return Path(name).name
 
 
 def raised_through(caller: FrameType) -> BaseException | None:

@@ -5,32 +5,26 @@ from collections.abc import Collection, Mapping
 from difflib import get_close_matches
 from typing import Any
 
-from raftkv.config import parse_duration
+from raftkv.client.jobs.settings import SETTINGS
 from raftkv.errors import ConfigError
+from raftkv.setting_text import duration_s
 
 KNOWN = frozenset(
     {
+        *SETTINGS,
         "ca_file",
         "cert_file",
-        "cool_down",
         "disconnect_grace",
-        "gather_timeout",
-        "hang_factor",
-        "hang_timeout",
         "health_check",
         "health_check_cool_down",
         "join_timeout",
         "key_file",
-        "last_call_timeout",
+        "machine",
         "master_addr",
-        "max_node_failures",
-        "max_restarts",
-        "max_rounds_without_progress",
         "node",
         "password",
         "preload",
-        "rank_order",
-        "restart_hung",
+        "requeue_exit_code",
         "segments",
         "slot",
         "store_ttl",
@@ -66,6 +60,11 @@ def check_names(given: Mapping[str, Any]) -> None:
         sys.stderr.write(f"raftkv: --rdzv-conf: {', '.join(without_effect)}: no effect with this backend\n")
 
 
+def label(name: str) -> str:
+    """An option as errors name it."""
+    return f"--rdzv-conf {name}"
+
+
 class RdzvConf:
     """Parses the options by type. Each error names the option."""
 
@@ -80,10 +79,10 @@ class RdzvConf:
         """A duration: `10`, `2.5`, or with a unit, `500ms`."""
         text = self.text(name, f"{default:g}")
         try:
-            seconds = float(text)
+            seconds: float | None = float(text)
         except ValueError:
-            seconds = self._duration(name, text)
-        if not seconds >= 0:
+            seconds = duration_s(text)
+        if seconds is None or not seconds >= 0:
             raise ConfigError(f"--rdzv-conf {name}={text}: write seconds, from 0 on")
         return seconds
 
@@ -93,13 +92,6 @@ class RdzvConf:
         if not (text.isascii() and text.isdigit()):
             raise ConfigError(f"--rdzv-conf {name}={text}: write a whole number, from 0 on")
         return int(text)
-
-    def flag(self, name: str) -> bool:
-        """A boolean, as torch parses its own: 1, true, t, yes, y, and their opposites."""
-        text = self.text(name, "false").lower()
-        if text not in {"1", "true", "t", "yes", "y", "0", "false", "f", "no", "n"}:
-            raise ConfigError(f"--rdzv-conf {name}={text}: write true or false")
-        return text in {"1", "true", "t", "yes", "y"}
 
     def modules(self, name: str) -> list[str]:
         """Names of Python modules, separated by semicolons."""
@@ -115,9 +107,3 @@ class RdzvConf:
         if text.upper() not in choices:
             raise ConfigError(f"--rdzv-conf {name}={text}: write {' or '.join(choice.lower() for choice in choices)}")
         return text.upper()
-
-    def _duration(self, name: str, text: str) -> float:
-        try:
-            return parse_duration(text, name)
-        except ConfigError:
-            raise ConfigError(f"--rdzv-conf {name}={text}: write seconds, such as 10") from None

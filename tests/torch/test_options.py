@@ -8,6 +8,7 @@ import torch.distributed as dist
 from torch.distributed.elastic.rendezvous import RendezvousConnectionError, RendezvousParameters, RendezvousStateError
 
 from raftkv.client.environment import Access
+from raftkv.client.jobs.settings import SETTINGS
 from raftkv.errors import ConfigError
 from raftkv.tcpstore import Namespace
 from raftkv.torch import Store
@@ -53,7 +54,7 @@ def test_options_of_c10d_are_accepted_and_said_to_have_no_effect(capsys):
 def test_the_guide_lists_every_option():
     table = (ROOT / "docs" / "torch.md").read_text().split("## Options of --rdzv-conf")[1].split("\n## ")[0]
     rows = [line.split("|")[1] for line in table.splitlines() if line.startswith("| `")]
-    assert {name.strip(" `") for row in rows for name in row.split(",")} == KNOWN
+    assert {name.strip(" `") for row in rows for name in row.split(",")} == KNOWN - SETTINGS.keys()
 
 
 def test_an_agent_whose_cluster_does_not_answer_says_why_and_ends_in_time(nowhere, capsys):

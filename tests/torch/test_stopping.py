@@ -31,11 +31,11 @@ def test_sigterm_of_one_worker_stops_all_workers_of_all_nodes_after_the_same_ste
         wait_until(lambda: job.steps().workers == 4, made[0])
         assert [worker.rank for worker in job.steps().each] == [0, 1, 2, 3]
         os.kill(int(made[1].said(r"pid (\d+) is")[0]), signal.SIGTERM)
-        assert [each.wait() for each in made] == [0, 0]
-        stopped = [step for each in made for step in each.said(r"stopped after step (\d+)")]
+        assert made[1].wait() == 0
+        wait_until(lambda: job.look().phase == pb.GATHERING, made[0])
+        stopped = [step for each in made for step in each.said(r"rank \d stopped after step (\d+)")]
         assert (len(stopped), len(set(stopped))) == (4, 1)
-        standing = job.look()
-        assert (standing.phase, standing.outcome) == (pb.CLOSED, pb.SUCCEEDED)
+        assert (job.look().restarts, made[0].process.poll()) == (0, None), "the other node waits for a replacement"
 
 
 def test_agent_on_a_node_that_is_not_fit_does_not_join(endpoints: str) -> None:

@@ -1,0 +1,69 @@
+# A training job on the cluster of raftkv.yaml. Set the image, the program, the claim and the sizes, then:
+# kubectl apply -f deploy/kubernetes/training.yaml
+---
+apiVersion: batch/v1
+kind: Job
+metadata:
+  name: training
+spec:
+  completionMode: Indexed
+  completions: 4
+  parallelism: 4
+  # The new pod has the node's name, and would displace an old one that is still saving.
+  podReplacementPolicy: Failed
+  backoffLimit: 8
+  podFailurePolicy:
+    rules:
+      # Planned stops and evictions do not count for backoffLimit.
+      - action: Ignore
+        onExitCodes: {containerName: torchrun, operator: In, values: [75]}
+      - action: Ignore
+        onPodConditions:
+          - {type: DisruptionTarget, status: "True"}
+  template:
+    spec:
+      restartPolicy: Never
+      enableServiceLinks: false
+      # Longer than --shutdown-timeout, which must cover a step and a checkpoint.
+      terminationGracePeriodSeconds: 330
+      containers:
+        - name: torchrun
+          image: training:latest # with torch, raftkv and train.py
+          imagePullPolicy: IfNotPresent
+          env:
+            - name: RUN
+              valueFrom:
+                fieldRef: {fieldPath: "metadata.labels['batch.kubernetes.io/job-name']"}
+            - name: INDEX
+              valueFrom:
+                fieldRef: {fieldPath: "metadata.annotations['batch.kubernetes.io/job-completion-index']"}
+            - name: ADDRESS
+              valueFrom:
+                fieldRef: {fieldPath: status.podIP}
+            - name: MACHINE
+              valueFrom:
+                fieldRef: {fieldPath: spec.nodeName}
+          # Without a shell, so that SIGTERM reaches torchrun.
+          command:
+            - torchrun
+            - --nnodes=2:4
+            - --nproc-per-node=gpu
+            - --max-restarts=100
+            - --shutdown-timeout=300
+            - --local-addr=$(ADDRESS)
+            - --rdzv-backend=raftkv
+            - --rdzv-endpoint=raftkv-0.raftkv-peers:2379,raftkv-1.raftkv-peers:2379,raftkv-2.raftkv-peers:2379
+            - --rdzv-id=$(RUN)
+            - --rdzv-conf=node=$(RUN)-$(INDEX),machine=$(MACHINE),requeue_exit_code=75
+            - train.py
+            - /checkpoints/$(RUN)
+          resources:
+            limits: {nvidia.com/gpu: "8"}
+          volumeMounts:
+            - {name: checkpoints, mountPath: /checkpoints}
+            - {name: shared-memory, mountPath: /dev/shm}
+      volumes:
+        - name: checkpoints
+          persistentVolumeClaim: {claimName: checkpoints} # ReadWriteMany
+        - name: shared-memory # NCCL and DataLoader need more than a container's 64 MiB
+          emptyDir: {medium: Memory}

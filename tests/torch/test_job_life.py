@@ -1,0 +1,131 @@
+"""Real agents of torchrun through notices, pauses, growth, hangs and their own death."""
+
+import os
+import select
+import signal
+import socket
+from contextlib import ExitStack
+from pathlib import Path
+
+import pytest
+import yaml
+from torch.distributed.elastic.rendezvous import RendezvousParameters
+
+from raftkv.client import BlockingClient
+from raftkv.pb import rendezvous as pb
+from raftkv.torch import handler
+from tests.torch.agents import CLOCK, EXAMPLES, PATIENCE_S, Agent, agents, descendants, wait_until
+
+PROGRAM = str(Path(__file__).with_name("light.py"))
+BEGINS, SAVED = r"begins after (\d+)\.", r"saved (\d+)\."
+
+
+@pytest.fixture
+def job(endpoints, request):
+    with BlockingClient(endpoints, timeout=20) as client:
+        yield client.rendezvous(request.node.name)
+
+
+@pytest.fixture
+def start(endpoints, job, tmp_path):
+    def start(node, *options, conf="ttl=10", fault="", **environment):
+        arguments = [*options, "--rdzv-backend=raftkv", f"--rdzv-endpoint={endpoints}", f"--rdzv-id={job.job}"]
+        arguments += [f"--rdzv-conf=node={node},rank_order=natural,{conf}", PROGRAM, fault]
+        agent = Agent(node, arguments, folder=tmp_path, environment=environment)
+        stack.enter_context(agents(agent))
+        return agent
+
+    with ExitStack() as stack:
+        yield start
+        for log in sorted(tmp_path.glob("*.log")):
+            print(log.name, log.read_text())  # noqa: T201  # shown if the test fails
+
+
+def runs(job, agent, workers):
+    """Waits until the agent has started so many workers in all, and they answer notices."""
+    wait_until(lambda: len(agent.said(BEGINS)) == workers and job.status().stoppable, agent)
+
+
+def test_growth_a_notice_and_a_pause_lose_no_step_and_need_no_restart(job, start, tmp_path):
+    conf = "last_call_timeout=0,requeue_exit_code=75"
+    first = start("a", "--nnodes=1:2", conf=conf)
+    runs(job, first, 1)
+    late = start("b", "--nnodes=1:2", conf=conf, SAVE_S="0.5")
+    runs(job, late, 1)
+    late.process.send_signal(signal.SIGUSR1)
+    wait_until(lambda: late.said("to finish their step"), late)
+    late.process.send_signal(signal.SIGTERM)
+    assert late.wait() == 75
+    runs(job, first, 3)
+    job.preempt()
+    assert (first.wait(), job.status().paused) == (75, True)
+    (tmp_path / "finish-c").touch()
+    resumed = start("c", "--nnodes=1", conf=conf)
+    assert resumed.wait() == 0
+    assert first.said(BEGINS) + resumed.said(BEGINS) == ["0", *first.said(SAVED)]
+    assert (job.status().outcome, job.status().restarts) == (pb.SUCCEEDED, 0)
+
+
+def test_spare_outwaits_its_timeout_and_replaces_a_killed_agent_whose_workers_end(job, start):
+    made = {node: start(node, "--nnodes=1", "--shutdown-timeout=1", conf="join_timeout=2", SAVE_S="3600") for node in "ab"}
+    wait_until(lambda: any(job.status(node).role == pb.SPARE for node in made), made["a"])
+    active, spare = (made[node] for node in sorted(made, key=lambda node: job.status(node).role == pb.SPARE))
+    timed_out = CLOCK.now() + 2.5
+    wait_until(lambda: CLOCK.now() > timed_out and active.said(BEGINS), spare)
+    started = descendants(active.process.pid)
+    assert len(started) == 2
+    os.kill(started[0], signal.SIGSTOP)  # or the end of its round would end it
+    ends = [os.pidfd_open(pid) for pid in started]
+    active.process.kill()
+    active.wait()
+    for end in ends:
+        assert select.select([end], [], [], PATIENCE_S)[0]
+        os.close(end)
+    runs(job, spare, 1)
+    spare.process.terminate()
+    assert spare.wait() == 1
+    assert spare.said("have not stopped within 1 s: raise --shutdown-timeout")
+
+
+@pytest.mark.parametrize(("fault", "reason"), [("fail", "exit code 3"), ("hang", "step 19")])
+def test_restart_is_no_notice_to_the_other_workers(job, start, fault, reason):
+    agent = start("a", "--nproc-per-node=2", "--max-restarts=1", conf="hang_timeout=3,restart_hung=true", fault=fault)
+    runs(job, agent, 4)
+    assert reason in job.status().reason
+    assert job.status().restarts == 1
+    assert not agent.said("forcefully exiting|saved")
+
+
+def test_finished_agent_is_released_when_another_restarts(job, start, tmp_path):
+    (tmp_path / "finish-a").touch()
+    finished, other = (start(node, "--nnodes=1:2", "--max-restarts=1") for node in "ab")
+    wait_until(lambda: job.status("a").role == pb.DONE and other.said(BEGINS), other)
+    os.kill(int(other.said(r"pid (\d+) begins")[0]), signal.SIGKILL)
+    assert finished.wait() == 0
+
+
+def test_rank_0_listens_where_it_reaches_the_cluster_if_its_name_is_a_loopback_address(endpoints, monkeypatch):
+    monkeypatch.setattr(socket, "getfqdn", lambda: "127.0.1.1")
+    agent = handler.create_handler(RendezvousParameters("raftkv", endpoints, "debian", 1, 1, master_addr="rank0"))
+    try:
+        store = agent.next_rendezvous().bootstrap_store_info
+        assert store.master_addr == "127.0.0.1"
+        socket.create_connection((store.master_addr, store.master_port)).close()
+    finally:
+        agent.shutdown()
+
+
+def test_command_of_the_kubernetes_job_saves_on_sigterm_and_exits_with_the_ignored_code(endpoints, job, tmp_path):
+    spec = yaml.safe_load((EXAMPLES.parent / "deploy" / "kubernetes" / "training.yaml").read_text())["spec"]
+    (container,) = spec["template"]["spec"]["containers"]
+    options = " ".join(container["command"][1:-2])
+    values = {"RUN": job.job, "INDEX": "0", "ADDRESS": "127.0.0.1", "MACHINE": "gpu-7"}
+    for variable in container["env"]:
+        options = options.replace(f"$({variable['name']})", values[variable["name"]])
+    here = ["--nnodes=1", "--nproc-per-node=1", f"--rdzv-endpoint={endpoints}", PROGRAM]
+    pod = Agent("pod", [*options.split(), *here], folder=tmp_path, environment={})
+    with agents(pod):
+        runs(job, pod, 1)
+        pod.process.terminate()
+        assert [pod.wait()] == spec["podFailurePolicy"]["rules"][0]["onExitCodes"]["values"]
+        assert pod.said(SAVED) == [str(job.latest().step)]
