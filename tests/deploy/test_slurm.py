@@ -1,4 +1,7 @@
-"""The Slurm example, with substitutes for Slurm's programs that run everything on this machine."""
+"""The Slurm example, with substitutes for Slurm's programs that run everything on this machine.
+
+tests/frameworks/test_slurm.py runs it on a real Slurm.
+"""
 
 import os
 import subprocess
@@ -8,17 +11,19 @@ from pathlib import Path
 from raftkv_chaos.live.ports import Ports
 
 SCRIPT = Path(__file__).parents[2] / "deploy" / "slurm" / "training.sbatch"
-SCONTROL = "#!/bin/sh\necho 127.0.0.1\n"
+SCONTROL = """#!/bin/sh
+if [ "$2" = node ]; then echo NodeHostName=127.0.0.1; else echo "$3"; fi
+"""
 SRUN = """#!/bin/bash
 while [[ $1 == --* ]]; do shift; done
 exec "$@"
 """
 TORCHRUN = """#!/bin/bash
-raftkv --endpoints "$(printf '%s\\n' "$@" | grep -A1 rdzv-endpoint | tail -n 1)" put trained "${@: -1}"
+raftkv put trained "${@: -1}" --prev-kv
 """
 
 
-def test_a_job_starts_its_own_cluster_and_stops_it(tmp_path: Path) -> None:
+def sbatch(tmp_path, node, **variables):
     for name, text in (("scontrol", SCONTROL), ("srun", SRUN), ("torchrun", TORCHRUN)):
         program = tmp_path / name
         program.write_text(text)
@@ -29,14 +34,32 @@ def test_a_job_starts_its_own_cluster_and_stops_it(tmp_path: Path) -> None:
             "PATH": f"{tmp_path}{os.pathsep}{sysconfig.get_path('scripts')}{os.pathsep}{os.environ['PATH']}",
             "SLURM_JOB_ID": "42",
             "SLURM_NNODES": "1",
-            "SLURM_JOB_NODELIST": "127.0.0.1",
+            "SLURM_JOB_NODELIST": node,
             "RAFTKV_CLIENT_PORT": str(ports.take()),
             "RAFTKV_PEER_PORT": str(ports.take()),
-            "RAFTKV_SCRATCH": str(tmp_path),
+            "RAFTKV_SCRATCH": str(tmp_path / "scratch"),
+            **variables,
         }
-        done = subprocess.run(
-            ["bash", str(SCRIPT), "train.py"], env=environment, capture_output=True, text=True, check=False, timeout=60
+        return subprocess.run(
+            ["bash", str(SCRIPT), "train.py"],
+            env=environment,
+            cwd=tmp_path,
+            capture_output=True,
+            text=True,
+            check=False,
+            timeout=60,
         )
-    assert done.returncode == 0, done.stderr
-    assert done.stdout == "OK\n"
-    assert (tmp_path / "raftkv-42").is_dir()
+
+
+def test_a_job_finds_the_state_of_its_last_allocation_on_other_nodes(tmp_path):
+    for node, output in (("n1", "OK\n"), ("n2", "OK\ntrained\ntrain.py\n")):
+        done = sbatch(tmp_path, node)
+        assert (done.returncode, done.stdout) == (0, output), done.stderr
+        assert not list((tmp_path / "scratch").iterdir())
+
+
+def test_a_job_whose_cluster_does_not_start_ends(tmp_path):
+    (tmp_path / "raftkv-42.snapshot").write_text("damaged")
+    done = sbatch(tmp_path, "n1", TRAINING_START_TIMEOUT="0")
+    assert done.returncode == 1
+    assert "no raftkv cluster at" in done.stderr
