@@ -1,0 +1,93 @@
+"""A real Slurm with five nodes on loopback addresses, with all its files in one folder."""
+
+import os
+import socket
+import subprocess
+import sys
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+
+from raftkv_chaos.live.ports import Ports
+from raftkv_chaos.live.processes import Process
+from tests.torch.agents import CLOCK
+
+NODES = ["n1", "n2", "n3", "n4", "n5"]
+PATIENCE_S = 300
+CONFIGURATION = """
+ClusterName=test
+SlurmctldHost={host}(127.0.0.1)
+SlurmctldPort={port}
+CommunicationParameters=NoInAddrAny,NoCtldInAddrAny
+AuthInfo=socket={folder}/munge,cred_expire=10
+StateSaveLocation={folder}/state
+SlurmdSpoolDir={folder}/spool-%n
+SlurmctldPidFile={folder}/slurmctld.pid
+SlurmdPidFile={folder}/%n.pid
+SlurmdParameters=config_overrides
+SchedulerParameters=sched_interval=1
+ProctrackType=proctrack/linuxproc
+MailProg=/bin/true
+KillWait=60
+PartitionName=all Nodes=ALL Default=YES
+"""
+
+
+class Slurm:
+    def __init__(self, folder, ports):
+        self.folder = folder
+        self.environment = {
+            "SLURM_CONF": str(folder / "slurm.conf"),
+            "PATH": os.pathsep.join([str(Path(sys.executable).parent), os.environ["PATH"]]),
+            "OMP_NUM_THREADS": "1",
+            "RAFTKV_CLIENT_PORT": str(ports.take()),
+            "RAFTKV_PEER_PORT": str(ports.take()),
+            "RAFTKV_SCRATCH": str(folder / "scratch"),
+        }
+        self.daemons = []
+
+    def run(self, *command):
+        done = subprocess.run(
+            command, env=os.environ | self.environment, cwd=self.folder, stdout=subprocess.PIPE, text=True, check=True
+        )
+        return done.stdout.strip()
+
+    def start(self, name, *command):
+        daemon = Process(name, command, log=self.folder / f"{name}.log", environment=self.environment)
+        daemon.start()
+        self.daemons.append(daemon)
+        return daemon
+
+    def wait_until(self, reached):
+        deadline = CLOCK.now() + PATIENCE_S
+        while not reached():
+            assert CLOCK.now() < deadline, "it takes too long"
+            self.daemons[0].ended_within(0.5)
+            for daemon in self.daemons:
+                daemon.check_running()
+
+    def state(self, job):
+        return self.run("squeue", "--noheader", "--states=all", "--format=%T", f"--jobs={job}")
+
+    def cancel_all(self):
+        self.run("scancel", "--partition=all")
+        self.wait_until(lambda: not self.run("squeue", "--noheader"))
+
+
+@contextmanager
+def running(folder):
+    with ExitStack() as stack:
+        ports = stack.enter_context(Ports())
+        slurm = Slurm(folder, ports)
+        lines = [CONFIGURATION.format(host=socket.gethostname().partition(".")[0], port=ports.take(), folder=folder)]
+        lines += [f"NodeName={node} NodeHostname=127.0.0.1{node[1]} NodeAddr=127.0.0.1 Port={ports.take()}" for node in NODES]
+        (folder / "slurm.conf").write_text("\n".join(lines) + "\n")
+        slurm.run("mungekey", "--create", f"--keyfile={folder}/munge.key")
+        files = [f"--{kind}-file={folder}/munge.{kind}" for kind in ("key", "pid", "seed")]
+        stack.callback(slurm.start("munged", "munged", "--foreground", "--force", f"--socket={folder}/munge", *files).end)
+        slurm.wait_until((folder / "munge").exists)
+        stack.callback(slurm.start("slurmctld", "slurmctld", "-D").terminate)
+        for node in NODES:
+            stack.callback(slurm.start(node, "slurmd", "-D", "-N", node).end)
+        slurm.wait_until(lambda: slurm.run("sinfo", "--noheader", "--format=%T") == "idle")
+        stack.callback(slurm.cancel_all)
+        yield slurm
