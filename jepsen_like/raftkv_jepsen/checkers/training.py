@@ -4,6 +4,16 @@
 `step` (a step that the worker has finished), `answer` (the last step that it had begun when it answered a preemption notice),
 `agreed` (the agreed last step that it received) or `stop` (the step after which it stopped). Operations `barrier` {"node",
 "round", "name", "world_size"} -> whether the barrier opened.
+
+With these values of `what` it also checks that a job succeeds only if its program has finished, that a planned stop loses no step,
+and that the latest checkpoint is whole:
+
+    finish, saved   the worker's program has finished; it has saved its shard of the step
+    succeeded       the node has seen that the job has succeeded in this round
+    disturbed       the node ends the round on purpose without saving
+    discard         the node discards the checkpoint of the step
+    restore         the node has read the latest checkpoint: also "of_round", "workers" of that round, "shards" [[node, worker, round]],
+                    and "faultless", the rounds that ended without a death, failure or timeout
 """
 
 from collections import defaultdict
@@ -16,6 +26,8 @@ from raftkv_jepsen.verdict import Finding, Verdict, judged
 
 Done = dict[str, dict[tuple[str, int], int]]
 """By kind of event: the highest step of each worker."""
+Notes = Sequence[tuple[Any, dict[str, Any]]]
+"""The job and the fields of each event, in the order of the history."""
 
 
 def check_training(operations: Sequence[Operation], events: Iterable[Event]) -> Verdict:
@@ -26,9 +38,10 @@ def check_training(operations: Sequence[Operation], events: Iterable[Event]) -> 
     """
     barriers = [each for each in operations if each.f == "barrier"]
     try:
-        worlds = _worlds(events)
+        notes = [(event.key, dict(event.value)) for event in events if event.type == "receive" and event.f == "training"]
+        worlds = _worlds(notes)
         findings = [finding for world, done in worlds.items() for finding in _stops(world, done)]
-        findings += _barriers(barriers)
+        findings += [*_barriers(barriers), *_successes(worlds), *_whole_checkpoints(notes), *_lost_steps(notes, worlds)]
     except (KeyError, TypeError, ValueError) as error:
         raise HistoryError(f"missing or invalid field of a training event: {error}") from error
     counts = {
@@ -39,15 +52,46 @@ def check_training(operations: Sequence[Operation], events: Iterable[Event]) -> 
     return judged(findings, counts)
 
 
-def _worlds(events: Iterable[Event]) -> dict[tuple[Any, int], Done]:
+def _worlds(notes: Notes) -> dict[tuple[Any, int], Done]:
     worlds: dict[tuple[Any, int], Done] = defaultdict(lambda: defaultdict(dict))
-    for event in events:
-        if event.type == "receive" and event.f == "training":
-            fields = dict(event.value)
-            worker = (fields["node"], fields["worker"])
-            done = worlds[event.key, fields["round"]][fields["what"]]
-            done[worker] = max(fields["step"], done.get(worker, -1))
+    for job, fields in notes:
+        worker = (fields["node"], fields["worker"])
+        done = worlds[job, fields["round"]][fields["what"]]
+        done[worker] = max(fields["step"], done.get(worker, -1))
     return worlds
+
+
+def _successes(worlds: dict[tuple[Any, int], Done]) -> Iterator[Finding]:
+    for (job, number), done in worlds.items():
+        if done["succeeded"] and (unfinished := sorted(done["step"].keys() - done["finish"].keys())):
+            yield Finding("succeeded unfinished", f"{job!r} succeeded in round {number}, but {unfinished} had not finished")
+
+
+def _whole_checkpoints(notes: Notes) -> Iterator[Finding]:
+    """Checks that each worker of one world had saved its shard of a checkpoint before that was the latest."""
+    saved: dict[Any, set[Any]] = defaultdict(set)
+    for job, fields in notes:
+        if fields["what"] == "saved":
+            saved[job, fields["round"], fields["step"]].add((fields["node"], fields["worker"], fields["round"]))
+        elif fields["what"] == "restore":
+            shards = fields["shards"]
+            if len(shards) != fields["workers"] or set(shards) != saved[job, fields["of_round"], fields["step"]]:
+                text = f"{job!r}: checkpoint {fields['step']} of round {fields['of_round']} with {fields['workers']} workers"
+                yield Finding("partial checkpoint", f"{text} has the shards {shards}")
+
+
+def _lost_steps(notes: Notes, worlds: dict[tuple[Any, int], Done]) -> Iterator[Finding]:
+    """Checks that the first node to restore after an undisturbed stop finds the checkpoint of its last step."""
+    discarded = {(job, fields["step"]) for job, fields in notes if fields["what"] == "discard"}
+    restores = [(job, fields) for job, fields in notes if fields["what"] == "restore"]
+    for (job, number), done in worlds.items():
+        found = next((fields for name, fields in restores if name == job and fields["round"] > number), None)
+        if not done["stop"] or done["disturbed"] or found is None or number not in found["faultless"]:
+            continue
+        step = max(done["stop"].values())
+        if (found["of_round"], found["step"]) != (number, step) and (job, step) not in discarded:
+            text = f"{job!r}: round {number} stopped after step {step}, but round {found['round']} found step {found['step']}"
+            yield Finding("planned stop lost steps", f"{text} of round {found['of_round']}")
 
 
 def _stops(world: tuple[Any, int], done: Done) -> Iterator[Finding]:

@@ -253,5 +253,29 @@ MUTANTS = (
         "if job is None or not job.works(request.node):",
         PROGRESS_TESTS,
     ),
+    _one(
+        "J26",
+        "a job whose workers have stopped for a notice has succeeded",
+        STATE_MACHINE,
+        "JobStateMachine.succeed",
+        "if job.stopping:",
+        "if job.stopped:",
+    ),
+    _one(
+        "J27",
+        "the first node that stops ends the world while others are saving",
+        STOPS,
+        "is_complete",
+        "if len(job.stopped) + len(job.succeeded) == job.world_size:",
+        "if job.stopped:",
+    ),
+    _one(
+        "J28",
+        "the shard of one worker counts for its whole node",
+        JOB,
+        "PartialCheckpoint.add",
+        "len(self.workers[rank]) >= workers",
+        "self.workers[rank]",
+    ),
 )
 IMPOSSIBLE: tuple[Impossible, ...] = ()

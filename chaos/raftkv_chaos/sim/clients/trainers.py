@@ -1,15 +1,19 @@
 """Nodes of training jobs: they join, train step by step in their world, stop together on a notice, fail, leave, die and return.
 
-    join ---> member: workers train ---> the world ends: join again
-     ^             |-- all stop after the same step, or finish
-     '-- a new incarnation <-- dies, or pauses until its lease has expired
+    join ---> member: workers restore, train ---> the world ends: join again
+     ^             |-- all stop after the same step and save, or finish
+     '-- a new incarnation <-- dies, pauses until its lease has expired, or is requeued on another machine after a notice
+
+Some nodes start late, and some have a new name in each incarnation. Some worlds hang before their first step, or go back to an
+older checkpoint.
 
 Collectives takes the place of NCCL: a step ends when all workers have begun it. Otherwise nodes communicate only through the
 cluster. Each worker follows the client library's rules for stopping (raftkv.client.jobs.preemption.StopAgreement).
 """
 
 import asyncio
-from collections.abc import Callable
+import re
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import TypeVar
 
@@ -32,8 +36,9 @@ JOB = "job"
 LAST_CALL_MS = 1000
 HANG_TIMEOUT_MS = 3000
 POLL_INTERVALS_S = (0.1, 0.3)
-AFTER_STOP_S = 4.0
-"""After an agreed stop a node stays for this time, so that the others learn of the stop."""
+SAVE_TIMES_S = (0.0, 0.1, 1.0)
+_FAULT = re.compile("died|failed|anew|excluded|did not (start|move)|not all nodes")
+"""In the reason of a round that may lose steps."""
 RETRY_INTERVAL_S = 0.2
 KEEPALIVE_INTERVAL_S = 0.4
 WorkerId = tuple[str, int]
@@ -51,6 +56,10 @@ class Collectives:
         self._begun: dict[int, dict[WorkerId, int]] = {}
         """By token."""
         self._done: dict[int, set[WorkerId]] = {}
+        self.first_steps: dict[int, int] = {}
+        """By token: the first node to restore decides for all, as with a broadcast."""
+        self.program_steps: dict[str, int] = {}
+        """By job."""
 
     def begin(self, token: int, worker: WorkerId, step: int) -> None:
         """Called when a worker begins a step."""
@@ -88,6 +97,9 @@ class TrainingWorld:
         self.over = False
         self.preempted: pb.Preemption | None = None
         self.waiting = 0
+        self.rules = standing.rules
+        self.requeued = False
+        """Whether this node has a notice, or the job is paused."""
         self.stopped = 0
         """The number of this node's workers that have stopped."""
 
@@ -106,6 +118,7 @@ class Trainer(SimClient):
     generation = 1
     """The number of the job: a new one starts when the old one is closed."""
     incarnation = 0
+    requeues = 0
     leases = 0
     """The number of leases so far."""
     concurrent_processes = 0
@@ -117,7 +130,11 @@ class Trainer(SimClient):
     @property
     def name(self) -> str:
         """The node's name."""
-        return f"n{self.number}"
+        return f"n{self.number}-{self.incarnation}" if self._has_temporary_name else f"n{self.number}"
+
+    @property
+    def _has_temporary_name(self) -> bool:
+        return self.number % 2 == 0
 
     @property
     def job(self) -> str:
@@ -125,9 +142,10 @@ class Trainer(SimClient):
         return f"{JOB}{self.generation}"
 
     async def run(self) -> None:
+        await asyncio.sleep(self.rng.choice((0.0, 0.0, 0.0, 3.0, 6.0)))
         while self.busy:
             self.incarnation += 1
-            self.token = 0
+            self.token, self.lease = 0, 0
             life = asyncio.get_running_loop().create_task(self._run_incarnation())
             try:
                 await asyncio.wait([life])
@@ -208,6 +226,7 @@ class Trainer(SimClient):
             cool_down_ms=3000,
             keep_checkpoints=2,
             hang_timeout_ms=HANG_TIMEOUT_MS,
+            restart_hung=training_traffic.rank_order != pb.STABLE,
         )
 
     async def _join(self) -> TrainingWorld | None:
@@ -223,6 +242,8 @@ class Trainer(SimClient):
             elif standing.role == pb.MEMBER and standing.token != before:
                 break
             elif standing.phase == pb.CLOSED:
+                if standing.outcome == pb.SUCCEEDED:
+                    self._note(TrainingWorld(standing), None, "succeeded", 0)
                 self.generation, self.token = self.generation + 1, 0
                 self.recorder.note("fail", process, "join", key=job)
                 return None
@@ -245,6 +266,9 @@ class Trainer(SimClient):
             lease=self.lease,
             after_token=after_token,
             settings=self._settings(),
+            more_settings=pb.JobSettings(startup_timeout_ms=HANG_TIMEOUT_MS, stop_timeout_ms=8000, grow_interval_ms=1000),
+            machine=f"host-{self.number // 4}-{self.requeues}",
+            temporary_name=self._has_temporary_name,
             address=f"{self.name}.example",
             segments=[f"rack-{self.number % 2}"],
         )
@@ -265,19 +289,23 @@ class Trainer(SimClient):
     async def _work(self, world: TrainingWorld) -> None:
         """Trains until the world ends."""
         loop = asyncio.get_running_loop()
-        steps = self.rng.randint(20, 200)
+        restored = loop.create_task(self._restore(world))
         workers = [WorkerState(number) for number in range(self.training_traffic.workers)]
-        tasks = [loop.create_task(self._train(world, worker, steps)) for worker in workers]
+        tasks = [loop.create_task(self._train(world, worker, restored)) for worker in workers]
         tasks += [loop.create_task(self._follow(world, workers)), loop.create_task(self._inject_events(world))]
         try:
-            await asyncio.wait(tasks, return_when=asyncio.FIRST_EXCEPTION)
-            for task in tasks:
-                if task.done() and (error := task.exception()) is not None:
-                    raise error
+            running = set(tasks)
+            while not world.over:
+                done, running = await asyncio.wait(running, return_when=asyncio.FIRST_COMPLETED)
+                for task in tasks:
+                    if task in done:
+                        task.result()
         finally:
             self.previous_world = world
-            for task in tasks:
-                task.cancel()
+            for each in (*tasks, restored):
+                each.cancel()
+        if world.requeued and not self.calm:
+            await self._requeue(world)
 
     async def _follow(self, world: TrainingWorld, workers: list[WorkerState]) -> None:
         """Polls the job's status for all workers of this node, and answers preemption notices for them, because they may be
@@ -286,12 +314,13 @@ class Trainer(SimClient):
         while not world.over:
             await asyncio.sleep(self.rng.uniform(*POLL_INTERVALS_S))
             standing = await self.job_status()
+            world.rules, world.requeued = standing.rules, standing.preempted or standing.paused
             if standing.token != world.token:
                 world.over = True
                 for worker in workers:
                     worker.agreement.end()
                 return
-            world.waiting = standing.waiting
+            world.waiting = 0 if standing.growth_delayed else standing.waiting
             if standing.HasField("preemption"):
                 world.preempted = standing.preemption
                 for worker in workers:
@@ -303,31 +332,33 @@ class Trainer(SimClient):
 
     async def _inject_events(self, world: TrainingWorld) -> None:
         """Injects random events into a node's world."""
-        if self.calm:
-            await self._drill(world)
-            return
         if self.previous_world is not None and self.rng.random() < 0.3:
             # Like a node that has not learned that its world has ended.
             await self._report(self.previous_world, pb.ReportRequest.PROGRESS, 1)
-        await asyncio.sleep(self.rng.expovariate(1 / 5.0))
-        while not world.over:
+        await asyncio.sleep(0 if self.calm else self.rng.expovariate(1 / 8.0))
+        while not self.calm:
             acts: list[Callable[[TrainingWorld], object]] = [
                 self._die,
                 self._fail,
                 self._leave,
                 self._notice,
-                self._notice,
+                self._pause,
+                self._grow,
                 self._rejoin,
             ]
-            await self.rng.choice(acts)(world)  # type: ignore[misc] # all of them are coroutine functions
+            act = self.rng.choice(acts)
+            if act in (self._leave, self._rejoin, self._fail):
+                self._note(world, None, "disturbed", 0)
+            await act(world)  # type: ignore[misc] # all of them are coroutine functions
             await asyncio.sleep(self.rng.expovariate(1 / 3.0))
+        await self._drill(world)
 
     async def _drill(self, world: TrainingWorld) -> None:
         """Without faults: includes waiting nodes in a new world, then gives a preemption notice so that all stop together."""
         await asyncio.sleep(2.0)
         while not world.over:
             if world.waiting:
-                await self._rejoin(world)
+                await self._grow(world)
             elif world.preempted is None:
                 await self._notice(world)
             await asyncio.sleep(0.3)
@@ -343,7 +374,7 @@ class Trainer(SimClient):
         raise DeadError
 
     async def _fail(self, world: TrainingWorld) -> None:
-        await self._report(world, pb.ReportRequest.FAILURE)
+        await self._report(world, pb.ReportRequest.FAILURE, failed_at_ms=self.rng.randrange(3))
 
     async def _rejoin(self, world: TrainingWorld) -> None:
         """Joins again, which ends the current world."""
@@ -356,16 +387,30 @@ class Trainer(SimClient):
         with suppress(RoundOverError):
             await self.change("Preempt", pb.PreemptRequest(job=world.job, node=self.name, reason="notice"))
 
+    async def _pause(self, world: TrainingWorld) -> None:
+        with suppress(RoundOverError):
+            await self.change("Preempt", pb.PreemptRequest(job=world.job))
+
+    async def _grow(self, world: TrainingWorld) -> None:
+        with suppress(RoundOverError):
+            await self.change("Preempt", pb.PreemptRequest(job=world.job, token=world.token, grow=True))
+
+    async def _requeue(self, world: TrainingWorld) -> None:
+        self.requeues += 1
+        await self._leave(world)
+
     def _concurrent_process(self) -> str:
         """Returns a new process name for concurrent operations."""
         self.concurrent_processes += 1
         return f"{self.process} aside {self.concurrent_processes}"
 
-    async def _report(self, world: TrainingWorld, kind: "pb.ReportRequest.Kind", step: int = 0) -> bool:
+    async def _report(self, world: TrainingWorld, kind: "pb.ReportRequest.Kind", step: int = 0, failed_at_ms: int = 0) -> bool:
         """Sends a report, recorded as an action in the world. Returns whether it was accepted."""
         process = self._concurrent_process()
         self.recorder.note("invoke", process, "act", {"node": self.name, "round": world.round}, key=world.job)
-        request = pb.ReportRequest(job=world.job, node=self.name, token=world.token, kind=kind, step=step)
+        request = pb.ReportRequest(
+            job=world.job, node=self.name, token=world.token, kind=kind, step=step, failed_at_ms=failed_at_ms
+        )
         try:
             await self.change("Report", request)
         except RoundOverError:
@@ -376,14 +421,54 @@ class Trainer(SimClient):
 
     # --- workers ---------------------------------------------------------------------------------------------------
 
-    async def _train(self, world: TrainingWorld, worker: WorkerState, steps: int) -> None:
+    async def _restore(self, world: TrainingWorld) -> range:
+        """Returns the steps that are left."""
+        hangs = self.rng.random() < 0.04
+        while not world.rules or (hangs and not self.calm):  # noqa: ASYNC110 (virtual time passes)
+            await asyncio.sleep(RETRY_INTERVAL_S)
+        history = await self.change("History", pb.HistoryRequest(job=world.job), pb.HistoryResponse)
+        request = pb.CheckpointsRequest(job=world.job, shards=True, latest=True)
+        found = (await self.change("Checkpoints", request, pb.CheckpointsResponse)).checkpoints
+        latest = found[0] if found else pb.Checkpoint()
+        self._note(
+            world,
+            None,
+            "restore",
+            latest.step,
+            of_round=latest.round,
+            workers=latest.world_size * self.training_traffic.workers,
+            shards=[[shard.node, shard.worker, int(shard.data)] for shard in latest.shards],
+            faultless=[ended.round for ended in history.rounds if not _FAULT.search(ended.reason)],
+        )
+        first = latest.step + 1
+        if found and self.rng.random() < 0.2:
+            first = self.rng.randrange(first)
+            if self.rng.random() < 0.5:
+                self._note(world, None, "discard", latest.step)
+                await self.change("Discard", pb.DiscardRequest(job=world.job, step=latest.step))
+        first = self.collectives.first_steps.setdefault(world.token, first)
+        return range(first, self.collectives.program_steps.setdefault(world.job, self.rng.randint(20, 120)))
+
+    async def _save(self, world: TrainingWorld, worker: WorkerState, step: int) -> None:
+        workers = self.training_traffic.workers
+        request = pb.AnnounceRequest(job=world.job, node=self.name, token=world.token, step=step, data=str(world.round))
+        if workers > 1:
+            request.worker, request.workers = worker.number, workers
+        self._note(world, worker, "saved", step)
+        with suppress(RoundOverError):
+            await self.change("Announce", request)
+
+    async def _train(self, world: TrainingWorld, worker: WorkerState, restored: Awaitable[range]) -> None:
         """The training loop of a worker."""
-        for step in range(steps):
+        steps = await restored
+        for step in steps:
             self.collectives.begin(world.token, (self.name, worker.number), step)
             await asyncio.sleep(self.rng.uniform(0.02, 0.1))
             if not await self._collect(world, step):
                 return
             self._note(world, worker, "step", step)
+            if step % 10 == 5 or step == steps[-1]:
+                await self._save(world, worker, step)
             if worker.number == 0:
                 await self._between_steps(world, step)
             stop = await self._stop_at(world, worker, step)
@@ -391,6 +476,8 @@ class Trainer(SimClient):
                 return
             if stop:
                 self._note(world, worker, "stop", step)
+                await asyncio.sleep(self.rng.choice(SAVE_TIMES_S))
+                await self._save(world, worker, step)
                 await self._on_stop(world)
                 return
         await self._leave_loop(world, worker)
@@ -405,13 +492,9 @@ class Trainer(SimClient):
         return not world.over
 
     async def _between_steps(self, world: TrainingWorld, step: int) -> None:
-        """The other requests of the node's first worker: barriers, checkpoints, progress, heartbeats."""
+        """The other requests of the node's first worker: barriers, progress, heartbeats."""
         if step % 7 == 3:
             await self._arrive(world, f"b{step}")
-        if step % 10 == 5:
-            with suppress(RoundOverError, RequestError):
-                request = pb.AnnounceRequest(job=world.job, node=self.name, token=world.token, step=step, location="/x")
-                await self.change("Announce", request)
         if step % 10 == 8:
             await self._report(world, pb.ReportRequest.PROGRESS, step)
         if step % 5 == 0:
@@ -476,12 +559,13 @@ class Trainer(SimClient):
         except RoundOverError:
             worker.agreement.end()
         else:
-            self._note(world, worker, "answer", step)
+            self._note(world, worker, "answer", min(step, self.collectives.program_steps[world.job] - 1))
 
     async def _leave_loop(self, world: TrainingWorld, worker: WorkerState) -> None:
         """The training loop has finished. When all workers of the node have, reports success."""
         begun = worker.agreement.freeze()
-        if begun is not None and not worker.acknowledged and not worker.agreement.settled:
+        self._note(world, worker, "finish", 0)
+        if begun is not None:
             worker.acknowledged = True
             await self._acknowledge(world, worker, begun - 1, leaving=True)
         self.collectives.leave(world.token, (self.name, worker.number))
@@ -490,14 +574,19 @@ class Trainer(SimClient):
             await self._report(world, pb.ReportRequest.SUCCESS)
 
     async def _on_stop(self, world: TrainingWorld) -> None:
-        """Stays for a while after all workers of the node have stopped, then joins again."""
+        """When all workers of the node have saved, it does at once what one of the launchers does."""
         world.stopped += 1
         if world.stopped < self.training_traffic.workers:
             return
-        await asyncio.sleep(AFTER_STOP_S)
         self.stopped_in_drill = self.stopped_in_drill or self.calm
-        await self._rejoin(world)
+        if world.requeued and not self.calm and self.rng.random() < 0.5:
+            await self._requeue(world)
+        elif self.rng.random() < 0.2:
+            await self._rejoin(world)
+        else:
+            await self._report(world, pb.ReportRequest.SUCCESS)
 
-    def _note(self, world: TrainingWorld, worker: WorkerState, what: str, step: int) -> None:
-        value = {"node": self.name, "worker": worker.number, "round": world.round, "what": what, "step": step}
+    def _note(self, world: TrainingWorld, worker: WorkerState | None, what: str, step: int, **more: object) -> None:
+        number = 0 if worker is None else worker.number
+        value = {"node": self.name, "worker": number, "round": world.round, "what": what, "step": step, **more}
         self.recorder.note("receive", self.name, "training", value, key=world.job)

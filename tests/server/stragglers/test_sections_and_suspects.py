@@ -1,0 +1,71 @@
+"""Time limits by section, and which worker the report of a hang blames."""
+
+import pytest
+
+from raftkv.client.jobs.stacks import format_stacks
+from raftkv.pb import rendezvous as pb
+from raftkv.server.state.jobs import Job
+from raftkv.server.state.jobs.failures import reason_of
+from raftkv.server.stragglers.hangs import hang_of
+from raftkv.server.stragglers.job import JobHeartbeats
+
+LIMITS = pb.JobSettings(hang_timeout_ms=10_000, startup_timeout_ms=20_000, restore_timeout_ms=30_000, save_timeout_ms=40_000)
+RANKS = {"a": 0, "b": 1, "c": 2}
+WAITS = {"stack": "all_reduce", "in_collective": True}
+
+
+def first_hang(silent="", **workers):
+    """Each node repeats its heartbeat, each a little later than the one before, so that `a` is the first to reach a limit."""
+    heartbeats = JobHeartbeats(0.0, 1)
+    for second in range(100):
+        for node, fields in workers.items():
+            if node != silent or not second:
+                heartbeats.record(pb.HeartbeatRequest(node=node, **{"step": 60, **fields}), second + (node != "a") / 2)
+        heartbeats.evaluate(LIMITS, second + 0.5)
+        if heartbeats.hung:
+            return hang_of(heartbeats, RANKS, second + 0.5)
+    return None
+
+
+def reason(found):
+    return found and reason_of(Job("job", LIMITS), found.hang)
+
+
+@pytest.mark.parametrize(
+    ("section", "expected"),
+    [
+        (pb.STEP, "all workers did not move on from step 60 for 10.5 s"),
+        (pb.STARTUP, "all workers did not start up in 20.5 s"),
+        (pb.RESTORING, "all workers did not finish restoring in 30.5 s"),
+        (pb.SAVING, "all workers did not finish saving in 40.5 s"),
+        (pb.UNWATCHED, None),
+    ],
+)
+def test_each_section_has_its_limit_and_equal_workers_are_not_blamed(section, expected):
+    assert reason(first_hang(a={"section": section}, b={"section": section})) == expected
+
+
+def test_workers_that_wait_for_a_saving_one_have_its_limit():
+    assert reason(first_hang(a={"section": pb.SAVING, "stack": "write"}, b=WAITS)) == "a did not finish saving in 40.5 s"
+
+
+@pytest.mark.parametrize(
+    "workers",
+    [
+        {"a": WAITS, "b": {"stack": "sleep"}},
+        {"a": {"stack": "item"}, "b": {"stack": "sleep"}, "c": {"stack": "item"}},
+        {"a": WAITS, "b": {}, "silent": "b"},
+        {"a": WAITS, "b": {"step": 59}},
+    ],
+)
+def test_the_worker_that_differs_is_blamed_and_its_stack_comes_first(workers):
+    found = first_hang(**workers)
+    assert reason(found).startswith("b did not move on")
+    assert format_stacks(found.stacks).startswith("rank 1 on b:\n")
+
+
+def test_ranks_are_right_if_only_the_first_worker_of_each_node_reports():
+    heartbeats = JobHeartbeats(0.0, 1)
+    for node in RANKS:
+        heartbeats.record(pb.HeartbeatRequest(node=node, workers=8), 0.0)
+    assert [each.rank for each in heartbeats.report("job", 0.0, ranks=RANKS.get, limit=9).each] == [0, 8, 16]
