@@ -27,10 +27,11 @@ from benchmarks.machine import cpu_seconds, facts, resident_bytes
 from benchmarks.section import write_section
 from raftkv.clock import SystemClock
 from raftkv.pb.command import Command, ExpireLeases
-from raftkv.pb.rendezvous import JobChange, JobSettings, JoinRequest, Rejoin
+from raftkv.pb.rendezvous import JobChange, JobRules, JobSettings, JoinRequest, Rejoin
 from raftkv.pb.rpc import LeaseGrantRequest
 from raftkv.server.raft.messages import Entry, EntryKind
 from raftkv.server.state import StateMachine
+from raftkv.server.state.jobs import rules
 from raftkv.server.state.mvcc import finish
 from raftkv.server.storage.memory import MemoryEngine
 from raftkv.server.storage.overlay import Overlay
@@ -98,6 +99,7 @@ class Replica:
     def __init__(self, size: int) -> None:
         self.machine = StateMachine(Overlay(MemoryEngine()))
         finish(self.machine.load())
+        self.apply(set_job_rules=JobRules(version=rules.VERSION, max_jobs=rules.MAX_JOBS))
         self.size = size
         self.settings = JobSettings(min_nodes=size - 1, max_nodes=size, last_call_ms=30_000)
         for lease in range(1, size + 1):

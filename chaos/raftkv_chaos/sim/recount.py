@@ -120,7 +120,7 @@ class Recount:
             raise ViolationError("job world", text)
 
     def _check_agreements(self, job: Job) -> None:
-        if job.agreed:
+        if job.stopping or (job.legacy and job.agreed):
             known = self._stops.setdefault((job.name, job.token), job.stop_step)
             if known != job.stop_step:
                 text = f"{job.name}: round {job.round} stops after step {known}, later after {job.stop_step}"

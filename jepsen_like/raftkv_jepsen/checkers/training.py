@@ -12,8 +12,8 @@ and that the latest checkpoint is whole:
     succeeded       the node has seen that the job has succeeded in this round
     disturbed       the node ends the round on purpose without saving
     discard         the node discards the checkpoint of the step
-    restore         the node has read the latest checkpoint: also "of_round", "workers" of that round, "shards" [[node, worker, round]],
-                    and "faultless", the rounds that ended without a death, failure or timeout
+    latest          the node has read the latest checkpoint: also "of_round", "workers" of that round, "shards" [[node, worker, round]]
+    restore         the same at the start of a round, with "faultless": the rounds that ended without a death, failure or timeout
 """
 
 from collections import defaultdict
@@ -73,7 +73,7 @@ def _whole_checkpoints(notes: Notes) -> Iterator[Finding]:
     for job, fields in notes:
         if fields["what"] == "saved":
             saved[job, fields["round"], fields["step"]].add((fields["node"], fields["worker"], fields["round"]))
-        elif fields["what"] == "restore":
+        elif fields["what"] in {"latest", "restore"}:
             shards = fields["shards"]
             if len(shards) != fields["workers"] or set(shards) != saved[job, fields["of_round"], fields["step"]]:
                 text = f"{job!r}: checkpoint {fields['step']} of round {fields['of_round']} with {fields['workers']} workers"

@@ -4,7 +4,8 @@
     frozen   after a notice no further step begins, and `stop_at` waits. The client's event loop sends the current step, even
              while the training loop waits in a collective for a rank that is a step ahead
     agreed   the highest step that any rank had begun is the last: `stop_at` returns True after it
-    left     the training loop has ended by itself. It has already answered any later notice, so that no rank waits for it
+    left     the training loop has ended by itself. It has already answered any later notice, so that no rank waits for it.
+             Another loop in the same round takes that answer back first
 
 A step that has begun must be finished, because other ranks may be in the middle of it. No later step begins. So all ranks stop
 after the same step, and none waits for a rank that has stopped.
@@ -100,6 +101,8 @@ class Preemption:
         self._about = about
         self._signals = SignalCatcher(signals, self.give)
         self._announced = False
+        self._returning: bool | None = None
+        """Whether the answer of an earlier loop is being taken back; None before the first status."""
         self._agreement = StopAgreement()
         self._updated = asyncio.Event()
         self._status_watch: JobStatusWatch | None = None
@@ -223,8 +226,14 @@ class Preemption:
         standing = None if self._status_watch is None else self._status_watch.standing
         if standing is None:
             return
+        if self._returning is None and self._active_dispatcher is not None:
+            self._returning = standing.answered and not self._answering
+            if self._returning:
+                self._active_dispatcher.background.start(self._take_back(), "return to a loop")
         if standing.token != self._about.token:
             self._end()
+        elif self._returning:
+            return
         elif standing.HasField("preemption"):
             if standing.preemption.agreed:
                 self._agreement.agree(standing.preemption.stop_step)
@@ -233,6 +242,13 @@ class Preemption:
         elif standing.rules and not standing.stoppable and standing.rank == self._about.worker == 0:
             self._announce()
         self._updated.set()
+
+    async def _take_back(self) -> None:
+        request = self._answer_of(0)
+        request.returning = True
+        await self._repeat_until_done("AcknowledgePreemption", request)
+        self._returning = False
+        self._on_status()
 
     def _announce(self) -> None:
         """Reports that this world answers notices. All workers have to, so the first one speaks for them."""

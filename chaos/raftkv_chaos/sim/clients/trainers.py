@@ -427,27 +427,25 @@ class Trainer(SimClient):
         while not world.rules or (hangs and not self.calm):  # noqa: ASYNC110 (virtual time passes)
             await asyncio.sleep(RETRY_INTERVAL_S)
         history = await self.change("History", pb.HistoryRequest(job=world.job), pb.HistoryResponse)
-        request = pb.CheckpointsRequest(job=world.job, shards=True, latest=True)
-        found = (await self.change("Checkpoints", request, pb.CheckpointsResponse)).checkpoints
-        latest = found[0] if found else pb.Checkpoint()
-        self._note(
-            world,
-            None,
-            "restore",
-            latest.step,
-            of_round=latest.round,
-            workers=latest.world_size * self.training_traffic.workers,
-            shards=[[shard.node, shard.worker, int(shard.data)] for shard in latest.shards],
-            faultless=[ended.round for ended in history.rounds if not _FAULT.search(ended.reason)],
-        )
+        faultless = [ended.round for ended in history.rounds if not _FAULT.search(ended.reason)]
+        latest = await self._latest(world, "restore", faultless=faultless)
         first = latest.step + 1
-        if found and self.rng.random() < 0.2:
+        if latest.token and self.rng.random() < 0.2:
             first = self.rng.randrange(first)
             if self.rng.random() < 0.5:
                 self._note(world, None, "discard", latest.step)
                 await self.change("Discard", pb.DiscardRequest(job=world.job, step=latest.step))
         first = self.collectives.first_steps.setdefault(world.token, first)
         return range(first, self.collectives.program_steps.setdefault(world.job, self.rng.randint(20, 120)))
+
+    async def _latest(self, world: TrainingWorld, what: str, **more: object) -> pb.Checkpoint:
+        request = pb.CheckpointsRequest(job=world.job, shards=True, latest=True)
+        found = (await self.change("Checkpoints", request, pb.CheckpointsResponse)).checkpoints
+        latest = found[0] if found else pb.Checkpoint()
+        shards = [[shard.node, shard.worker, int(shard.data)] for shard in latest.shards]
+        workers = latest.world_size * self.training_traffic.workers
+        self._note(world, None, what, latest.step, of_round=latest.round, workers=workers, shards=shards, **more)
+        return latest
 
     async def _save(self, world: TrainingWorld, worker: WorkerState, step: int) -> None:
         workers = self.training_traffic.workers
@@ -457,6 +455,8 @@ class Trainer(SimClient):
         self._note(world, worker, "saved", step)
         with suppress(RoundOverError):
             await self.change("Announce", request)
+        if self.rng.random() < 0.3:
+            await self._latest(world, "latest")
 
     async def _train(self, world: TrainingWorld, worker: WorkerState, restored: Awaitable[range]) -> None:
         """The training loop of a worker."""

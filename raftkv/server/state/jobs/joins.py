@@ -64,6 +64,7 @@ class Joins:
         if not job.has_all_settings or (warning and not job.warning):
             job.settings, job.has_all_settings, job.warning = settings, True, warning
             job.program = job.program or request.program
+            self._machine.stops.resume(job)  # with the times of these settings
             self._machine.write(job)
 
     def _joins_next_round(self, job: Job, request: JoinRequest) -> bool:

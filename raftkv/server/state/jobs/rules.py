@@ -15,7 +15,13 @@ VERSION = 1
 MAX_JOBS = 10_000
 """Including closed ones. The limit of the legacy rules, and the default."""
 
-_LAST_LEGACY_FIELD = {"JoinRequest": 12, "PreemptRequest": 3, "AnnounceRequest": 6, "Hang": 5}
+_LAST_LEGACY_FIELD = {
+    "JoinRequest": 12,
+    "PreemptRequest": 3,
+    "AcknowledgePreemptionRequest": 7,
+    "AnnounceRequest": 6,
+    "Hang": 5,
+}
 LAST_LEGACY_SETTING = 13
 
 

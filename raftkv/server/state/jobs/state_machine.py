@@ -410,6 +410,13 @@ class JobStateMachine:
 
     def acknowledge(self, job: Job, request: AcknowledgePreemptionRequest) -> None:
         """Records a worker's answer to the notice. A node has answered when all of its workers have."""
+        if request.returning:
+            agreed = job.agreed
+            self.stops.take_back(job, request)
+            self.affected[job.name, ""] = None
+            if agreed != job.agreed:
+                self.write(job)
+            return
         if not self.stops.answer(job, request):
             return
         self.affected[job.name, ""] = None

@@ -97,6 +97,8 @@ def fill_node_status(status: Standing, job: Job, node: str) -> None:
         status.incarnation = member.incarnation
     if node in job.preempted and node not in job.ready:
         status.preempted = True
+    if (node in job.acknowledged or node in job.answering) and not job.legacy:
+        status.answered = True
 
 
 def role_of(job: Job, node: str) -> Role:

@@ -51,6 +51,17 @@ class Stops:
         self._write_answers(job, node)
         return node in job.acknowledged
 
+    def take_back(self, job: Job, request: AcknowledgePreemptionRequest) -> None:
+        """Drops what a worker answered at the end of an earlier loop, unless other workers are stopping by it."""
+        node = request.node
+        if job.stopping or request.worker in job.interrupted.get(node, ()):
+            return
+        if node in job.acknowledged:
+            job.answering[node] = dict.fromkeys(range(request.workers), job.acknowledged.pop(node))
+        if node in job.answering:
+            job.answering[node].pop(request.worker, None)
+            self._write_answers(job, node)
+
     def _write_answers(self, job: Job, node: str) -> None:
         row: Json = {"step": job.acknowledged.get(node)}
         if node in job.answering:

@@ -54,7 +54,7 @@ from raftkv.pb.rendezvous import (
 from raftkv.server.state.jobs import admission, failures, history, retention, rules, stops
 from raftkv.server.state.jobs.job import REPORTED, WORKER_FAILED, Cause, Job, World, encode, read_settings
 from raftkv.server.state.jobs.joins import Joins
-from raftkv.server.state.jobs.keys import goodput_key, world_key
+from raftkv.server.state.jobs.keys import goodput_key, head_key, world_key
 from raftkv.server.state.jobs.reader import read_jobs
 from raftkv.server.state.jobs.state_machine import JobStateMachine
 from raftkv.server.state.jobs.status import fill_job_status, fill_node_status
@@ -186,7 +186,9 @@ class JobStore:
         self._writer.put_row(RULES, encode({"version": request.version, "max_jobs": request.max_jobs}))
         for job in self._jobs.values():
             job.legacy = not request.version
-            job.settings = read_settings(job.row()["settings"])  # as a restarted replica has them
+            # Under the legacy rules these two may differ from the row, and so from a replica that has restarted.
+            stored = json.loads(self._writer.read(head_key(job.name)) or "")
+            job.settings, job.failures = read_settings(stored["settings"]), stored["failures"]
         self.observer.changed(list(self._jobs), ())
         return None, ()
 
@@ -421,7 +423,7 @@ class JobStore:
 
     def _acknowledge(self, request: AcknowledgePreemptionRequest) -> Job:
         job = self._job(request.job)
-        noticed = job.preemption is not None or request.leaving
+        noticed = job.preemption is not None or request.leaving or request.returning
         if not job.token or job.token != request.token or not job.works(request.node) or not noticed:
             raise RoundOverError
         self._machine.acknowledge(job, request)

@@ -5,6 +5,7 @@ import os
 import signal
 import sys
 from contextlib import asynccontextmanager
+from itertools import count
 from subprocess import PIPE
 
 import pytest
@@ -97,6 +98,22 @@ async def test_no_step_is_lost_through_growing_a_notice_and_a_pause(job):
     status = await job.status()
     assert (status.outcome, status.restarts) == (pb.SUCCEEDED, 0)
     assert [ended.reason.split()[0] for ended in (await job.history()).rounds] == ["stopped", "stopped", "paused", "all"]
+
+
+@pytest.mark.parametrize("between", [False, True])
+async def test_a_notice_for_the_second_loop_of_a_program_pauses_it(job, between):
+    async with job.participant("a", job_settings(1, 1, {})) as node:
+        await node.next_round()
+        steps = count()
+        async with node.worker().preemption(()) as notice:
+            assert not await notice.stop_at(5)
+        if between:
+            await job.preempt()
+        async with node.worker().preemption(()) as notice:
+            await job.preempt()
+            await eventually(lambda: notice.stop_at(next(steps)))
+        await node.succeed()
+        assert node.status.paused
 
 
 async def test_a_spare_waits_without_a_limit_until_its_world_ends(endpoint):
