@@ -13,14 +13,27 @@ from raftkv.errors import (
     PermissionDeniedError,
     UserEmptyError,
 )
-from raftkv.pb import command, election, health, lock, quota, reflection, reflection_v1alpha, rendezvous, rpc, torchft, update
+from raftkv.pb import (
+    command,
+    election,
+    health,
+    lock,
+    owners,
+    quota,
+    reflection,
+    reflection_v1alpha,
+    rendezvous,
+    rpc,
+    torchft,
+    update,
+)
 from raftkv.pb.auth import Permission
 from raftkv.server.rpc.access_rules import ACCESS_RULES, AccessRule
 from raftkv.server.state.auth.store import NODE, AuthInfo
 from raftkv.server.state.command import COMMANDS, CommandPermission
 from tests.server.state.auth.making import ROOT, AuthMachine, cluster_of_three_users, grant
 
-FILES = (rpc, lock, election, health, quota, reflection, reflection_v1alpha, rendezvous, torchft, update)
+FILES = (rpc, lock, election, health, owners, quota, reflection, reflection_v1alpha, rendezvous, torchft, update)
 OPEN = {
     "/etcdserverpb.Auth/Authenticate",
     "/grpc.health.v1.Health/Check",
