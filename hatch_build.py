@@ -36,7 +36,7 @@ NATIVE = (
     "raftkv/server/peer/framing.py",
     "raftkv/server/peer/inbound.py",
     "raftkv/server/peer/link.py",
-    "raftkv/server/peer/plain_frames.py",
+    "raftkv/server/encoding/*.py",
     "raftkv/server/peer/tcp.py",
     "raftkv/server/replica/applier.py",
     "raftkv/server/replica/backend_quota.py",

@@ -11,7 +11,7 @@ from google.protobuf.message import DecodeError
 
 from raftkv.errors import PeerError
 from raftkv.pb import raft as pb
-from raftkv.server.peer.plain_frames import decode_plain, encode_plain
+from raftkv.server.encoding.frames import decode_plain, encode_plain
 from raftkv.server.peer.rpc import PeerRequest, PeerResponse
 from raftkv.server.raft import messages as m
 

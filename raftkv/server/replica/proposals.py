@@ -27,8 +27,9 @@ from raftkv.errors import (
 )
 from raftkv.pb.command import Command, RequestId
 from raftkv.reply import Reply
+from raftkv.server.encoding.command import parse_plain_put, parse_plain_txn
+from raftkv.server.encoding.tags import tag
 from raftkv.server.state.auth.store import AuthInfo
-from raftkv.server.state.command import parse_plain_put, parse_plain_txn
 from raftkv.tracing import TraceContext, pack
 from raftkv.wire import bytes_field, varint
 
@@ -39,10 +40,8 @@ MAX_COMMAND_BYTES = 60 * 1024 * 1024
 later entries.
 """
 
-_PROPOSAL_TAG = b"\x10"
-"""Of the field `proposal` in Command."""
-_REQUEST_ID_TAG = b"\x1a"
-"""Of the field `request_id`."""
+_PROPOSAL_TAG = tag(Command, "proposal")
+_REQUEST_ID_TAG = tag(Command, "request_id")
 
 UNBOUND = 0
 """The term of a proposal that was not offered to a leader yet."""

@@ -13,6 +13,8 @@ from google.protobuf.message import Message
 from raftkv.errors import RequestTooLargeError, TooStaleError
 from raftkv.pb import rpc
 from raftkv.reply import Reply
+from raftkv.server.encoding.kv import is_plain_get
+from raftkv.server.encoding.txn import read_plain_txn
 from raftkv.server.replica.backend_quota import BackendQuota, cost_of_put
 from raftkv.server.replica.replica import Replica
 from raftkv.server.rpc.authorizer import Authorizer
@@ -29,8 +31,6 @@ from raftkv.server.state.mvcc.checks import (
     is_read_only,
     is_serializable,
 )
-from raftkv.server.state.mvcc.kv_encoding import is_plain_get
-from raftkv.server.state.mvcc.txn_encoding import read_plain_txn
 
 ROUND_TIMEOUT_S = 1.0
 """How long a read of bounded staleness waits for a ReadIndex round, which takes a few network round trips."""

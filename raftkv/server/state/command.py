@@ -18,16 +18,14 @@ from raftkv.pb.command import Command
 from raftkv.pb.quota import RemoveQuotaResponse, SetQuotaResponse
 from raftkv.pb.rendezvous import RendezvousResponse
 from raftkv.pb.update import UpdateResponse
+from raftkv.server.encoding.tags import tag
 from raftkv.server.state.mvcc import Event, SlicedWork
 from raftkv.server.state.mvcc.checks import contains_put
-from raftkv.server.state.mvcc.kv_encoding import PlainPut, read_plain_put
-from raftkv.server.state.mvcc.txn_encoding import PlainTxn, read_plain_txn
-from raftkv.wire import bytes_field, read_varint, varint
+from raftkv.wire import bytes_field
 
 if TYPE_CHECKING:
     from raftkv.server.state.machine import StateMachine
 
-_LENGTH_DELIMITED = 2
 
 Result = tuple[Message | None, Sequence[Event]]
 """The response of a command, and the changes of keys in their order."""
@@ -84,8 +82,7 @@ def _command(
     needs_space: Callable[[Any], bool] | None = None,
     limited: bool = False,
 ) -> CommandType:
-    tag = varint(Command.DESCRIPTOR.fields_by_name[name].number << 3 | _LENGTH_DELIMITED)
-    row = COMMANDS[name] = CommandType(name, tag, permission, apply, response, writes, needs_space, limited)
+    row = COMMANDS[name] = CommandType(name, tag(Command, name), permission, apply, response, writes, needs_space, limited)
     return row
 
 
@@ -234,87 +231,6 @@ RECORDED_RESPONSES: Mapping[int, type[Message]] = {
 """The response types that are recorded for retries, by their number in the rows of REQUESTS."""
 
 
-# --- encoding ---------------------------------------------------------------------------------------------------------
-
-_PROPOSER, _PROPOSAL, _REQUEST_ID, _CLIENT, _SEQUENCE = 0x08, 0x10, 0x1A, 0x0A, 0x10
-_PUT_TAG, _TXN_TAG = PUT.tag[0], TXN.tag[0]
-_MAX_UINT64 = (1 << 64) - 1
-
-
 def body(command: CommandType, message: bytes) -> bytes:
     """An encoded request as the body of a command; the head is added when it is proposed."""
     return bytes_field(command.tag, message)
-
-
-class CommandHead:
-    """The fields before the request of a plain command."""
-
-    __slots__ = ("at", "client", "proposal", "proposer", "sequence")
-
-    def __init__(self, proposer: int, proposal: int) -> None:
-        self.proposer = proposer
-        self.proposal = proposal
-        self.client = b""
-        """Of the request id, as `sequence`; empty if there is none."""
-        self.sequence = 0
-        self.at = 0
-        """The offset of the request."""
-
-
-def parse_plain_put(data: bytes) -> tuple[CommandHead, bytes, bytes] | None:
-    """Head, key and value of an encoded Command that is a plain put. None: it has more (a user, a trace, an option), or it is another
-    command. Most commands are plain puts, and protobuf's parser costs several times as much.
-    """
-    head = _parse_head(data, _PUT_TAG)
-    if head is None:
-        return None
-    try:
-        put = read_plain_put(data, head.at)
-    except IndexError:
-        return None
-    return None if put is None else (head, put[0], put[1])
-
-
-def parse_plain_txn(data: bytes) -> tuple[CommandHead, PlainTxn | list[PlainPut]] | None:
-    """As `parse_plain_put`, for a plain transaction (raftkv.server.state.mvcc.txn_encoding)."""
-    head = _parse_head(data, _TXN_TAG)
-    txn = None if head is None else read_plain_txn(data, head.at)
-    return None if head is None or txn is None else (head, txn)
-
-
-def _parse_head(data: bytes, tag: int) -> CommandHead | None:
-    """The head of a Command that has nothing but its proposal, perhaps a request id, and a request with this tag."""
-    if data[0] != _PROPOSER:
-        return None
-    try:
-        proposer, at = read_varint(data, 1)
-        if data[at] != _PROPOSAL:
-            return None
-        proposal, at = read_varint(data, at + 1)
-        head = CommandHead(proposer, proposal)
-        if data[at] == _REQUEST_ID:
-            at = _parse_request_id(data, at + 1, head)
-        if data[at] != tag:
-            return None
-        length, at = read_varint(data, at + 1)
-    except IndexError:
-        return None
-    head.at = at
-    return head if at + length == len(data) else None
-
-
-def _parse_request_id(data: bytes, at: int, head: CommandHead) -> int:
-    """Reads the request id at `at` into `head`. Returns the offset after it; raises IndexError unless it has a client and a sequence."""
-    length, at = read_varint(data, at)
-    end = at + length
-    if data[at] != _CLIENT:
-        raise IndexError
-    length, at = read_varint(data, at + 1)
-    head.client = data[at : at + length]
-    at += length
-    if not head.client or data[at] != _SEQUENCE:
-        raise IndexError
-    head.sequence, at = read_varint(data, at + 1)
-    if at != end or head.sequence > _MAX_UINT64:  # protobuf reads ten bytes, too, but drops the bits that are too many
-        raise IndexError
-    return at

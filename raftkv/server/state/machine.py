@@ -23,11 +23,12 @@ from raftkv.pb.command import ChangeMember, Command, ExpireLeases, IssueToken, S
 from raftkv.pb.quota import SetQuotaRequest
 from raftkv.pb.raft import MembershipChange
 from raftkv.pb.rpc import AlarmRequest, LeaseRevokeRequest, Member, PutResponse, TxnResponse
+from raftkv.server.encoding.command import parse_plain_put, parse_plain_txn
 from raftkv.server.raft.messages import ChangeKind, Entry, EntryKind, Membership, SnapshotMetadata
 from raftkv.server.state.alarms import AlarmStore
 from raftkv.server.state.auth.store import AuthInfo, AuthStore
 from raftkv.server.state.authorization import authorize_command
-from raftkv.server.state.command import COMMANDS, CommandType, Result, parse_plain_put, parse_plain_txn
+from raftkv.server.state.command import COMMANDS, CommandType, Result
 from raftkv.server.state.jobs import JobStore
 from raftkv.server.state.lease import LeaseApplier, Lessor
 from raftkv.server.state.lighthouse import LighthouseQuorums

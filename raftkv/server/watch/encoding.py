@@ -10,18 +10,10 @@ created. Protobuf accepts fields in any order, and omits zero values.
 from collections.abc import Iterator, Sequence
 
 from raftkv.pb.rpc import WatchResponse
+from raftkv.server.encoding.events import FRAGMENT, WATCH_ID, event_field
 from raftkv.server.state.mvcc import Event
 from raftkv.server.threshold import Threshold
 from raftkv.wire import varint
-
-_EVENT_TYPE_DELETE = b"\x08\x01"
-_EVENT_KV = b"\x12"
-_EVENT_PREV_KV = b"\x1a"
-_DELETED_KEY = b"\x0a"
-_DELETED_MOD_REVISION = b"\x18"
-_RESPONSE_WATCH_ID = b"\x10"
-_RESPONSE_FRAGMENT = b"\x38\x01"
-_RESPONSE_EVENT = b"\x5a"
 
 MAX_TAIL_BYTES = 11
 MAX_RESPONSE_BYTES: Threshold = 1024 * 1024
@@ -34,21 +26,12 @@ checked before, so it may grow by as much.
 
 def event_piece(event: Event, *, previous: bool) -> bytes:
     """Encodes an event as a field of a response. Uses its encoded KeyValues as they are."""
-    kv = event.encoded
-    if kv is None:
-        kv = b"".join((_DELETED_KEY, varint(len(event.key)), event.key, _DELETED_MOD_REVISION, varint(event.revision)))
-        parts = [_EVENT_TYPE_DELETE, _EVENT_KV, varint(len(kv)), kv]
-    else:
-        parts = [_EVENT_KV, varint(len(kv)), kv]
-    if previous and event.previous is not None:
-        parts += (_EVENT_PREV_KV, varint(len(event.previous)), event.previous)
-    body = b"".join(parts)
-    return b"".join((_RESPONSE_EVENT, varint(len(body)), body))
+    return event_field(event.key, event.revision, event.encoded, event.previous if previous else None)
 
 
 def tail(watch_id: int) -> bytes:
     """Returns the part of a response that differs between watchers."""
-    return _RESPONSE_WATCH_ID + varint(watch_id) if watch_id else b""
+    return WATCH_ID + varint(watch_id) if watch_id else b""
 
 
 def batches(events: Sequence[tuple[int, bytes]]) -> Iterator[list[bytes]]:
@@ -71,12 +54,12 @@ def bodies(head: bytes, pieces: Sequence[bytes], fragment_bytes: int) -> Iterato
     if not fragment_bytes or size < fragment_bytes or len(pieces) < 2:
         yield head + b"".join(pieces)
         return
-    overhead = len(head) + len(_RESPONSE_FRAGMENT) + MAX_TAIL_BYTES
+    overhead = len(head) + len(FRAGMENT) + MAX_TAIL_BYTES
     part: list[bytes] = []
     size = overhead
     for piece in pieces:
         if part and size + len(piece) >= fragment_bytes:
-            yield b"".join((head, _RESPONSE_FRAGMENT, *part))
+            yield b"".join((head, FRAGMENT, *part))
             part, size = [], overhead
         part.append(piece)
         size += len(piece)

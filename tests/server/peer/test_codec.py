@@ -7,6 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from raftkv.pb import raft as pb
+from raftkv.server.encoding.frames import decode_plain, encode_plain
 from raftkv.server.peer.codec import (
     MalformedFrameError,
     PeerMessage,
@@ -17,7 +18,6 @@ from raftkv.server.peer.codec import (
     encode_snapshot,
     encode_with_protobuf,
 )
-from raftkv.server.peer.plain_frames import decode_plain, encode_plain
 from raftkv.server.peer.rpc import PeerRequest, PeerResponse
 from raftkv.server.raft import messages as m
 

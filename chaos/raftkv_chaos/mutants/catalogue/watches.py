@@ -97,7 +97,7 @@ MUTANTS = (
         "fragments of a revision lack the fragment flag",
         ENCODING,
         "bodies",
-        'yield b"".join((head, _RESPONSE_FRAGMENT, *part))',
+        'yield b"".join((head, FRAGMENT, *part))',
         'yield b"".join((head, *part))',
     ),
     _one(

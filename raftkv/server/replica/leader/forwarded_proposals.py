@@ -10,8 +10,8 @@ import structlog
 from google.protobuf.message import DecodeError
 
 from raftkv.pb.command import ChangeMember, Command
+from raftkv.server.encoding.command import parse_plain_put, parse_plain_txn
 from raftkv.server.raft.messages import EntryKind, Propose
-from raftkv.server.state.command import parse_plain_put, parse_plain_txn
 
 log = structlog.get_logger(__name__)
 

@@ -31,12 +31,7 @@ from raftkv.pb.rpc import (
     TxnRequest,
     TxnResponse,
 )
-from raftkv.server.state.mvcc.checks import plain_puts
-from raftkv.server.state.mvcc.compaction import gc_step, is_sweep_cheaper, sweep
-from raftkv.server.state.mvcc.events import EventSelector, read_events
-from raftkv.server.state.mvcc.hashing import KeyValueHash, hash_history, hash_tables
-from raftkv.server.state.mvcc.index import LiveKeyIndex
-from raftkv.server.state.mvcc.kv_encoding import (
+from raftkv.server.encoding.kv import (
     PlainPut,
     compared_number,
     created_at,
@@ -44,6 +39,13 @@ from raftkv.server.state.mvcc.kv_encoding import (
     plain_get_response,
     plain_version,
 )
+from raftkv.server.encoding.txn import DELETE as DELETE_KEY
+from raftkv.server.encoding.txn import PUT, PlainTxn, plain_puts_fields, plain_txn_fields
+from raftkv.server.state.mvcc.checks import plain_puts
+from raftkv.server.state.mvcc.compaction import gc_step, is_sweep_cheaper, sweep
+from raftkv.server.state.mvcc.events import EventSelector, read_events
+from raftkv.server.state.mvcc.hashing import KeyValueHash, hash_history, hash_tables
+from raftkv.server.state.mvcc.index import LiveKeyIndex
 from raftkv.server.state.mvcc.layout import (
     CREATE,
     DELETE,
@@ -63,8 +65,6 @@ from raftkv.server.state.mvcc.ranges import read_key, read_range
 from raftkv.server.state.mvcc.read_view import ReadView
 from raftkv.server.state.mvcc.sliced_work import SLICE_BYTES, SLICE_ROWS, SlicedWork, begin
 from raftkv.server.state.mvcc.txn import run_txn, simple_branch
-from raftkv.server.state.mvcc.txn_encoding import DELETE as DELETE_KEY
-from raftkv.server.state.mvcc.txn_encoding import PUT, PlainTxn, plain_puts_fields, plain_txn_fields
 from raftkv.server.state.mvcc.write_txn import LeaseAttachments, LeaseExists, NoLeaseAttachments, WriteTxn, next_version
 from raftkv.server.storage.engine import Rows, Table
 from raftkv.server.storage.overlay import Overlay

@@ -10,14 +10,15 @@ from hypothesis import strategies as st
 from raftkv.pb.command import Command, RequestId
 from raftkv.pb.kv import KeyValue
 from raftkv.pb.rpc import Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, TxnResponse
-from raftkv.server.state.command import PUT, TXN, CommandHead, body, parse_plain_put, parse_plain_txn
+from raftkv.server.encoding.command import CommandHead, parse_plain_put, parse_plain_txn
+from raftkv.server.encoding.kv import PlainPut, compared_number, is_plain_get, plain_version, read_plain_put
+from raftkv.server.encoding.txn import DELETE, PlainTxn, read_plain_txn
+from raftkv.server.encoding.txn import PUT as PUT_KEY
+from raftkv.server.state.command import PUT, TXN, body
 from raftkv.server.state.lease import Lessor
 from raftkv.server.state.mvcc import MvccStore, finish
 from raftkv.server.state.mvcc.checks import check_txn
-from raftkv.server.state.mvcc.kv_encoding import PlainPut, compared_number, is_plain_get, plain_version, read_plain_put
 from raftkv.server.state.mvcc.store import WriteResult
-from raftkv.server.state.mvcc.txn_encoding import DELETE, PlainTxn, read_plain_txn
-from raftkv.server.state.mvcc.txn_encoding import PUT as PUT_KEY
 from raftkv.server.state.mvcc.write_txn import next_version
 from raftkv.server.storage.engine import Table
 from raftkv.server.storage.memory import MemoryEngine

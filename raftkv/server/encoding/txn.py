@@ -5,38 +5,50 @@ elections send it. Or it puts different keys without a compare, as bulk loads do
 
 Fields are expected in the order of their numbers, as protobuf writes them. Everything else is left to protobuf's parser.
 
-    TxnRequest    0A Compare  [12 RequestOp]  [1A RequestOp]                        (success, failure)
-                  12 RequestOp ...                                                  (only puts, without a lease)
-    Compare       [08 result]  [10 target]  1A key  20|28|30 number                 (version, create or mod revision)
-    RequestOp     12 PutRequest, 1A DeleteRangeRequest or 0A RangeRequest, with a key and nothing else but
-                  12 value and 18 lease in a put, and 38 01 (serializable) in a range
+    TxnRequest    compare, [success], [failure]
+                  success ...                               (only puts, without a lease)
+    Compare       [result], [target], key, and one of version, create_revision, mod_revision
+    RequestOp     request_put, request_delete_range or request_range, with a key and nothing else but
+                  value and lease in a put, and serializable in a range
 
-    TxnResponse   0A header  [10 01 (succeeded)]  1A ResponseOp ...                 (the header in ResponseOp has only 18 revision)
+    TxnResponse   header, [succeeded], responses ...        (the header in a ResponseOp has only the revision)
 """
 
 from typing import Final
 
+from raftkv.pb import rpc
 from raftkv.pb.rpc import Compare
-from raftkv.server.state.mvcc.kv_encoding import PlainPut
+from raftkv.server.encoding.kv import SERIALIZABLE, PlainPut, plain_get_response
+from raftkv.server.encoding.tags import ONE, TRUE, tag, tag_byte
 from raftkv.wire import read_varint, varint
 
-PUT: Final = 0x12
-DELETE: Final = 0x1A
-GET: Final = 0x0A
+PUT: Final = tag_byte(rpc.RequestOp, "request_put")
+DELETE: Final = tag_byte(rpc.RequestOp, "request_delete_range")
+GET: Final = tag_byte(rpc.RequestOp, "request_range")
 """The kinds of operations: their tags in RequestOp."""
 
-_COMPARE: Final = 0x0A
-_SUCCESS: Final = 0x12
-_FAILURE: Final = 0x1A
-_RESULT: Final = 0x08
-_TARGET: Final = 0x10
-_COMPARED_KEY: Final = 0x1A
-_NUMBERS: Final = (0x20, 0x28, 0x30)
+_COMPARE: Final = tag_byte(rpc.TxnRequest, "compare")
+_SUCCESS: Final = tag_byte(rpc.TxnRequest, "success")
+_FAILURE: Final = tag_byte(rpc.TxnRequest, "failure")
+_RESULT: Final = tag_byte(Compare, "result")
+_TARGET: Final = tag_byte(Compare, "target")
+_COMPARED_KEY: Final = tag_byte(Compare, "key")
+_NUMBERS: Final = (tag_byte(Compare, "version"), tag_byte(Compare, "create_revision"), tag_byte(Compare, "mod_revision"))
 """The tags of the numbers in Compare, by the value of `target`."""
-_KEY: Final = 0x0A
-_VALUE: Final = 0x12
-_LEASE: Final = 0x18
-_SERIALIZABLE: Final = b"8\x01"
+_KEY: Final = tag_byte(rpc.PutRequest, "key")
+"""The same in all three operations, as _HEADER is in their responses."""
+_VALUE: Final = tag_byte(rpc.PutRequest, "value")
+_LEASE: Final = tag_byte(rpc.PutRequest, "lease")
+
+_SUCCEEDED: Final = tag(rpc.TxnResponse, "succeeded") + TRUE
+_RESPONSES: Final = tag(rpc.TxnResponse, "responses")
+_RESPONSE_PUT: Final = tag(rpc.ResponseOp, "response_put")
+_RESPONSE_DELETE_RANGE: Final = tag(rpc.ResponseOp, "response_delete_range")
+_RESPONSE_RANGE: Final = tag(rpc.ResponseOp, "response_range")
+_HEADER: Final = tag(rpc.PutResponse, "header")
+_REVISION: Final = tag(rpc.ResponseHeader, "revision")
+_DELETED_ONE: Final = tag(rpc.DeleteRangeResponse, "deleted") + ONE
+
 _SIGN: Final = 1 << 63
 _EQUAL: Final = int(Compare.EQUAL)
 _GREATER: Final = int(Compare.GREATER)
@@ -122,8 +134,8 @@ def _read_txn(data: bytes, at: int) -> PlainTxn | None:
     if txn is None:
         return None
     size, writes = len(data), False
-    for tag in (_SUCCESS, _FAILURE):
-        if end == size or data[end] != tag:
+    for branch in (_SUCCESS, _FAILURE):
+        if end == size or data[end] != branch:
             continue
         length, at = read_varint(data, end + 1)
         end = at + length
@@ -131,7 +143,7 @@ def _read_txn(data: bytes, at: int) -> PlainTxn | None:
         if operation is None:
             return None
         writes = writes or operation.kind != GET
-        if tag == _SUCCESS:
+        if branch == _SUCCESS:
             txn.success = operation
         else:
             txn.failure = operation
@@ -160,7 +172,7 @@ def _read_compare(data: bytes, at: int, end: int) -> PlainTxn | None:
 def _read_operation(data: bytes, at: int, end: int) -> PlainOperation | None:
     kind = data[at]
     length, at = read_varint(data, at + 1)
-    if at + length != end or data[at] != _KEY or kind not in {PUT, DELETE, GET}:
+    if at + length != end or data[at] != _KEY or kind not in (PUT, DELETE, GET):  # a set would be built at each call
         return None
     length, at = read_varint(data, at + 1)
     key = data[at : at + length]
@@ -173,7 +185,7 @@ def _read_operation(data: bytes, at: int, end: int) -> PlainOperation | None:
             at += length
         if at < end and data[at] == _LEASE:
             lease, at = read_varint(data, at + 1)
-    elif kind == GET and data[at:end] == _SERIALIZABLE:
+    elif kind == GET and data[at:end] == SERIALIZABLE:
         at = end
     return PlainOperation(kind, key, value, lease) if key and at == end and lease < _SIGN else None
 
@@ -182,23 +194,24 @@ def plain_txn_fields(revision: int, operation: PlainOperation | None, found: byt
     """The fields after the header in the response of a plain transaction that ran `operation`. `found`: the KeyValue that the key
     had before.
     """
-    taken = b"\x10\x01" if succeeded else b""
+    taken = _SUCCEEDED if succeeded else b""
     if operation is None:
         return taken
     encoded = varint(revision)
-    header = b"\n%b\x18%b" % (varint(1 + len(encoded)), encoded)
+    result = b"%b%b%b%b" % (_HEADER, varint(1 + len(encoded)), _REVISION, encoded)
+    kind = _RESPONSE_PUT
     if operation.kind == GET:
-        result = header if found is None else b"%b\x12%b%b \x01" % (header, varint(len(found)), found)
-    else:
-        result = header + b"\x10\x01" if operation.kind == DELETE and found is not None else header
-    tag = b"\n" if operation.kind == GET else b"\x12" if operation.kind == PUT else b"\x1a"
-    inner = tag + varint(len(result)) + result
-    return b"%b\x1a%b%b" % (taken, varint(len(inner)), inner)
+        kind, result = _RESPONSE_RANGE, result + plain_get_response(found)
+    elif operation.kind == DELETE:
+        kind, result = _RESPONSE_DELETE_RANGE, result if found is None else result + _DELETED_ONE
+    inner = b"%b%b%b" % (kind, varint(len(result)), result)
+    return b"%b%b%b%b" % (taken, _RESPONSES, varint(len(inner)), inner)
 
 
 def plain_puts_fields(revision: int, count: int) -> bytes:
     """The same for a transaction of so many puts."""
     encoded = varint(revision)
     size = len(encoded)
-    one = b"\x1a%b\x12%b\n%b\x18%b" % (varint(size + 5), varint(size + 3), varint(size + 1), encoded)
-    return b"\x10\x01" + one * count
+    header = b"%b%b%b%b" % (_HEADER, varint(size + 1), _REVISION, encoded)
+    one = b"%b%b%b%b%b" % (_RESPONSES, varint(size + 5), _RESPONSE_PUT, varint(size + 3), header)
+    return _SUCCEEDED + one * count

@@ -3,20 +3,36 @@ these kinds, and every node applies every write.
 
 The result is byte for byte what protobuf writes: fields in the order of their numbers, zero values omitted.
 
-    PutRequest   0A key 12 value                            and no other field
-    KeyValue     0A key 10 create 18 mod 20 version 2A value 30 lease
+    PutRequest     key, value                               and no other field
+    KeyValue       key, create_revision, mod_revision, version, value, lease
 
-    RangeRequest   0A key, or 0A key 38 01 (serializable)
-    RangeResponse  0A header 12 KeyValue 20 01 (count); only the header if the key does not exist
+    RangeRequest   key, [serializable]
+    RangeResponse  header, kvs, count; only the header if the key does not exist
 """
 
+from typing import Final
+
 from raftkv.pb.kv import KeyValue
-from raftkv.pb.rpc import Compare
+from raftkv.pb.rpc import Compare, PutRequest, RangeRequest, RangeResponse
+from raftkv.server.encoding.tags import ONE, TRUE, tag, tag_byte
 from raftkv.wire import read_varint, varint
 
-_KEY, _PUT_VALUE = 0x0A, 0x12
-_TAGS = (0x10, 0x18, 0x20)
-"""The tags of create_revision, mod_revision and version."""
+_PUT_KEY: Final = tag_byte(PutRequest, "key")
+_PUT_VALUE: Final = tag_byte(PutRequest, "value")
+_RANGE_KEY: Final = tag(RangeRequest, "key")
+SERIALIZABLE: Final = tag(RangeRequest, "serializable") + TRUE
+_KVS: Final = tag(RangeResponse, "kvs")
+_COUNT_ONE: Final = tag(RangeResponse, "count") + ONE
+
+_KEY: Final = tag(KeyValue, "key")
+_CREATE_REVISION: Final = tag(KeyValue, "create_revision")
+_MOD_REVISION: Final = tag(KeyValue, "mod_revision")
+_VERSION: Final = tag(KeyValue, "version")
+_VALUE: Final = tag(KeyValue, "value")
+_LEASE: Final = tag(KeyValue, "lease")
+_FIRST_VERSION: Final = _VERSION + ONE
+_TAGS: Final = (_CREATE_REVISION[0], _MOD_REVISION[0], _VERSION[0])
+
 _CONTINUES = 0x80
 _CREATE, _MOD = int(Compare.CREATE), int(Compare.MOD)
 
@@ -27,7 +43,7 @@ PlainPut = tuple[bytes, bytes]
 def read_plain_put(data: bytes, at: int) -> PlainPut | None:
     """Decodes the PutRequest that fills `data` from `at` on. None if it has other fields than key and value."""
     end = len(data)
-    if at >= end or data[at] != _KEY:
+    if at >= end or data[at] != _PUT_KEY:
         return None
     length, at = read_varint(data, at + 1)
     key = data[at : at + length]
@@ -44,26 +60,26 @@ def is_plain_get(request: bytes, key: bytes) -> bool:
     """Whether an encoded RangeRequest has only this key, and perhaps the option `serializable`."""
     if not 0 < len(key) < _CONTINUES:
         return False
-    plain = b"\n%b%b" % (varint(len(key)), key)
-    return request == plain or request == plain + b"8\x01"
+    plain = b"%b%b%b" % (_RANGE_KEY, varint(len(key)), key)
+    return request == plain or request == plain + SERIALIZABLE
 
 
 def plain_get_response(found: bytes | None) -> bytes:
     """The fields after the header in the encoded response to a plain get. `found`: the key's KeyValue."""
-    return b"" if found is None else b"\x12%b%b \x01" % (varint(len(found)), found)
+    return b"" if found is None else b"%b%b%b%b" % (_KVS, varint(len(found)), found, _COUNT_ONE)
 
 
 def created_at(revision: int) -> bytes:
     """The revisions and the version in the KeyValue of a key that is created at `revision`."""
     number = varint(revision)
-    return b"\x10%b\x18%b \x01" % (number, number)
+    return b"%b%b%b%b%b" % (_CREATE_REVISION, number, _MOD_REVISION, number, _FIRST_VERSION)
 
 
 def first_version(key: bytes, value: bytes, created: bytes) -> bytes:
     """The encoded KeyValue that a plain put of a new key stores. `created`: from `created_at`."""
     if not value:
-        return b"\n%b%b%b" % (varint(len(key)), key, created)
-    return b"\n%b%b%b*%b%b" % (varint(len(key)), key, created, varint(len(value)), value)
+        return b"%b%b%b%b" % (_KEY, varint(len(key)), key, created)
+    return b"%b%b%b%b%b%b%b" % (_KEY, varint(len(key)), key, created, _VALUE, varint(len(value)), value)
 
 
 def compared_number(encoded: bytes, key: bytes, target: int) -> int:
@@ -78,7 +94,7 @@ def compared_number(encoded: bytes, key: bytes, target: int) -> int:
 
 def plain_version(key: bytes, value: bytes, previous: bytes | None, revision: int, lease: int = 0) -> bytes:
     """The encoded KeyValue that a plain put stores at `revision`. `previous`: the key's current KeyValue, if there is one."""
-    lease_field = b"0" + varint(lease) if lease else b""
+    lease_field = _LEASE + varint(lease) if lease else b""
     if previous is None:
         return first_version(key, value, created_at(revision)) + lease_field
     at = create_at = 1 + len(varint(len(key))) + len(key)
@@ -92,5 +108,13 @@ def plain_version(key: bytes, value: bytes, previous: bytes | None, revision: in
         f"incomplete KeyValue: {KeyValue.FromString(previous)}"
     )
     version, _ = read_varint(previous, at + 1)
-    stored = b"*%b%b" % (varint(len(value)), value) if value else b""
-    return b"%b\x18%b %b%b%b" % (previous[:mod_at], varint(revision), varint(version + 1), stored, lease_field)
+    stored = b"%b%b%b" % (_VALUE, varint(len(value)), value) if value else b""
+    return b"%b%b%b%b%b%b%b" % (
+        previous[:mod_at],
+        _MOD_REVISION,
+        varint(revision),
+        _VERSION,
+        varint(version + 1),
+        stored,
+        lease_field,
+    )

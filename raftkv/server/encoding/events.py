@@ -1,0 +1,30 @@
+"""Encodes the fields of a WatchResponse, which raftkv.server.watch.encoding puts together."""
+
+from typing import Final
+
+from raftkv.pb.kv import Event, KeyValue
+from raftkv.pb.rpc import WatchResponse
+from raftkv.server.encoding.tags import TRUE, tag
+from raftkv.wire import varint
+
+WATCH_ID: Final = tag(WatchResponse, "watch_id")
+FRAGMENT: Final = tag(WatchResponse, "fragment") + TRUE
+_EVENTS: Final = tag(WatchResponse, "events")
+_TYPE_DELETE: Final = tag(Event, "type") + varint(Event.DELETE)
+_KV: Final = tag(Event, "kv")
+_PREV_KV: Final = tag(Event, "prev_kv")
+_KEY: Final = tag(KeyValue, "key")
+_MOD_REVISION: Final = tag(KeyValue, "mod_revision")
+
+
+def event_field(key: bytes, revision: int, kv: bytes | None, prev_kv: bytes | None) -> bytes:
+    """One of the `events`, from encoded KeyValues. Without `kv` it is a deletion."""
+    if kv is None:
+        kv = b"".join((_KEY, varint(len(key)), key, _MOD_REVISION, varint(revision)))
+        parts = [_TYPE_DELETE, _KV, varint(len(kv)), kv]
+    else:
+        parts = [_KV, varint(len(kv)), kv]
+    if prev_kv is not None:
+        parts += (_PREV_KV, varint(len(prev_kv)), prev_kv)
+    body = b"".join(parts)
+    return b"%b%b%b" % (_EVENTS, varint(len(body)), body)
