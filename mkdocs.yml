@@ -52,6 +52,8 @@ nav:
       - Installation: install.md
   - Training:
       - PyTorch: torch.md
+      - Frameworks: frameworks.md
+      - Schedulers: schedulers.md
       - torchft: torchft.md
       - JAX: jax.md
       - Training loops: training.md
