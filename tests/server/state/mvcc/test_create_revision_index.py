@@ -124,7 +124,8 @@ def test_small_ranges_are_not_indexed() -> None:
     assert not made._index.by_create_revision
 
 
-def test_number_of_indexes_is_bounded() -> None:
+def test_number_of_indexes_is_bounded(monkeypatch) -> None:
+    monkeypatch.setattr(create_revision_index, "MAX_KEYS", 100)
     orders = CreateRevisionIndexes()
     for number in range(create_revision_index.MAX_RANGES + 5):
         orders.add(CreateRevisionIndex(b"%d" % number, None))
