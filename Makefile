@@ -178,9 +178,10 @@ test-released: $(VENV)/.dev  ## everything that the releases offered still exist
 
 test-versions: test-lowest test-newest  ## both ends of the version ranges: make test-versions NEWEST_PYTHON=/path/to/python3.14
 
+LOWEST = $(shell sed -n '/^dependencies/,/^]/s/^ *"\([a-z0-9-]*\)>=\([0-9.]*\).*/\1==\2/p' pyproject.toml)
 LOWEST_TESTS ?= tests/server tests/client tests/cli tests/tls tests/test_telemetry.py tests/test_config.py
 test-lowest:  ## the last commit from its git URL, with the lowest version of each dependency
-	$(MAKE) test-installed PACKAGE="--resolution lowest-direct -r pyproject.toml git+file://$(CURDIR)" TESTS="$(LOWEST_TESTS)"
+	$(MAKE) test-installed PACKAGE="$(LOWEST) git+file://$(CURDIR)" TESTS="$(LOWEST_TESTS)"
 
 # The newest for which rocksdict has wheels. conda-forge has it: micromamba create -p FOLDER -c conda-forge python=3.14
 NEWEST_PYTHON ?= python3.14
