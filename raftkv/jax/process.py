@@ -1,6 +1,6 @@
 """This process as a node of its job: it joins when JAX first needs its rank, and leaves when it exits.
 
-At exit the process reports success, or a failure if an uncaught exception ends it. If it is killed, its lease expires.
+At exit the process reports success, or a failure if an uncaught exception ends it. If it is killed, its lease ends (keeper.py).
 
 Process 0 of a round serves JAX's coordinator at a port that was free when it joined. The port stays bound, without listening, until
 the round has formed, so that two processes of a host never choose the same one.
@@ -9,15 +9,21 @@ the round has formed, so that two processes of a host never choose the same one.
 import asyncio
 import atexit
 import math
+import os
 import socket
 import sys
 import threading
 from contextlib import suppress
+from pathlib import Path
+
+import jax
 
 from raftkv.client import BlockingParticipant, Client, Participant, Round
-from raftkv.client.environment import wait_until_reached
+from raftkv.client.environment import Access, wait_until_reached
+from raftkv.client.jobs.agent import NodeAgent
 from raftkv.client.loop_thread import loop_thread
-from raftkv.errors import RaftKVError, RendezvousTimeoutError
+from raftkv.errors import PreemptedError, RaftKVError, RendezvousTimeoutError
+from raftkv.jax.keeper import KeptLease
 from raftkv.jax.settings import ProcessSettings, from_environment
 
 TIMEOUT_S = 300.0
@@ -38,6 +44,8 @@ class Process:
         loop_thread().run(self._make())
         self.node = BlockingParticipant(self._participant)
         self._opened = False
+        self.exit_code = 0
+        """After `close`: the exit code that makes the launcher start this process again; 0: none is needed, or none is set."""
 
     async def _make(self) -> None:
         settings = self._settings
@@ -50,12 +58,21 @@ class Process:
             address=self._port.address,
             segments=settings.segments,
             ttl=settings.ttl,
+            machine=socket.gethostname(),
+            temporary_name=settings.temporary_name,
+            program=Path(sys.argv[0]).name,
         )
+        access = Access(settings.endpoints, settings.user, settings.password, settings.tls).environment()
+        self._participant.make_lease = lambda: KeptLease(settings.job, settings.node, settings.ttl, access)
+        self._agent = NodeAgent(self._participant)
 
     def next_round(self, timeout_s: float) -> Round:
         """Joins and waits for the next round; if the process is in one, that round ends."""
         try:
             return loop_thread().run(self._next_round(timeout_s))
+        except PreemptedError as error:
+            sys.stderr.write(f"{error}\n")
+            raise SystemExit(self._settings.requeue_exit_code) from None
         finally:
             self._port.release()
 
@@ -69,7 +86,7 @@ class Process:
         except TimeoutError:
             raise RendezvousTimeoutError(self._settings.job, timeout_s) from None
         left_s = (limit.when() or 0.0) - asyncio.get_running_loop().time()
-        return await self._participant.next_round(timeout=max(0.0, left_s))
+        return await self._agent.next_round(timeout=max(0.0, left_s))
 
     def close(self, failure: BaseException | None) -> None:
         """Reports the result, and leaves."""
@@ -87,7 +104,8 @@ class Process:
         if self._participant.round is None:
             return
         if failure is None:
-            await self._participant.succeed()
+            if not await self._agent.finish(timeout=0):
+                self.exit_code = self._settings.requeue_exit_code
         else:
             await self._participant.fail(f"{type(failure).__name__}: {failure}".splitlines()[0])
 
@@ -112,20 +130,29 @@ class _Holder:
     def __init__(self) -> None:
         self._lock = threading.Lock()
         self._process: Process | None = None
+        self._exit_code = 0
 
     def get(self) -> Process:
         with self._lock:
             if self._process is None:
                 self._process = Process(from_environment())
-                atexit.register(self.close)
+                atexit.register(self._at_exit)
             return self._process
 
     def close(self) -> None:
         with self._lock:
             process, self._process = self._process, None
         if process is not None:
-            atexit.unregister(self.close)
             process.close(getattr(sys, "last_value", None))
+            self._exit_code = process.exit_code
+
+    def _at_exit(self) -> None:
+        self.close()
+        if self._exit_code:  # only os._exit can change the code now, and it skips JAX's own handler
+            jax.distributed.shutdown()
+            sys.stdout.flush()
+            sys.stderr.flush()
+            os._exit(self._exit_code)
 
 
 _HOLDER = _Holder()

@@ -9,26 +9,28 @@
     RAFTKV_LOCAL_ADDRESS       host             address for connections from other processes; the one from which this process reaches the cluster
     RAFTKV_LOCAL_PROCESS_ID    number           number of this process on its host, if each process uses one device only; all use all devices
     RAFTKV_SEGMENTS            a/b/c            location, from the largest unit to the smallest: rack, switch; none
-    RAFTKV_LAST_CALL_TIMEOUT   seconds          how long a round that has enough processes waits for more; 30
+    RAFTKV_REQUEUE_EXIT_CODE   number           exit code after a planned stop; 0
     RAFTKV_TTL                 seconds          time without a keepalive after which a process is dead; 10
 
+Each setting of the job (client/jobs/settings.py) is RAFTKV_ and its name in capitals.
 RAFTKV_USER, RAFTKV_PASSWORD, RAFTKV_CACERT, RAFTKV_CERT and RAFTKV_KEY are those of the command line.
 """
 
+import math
 import os
-import socket
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
-from ipaddress import ip_address
 
 from raftkv.client import TLSConfig
 from raftkv.client.environment import access_from
+from raftkv.client.jobs.address import address_towards, is_local_only
 from raftkv.client.jobs.rendezvous import unique_node_name
+from raftkv.client.jobs.settings import SETTINGS, job_settings, requeue_exit_code
 from raftkv.client.transport.endpoint import ServerAddress, parse_endpoints
 from raftkv.config import WILDCARDS
 from raftkv.errors import ConfigError
 from raftkv.pb.rendezvous import JobSettings
-from raftkv.setting_text import clean_text
+from raftkv.setting_text import clean_text, duration_s
 from raftkv.tls.names import is_host
 
 
@@ -45,6 +47,8 @@ class ProcessSettings:
     local_process_id: int | None = None
     segments: tuple[str, ...] = ()
     ttl: int = 10
+    temporary_name: bool = False
+    requeue_exit_code: int = 0
     user: str | None = None
     password: str = field(default="", repr=False)
     tls: TLSConfig | None = None
@@ -70,21 +74,32 @@ def from_environment(environment: Mapping[str, str] = os.environ) -> ProcessSett
         raise ConfigError(f"RAFTKV_MAX_NODES={high} is less than RAFTKV_MIN_NODES={low}")
     address = _local_address(environment) or _address_towards(endpoints, alone=high == 1)
     local_process_id = _number(environment, "LOCAL_PROCESS_ID", -1, low=0)
+    given = {name: environment.get(_variable(name), "") for name in (*SETTINGS, "requeue_exit_code")}
+    node = clean_text(environment.get("RAFTKV_NODE", ""))
     return ProcessSettings(
         endpoints=access.endpoints,
         job=_text(environment, "JOB"),
-        settings=JobSettings(
-            min_nodes=low, max_nodes=high, last_call_ms=1000 * _number(environment, "LAST_CALL_TIMEOUT", 30, low=0)
-        ),
-        node=clean_text(environment.get("RAFTKV_NODE", "")) or unique_node_name(),
+        settings=job_settings(low, high, given, _variable),
+        requeue_exit_code=requeue_exit_code(given, _variable),
+        node=node or unique_node_name(),
+        temporary_name=not node,
         local_address=address,
         local_process_id=None if local_process_id < 0 else local_process_id,
         segments=tuple(segment for segment in clean_text(environment.get("RAFTKV_SEGMENTS", "")).split("/") if segment),
-        ttl=_number(environment, "TTL", 10, low=2),
+        ttl=_ttl(environment),
         user=access.user,
         password=access.password,
         tls=access.tls,
     )
+
+
+def _variable(name: str) -> str:
+    return f"RAFTKV_{name.upper()}"
+
+
+def _ttl(environment: Mapping[str, str]) -> int:
+    with_unit = duration_s(clean_text(environment.get("RAFTKV_TTL", "")))
+    return math.ceil(with_unit) if with_unit is not None and with_unit >= 2 else _number(environment, "TTL", 10, low=2)
 
 
 def _text(environment: Mapping[str, str], name: str) -> str:
@@ -113,24 +128,14 @@ def _number(environment: Mapping[str, str], name: str, default: int | None = Non
     return int(text)
 
 
-def _address_towards(endpoints: Iterable[ServerAddress], *, alone: bool) -> str:
-    """Returns the address from which this host reaches the first endpoint that it can resolve, without sending anything.
-
-    `alone`: the job has one process, so a loopback address is enough.
-    """
-    for endpoint in endpoints:
-        try:
-            family, kind, protocol, _, address = socket.getaddrinfo(endpoint.host, endpoint.port, type=socket.SOCK_DGRAM)[0]
-            with socket.socket(family, kind, protocol) as towards:
-                towards.connect(address)
-                found = str(towards.getsockname()[0])
-        except OSError:
-            continue
-        if ip_address(found.partition("%")[0]).is_loopback and not alone:
-            raise ConfigError(
-                f"this process reaches {endpoint} from {found}, where other hosts cannot reach it: set RAFTKV_LOCAL_ADDRESS to this"
-                f" host's address, or to {found} if all processes run here"
-            )
-        return found
-    known = ", ".join(map(str, endpoints))
-    raise ConfigError(f"RAFTKV_LOCAL_ADDRESS is not set, and no host of RAFTKV_ENDPOINTS={known} can be resolved")
+def _address_towards(endpoints: Sequence[ServerAddress], *, alone: bool) -> str:
+    """`alone`: the job has one process, so a loopback address is enough."""
+    found, known = address_towards(endpoints), ", ".join(map(str, endpoints))
+    if found is None:
+        raise ConfigError(f"RAFTKV_LOCAL_ADDRESS is not set, and no host of RAFTKV_ENDPOINTS={known} can be resolved")
+    if is_local_only(found) and not alone:
+        raise ConfigError(
+            f"this process reaches {known} from {found}, where other hosts cannot reach it: set RAFTKV_LOCAL_ADDRESS to this"
+            f" host's address, or to {found} if all processes run here"
+        )
+    return found

@@ -5,8 +5,6 @@ from importlib.util import find_spec
 from types import ModuleType
 from typing import Any, ClassVar
 
-collect_ignore_glob = [] if find_spec("jax") else ["test_processes.py"]
-
 
 class ClusterEnv:
     """Registers its subclasses, as JAX's class does."""

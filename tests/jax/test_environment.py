@@ -92,6 +92,7 @@ def test_the_environment_names_the_job() -> None:
             "RAFTKV_LOCAL_ADDRESS=h1:80: write the name or address of this host, without a port",
         ),
         ({"RAFTKV_LOCAL_ADDRESS": "0.0.0.0"}, "RAFTKV_LOCAL_ADDRESS=0.0.0.0: other hosts cannot connect to it"),
+        ({"RAFTKV_HANG_TIMEOUT": "soon"}, "RAFTKV_HANG_TIMEOUT=soon: write seconds.*"),
         ({"RAFTKV_TTL": "1"}, "RAFTKV_TTL=1: write a whole number, at least 2"),
         (
             {"RAFTKV_ENDPOINTS": "nowhere", "RAFTKV_LOCAL_ADDRESS": ""},
@@ -187,3 +188,15 @@ def test_a_reserved_port_cannot_be_used_by_others() -> None:
         socket.create_server(("127.0.0.1", int(ports[0].address.rpartition(":")[2])))
     for port in ports:
         port.release()
+
+
+def test_a_spare_waits_beyond_its_timeout(settings):
+    member, spare = (Process(from_environment(settings(node, min_nodes="1", last_call_timeout="0"))) for node in "ab")
+    member.next_round(20.0)
+    with ThreadPoolExecutor() as threads:
+        world = threads.submit(spare.next_round, 3.0)
+        with pytest.raises(TimeoutError):
+            world.exception(3.5)
+        member.close(ValueError())
+        assert world.result(20).number == 2
+    spare.close(None)

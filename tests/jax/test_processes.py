@@ -2,6 +2,7 @@
 
 import json
 import os
+import signal
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -24,7 +25,7 @@ NODES = ["node-0", "node-1", "node-2"]
 class TrainingProcess:
     """A training process with its input and output."""
 
-    def __init__(self, node: str, endpoints: str, script: Path = SCRIPT) -> None:
+    def __init__(self, node: str, endpoints: str, script: Path = SCRIPT, **variables: str) -> None:
         environment = {
             **os.environ,
             "JAX_PLATFORMS": "cpu",
@@ -34,6 +35,7 @@ class TrainingProcess:
             "RAFTKV_NODE": node,
             "RAFTKV_TTL": "5",
             "RAFTKV_LOCAL_ADDRESS": "127.0.0.1",
+            **variables,
         }
         command = [sys.executable, str(script)]
         self._process = subprocess.Popen(command, env=environment, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
@@ -143,3 +145,24 @@ def test_program_of_the_guide_works(tmp_path: Path) -> None:
         started = [TrainingProcess(node, cluster.endpoints[0], script) for node in NODES]
         said = sorted(process.everything() for process in started)
     assert said == [f"process {number} of 3\n" for number in range(3)]
+
+
+def test_job_outlives_a_long_c_call_a_notice_and_a_hang(tmp_path):
+    def run():
+        variables = {"MIN_NODES": "2", "TTL": "3", "HANG_TIMEOUT": "8s", "RESTART_HUNG": "yes", "REQUEUE_EXIT_CODE": "75"}
+        variables = {f"RAFTKV_{name}": value for name, value in variables.items()}
+        started = [TrainingProcess(node, cluster.endpoints[0], SCRIPT.with_name("looping.py"), **variables) for node in "ab"]
+        try:
+            return [process.end() for process in started]
+        finally:
+            for process in started:
+                process.kill()
+
+    with RaftkvCluster(tmp_path) as cluster, BlockingClient(cluster.endpoints, timeout=20) as client:
+        job = client.rendezvous("train")
+        assert run() == [AGAIN, AGAIN]
+        assert (job.status().restarts, job.latest().step >= 3) == (0, True)
+        assert -signal.SIGKILL in run()
+        assert (job.status().restarts, job.status().hangs) == (1, 1)
+        assert run() == [0, 0]
+        assert job.status().outcome == SUCCEEDED
