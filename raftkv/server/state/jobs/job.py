@@ -308,7 +308,7 @@ class Job:
         self.preempted: dict[str, None] = {}
         """Nodes of the last world that have had a notice of their own."""
         self.stopped: dict[str, bool] = {}
-        """Nodes that have stopped at the agreed step; True: they have left or joined again, too."""
+        """Nodes that have stopped at the agreed step; True: by leaving or joining again."""
         self.pausing = False
         """Whether the whole job has had a notice."""
         self.paused = False

@@ -77,8 +77,8 @@ class Stops:
             self._writer.delete(acknowledged_key(job.name, node))
 
     def stop(self, job: Job, node: str, *, gone: bool) -> None:
-        """Records that a node has stopped."""
-        job.stopped[node] = gone
+        """Records that a node has stopped. One that has reported success never counts as gone, so that the others can report, too."""
+        gone = job.stopped.setdefault(node, gone)
         self._writer.put(stopped_key(job.name, node), encode({"gone": gone}))
         self.arm(job)
 

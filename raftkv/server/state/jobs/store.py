@@ -442,6 +442,10 @@ class JobStore:
         return job
 
     def _announce(self, request: AnnounceRequest) -> Job:
+        job = self._job(request.job)
+        known = job.checkpoints.get(request.step)
+        if job.planned_stop and known is not None and known.token == request.token:
+            return job  # a periodic checkpoint of the last step may end a stop before the loop announces that step again
         job = self._in_world(request.job, request.node, request.token)
         if self._machine.checkpoints.announce(job, request):
             self._machine.progress(job, request.step)

@@ -54,6 +54,23 @@ def test_a_world_outlasts_a_preempted_node_until_the_others_have_saved():
     assert (jobs.world(), jobs.look().restarts, latest(jobs)[0]) == (["a", "c"], 0, 119)
 
 
+def test_the_last_node_of_a_stop_can_report_after_the_first_has_reported_and_left():
+    jobs = running()
+    token = agree(jobs, "")
+    announce(jobs, "ab", 119)
+    jobs.report("a", "SUCCESS")
+    jobs.leave("a")
+    assert jobs.report("b", "SUCCESS", token).paused
+
+
+def test_the_checkpoint_that_has_ended_a_stop_can_be_announced_again():
+    jobs = running()
+    token = agree(jobs, "b")
+    announce(jobs, "ab", 119)
+    jobs.leave("b")
+    assert jobs.change(announce=pb.AnnounceRequest(job=JOB, node="a", token=token, step=119)).role == pb.SURVIVOR
+
+
 def test_a_stop_waits_for_a_slow_node_no_longer_than_its_timeout():
     jobs = running()
     agree(jobs, "b")
