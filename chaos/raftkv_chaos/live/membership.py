@@ -17,6 +17,15 @@ T = TypeVar("T")
 
 async def replace_member(cluster: LiveCluster, node: LiveNode, client: Client, log: Callable[[str], None]) -> None:
     """Removes a node's member and adds a new one. The caller sets a timeout. `client` must use the other nodes."""
+    members = (await _retry(client.members)).members
+    learners = [member.ID for member in members if member.isLearner and node.peer_url in member.peerURLs]
+    # After an attempt that timed out, the learner keeps what it has received.
+    new = learners[0] if learners and not node.removed else await _start_as_learner(cluster, node, client)
+    await _retry(lambda: _promote(client, new))
+    log(f"member {node.name} replaced")
+
+
+async def _start_as_learner(cluster: LiveCluster, node: LiveNode, client: Client) -> int:
     old = await _find_member(client, node)
     node.removed = True
     if old is not None:
@@ -29,8 +38,7 @@ async def replace_member(cluster: LiveCluster, node: LiveNode, client: Client, l
     cluster.set_command(node, ",".join(initial_cluster), "auto" if cluster.target.replaces_itself else "existing")
     node.process.start()
     node.removed = False
-    await _retry(lambda: _promote(client, new))
-    log(f"member {node.name} replaced")
+    return new
 
 
 async def _retry(operation: Callable[[], Awaitable[T]]) -> T:

@@ -48,7 +48,8 @@ CONNECTION_BREAK_PROBABILITY = 0.5
 POWER_CYCLE_S = 0.1
 MEMBER_TIMEOUT_S = 20.0
 """The timeout for a membership change."""
-READY_TIMEOUT_S = 30.0
+READY_TIMEOUT_S = 90.0
+"""A node may have to receive the whole initial state."""
 HANG_S = 3600.0
 """The duration of a sync on a hanging disk: longer than any run."""
 DAMAGES: dict[str, dict[str, float]] = {

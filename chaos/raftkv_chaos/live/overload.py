@@ -123,20 +123,22 @@ class Overload:
     @asynccontextmanager
     async def _probing(self, node: LiveNode, until: float) -> AsyncIterator[None]:
         """Runs the block beside a polite client. Both end at `until`."""
-        responds = await self._cluster.responds_within(node, until - self._now())  # it may be starting after an earlier fault
-        with suppress(TimeoutError):
-            async with asyncio.timeout(until - self._now()), asyncio.TaskGroup() as tasks:
-                if responds:
-                    tasks.create_task(self._probe(node))
-                yield
-
-    async def _probe(self, node: LiveNode) -> None:
         async with Client(node.endpoint, timeout=READY_TIMEOUT_S) as client:
-            while True:
-                begin = self._now()
-                try:
-                    with suppress(RaftKVError):
-                        await client.status()
-                finally:
-                    self._waits.append(FaultSpan(node.name, begin, self._now()))
-                await asyncio.sleep(PROBE_INTERVAL_S)
+            responds = False
+            with suppress(RaftKVError, TimeoutError):  # it may be starting after an earlier fault
+                responds = bool(await asyncio.wait_for(client.status(), until - self._now()))
+            with suppress(TimeoutError):
+                async with asyncio.timeout(until - self._now()), asyncio.TaskGroup() as tasks:
+                    if responds:
+                        tasks.create_task(self._probe(client, node.name))
+                    yield
+
+    async def _probe(self, client: Client, name: str) -> None:
+        while True:
+            begin = self._now()
+            try:
+                with suppress(RaftKVError):
+                    await client.status()
+            finally:
+                self._waits.append(FaultSpan(name, begin, self._now()))
+            await asyncio.sleep(PROBE_INTERVAL_S)
