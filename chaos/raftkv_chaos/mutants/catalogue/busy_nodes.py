@@ -13,7 +13,7 @@ TCP = "raftkv.server.peer.tcp"
 HISTORIES = ("tests:tests/server/node/test_other_histories.py",)
 
 _one = OneEdit(LOAD)
-_EXPIRES_WHILE_RENEWALS_WAIT = Edit(LESSOR, "PrimaryLessor._expire", "next(iter(self._unconfirmed.values()), now)", "now")
+_EXPIRES_WHILE_RENEWALS_WAIT = Edit(LESSOR, "PrimaryLessor._renew", "if not confirmed.done():", "if False:")
 _ONE_QUEUE = Edit(
     SCHEDULER,
     "ReadScheduler.answer",

@@ -152,6 +152,7 @@ class PoliteClient(WireClient):
         status = await call.wait(bound_s)
         if status is None and not node.stopped and self.health.all_since(node) <= began:
             raise ViolationError("polite client", f"node {node.number} did not answer a {f} of one key within {bound_s:.1f} s")
+        self.recorder.acknowledged += status is Code.OK
         if status is not Code.OK or self.rng.random() < 0.3:
             self.switch_node()
 
