@@ -15,6 +15,8 @@
 #include <errno.h>
 #include <fcntl.h>
 #include <limits.h>
+#include <pthread.h>
+#include <semaphore.h>
 #include <stdint.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -108,6 +110,33 @@ time_t time(time_t *out) {
     if (out != NULL) *out = precise.tv_sec;
     return precise.tv_sec;
 }
+
+#if defined __GLIBC__ && __GLIBC_MINOR__ >= 30
+/* The kernel compares deadlines with its own clocks. If the server's are behind, each timed wait would end at once, and threads
+ * that wait for Python's interpreter lock would spin. */
+static struct timespec for_kernel(clockid_t clock, const struct timespec *deadline) {
+    struct timespec shown, real, result = *deadline;
+    if (deadline->tv_sec < UINT32_MAX && clock_gettime(clock, &shown) == 0 && syscall(SYS_clock_gettime, clock, &real) == 0) {
+        int64_t left = whole(deadline) - whole(&shown);
+        split(whole(&real) + (left > 0 ? left : 0), &result);
+    }
+    return result;
+}
+
+int pthread_cond_timedwait(pthread_cond_t *condition, pthread_mutex_t *mutex, const struct timespec *deadline) {
+    /* A condition does not reveal its clock, but no machine has been up for 30 years. */
+    clockid_t clock = deadline->tv_sec < 1000000000 ? CLOCK_MONOTONIC : CLOCK_REALTIME;
+    struct timespec real = for_kernel(clock, deadline);
+    return pthread_cond_clockwait(condition, mutex, clock, &real);
+}
+
+int sem_clockwait(sem_t *semaphore, clockid_t clock, const struct timespec *deadline) {
+    static int (*next)(sem_t *, clockid_t, const struct timespec *);
+    if (next == NULL) next = dlsym(RTLD_NEXT, "sem_clockwait");
+    struct timespec real = for_kernel(clock, deadline);
+    return next(semaphore, clock, &real);
+}
+#endif
 
 /* ---- disk */
 
