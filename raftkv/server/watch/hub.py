@@ -367,7 +367,7 @@ class Hub:
             return
         groups = self._next_groups()
         if not groups:  # all that were examined are compacted
-            self.loop.call_soon(self._start_catch_up)
+            self.loop.call_later(0, self._start_catch_up)
             return
         reply: Reply[None] = Reply()
         catch_up = self._catch_up = CatchUp(self, self._store, groups, reply, revisions=CATCH_UP_REVISIONS)
