@@ -10,6 +10,7 @@ import pytest
 from hypothesis import settings
 
 import raftkv
+from raftkv.testing.processes import Process
 from raftkv_chaos.rigs.server_cluster import ServerCluster
 from tests.campaigns import campaign
 from tests.harness.raftkv import RaftkvCluster
@@ -47,6 +48,22 @@ def pytest_pycollect_makemodule(module_path, parent):
 def pytest_runtest_setup(item):
     if item.get_closest_marker("interpreted") and raftkv.build() == "compiled":
         pytest.skip("replaces a method or a constant, which the compiled build does not allow")
+
+
+@pytest.fixture(scope="session", autouse="COVERAGE_RUN" in os.environ)
+def _nodes_report_their_coverage():
+    """Tests end their nodes with SIGKILL, which would lose what coverage.py has measured in them."""
+    kill = Process.end
+
+    def end(process):
+        if process.running:
+            os.kill(process.pid, signal.SIGTERM)
+            process.ended_within(10)
+        kill(process)
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(Process, "end", end)
+        yield
 
 
 @pytest.fixture
