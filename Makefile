@@ -186,7 +186,7 @@ test-lowest:  ## the last commit from its git URL, with the lowest version of ea
 # The newest for which rocksdict has wheels. conda-forge has it: micromamba create -p FOLDER -c conda-forge python=3.14
 NEWEST_PYTHON ?= python3.14
 test-newest:  ## both builds on the newest Python, with the newest version of each dependency
-	$(MAKE) unit test-installed test-wheel PYTHON=$(NEWEST_PYTHON) VENV=build/newest/venv DIST=build/newest/dist
+	$(MAKE) unit test-installed test-wheel PYTHON=$(NEWEST_PYTHON) CLIENTS_PYTHON=$(PYTHON) VENV=build/newest/venv DIST=build/newest/dist
 
 MUTANT_JOBS ?= 4
 mutants: $(VENV)/.dev  ## every planted bug of the catalogue, and what found it (an hour on 4 cores): docs/mutants.md
@@ -219,9 +219,10 @@ $(VENV)/.run: $(BIN)/uv pyproject.toml
 	@touch $@
 
 # Clients of etcd that tests run unchanged and whose dependencies go with nothing else, and Debian's etcdctl, etcd and promtool.
+CLIENTS_PYTHON ?= $(BIN)/python# their grpcio has wheels up to Python 3.12
 DOWNLOAD = apt-get download -qq etcd-client etcd-server && { apt-get download -qq promtool 2>/dev/null || apt-get download -qq prometheus; }
 $(VENV)/clients/.done: $(BIN)/uv tests/clients/requirements.txt Makefile
-	$(BIN)/python -m venv --without-pip $(VENV)/clients
+	$(CLIENTS_PYTHON) -m venv --without-pip $(VENV)/clients
 	$(call install,$(VENV)/clients,-r tests/clients/requirements.txt)
 	mkdir -p $(VENV)/clients/debian
 	cd $(VENV)/clients/debian && { { $(DOWNLOAD); } || { apt-get update -qq && $(DOWNLOAD); }; } \
