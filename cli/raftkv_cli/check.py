@@ -1,5 +1,6 @@
 """`raftkv check`: tests whether a cluster keeps up with a load, and how much memory keys need."""
 
+import io
 import sys
 from dataclasses import dataclass
 from math import inf
@@ -206,4 +207,4 @@ def _errors(result: "LoadResult") -> bool:
 
 def _bar(length: int) -> Any:
     """A progress bar on stderr if that is a terminal, so that stdout has the result alone."""
-    return click.progressbar(length=length, file=sys.stderr, hidden=not sys.stderr.isatty())
+    return click.progressbar(length=length, file=sys.stderr if sys.stderr.isatty() else io.StringIO())
