@@ -259,4 +259,4 @@ def test_a_large_range_is_complete_and_delays_no_other_request(raftkv_node: Serv
         assert response.count == 20_000
         assert [kv.key for kv in response.kvs] == [b"k%08d" % i for i in range(20_000)]
         assert response.header.member_id != 0
-        assert response.header.revision == 201
+        assert response.header.revision in {201, 202}  # the put is concurrent
