@@ -115,7 +115,7 @@ MUTANTS = (
             Edit("raftkv.server.raft.leader", "Leader._disk_stalled", "self._overtaken_elapsed += 1", "pass"),
             _EXPIRES_WHILE_RENEWALS_WAIT,
         ),
-        LOAD,
+        ("load", "tests:tests/server/replica/test_live_holders.py"),
     ),
     Mutant(
         "B9",

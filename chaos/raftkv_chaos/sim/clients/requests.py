@@ -129,7 +129,7 @@ class RequestMaker:
                     continue
             elif hasattr(current, "append") and depth < MAX_DEPTH:
                 self._extend(current, field, options, depth)
-        if isinstance(message, rpc.Compare) and rng.random() < 0.9:
+        if descriptor is rpc.Compare.DESCRIPTOR and rng.random() < 0.9:
             message.target = rpc.Compare.CompareTarget.Value(chosen[0].name.partition("_")[0].upper())
 
     def _extend(self, items: Any, field: Any, options: float, depth: int) -> None:
