@@ -3,6 +3,7 @@
 import re
 import signal
 from contextlib import ExitStack
+from importlib.util import find_spec
 from pathlib import Path
 
 import pytest
@@ -12,7 +13,7 @@ from raftkv.pb import rendezvous as pb
 from tests.torch import agents as torchrun
 from tests.torch.agents import Agent, agents, kill_leader, wait_until
 
-pytest.importorskip("torch", reason="make test-frameworks")
+pytestmark = pytest.mark.skipif(not find_spec("torch"), reason="make test-frameworks")
 REQUEUE = 75
 
 
