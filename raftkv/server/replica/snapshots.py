@@ -29,7 +29,6 @@ from raftkv.server.state.machine import read_snapshot_metadata
 from raftkv.server.storage.engine import Engine
 from raftkv.server.storage.snapshot import SnapshotMessage, SnapshotReceiver, snapshot_messages
 from raftkv.server.storage.thread import StorageExecutor
-from raftkv.server.threshold import Threshold
 
 log = structlog.get_logger(__name__)
 
@@ -43,7 +42,7 @@ DISK_TIMEOUT_S = 600.0
 """Instead of STALL_TIMEOUT_S while the follower waits for its own disk. RocksDB stalls writes for tens of seconds on a slow one, and
 would do so again in the next attempt.
 """
-KEPT_ENTRIES: Threshold = 1_000_000
+KEPT_ENTRIES = 1_000_000
 """The log keeps at most so many entries for followers with a snapshot."""
 LOG_INTERVAL_S = 5.0
 """How often the progress of a snapshot is logged."""

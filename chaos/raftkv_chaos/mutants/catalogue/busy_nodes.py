@@ -10,7 +10,7 @@ REPLICA = "raftkv.server.replica.replica"
 LESSOR = "raftkv.server.replica.leader.primary_lessor"
 SCHEDULER = "raftkv.server.replica.read_scheduler"
 TCP = "raftkv.server.peer.tcp"
-HISTORIES = ("tests:tests/server/node/test_other_histories.py",)
+HISTORIES = ("tests:tests/server/peer/test_directory_ids.py",)
 
 _one = OneEdit(LOAD)
 _EXPIRES_WHILE_RENEWALS_WAIT = Edit(LESSOR, "PrimaryLessor._renew", "if not confirmed.done():", "if False:")
@@ -92,15 +92,6 @@ MUTANTS = (
         ("tests:tests/server/http2/test_many_streams.py",),
     ),
     _one(
-        "B6",
-        "RocksDB stalls a write that holds the interpreter's lock (found in raftkv)",
-        "raftkv.server.storage.rocks",
-        "",
-        "self._no_slowdown.no_slowdown = True",
-        "self._no_slowdown.no_slowdown = False",
-        ("tests:tests/server/storage/test_slow_disk.py",),
-    ),
-    _one(
         "B7",
         "the kernel ends a snapshot whose receiver waits for its disk (found in raftkv)",
         TCP,
@@ -132,15 +123,6 @@ MUTANTS = (
         "raftkv.server.peer.directory_ids",
         "DirectoryIds.conflict",
         "ours != theirs",
-        "False",
-        HISTORIES,
-    ),
-    _one(
-        "B11",
-        "a node joins a cluster with another token (found in raftkv)",
-        "raftkv.server.node.formation",
-        "ReportedCluster.has_other_token",
-        "self.cluster_id != cluster_id",
         "False",
         HISTORIES,
     ),
