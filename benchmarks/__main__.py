@@ -19,7 +19,7 @@ from benchmarks.report import document, tables
 from benchmarks.rounds import run_rounds, workloads
 from benchmarks.saturation import LatencyAtRate, run_saturation
 from benchmarks.scale import run_scale
-from raftkv_chaos.live.processes import ProcessEndedError
+from raftkv.testing.processes import ProcessEndedError
 from raftkv_chaos.rigs.etcd import EtcdCluster
 from raftkv_chaos.rigs.raftkv import RaftkvCluster
 from raftkv_chaos.rigs.server_cluster import NotReadyError, ServerCluster

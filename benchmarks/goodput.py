@@ -20,8 +20,8 @@ from pathlib import Path
 
 from benchmarks.kills import CLOCK, DOCUMENT, LIMIT_S, TARGETS
 from benchmarks.section import write_section
-from raftkv_chaos.live.ports import Ports
-from raftkv_chaos.live.processes import Process
+from raftkv.testing.ports import Ports
+from raftkv.testing.processes import Process
 from raftkv_chaos.rigs.raftkv import RaftkvCluster
 
 WORKER = str(Path(__file__).with_name("goodput_worker.py"))

@@ -22,8 +22,8 @@ from typing import NamedTuple
 
 from benchmarks.section import write_section
 from raftkv.clock import SystemClock
-from raftkv_chaos.live.ports import Ports
-from raftkv_chaos.live.processes import Process, ProcessEndedError
+from raftkv.testing.ports import Ports
+from raftkv.testing.processes import Process, ProcessEndedError
 from raftkv_chaos.rigs.raftkv import RaftkvCluster
 
 AGENTS = 3

@@ -5,8 +5,8 @@ from collections.abc import Callable
 from random import Random
 from typing import Any
 
+from raftkv.testing.ports import Ports
 from raftkv_chaos.live.network import CLIENTS, RelayNetwork
-from raftkv_chaos.live.ports import Ports
 from raftkv_chaos.live.wire import MAX_WAITING_BYTES, NO_FAULTS, Flow, LinkFaults, Wire
 
 

@@ -9,7 +9,7 @@ from raftkv.client import BlockingClient
 from raftkv.client.blocking_watch import BlockingWatch
 from raftkv.errors import WatchCompactedError
 from raftkv.pb import kv
-from raftkv_chaos.live.ports import Ports
+from raftkv.testing.ports import Ports
 from tests.harness.preloaded import run_raftkv
 from tests.harness.raftkv import RaftkvCluster
 

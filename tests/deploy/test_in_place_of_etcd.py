@@ -12,8 +12,8 @@ import pytest
 import yaml
 
 from raftkv.config import ServerConfig
-from raftkv_chaos.live.ports import Ports
-from raftkv_chaos.live.processes import Process
+from raftkv.testing.ports import Ports
+from raftkv.testing.processes import Process
 from raftkv_cli.etcd_flags import IGNORED
 from raftkv_cli.serve import ignored_variables, serve
 from tests.harness.certificates import Authority

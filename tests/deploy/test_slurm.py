@@ -8,7 +8,7 @@ import subprocess
 import sysconfig
 from pathlib import Path
 
-from raftkv_chaos.live.ports import Ports
+from raftkv.testing.ports import Ports
 
 SCRIPT = Path(__file__).parents[2] / "deploy" / "slurm" / "training.sbatch"
 SCONTROL = """#!/bin/sh

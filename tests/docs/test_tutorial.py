@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from raftkv_chaos.live.ports import Ports
+from raftkv.testing.ports import Ports
 from tests.campaigns import FULL
 from tests.docs.pages import ROOT, Example, blocks, examples
 from tests.docs.shell import TIMEOUT_S, Shell

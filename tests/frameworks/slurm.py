@@ -7,8 +7,8 @@ import sys
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
-from raftkv_chaos.live.ports import Ports
-from raftkv_chaos.live.processes import Process
+from raftkv.testing.ports import Ports
+from raftkv.testing.processes import Process
 from tests.torch.agents import CLOCK
 
 NODES = ["n1", "n2", "n3", "n4", "n5"]

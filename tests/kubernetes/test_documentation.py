@@ -2,7 +2,7 @@
 
 import os
 
-from raftkv_chaos.live.ports import Ports
+from raftkv.testing.ports import Ports
 from tests.docs.pages import ROOT, blocks, examples
 from tests.docs.shell import Shell
 from tests.kubernetes.control_plane import PROGRAMS

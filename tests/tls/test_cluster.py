@@ -10,8 +10,8 @@ import pytest
 from raftkv.client import BlockingClient, TLSConfig
 from raftkv.errors import ConnectError, PermissionDeniedError
 from raftkv.pb import rpc
+from raftkv.testing.ports import Ports
 from raftkv.tls.names import common_name
-from raftkv_chaos.live.ports import Ports
 from raftkv_chaos.rigs.calls import Caller, Failure
 from tests.harness.certificates import Authority
 from tests.harness.preloaded import PreloadedProcess, run_raftkv

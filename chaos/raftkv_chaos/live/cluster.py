@@ -14,12 +14,12 @@ from random import Random
 from raftkv.client import Client
 from raftkv.clock import Clock
 from raftkv.errors import RaftKVError
+from raftkv.testing.processes import Process
 from raftkv_chaos.live import power
 from raftkv_chaos.live.errors import LiveError
 from raftkv_chaos.live.namespaces import Namespaces
 from raftkv_chaos.live.network import Network, NodePorts, RelayNetwork
 from raftkv_chaos.live.preload import Control, PreloadError, build
-from raftkv_chaos.live.processes import Process
 from raftkv_chaos.live.target import Target
 
 READY_TIMEOUT_S = 60.0

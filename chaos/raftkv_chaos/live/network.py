@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from random import Random
 from typing import Protocol
 
-from raftkv_chaos.live.ports import Ports
+from raftkv.testing.ports import Ports
 from raftkv_chaos.live.relay import Relay, Wires
 from raftkv_chaos.live.sources import source_of
 from raftkv_chaos.live.wire import NO_FAULTS, LinkFaults, Wire

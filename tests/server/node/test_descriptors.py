@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from raftkv.pb import rpc
-from raftkv_chaos.live.processes import Process
+from raftkv.testing.processes import Process
 from raftkv_chaos.rigs.server_cluster import ServerCluster
 from tests.harness.raftkv import RaftkvCluster
 

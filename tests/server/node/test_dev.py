@@ -12,7 +12,7 @@ import pytest
 
 from raftkv.errors import ConfigError
 from raftkv.pb import rpc
-from raftkv_chaos.live.ports import Ports
+from raftkv.testing.ports import Ports
 from raftkv_chaos.rigs.calls import Caller, Failure
 from raftkv_cli.dev import check_layout, layout
 from tests.harness.preloaded import PreloadedProcess, run_raftkv

@@ -13,7 +13,7 @@ from http import HTTPStatus
 import pytest
 
 from raftkv.pb import rpc
-from raftkv_chaos.live.processes import Process
+from raftkv.testing.processes import Process
 from raftkv_chaos.rigs.calls import Failure
 from raftkv_chaos.rigs.server_cluster import ServerNode
 from tests.harness.raftkv import RaftkvCluster

@@ -6,7 +6,7 @@ import urllib.request
 import pytest
 
 from raftkv.pb import rpc
-from raftkv_chaos.live.ports import Ports
+from raftkv.testing.ports import Ports
 from raftkv_chaos.rigs.calls import Caller, Failure
 from tests.conftest import StartCluster
 from tests.harness.raftkv import RaftkvCluster

@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 from raftkv.pb import health, rpc
-from raftkv_chaos.live.ports import Ports
-from raftkv_chaos.live.processes import Process
+from raftkv.testing.ports import Ports
+from raftkv.testing.processes import Process
 from raftkv_chaos.rigs.calls import Caller, Failure
 from raftkv_chaos.rigs.server_cluster import ServerCluster
 from tests.conftest import StartCluster

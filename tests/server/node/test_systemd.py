@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from raftkv.server.node import systemd
-from raftkv_chaos.live.ports import Ports
+from raftkv.testing.ports import Ports
 from tests.harness.preloaded import PreloadedProcess
 from tests.harness.raftkv import RaftkvCluster
 

@@ -12,7 +12,7 @@ import pytest
 from raftkv.pb import rpc
 from raftkv.server.storage.identity import read_directory_ids
 from raftkv.server.storage.rocks import RocksEngine
-from raftkv_chaos.live.processes import Process
+from raftkv.testing.processes import Process
 from tests.campaigns import campaign
 from tests.conformance.test_acknowledged_writes import RunningWriters, await_writes, rows_of, writers
 from tests.harness.raftkv import RaftkvCluster

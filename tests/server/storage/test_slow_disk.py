@@ -17,10 +17,10 @@ from raftkv.clock import ManualClock
 from raftkv.pb import rpc
 from raftkv.server.storage.engine import Table
 from raftkv.server.storage.rocks import RocksEngine
+from raftkv.testing.ports import Ports
+from raftkv.testing.processes import Process
 from raftkv_chaos.live import power
-from raftkv_chaos.live.ports import Ports
 from raftkv_chaos.live.preload import Control, build
-from raftkv_chaos.live.processes import Process
 from raftkv_chaos.rigs.calls import Caller, Failure
 
 
