@@ -17,9 +17,7 @@ ACCEPTED = {
     "raftkv.client.Client: default endpoints='127.0.0.1:2379'",
     # The releases differ from each other in these, and the later one counts.
     "raftkv.errors.LearnerError.code: value 14",
-    "raftkv.preflight.failures: takes findings",
     "raftkv.preflight.failures: takes findings at 0",
-    "raftkv.preflight.failures: requires results",
     # A Protocol. Checks that have only `look` still run.
     "raftkv.preflight.Check.look: removed",
     # Only recipes create it.
