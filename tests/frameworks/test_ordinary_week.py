@@ -3,7 +3,6 @@
 import re
 import signal
 from contextlib import ExitStack
-from importlib.util import find_spec
 from pathlib import Path
 
 import pytest
@@ -13,7 +12,6 @@ from raftkv.pb import rendezvous as pb
 from tests.torch import agents as torchrun
 from tests.torch.agents import Agent, agents, kill_leader, wait_until
 
-pytestmark = pytest.mark.skipif(not find_spec("torch"), reason="make test-frameworks")
 REQUEUE = 75
 
 

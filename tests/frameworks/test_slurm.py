@@ -2,7 +2,6 @@
 
 import os
 import shutil
-from importlib.util import find_spec
 from pathlib import Path
 
 import pytest
@@ -10,7 +9,6 @@ import pytest
 from tests.frameworks.slurm import running
 from tests.frameworks.test_ordinary_week import steps_by_round
 
-pytestmark = pytest.mark.skipif(not find_spec("torch"), reason="make test-frameworks")
 SCRIPT = Path(__file__).parents[2] / "deploy" / "slurm" / "training.sbatch"
 PROGRAM = Path(__file__).with_name("with_loader.py")
 
