@@ -16,6 +16,7 @@ PREREQUISITES = (
     ("test_*beside_etcd.py", ETCD.exists(), NO_ETCD),
     ("tests/tls/test_curl.py", shutil.which("curl"), "needs curl"),
     ("tests/torch/*", find_spec("torch"), "needs torch: make test-torch"),
+    ("tests/frameworks/*", find_spec("torch"), "needs torch and its frameworks: make test-frameworks"),
     ("tests/torchft/*", find_spec("torchft"), "needs torchft: make test-torchft"),
     ("tests/jax/test_processes.py", find_spec("jax"), "needs jax: make test-jax"),
     ("tests/ui_browser/*", os.environ.get("RAFTKV_BROWSER"), "needs Chromium: make test-ui"),

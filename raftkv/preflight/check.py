@@ -55,9 +55,9 @@ async def run_checks(checks: Sequence[Check], *, grace_s: float = GRACE_S) -> li
     return [task.result() for task in running]
 
 
-def failures(results: Sequence[CheckResult]) -> list[str]:
-    """Returns one line for each failed check."""
-    return [f"{result.check}: {result.text}" for result in results if not result.passed]
+def failures(results: Sequence[CheckResult] = (), *, findings: Sequence[CheckResult] = ()) -> list[str]:
+    """Returns one line for each failed check. `findings` is the earlier name of `results`."""
+    return [f"{result.check}: {result.text}" for result in results or findings if not result.passed]
 
 
 async def _run(check: Check, grace_s: float) -> CheckResult:

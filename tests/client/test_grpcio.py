@@ -149,8 +149,9 @@ async def test_closing_fails_a_pending_call_and_does_not_cancel_its_task():
 async def test_the_limit_of_responses_is_the_clients_and_not_grpcios(endpoint, prefix):
     async with Client(endpoint, transport="grpcio", timeout=20, max_message_bytes=1000) as client:
         await client.put(prefix, bytes(2000))
-        with pytest.raises(RequestError, match="larger than max"):
+        with pytest.raises(RequestError, match="larger than max") as raised:
             await client.get(prefix)
+        assert raised.value.code.name == "RESOURCE_EXHAUSTED"
 
 
 async def test_streams_renew_their_token_after_a_restart(start_cluster):

@@ -155,7 +155,7 @@ class GrpcioConnection:
         except grpc.aio.AioRpcError as error:
             code, text = error.code().value[0], error.details() or ""
             headers = _from_grpcio(error.initial_metadata() or error.trailing_metadata())
-            if code == Code.RESOURCE_EXHAUSTED:  # a response over the limit has the text of a broken stream, but no retry helps
+            if "larger than max" in text:  # begins like a broken stream, but no retry helps
                 return CallResult(code, text, b"", headers)
             if BROKEN_STREAM.match(text) or (code == Code.UNAVAILABLE and not text.startswith(SERVER_TEXTS)):
                 raise self.broken(text) from error

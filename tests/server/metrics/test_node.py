@@ -120,6 +120,10 @@ def test_metrics_of_etcds_dashboards_and_alerts_exist(raftkv_node: ServerCluster
 
 def test_metrics_change_with_requests(raftkv_node: ServerCluster) -> None:
     node = raftkv_node.nodes[0]
+    # The first state, the leader's first entry, the client URLs and the rules of jobs.
+    raftkv_node.wait_until(
+        lambda: node.caller.ask(rpc.StatusRequest()).raftAppliedIndex >= 4, "the entries of the start are applied"
+    )
     before, _ = scrape(node)
     for number in range(5):
         node.caller.ask(rpc.PutRequest(key=b"k%d" % number))
