@@ -67,6 +67,7 @@ class MachineTime:
         self.spent_s = 0.0
         """The duration of the current work. The machine's clock is ahead of the event loop's by this much."""
         self.most_spent_s = 0.0
+        """The largest such lead at a read of the clock, also by tasks, which work outside of the machine's steps."""
         self._pauses = 0
         self._ready: deque[Handle] = deque()
         self._working = False
@@ -92,6 +93,8 @@ class MachineTime:
         now = self._base + (self._loop.time() + self.spent_s - self._began) * self._rate
         if now > self._last:  # noqa: PLR1730 (faster than max)
             self._last = now
+            if self.spent_s > self.most_spent_s:  # noqa: PLR1730 (as above)
+                self.most_spent_s = self.spent_s
         return self._last
 
     def now(self) -> float:
@@ -170,8 +173,6 @@ class MachineTime:
             pass
         finally:
             self._busy_until = self._loop.time() + self.spent_s
-            if self.spent_s > self.most_spent_s:  # noqa: PLR1730 (faster than max)
-                self.most_spent_s = self.spent_s
             self._working, self.spent_s = False, 0.0
             if ready:
                 self._wake()
