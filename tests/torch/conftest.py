@@ -1,6 +1,8 @@
 """Tests with torch itself: `make test-torch`, in an environment of its own, for torch is large. Elsewhere they are no tests."""
 
+import os
 from collections.abc import Iterator
+from unittest.mock import patch
 
 import pytest
 
@@ -18,3 +20,10 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ServerCluster]
 @pytest.fixture
 def endpoints(cluster: ServerCluster) -> str:
     return ",".join(cluster.endpoints)
+
+
+@pytest.fixture(autouse=True)
+def _own_environment() -> Iterator[None]:
+    """A handler exports its endpoints and its rank for the workers, and later tests would read them."""
+    with patch.dict(os.environ):
+        yield
