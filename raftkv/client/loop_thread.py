@@ -33,9 +33,27 @@ class LoopThread:
     """An event loop in a daemon thread, until `stop`."""
 
     def __init__(self) -> None:
-        self._loop = OwnLoop()
         self._started: set[asyncio.Task[object]] = set()
-        self._ended = threads.start(self._loop.run_forever, THREAD_NAME)
+        created: list[OwnLoop | Exception] = []
+        creating = threads.original("_thread", "allocate_lock")()
+        creating.acquire()
+
+        def create_and_run() -> None:
+            # A new loop logs. A signal handler that interrupted that in the caller's thread would hold logging's lock during its call.
+            try:
+                created.append(loop := OwnLoop())
+            except Exception as error:  # noqa: BLE001   # raised in the caller's thread
+                created.append(error)
+                return
+            finally:
+                creating.release()
+            loop.run_forever()
+
+        self._ended = threads.start(create_and_run, THREAD_NAME)
+        creating.acquire()
+        if isinstance(created[0], Exception):
+            raise created[0]
+        self._loop = created[0]
 
     def run(self, coroutine: Coroutine[Any, Any, Result], undo: Undo[Result] | None = None) -> Result:
         """Runs the coroutine on the event loop and returns its result. If the wait is interrupted, the coroutine is cancelled.

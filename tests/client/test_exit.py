@@ -85,6 +85,20 @@ def test_a_signal_handler_may_interrupt_the_first_call_and_use_the_client(endpoi
     assert output == "[b'stopping']\n"
 
 
+def test_the_first_call_does_not_log_in_the_thread_that_signal_handlers_interrupt(endpoint: str) -> None:
+    output = run(f"""
+        import logging, threading
+        from raftkv.client import BlockingClient
+
+        threads = set()
+        logging.getLogger("asyncio").setLevel(logging.DEBUG)
+        logging.getLogger("asyncio").addFilter(lambda record: threads.add(record.threadName))
+        BlockingClient({endpoint!r}, timeout=30.0).get("a")
+        print(threads)
+    """)
+    assert output == "{'raftkv-client'}\n"
+
+
 def test_the_garbage_collector_may_close_clients_on_any_thread(endpoint: str) -> None:
     run(f"""
         import gc
