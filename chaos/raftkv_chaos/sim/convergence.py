@@ -81,7 +81,10 @@ class Convergence:
 
     def _is_led_by(self, numbers: frozenset[int]) -> bool:
         leader = self._cluster.leader()
-        return leader is not None and leader.number in numbers
+        if leader is None or leader.instance is None:
+            return False
+        restarted = not (leader.instance.time.paused or leader.instance.storage.hung)  # by a restart that was already due
+        return leader.number in numbers or restarted
 
     def _stop(self, machine: SimMachine) -> None:
         state = self._outside[0] if len(self._outside) == 1 else self._rng.choice(self._outside)

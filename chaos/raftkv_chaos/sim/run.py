@@ -221,7 +221,7 @@ class _Run:
         await convergence.check_core()
         if self._setup.training_traffic is not None:
             await convergence.restart_all()
-            await drill(self._clients, self._setup.training_traffic)
+            await drill(self._clients, self._setup.training_traffic, self._cluster)
         for client in self._clients:
             client.busy = False
         await convergence.check_all()

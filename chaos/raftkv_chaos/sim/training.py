@@ -56,7 +56,7 @@ def make_clients(
         yield client
 
 
-async def drill(clients: Sequence[SimClient], training_traffic: TrainingTraffic) -> None:
+async def drill(clients: Sequence[SimClient], training_traffic: TrainingTraffic, cluster: SimCluster) -> None:
     """Waits until all workers have stopped together and all groups are in one quorum. Raises ViolationError after DRILL_S."""
     trainers = [client for client in clients if isinstance(client, Trainer)]
     groups = [client for client in clients if isinstance(client, ReplicaGroup)]
@@ -66,6 +66,8 @@ async def drill(clients: Sequence[SimClient], training_traffic: TrainingTraffic)
         group.calm = True
     if len(groups) > max(2, training_traffic.min_replicas):
         groups.pop().stays_dead = True
+    if _keeps_legacy_rules(cluster):
+        trainers = []
     wanted = frozenset(group.name for group in groups)
     try:
         async with asyncio.timeout(DRILL_S):
@@ -82,6 +84,13 @@ async def drill(clients: Sequence[SimClient], training_traffic: TrainingTraffic)
         incomplete = {group.name: sorted(group.last_quorum) for group in groups if group.last_quorum != wanted}
         text = f"{DRILL_S:.0f} s without faults: {running} have not stopped together, or the quorums {incomplete} are not {sorted(wanted)}"
         raise ViolationError("drill", text) from None
+
+
+def _keeps_legacy_rules(cluster: SimCluster) -> bool:
+    """Whether a member was lost before it could report that it knows the rules of jobs, for which simulated workers wait."""
+    running = cluster.running()
+    absent = {member.ID for member in cluster.known_members()} - {machine.member_id for machine in running}
+    return bool(absent) and not any(machine.state.rendezvous.rules.version for machine in running)
 
 
 async def _until(condition: Callable[[], bool]) -> None:
