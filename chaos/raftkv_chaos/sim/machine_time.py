@@ -91,9 +91,9 @@ class MachineTime:
             self.spent_s += self._owed_s
             self._owed_s = 0.0
         now = self._base + (self._loop.time() + self.spent_s - self._began) * self._rate
-        if now > self._last:  # noqa: PLR1730 (faster than max)
+        if now > self._last:
             self._last = now
-            if self.spent_s > self.most_spent_s:  # noqa: PLR1730 (as above)
+            if self.spent_s > self.most_spent_s:  # noqa: PLR1730 (faster than max)
                 self.most_spent_s = self.spent_s
         return self._last
 
