@@ -6,6 +6,7 @@ Each case is measured where it runs, with coverage.py, so every executor works.
 from collections import Counter, defaultdict
 from collections.abc import Iterator
 from dataclasses import replace
+from functools import cache
 from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
@@ -34,9 +35,13 @@ def _measurement() -> Any:
     return Coverage(data_file=None, config_file=False, branch=True, include=f"{ROOT}/*")
 
 
+_measurement_of_process = cache(_measurement)
+"""Each new measurement would analyse the source again."""
+
+
 def run_measured(case: Case) -> SeedResult:
-    """Runs a case, with the same trace as without measuring."""
-    measurement = _measurement()
+    """Runs a case, with the same trace as without measuring. The result also has the arcs of this process's earlier cases."""
+    measurement = _measurement_of_process()
     measurement.start()
     try:
         result = case.run(overlaps=True)

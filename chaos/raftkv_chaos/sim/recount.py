@@ -37,6 +37,8 @@ class Recount:
     def __init__(self) -> None:
         self._states: dict[int, Any] = {}
         """By applied index."""
+        self._counts: dict[tuple[bytes, int], Counts] = {}
+        """(prefix, revision): its usage."""
         self._worlds: dict[tuple[str, int], tuple[int, list[str]]] = {}
         """(job, token): (round, nodes by rank)."""
         self._rounds: dict[tuple[str, int], int] = {}
@@ -58,11 +60,12 @@ class Recount:
         Raises:
             ViolationError: the node contradicts itself or another node.
         """
-        self._check_quotas(machine)
-        for job in machine.rendezvous.jobs.values():
-            self._check_job(job, machine)
-        self._check_lighthouses(machine)
         index, state = machine.applied_index, _state(machine)
+        if index not in self._states:  # later nodes must have the same state
+            self._check_quotas(machine)
+            for job in machine.rendezvous.jobs.values():
+                self._check_job(job, machine)
+            self._check_lighthouses(machine)
         known = self._states.setdefault(index, state)
         if known != state:
             differing = sorted(name for name in known | state if known.get(name) != state.get(name))
@@ -71,10 +74,10 @@ class Recount:
 
     # --- quotas ----------------------------------------------------------------------------------------------------
 
-    @staticmethod
-    def _check_quotas(machine: StateMachine) -> None:
+    def _check_quotas(self, machine: StateMachine) -> None:
         for prefix, usage in machine.quotas.usage.items():
-            found = count_usage(machine, prefix)
+            at = prefix, machine.store.revision
+            found = self._counts[at] = self._counts.get(at) or count_usage(machine, prefix)
             if found != (usage.bytes, usage.keys):
                 text = f"{prefix!r} has {found} (bytes, keys), but the node reports {usage.bytes, usage.keys}"
                 raise ViolationError("quota recount", text)
