@@ -7,7 +7,7 @@ import pytest
 
 from raftkv_chaos.mutants.campaign import Find, MutantOutcome, SearchBudget, campaign, replay
 from raftkv_chaos.mutants.catalogue import MUTANTS, mutant
-from raftkv_chaos.mutants.table import load_finds, page, save_finds
+from raftkv_chaos.mutants.table import load_finds, page, report, save_finds
 
 FINDS = load_finds()
 SAMPLE = ("K3", "R3", "R5", "D4b", "K4", "K18b", "W1", "W14", "D1", "L3", "L18", "M4", "Q5", "R5b", "R12", "R19b", "R26", "R31")
@@ -57,6 +57,11 @@ def test_campaign_reports_each_mutant_and_writes_its_finds(tmp_path: Path) -> No
     assert [outcome.mutant for outcome in outcomes] == chosen
     assert {outcome.mutant.id for outcome in on_outcome} == {"D1", "D4"}
     assert all(outcome.find is not None for outcome in outcomes)
-    assert page(save_finds(outcomes[:1], tmp_path / "found.toml")).count("| D1 |") == 0
-    assert page(save_finds(outcomes[1:], tmp_path / "found.toml")) == page(sorted(outcomes, key=lambda one: one.mutant.id))
+    assert report(save_finds(outcomes[:1], tmp_path / "found.toml")).count("| D1 |") == 0
+    assert report(save_finds(outcomes[1:], tmp_path / "found.toml")) == report(sorted(outcomes, key=lambda one: one.mutant.id))
     assert load_finds(tmp_path / "found.toml") == {outcome.mutant.id: outcome.find for outcome in outcomes}
+
+
+def test_the_manual_counts_the_finds_and_names_the_bugs_that_were_not_found() -> None:
+    outcomes = [MutantOutcome(mutant("D1"), FINDS["D1"], 1, 0.0), MutantOutcome(mutant("D4"), None, 9, 0.0)]
+    assert "Of 2 bugs, the checks find 1: disk 1. Not found: D4." in page(outcomes)

@@ -9,9 +9,10 @@ from raftkv_chaos.mutants.campaign import CampaignError, MutantOutcome, SearchBu
 from raftkv_chaos.mutants.catalogue import MUTANTS
 from raftkv_chaos.mutants.hunt import ROOT
 from raftkv_chaos.mutants.mutant import Mutant
-from raftkv_chaos.mutants.table import load_finds, page, save_finds, summary
+from raftkv_chaos.mutants.table import load_finds, page, report, save_finds, summary
 
 DEFAULTS = SearchBudget()
+REPORT = ROOT / "build" / "mutants.md"
 
 EXAMPLES = """
 \b
@@ -33,7 +34,8 @@ Examples:
     "--write",
     "page_path",
     type=click.Path(dir_okay=False, path_type=Path),
-    help="Write the results to this page, and the seeds to found.toml. Mutants that are not tried keep their last result.",
+    help="Write a summary to this page, all results to build/mutants.md, and the seeds to found.toml. Mutants that are not tried "
+    "keep their last result.",
 )
 def mutants(*, only: str, budget: int, seconds: float, first_seed: int, kept: bool, jobs: int, page_path: Path | None) -> None:
     """Plant each bug of the catalogue, one at a time, and report what finds it.
@@ -54,7 +56,10 @@ def mutants(*, only: str, budget: int, seconds: float, first_seed: int, kept: bo
         raise click.ClickException(str(errors.exceptions[0])) from None
     click.echo("\n" + summary(outcomes))
     if page_path is not None:
-        page_path.write_text(page(save_finds(outcomes)))
+        latest = save_finds(outcomes)
+        page_path.write_text(page(latest))
+        REPORT.parent.mkdir(exist_ok=True)
+        REPORT.write_text(report(latest))
     if any(outcome.find is None and not outcome.mutant.equivalent for outcome in outcomes):
         raise SystemExit(1)
 

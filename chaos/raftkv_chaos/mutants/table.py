@@ -1,10 +1,12 @@
-"""Writes the results of a campaign: docs/mutants.md for reading, and found.toml for replaying."""
+"""Writes the results of a campaign: a summary for the manual, a table of all mutants, and found.toml for replaying."""
 
 import json
 import tomllib
+from collections import Counter
 from collections.abc import Iterable, Sequence
 from pathlib import Path
 from statistics import median
+from textwrap import fill
 
 from raftkv_chaos.mutants.campaign import Find, MutantOutcome
 from raftkv_chaos.mutants.catalogue import GROUPS, IMPOSSIBLE, MUTANTS
@@ -15,8 +17,9 @@ FOUND = Path(__file__).with_name("found.toml")
 HEAD = """\
 # Results of the planted bugs
 
-`make mutants` writes this page. [Chaos tests](chaos.md#planted-bugs) explains it.
+`make mutants` writes this page, and `build/mutants.md` with the check and the seed that found each [planted bug](chaos.md#planted-bugs).
 """
+LINE_LENGTH = 140
 
 
 def summary(outcomes: Sequence[MutantOutcome]) -> str:
@@ -74,7 +77,17 @@ def finders_table() -> str:
 
 def page(outcomes: Sequence[MutantOutcome]) -> str:
     """Returns the text of docs/mutants.md."""
-    return "\n".join([HEAD, summary(outcomes), finders_table(), table(outcomes)])
+    found = Counter(outcome.mutant.id[0] for outcome in outcomes if outcome.find is not None)
+    groups = ", ".join(f"{name} {found[letter]}" for letter, name in GROUPS.items() if found[letter])
+    text = f"Of {len(outcomes)} bugs, the checks find {found.total()}: {groups}."
+    if missed := [outcome.mutant.id for outcome in outcomes if outcome.find is None]:
+        text += f" Not found: {', '.join(missed)}."
+    return f"{HEAD}\n{fill(text, LINE_LENGTH)}\n"
+
+
+def report(outcomes: Sequence[MutantOutcome]) -> str:
+    """Returns the text of build/mutants.md."""
+    return "\n".join(["# All planted bugs\n", summary(outcomes), finders_table(), table(outcomes)])
 
 
 def save_finds(outcomes: Iterable[MutantOutcome], path: Path = FOUND) -> list[MutantOutcome]:

@@ -9,7 +9,7 @@ own.
     persistence.py ready.py                 what the driver must do, and in which order
     messages.py                             the messages between nodes
 
-Comments name the sections of their sources, and, as (R1), the planted bug in docs/mutants.md that breaks the rule.
+Comments name the sections of their sources, and, as (R1), the planted bug (raftkv_chaos.mutants.catalogue) that breaks the rule.
 
 Sources: Ongaro and Ousterhout, "In Search of an Understandable Consensus Algorithm" (extended version, 2014), called the paper;
 Ongaro, "Consensus: Bridging Theory and Practice" (2014), called the thesis.
