@@ -50,7 +50,7 @@ from raftkv.server.replica.read_index import ReadIndexWaiters
 from raftkv.server.replica.read_scheduler import ReadScheduler
 from raftkv.server.replica.request_tracer import RequestTracer
 from raftkv.server.replica.snapshots import IncomingSnapshot, OutgoingSnapshots
-from raftkv.server.replica.state_work import StateWork, load_snapshot
+from raftkv.server.replica.state_work import StateWork
 from raftkv.server.replica.storage_writer import StorageWriter
 from raftkv.server.state import ApplyResult
 from raftkv.server.state.auth.store import AuthInfo
@@ -138,11 +138,9 @@ class Replica:
         )
         self._components = components
         self._work = self._new_work()
-        self._outgoing = OutgoingSnapshots(
-            components.engine, components.storage, loop, tasks, rpc=self.peer_rpc, finished=self._snapshot_sent
-        )
+        self._outgoing = OutgoingSnapshots(components, loop, tasks, rpc=self.peer_rpc, wake=self.wake)
         self._incoming = IncomingSnapshot(
-            components.engine, components.storage, loop, rpc=self.peer_rpc, arrived=self._snapshot_arrived, metrics=self.metrics
+            components, self._writer, self._history_scheduler, loop, rpc=self.peer_rpc, wake=self.wake, metrics=self.metrics
         )
         self.maintenance = DiskMaintenance(components, loop, flush=self._writer.flush, failed=self.fail, metrics=self.metrics)
         """Backups and defragmentation."""
@@ -190,6 +188,7 @@ class Replica:
         self._reads.stop()
         self._leader_client.stop()
         self.peer_rpc.stop()
+        self._outgoing.stop()
         self._work.stop(StoppedError)
         self.watches.hold()
         self._history_scheduler.stop()
@@ -212,6 +211,11 @@ class Replica:
     def store(self) -> MvccStore:
         """The key-value store, for reading."""
         return self.machine.store
+
+    @property
+    def members(self) -> Mapping[int, Member]:
+        """All members, as of the last applied entry."""
+        return self.machine.members
 
     @property
     def leader(self) -> int:
@@ -569,11 +573,20 @@ class Replica:
         if persist.snapshot is not None:
             self._work.stop(lambda: UnavailableError("raftkv: installing a snapshot"))
             self._proposals.replaced(persist.snapshot.term)
-            receiver = self._incoming.take(persist.snapshot)
             self.watches.hold()
-            self._writer.install(persist, receiver, lambda: self._swapped(persist))
+            self._incoming.install(persist, lambda: self._or_fail(lambda: self._resume(persist)))
         elif not self._writer.persist(persist):
             self._synced(persist)
+
+    def _resume(self, persist: Persist) -> None:
+        """Continues with the state that was loaded from the snapshot of `persist`."""
+        assert persist.snapshot is not None
+        self._compacted_at = persist.snapshot.index
+        self._work = self._new_work()
+        self._work.version_gc.wake()
+        self.watches.resume()
+        self._membership_notifier.notify()
+        self._synced(persist)
 
     def _or_fail(self, work: Callable[[], None]) -> None:
         """Runs a callback of the event loop. The loop would only log its exceptions, but the node must not continue in an
@@ -664,43 +677,3 @@ class Replica:
         self._leader_client.retry()
         self.known_commands.poll()
         self.wake()
-
-    # --- snapshots -----------------------------------------------------------------------------------------------
-
-    def _snapshot_sent(self, target: int, *, ok: bool) -> None:
-        if not self._stopped:
-            self._raft.report_snapshot(target, ok=ok)
-            self.wake()
-
-    def _snapshot_arrived(self, message: InstallSnapshot) -> bool:
-        self._raft.step(message)
-        self.wake()
-        return self._raft.pending_snapshot == message.snapshot
-
-    def _swapped(self, persist: Persist) -> None:
-        """The snapshot's tables are installed: loads the state machine from them."""
-        loaded: Reply[None] = Reply()
-
-        def done(reply: Reply[None]) -> None:
-            if reply.exception() is None:  # otherwise the node stops
-                self._or_fail(lambda: self._installed(persist))
-
-        loaded.add_done_callback(done)
-        self._history_scheduler.answer(lambda: load_snapshot(self._components), loaded)
-
-    def _installed(self, persist: Persist) -> None:
-        assert persist.snapshot is not None
-        self._compacted_at = persist.snapshot.index
-        self._work = self._new_work()
-        self._work.version_gc.wake()
-        self._incoming.installed()
-        self.watches.resume()
-        self._membership_notifier.notify()
-        self._synced(persist)
-
-    # --- members -------------------------------------------------------------------------------------------------
-
-    @property
-    def members(self) -> Mapping[int, Member]:
-        """All members, as of the last applied entry."""
-        return self.machine.members

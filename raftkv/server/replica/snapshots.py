@@ -13,7 +13,7 @@ from collections.abc import AsyncIterator, Callable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import Protocol, TypeVar
+from typing import TypeVar
 
 import structlog
 from google.protobuf.message import DecodeError
@@ -24,9 +24,13 @@ from raftkv.reply import Reply
 from raftkv.server.peer.rpc import PeerMethod, PeerRpc
 from raftkv.server.peer.transport import PeerTransport
 from raftkv.server.raft.messages import InstallSnapshot, SnapshotMetadata
+from raftkv.server.raft.ready import Persist
+from raftkv.server.replica.components import ReplicaComponents
 from raftkv.server.replica.metrics import ReplicaMetrics
+from raftkv.server.replica.read_scheduler import ReadScheduler
+from raftkv.server.replica.state_work import load_snapshot
+from raftkv.server.replica.storage_writer import StorageWriter
 from raftkv.server.state.machine import read_snapshot_metadata
-from raftkv.server.storage.engine import Engine
 from raftkv.server.storage.snapshot import SnapshotMessage, SnapshotReceiver, snapshot_messages
 from raftkv.server.storage.thread import StorageExecutor
 
@@ -100,12 +104,6 @@ class SnapshotProgress:
         return took
 
 
-class Finished(Protocol):
-    """Called when a snapshot was sent, or failed."""
-
-    def __call__(self, target: int, *, ok: bool) -> None: ...
-
-
 @dataclass(slots=True)
 class _Need:
     """A follower that needs all entries after `index`. `moved_s`: when it last made progress."""
@@ -123,21 +121,23 @@ class OutgoingSnapshots:
 
     def __init__(
         self,
-        engine: Engine,
-        storage: StorageExecutor,
+        components: ReplicaComponents,
         loop: AbstractEventLoop,
         tasks: TaskGroup,
         *,
         rpc: PeerRpc,
-        finished: Finished,
+        wake: Callable[[], None],
     ) -> None:
+        """`wake` schedules a turn of the replica."""
         self.peers: PeerTransport
-        self._engine = engine
-        self._storage = storage
+        self._raft = components.raft
+        self._engine = components.engine
+        self._storage = components.storage
         self._loop = loop
         self._tasks = tasks
         self._rpc = rpc
-        self._finished = finished
+        self._wake = wake
+        self._stopped = False
         self._under_way: set[int] = set()
         self._needs: dict[int, _Need] = {}
         self.sent: Counter[int] = Counter()
@@ -155,6 +155,10 @@ class OutgoingSnapshots:
             self._under_way.add(message.target)
             self._needs[message.target] = _Need(message.snapshot.index, self._loop.time())
             self._tasks.create_task(self._stream(message), name=f"snapshot to {message.target:x}")
+
+    def stop(self) -> None:
+        """Reports no further results to Raft."""
+        self._stopped = True
 
     def compaction_limit(self, index: int, matches: Callable[[], Mapping[int, int]]) -> int:
         """The index up to which the log may be compacted, at most `index`. `matches` returns the followers' match indexes, if
@@ -189,7 +193,9 @@ class OutgoingSnapshots:
             if not ok:
                 self._needs.pop(message.target, None)
             (self.sent if ok else self.failed)[message.target] += 1
-            self._finished(message.target, ok=ok)
+            if not self._stopped:
+                self._raft.report_snapshot(message.target, ok=ok)
+                self._wake()
 
     async def _send_state(self, message: InstallSnapshot) -> None:
         view = await on_storage(self._storage, self._loop, self._engine.view)
@@ -242,19 +248,21 @@ class IncomingSnapshot:
 
     def __init__(
         self,
-        engine: Engine,
-        storage: StorageExecutor,
+        components: ReplicaComponents,
+        writer: StorageWriter,
+        scheduler: ReadScheduler,
         loop: AbstractEventLoop,
         *,
         rpc: PeerRpc,
-        arrived: Callable[[InstallSnapshot], bool],
+        wake: Callable[[], None],
         metrics: ReplicaMetrics,
     ) -> None:
-        """`arrived` passes the message to Raft when all rows are staged. Returns whether Raft needs the snapshot."""
-        self._engine = engine
-        self._storage = storage
+        """`scheduler` loads the state in slices, and stops the node if that fails. `wake` schedules a turn of the replica."""
+        self._components = components
+        self._writer = writer
+        self._scheduler = scheduler
         self._loop = loop
-        self._arrived = arrived
+        self._wake = wake
         self._metrics = metrics
         self.transfer: SnapshotProgress | None = None
         """The progress while a snapshot is being received."""
@@ -295,7 +303,7 @@ class IncomingSnapshot:
             async with timeout(STALL_TIMEOUT_S) as self._stalled:
                 receiver = await self._stage(message, frames, self._stalled)
             self._stalled = None
-            await self._install(message, receiver)
+            await self._offer(message, receiver)
             installed = True
             if self.transfer is not None:
                 self._metrics.snapshot_s.observe(self.transfer.finish())
@@ -329,7 +337,7 @@ class IncomingSnapshot:
                 stalled.reschedule(self._loop.time() + DISK_TIMEOUT_S)
                 if receiver is None:
                     head = pb.SnapshotHead.FromString(frame)
-                    receiver = await self._run(partial(SnapshotReceiver, self._engine, head))
+                    receiver = await self._run(partial(SnapshotReceiver, self._components.engine, head))
                     self.transfer = self._announce(message.source, head)
                 else:
                     rows = pb.SnapshotRows.FromString(frame)
@@ -354,13 +362,16 @@ class IncomingSnapshot:
             "receiving snapshot", "snapshot installed", source, about_bytes=head.about_bytes, now=self._loop.time
         )
 
-    async def _install(self, message: InstallSnapshot, receiver: SnapshotReceiver) -> None:
+    async def _offer(self, message: InstallSnapshot, receiver: SnapshotReceiver) -> None:
+        """Passes the message to Raft. If Raft accepts it, the replica's next turn calls `install`."""
         self._staged = receiver
         self._done = self._loop.create_future()
         timer = self._loop.call_later(INSTALL_TIMEOUT_S, self._refuse)
         try:
+            self._components.raft.step(message)
+            self._wake()
             # The leader may be deposed, or the snapshot unnecessary by now. The next one must not wait for it.
-            if not self._arrived(message):
+            if self._components.raft.pending_snapshot != message.snapshot:
                 raise PeerError("this node does not need the snapshot")
             await self._done
         finally:
@@ -374,23 +385,29 @@ class IncomingSnapshot:
         if self._done is not None and not self._done.done() and not self.installing:
             self._done.set_exception(PeerError("this node does not need the snapshot"))
 
-    def take(self, snapshot: SnapshotMetadata) -> SnapshotReceiver:
-        """Returns the staged rows of the snapshot that Raft has accepted."""
-        receiver = self._staged
+    def install(self, persist: Persist, done: Callable[[], None]) -> None:
+        """Replaces the tables by the staged rows, which Raft has accepted, loads the state machine, and calls `done`."""
+        receiver, self._staged = self._staged, None
         assert receiver is not None, "Raft takes only what was staged"
-        assert receiver.snapshot == snapshot, "Raft takes only what was staged"
-        self._staged = None
+        assert receiver.snapshot == persist.snapshot, "Raft takes only what was staged"
         self.installing = True
-        return receiver
+        self._writer.install(persist, receiver, lambda: self._load(done))
 
-    def installed(self) -> None:
-        """The rows are installed and loaded."""
-        self.installing = False
-        if self._done is not None and not self._done.done():
-            self._done.set_result(None)
+    def _load(self, done: Callable[[], None]) -> None:
+        def finish(loaded: Reply[None]) -> None:
+            if loaded.exception() is not None:  # the node stops
+                return
+            self.installing = False
+            done()
+            if self._done is not None and not self._done.done():
+                self._done.set_result(None)
+
+        loaded: Reply[None] = Reply()
+        loaded.add_done_callback(finish)
+        self._scheduler.answer(lambda: load_snapshot(self._components), loaded)
 
     async def _run(self, job: Callable[[], T]) -> T:
-        return await on_storage(self._storage, self._loop, job)
+        return await on_storage(self._components.storage, self._loop, job)
 
 
 def _whole(receiver: SnapshotReceiver | None, announced: SnapshotMetadata) -> SnapshotReceiver:

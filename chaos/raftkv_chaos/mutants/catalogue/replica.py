@@ -126,9 +126,9 @@ MUTANTS = (
         "R35c",
         "a snapshot that is no longer needed blocks the next one (found in raftkv)",
         SNAPSHOTS,
-        "IncomingSnapshot._install",
-        "if not self._arrived(message):",
-        "if not (self._arrived(message) or message.term):",
+        "IncomingSnapshot._offer",
+        "if self._components.raft.pending_snapshot != message.snapshot:",
+        "if not message.term:",
         ("sim",),
     ),
     _one(
