@@ -13,10 +13,10 @@ from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Protocol, Self, T
 
 from google.protobuf.message import DecodeError, Message
 
-import raftkv.client
 from raftkv.client import forked, threads
 from raftkv.client.blocking_methods import BlockingTwin, blocking, blocking_iterator, documented, wrapping
 from raftkv.client.client import MAX_MESSAGE_BYTES, Client
+from raftkv.client.forked import deferred
 from raftkv.client.loop_thread import ThreadedCallback, close_on_loop, loop_thread, run_on_loop
 from raftkv.client.request import Data
 from raftkv.client.transport.channel import Metadata, UnaryCall, error_of
@@ -34,38 +34,40 @@ from raftkv.recipes.arguments import DEFAULT_TTL_S, check_function, seconds
 if TYPE_CHECKING:
     from opentelemetry.trace import Tracer
 
-    from raftkv.client import (
+    from raftkv.client.blocking_recipes import (
         BlockingBarrier,
         BlockingCounter,
         BlockingDoubleBarrier,
         BlockingElection,
-        BlockingElector,
         BlockingLeadership,
-        BlockingLease,
-        BlockingLiveConfig,
         BlockingLock,
         BlockingParty,
         BlockingQueue,
         BlockingReadWriteLock,
-        BlockingRendezvous,
-        BlockingTreeCache,
-        BlockingWatch,
-        BlockingWorker,
-        Place,
     )
+    from raftkv.client.blocking_watch import BlockingLease, BlockingTreeCache, BlockingWatch
+    from raftkv.client.elector import BlockingElector
+    from raftkv.client.jobs.blocking import BlockingRendezvous, BlockingWorker
+    from raftkv.client.jobs.worker import Place
+    from raftkv.client.live_config import BlockingLiveConfig
     from raftkv.client.transport.direct import DirectConnection
-else:  # `wrapping` takes the name, and loads the class when it is first used
-    BlockingBarrier = "BlockingBarrier"
-    BlockingCounter = "BlockingCounter"
-    BlockingDoubleBarrier = "BlockingDoubleBarrier"
-    BlockingElection = "BlockingElection"
-    BlockingLease = "BlockingLease"
-    BlockingLock = "BlockingLock"
-    BlockingParty = "BlockingParty"
-    BlockingQueue = "BlockingQueue"
-    BlockingReadWriteLock = "BlockingReadWriteLock"
-    BlockingTreeCache = "BlockingTreeCache"
-    BlockingWatch = "BlockingWatch"
+else:
+    BlockingBarrier = deferred("raftkv.client.blocking_recipes", "BlockingBarrier")
+    BlockingCounter = deferred("raftkv.client.blocking_recipes", "BlockingCounter")
+    BlockingDoubleBarrier = deferred("raftkv.client.blocking_recipes", "BlockingDoubleBarrier")
+    BlockingElection = deferred("raftkv.client.blocking_recipes", "BlockingElection")
+    BlockingLock = deferred("raftkv.client.blocking_recipes", "BlockingLock")
+    BlockingParty = deferred("raftkv.client.blocking_recipes", "BlockingParty")
+    BlockingQueue = deferred("raftkv.client.blocking_recipes", "BlockingQueue")
+    BlockingReadWriteLock = deferred("raftkv.client.blocking_recipes", "BlockingReadWriteLock")
+    BlockingLease = deferred("raftkv.client.blocking_watch", "BlockingLease")
+    BlockingTreeCache = deferred("raftkv.client.blocking_watch", "BlockingTreeCache")
+    BlockingWatch = deferred("raftkv.client.blocking_watch", "BlockingWatch")
+    BlockingElector = deferred("raftkv.client.elector", "BlockingElector")
+    BlockingRendezvous = deferred("raftkv.client.jobs.blocking", "BlockingRendezvous")
+    BlockingWorker = deferred("raftkv.client.jobs.blocking", "BlockingWorker")
+    BlockingLiveConfig = deferred("raftkv.client.live_config", "BlockingLiveConfig")
+    DirectConnection = deferred("raftkv.client.transport.direct", "DirectConnection")
 
 Result = TypeVar("Result")
 
@@ -165,9 +167,7 @@ class DirectClient(Client):
 
     def _open(self, endpoint: ServerAddress, identity: Metadata) -> "DirectConnection | None":
         try:
-            connection: DirectConnection = forked.load("raftkv.client.transport.direct").DirectConnection(
-                endpoint, self._dial_options
-            )
+            connection = DirectConnection(endpoint, self._dial_options)
         except OSError:
             return None
         connection.identity = identity
@@ -332,7 +332,7 @@ class BlockingClient(BlockingTwin[Client]):
         is set.
         """
         make = partial(self._inner.elector, name, value=value, ttl=ttl, disconnect_grace=disconnect_grace)
-        return raftkv.client.BlockingElector(make, on_started_leading, on_stopped_leading)
+        return BlockingElector(make, on_started_leading, on_stopped_leading)
 
     def live_config(
         self, prefix: Data, defaults: Mapping[str, object] | None = None, *, timeout: float = 2.0, keep_last_good: bool = False
@@ -346,17 +346,15 @@ class BlockingClient(BlockingTwin[Client]):
             timeout: Seconds for which opening it waits for the cluster.
             keep_last_good: If a value has the wrong type, `get_int` and the like log a warning and return the last valid one.
         """
-        return raftkv.client.BlockingLiveConfig(
-            self._inner.live_config(prefix, defaults, timeout=timeout, keep_last_good=keep_last_good)
-        )
+        return BlockingLiveConfig(self._inner.live_config(prefix, defaults, timeout=timeout, keep_last_good=keep_last_good))
 
     def rendezvous(self, job: Data) -> "BlockingRendezvous":
         """A training job: read its status, close it, or take part in it. Makes no call."""
-        return raftkv.client.BlockingRendezvous(self._inner.rendezvous(job))
+        return BlockingRendezvous(self._inner.rendezvous(job))
 
     def job(self, place: "Place | None" = None) -> "BlockingWorker":
         """The training job that this process belongs to; see `Client.job`. Raises ConfigError if there is none."""
-        return raftkv.client.BlockingWorker(self._inner.job(place))
+        return BlockingWorker(self._inner.job(place))
 
     def close(self) -> None:
         """Revokes the client's leases and closes its connections; pending calls fail. Idempotent."""

@@ -6,7 +6,7 @@ documentation.
         check = direct(HeldLease.check)          calls the function on the calling thread
 
     class BlockingClient(BlockingTwin[Client]):
-        watch = wrapping(Client.watch, "BlockingWatch")    returns the blocking version of the result
+        watch = wrapping(Client.watch, BlockingWatch)    returns the blocking version of the result
 """
 
 from abc import ABC, abstractmethod
@@ -16,7 +16,6 @@ from inspect import signature
 from types import TracebackType
 from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar
 
-import raftkv.client
 from raftkv.client import forked
 from raftkv.client.loop_thread import close_on_loop, run_on_loop
 from raftkv.errors import InheritedError
@@ -113,17 +112,14 @@ def direct(method: Callable[Concatenate[Any, P], R]) -> Callable[Concatenate[Any
 
 
 def wrapping(
-    method: Callable[Concatenate[Any, P], Made], wrap: Callable[[Made], Wrapped] | str
+    method: Callable[Concatenate[Any, P], Made], wrap: Callable[[Made], Wrapped]
 ) -> Callable[Concatenate[Any, P], Wrapped]:
-    """The method that returns `wrap` of what `method` of the inner object returns. A str names a class of `raftkv.client`, loaded
-    on use.
-    """
+    """The method that returns `wrap` of what `method` of the inner object returns."""
 
     def call(twin: Any, /, *args: P.args, **options: P.kwargs) -> Wrapped:
-        make: Callable[[Made], Wrapped] = getattr(raftkv.client, wrap) if isinstance(wrap, str) else wrap
-        return make(_bound(method, twin)(*args, **options))
+        return wrap(_bound(method, twin)(*args, **options))
 
-    made = wrap if isinstance(wrap, str | type) else wrap.__annotations__["return"]
+    made = wrap if isinstance(wrap, type) else wrap.__annotations__["return"]
     wrapped = documented(call, method)
     wrapped.__signature__ = signature(method).replace(return_annotation=made)  # type: ignore[attr-defined]  # for `help`
     return wrapped

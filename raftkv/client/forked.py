@@ -14,6 +14,7 @@ imports on first use: it holds `IMPORT_LOCK`, which a fork waits for.
 import concurrent.futures.thread  # noqa: F401   # see IMPORT_LOCK
 import os
 from _thread import RLock
+from collections.abc import Callable
 from contextlib import suppress
 from importlib import import_module
 from typing import TYPE_CHECKING, Any, Protocol
@@ -99,6 +100,16 @@ def load(module: str) -> Any:
         except RuntimeError:  # the interpreter exits
             _import(module)
     return _loaded.get(module) or import_module(module)  # which raises the error of the import
+
+
+def deferred(module: str, name: str) -> Callable[..., Any]:
+    """Takes the place of a class whose module is imported when the first instance is created."""
+
+    def create(*args: object, **options: object) -> Any:
+        return getattr(load(module), name)(*args, **options)
+
+    create.__annotations__["return"] = name
+    return create
 
 
 def _import(module: str) -> None:

@@ -10,10 +10,9 @@ from functools import wraps
 from math import inf
 from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Protocol, TypeVar, cast, overload
 
-import raftkv.client
 from raftkv.client.client_part import ClientPart
 from raftkv.client.exit_handlers import HELD_LEASES
-from raftkv.client.forked import load
+from raftkv.client.forked import deferred, load
 from raftkv.client.lease import HeldLease, LeaseMethods
 from raftkv.client.owners import ReportedOwners
 from raftkv.client.request import Data, is_read
@@ -27,25 +26,33 @@ from raftkv.recipes.sessions import Sessions
 from raftkv.recipes.signal import is_method_call
 
 if TYPE_CHECKING:
-    from raftkv.client import (
-        Barrier,
-        Counter,
-        DoubleBarrier,
-        Election,
-        Elector,
-        Leadership,
-        Lock,
-        Party,
-        Place,
-        Queue,
-        ReadWriteLock,
-        Rendezvous,
-        Semaphore,
-        Token,
-        TreeCache,
-        Worker,
-    )
+    from raftkv.client.elector import Elector
+    from raftkv.client.jobs.rendezvous import Rendezvous
+    from raftkv.client.jobs.worker import Place, Worker
     from raftkv.pb.rendezvous import JobSteps, Standing
+    from raftkv.recipes.barrier import Barrier, DoubleBarrier
+    from raftkv.recipes.counter import Counter
+    from raftkv.recipes.election import Election, Leadership
+    from raftkv.recipes.held import Token
+    from raftkv.recipes.lock import Lock, ReadWriteLock
+    from raftkv.recipes.party import Party
+    from raftkv.recipes.queue import Queue
+    from raftkv.recipes.semaphore import Semaphore
+    from raftkv.recipes.tree_cache import TreeCache
+else:
+    Elector = deferred("raftkv.client.elector", "Elector")
+    Rendezvous = deferred("raftkv.client.jobs.rendezvous", "Rendezvous")
+    Worker = deferred("raftkv.client.jobs.worker", "Worker")
+    Barrier = deferred("raftkv.recipes.barrier", "Barrier")
+    DoubleBarrier = deferred("raftkv.recipes.barrier", "DoubleBarrier")
+    Counter = deferred("raftkv.recipes.counter", "Counter")
+    Election = deferred("raftkv.recipes.election", "Election")
+    Lock = deferred("raftkv.recipes.lock", "Lock")
+    ReadWriteLock = deferred("raftkv.recipes.lock", "ReadWriteLock")
+    Party = deferred("raftkv.recipes.party", "Party")
+    Queue = deferred("raftkv.recipes.queue", "Queue")
+    Semaphore = deferred("raftkv.recipes.semaphore", "Semaphore")
+    TreeCache = deferred("raftkv.recipes.tree_cache", "TreeCache")
 
 P = ParamSpec("P")
 Result = TypeVar("Result")
@@ -101,7 +108,7 @@ class RecipeMethods(ClientPart):
             disconnect_grace: Seconds after which a holder loses the lock if its connection has closed unexpectedly, for example
                 because it was killed. None: after `ttl`.
         """
-        return raftkv.client.Lock(
+        return Lock(
             self._sessions,
             name,
             ttl=ttl,
@@ -115,7 +122,7 @@ class RecipeMethods(ClientPart):
         """A lock for many readers or one writer, in the order of their requests. Its `read()` and `write()` are used like a
         `lock`.
         """
-        return raftkv.client.ReadWriteLock(self._sessions, name, ttl=ttl)
+        return ReadWriteLock(self._sessions, name, ttl=ttl)
 
     def semaphore(
         self,
@@ -127,11 +134,11 @@ class RecipeMethods(ClientPart):
         blocking: bool = True,
     ) -> "Semaphore":
         """As `lock`, for at most `limit` holders at a time. All clients must use the same limit."""
-        return raftkv.client.Semaphore(self._sessions, name, limit, ttl=ttl, timeout=timeout, blocking=blocking)
+        return Semaphore(self._sessions, name, limit, ttl=ttl, timeout=timeout, blocking=blocking)
 
     def barrier(self, name: str | bytes) -> "Barrier":
         """A barrier that one client raises (`hold`), others wait at (`wait`), and any client removes (`release`)."""
-        return raftkv.client.Barrier(self._sessions, name)
+        return Barrier(self._sessions, name)
 
     def double_barrier(
         self, name: str | bytes, count: int, *, ttl: float = DEFAULT_TTL_S, timeout: float | None = None
@@ -140,7 +147,7 @@ class RecipeMethods(ClientPart):
 
         `timeout`: maximum wait for the others in seconds, at the start and at the end; then TimeoutError. None: no limit.
         """
-        return raftkv.client.DoubleBarrier(self._sessions, name, count, ttl=ttl, timeout=timeout)
+        return DoubleBarrier(self._sessions, name, count, ttl=ttl, timeout=timeout)
 
     def queue(
         self,
@@ -158,19 +165,19 @@ class RecipeMethods(ClientPart):
             max_attempts: Number of failed attempts after which an item becomes a dead letter; None: no limit.
             retry_delay: Seconds before an item is available again after a failed attempt. Doubles with each further failure.
         """
-        return raftkv.client.Queue(self._sessions, name, ttl=ttl, max_attempts=max_attempts, retry_delay=retry_delay)
+        return Queue(self._sessions, name, ttl=ttl, max_attempts=max_attempts, retry_delay=retry_delay)
 
     def counter(self, name: str | bytes) -> "Counter":
         """A number that many clients can change at the same time."""
-        return raftkv.client.Counter(self._sessions, name)
+        return Counter(self._sessions, name)
 
     def party(self, name: str | bytes, *, ttl: float = DEFAULT_TTL_S) -> "Party":
         """A group whose members come and go, each with some data, such as an address."""
-        return raftkv.client.Party(self._sessions, name, ttl=ttl)
+        return Party(self._sessions, name, ttl=ttl)
 
     def tree_cache(self, prefix: Data) -> "TreeCache":
         """A local copy of all keys under a prefix, which follows the cluster during its `async with` block."""
-        return raftkv.client.TreeCache(self._sessions, prefix)
+        return TreeCache(self._sessions, prefix)
 
     def election(self, name: str | bytes, *, ttl: float = DEFAULT_TTL_S, disconnect_grace: float | None = None) -> "Election":
         """A leader election: become the leader with `campaign` or `run`, and follow the leader with `leader` and `observe`.
@@ -181,7 +188,7 @@ class RecipeMethods(ClientPart):
             disconnect_grace: Seconds after which a leader is replaced if its connection has closed unexpectedly, for example
                 because it was killed. None: after `ttl`.
         """
-        return raftkv.client.Election(self._sessions, name, ttl=ttl, disconnect_grace=disconnect_grace)
+        return Election(self._sessions, name, ttl=ttl, disconnect_grace=disconnect_grace)
 
     async def elect(
         self,
@@ -249,7 +256,7 @@ class RecipeMethods(ClientPart):
             on_stopped_leading: Called at the end of each term, after `on_started_leading` has ended and before resigning.
         """
         election = self.election(name, ttl=ttl, disconnect_grace=disconnect_grace)
-        return raftkv.client.Elector(election, self._get_dispatcher, value, on_started_leading, on_stopped_leading)
+        return Elector(election, self._get_dispatcher, value, on_started_leading, on_stopped_leading)
 
     async def verify(self, token: "Token") -> bool:
         """Whether the holder of a fencing token still holds the lock, according to the cluster."""
@@ -273,7 +280,7 @@ class RendezvousMethods(ClientPart):
 
     def rendezvous(self, job: Data) -> "Rendezvous":
         """A training job: read its status, close it, or take part in it. Makes no call."""
-        return raftkv.client.Rendezvous(self, self._get_dispatcher, text(job, "the name of a job"))
+        return Rendezvous(self, self._get_dispatcher, text(job, "the name of a job"))
 
     def job(self, place: "Place | None" = None) -> "Worker":
         """The training job that this process belongs to: `place`, or the one in the environment, which raftkv sets for workers of
@@ -281,7 +288,7 @@ class RendezvousMethods(ClientPart):
 
         Makes no call. Raises ConfigError if there is neither.
         """
-        return raftkv.client.Worker(self, self._get_dispatcher, place)
+        return Worker(self, self._get_dispatcher, place)
 
     async def jobs(self, *, timeout: float | None = None) -> "Sequence[Standing]":
         """The status of all jobs that the user may read, by name."""

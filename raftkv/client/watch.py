@@ -8,8 +8,8 @@ from math import inf, isinf
 from types import TracebackType
 from typing import TYPE_CHECKING, Self
 
-import raftkv.client
 from raftkv.client.client_part import ClientPart
+from raftkv.client.forked import deferred
 from raftkv.client.request import Data, describe_range, range_request, watch_request
 from raftkv.client.transport.dispatcher import CallDispatcher
 from raftkv.client.transport.method import RANGE
@@ -21,7 +21,10 @@ from raftkv.recipes.requests import ALL_KEYS
 from raftkv.recipes.waiters import within
 
 if TYPE_CHECKING:
-    from raftkv.client import LiveConfig, TreeCache
+    from raftkv.client.live_config import LiveConfig
+    from raftkv.recipes.tree_cache import TreeCache
+else:
+    LiveConfig = deferred("raftkv.client.live_config", "LiveConfig")
 
 
 class Watch:
@@ -213,7 +216,7 @@ class WatchMethods(ClientPart):
             timeout: Seconds for which opening it waits for the cluster.
             keep_last_good: If a value has the wrong type, `get_int` and the like log a warning and return the last valid one.
         """
-        return raftkv.client.LiveConfig(
+        return LiveConfig(
             partial(self.tree_cache, prefix),
             self._get_dispatcher,
             defaults or {},

@@ -205,7 +205,7 @@ def test_fork_in_the_middle_of_calls_of_another_thread(endpoint: str, prefix: st
     [
         ("h2.connection", 'client.put("{prefix}k", "v")'),
         ("encodings.idna", 'client.put("{prefix}k", "v")'),
-        ("raftkv.client.jobs.rendezvous", 'client.rendezvous("job")'),
+        ("raftkv.client.jobs.participant", 'client.rendezvous("job")'),
     ],
     ids=["first connection", "name", "rendezvous"],
 )
