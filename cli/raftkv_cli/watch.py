@@ -1,19 +1,21 @@
 """`raftkv watch`: prints events, or runs a program for each event."""
 
+import os
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
 import click
 
-from raftkv.pb import kv, rpc
 from raftkv_cli.cli_context import CliContext, with_cli_context
-from raftkv_cli.formats import go
+from raftkv_cli.command import GoFlagCommand
+from raftkv_cli.global_options import GlobalOption
 from raftkv_cli.parameter_types import BYTES, REVISION
-from raftkv_cli.program_command import ProgramCommand, program_arguments, start_program
+from raftkv_cli.program_command import ProgramCommand, program_arguments
 from raftkv_cli.signals import run_interruptible
+from raftkv_cli.watch_events import follow
 
 if TYPE_CHECKING:
-    from raftkv.client import Client, Watch, WatchBatch
+    from raftkv.client import Client
 
 
 @click.command(
@@ -47,14 +49,14 @@ def watch(cli: CliContext, /, *, interactive: bool, **query: Any) -> None:
     if interactive:
         from raftkv_cli.watch_interactive import watch_interactively
 
-        run_interruptible(watch_interactively(cli))
+        run_interruptible(watch_interactively(cli, _parse_line))
         return
-    arguments = watch_arguments(**query)
+    arguments = _arguments(**query)
     program = program_arguments(click.get_current_context())
     cli.call(lambda client: _watch(cli, client, arguments, program))
 
 
-def watch_arguments(
+def _arguments(
     *, key: bytes | None, range_end: bytes | None, prefix: bool, rev: int, prev_kv: bool, progress_notify: bool
 ) -> dict[str, Any]:
     """Returns the arguments of Client.watch. Raises click.UsageError for options that contradict each other."""
@@ -72,39 +74,15 @@ def watch_arguments(
     }
 
 
-async def follow(cli: CliContext, stream: "Watch", program: Sequence[str]) -> None:
-    """Prints the events of a watch and runs the program for each, until the watch is cancelled. Raises the watch's errors."""
-    async for batch in stream:
-        _show(cli, batch)
-        if program:
-            for event in batch.events:
-                await _run(program, event, batch.header.revision)
+def _parse_line(words: Sequence[bytes]) -> dict[str, Any]:
+    """Parses the words of a line of `watch -i` into the arguments of Client.watch."""
+    options = [parameter for parameter in watch.params if not isinstance(parameter, GlobalOption)]
+    own = [parameter for parameter in options if parameter.name != "interactive"]
+    parser = GoFlagCommand("watch", params=own, add_help_option=False)
+    context = parser.make_context("watch", [os.fsdecode(word) for word in words])
+    return _arguments(**context.params)
 
 
 async def _watch(cli: CliContext, client: "Client", arguments: dict[str, Any], program: Sequence[str]) -> None:
     async with client.watch(**arguments) as stream:
         await follow(cli, stream, program)
-
-
-def _show(cli: CliContext, batch: "WatchBatch") -> None:
-    from raftkv_cli.formats.watch import WatchEvents
-
-    if not batch.events:
-        cli.write(b"progress notify: %d\n" % batch.revision)
-    cli.show(WatchEvents(rpc.WatchResponse(header=batch.header, events=batch.events)))
-
-
-async def _run(program: Sequence[str], event: kv.Event, revision: int) -> None:
-    """Runs the program and waits for it. Keys and values are quoted as in etcdctl."""
-    variables = {
-        "ETCD_WATCH_REVISION": str(revision),
-        "ETCD_WATCH_EVENT_TYPE": go.quote(kv.Event.EventType.Name(event.type)),
-        "ETCD_WATCH_KEY": go.quote(event.kv.key),
-        "ETCD_WATCH_VALUE": go.quote(event.kv.value),
-    }
-    process = await start_program(program, {name: value.encode() for name, value in variables.items()})
-    code = await process.wait()
-    if code:
-        shown = " ".join(map(go.quote, program))
-        meaning = f"exit status {code}" if code > 0 else f"signal {-code}"
-        raise click.ClickException(f"command [{shown}] error ({meaning})")

@@ -4,19 +4,17 @@ import asyncio
 import os
 import sys
 import threading
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 import click
 
 from raftkv.errors import RequestError
-from raftkv_cli import watch
 from raftkv_cli.cli_context import CliContext
-from raftkv_cli.command import GoFlagCommand
-from raftkv_cli.global_options import GlobalOption
 from raftkv_cli.program_command import split_program
 from raftkv_cli.transaction_text import TransactionTextError, split_words
+from raftkv_cli.watch_events import follow
 
 if TYPE_CHECKING:
     from raftkv.client import Client, Watch
@@ -25,14 +23,17 @@ CHUNK_BYTES = 64 * 1024
 LINES = 256
 """Maximum number of lines that are read in advance."""
 
+LineParser = Callable[[Sequence[bytes]], dict[str, Any]]
+"""Returns the arguments of Client.watch for the words of a line. Raises click.UsageError."""
 
-async def watch_interactively(cli: CliContext) -> None:
+
+async def watch_interactively(cli: CliContext, parse: LineParser) -> None:
     """Handles lines until Ctrl-C. The end of the input is an error, as in etcdctl."""
     lines: asyncio.Queue[bytes | None] = asyncio.Queue(LINES)
     threading.Thread(target=_read_lines, args=(asyncio.get_running_loop(), lines), daemon=True).start()
     try:
         async with cli.client() as client, asyncio.TaskGroup() as tasks:
-            watches = _InteractiveWatches(cli, client, tasks)
+            watches = _InteractiveWatches(cli, client, tasks, parse)
             while (line := await lines.get()) is not None:
                 await watches.handle(line)
             raise click.ClickException("error reading watch request line: EOF")
@@ -43,10 +44,11 @@ async def watch_interactively(cli: CliContext) -> None:
 class _InteractiveWatches:
     """The open watches."""
 
-    def __init__(self, cli: CliContext, client: "Client", tasks: asyncio.TaskGroup) -> None:
+    def __init__(self, cli: CliContext, client: "Client", tasks: asyncio.TaskGroup, parse: LineParser) -> None:
         self._cli = cli
         self._client = client
         self._tasks = tasks
+        self._parse = parse
         self._streams: dict[Watch, None] = {}
 
     async def handle(self, line: bytes) -> None:
@@ -65,7 +67,7 @@ class _InteractiveWatches:
                 _print_error("Invalid command:  (watch and progress supported)")
             case [b"watch", *words]:
                 own, program = split_program(words)
-                stream = self._client.watch(**_arguments(own))
+                stream = self._client.watch(**self._parse(own))
                 await stream.open()
                 self._streams[stream] = None
                 self._tasks.create_task(self._follow(stream, [os.fsdecode(word) for word in program]))
@@ -77,21 +79,12 @@ class _InteractiveWatches:
 
     async def _follow(self, stream: "Watch", program: Sequence[str]) -> None:
         try:
-            await watch.follow(self._cli, stream, program)
+            await follow(self._cli, stream, program)
         except RequestError as error:
             _print_error(f"watch was canceled ({error})")
         finally:
             del self._streams[stream]
             stream.close()
-
-
-def _arguments(words: Sequence[bytes]) -> dict[str, Any]:
-    """Parses a line into the arguments of Client.watch."""
-    options = [parameter for parameter in watch.watch.params if not isinstance(parameter, GlobalOption)]
-    own = [parameter for parameter in options if parameter.name != "interactive"]
-    parser = GoFlagCommand("watch", params=own, add_help_option=False)
-    context = parser.make_context("watch", [os.fsdecode(word) for word in words])
-    return watch.watch_arguments(**context.params)
 
 
 def _print_error(text: str) -> None:

@@ -7,6 +7,7 @@
 """
 
 import re
+from collections.abc import Mapping
 from contextvars import ContextVar
 from typing import Final, NamedTuple
 
@@ -14,6 +15,9 @@ TRACEPARENT: Final = "traceparent"
 _FORM: Final = re.compile(r"([0-9a-f]{2})-([0-9a-f]{32})-([0-9a-f]{16})-([0-9a-f]{2})(-.*)?")
 _SAMPLED: Final = 1
 _TRACE_BYTES, _SPAN_BYTES = 16, 8
+
+Attributes = Mapping[str, str | int]
+"""The attributes of a span."""
 
 
 class TraceContext(NamedTuple):

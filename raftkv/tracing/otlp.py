@@ -17,8 +17,7 @@ from opentelemetry.trace import NonRecordingSpan, Span, SpanContext, SpanKind, T
 from opentelemetry.trace.status import Status, StatusCode
 
 from raftkv.errors import ConfigError, RequestError
-from raftkv.tracing.context import TraceContext
-from raftkv.tracing.recorder import Attributes
+from raftkv.tracing.context import Attributes, TraceContext
 
 log = structlog.get_logger(__name__)
 

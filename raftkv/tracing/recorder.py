@@ -5,9 +5,7 @@ from random import Random
 from typing import Protocol
 
 from raftkv.errors import ConfigError
-from raftkv.tracing.context import TRACEPARENT, TraceContext, parse_traceparent
-
-Attributes = Mapping[str, str | int]
+from raftkv.tracing.context import TRACEPARENT, Attributes, TraceContext, parse_traceparent
 
 
 class OpenSpan(Protocol):

@@ -1,6 +1,6 @@
 """Test rigs that tests, planted bugs and benchmarks share.
 
-raft_cluster, raft_invariants, raft_faults   Raft cores without I/O: every message, sync and tick is a call
+raft_*                                       Raft cores without I/O: every message, sync and tick is a call
 replicas, leases                             replicas under virtual time with in-memory disks and networks
 requests, watch_hub, watch_model             a store and its watchers
 server_cluster, raftkv, etcd, calls          real server processes on free ports of 127.0.0.1

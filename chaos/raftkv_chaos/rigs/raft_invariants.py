@@ -8,17 +8,11 @@ durability             committed entries are on the disks of a quorum, and messa
 linearizable reads     a read index covers everything that was committed when the read was requested
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
+from collections.abc import Mapping
 
 from raftkv.server.raft import Raft, RaftRole
 from raftkv.server.raft.messages import NO_NODE, AppendReply, Entry, Message, Vote, VoteReply
-
-if TYPE_CHECKING:  # raft_cluster imports this module
-    from collections.abc import Mapping
-
-    from raftkv_chaos.rigs.raft_cluster import Server
+from raftkv_chaos.rigs.raft_server import Server
 
 
 class Invariants:

@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 
 from raftkv.tracing import TraceContext
-from raftkv.tracing.recorder import Attributes
+from raftkv.tracing.context import Attributes
 
 
 @dataclass(slots=True)

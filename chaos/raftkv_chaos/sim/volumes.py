@@ -8,8 +8,9 @@ simulated connections. Only the operator's requests do not use a connection.
 """
 
 import asyncio
-from collections.abc import Sequence
-from typing import TYPE_CHECKING
+from collections import Counter
+from collections.abc import Callable, Sequence
+from typing import Protocol
 
 from raftkv.config import ServerConfig
 from raftkv.errors import ConfigError, StorageError, UnavailableError
@@ -23,9 +24,6 @@ from raftkv_chaos.sim.machine_time import MachineTime
 from raftkv_chaos.sim.node import SimMachine, violation_of
 from raftkv_chaos.sim.sockets import CURRENT_HOST, Host, Sockets
 from raftkv_chaos.sim.violation import ViolationError
-
-if TYPE_CHECKING:
-    from raftkv_chaos.sim.cluster import SimCluster
 
 RESTART_S = 0.5
 """The delay until the supervisor restarts a node that has exited."""
@@ -50,10 +48,28 @@ def server_config(number: int, cluster: dict[int, str], state: str) -> ServerCon
     )
 
 
+class OperatedCluster(Protocol):
+    """What an operator sees of the simulated cluster, and can do with it."""
+
+    machines: dict[int, SimMachine]
+    injected: Counter[str]
+    report: Callable[[ViolationError], None]
+
+    def start(self, number: int) -> None: ...
+
+    def end(self, number: int, *, power: bool) -> None: ...
+
+    def rename(self, machine: SimMachine, member_id: int) -> None: ...
+
+    def known_members(self) -> list[Member]: ...
+
+    async def change(self, action: "ChangeMember.Action", member: Member) -> bool: ...
+
+
 class Volumes:
     """All lost volumes of a run."""
 
-    def __init__(self, cluster: "SimCluster", sockets: Sockets | None, nodes: int) -> None:
+    def __init__(self, cluster: OperatedCluster, sockets: Sockets | None, nodes: int) -> None:
         """`nodes`: the number of machines that formed the cluster."""
         self._cluster = cluster
         self._sockets = sockets
@@ -150,7 +166,7 @@ class Volumes:
 class _Operator:
     """Changes the membership like a client, whose responses may be lost."""
 
-    def __init__(self, cluster: "SimCluster", new_id: int) -> None:
+    def __init__(self, cluster: OperatedCluster, new_id: int) -> None:
         self._cluster = cluster
         self._new_id = new_id
 

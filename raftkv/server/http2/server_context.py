@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import Callable, Coroutine
-from typing import TYPE_CHECKING, Any
+from typing import Any, Protocol
 
 from raftkv.errors import StoppedError, TooManyRequestsError
 from raftkv.server.http2.limits import ServerLoad
@@ -11,10 +11,15 @@ from raftkv.server.http2.routing import Router
 from raftkv.server.http2.status import StatusBlocks
 from raftkv.server.rpc.method import RpcMethod
 
-if TYPE_CHECKING:
-    from raftkv.server.http2.protocol import GrpcProtocol
-
 ProtocolFactory = Callable[[], asyncio.BaseProtocol]
+
+
+class ClientConnection(Protocol):
+    """An open connection, as the server sees it when it stops."""
+
+    def drain(self) -> None: ...
+
+    def close(self) -> None: ...
 
 
 class Flusher:
@@ -105,4 +110,4 @@ class ServerContext:
         self.router = Router(methods, self.blocks, grpc_only=http1 is None)
         self.tasks = HandlerTasks()
         self.flusher = Flusher()
-        self.connections: set[GrpcProtocol] = set()
+        self.connections: set[ClientConnection] = set()

@@ -6,10 +6,10 @@ know: which method applies the command, which users may have it applied, which a
 An encoded command is a small head (proposer, proposal, request id, user) followed by the client's own bytes as the field's value.
 """
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from enum import Enum
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from google.protobuf.message import Message
 
@@ -19,16 +19,10 @@ from raftkv.pb.quota import RemoveQuotaResponse, SetQuotaResponse
 from raftkv.pb.rendezvous import RendezvousResponse
 from raftkv.pb.update import UpdateResponse
 from raftkv.server.encoding.tags import tag
-from raftkv.server.state.mvcc import Event, SlicedWork
+from raftkv.server.state.mvcc import SlicedWork
 from raftkv.server.state.mvcc.checks import contains_put
+from raftkv.server.state.parts import Result, StateParts
 from raftkv.wire import bytes_field
-
-if TYPE_CHECKING:
-    from raftkv.server.state.machine import StateMachine
-
-
-Result = tuple[Message | None, Sequence[Event]]
-"""The response of a command, and the changes of keys in their order."""
 
 
 class CommandPermission(Enum):
@@ -57,7 +51,7 @@ class CommandType:
     tag: bytes
     """The field's encoded tag."""
     permission: CommandPermission
-    apply: "Callable[[StateMachine, Any], Result | SlicedWork[Result]]"
+    apply: Callable[[StateParts, Any], Result | SlicedWork[Result]]
     response: tuple[int, type[Message]] | None
     """The response that is recorded for retries, and its number in the rows of REQUESTS; numbers are never used again."""
     writes: bool
@@ -75,7 +69,7 @@ COMMANDS: dict[str, CommandType] = {}
 def _command(
     name: str,
     permission: CommandPermission,
-    apply: "Callable[[StateMachine, Any], Result | SlicedWork[Result]]",
+    apply: Callable[[StateParts, Any], Result | SlicedWork[Result]],
     response: tuple[int, type[Message]] | None = None,
     *,
     writes: bool = False,
@@ -97,7 +91,7 @@ KEYS, JOB, USER, ROOT, NODE, INTERNAL = CommandPermission
 PUT = _command(
     "put",
     KEYS,
-    lambda machine, request: machine.store.put(request),
+    lambda state, request: state.store.put(request),
     (3, rpc.PutResponse),
     writes=True,
     needs_space=_always,
@@ -106,14 +100,14 @@ PUT = _command(
 DELETE_RANGE = _command(
     "delete_range",
     KEYS,
-    lambda machine, request: machine.store.delete_range(request),
+    lambda state, request: state.store.delete_range(request),
     (4, rpc.DeleteRangeResponse),
     writes=True,
 )
 TXN = _command(
     "txn",
     KEYS,
-    lambda machine, request: machine.store.txn(request),
+    lambda state, request: state.store.txn(request),
     (5, rpc.TxnResponse),
     writes=True,
     needs_space=contains_put,
@@ -122,108 +116,104 @@ TXN = _command(
 UPDATE = _command(
     "update",
     KEYS,
-    lambda machine, request: machine.updates.apply(request),
+    lambda state, request: state.updates.apply(request),
     (43, UpdateResponse),
     writes=True,
     needs_space=_always,
     limited=True,
 )
 COMPACT = _command(
-    "compact", NODE, lambda machine, request: machine.store.compact(request), (6, rpc.CompactionResponse), writes=True
+    "compact", NODE, lambda state, request: state.store.compact(request), (6, rpc.CompactionResponse), writes=True
 )
 LEASE_GRANT = _command(
     "lease_grant",
     USER,
-    lambda machine, request: machine.leases.grant(request),
+    lambda state, request: state.leases.grant(request),
     (8, rpc.LeaseGrantResponse),
     writes=True,
     needs_space=_always,
 )
 LEASE_REVOKE = _command(
-    "lease_revoke", KEYS, lambda machine, request: machine.revoke_lease(request), (9, rpc.LeaseRevokeResponse), writes=True
+    "lease_revoke", KEYS, lambda state, request: state.revoke_lease(request), (9, rpc.LeaseRevokeResponse), writes=True
 )
-EXPIRE_LEASES = _command("expire_leases", INTERNAL, lambda machine, request: machine.expire_leases(request), writes=True)
+EXPIRE_LEASES = _command("expire_leases", INTERNAL, lambda state, request: state.expire_leases(request), writes=True)
 CHECKPOINT_LEASES = _command(
-    "checkpoint_leases", INTERNAL, lambda machine, request: machine.leases.checkpoint(request, machine.entry_term)
+    "checkpoint_leases", INTERNAL, lambda state, request: state.leases.checkpoint(request, state.entry_term)
 )
 
 # --- training jobs ----------------------------------------------------------------------------------------------------
 
 RENDEZVOUS = _command(
-    "rendezvous", JOB, lambda machine, request: machine.rendezvous.apply(request), (44, RendezvousResponse), writes=True
+    "rendezvous", JOB, lambda state, request: state.rendezvous.apply(request), (44, RendezvousResponse), writes=True
 )
-REJOIN = _command("rejoin", JOB, lambda machine, request: machine.rendezvous.rejoin(request), writes=True)
+REJOIN = _command("rejoin", JOB, lambda state, request: state.rendezvous.rejoin(request), writes=True)
 RENDEZVOUS_TIMEOUTS = _command(
-    "rendezvous_timeouts", INTERNAL, lambda machine, request: machine.rendezvous.time_out(request, machine.entry_term)
+    "rendezvous_timeouts", INTERNAL, lambda state, request: state.rendezvous.time_out(request, state.entry_term)
 )
-SET_JOB_RULES = _command("set_job_rules", INTERNAL, lambda machine, request: machine.rendezvous.set_rules(request))
+SET_JOB_RULES = _command("set_job_rules", INTERNAL, lambda state, request: state.rendezvous.set_rules(request))
 FORM_QUORUM = _command(
-    "form_quorum", INTERNAL, lambda machine, request: machine.lighthouses.form(request, machine.entry_term), writes=True
+    "form_quorum", INTERNAL, lambda state, request: state.lighthouses.form(request, state.entry_term), writes=True
 )
 
 # --- the cluster ------------------------------------------------------------------------------------------------------
 
-ALARM = _command("alarm", INTERNAL, lambda machine, request: machine.apply_alarm(request), (7, rpc.AlarmResponse))
-SET_MEMBER = _command("set_member", INTERNAL, lambda machine, request: machine.publish_member(request))
-CHANGE_MEMBER = _command("change_member", INTERNAL, lambda machine, request: machine.change_member(request))
-SET_CLUSTER_VERSION = _command("set_cluster_version", INTERNAL, lambda machine, request: machine.set_cluster_version(request))
-SET_DOWNGRADE = _command("set_downgrade", INTERNAL, lambda machine, request: machine.set_downgrade(request))
+ALARM = _command("alarm", INTERNAL, lambda state, request: state.apply_alarm(request), (7, rpc.AlarmResponse))
+SET_MEMBER = _command("set_member", INTERNAL, lambda state, request: state.publish_member(request))
+CHANGE_MEMBER = _command("change_member", INTERNAL, lambda state, request: state.change_member(request))
+SET_CLUSTER_VERSION = _command("set_cluster_version", INTERNAL, lambda state, request: state.set_cluster_version(request))
+SET_DOWNGRADE = _command("set_downgrade", INTERNAL, lambda state, request: state.set_downgrade(request))
 
 # --- users, roles and quotas ------------------------------------------------------------------------------------------
 
 
-def _auth_command(name: str, apply: "Callable[[StateMachine, Any], Any]", number: int, response: type[Message]) -> CommandType:
+def _auth_command(name: str, apply: Callable[[StateParts, Any], Any], number: int, response: type[Message]) -> CommandType:
     """A change of users and roles: the response's header has the store's revision, as all others have it."""
 
-    def apply_with_revision(machine: "StateMachine", request: Any) -> Result:
-        changed = apply(machine, request)
-        changed.header.revision = machine.store.revision
+    def apply_with_revision(state: StateParts, request: Any) -> Result:
+        changed = apply(state, request)
+        changed.header.revision = state.store.revision
         return changed, ()
 
     return _command(name, ROOT, apply_with_revision, (number, response))
 
 
-AUTH_ENABLE = _auth_command("auth_enable", lambda machine, request: machine.auth.enable(request), 32, rpc.AuthEnableResponse)
-AUTH_DISABLE = _auth_command(
-    "auth_disable", lambda machine, request: machine.auth.disable(request), 33, rpc.AuthDisableResponse
-)
-USER_ADD = _auth_command("user_add", lambda machine, request: machine.auth.user_add(request), 34, rpc.AuthUserAddResponse)
+AUTH_ENABLE = _auth_command("auth_enable", lambda state, request: state.auth.enable(request), 32, rpc.AuthEnableResponse)
+AUTH_DISABLE = _auth_command("auth_disable", lambda state, request: state.auth.disable(request), 33, rpc.AuthDisableResponse)
+USER_ADD = _auth_command("user_add", lambda state, request: state.auth.user_add(request), 34, rpc.AuthUserAddResponse)
 USER_DELETE = _auth_command(
-    "user_delete", lambda machine, request: machine.auth.user_delete(request), 35, rpc.AuthUserDeleteResponse
+    "user_delete", lambda state, request: state.auth.user_delete(request), 35, rpc.AuthUserDeleteResponse
 )
 USER_CHANGE_PASSWORD = _auth_command(
     "user_change_password",
-    lambda machine, request: machine.auth.user_change_password(request),
+    lambda state, request: state.auth.user_change_password(request),
     36,
     rpc.AuthUserChangePasswordResponse,
 )
 USER_GRANT_ROLE = _auth_command(
-    "user_grant_role", lambda machine, request: machine.auth.user_grant_role(request), 37, rpc.AuthUserGrantRoleResponse
+    "user_grant_role", lambda state, request: state.auth.user_grant_role(request), 37, rpc.AuthUserGrantRoleResponse
 )
 USER_REVOKE_ROLE = _auth_command(
-    "user_revoke_role", lambda machine, request: machine.auth.user_revoke_role(request), 38, rpc.AuthUserRevokeRoleResponse
+    "user_revoke_role", lambda state, request: state.auth.user_revoke_role(request), 38, rpc.AuthUserRevokeRoleResponse
 )
-ROLE_ADD = _auth_command("role_add", lambda machine, request: machine.auth.role_add(request), 39, rpc.AuthRoleAddResponse)
+ROLE_ADD = _auth_command("role_add", lambda state, request: state.auth.role_add(request), 39, rpc.AuthRoleAddResponse)
 ROLE_DELETE = _auth_command(
-    "role_delete", lambda machine, request: machine.auth.role_delete(request), 40, rpc.AuthRoleDeleteResponse
+    "role_delete", lambda state, request: state.auth.role_delete(request), 40, rpc.AuthRoleDeleteResponse
 )
 ROLE_GRANT_PERMISSION = _auth_command(
     "role_grant_permission",
-    lambda machine, request: machine.auth.role_grant_permission(request),
+    lambda state, request: state.auth.role_grant_permission(request),
     41,
     rpc.AuthRoleGrantPermissionResponse,
 )
 ROLE_REVOKE_PERMISSION = _auth_command(
     "role_revoke_permission",
-    lambda machine, request: machine.auth.role_revoke_permission(request),
+    lambda state, request: state.auth.role_revoke_permission(request),
     42,
     rpc.AuthRoleRevokePermissionResponse,
 )
-ISSUE_TOKEN = _command("issue_token", INTERNAL, lambda machine, request: machine.issue_token(request))
-SET_QUOTA = _command("set_quota", ROOT, lambda machine, request: machine.set_quota(request), (45, SetQuotaResponse))
-REMOVE_QUOTA = _command(
-    "remove_quota", ROOT, lambda machine, request: machine.quotas.remove(request), (46, RemoveQuotaResponse)
-)
+ISSUE_TOKEN = _command("issue_token", INTERNAL, lambda state, request: state.issue_token(request))
+SET_QUOTA = _command("set_quota", ROOT, lambda state, request: state.set_quota(request), (45, SetQuotaResponse))
+REMOVE_QUOTA = _command("remove_quota", ROOT, lambda state, request: state.quotas.remove(request), (46, RemoveQuotaResponse))
 
 RECORDED_RESPONSES: Mapping[int, type[Message]] = {
     row.response[0]: row.response[1] for row in COMMANDS.values() if row.response is not None

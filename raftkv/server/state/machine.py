@@ -10,7 +10,7 @@ the size of the disk, on hash order or on the identity of the node. A RequestErr
 a bug: the node must stop, because half of an entry may be applied.
 """
 
-from collections.abc import Collection, Sequence
+from collections.abc import Sequence
 from struct import Struct
 from struct import error as StructError  # noqa: N812 (a name of its own, beside Struct)
 from typing import Any, NamedTuple
@@ -19,26 +19,19 @@ import structlog
 from google.protobuf.message import DecodeError, Message
 
 from raftkv.errors import CorruptClusterError, NoSpaceError, NotAllowedError, PermissionDeniedError, RequestError, StorageError
-from raftkv.pb.command import ChangeMember, Command, ExpireLeases, IssueToken, SetClusterVersion, SetDowngrade, SetMember
-from raftkv.pb.quota import SetQuotaRequest
+from raftkv.pb.command import Command
 from raftkv.pb.raft import MembershipChange
-from raftkv.pb.rpc import AlarmRequest, LeaseRevokeRequest, Member, PutResponse, TxnResponse
+from raftkv.pb.rpc import Member, PutResponse, TxnResponse
 from raftkv.server.encoding.command import parse_plain_put, parse_plain_txn
 from raftkv.server.raft.messages import ChangeKind, Entry, EntryKind, Membership, SnapshotMetadata
-from raftkv.server.state.alarms import AlarmStore
-from raftkv.server.state.auth.store import AuthInfo, AuthStore
+from raftkv.server.state.auth.store import AuthInfo
 from raftkv.server.state.authorization import authorize_command
-from raftkv.server.state.command import COMMANDS, CommandType, Result
-from raftkv.server.state.jobs import JobStore
-from raftkv.server.state.lease import LeaseApplier, Lessor
-from raftkv.server.state.lighthouse import LighthouseQuorums
+from raftkv.server.state.command import COMMANDS, CommandType
 from raftkv.server.state.member_changes import REFUSALS
-from raftkv.server.state.members import MEMBERSHIP_ROW, Members, decode_membership
+from raftkv.server.state.members import MEMBERSHIP_ROW, decode_membership
 from raftkv.server.state.mvcc import Event, MvccStore, SlicedWork
-from raftkv.server.state.mvcc.sliced_work import begin
-from raftkv.server.state.quotas import TenantQuotas
+from raftkv.server.state.parts import Result, StateParts
 from raftkv.server.state.request_ids import RecordedResponse, RequestTable
-from raftkv.server.state.updates import UpdateApplier
 from raftkv.server.storage.engine import Reader, Table
 from raftkv.server.storage.overlay import Overlay
 
@@ -46,8 +39,6 @@ log = structlog.get_logger(__name__)
 
 APPLIED_ROW = b"applied"
 """Row of STATE: index and term of the last applied entry."""
-_VERSION_ROW = b"cluster_version"
-_DOWNGRADE_ROW = b"downgrade"
 _applied = Struct(">QQ")
 
 
@@ -99,50 +90,12 @@ def read_snapshot_metadata(state: Reader) -> SnapshotMetadata:
     return SnapshotMetadata(index, term, decode_membership(state.get(Table.STATE, MEMBERSHIP_ROW)))
 
 
-class StateMachine:
-    """The replicated state. Call `load` before anything else, and again after a snapshot was installed."""
+class StateMachine(StateParts):
+    """Applies entries to the parts of the state. Call `load` before anything else, and again after a snapshot was installed."""
 
     def __init__(self, state: Overlay, store: MvccStore | None = None) -> None:
-        self._state = state
-        self.lessor = Lessor(state)
-        self.store: MvccStore = store if store is not None else MvccStore(state, self.lessor.exists, self.lessor)
-        self.leases: LeaseApplier = LeaseApplier(self.lessor, self.store)
-        self.updates: UpdateApplier = UpdateApplier(self.store)
-        self.rendezvous: JobStore = JobStore(state, self.store, self.lessor)
-        self.lighthouses: LighthouseQuorums = LighthouseQuorums(state, self.store)
-        self.applied_index = 0
-        self.applied_term = 0
-        self.entry_term: int = 0
-        """Term of the entry that is being applied."""
-        self.cluster_version = ""
-        """Set by SetClusterVersion; empty before the first one."""
-        self.downgrade_target = ""
-        """The version to which the cluster is being downgraded; empty: none."""
-        self._members = Members(state)
-        self._alarms = AlarmStore(state)
+        super().__init__(state, store)
         self._requests = RequestTable(state)
-        self.auth: AuthStore = AuthStore(state, self._lease_keys)
-        self.quotas: TenantQuotas = TenantQuotas(state, self.store, self.auth)
-
-    @property
-    def membership(self) -> Membership:
-        """Voters and learners as of the applied index."""
-        return self._members.membership
-
-    @property
-    def members(self) -> dict[int, Member]:
-        """All members by id. Read-only; a change replaces the dict."""
-        return self._members.by_id
-
-    @property
-    def removed(self) -> frozenset[int]:
-        """Ids of removed members, which are never used again."""
-        return self._members.removed
-
-    @property
-    def alarms(self) -> set[tuple[int, int]]:
-        """The active alarms as (member id, type). Read-only."""
-        return self._alarms.raised
 
     def load(self) -> SlicedWork[None]:
         """Loads everything from the tables.
@@ -156,17 +109,8 @@ class StateMachine:
             raise StorageError(f"the stored state is damaged: {error}") from error
 
     def _load(self) -> SlicedWork[None]:
-        self.cluster_version = (self._state.get(Table.STATE, _VERSION_ROW) or b"").decode()
-        self.downgrade_target = (self._state.get(Table.STATE, _DOWNGRADE_ROW) or b"").decode()
-        self._members.load()
-        self._alarms.load()
-        self.auth.load()
-        self.quotas.load()
+        yield from self._load_parts()
         yield from self._requests.load()
-        yield from self.lessor.load()
-        yield from self.store.load()
-        yield from self.rendezvous.load()
-        yield from self.lighthouses.load()
         # Last, because it covers everything above: loading takes several turns of the event loop.
         self.applied_index, self.applied_term = decode_applied(self._state.get(Table.STATE, APPLIED_ROW))
 
@@ -306,50 +250,3 @@ class StateMachine:
             raise CorruptClusterError
         if self._alarms.no_space and kind.needs_space is not None and kind.needs_space(request):
             raise NoSpaceError
-
-    # --- handlers that need more than one part of the state -----------------------------------------------------------
-
-    def apply_alarm(self, request: AlarmRequest) -> Result:
-        return self._alarms.apply(request, self.store.revision), ()
-
-    def publish_member(self, request: SetMember) -> Result:
-        self._members.publish(request.member)
-        return None, ()
-
-    def change_member(self, request: ChangeMember) -> Result:
-        return self._members.apply(request), ()
-
-    def set_cluster_version(self, request: SetClusterVersion) -> Result:
-        self.cluster_version = request.version
-        self._state.put(Table.STATE, _VERSION_ROW, request.version.encode())
-        return None, ()
-
-    def set_downgrade(self, request: SetDowngrade) -> Result:
-        self.downgrade_target = request.target_version
-        self._state.put(Table.STATE, _DOWNGRADE_ROW, request.target_version.encode())
-        return None, ()
-
-    def issue_token(self, request: IssueToken) -> Result:
-        response = self.auth.issue_token(request, self.applied_index + 1)
-        response.header.revision = self.store.revision
-        return response, ()
-
-    def set_quota(self, request: SetQuotaRequest) -> Result | SlicedWork[Result]:
-        return begin(self.quotas.set(request))
-
-    def revoke_lease(self, request: LeaseRevokeRequest) -> Result | SlicedWork[Result]:
-        return begin(self._with_job_nodes(self.leases.revoke(request), (request.ID,)))
-
-    def expire_leases(self, request: ExpireLeases) -> Result | SlicedWork[Result]:
-        return begin(self._with_job_nodes(self.leases.expire(request, self.entry_term), request.ids))
-
-    def _with_job_nodes(self, ending: SlicedWork[Result], lease_ids: Sequence[int]) -> SlicedWork[Result]:
-        """Ends leases and removes the job nodes that depend on them, in one entry."""
-        response, events = yield from ending
-        if self.rendezvous.holds(lease_ids):
-            events = [*events, *self.rendezvous.leases_ended(lease_ids)]
-        return response, events
-
-    def _lease_keys(self, lease_id: int) -> Collection[bytes]:
-        lease = self.lessor.leases.get(lease_id)
-        return () if lease is None else lease.keys

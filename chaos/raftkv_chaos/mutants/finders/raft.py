@@ -4,8 +4,8 @@ import random
 from collections.abc import Mapping
 
 from raftkv.server.raft import Raft
-from raftkv_chaos.rigs.raft_cluster import Server
 from raftkv_chaos.rigs.raft_faults import NODES, Chaos, walk
+from raftkv_chaos.rigs.raft_server import Server
 
 VARIANTS: tuple[dict[str, int], ...] = (
     {},

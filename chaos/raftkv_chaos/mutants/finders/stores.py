@@ -22,6 +22,7 @@ from raftkv.server.storage.thread import InlineExecutor
 from raftkv_chaos.mutants.finders.raft import VARIANTS
 from raftkv_chaos.rigs import raft_cluster as cluster
 from raftkv_chaos.rigs.raft_faults import NODES, Chaos, walk
+from raftkv_chaos.rigs.raft_server import Server
 
 ALL_BYTES = 1 << 30
 SNAPSHOTS = 6
@@ -42,7 +43,7 @@ class _NoTimers:
         pass
 
 
-class StoredServer(cluster.Server):
+class StoredServer(Server):
     """A server with a second disk, whose content must be equal."""
 
     def __init__(self, config: Config, membership: Membership, rng: random.Random) -> None:
@@ -101,7 +102,7 @@ def _fail(error: BaseException) -> None:
     raise error
 
 
-cluster.Server = StoredServer  # type: ignore[misc] # replaces the servers of all clusters
+cluster.Server = StoredServer  # type: ignore[attr-defined] # replaces the servers of all clusters
 
 
 def find(seed: int) -> None:
