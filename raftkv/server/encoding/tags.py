@@ -3,6 +3,7 @@
 from typing import Any, Final
 
 from raftkv.pb.pool import is_repeated
+from raftkv.pb.rpc import PutResponse, ResponseHeader
 from raftkv.wire import varint
 
 TRUE: Final = b"\x01"
@@ -26,3 +27,9 @@ def tag_byte(message: Any, name: str) -> int:
     encoded = tag(message, name)
     assert len(encoded) == 1, f"the tag of {name} has several bytes"
     return encoded[0]
+
+
+HEADER: Final = tag(PutResponse, "header")
+"""The same in all responses."""
+HEADER_REVISION: Final = tag(ResponseHeader, "revision")
+HEADER_TERM: Final = tag(ResponseHeader, "raft_term")

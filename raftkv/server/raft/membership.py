@@ -12,6 +12,11 @@ from collections.abc import Sequence
 from raftkv.server.raft.messages import NO_NODE, ChangeKind, Entry, Membership, MembershipChange, SnapshotMetadata
 from raftkv.wire import read_varint, varint
 
+# The tags of raftkv.raft.MembershipChange. Raft does not import protobuf; tests compare the bytes with protobuf's.
+_KIND = 0x08
+_NODE_ID = 0x10
+_CONTEXT = 0x1A
+
 
 class InvalidChangeError(ValueError):
     """A membership change that cannot be decoded, or that is not possible at its place in the log."""
@@ -21,11 +26,11 @@ def encode_change(change: MembershipChange) -> bytes:
     """Returns the data of a MEMBERSHIP entry: a serialized raftkv.raft.MembershipChange of proto/raftkv/raft.proto."""
     parts = bytearray()
     if change.kind:
-        parts += b"\x08" + varint(change.kind)
+        parts += varint(_KIND) + varint(change.kind)
     if change.node_id:
-        parts += b"\x10" + varint(change.node_id)
+        parts += varint(_NODE_ID) + varint(change.node_id)
     if change.context:
-        parts += b"\x1a" + varint(len(change.context)) + change.context
+        parts += varint(_CONTEXT) + varint(len(change.context)) + change.context
     return bytes(parts)
 
 
@@ -35,7 +40,7 @@ def decode_change(data: bytes) -> MembershipChange:
     Raises:
         InvalidChangeError: `data` is not a membership change.
     """
-    numbers = {1: 0, 2: 0}
+    numbers = {_KIND: 0, _NODE_ID: 0}
     context = b""
     offset = 0
     while offset < len(data):
@@ -44,16 +49,16 @@ def decode_change(data: bytes) -> MembershipChange:
             value, offset = read_varint(data, offset)
         except IndexError as error:
             raise InvalidChangeError(f"membership change is truncated at byte {offset}") from error
-        if tag == (3 << 3 | 2) and offset + value <= len(data):
+        if tag == _CONTEXT and offset + value <= len(data):
             context = data[offset : offset + value]
             offset += value
-        elif tag in {1 << 3, 2 << 3}:
-            numbers[tag >> 3] = value
+        elif tag in numbers:
+            numbers[tag] = value
         else:
             raise InvalidChangeError(f"membership change with tag {tag} at byte {offset}")
-    if numbers[1] > max(ChangeKind) or numbers[2] == NO_NODE:
-        raise InvalidChangeError(f"membership change of kind {numbers[1]} for node {numbers[2]}")
-    return MembershipChange(ChangeKind(numbers[1]), numbers[2], context)
+    if numbers[_KIND] > max(ChangeKind) or numbers[_NODE_ID] == NO_NODE:
+        raise InvalidChangeError(f"membership change of kind {numbers[_KIND]} for node {numbers[_NODE_ID]}")
+    return MembershipChange(ChangeKind(numbers[_KIND]), numbers[_NODE_ID], context)
 
 
 def apply_change(membership: Membership, change: MembershipChange) -> Membership:

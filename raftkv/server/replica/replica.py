@@ -31,6 +31,7 @@ from raftkv.errors import (
 from raftkv.pb.command import RequestId
 from raftkv.pb.rpc import Member, ResponseHeader
 from raftkv.reply import Reply
+from raftkv.server.encoding.tags import HEADER, HEADER_REVISION, HEADER_TERM
 from raftkv.server.peer.rpc import PeerRequest, PeerResponse, PeerRpc
 from raftkv.server.peer.transport import PeerTransport
 from raftkv.server.raft.messages import NO_NODE, Entry, EntryKind, InstallSnapshot, Message, Propose
@@ -298,10 +299,12 @@ class Replica:
         """The encoded header field of a response. All responses have it as their first field."""
         term = self._raft.term
         if (revision, term) != self._header_at:
-            header = (
-                self._header_start + (b"\x18" + varint(revision) if revision else b"") + (b" " + varint(term) if term else b"")
-            )
-            self._header_at, self._header = (revision, term), bytes_field(b"\n", header)
+            header = self._header_start
+            if revision:
+                header += HEADER_REVISION + varint(revision)
+            if term:
+                header += HEADER_TERM + varint(term)
+            self._header_at, self._header = (revision, term), bytes_field(HEADER, header)
         return self._header
 
     # --- requests ----------------------------------------------------------------------------------------------

@@ -5,6 +5,7 @@ from collections.abc import AsyncIterator, Callable, Generator
 from typing import Any, Final, cast
 
 from raftkv.pb import rpc
+from raftkv.server.encoding.tags import tag
 from raftkv.server.replica.read_scheduler import SHORT_ROWS
 from raftkv.server.replica.replica import Replica
 from raftkv.server.rpc.authorizer import Authorizer
@@ -15,8 +16,7 @@ from raftkv.server.state.mvcc.sliced_work import SlicedWork
 from raftkv.wire import varint
 
 METHOD: Final = "/etcdserverpb.KV/RangeStream"
-RANGE_RESPONSE_TAG: Final = b"\x0a"
-"""Field 1 of RangeStreamResponse, a message."""
+RANGE_RESPONSE_TAG: Final = tag(rpc.RangeStreamResponse, "range_response")
 MAX_RANGE_STREAMS: Final = 256
 """Long range streams in progress, and short ones. Each holds a view of the database until its client has read it. Further ones wait."""
 

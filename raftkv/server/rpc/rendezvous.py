@@ -15,6 +15,7 @@ from raftkv.pb import rendezvous as pb
 from raftkv.pb.rpc import RangeRequest, ResponseHeader
 from raftkv.recipes.requests import prefix_end
 from raftkv.reply import Reply
+from raftkv.server.encoding.tags import tag
 from raftkv.server.replica.backend_quota import BackendQuota
 from raftkv.server.replica.replica import Replica
 from raftkv.server.rpc.authorizer import Authorizer
@@ -39,13 +40,7 @@ MAX_NAMED = 100
 """Missing nodes in a response, and excluded ones."""
 _TAKE_ROOM = {"join", "barrier", "announce"}
 
-_LENGTH_DELIMITED = 2
-_STANDING = b"\x12"
-"""The tag of this field of RendezvousResponse. The header is its first field."""
-_TAGS = {
-    field.name: bytes((field.number << 3 | _LENGTH_DELIMITED,))
-    for field in pb.JobChange.DESCRIPTOR.oneofs_by_name["change"].fields
-}
+_STANDING = tag(pb.RendezvousResponse, "standing")
 
 
 class RendezvousService:
@@ -99,7 +94,7 @@ class RendezvousService:
     # --- changes ---------------------------------------------------------------------------------------------------
 
     def _change(self, kind: str) -> Callable[[Any, Call], Reply[Any]]:
-        tag = _TAGS[kind]
+        field = tag(pb.JobChange, kind)
 
         def change(request: Any, call: Call) -> Reply[Any]:
             check_change(request)
@@ -109,7 +104,7 @@ class RendezvousService:
                 self._end_legacy_rules(needed=kind == "discard")
             if kind in _TAKE_ROOM:
                 self._quota.check(COST_BYTES + 2 * len(call.body))
-            entry = body(RENDEZVOUS, bytes_field(tag, call.body))
+            entry = body(RENDEZVOUS, bytes_field(field, call.body))
             return self._replica.propose(entry, request_id(call.metadata), call.auth_info)
 
         return change

@@ -27,6 +27,7 @@ from google.protobuf.unknown_fields import UnknownFieldSet
 from raftkv.errors import AnswerNotKeptError, Code, RequestError, RequestIdExpiredError
 from raftkv.pb.rpc import PutResponse, TxnResponse
 from raftkv.pb.update import UpdateResponse
+from raftkv.server.encoding.tags import HEADER, HEADER_REVISION
 from raftkv.server.state.command import RECORDED_RESPONSES
 from raftkv.server.state.mvcc.sliced_work import SLICE_ROWS, SlicedWork
 from raftkv.server.storage.engine import Table
@@ -141,7 +142,7 @@ class RequestTable:
     def record_plain(self, client: bytes, sequence: int, index: int, revision: int, txn_fields: bytes | None) -> None:
         """As `record`, for a plain put, or for a plain transaction with these encoded fields after the header."""
         encoded = varint(revision)
-        response = b"\n%b\x18%b%b" % (varint(1 + len(encoded)), encoded, txn_fields or b"")
+        response = b"%b%b%b%b%b" % (HEADER, varint(1 + len(encoded)), HEADER_REVISION, encoded, txn_fields or b"")
         kind = _PUT_KIND if txn_fields is None else _TXN_KIND
         self._record(client, sequence, index, _TOO_LARGE if len(response) > MAX_RESPONSE_BYTES else kind + response)
 

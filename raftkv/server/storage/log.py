@@ -23,6 +23,7 @@ from google.protobuf.message import DecodeError
 
 from raftkv.errors import CompactedLogError, StorageError, UnavailableLogError
 from raftkv.pb import raft as pb
+from raftkv.server.encoding.tags import tag
 from raftkv.server.raft.messages import NO_NODE, Entry, EntryKind, HardState, SnapshotMetadata
 from raftkv.server.raft.terms import TermRuns
 from raftkv.server.storage.engine import Batch, Engine, Reader, Table
@@ -31,8 +32,8 @@ from raftkv.wire import varint
 _HARD_STATE_KEY = b"hard_state"
 _START_KEY = b"log_start"
 
-_COMMIT_TAG = b"\x18"
-"""The tag of HardState.commit, the last field (proto/raftkv/raft.proto)."""
+_COMMIT_TAG = tag(pb.HardState, "commit")
+"""The last field."""
 
 _KEY = struct.Struct(">Q")
 _ROW = struct.Struct(">IQB")

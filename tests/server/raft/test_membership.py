@@ -21,6 +21,11 @@ def test_encoded_change_equals_that_of_protobuf(change: MembershipChange) -> Non
     assert decode_change(message.SerializeToString()) == change
 
 
+def test_change_has_every_field_of_its_message() -> None:
+    message = pb.MembershipChange.FromString(encode_change(MembershipChange(REMOVE, 1, b"context")))
+    assert [field.name for field, _ in message.ListFields()] == [field.name for field in message.DESCRIPTOR.fields]
+
+
 @given(st.binary(max_size=40))
 def test_random_bytes_are_a_valid_change_or_rejected(data: bytes) -> None:
     try:

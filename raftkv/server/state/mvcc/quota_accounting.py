@@ -8,12 +8,14 @@ Without quotas the store has no QuotaAccounting, and a put only checks for None.
 
 from typing import Protocol
 
+from raftkv.pb.kv import KeyValue
+from raftkv.server.encoding.tags import tag_byte
 from raftkv.server.state.mvcc.read_view import ReadView, read_batches
 from raftkv.server.state.mvcc.sliced_work import SlicedWork
 from raftkv.server.storage.engine import Table
 from raftkv.wire import read_varint
 
-_VALUE = 0x2A
+_VALUE = tag_byte(KeyValue, "value")
 _LENGTH_DELIMITED = 2
 
 
