@@ -1,12 +1,12 @@
 """The systems that can be tested: raftkv, and etcd as a reference. Both take etcd's flags."""
 
 import shutil
-import sys
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from importlib.util import find_spec
 from pathlib import Path
 
+from raftkv.testing.servers import RAFTKV
 from raftkv_chaos.live.errors import LiveError
 
 
@@ -34,7 +34,7 @@ def raftkv() -> Target:
     """Returns the installed raftkv."""
     return Target(
         "raftkv",
-        (sys.executable, "-m", "raftkv_cli.main", "serve"),
+        RAFTKV,
         uses_libc=True,
         replaces_itself=True,
         options=("--watch-progress-notify-interval=500ms", "--log-outputs=stderr,/dev/full"),

@@ -12,17 +12,13 @@ from raftkv.pb.command import RequestId
 from raftkv.reply import Reply
 from raftkv.server.peer.memory import MemoryNetwork
 from raftkv.server.raft.config import Config
-from raftkv.server.raft.raft import Raft
 from raftkv.server.replica.bootstrap import bootstrap_cluster, join_cluster
-from raftkv.server.replica.components import ReplicaComponents, ReplicaSettings
+from raftkv.server.replica.components import ReplicaSettings, load_components
 from raftkv.server.replica.replica import Replica
 from raftkv.server.state.command import PUT, body
-from raftkv.server.state.machine import StateMachine
 from raftkv.server.state.mvcc.sliced_work import finish
 from raftkv.server.storage.identity import Identity
-from raftkv.server.storage.log import LogStore
 from raftkv.server.storage.memory import MemoryEngine
-from raftkv.server.storage.overlay import Overlay
 from raftkv.server.storage.thread import InlineExecutor
 from raftkv_chaos.sim.loop import LoopClock, run
 
@@ -51,30 +47,9 @@ class ReplicaNode:
 
     def start(self) -> None:
         loop = asyncio.get_running_loop()
-        overlay = Overlay(self.engine)
-        machine = StateMachine(overlay)
-        finish(machine.load())
-        log = LogStore.open(self.engine)
-        self.storage = InlineExecutor(loop.call_soon)
+        self.storage = self.cluster.new_storage()
         rng = random.Random(self.cluster.rng.getrandbits(64))
-        raft = Raft(
-            Config(self.node_id),
-            log,
-            rng,
-            hard_state=log.hard_state,
-            membership=machine.membership,
-            applied=machine.applied_index,
-        )
-        parts = ReplicaComponents(
-            raft=raft,
-            log=log,
-            machine=machine,
-            overlay=overlay,
-            engine=self.engine,
-            storage=self.storage,
-            clock=LoopClock(loop),
-            rng=rng,
-        )
+        parts = load_components(self.engine, self.storage, LoopClock(loop), Config(self.node_id), raft_rng=rng, rng=rng)
         settings = ReplicaSettings(cluster_id=CLUSTER, node_id=self.node_id, **self.cluster.settings)
         self.replica = Replica(settings, parts, loop, self.cluster.tasks)
         self.replica.start(self.cluster.network.join(self.node_id, self.replica))
@@ -113,11 +88,18 @@ class ReplicaCluster:
         self.tasks = tasks
         self.rng = random.Random(seed)
         self.settings = settings
-        self.network = MemoryNetwork(asyncio.get_running_loop())
+        self.network = self.new_network()
         self.ids = range(1, count + 1)
         self.nodes = {node_id: ReplicaNode(self, node_id) for node_id in self.ids}
         for node in self.nodes.values():
             node.start()
+
+    def new_network(self) -> MemoryNetwork:
+        return MemoryNetwork(asyncio.get_running_loop())
+
+    def new_storage(self) -> InlineExecutor:
+        """Called at each start of a node."""
+        return InlineExecutor(asyncio.get_running_loop().call_soon)
 
     async def leader(self, *, other_than: int = 0) -> ReplicaNode:
         """Waits for a leader, or for one other than the given node."""

@@ -25,7 +25,7 @@ from raftkv.server.raft.messages import Message
 from raftkv.server.raft.raft import Raft
 from raftkv.server.replica.auto_compaction import PeriodicCompactor, RevisionCompactor, run_auto_compaction
 from raftkv.server.replica.backend_quota import BackendQuota
-from raftkv.server.replica.components import ReplicaComponents, ReplicaSettings
+from raftkv.server.replica.components import ReplicaSettings, load_components
 from raftkv.server.replica.corruption import CorruptionChecker
 from raftkv.server.replica.leader.job_timers import JobTimers
 from raftkv.server.replica.leader.primary_lessor import LeaseSettings, PrimaryLessor
@@ -47,9 +47,6 @@ from raftkv.server.rpc.watch import WatchSettings
 from raftkv.server.state.auth.tokens import SimpleTokenProvider
 from raftkv.server.state.machine import StateMachine
 from raftkv.server.state.mvcc import sliced_work
-from raftkv.server.state.mvcc.sliced_work import finish
-from raftkv.server.storage.log import LogStore
-from raftkv.server.storage.overlay import Overlay
 from raftkv.server.watch.backlog_limit import BacklogLimit
 from raftkv.tracing import Sampling
 from raftkv_chaos.sim.disk import SimEngine, SimStorage, no_failpoint
@@ -169,29 +166,10 @@ class NodeInstance:
         self.time.create_task = self.tasks.create_handler
         self.on_stop: list[Callable[[], None]] = []
         """Called when the process stops, by clients that wait for a response."""
-        overlay = Overlay(self.engine)
-        self.machine = StateMachine(overlay)
-        finish(self.machine.load())
-        log = LogStore.open(self.engine)
-        self.raft = Raft(
-            knobs.raft(self.member_id),
-            log,
-            random.Random(rng.getrandbits(64)),
-            hard_state=log.hard_state,
-            membership=self.machine.membership,
-            applied=self.machine.applied_index,
-        )
-        replica_rng = random.Random(rng.getrandbits(64))
-        components = ReplicaComponents(
-            raft=self.raft,
-            log=log,
-            machine=self.machine,
-            overlay=overlay,
-            engine=self.engine,
-            storage=self.storage,
-            clock=self.time,
-            rng=replica_rng,
-        )
+        raft_rng, replica_rng = random.Random(rng.getrandbits(64)), random.Random(rng.getrandbits(64))
+        config = knobs.raft(self.member_id)
+        components = load_components(self.engine, self.storage, self.time, config, raft_rng=raft_rng, rng=replica_rng)
+        self.machine, self.raft = components.machine, components.raft
         self.replica = Replica(_settings(environment.cluster_id, self.member_id, knobs), components, self.time, self.tasks)  # type: ignore[arg-type] # the part of a loop that it uses
         self.replica.failed.add_done_callback(self._on_replica_failure)
         self.replica.watches.backlog_limit = BacklogLimit(knobs.watch_backlog_bytes)

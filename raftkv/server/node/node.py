@@ -1,18 +1,16 @@
 """A replica and the other components in the same process: leader-only tasks, authentication, metrics."""
 
 import asyncio
-import random
 from collections.abc import Callable, Mapping
 
 from raftkv import __version__
-from raftkv.clock import SystemClock, unix_time
+from raftkv.clock import unix_time
 from raftkv.config import ServerConfig
 from raftkv.server.metrics.jobs import JobTimes
 from raftkv.server.metrics.loop_lag import LoopLag
-from raftkv.server.node.component_settings import auth_options, ensure_certificate, raft_config, replica_settings
+from raftkv.server.node.component_settings import auth_options, ensure_certificate, replica_settings
 from raftkv.server.peer.directory_ids import DirectoryIds
 from raftkv.server.peer.tcp import LocalNode, TcpTransport
-from raftkv.server.raft.raft import Raft
 from raftkv.server.replica.bootstrap import token_hash
 from raftkv.server.replica.components import ReplicaComponents
 from raftkv.server.replica.leader.job_timers import JobTimers
@@ -24,14 +22,8 @@ from raftkv.server.replica.replica import Replica
 from raftkv.server.rpc.authentication import authentication
 from raftkv.server.rpc.health import HealthService
 from raftkv.server.rpc.quota_limiter import QuotaLimiter
-from raftkv.server.state.machine import StateMachine
-from raftkv.server.state.mvcc.sliced_work import finish
-from raftkv.server.storage.engine import Engine
 from raftkv.server.storage.identity import Identity, read_directory_ids, write_directory_ids
-from raftkv.server.storage.log import LogStore
-from raftkv.server.storage.overlay import Overlay
 from raftkv.server.storage.rocks import RocksEngine
-from raftkv.server.storage.thread import StorageThread
 from raftkv.tls import ClientTLS, ServerTLS
 
 
@@ -115,31 +107,3 @@ def load_directory_ids(node_id: int, components: ReplicaComponents, failed: Call
         components.storage.submit(lambda: write_directory_ids(engine, ids), saved)
 
     return DirectoryIds(node_id, known, save)
-
-
-def load_components(
-    config: ServerConfig, identity: Identity, engine: Engine, storage: StorageThread, rng: random.Random
-) -> ReplicaComponents:
-    """Loads the replica's components from disk."""
-    overlay = Overlay(engine)
-    machine = StateMachine(overlay)
-    finish(machine.load())
-    store_log = LogStore.open(engine)
-    raft = Raft(
-        raft_config(config, identity.node_id),
-        store_log,
-        random.Random(rng.getrandbits(64)),  # noqa: S311 (election jitter)
-        hard_state=store_log.hard_state,
-        membership=machine.membership,
-        applied=machine.applied_index,
-    )
-    return ReplicaComponents(
-        raft=raft,
-        log=store_log,
-        machine=machine,
-        overlay=overlay,
-        engine=engine,
-        storage=storage,
-        clock=SystemClock(),
-        rng=rng,
-    )

@@ -18,16 +18,18 @@ from typing import Any
 import structlog
 import uvloop
 
-from raftkv.clock import unix_time
+from raftkv.clock import SystemClock, unix_time
 from raftkv.config import ServerConfig, parse_words
 from raftkv.errors import RaftKVError, RemovedMemberError
 from raftkv.server.node import systemd
 from raftkv.server.node.addresses import listening_urls, with_reachable_urls
 from raftkv.server.node.client_server import ClientServer, listening_on
+from raftkv.server.node.component_settings import raft_config
 from raftkv.server.node.identity import load_or_create_identity, warn_about_peer_urls
-from raftkv.server.node.node import Node, load_components
+from raftkv.server.node.node import Node
 from raftkv.server.node.signals import handle_signals
 from raftkv.server.replica.auto_compaction import PeriodicCompactor, RevisionCompactor, run_auto_compaction
+from raftkv.server.replica.components import load_components
 from raftkv.server.replica.corruption import CorruptionChecker
 from raftkv.server.replica.publish import publish
 from raftkv.server.replica.replica import Replica
@@ -101,7 +103,10 @@ class _Process:
         if identity_task.cancelled():
             return
         identity = identity_task.result()
-        components = load_components(config, identity, engine, storage, self._rng)
+        raft_rng = random.Random(self._rng.getrandbits(64))  # noqa: S311 (election jitter)
+        components = load_components(
+            engine, storage, SystemClock(), raft_config(config, identity.node_id), raft_rng=raft_rng, rng=self._rng
+        )
         self._recorder = open_recorder(
             config.collector,
             service=config.tracing_service_name,

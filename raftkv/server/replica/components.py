@@ -4,8 +4,10 @@ from dataclasses import dataclass
 from random import Random
 
 from raftkv.clock import Clock
+from raftkv.server.raft.config import Config
 from raftkv.server.raft.raft import Raft
 from raftkv.server.state.machine import StateMachine
+from raftkv.server.state.mvcc.sliced_work import finish
 from raftkv.server.storage.engine import Engine
 from raftkv.server.storage.log import LogStore
 from raftkv.server.storage.overlay import Overlay
@@ -51,3 +53,17 @@ class ReplicaComponents:
     storage: StorageExecutor
     clock: Clock
     rng: Random
+
+
+def load_components(
+    engine: Engine, storage: StorageExecutor, clock: Clock, config: Config, *, raft_rng: Random, rng: Random
+) -> ReplicaComponents:
+    """Loads state and log from the engine, and creates Raft with them. Raises StorageError."""
+    overlay = Overlay(engine)
+    machine = StateMachine(overlay)
+    finish(machine.load())
+    log = LogStore.open(engine)
+    raft = Raft(config, log, raft_rng, hard_state=log.hard_state, membership=machine.membership, applied=machine.applied_index)
+    return ReplicaComponents(
+        raft=raft, log=log, machine=machine, overlay=overlay, engine=engine, storage=storage, clock=clock, rng=rng
+    )

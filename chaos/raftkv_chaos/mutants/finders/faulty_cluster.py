@@ -150,20 +150,18 @@ class FaultyCluster(replicas.ReplicaCluster):
     """The nodes 1 to `count`, without faults at first."""
 
     def __init__(self, tasks: asyncio.TaskGroup, count: int, seed: int, **settings: Any) -> None:
-        loop = asyncio.get_running_loop()
-        self.tasks = tasks
-        self.rng = random.Random(seed)  # noqa: S311 (to be repeated)
-        self.settings = settings
-        self.network = self.faulty_network = FaultyNetwork(loop, self.rng)
         self.disk_speed = DiskSpeed()
-        replicas.InlineExecutor = lambda _: SlowStorage(loop, self.rng, self.disk_speed)  # type: ignore[attr-defined, misc, assignment] # replaces the storage of all nodes
-        self.ids = range(1, count + 1)
-        self.nodes = {node_id: replicas.ReplicaNode(self, node_id) for node_id in self.ids}
         self.down: set[int] = set()
         self.failing_disks: set[int] = set()
         """Nodes whose disk was made to fail."""
-        for node in self.nodes.values():
-            node.start()
+        super().__init__(tasks, count, seed, **settings)
+
+    def new_network(self) -> MemoryNetwork:
+        self.faulty_network = FaultyNetwork(asyncio.get_running_loop(), self.rng)
+        return self.faulty_network
+
+    def new_storage(self) -> InlineExecutor:
+        return SlowStorage(asyncio.get_running_loop(), self.rng, self.disk_speed)
 
     def up(self) -> list[replicas.ReplicaNode]:
         """Returns the running nodes."""
