@@ -10,7 +10,7 @@ import pytest
 
 DOCS = Path(__file__).parents[2] / "docs"
 GUIDE = DOCS / "client.md"
-WATCHES_AND_LEASES = DOCS / "watches.md"
+WATCHES = DOCS / "watches.md"
 EXAMPLE = re.compile(r"^```python\n(.*?)^```", re.MULTILINE | re.DOTALL)
 
 
@@ -48,10 +48,10 @@ def test_examples_of_the_guide_work(endpoint: str) -> None:
     run(GUIDE, endpoint)
 
 
-def test_examples_of_the_guide_to_watches_and_leases_work(endpoint: str) -> None:
-    run(WATCHES_AND_LEASES, endpoint)
+def test_examples_of_the_guide_to_watches_work(endpoint: str) -> None:
+    run(WATCHES, endpoint)
 
 
-@pytest.mark.parametrize("guide", [GUIDE, WATCHES_AND_LEASES], ids=lambda path: path.stem)
+@pytest.mark.parametrize("guide", [GUIDE, WATCHES], ids=lambda path: path.stem)
 def test_guide_has_examples(guide: Path) -> None:
-    assert len(ast.parse(program(guide, "node1:2379"), mode="exec").body) > 20
+    assert len(ast.parse(program(guide, "node1:2379"), mode="exec").body) > 5

@@ -40,7 +40,7 @@ OTHER_PROGRAMS = {
     "source",
     "torchrun",
 }
-RUN_HERE = ("chaos", "checking", "fencing", "grpc", "tracing")
+RUN_HERE = ("chaos", "checking", "fencing", "grpc", "leases", "tracing")
 RUN_BY = {
     "README": "docs/test_tutorial.py",
     "auth": "server/state/auth/test_guide.py",
