@@ -380,14 +380,16 @@ class DiscardRequest(_message.Message):
     def __init__(self, job: _Optional[str] = ..., step: _Optional[int] = ...) -> None: ...
 
 class CheckpointsRequest(_message.Message):
-    __slots__ = ("job", "latest", "shards")
+    __slots__ = ("job", "latest", "shards", "rank")
     JOB_FIELD_NUMBER: _ClassVar[int]
     LATEST_FIELD_NUMBER: _ClassVar[int]
     SHARDS_FIELD_NUMBER: _ClassVar[int]
+    RANK_FIELD_NUMBER: _ClassVar[int]
     job: str
     latest: bool
     shards: bool
-    def __init__(self, job: _Optional[str] = ..., latest: _Optional[bool] = ..., shards: _Optional[bool] = ...) -> None: ...
+    rank: int
+    def __init__(self, job: _Optional[str] = ..., latest: _Optional[bool] = ..., shards: _Optional[bool] = ..., rank: _Optional[int] = ...) -> None: ...
 
 class CheckpointShard(_message.Message):
     __slots__ = ("rank", "node", "location", "data", "worker")

@@ -48,7 +48,7 @@ class Saved(NamedTuple):
 
 def latest(client: BlockingClient) -> Saved | None:
     """The checkpoint to resume from; the same for all workers of a world until they announce another."""
-    found = client.job().latest()
+    found = client.job().latest(rank=0)
     return None if found is None else Saved(found.step, found.shards[0].location)
 
 

@@ -19,6 +19,7 @@ Answered = TypeVar("Answered", bound=Message)
 JobStatus = Standing
 """The status of a job. `Standing` is its name on the wire."""
 
+_MAX_RANK = (1 << 32) - 1
 _SERVICE = "/raftkv.v1.Rendezvous/"
 WORLD = Method(_SERVICE + "World", pb.WorldResponse, Repeat.ALWAYS)
 LIST = Method(_SERVICE + "List", pb.ListResponse, Repeat.ALWAYS)
@@ -78,10 +79,16 @@ async def wait_at_barrier(calls: JobClient, request: pb.BarrierRequest) -> None:
         raise BarrierFailedError(request.name, list(response.missing), response.reason, ranks=list(response.missing_ranks))
 
 
-async def latest_checkpoint(calls: JobClient, job: str) -> pb.Checkpoint | None:
-    """The latest complete checkpoint, by world and then by step, with its shards by rank; None: there is none."""
+async def latest_checkpoint(calls: JobClient, job: str, rank: int | None) -> pb.Checkpoint | None:
+    """As `Rendezvous.latest`."""
     request = pb.CheckpointsRequest(job=job, latest=True, shards=True)
+    if rank is not None:
+        request.rank = min(whole("rank", rank), _MAX_RANK)
     found = (await calls.call(CHECKPOINTS, request)).checkpoints
+    if found and rank is not None:  # nodes of earlier versions send all shards
+        wanted = [shard for shard in found[0].shards if shard.rank == rank]
+        found[0].ClearField("shards")
+        found[0].shards.extend(wanted)
     return found[0] if found else None
 
 

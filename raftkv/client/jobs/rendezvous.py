@@ -247,9 +247,12 @@ class Rendezvous:
         """The complete checkpoints, the latest first; with `shards`, with their shards by rank."""
         return (await self._calls.call(CHECKPOINTS, pb.CheckpointsRequest(job=self.job, shards=shards))).checkpoints
 
-    async def latest(self) -> pb.Checkpoint | None:
-        """The latest complete checkpoint, by world and then by step, with its shards by rank; None: there is none."""
-        return await latest_checkpoint(self._calls, self.job)
+    async def latest(self, *, rank: int | None = None) -> pb.Checkpoint | None:
+        """The latest complete checkpoint, by world and then by step, with its shards by rank; None: there is none.
+
+        With `rank`, it has only the shards of the node that had this rank, which is faster in large worlds.
+        """
+        return await latest_checkpoint(self._calls, self.job, rank)
 
     async def discard(self, step: int) -> bool:
         """Forgets the checkpoint of a step; its files stay. Returns whether there was one. Raises JobNotFoundError."""

@@ -359,6 +359,6 @@ class Worker:
         """As `Rendezvous.discard`."""
         return await discard_checkpoint(self._calls, self.place.job, step)
 
-    async def latest(self) -> pb.Checkpoint | None:
+    async def latest(self, *, rank: int | None = None) -> pb.Checkpoint | None:
         """As `Rendezvous.latest`."""
-        return await latest_checkpoint(self._calls, self.place.job)
+        return await latest_checkpoint(self._calls, self.place.job, rank)

@@ -24,8 +24,9 @@ from raftkv.server.rpc.metadata import needs_leader, request_id
 from raftkv.server.rpc.method import Call, Kind, RpcMethod
 from raftkv.server.rpc.rejoins import Rejoins
 from raftkv.server.state.command import RENDEZVOUS, SET_JOB_RULES, body
-from raftkv.server.state.jobs import Job, barrier_states, check_change, ranks_of, rules
+from raftkv.server.state.jobs import Job, JobStore, barrier_states, check_change, ranks_of, rules
 from raftkv.server.state.jobs.barriers import barrier_topic
+from raftkv.server.state.jobs.job import Checkpoint
 from raftkv.server.state.jobs.keys import check_name, job_prefix
 from raftkv.server.state.jobs.status import job_status, node_status
 from raftkv.server.stragglers import goodput
@@ -38,6 +39,7 @@ COST_BYTES = 1024
 """Bytes that each request of _TAKE_ROOM counts for the space quota in addition to its size."""
 MAX_NAMED = 100
 """Missing nodes in a response, and excluded ones."""
+MAX_ENCODED_CHECKPOINTS = 8
 _TAKE_ROOM = {"join", "barrier", "announce"}
 
 _STANDING = tag(pb.RendezvousResponse, "standing")
@@ -53,6 +55,7 @@ class RendezvousService:
         self._rendezvous = replica.machine.rendezvous
         self._subscribers = JobSubscribers()
         self._rendezvous.observer = self._subscribers
+        self._latest = LatestCheckpoints(self._rendezvous)
         self._rejoins = Rejoins(replica, self._response)
         self._new_rules: Reply[Any] | None = None
         self._join = self._change("join")
@@ -195,8 +198,11 @@ class RendezvousService:
         """Returns all complete checkpoints."""
         check_name(request.job, "a job")
 
-        def work() -> pb.CheckpointsResponse:
+        def work() -> pb.CheckpointsResponse | bytes:
             self._check(call, request.job)
+            job = self._rendezvous.jobs.get(request.job)
+            if job is not None and job.checkpoints and request.latest and request.shards and not request.HasField("rank"):
+                return self._replica.encoded_header(self._replica.store.revision) + self._latest.encoded(job)
             return self._checkpoints(request)
 
         return self._replica.read(work)
@@ -245,7 +251,7 @@ class RendezvousService:
         for step in steps[:1] if request.latest else steps:
             found = response.checkpoints.add(**job.checkpoints[step]._asdict())
             if request.shards:
-                found.shards.extend(self._rendezvous.shards(job, step))
+                found.shards.extend(self._rendezvous.shards(job, step, request.rank if request.HasField("rank") else None))
         return response
 
     def _list(self, call: Call) -> pb.ListResponse:
@@ -296,6 +302,27 @@ def _all_keys(job: str) -> RangeRequest:
     """A request for all keys of a job. Cached, because each status that is sent needs one for the check of permissions."""
     prefix = job_prefix(job).encode()
     return RangeRequest(key=prefix, range_end=prefix_end(prefix))
+
+
+class LatestCheckpoints:
+    """The latest checkpoints of the jobs that have restarted last, with all shards. Every worker of a world requests the same one."""
+
+    def __init__(self, jobs: JobStore) -> None:
+        self._jobs = jobs
+        self._encoded: dict[str, tuple[Checkpoint, bytes]] = {}
+
+    def encoded(self, job: Job) -> bytes:
+        """Returns a CheckpointsResponse without its header. The job must have a checkpoint."""
+        latest = job.checkpoints[job.checkpoint_steps()[-1]]
+        known = self._encoded.pop(job.name, None)
+        if known is None or known[0] is not latest:  # one that was discarded and announced again is equal, but has other shards
+            response = pb.CheckpointsResponse()
+            response.checkpoints.add(**latest._asdict()).shards.extend(self._jobs.shards(job, latest.step))
+            known = latest, response.SerializeToString()
+        self._encoded[job.name] = known
+        if len(self._encoded) > MAX_ENCODED_CHECKPOINTS:
+            del self._encoded[next(iter(self._encoded))]
+        return known[1]
 
 
 class JobSubscriber:

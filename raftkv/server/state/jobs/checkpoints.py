@@ -90,10 +90,10 @@ class Checkpoints:
             self._writer.take(shards_prefix(job.name, step, staged=job.being_written[step].staged))
         job.being_written = {}
 
-    def shards(self, job: Job, step: int) -> Iterator[CheckpointShard]:
+    def shards(self, job: Job, step: int, only_rank: int | None) -> Iterator[CheckpointShard]:
         """Yields the shards of a complete checkpoint by rank, then by worker."""
         prefix = shards_prefix(job.name, step)
-        for key, value in self._writer.rows(prefix):
+        for key, value in self._writer.rows(prefix if only_rank is None else f"{prefix}{only_rank:06d}"):
             row, rank = json.loads(value), int(key[len(prefix) :].partition(".")[0])
             yield CheckpointShard(
                 rank=rank, node=row["node"], location=row["location"], data=row["data"], worker=row.get("worker")

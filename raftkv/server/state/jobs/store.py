@@ -167,9 +167,9 @@ class JobStore:
         row = self._writer.read(world_key(job.name, round_number))
         return None if row is None else World(json.loads(row))
 
-    def shards(self, job: Job, step: int) -> Iterator[CheckpointShard]:
-        """Yields the shards of a checkpoint by rank."""
-        return self._machine.checkpoints.shards(job, step)
+    def shards(self, job: Job, step: int, rank: int | None = None) -> Iterator[CheckpointShard]:
+        """Yields the shards of a checkpoint by rank, or those of one rank."""
+        return self._machine.checkpoints.shards(job, step, rank)
 
     def history(self, job: Job) -> list[RoundEnd]:
         """Returns why the last rounds ended, the oldest first."""

@@ -109,7 +109,7 @@ class JobWriter:
         return [(key[len(prefix) :], found[key]) for key in keys]
 
     def rows(self, prefix: str = PREFIX) -> Iterator[tuple[str, str]]:
-        """Yields keys and rows under a prefix that ends in a slash, in key order."""
+        """Yields keys and rows under a prefix, in key order."""
         first = _ROW + prefix.encode()
         for row, value in self._state.scan(Table.STATE, first, prefix_end(first)):
             yield row[len(_ROW) :].decode(), value.decode()

@@ -4,6 +4,7 @@ import pytest
 
 from raftkv.errors import InvalidArgumentError, TooManyJobsError
 from raftkv.pb import rendezvous as pb
+from raftkv.server.rpc.rendezvous import LatestCheckpoints
 from raftkv.server.state.jobs.retention import MAX_CLOSED_JOBS
 from raftkv.server.state.jobs.status import most_active
 from tests.server.state.jobs.jobs import JOB, Jobs, settings
@@ -130,6 +131,25 @@ def test_a_checkpoint_by_worker_needs_every_worker():
         announce(jobs, "b", 5, workers=1)
     announce(jobs, "b", 5, "first", workers=2)
     assert latest(jobs) == (5, ["first", "second"] * 2)
+
+
+def test_the_latest_checkpoint_is_read_once_for_all_workers_and_again_when_it_is_replaced():
+    jobs = running()
+    checkpoints, job = LatestCheckpoints(jobs.rendezvous), jobs.rendezvous.jobs[JOB]
+    announce(jobs, "ab", 100, "/old")
+    assert checkpoints.encoded(job) is checkpoints.encoded(job)
+    jobs.change(discard=pb.DiscardRequest(job=JOB, step=100))
+    announce(jobs, "ab", 100, "/new")
+    (found,) = pb.CheckpointsResponse.FromString(checkpoints.encoded(job)).checkpoints
+    assert [shard.location for shard in found.shards] == ["/new", "/new"]
+
+
+def test_the_shards_of_one_rank_are_read_without_the_others():
+    jobs = running()
+    for worker in range(2):
+        announce(jobs, "ab", 100, worker=worker, workers=2)
+    shards = jobs.rendezvous.shards(jobs.rendezvous.jobs[JOB], 100, 1)
+    assert [(shard.node, shard.worker) for shard in shards] == [("b", 0), ("b", 1)]
 
 
 @pytest.mark.parametrize("step", [50, 200, 300])

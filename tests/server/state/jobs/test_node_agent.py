@@ -133,6 +133,16 @@ async def test_a_spare_waits_without_a_limit_until_its_world_ends(endpoint):
             await waiting
 
 
+async def test_latest_returns_all_shards_or_those_of_one_rank(endpoint):
+    async with pair(endpoint, "shards") as (_, a, b):
+        for step in (1, 2):
+            for node in (a, b):
+                await node.announce(step, f"/{step}/{node.node}")
+            found = [await a.worker().latest(rank=rank) for rank in (None, 0, 1, 2)]
+            locations = [[shard.location for shard in each.shards] for each in found]
+            assert locations == [[f"/{step}/a", f"/{step}/b"], [f"/{step}/a"], [f"/{step}/b"], []]
+
+
 async def test_a_node_that_has_finished_is_released_when_the_round_ends(endpoint):
     async with pair(endpoint, "released") as (_, a, b), asyncio.TaskGroup() as tasks:
         finishing = tasks.create_task(NodeAgent(a).finish())
