@@ -99,7 +99,7 @@ async def _kill_after_hang(client: Client, parent: int, job: str, node: str) -> 
     before = pb.Standing()
     async for status in client.rendezvous(job).watch(node):
         if before.role == pb.MEMBER and status.hangs > before.hangs:
-            sys.stderr.write(f"raftkv: {status.reason}; killing process {parent}. `raftkv job show {job}` has the stacks\n")
+            sys.stderr.write(f"raftkv: {status.reason}; killing process {parent}. `raftkv job history {job}` has the stacks\n")
             with suppress(RaftKVError):  # or the round's reason would become this node's death
                 await client.call(
                     change("Leave"), pb.LeaveRequest(job=job, node=node, incarnation=status.incarnation), timeout=LEAVE_S
