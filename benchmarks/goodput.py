@@ -1,10 +1,13 @@
 """Measures how many of its steps a job of torchrun makes with one fault a minute, with c10d and with raftkv (needs torch).
 
-    python -m benchmarks.goodput --write                     40 minutes
-    python -m benchmarks.goodput --faults 3 --interval 30    a short run
+    python -m benchmarks.goodput --write                                      13 minutes
+    python -m benchmarks.goodput --faults 3 --interval 30 --targets raftkv    a short run
 
-Two nodes train and a third is a spare. In turn, a node is killed, gets SIGTERM, or its worker hangs. A node that has ended is replaced by
-a new spare half an interval later. The first agent is never hit, because it serves c10d's rendezvous.
+Two nodes train and a third is a spare. In turn, a node is killed, gets SIGTERM, or its worker hangs, always halfway between two
+checkpoints. The first agent is never hit, because it serves c10d's rendezvous. The first interval has no fault, and is the baseline.
+
+The jobs of all targets run at the same time, because their steps need little CPU. Restarts need more, so each job has its own part of
+the interval: its fault comes at the start of that part, and a new spare replaces a node that has ended near its end.
 """
 
 import argparse
@@ -15,11 +18,12 @@ import sys
 import tempfile
 from collections.abc import Sequence
 from contextlib import ExitStack, suppress
-from itertools import cycle, islice
+from itertools import cycle, islice, pairwise
 from pathlib import Path
 
 from benchmarks.kills import CLOCK, DOCUMENT, LIMIT_S, TARGETS
 from benchmarks.section import write_section
+from raftkv.client import BlockingClient
 from raftkv.testing.ports import Ports
 from raftkv.testing.processes import Process
 from raftkv_chaos.rigs.raftkv import RaftkvCluster
@@ -28,6 +32,10 @@ WORKER = str(Path(__file__).with_name("goodput_worker.py"))
 FAULTS = ("kill", "notice", "hang")
 HANG_S = 3
 """The limit for a step: `hang_timeout` with raftkv, the timeout of the collective with c10d."""
+STEP_S = 0.1
+SAVE_EVERY = 50
+SPARE_START_S = 6
+"""The time that a new agent gets for its imports before the next fault."""
 
 
 class Job(ExitStack):
@@ -67,7 +75,7 @@ class Job(ExitStack):
             *preloaded,
             WORKER,
             str(self._folder / "step"),
-            str(HANG_S),
+            *map(str, (HANG_S, STEP_S, SAVE_EVERY)),
         ]
 
     def step(self) -> int:
@@ -79,8 +87,17 @@ class Job(ExitStack):
         self._agents[0].ended_within(max(0.0, seconds))
         self._agents[0].check_running()
 
+    def wait_for_first_step(self) -> None:
+        """Raises TimeoutError, ProcessEndedError."""
+        deadline = CLOCK.now() + LIMIT_S
+        while not self.step():
+            if CLOCK.now() > deadline:
+                raise TimeoutError(f"{self._target}: no step within {LIMIT_S:g} s")
+            self.wait(0.2)
+
     def inject(self, fault: str) -> None:
         """Hits a node that trains; none if the job has not recovered from the last fault."""
+        self.wait((SAVE_EVERY // 2 - self.step()) % SAVE_EVERY * STEP_S)
         for agent in self._agents[1:]:
             if _steps(agent) and (worker := _steps(agent)[-1][1]) in _descendants(agent.pid):
                 if fault == "kill":
@@ -91,6 +108,15 @@ class Job(ExitStack):
                     os.kill(worker, signal.SIGUSR2)
                 return
         print(f"{self._target}: no {fault}, because the job has not recovered", file=sys.stderr)
+
+    def print_causes(self) -> None:
+        """Prints the cluster's own account of the rounds and of the lost time, the first start included."""
+        if self._target == "c10d":
+            return
+        with BlockingClient(self._endpoints) as client:
+            history = client.rendezvous("goodput").history()
+        lost = ", ".join(f"{field.name} {seconds:.1f} s" for field, seconds in history.lost_by_cause.ListFields())
+        print(f"{self._target}: {lost}", *(ended.reason for ended in history.rounds), sep="\n  ", file=sys.stderr)
 
 
 def _steps(agent: Process) -> list[tuple[int, int]]:
@@ -112,28 +138,29 @@ def _kill(agent: Process) -> None:
             os.kill(pid, signal.SIGKILL)
 
 
-def measure(target: str, faults: Sequence[str], interval_s: float) -> list[int]:
-    """The new steps in the interval after each fault; an empty name is no fault."""
-    with Job(target) as job:
-        job.fill(2)
-        deadline = CLOCK.now() + LIMIT_S
-        while not job.step():
-            if CLOCK.now() > deadline:
-                raise TimeoutError(f"{target}: no step within {LIMIT_S:g} s")
-            job.wait(0.2)
-        job.fill(3)
-        job.wait(interval_s / 2)
-        made: list[int] = []
-        began, first = CLOCK.now(), job.step()
-        for number, fault in enumerate(faults, 1):
-            if fault:
-                job.inject(fault)
-            job.wait(interval_s / 2)
+def measure(targets: Sequence[str], faults: Sequence[str], interval_s: float) -> list[list[int]]:
+    """For each target: the new steps in the interval after each fault; an empty name is no fault."""
+    turn_s = interval_s / len(targets)
+    with ExitStack() as stack:
+        jobs = [stack.enter_context(Job(target)) for target in targets]
+        for job in jobs:
+            job.fill(2)
+            job.wait_for_first_step()
             job.fill(3)
-            job.wait(began + number * interval_s - CLOCK.now())
-            made.append(job.step() - first - sum(made))
-            print(f"{target}: {fault or 'undisturbed'}: {made[-1]} steps", file=sys.stderr)
-        return made
+        reached: list[list[int]] = [[] for _ in jobs]
+        turn_at = CLOCK.now() + SPARE_START_S
+        for fault in [*faults, ""]:
+            for job, steps in zip(jobs, reached, strict=True):
+                job.wait(turn_at - CLOCK.now())
+                steps.append(job.step())
+                if fault:
+                    job.inject(fault)
+                    job.wait(turn_at + max(turn_s / 2, turn_s - SPARE_START_S) - CLOCK.now())
+                    job.fill(3)
+                turn_at += turn_s
+        for job in jobs:
+            job.print_causes()
+    return [[after - before for before, after in pairwise(steps)] for steps in reached]
 
 
 def main() -> None:
@@ -152,8 +179,9 @@ def main() -> None:
         f"| | of the undisturbed steps | seconds lost | {' | '.join(f'for each {kind}' for kind in kinds)} |",
         f"|---|---|---|{'---|' * len(kinds)}",
     ]
-    for target in options.targets:
-        undisturbed, *made = measure(target, ["", *faults], options.interval)
+    measured = measure(options.targets, ["", *faults], options.interval)
+    for target, (undisturbed, *made) in zip(options.targets, measured, strict=True):
+        print(f"{target}: {undisturbed} steps undisturbed, then {made}", file=sys.stderr)
         lost_s = [options.interval * (1 - steps / undisturbed) for steps in made]
         means = [f"{sum(lost_s[place :: len(FAULTS)]) / faults.count(kind):.1f}" for place, kind in enumerate(kinds)]
         lines.append(

@@ -12,11 +12,8 @@ from pathlib import Path
 import torch
 import torch.distributed as dist
 
-STEP_S = 0.1
-SAVE_EVERY = 50
 
-
-def main(checkpoint: Path, hang_s: float) -> None:
+def main(checkpoint: Path, *, hang_s: float, step_s: float, save_every: int) -> None:
     """Trains until it is stopped. SIGUSR2 makes it hang."""
     signal.signal(signal.SIGUSR2, lambda *_: time.sleep(3600))
     dist.init_process_group("gloo")
@@ -31,13 +28,13 @@ def main(checkpoint: Path, hang_s: float) -> None:
             group = dist.new_group(timeout=timedelta(seconds=hang_s))  # its only way to detect a hang
         first = int(checkpoint.read_text()) if checkpoint.exists() else 0
         for step in count(first + 1):
-            time.sleep(STEP_S)
+            time.sleep(step_s)
             dist.all_reduce(torch.ones(1000), group=group)
             print(f"step {step} pid {os.getpid()}.", flush=True)
             if steps is not None:
                 steps.done(step)
             stop = notice is not None and notice.stop_at(step)
-            if (stop or step % SAVE_EVERY == 0) and dist.get_rank() == 0:
+            if (stop or step % save_every == 0) and dist.get_rank() == 0:
                 checkpoint.with_suffix(".new").write_text(str(step))
                 checkpoint.with_suffix(".new").replace(checkpoint)
             if stop:
@@ -46,4 +43,4 @@ def main(checkpoint: Path, hang_s: float) -> None:
 
 
 if __name__ == "__main__":
-    main(Path(sys.argv[1]), float(sys.argv[2]))
+    main(Path(sys.argv[1]), hang_s=float(sys.argv[2]), step_s=float(sys.argv[3]), save_every=int(sys.argv[4]))
