@@ -19,8 +19,12 @@ from tests.prerequisites import SkippedModule, reason_to_skip
 
 StartCluster = Callable[..., ServerCluster]
 
-# A shell starts background jobs with these signals ignored, and all processes that tests start would inherit that.
-for number, handler in ((signal.SIGINT, signal.default_int_handler), (signal.SIGQUIT, signal.SIG_DFL)):
+# Background jobs of a shell and nohup start with these signals ignored, and all processes that tests start would inherit that.
+for number, handler in (
+    (signal.SIGINT, signal.default_int_handler),
+    (signal.SIGQUIT, signal.SIG_DFL),
+    (signal.SIGHUP, lambda *_: None),
+):
     if signal.getsignal(number) == signal.SIG_IGN:
         signal.signal(number, handler)
 
