@@ -192,8 +192,9 @@ MUTANT_JOBS ?= 4
 mutants: $(VENV)/.dev  ## every planted bug of the catalogue, and what found it (an hour on 4 cores): docs/mutants.md
 	RAFTKV_CAMPAIGNS=full $(BIN)/raftkv-chaos mutants --budget 5000 --seconds 85 --jobs $(MUTANT_JOBS) --write docs/mutants.md
 
-bench: native  ## figures beside etcd on this machine, of the compiled server
-	PYTHONPATH=.native $(BIN)/python -m benchmarks
+bench: native  ## both builds beside etcd and ZooKeeper on this machine; some parts: make bench BENCH="--parts python single"
+	$(call install,$(VENV),kazoo)
+	PYTHONPATH=$(CURDIR)/.native $(BIN)/python -m benchmarks $(BENCH)
 
 CHAOS_TIME ?= 3600
 LIVE_ROUND = 75# a minute under faults, and what starting, healing and judging take

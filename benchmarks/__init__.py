@@ -1,16 +1,18 @@
-"""Benchmarks of raftkv and a real etcd on this machine: `python -m benchmarks --help`.
+"""Benchmarks of raftkv beside a real etcd and ZooKeeper on this machine: `python -m benchmarks --help`.
 
-    __main__        chooses and runs the parts
-      load          etcdload (Go): runs one workload on a cluster and returns its statistics
-      rounds        the workloads, on new clusters of both targets alternately
-      failover      time from the loss of the leader to the next acknowledged write
-      scale         a million keys: memory, start, counts, pages
-      large_store   one node with a large store: loading, a snapshot, a compaction, a start
-      coordination  events for many watchers, a lock passed between clients, writes while many leases expire
-      saturation    latency at fixed request rates
-      figures       samples -> medians and ratios, without I/O
-      report        figures -> text, docs/benchmarks.md
-      chart         curves -> SVG
+    __main__          chooses and runs the parts
+      load            etcdload (Go): runs one workload on a cluster and returns its statistics
+      rounds          the workloads, on new clusters of all targets alternately
+      single_client   one Go client: at the leader, at a follower, beside many lists
+      python_clients  puts and locks of Python processes (python_client), beside kazoo on zookeeper
+      failover        time from the loss of the leader to the next acknowledged write
+      scale           a million keys: memory, start, counts, pages
+      large_store     one node with a large store: loading, a snapshot, a compaction, a start
+      coordination    events for many watchers, a lock passed between clients, writes while many leases expire
+      saturation      latency at fixed request rates
+      figures         samples -> medians and ratios, without I/O
+      report          figures -> text, docs/benchmarks.md
+      chart           curves -> SVG
 
 Benchmarks only report; no figure makes them fail.
 """

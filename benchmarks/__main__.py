@@ -3,22 +3,24 @@
 import argparse
 import sys
 import tempfile
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 
 from benchmarks import machine
-from benchmarks.bench import Bench
+from benchmarks.bench import Bench, InterpretedCluster
 from benchmarks.chart import latency_chart
 from benchmarks.coordination import run_locks, run_storms, run_watches
 from benchmarks.failover import run_failovers
-from benchmarks.figures import Figures
 from benchmarks.large_store import run_large_store
 from benchmarks.load import LoadFailedError, ToolMissingError, build
-from benchmarks.report import document, tables
+from benchmarks.python_clients import run_python_clients
+from benchmarks.report import tables
 from benchmarks.rounds import run_rounds, workloads
 from benchmarks.saturation import LatencyAtRate, run_saturation
 from benchmarks.scale import run_scale
+from benchmarks.section import write_section
+from benchmarks.single_client import run_polite_client, run_single_client
 from raftkv.testing.processes import ProcessEndedError
 from raftkv_chaos.rigs.etcd import EtcdCluster
 from raftkv_chaos.rigs.raftkv import RaftkvCluster
@@ -27,16 +29,14 @@ from raftkv_chaos.rigs.server_cluster import NotReadyError, ServerCluster
 ROOT = Path(__file__).parent.parent
 PROGRAM = ROOT / "build" / "etcdload"
 DOCUMENT = ROOT / "docs" / "benchmarks.md"
-FIRST_KEPT_SECTION = "## What limits the rate"
-"""A run replaces the page up to here. What follows is written by hand."""
 CHART = ROOT / "docs" / "latency.svg"
-TARGETS: dict[str, type[ServerCluster]] = {"etcd": EtcdCluster, "raftkv": RaftkvCluster}
+TARGETS: dict[str, type[ServerCluster]] = {"etcd": EtcdCluster, "raftkv": RaftkvCluster, "interpreted": InterpretedCluster}
 OPERATIONS = ("put", "range", "srange", "txn", "mixed", "scan", "count", "page", "keepalive", "renew")
-PARTS = ("rounds", "failover", "scale", "store", "storm", "watches", "locks", "offered")
+PARTS = ("rounds", "single", "python", "polite", "watches", "locks", "storm", "failover", "store", "scale", "offered")
 
 EXAMPLES = """\
 examples:
-  python -m benchmarks --quick                                        all parts, in about two minutes
+  python -m benchmarks --quick                                        all parts, in a few minutes
   python -m benchmarks --parts rounds --operations put range --rounds 5
   python -m benchmarks --parts watches locks --targets raftkv
 """
@@ -44,7 +44,7 @@ examples:
 
 @dataclass(frozen=True, slots=True)
 class RunSize:
-    """The size of a run. QUICK takes about two minutes, the default about twenty."""
+    """The size of a run. QUICK takes a few minutes, the default an hour."""
 
     rounds: int = 3
     seconds: float = 5.0
@@ -53,11 +53,18 @@ class RunSize:
     keys: int = 1_000_000
     rates: tuple[int, ...] = (500, 1000, 2000, 3000, 4000, 6000, 8000, 10_000, 12_000)
 
-    def describe(self) -> str:
-        """Returns the settings as a line of the report."""
-        return (
-            f"rounds: {self.rounds}; seconds for each workload: {self.seconds:g}; losses of the leader: {self.kills} each way"
-        )
+    def describe(self, part: str) -> str:
+        """Returns the settings of a part as a line of the report."""
+        rounds, seconds, keys = f"Rounds: {self.rounds}", f"{self.seconds:g} s", f"{self.keys:,} keys"
+        settings = {
+            "failover": f"{self.kills} losses each way",
+            "store": f"{rounds}; {keys}",
+            "scale": f"One round; reads for {seconds}",
+            "offered": f"One round; each rate for {seconds}",
+            "storm": rounds,
+            "polite": rounds,
+        }
+        return f"{settings.get(part, f'{rounds}; each row for {seconds}')} (`--parts {part}`)."
 
 
 QUICK = RunSize(rounds=1, seconds=2.0, clients=(1, 100), kills=3, keys=100_000, rates=(500, 2000, 4000, 8000))
@@ -73,12 +80,14 @@ def main() -> int:
         sys.stderr.write(f"{error}\n")
         return 2
     with tempfile.TemporaryDirectory(prefix="raftkv-bench-", dir=options.directory) as directory:
-        facts = machine.facts(Path(directory))
-        bench = Bench([TARGETS[name] for name in options.targets], load, Path(directory))
-        curves = _measure(bench, size, options.parts, options.operations)
-    print("\n".join([*facts, size.describe(), "", tables(bench.figures)]))
-    if options.write:
-        _write(bench.figures, curves, facts, size)
+        facts = "\n".join(f"- {fact}" for fact in machine.facts(Path(directory)))
+        _report("machine", facts, write=options.write)
+        for part in options.parts:
+            bench = Bench([TARGETS[name] for name in options.targets], load, Path(directory))
+            curves = _measure(bench, size, part, options.operations)
+            if curves and options.write:
+                CHART.write_text(latency_chart(curves))
+            _report(part, f"{tables(bench.figures)}\n{size.describe(part)}", write=options.write)
     return 0
 
 
@@ -96,10 +105,10 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument("--parts", nargs="+", choices=PARTS, default=PARTS, help="what to measure (default: all)")
     parser.add_argument("--operations", nargs="+", choices=OPERATIONS, default=OPERATIONS, help="workloads of the rounds")
     parser.add_argument(
-        "--targets", nargs="+", choices=tuple(TARGETS), default=tuple(TARGETS), help="clusters to measure (default: both)"
+        "--targets", nargs="+", choices=tuple(TARGETS), default=tuple(TARGETS), help="clusters to measure (default: all)"
     )
     parser.add_argument("--directory", type=Path, help="folder for the servers' data (default: a temporary folder)")
-    parser.add_argument("--write", action="store_true", help="also write docs/benchmarks.md and its chart")
+    parser.add_argument("--write", action="store_true", help="also write the parts' sections of docs/benchmarks.md")
     return parser
 
 
@@ -110,39 +119,33 @@ def _size(options: argparse.Namespace) -> RunSize:
     )
 
 
-def _measure(bench: Bench, size: RunSize, parts: Sequence[str], operations: Sequence[str]) -> dict[str, list[LatencyAtRate]]:
-    """Runs the parts. Results are in the bench's figures, except the returned curves of the last part."""
-    curves: dict[str, list[LatencyAtRate]] = {}
-    for part in parts:
-        try:
-            if part == "rounds":
-                run_rounds(bench, workloads(operations, size.clients), rounds=size.rounds, seconds=size.seconds)
-            elif part == "failover":
-                run_failovers(bench, kills=size.kills)
-            elif part == "scale":
-                run_scale(bench, keys=size.keys, seconds=size.seconds)
-            elif part == "store":
-                run_large_store(bench, keys=size.keys)
-            elif part == "storm":
-                run_storms(bench, rounds=size.rounds)
-            elif part == "locks":
-                run_locks(bench, rounds=size.rounds, seconds=size.seconds)
-            elif part == "watches":
-                run_watches(bench, rounds=size.rounds, seconds=size.seconds)
-            else:
-                curves = run_saturation(bench, rates=size.rates, seconds=size.seconds)
-        except (LoadFailedError, NotReadyError, ProcessEndedError) as error:
-            bench.failed(part, error)
-    return curves
+def _measure(bench: Bench, size: RunSize, part: str, operations: Sequence[str]) -> dict[str, list[LatencyAtRate]] | None:
+    """Runs a part. Its results are in the bench's figures, except the curves of `offered`."""
+    rounds, seconds = size.rounds, size.seconds
+    parts: dict[str, Callable[[], dict[str, list[LatencyAtRate]] | None]] = {
+        "rounds": lambda: run_rounds(bench, workloads(operations, size.clients), rounds=rounds, seconds=seconds),
+        "single": lambda: run_single_client(bench, rounds=rounds, seconds=seconds),
+        "python": lambda: run_python_clients(bench, rounds=rounds, seconds=seconds),
+        "polite": lambda: run_polite_client(bench, rounds=rounds),
+        "watches": lambda: run_watches(bench, rounds=rounds, seconds=seconds),
+        "locks": lambda: run_locks(bench, rounds=rounds, seconds=seconds),
+        "storm": lambda: run_storms(bench, rounds=rounds),
+        "failover": lambda: run_failovers(bench, kills=size.kills),
+        "store": lambda: run_large_store(bench, keys=size.keys, rounds=rounds),
+        "scale": lambda: run_scale(bench, keys=size.keys, seconds=seconds),
+        "offered": lambda: run_saturation(bench, rates=size.rates, seconds=seconds),
+    }
+    try:
+        return parts[part]()
+    except (LoadFailedError, NotReadyError, ProcessEndedError, ToolMissingError) as error:
+        bench.failed(part, error)
+        return None
 
 
-def _write(figures: Figures, curves: dict[str, list[LatencyAtRate]], facts: list[str], size: RunSize) -> None:
-    DOCUMENT.parent.mkdir(exist_ok=True)
-    if curves:
-        CHART.write_text(latency_chart(curves))
-    text = document(figures, facts=facts, settings=size.describe(), chart=CHART.name if curves else None)
-    kept = DOCUMENT.read_text().partition(FIRST_KEPT_SECTION) if DOCUMENT.exists() else ("", "", "")
-    DOCUMENT.write_text(f"{text.rstrip()}\n\n{kept[1]}{kept[2]}".rstrip() + "\n")
+def _report(section: str, text: str, *, write: bool) -> None:
+    print(f"{text}\n", flush=True)
+    if write:
+        write_section(DOCUMENT, section, text)
 
 
 if __name__ == "__main__":

@@ -4,12 +4,27 @@ import sys
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
+from typing import ClassVar
 
-from benchmarks.figures import Figures
+from benchmarks.figures import INTERPRETED, Figures
 from benchmarks.load import Load, LoadFailedError, LoadStats
+from raftkv_chaos.rigs.raftkv import RaftkvCluster
 from raftkv_chaos.rigs.server_cluster import ServerCluster
 
 NODES = 3
+
+
+class InterpretedCluster(RaftkvCluster):
+    """Nodes of the checkout's source, also when PYTHONPATH has the compiled server (`make bench`)."""
+
+    target: ClassVar[str] = INTERPRETED
+    program: ClassVar[Sequence[str]] = ("env", "--unset=PYTHONPATH", *RaftkvCluster.program)
+
+
+def leader_first(cluster: ServerCluster) -> list[str]:
+    """Returns the endpoints, the leader's first."""
+    leader = cluster.leader().endpoint
+    return sorted(cluster.endpoints, key=lambda endpoint: endpoint != leader)
 
 
 @dataclass(frozen=True, slots=True)
@@ -25,12 +40,12 @@ class Bench:
         """Returns a new cluster, not started yet."""
         return target(self.directory / f"{purpose}-{target.target}", size=size)
 
-    def repeat(self, purpose: str, rounds: int, measure: Callable[[ServerCluster, int], None]) -> None:
+    def repeat(self, purpose: str, rounds: int, measure: Callable[[ServerCluster, int], None], *, size: int = NODES) -> None:
         """Calls `measure` in each round with a new, running cluster of each target, and the number of the round."""
         for number in range(1, rounds + 1):
             for target in self.targets:
                 self.log(f"{purpose} {number} of {rounds}: {target.target}")
-                with self.cluster(target, f"{purpose}{number}") as cluster:
+                with self.cluster(target, f"{purpose}{number}", size=size) as cluster:
                     measure(cluster, number)
 
     def run_load(self, cluster: ServerCluster, operation: str, *options: str, clients: int, seconds: float) -> LoadStats | None:

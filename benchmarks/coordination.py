@@ -8,14 +8,14 @@ from raftkv_chaos.rigs.server_cluster import ServerCluster
 
 WRITERS = 100
 WATCHERS = (500, 1000)
-EVENTS = Quantity("Events that reach watchers of one prefix, per second", "1/s", more_is_better=True)
+EVENTS = Quantity("Events that reach watchers of one prefix", "1/s", more_is_better=True)
 DELAY = Quantity("From a write's call to its event, median, while 100 clients write", "ms", more_is_better=False)
 REACH = Quantity("From a put's call to its event at the last watcher, median", "ms", more_is_better=False)
 REACH_TAIL = Quantity("From a put's call to its event at the last watcher, 99th percentile", "ms", more_is_better=False)
 
 CONTENDERS = (2, 8)
 """The number of clients that pass the lock on, each with its own connection and the lock recipe of etcd's client."""
-HAND_OVERS = Quantity("Lock handed over", "/s", more_is_better=True)
+HAND_OVERS = Quantity("Lock handed over", "1/s", more_is_better=True)
 
 LEASES = 10_000
 """The number of leases that expire at about the same time, each with a key."""

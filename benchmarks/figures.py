@@ -12,6 +12,7 @@ from typing import NamedTuple
 
 REFERENCE = "etcd"
 TARGET = "raftkv"
+INTERPRETED = "interpreted"
 
 
 class Quantity(NamedTuple):
@@ -20,6 +21,8 @@ class Quantity(NamedTuple):
     title: str
     unit: str
     more_is_better: bool
+    peer: str = REFERENCE
+    """The reference of its ratios."""
 
 
 class Row(NamedTuple):
@@ -76,7 +79,7 @@ class Figures:
 
     def advantage(self, row: Row) -> Spread | None:
         """Returns the ratio over the rounds with samples of both targets; None if there are none."""
-        reference, target = self.samples[row].get(REFERENCE, {}), self.samples[row].get(TARGET, {})
+        reference, target = self.samples[row].get(row.quantity.peer, {}), self.samples[row].get(TARGET, {})
         both = sorted(reference.keys() & target.keys())
         ratios = [advantage(row.quantity, reference[number], target[number]) for number in both]
         return spread(ratios) if ratios else None

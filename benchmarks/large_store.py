@@ -23,29 +23,31 @@ PUT_WINDOW_S = 5.0
 TIMEOUT_S = 600.0
 CLOCK = SystemClock()
 
-DURATION = Quantity("A large store on one node: duration", "s", more_is_better=False)
-CPU = Quantity("A large store on one node: CPU time of the server", "s", more_is_better=False)
-SIZE = Quantity("A large store on one node: size", "MiB", more_is_better=False)
-WRITTEN = Quantity("A large store on one node: written to the disk for each put", "bytes", more_is_better=False)
-PUTS = Quantity("A large store on one node: latency of puts, 99th percentile", "ms", more_is_better=False)
+DURATION = Quantity("Duration", "s", more_is_better=False)
+CPU = Quantity("CPU time of the server", "s", more_is_better=False)
+SIZE = Quantity("Size", "MiB", more_is_better=False)
+WRITTEN = Quantity("Written to the disk for each put", "bytes", more_is_better=False)
+PUTS = Quantity("Latency of puts, 99th percentile", "ms", more_is_better=False)
 
 
-def run_large_store(bench: Bench, *, keys: int) -> None:
+def run_large_store(bench: Bench, *, keys: int, rounds: int) -> None:
     """Fills one node of each target and measures it."""
-    for target in bench.targets:
-        bench.log(f"large store: {target.target}, {keys:,} keys")
-        with bench.cluster(target, "store", size=1) as cluster:
-            try:
-                _Store(bench, cluster, keys).measure()
-            except (CallFailedError, LoadFailedError, NotReadyError, subprocess.CalledProcessError) as error:
-                bench.failed(f"{target.target}, {keys:,} keys on one node", error)
+
+    def measure(cluster: ServerCluster, number: int) -> None:
+        try:
+            _Store(bench, cluster, keys, number).measure()
+        except (CallFailedError, LoadFailedError, NotReadyError, subprocess.CalledProcessError) as error:
+            bench.failed(f"{cluster.target}, {keys:,} keys on one node", error)
+
+    bench.repeat("store", rounds, measure, size=1)
 
 
 class _Store:
     """One node with a large store."""
 
-    def __init__(self, bench: Bench, cluster: ServerCluster, keys: int) -> None:
+    def __init__(self, bench: Bench, cluster: ServerCluster, keys: int, round_number: int) -> None:
         self._bench = bench
+        self._round_number = round_number
         self._cluster = cluster
         self._node: ServerNode = cluster.nodes[0]
         self._keys = keys
@@ -90,7 +92,7 @@ class _Store:
 
     def _add(self, quantity: Quantity, what: str, value: float) -> None:
         self._bench.log(f"  {what}: {value:.4g} {quantity.unit}")
-        self._bench.figures.add(Row(quantity, f"{what}, {self._keys:,} keys"), self._cluster.target, value)
+        self._bench.figures.add(Row(quantity, what), self._cluster.target, value, round_number=self._round_number)
 
     def _load(self) -> None:
         options = [f"-keys={self._keys}"]

@@ -14,7 +14,7 @@ GRACE_S = 60.0
 
 
 class ToolMissingError(Exception):
-    """The load generator cannot be built. The message names the missing packages."""
+    """The load generator or a peer is not available. The message names the missing packages."""
 
 
 class LoadFailedError(Exception):

@@ -16,8 +16,7 @@ SMALL_STORE_KEYS = 10_000
 WARM_UP_S = 2.0
 WARM_UP_CLIENTS = 50
 
-THROUGHPUT = Quantity("Requests per second", "1/s", more_is_better=True)
-MEDIAN_LATENCY = Quantity("Latency, median", "ms", more_is_better=False)
+THROUGHPUT = Quantity("Requests", "1/s", more_is_better=True)
 TAIL_LATENCY = Quantity("Latency, 99th percentile", "ms", more_is_better=False)
 CPU = Quantity("CPU time of the three servers per 100,000 requests", "s", more_is_better=False)
 
@@ -76,7 +75,7 @@ def measure(bench: Bench, cluster: ServerCluster, workload: EtcdloadWorkload, *,
 
 def samples(stats: LoadStats) -> list[tuple[Quantity, float]]:
     """Returns the statistics of the clients by quantity."""
-    return [(THROUGHPUT, stats.per_second), (MEDIAN_LATENCY, stats.p50_ms), (TAIL_LATENCY, stats.p99_ms)]
+    return [(THROUGHPUT, stats.per_second), (TAIL_LATENCY, stats.p99_ms)]
 
 
 def servers_cpu_seconds(cluster: ServerCluster) -> float:

@@ -34,7 +34,7 @@ var (
 
 func operations() []string {
 	return []string{
-		"put", "range", "srange", "txn", "mixed", "scan", "count", "page",
+		"put", "range", "srange", "txn", "mixed", "scan", "list", "count", "page",
 		"load", "watch", "fanout", "reach", "keepalive", "renew", "storm", "lock", "gap",
 	}
 }

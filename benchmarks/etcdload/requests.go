@@ -48,6 +48,10 @@ func steps(val string) map[string]step {
 			_, err := c.Get(ctx, "bench/", clientv3.WithPrefix(), clientv3.WithLimit(1000))
 			return err
 		},
+		"list": func(ctx context.Context, c *clientv3.Client, r *rand.Rand) error {
+			_, err := c.Get(ctx, "bench/", clientv3.WithPrefix())
+			return err
+		},
 		"count": func(ctx context.Context, c *clientv3.Client, r *rand.Rand) error {
 			_, err := c.Get(ctx, "bench/", clientv3.WithPrefix(), clientv3.WithCountOnly())
 			return err

@@ -8,43 +8,46 @@ from benchmarks.chart import ChartScale, latency_chart
 from benchmarks.figures import Figures, Quantity, Row
 from benchmarks.load import LoadStats, parse
 from benchmarks.machine import TICKS_PER_SECOND, cpu_seconds_of_stat
-from benchmarks.report import document, rounded, tables
+from benchmarks.report import rounded, tables
 from benchmarks.rounds import samples, workloads
 from benchmarks.saturation import LatencyAtRate
 
-THROUGHPUT = Quantity("Requests per second", "1/s", more_is_better=True)
+THROUGHPUT = Quantity("Requests", "1/s", more_is_better=True)
 
 
 def figures() -> Figures:
     made = Figures()
     made.add(Row(THROUGHPUT, "put, 1 client"), "etcd", 1000.0)
     made.add(Row(THROUGHPUT, "put, 1 client"), "raftkv", 1500.0)
+    made.add(Row(THROUGHPUT, "put, 1 client"), "etcd", 1000.0, round_number=2)
+    made.add(Row(THROUGHPUT, "put, 1 client"), "raftkv", 1700.0, round_number=2)
+    made.add(Row(THROUGHPUT, "put, 1 client"), "interpreted", 900.0)
     made.add(Row(THROUGHPUT, "scan, 1 client"), "etcd", 20.25)
     return made
 
 
 def test_table_shows_medians_and_ratios() -> None:
     assert tables(figures()).splitlines() == [
-        "## Requests per second (1/s)",
-        "",
-        "|                |  etcd | raftkv | ratio | lowest | highest |",
-        "|----------------|------:|-------:|------:|-------:|--------:|",
-        "| put, 1 client  | 1,000 |  1,500 |  1.50 |   1.50 |    1.50 |",
-        "| scan, 1 client |  20.2 |      - |     - |      - |       - |",
+        "| Requests (1/s) |  etcd | raftkv | ratio |     range | interpreted |",
+        "|----------------|------:|-------:|------:|----------:|------------:|",
+        "| put, 1 client  | 1,000 |  1,600 |  1.60 | 1.50-1.70 |         900 |",
+        "| scan, 1 client |  20.2 |      - |     - |         - |           - |",
     ]
 
 
 def test_failures_are_listed_below_the_tables() -> None:
     made = figures()
     made.failures.append("raftkv: scan: no response")
-    assert tables(made).endswith("## Failed measurements\n\n- raftkv: scan: no response\n")
+    assert tables(made).endswith("Failed measurements:\n\n- raftkv: scan: no response\n")
 
 
-def test_document_names_machine_settings_and_chart() -> None:
-    text = document(figures(), facts=["4 cores"], settings="3 rounds", chart="latency.svg")
-    assert "- 4 cores\n- 3 rounds\n" in text
-    assert "](latency.svg)" in text
-    assert "latency.svg" not in document(figures(), facts=[], settings="", chart=None)
+def test_quantity_is_compared_with_its_own_peer():
+    made, row = Figures(), Row(Quantity("Put", "ms", more_is_better=False, peer="ZooKeeper"), "leader")
+    for target, milliseconds in {"etcd": 9.0, "ZooKeeper": 2.0, "raftkv": 1.0}.items():
+        made.add(row, target, milliseconds)
+    head, _, line = tables(made).splitlines()
+    assert head.split("|")[2].strip() == "ZooKeeper"
+    assert line.replace(" ", "") == "|leader|2.00|1.00|2.00|-|-|"
 
 
 @pytest.mark.parametrize(("value", "text"), [(12345.6, "12,346"), (99.94, "99.9"), (1.234, "1.23"), (0.5, "0.50")])
@@ -58,7 +61,7 @@ def test_labels_name_operation_and_clients() -> None:
 
 def test_client_statistics_become_a_sample_of_each_quantity() -> None:
     stats = LoadStats(requests=10, errors=2, per_second=5.0, p50_ms=1.0, p99_ms=2.0)
-    assert [value for _, value in samples(stats)] == [5.0, 1.0, 2.0]
+    assert [value for _, value in samples(stats)] == [5.0, 2.0]
 
 
 def test_loading_counts_keys_not_transactions() -> None:

@@ -1,1 +1,0 @@
-"""Compares the Python clients: `python -m benchmarks.clients`."""
