@@ -50,9 +50,15 @@ class ElectionTimer:
             self._early_campaigns = EARLY_CAMPAIGNS
             self._timeout = min(self._timeout, self.elapsed + self._rng.randint(1, EARLY_TIMEOUT_TICKS))
 
-    def tick(self) -> bool:
-        """Counts one tick. Returns True when the timeout has passed."""
+    def tick(self, *, first: bool = False) -> bool:
+        """Counts one tick. Returns True when the timeout has passed.
+
+        Random timeouts only keep candidates apart, so one follower needs none: the `first` campaigns as soon as the others would vote
+        for it. That is one tick after the minimum, because their ticks may come later than its own.
+        """
         self.elapsed += 1
+        if first and not self._early_campaigns:
+            return self.elapsed > self._election_ticks
         return self.elapsed >= self._timeout
 
     def leader_heard_recently(self) -> bool:

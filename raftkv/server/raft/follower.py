@@ -43,8 +43,14 @@ class Follower:
     def tick(self) -> None:
         self._ticks += 1
         self._expire_reads()
-        if self._node.timer.tick() and self._node.may_campaign():
+        if self._node.timer.tick(first=self._is_successor()) and self._node.may_campaign():
             self._transitions.become_candidate(pre_vote=self._node.config.pre_vote)
+
+    def _is_successor(self) -> bool:
+        """Returns whether this node is the voter after the leader, in the order of ids."""
+        node = self._node
+        voters = node.memberships.current.voters
+        return node.leader_id in voters and voters[(voters.index(node.leader_id) + 1) % len(voters)] == node.node_id
 
     def in_leader_lease(self) -> bool:
         return self._node.leader_id != NO_NODE and self._node.timer.leader_heard_recently()

@@ -46,6 +46,21 @@ def test_follower_campaigns_after_its_election_timeout() -> None:
     assert len(waited) > 5
 
 
+@pytest.mark.parametrize("leader", [1, 2, 3])
+def test_silent_leader_is_replaced_one_tick_after_the_minimum_timeout(leader):
+    for seed in range(20):
+        cluster = RaftCluster([1, 2, 3], seed=seed)
+        cluster.elect(leader)
+        others = [node for node in (1, 2, 3) if node != leader]
+        cluster.cut([leader], others)
+        for tick in range(1, ELECTION_TICKS + 2):
+            assert tick > ELECTION_TICKS or all(cluster[node].leader == leader for node in others)
+            for node in others:
+                cluster.tick(node)
+                cluster.settle()
+        assert cluster[others[0]].leader in others
+
+
 def test_candidate_increments_its_term_votes_for_itself_and_requests_votes() -> None:
     """Paper 5.2."""
     cluster = RaftCluster([1, 2, 3], pre_vote=False)
