@@ -21,13 +21,13 @@ from raftkv.client.lease import LeaseMethods
 from raftkv.client.recipe_methods import RecipeMethods, RendezvousMethods, TimeLimitedKV, WaitingKV
 from raftkv.client.transport.channel import Channel, Metadata
 from raftkv.client.transport.connection_status import ConnectionListener, ConnectionState, ConnectionStatus, ConnectionTracker
-from raftkv.client.transport.control_frames import ConnectionOptions
 from raftkv.client.transport.credentials import Credentials, TLSConfig
 from raftkv.client.transport.dispatcher import CallDispatcher
 from raftkv.client.transport.endpoint import ServerAddress, parse_endpoint, parse_endpoints
 from raftkv.client.transport.http2 import Http2Channel
 from raftkv.client.transport.method import ALARM, LEASE_REVOKE, MEMBER_LIST, STATUS, Method, Response
 from raftkv.client.transport.options import DialOptions, Transport, parse_transport
+from raftkv.client.transport.ping import ConnectionOptions
 from raftkv.client.transport.retry import CLIENT_ID_BYTES
 from raftkv.client.watch import WatchMethods
 from raftkv.errors import ArgumentError, ClientClosedError, ConfigError, RaftKVError

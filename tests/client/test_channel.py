@@ -168,7 +168,7 @@ async def test_ended_calls_leave_nothing_in_the_connection() -> None:
         for _ in range(300):
             await ask(channel)
         assert channel._connection is not None
-        assert len(channel._connection._h2.streams) <= 100
+        assert not channel._connection._exchanges
 
 
 async def test_call_that_waits_for_a_stream_can_be_cancelled() -> None:

@@ -203,7 +203,7 @@ def test_fork_in_the_middle_of_calls_of_another_thread(endpoint: str, prefix: st
 @pytest.mark.parametrize(
     ("module", "use"),
     [
-        ("h2.connection", 'client.put("{prefix}k", "v")'),
+        ("hpack", 'client.put("{prefix}k", "v")'),
         ("encodings.idna", 'client.put("{prefix}k", "v")'),
         ("raftkv.client.jobs.participant", 'client.rendezvous("job")'),
     ],

@@ -8,7 +8,7 @@ import raftkv.client
 from tests.client.programs import run
 
 FOR_FEW = {
-    "h2": "loaded with the first connection",
+    "hpack": "loaded with the first connection",
     "raftkv.preflight": "for training jobs",
     "raftkv.client.jobs.rendezvous": "for training jobs",
     "raftkv.pb.rendezvous": "for training jobs",

@@ -1,4 +1,4 @@
-from raftkv.client.transport.control_frames import MIN_PING_INTERVAL_S, Http2Ping, PingAction
+from raftkv.client.transport.ping import MIN_PING_INTERVAL_S, Http2Ping, PingAction
 
 
 def keepalive() -> Http2Ping:

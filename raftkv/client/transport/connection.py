@@ -1,4 +1,4 @@
-"""One HTTP/2 connection to a server: the sans-I/O `h2`, the socket, and the calls that share them.
+"""One HTTP/2 connection to a server: the socket, flow control, and the calls that share them.
 
     dialled --SETTINGS--> open --GOAWAY, or no stream ids left--> draining --last call ends--> closed
         `---------------- connection lost, protocol error, no response to a PING -------------^
@@ -6,7 +6,7 @@
 All data of one event loop iteration is sent in one `transport.write`. A call counts as sent when the end of its request is in
 such a write. Before that the server cannot have executed it, so it may be retried elsewhere even if it is a write.
 
-While calls are pending, the connection pings a silent server (`control_frames`), to notice a dead one before the calls time out.
+While calls are pending, the connection pings a silent server (`ping`), to notice a dead one before the calls time out.
 
 All methods run on the event loop's thread.
 """
@@ -17,46 +17,36 @@ import logging
 import socket
 import ssl
 from collections import deque
-from collections.abc import Callable, Mapping
-from contextlib import suppress
 from enum import Enum
-from typing import Any, ClassVar, cast
+from typing import cast
 
-from h2.config import H2Configuration
-from h2.connection import H2Connection
-from h2.errors import ErrorCodes
-from h2.events import (
-    DataReceived,
-    Event,
-    RemoteSettingsChanged,
-    ResponseReceived,
-    StreamEnded,
-    StreamReset,
-    TrailersReceived,
-    WindowUpdated,
-)
-from h2.exceptions import NoAvailableStreamIDError, ProtocolError
-from h2.settings import SettingCodes, Settings
-from hpack import NeverIndexedHeaderTuple
-
+from raftkv.client.transport import framing
 from raftkv.client.transport.channel import CallResult, Metadata, UnaryCall
-from raftkv.client.transport.control_frames import ConnectionOptions, GoAway, GoAwayFilter, Http2Ping, PingAction
 from raftkv.client.transport.credentials import reason_of
 from raftkv.client.transport.endpoint import ServerAddress
 from raftkv.client.transport.exchange import Exchange, Headers, StreamExchange, UnaryExchange, fail, rejection_text
+from raftkv.client.transport.framing import (
+    ACK,
+    DATA,
+    END_STREAM,
+    MAX_PAYLOAD_BYTES,
+    FramingError,
+    error_name,
+    frame,
+    window_update,
+)
+from raftkv.client.transport.ping import ConnectionOptions, Http2Ping, PingAction
 from raftkv.errors import ConnectionBrokenError, RequestError
 
 __all__ = ["Connection", "ConnectionOptions"]
 
 STREAM_WINDOW_BYTES = 4 * 1024 * 1024
 CONNECTION_WINDOW_BYTES = 64 * 1024 * 1024
-INITIAL_WINDOW_BYTES = 65_535  # the initial window of every connection (RFC 9113, 6.9.2)
-MIN_STREAMS_TO_COUNT = 100
+CREDIT_BYTES = STREAM_WINDOW_BYTES // 4
+"""Consumed bytes return to a window in steps of this size, so that small messages cause no write of their own."""
 MAX_CALLS_PER_WRITE = 256
 """More calls that begin in one iteration of the event loop wait for the next one, which first reads responses."""
-PING_DATA = b"raftkv??"
 FIRST_FRAME_TYPES = {b"\x04", b"\x07", b""}  # SETTINGS, or an immediate GOAWAY; or the data is too short to contain the type
-MAX_TIMEOUT_MS = 99_999_999  # gRPC allows eight digits
 
 
 if (_hpack_log := logging.getLogger("hpack")).level == logging.NOTSET:
@@ -70,36 +60,6 @@ class State(Enum):
     OPEN = "open"
     DRAINING = "draining"
     CLOSED = "closed"
-
-
-class _Http2(H2Connection):
-    """Header validation is off: the client builds its own headers correctly, and uses only three of the server's."""
-
-    def __init__(self) -> None:
-        super().__init__(
-            H2Configuration(
-                client_side=True,
-                header_encoding=None,
-                validate_outbound_headers=False,
-                normalize_outbound_headers=False,
-                validate_inbound_headers=False,
-                normalize_inbound_headers=False,
-            )
-        )
-        wanted = {SettingCodes.ENABLE_PUSH: 0, SettingCodes.INITIAL_WINDOW_SIZE: STREAM_WINDOW_BYTES}
-        self.local_settings = Settings(client=True, initial_values=wanted)
-        self._next_count = MIN_STREAMS_TO_COUNT
-
-    @property
-    def open_outbound_streams(self) -> int:
-        """Always 0, because `Connection` itself keeps to the server's limit.
-
-        h2 asks for it before each call, and would go through all streams, which takes seconds with thousands of open calls. That
-        also removes ended streams, so it is done whenever their number has doubled.
-        """
-        if len(self.streams) >= self._next_count:
-            self._next_count = MIN_STREAMS_TO_COUNT + 2 * super().open_outbound_streams
-        return 0
 
 
 class Connection(asyncio.Protocol):
@@ -119,19 +79,21 @@ class Connection(asyncio.Protocol):
         self._endpoint = endpoint
         self._options = options
         self._state = State.DIALLED
-        self._h2 = _Http2()
-        self._filter = GoAwayFilter()
+        self._reader = framing.FrameReader()
+        self._output: list[bytes] = []
+        self._next_stream = 1
+        self._send_window = self._initial_send_window = framing.DEFAULT_WINDOW  # of the connection; of a new stream
+        self._received = 0  # bytes that are not yet returned to the connection's window
         self._transport: asyncio.Transport
         self._exchanges: dict[int, Exchange] = {}
         self._blocked: dict[int, Exchange] = {}  # with data that waits for a flow-control window
-        self._unflushed: list[Exchange] = []  # whose last data is in h2's buffer
+        self._unflushed: list[Exchange] = []  # whose last data is in the output
         self._slot_waiters: deque[asyncio.Future[None]] = deque()
-        self._max_streams = 100  # until the server's SETTINGS arrive; RFC 9113, 6.5.2 recommends at least 100
+        self._max_streams = framing.LAST_STREAM  # until the server sets a limit
         self._writable = True
         self._flush_is_due = False
         self._keepalive = Http2Ping(now=loop.time(), after=options.keepalive_after, timeout=options.keepalive_timeout)
         self._watchdog: asyncio.TimerHandle | None = None
-        self._headers_of_path: dict[str, Headers] = {}
 
     # --- calls
 
@@ -161,16 +123,15 @@ class Connection(asyncio.Protocol):
         return exchange
 
     def pump(self, exchange: Exchange) -> None:
-        """Passes an exchange's data to h2, as far as the flow-control windows allow."""
+        """Moves an exchange's data to the output, as far as the flow-control windows allow."""
         stream_id, sending = exchange.stream_id, exchange.sending
         if stream_id not in self._exchanges or exchange.all_sent:
             return
-        while len(sending) > (room := self._room(stream_id)):
-            if room <= 0:
+        while len(sending) > (room := max(0, min(exchange.send_window, self._send_window, MAX_PAYLOAD_BYTES))):
+            if not room:
                 self._blocked[stream_id] = exchange
                 break
-            self._h2.send_data(stream_id, bytes(sending[:room]))
-            del sending[:room]
+            self._send_data(exchange, room, 0)
         else:
             self._blocked.pop(stream_id, None)
             self._send_rest(exchange)
@@ -179,9 +140,11 @@ class Connection(asyncio.Protocol):
 
     def credit(self, exchange: Exchange, size: int) -> None:
         """Returns bytes to the stream's window after its messages were read."""
-        if exchange.stream_id in self._exchanges:
-            with suppress(ProtocolError):  # the stream has ended in the same read
-                self._h2.increment_flow_control_window(size, exchange.stream_id)
+        exchange.owed += size
+        if exchange.owed >= CREDIT_BYTES and exchange.stream_id in self._exchanges:
+            self._output.append(window_update(exchange.stream_id, exchange.owed))
+            exchange.receive_window += exchange.owed
+            exchange.owed = 0
             self._flush_soon()
 
     def cancel(self, exchange: Exchange) -> None:
@@ -210,8 +173,7 @@ class Connection(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast("asyncio.Transport", transport)  # uvloop's class has the same methods but another base
-        self._h2.initiate_connection()
-        self._h2.increment_flow_control_window(CONNECTION_WINDOW_BYTES - INITIAL_WINDOW_BYTES)
+        self._output.append(framing.preface(stream_window=STREAM_WINDOW_BYTES, connection_window=CONNECTION_WINDOW_BYTES))
         self._flush()
 
     def data_received(self, data: bytes) -> None:
@@ -219,18 +181,14 @@ class Connection(asyncio.Protocol):
         if self._state is State.DIALLED and data[3:4] not in FIRST_FRAME_TYPES:
             self.abort("no gRPC server listens there")
             return
-        passed, goaways = self._filter.feed(data)
         try:
-            events = self._h2.receive_data(passed)
-        except ProtocolError as error:
-            self.abort(f"HTTP/2 protocol error: {error}")
-            return
-        for event in events:
-            handler = self._handlers.get(type(event))
-            if handler is not None:
-                handler(self, event)
-        for goaway in goaways:
-            self._on_goaway(goaway)
+            for kind, flags, stream_id, payload, headers in self._reader.feed(data):
+                if stream_id:
+                    self._on_stream_frame(kind, flags, stream_id, payload, headers)
+                else:
+                    self._on_connection_frame(kind, flags, payload)
+        except FramingError as error:
+            self.abort(str(error))
         self._flush()
 
     def pause_writing(self) -> None:
@@ -251,38 +209,30 @@ class Connection(asyncio.Protocol):
     # --- sending
 
     def _start(self, exchange: Exchange, path: str, metadata: Metadata, timeout: float | None) -> None:
-        """Opens a stream for the exchange and passes its first frames to h2. Raises ConnectionBrokenError (not sent)."""
+        """Opens a stream for the exchange and adds its first frames to the output. Raises ConnectionBrokenError (not sent)."""
         if self._state is not State.OPEN:
             raise self._broken("the connection is closing", sent=False)
-        try:
-            exchange.stream_id = stream_id = self._h2.get_next_available_stream_id()
-        except NoAvailableStreamIDError:
+        if self._next_stream > framing.LAST_STREAM:
             self._drain()
-            raise self._broken("the connection has no stream ids left", sent=False) from None
-        self._exchanges[stream_id] = exchange
-        self._h2.send_headers(stream_id, self._headers(path, metadata, timeout))
+            self._close_if_drained()
+            raise self._broken("the connection has no stream ids left", sent=False)
+        self._output.append(framing.request_headers(self._next_stream, self._endpoint, path, metadata, timeout))
+        exchange.stream_id, self._next_stream = self._next_stream, self._next_stream + 2
+        exchange.send_window, exchange.receive_window = self._initial_send_window, STREAM_WINDOW_BYTES
+        self._exchanges[exchange.stream_id] = exchange
         self.pump(exchange)
         if self._watchdog is None:
             self._watchdog = self.loop.call_later(self._options.keepalive_after, self._watch)
 
-    def _headers(self, path: str, metadata: Metadata, timeout: float | None) -> Headers:
-        """The headers of a request. Those that differ from call to call are not added to the HPACK table."""
-        known = self._headers_of_path.get(path)
-        if known is None:
-            known = self._headers_of_path[path] = _request_headers(path, self._endpoint)
-        headers = known.copy()
-        if timeout is not None:
-            headers.append(NeverIndexedHeaderTuple(b"grpc-timeout", _grpc_timeout(timeout)))
-        headers.extend(NeverIndexedHeaderTuple(name, value) for name, value in metadata)
-        return headers
-
-    def _room(self, stream_id: int) -> int:
-        return min(self._h2.local_flow_control_window(stream_id), self._h2.max_outbound_frame_size)
+    def _send_data(self, exchange: Exchange, size: int, flags: int) -> None:
+        self._output.append(frame(DATA, flags, exchange.stream_id, bytes(exchange.sending[:size])))
+        del exchange.sending[:size]
+        exchange.send_window -= size
+        self._send_window -= size
 
     def _send_rest(self, exchange: Exchange) -> None:
         if exchange.sending or exchange.half_closed:
-            self._h2.send_data(exchange.stream_id, bytes(exchange.sending), end_stream=exchange.half_closed)
-            exchange.sending.clear()
+            self._send_data(exchange, len(exchange.sending), END_STREAM if exchange.half_closed else 0)
         if exchange.half_closed:
             exchange.all_sent = True
             self._unflushed.append(exchange)
@@ -296,9 +246,9 @@ class Connection(asyncio.Protocol):
         self._flush_is_due = False
         if not self._writable or self._state is State.CLOSED:
             return
-        data = self._h2.data_to_send()
-        if data:
-            self._transport.write(data)
+        if self._output:
+            output, self._output = self._output, []
+            self._transport.write(b"".join(output))
         if self._unflushed:
             flushed, self._unflushed = self._unflushed, []
             for exchange in flushed:
@@ -307,68 +257,87 @@ class Connection(asyncio.Protocol):
 
     # --- receiving
 
-    def _on_headers(self, event: Any) -> None:
-        if exchange := self._exchanges.get(event.stream_id):
-            exchange.on_headers(event.headers)
-
-    def _on_trailers(self, event: Any) -> None:
-        if exchange := self._exchanges.get(event.stream_id):
-            exchange.on_trailers(event.headers)
-
-    def _on_data(self, event: Any) -> None:
-        stream_id, size = event.stream_id, event.flow_controlled_length
+    def _on_stream_frame(self, kind: int, flags: int, stream_id: int, payload: bytes, headers: Headers) -> None:
+        if kind == DATA:
+            self._received += len(payload)  # returned at once, so that a slow stream does not block the others
+            if self._received >= CREDIT_BYTES:
+                self._output.append(window_update(0, self._received))
+                self._received = 0
         exchange = self._exchanges.get(stream_id)
-        if size and (exchange is None or exchange.keeps_window):
-            self._h2.increment_flow_control_window(size)  # of the connection, so that a slow stream does not block the others
-        else:
-            self._h2.acknowledge_received_data(size, stream_id)
-        if exchange is None:
+        if exchange is None:  # this side has ended the call
             return
+        if kind == DATA:
+            self._on_data(exchange, framing.unpadded(payload, flags), len(payload))
+        elif kind == framing.HEADERS:
+            exchange.on_headers(headers)
+        elif kind == framing.RST_STREAM:
+            self._on_reset(exchange, int.from_bytes(payload))
+        elif kind == framing.WINDOW_UPDATE:
+            exchange.send_window += int.from_bytes(payload) & framing.MAX_WINDOW
+            if stream_id in self._blocked:
+                self.pump(exchange)
+        if flags & END_STREAM and kind in {DATA, framing.HEADERS}:
+            self._on_ended(stream_id)
+
+    def _on_connection_frame(self, kind: int, flags: int, payload: bytes) -> None:
+        if kind == framing.WINDOW_UPDATE:
+            self._send_window += int.from_bytes(payload) & framing.MAX_WINDOW
+            self._pump_blocked()
+        elif kind == framing.PING and not flags & ACK:
+            self._output.append(frame(framing.PING, ACK, 0, payload))
+        elif kind == framing.SETTINGS and not flags & ACK:
+            self._on_settings(payload)
+        elif kind == framing.GOAWAY:
+            self._on_goaway(payload)
+
+    def _on_data(self, exchange: Exchange, data: bytes, size: int) -> None:
+        exchange.receive_window -= size
+        if exchange.receive_window < 0:
+            raise FramingError("more data than the stream's window allows")
+        if not exchange.keeps_window:
+            self.credit(exchange, size)
         try:
-            exchange.on_data(event.data, size)
+            exchange.on_data(data, size)
         except RequestError as error:
             self.cancel(exchange)
             exchange.on_refused(rejection_text(error), error.code)
 
-    def _on_ended(self, event: Any) -> None:
-        exchange = self._forget(event.stream_id)
+    def _on_ended(self, stream_id: int) -> None:
+        exchange = self._forget(stream_id)
         if exchange is not None:
             if not exchange.all_sent:  # the response came before the end of the request, for example because that is too large
-                self._reset(event.stream_id)
+                self._reset(stream_id)
             exchange.on_end()
         self._close_if_drained()
 
-    def _on_reset(self, event: Any) -> None:
-        exchange = self._forget(event.stream_id)
-        if exchange is not None:
-            refused = event.error_code == ErrorCodes.REFUSED_STREAM
-            reason = f"the server reset the call ({_error_name(event.error_code)})"
-            exchange.on_broken(self._broken(reason, sent=exchange.sent and not refused))
+    def _on_reset(self, exchange: Exchange, code: int) -> None:
+        self._forget(exchange.stream_id)
+        reason = f"the server reset the call ({error_name(code)})"
+        exchange.on_broken(self._broken(reason, sent=exchange.sent and code != framing.REFUSED_STREAM))
         self._close_if_drained()
 
-    def _on_window(self, event: Any) -> None:
-        if event.stream_id == 0:
-            self._pump_blocked()
-        elif exchange := self._blocked.get(event.stream_id):
-            self.pump(exchange)
-
-    def _on_settings(self, event: Any) -> None:
-        changed = event.changed_settings.get(SettingCodes.MAX_CONCURRENT_STREAMS)
-        if changed is not None:
-            self._max_streams = changed.new_value
-        elif not self.opened.done():
-            self._max_streams = self._h2.remote_settings.max_concurrent_streams  # not set: no limit
+    def _on_settings(self, payload: bytes) -> None:
+        for setting, value in framing.SETTING.iter_unpack(payload):
+            if setting == framing.MAX_CONCURRENT_STREAMS:
+                self._max_streams = value
+            elif setting == framing.INITIAL_WINDOW_SIZE:  # also changes the windows of open streams (RFC 9113, 6.9.2)
+                for exchange in self._exchanges.values():
+                    exchange.send_window += value - self._initial_send_window
+                self._initial_send_window = value
+        self._output.append(frame(framing.SETTINGS, ACK, 0))
         if not self.opened.done():
             self._state = State.OPEN
             self.opened.set_result(None)
         self._pump_blocked()
         self._free_slots()
 
-    def _on_goaway(self, goaway: GoAway) -> None:
-        debug = goaway.debug.decode("utf-8", "replace")
-        reason = f"the server is going away ({_error_name(goaway.error_code)}{': ' if debug else ''}{debug})"
+    def _on_goaway(self, payload: bytes) -> None:
+        """The server accepts no more calls, and has not processed those above its last stream (RFC 9113, 6.8)."""
+        last_stream, code = int.from_bytes(payload[:4]) & framing.LAST_STREAM, int.from_bytes(payload[4:8])
+        debug = payload[8:].decode("utf-8", "replace")
+        reason = f"the server is going away ({error_name(code)}{': ' if debug else ''}{debug})"
         self._drain(reason)
-        for stream_id in [number for number in self._exchanges if number > goaway.last_stream]:
+        for stream_id in [number for number in self._exchanges if number > last_stream]:
             exchange = self._forget(stream_id)
             if exchange is not None:
                 exchange.on_broken(self._broken(reason, sent=False))
@@ -406,12 +375,10 @@ class Connection(asyncio.Protocol):
         self._free_slots()
 
     def _send_goaway(self) -> None:
-        """Sends GOAWAY if that does not block. Requests that count as unsent must not leave h2's buffer with it."""
+        """Sends GOAWAY if that does not block. Requests that count as unsent must not leave with it."""
         if self._unflushed or not self._writable or self._transport.is_closing():
             return
-        with suppress(ProtocolError):  # h2 has already sent GOAWAY for the error that ends the connection
-            self._h2.close_connection()
-        self._transport.write(self._h2.data_to_send())
+        self._transport.write(b"".join([*self._output, frame(framing.GOAWAY, 0, 0, bytes(8))]))
 
     def _forget(self, stream_id: int) -> Exchange | None:
         exchange = self._exchanges.pop(stream_id, None)
@@ -421,8 +388,7 @@ class Connection(asyncio.Protocol):
         return exchange
 
     def _reset(self, stream_id: int) -> None:
-        with suppress(ProtocolError):  # the stream has already ended
-            self._h2.reset_stream(stream_id, ErrorCodes.CANCEL)
+        self._output.append(frame(framing.RST_STREAM, 0, stream_id, framing.CANCEL.to_bytes(4)))
 
     def _pump_blocked(self) -> None:
         for exchange in list(self._blocked.values()):
@@ -464,37 +430,6 @@ class Connection(asyncio.Protocol):
             self.abort(f"no response to a ping within {self._keepalive.timeout:g} s")
             return
         if action is PingAction.PING:
-            self._h2.ping(PING_DATA)
+            self._output.append(frame(framing.PING, 0, 0, framing.PING_DATA))
             self._flush()
         self._watchdog = self.loop.call_later(seconds, self._watch)
-
-    _handlers: ClassVar[Mapping[type[Event], Callable[["Connection", Any], None]]] = {
-        ResponseReceived: _on_headers,
-        DataReceived: _on_data,
-        TrailersReceived: _on_trailers,
-        StreamEnded: _on_ended,
-        StreamReset: _on_reset,
-        WindowUpdated: _on_window,
-        RemoteSettingsChanged: _on_settings,
-    }
-
-
-def _request_headers(path: str, endpoint: ServerAddress) -> Headers:
-    return [
-        (b":method", b"POST"),
-        (b":scheme", b"https" if endpoint.tls else b"http"),
-        (b":path", path.encode()),
-        (b":authority", str(endpoint).encode()),
-        (b"te", b"trailers"),
-        (b"content-type", b"application/grpc"),
-        (b"user-agent", b"raftkv-python"),
-    ]
-
-
-def _grpc_timeout(seconds: float) -> bytes:
-    """Whole milliseconds, at least one."""
-    return b"%dm" % min(max(1, round(seconds * 1000)), MAX_TIMEOUT_MS)
-
-
-def _error_name(code: int) -> str:
-    return ErrorCodes(code).name if code in list(ErrorCodes) else f"error {code}"

@@ -3,9 +3,8 @@
     call --usual case--> DirectConnection.unary --> response
       `--first call, failure, large request--> the CallDispatcher on the client's event loop, with its retries
 
-This is faster: a call through the event loop costs two thread switches and, in `h2`, about a hundred Python function calls for its
-headers. A connection with one call at a time needs no multiplexing, hardly any flow control, and no header compression. It also
-sets the server's header table size to 0, so responses repeat the same few header blocks, and each is decoded only once.
+This is faster: a call through the event loop costs two thread switches, and a connection with one call at a time needs no
+multiplexing and hardly any flow control.
 
 Failures are not retried here. The caller passes them to the dispatcher, which knows from `sent` what may be retried.
 """
@@ -13,38 +12,48 @@ Failures are not retried here. The caller passes them to the dispatcher, which k
 import os
 import socket
 import ssl
-import struct
+from collections import deque
 from collections.abc import Callable
 from typing import Final
-
-from hpack import Decoder, HPACKError
 
 from raftkv.client import forked
 from raftkv.client.transport.channel import CallResult, Metadata, UnaryCall
 from raftkv.client.transport.dispatcher import MAX_REQUEST_BYTES
 from raftkv.client.transport.endpoint import ServerAddress
 from raftkv.client.transport.exchange import Headers, rejection_text, unary_result
+from raftkv.client.transport.framing import (
+    ACK,
+    DATA,
+    DEFAULT_WINDOW,
+    END_STREAM,
+    GOAWAY,
+    HEADERS,
+    LAST_STREAM,
+    MAX_WINDOW,
+    PING,
+    PING_DATA,
+    REFUSED_STREAM,
+    RST_STREAM,
+    SETTINGS,
+    WINDOW_UPDATE,
+    Frame,
+    FrameReader,
+    FramingError,
+    error_name,
+    frame,
+    preface,
+    request_headers,
+    unpadded,
+    window_update,
+)
 from raftkv.client.transport.http2 import DialOptions
 from raftkv.client.transport.retry import CLIENT_ID_BYTES
 from raftkv.errors import ConnectionBrokenError, RequestError
 from raftkv.wire import MessageReader, frame_message
 
-PREFACE: Final = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
-DATA, HEADERS, RST_STREAM, SETTINGS, PING, GOAWAY, WINDOW_UPDATE, CONTINUATION = 0, 1, 3, 4, 6, 7, 8, 9
-END_STREAM, ACK, END_HEADERS, PADDED, PRIORITIZED = 0x1, 0x1, 0x4, 0x8, 0x20
-TABLE_SIZE, ENABLE_PUSH, INITIAL_WINDOW_SIZE = 1, 2, 4
-"""Settings (RFC 9113, 6.5.2)."""
-REFUSED_STREAM: Final = 7
-FRAME_HEADER: Final = struct.Struct(">HBBBI")
-"""The length in three bytes (two fields here), type, flags and stream."""
-MAX_WINDOW: Final = 2**31 - 1
-DEFAULT_WINDOW: Final = 65_535
-LAST_STREAM: Final = 2**31 - 3
 CREDIT_BYTES: Final = 64 * 1024 * 1024
 """After this number of received bytes, a WINDOW_UPDATE returns them to the connection's flow-control window."""
 READ_BYTES: Final = 64 * 1024
-MAX_BLOCKS: Final = 256
-"""The maximum number of cached header blocks."""
 
 
 class DirectConnection:
@@ -63,15 +72,12 @@ class DirectConnection:
         self._room = DEFAULT_WINDOW
         """The connection's remaining flow-control window."""
         self._received = 0
-        self._buffer = bytearray()
-        self._requests: dict[str, bytes] = {}
-        self._blocks: dict[bytes, Headers] = {}
+        self._reader = FrameReader()
+        self._frames: deque[Frame] = deque()
         self._usable = True
         self._socket = _connect(endpoint, options)
         forked.register_blocking(self._socket)
-        settings = struct.pack(">HIHIHI", TABLE_SIZE, 0, ENABLE_PUSH, 0, INITIAL_WINDOW_SIZE, MAX_WINDOW)
-        window = struct.pack(">I", MAX_WINDOW - DEFAULT_WINDOW)
-        self._socket.sendall(PREFACE + _frame(SETTINGS, 0, 0, settings) + _frame(WINDOW_UPDATE, 0, 0, window))
+        self._socket.sendall(preface(stream_window=MAX_WINDOW, connection_window=MAX_WINDOW))
 
     def close(self) -> None:
         """Closes the socket; in a forked child, only the child's copy."""
@@ -96,15 +102,16 @@ class DirectConnection:
             return False
         self._socket.settimeout(0)
         try:
-            while data := self._socket.recv(READ_BYTES):
-                self._buffer += data
-                while (frame := self._next_frame()) is not None:
-                    self._on_connection_frame(*frame)
+            while True:
+                while self._frames:
+                    self._on_connection_frame(*self._frames.popleft()[:4])
+                if not (data := self._socket.recv(READ_BYTES)):
+                    return False
+                self._frames += self._reader.feed(data)
         except (BlockingIOError, ssl.SSLWantReadError):
             return self._usable
-        except OSError:
-            pass
-        return False
+        except (OSError, FramingError):
+            return False
 
     def unary(self, call: UnaryCall, now: Callable[[], float], deadline: float) -> CallResult:
         """Makes the call. The request must not exceed MAX_REQUEST_BYTES.
@@ -124,7 +131,7 @@ class DirectConnection:
         except TimeoutError:
             self.close()
             raise
-        except (OSError, HPACKError) as error:
+        except (OSError, FramingError) as error:
             self.close()
             raise self._broken(str(error), sent=call.sent) from error
         except BaseException:  # Ctrl-C: the late response must not be read as that of the next call
@@ -134,19 +141,11 @@ class DirectConnection:
     # --- sending
 
     def _send(self, stream: int, call: UnaryCall) -> None:
-        headers = self._requests.get(call.path)
-        if headers is None:
-            headers = self._requests[call.path] = _request_headers(call.path, self.endpoint)
-        if call.timeout is not None:
-            headers += _literal(b"grpc-timeout", b"%dm" % min(max(1, round(call.timeout * 1000)), 99_999_999))
-        for name, value in call.metadata:
-            headers += _literal(name, value)
+        headers = request_headers(stream, self.endpoint, call.path, call.metadata, call.timeout)
         message = frame_message(call.body)
         self._room -= len(message)
         self._socket.settimeout(self._limits.keepalive_timeout)
-        self._socket.sendall(
-            _frame(HEADERS, END_HEADERS, stream, headers) + _frame(DATA, END_STREAM, stream, message) + self._credit()
-        )
+        self._socket.sendall(headers + frame(DATA, END_STREAM, stream, message) + self._credit())
         call.sent = True
 
     def _credit(self) -> bytes:
@@ -154,7 +153,7 @@ class DirectConnection:
         if self._received < CREDIT_BYTES:
             return b""
         received, self._received = self._received, 0
-        return _frame(WINDOW_UPDATE, 0, 0, received.to_bytes(4))
+        return window_update(0, received)
 
     # --- receiving
 
@@ -164,7 +163,7 @@ class DirectConnection:
         trailers: Headers = []
         reader, messages = MessageReader(self._limits.max_message_bytes), []
         while True:
-            kind, flags, number, payload = self._await_frame(now, deadline)
+            kind, flags, number, payload, fields = self._await_frame(now, deadline)
             if number != stream:
                 self._on_connection_frame(kind, flags, number, payload)
                 if kind == GOAWAY and int.from_bytes(payload[:4]) < stream:
@@ -173,23 +172,23 @@ class DirectConnection:
             if kind == DATA:
                 self._received += len(payload)
                 try:
-                    messages += reader.feed(_unpadded(payload, flags))
+                    messages += reader.feed(unpadded(payload, flags))
                 except RequestError as error:
                     self.close()
                     return CallResult(error.code, rejection_text(error), b"", tuple(headers))
             elif kind == HEADERS:
-                trailers = self._decode(self._whole_block(payload, flags, now, deadline))
+                trailers = fields
                 headers = headers or trailers
             elif kind == RST_STREAM:
                 code = int.from_bytes(payload)
-                raise self._broken(f"the server reset the call (error {code})", sent=code != REFUSED_STREAM)
+                raise self._broken(f"the server reset the call ({error_name(code)})", sent=code != REFUSED_STREAM)
             if flags & END_STREAM and kind in {DATA, HEADERS}:
                 return unary_result(headers, trailers, messages, whole=not reader.buffered)
 
-    def _await_frame(self, now: Callable[[], float], deadline: float) -> tuple[int, int, int, bytes]:
-        """Returns the next frame. Pings a silent server, as `control_frames.Http2Ping` does."""
+    def _await_frame(self, now: Callable[[], float], deadline: float) -> Frame:
+        """Returns the next frame. Pings a silent server, as `ping.Http2Ping` does."""
         pinged = False
-        while (frame := self._next_frame()) is None:
+        while not self._frames:
             left = deadline - now()
             if left <= 0:
                 raise TimeoutError
@@ -202,55 +201,25 @@ class DirectConnection:
                     raise
                 if pinged:
                     raise self._broken(f"no response to a ping within {timeout:g} s", sent=True) from None
-                self._socket.sendall(_frame(PING, 0, 0, b"raftkv??"))
+                self._socket.sendall(frame(PING, 0, 0, PING_DATA))
                 pinged = True
                 continue
             if not data:
                 raise self._broken("the server closed the connection", sent=True)
             pinged = False
-            self._buffer += data
-        return frame
-
-    def _next_frame(self) -> tuple[int, int, int, bytes] | None:
-        buffer = self._buffer
-        if len(buffer) < 9:
-            return None
-        high, low, kind, flags, stream = FRAME_HEADER.unpack_from(buffer)
-        end = 9 + (high << 8 | low)
-        if len(buffer) < end:
-            return None
-        payload = bytes(buffer[9:end])
-        del buffer[:end]
-        return kind, flags, stream & MAX_WINDOW, payload
+            self._frames += self._reader.feed(data)
+        return self._frames.popleft()
 
     def _on_connection_frame(self, kind: int, flags: int, stream: int, payload: bytes) -> None:
         """Handles a frame of the connection, or of an earlier call."""
         if kind == PING and not flags & ACK:
-            self._socket.sendall(_frame(PING, ACK, 0, payload))
+            self._socket.sendall(frame(PING, ACK, 0, payload))
         elif kind == SETTINGS and not flags & ACK:
-            self._socket.sendall(_frame(SETTINGS, ACK, 0, b""))
+            self._socket.sendall(frame(SETTINGS, ACK, 0))
         elif kind == WINDOW_UPDATE and not stream:
             self._room += int.from_bytes(payload)
         elif kind == GOAWAY:
             self._usable = False  # the server still responds to calls up to its last stream
-
-    def _whole_block(self, payload: bytes, flags: int, now: Callable[[], float], deadline: float) -> bytes:
-        block = _unpadded(payload, flags)
-        if flags & PRIORITIZED:
-            block = block[5:]
-        while not flags & END_HEADERS:
-            _, flags, _, more = self._await_frame(now, deadline)
-            block += more
-        return block
-
-    def _decode(self, block: bytes) -> Headers:
-        """Decodes a header block. Each block stands alone, because the server's header table is empty."""
-        known = self._blocks.get(block)
-        if known is None:
-            known = [(bytes(name), bytes(value)) for name, value in Decoder().decode(block, raw=True)]
-            if len(self._blocks) < MAX_BLOCKS:
-                self._blocks[block] = known
-        return known
 
     def _broken(self, reason: str, *, sent: bool) -> ConnectionBrokenError:
         return ConnectionBrokenError(str(self.endpoint), reason, sent=sent)
@@ -267,42 +236,3 @@ def _connect(endpoint: ServerAddress, options: DialOptions) -> socket.socket:
     except BaseException:
         connected.close()
         raise
-
-
-def _frame(kind: int, flags: int, stream: int, payload: bytes) -> bytes:
-    return FRAME_HEADER.pack(len(payload) >> 8, len(payload) & 0xFF, kind, flags, stream) + payload
-
-
-def _unpadded(payload: bytes, flags: int) -> bytes:
-    return payload[1 : len(payload) - payload[0]] if flags & PADDED else payload
-
-
-def _request_headers(path: str, endpoint: ServerAddress) -> bytes:
-    """The headers that all calls of a method share. The first bytes are indexes into the static table (RFC 7541, Appendix A)."""
-    scheme = b"\x87" if endpoint.tls else b"\x86"
-    fields = {
-        b"te": b"trailers",
-        b"content-type": b"application/grpc",
-        b"user-agent": b"raftkv-python",
-    }
-    pseudo = b"\x83" + scheme + b"\x04" + _text(path.encode()) + b"\x01" + _text(str(endpoint).encode())
-    return pseudo + b"".join(_literal(name, value) for name, value in fields.items())
-
-
-def _literal(name: bytes, value: bytes) -> bytes:
-    """A header field that is never indexed (RFC 7541, 6.2.3)."""
-    return b"\x10" + _text(name) + _text(value)
-
-
-def _text(text: bytes) -> bytes:
-    """A string without Huffman coding, after its length (RFC 7541, 5.1 and 5.2)."""
-    length = len(text)
-    if length < 127:
-        return bytes((length,)) + text
-    length -= 127
-    prefix = bytearray((127,))
-    while length > 127:
-        prefix.append(length & 127 | 128)
-        length >>= 7
-    prefix.append(length)
-    return bytes(prefix) + text

@@ -63,13 +63,28 @@ class ExchangeConnection(Protocol):
 class Exchange(ABC):
     """Base class for unary calls and streams. The connection calls the `on_` methods in the order of the frames."""
 
-    __slots__ = ("_headers", "_reader", "_trailers", "all_sent", "half_closed", "sending", "stream_id")
+    __slots__ = (
+        "_headers",
+        "_reader",
+        "_trailers",
+        "all_sent",
+        "half_closed",
+        "owed",
+        "receive_window",
+        "send_window",
+        "sending",
+        "stream_id",
+    )
 
     keeps_window: bool = False
     """Whether the exchange returns bytes to the stream's window itself, as its messages are read."""
 
     def __init__(self, max_message_bytes: int) -> None:
         self.stream_id = 0
+        self.send_window = self.receive_window = 0
+        """The bytes that this side and the server may still send on the stream."""
+        self.owed = 0
+        """Received bytes that are consumed, but not yet returned to the window."""
         self.sending = bytearray()
         self.half_closed = False
         """No messages follow those in `sending`."""
@@ -80,12 +95,11 @@ class Exchange(ABC):
         self._reader = MessageReader(max_message_bytes)
 
     def on_headers(self, headers: Headers) -> None:
-        """The initial metadata, or the only metadata of a response without a message."""
-        self._headers = headers
-
-    def on_trailers(self, trailers: Headers) -> None:
-        """The metadata with the status."""
-        self._trailers = trailers
+        """First the initial metadata, then that with the status. A response without a message may have both in one."""
+        if self._headers:
+            self._trailers = headers
+        else:
+            self._headers = headers
 
     @abstractmethod
     def on_data(self, data: bytes, credit: int) -> None:
@@ -160,7 +174,7 @@ class UnaryExchange(Exchange):
 class StreamExchange(Exchange):
     """A `channel.StreamCall` over a connection. One task may send while another receives."""
 
-    __slots__ = ("_broken", "_connection", "_loop", "_messages", "_owed", "_room", "_waiter", "result")
+    __slots__ = ("_broken", "_connection", "_loop", "_messages", "_room", "_unread", "_waiter", "result")
 
     keeps_window = True
 
@@ -171,7 +185,7 @@ class StreamExchange(Exchange):
         self._connection = connection
         self._loop = loop
         self._messages: deque[bytes] = deque()
-        self._owed = 0  # received bytes that are not yet returned to the window, because their messages have not been read
+        self._unread = 0  # received bytes whose messages have not been read
         self._waiter: Future[None] | None = None
         self._room: Future[None] | None = None
 
@@ -211,7 +225,7 @@ class StreamExchange(Exchange):
             self.on_refused("the stream was cancelled", Code.CANCELLED)
 
     def on_data(self, data: bytes, credit: int) -> None:
-        self._owed += credit
+        self._unread += credit
         self._messages.extend(self._reader.feed(data))
         self._credit()
         _wake(self._waiter)
@@ -236,9 +250,9 @@ class StreamExchange(Exchange):
         """Returns bytes to the window when all messages have been read. So a slow reader stops the server once the window is
         full.
         """
-        if not self._messages and self._owed and self.result is None and self._broken is None:
-            self._connection.credit(self, self._owed)
-            self._owed = 0
+        if not self._messages and self._unread and self.result is None and self._broken is None:
+            self._connection.credit(self, self._unread)
+            self._unread = 0
 
     def _check_open(self) -> None:
         if self._broken is not None:

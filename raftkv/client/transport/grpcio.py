@@ -20,11 +20,11 @@ import grpc
 import grpc.aio
 
 from raftkv.client.transport.channel import CallResult, Metadata, UnaryCall
-from raftkv.client.transport.control_frames import MIN_PING_INTERVAL_S
 from raftkv.client.transport.credentials import TLSConfig
 from raftkv.client.transport.endpoint import ServerAddress
 from raftkv.client.transport.exchange import SEND_BUFFER_BYTES
 from raftkv.client.transport.options import DialOptions, GrpcioOptions
+from raftkv.client.transport.ping import MIN_PING_INTERVAL_S
 from raftkv.errors import Code, ConnectionBrokenError
 
 MAX_OPTION = 2**31 - 1

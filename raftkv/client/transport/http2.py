@@ -77,7 +77,7 @@ async def dial(endpoint: ServerAddress, options: DialOptions) -> "AnyConnection"
 
 
 def _connection_class() -> "type[Connection]":
-    """Loads h2, which would make importing the client slow."""
+    """Loads hpack, which would make importing the client slow."""
     connection: type[Connection] = forked.load("raftkv.client.transport.connection").Connection
     return connection
 

@@ -10,9 +10,9 @@ from functools import cache
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple
 
 from raftkv.client import forked
-from raftkv.client.transport.control_frames import ConnectionOptions
 from raftkv.client.transport.credentials import TLSConfig
 from raftkv.client.transport.endpoint import ServerAddress
+from raftkv.client.transport.ping import ConnectionOptions
 from raftkv.errors import ConfigError
 
 if TYPE_CHECKING:
