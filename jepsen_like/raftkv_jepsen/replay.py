@@ -31,6 +31,8 @@ class CommittedRequest:
 
     request: Request
     expired: bool = False
+    observed: tuple[str, Any] | None = None
+    """`f` and `value` of an entry that only has the effect of the request that was committed."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,14 +81,17 @@ def read_log(path: Path) -> list[CommittedRequest]:
 
 def _entry(line: str, where: str) -> CommittedRequest:
     try:
-        fields = json.loads(line)
-        f, value = fields["f"], fields["value"]
-    except (ValueError, KeyError, TypeError) as error:
-        raise HistoryError(f"{where} is not a request with f and value") from error
-    try:
-        return CommittedRequest(parse_request(f, value), expired=f == "lease_expire")
+        return committed_request(json.loads(line))
     except HistoryError as error:
         raise HistoryError(f"{where}: {error}") from error
+    except (ValueError, KeyError, TypeError) as error:
+        raise HistoryError(f"{where} is not a request with f and value") from error
+
+
+def committed_request(line: dict[str, Any]) -> CommittedRequest:
+    """Converts a line of a log. Raises HistoryError, KeyError."""
+    f, value = line["f"], line["value"]
+    return CommittedRequest(parse_request(f, value), f == "lease_expire", (f, value) if line.get("observed") else None)
 
 
 class Replay:

@@ -13,11 +13,12 @@ from raftkv_chaos.live.committed_log import CommittedLog
 from raftkv_chaos.live.compactions import judge_past_reads, locate_compactions
 from raftkv_chaos.live.figures import FaultSpan, measure
 from raftkv_chaos.live.recorder import STORE, HistoryRecorder
-from raftkv_chaos.live.settling import lost_writes, settle, stale_responses
+from raftkv_chaos.live.responses import lost_writes, stale_responses
 from raftkv_chaos.live.verdicts import Evidence, judge, read
+from raftkv_jepsen.checkers import check_etcd
 from raftkv_jepsen.history import Event, History, Operation, freeze, pair
-from raftkv_jepsen.linearizability import check_linearizable
-from raftkv_jepsen.models import EtcdModel
+from raftkv_jepsen.linearizability.budget import Budget
+from raftkv_jepsen.replay import Replay, read_log
 from raftkv_jepsen.verdict import Validity
 
 
@@ -52,7 +53,7 @@ WRITE_2 = ("invoke", "q", "put", {"key": "a", "value": "2"}), ("info", "q", "put
 
 
 def judged(found: History) -> Validity:
-    return check_linearizable(settle(found.operations, CommittedLog(CHANGES, 4)), EtcdModel()).validity
+    return check_etcd(list(found.operations), Budget(), CommittedLog(CHANGES, 4).replay).validity
 
 
 def test_unacknowledged_write_and_deletion_by_no_client_are_resolved_from_the_log() -> None:
@@ -60,6 +61,15 @@ def test_unacknowledged_write_and_deletion_by_no_client_are_resolved_from_the_lo
     seen = ("invoke", "p", "range", {"key": "a"}), ("ok", "p", "range", stale)
     gone = ("invoke", "p", "range", {"key": "a"}), ("ok", "p", "range", {"kvs": [], "count": 0, "revision": 4})
     assert judged(history(*WRITE_1, *WRITE_2, *seen, *gone)) is Validity.OK
+
+
+def test_the_log_file_settles_a_transaction_without_a_response(tmp_path):
+    swap = {"compare": [["a", "value", "=", "1"]], "success": [["put", {"key": "a", "value": "2"}]]}
+    seen = {"kvs": [row("2", 2, 3, 2)], "count": 1, "revision": 3}
+    later = ("invoke", "p", "range", {"key": "a"}), ("ok", "p", "range", seen)
+    found = history(*WRITE_1, ("invoke", "q", "txn", swap), ("info", "q", "txn", None), *later)
+    CommittedLog(CHANGES, 4).write(tmp_path / "log.jsonl")
+    assert check_etcd(list(found.operations), Budget(), Replay(read_log(tmp_path / "log.jsonl"))).validity is Validity.OK
 
 
 def test_stale_read_is_found() -> None:

@@ -3,7 +3,7 @@ rows.
 """
 
 import json
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -11,8 +11,7 @@ from raftkv.pb import kv
 from raftkv_chaos.live.change_recorder import Changes
 from raftkv_chaos.live.compactions import LoggedCompaction
 from raftkv_chaos.live.recording_client import row
-from raftkv_jepsen.replay import CommittedRequest, Replay
-from raftkv_jepsen.store import parse_request
+from raftkv_jepsen.replay import Replay, committed_request
 from raftkv_jepsen.verdict import Finding
 
 FIRST = 2
@@ -27,8 +26,7 @@ class CommittedLog:
         self.changes = {revision: events for revision, events in sorted(changes.items()) if revision <= last}
         self.last = last
         self.lines = list(_lines(self.changes, compactions))
-        self.replay = Replay(CommittedRequest(parse_request(line["f"], line["value"])) for line in self.lines)
-        self.writers = _writers(self.changes)
+        self.replay = Replay(committed_request(line) for line in self.lines)
 
     def write(self, path: Path) -> None:
         """Writes the file for `raftkv-jepsen --log`."""
@@ -61,7 +59,7 @@ def _lines(changes: Changes, compactions: Sequence[LoggedCompaction]) -> Iterato
             if event.kv.lease and event.kv.lease not in leases:
                 leases.add(event.kv.lease)
                 yield {"f": "lease_grant", "value": {"id": event.kv.lease}}
-        yield line_of(events)
+        yield line_of(events) | {"observed": True}
         yield from ({"f": "compact", "value": {"revision": target}} for place, target in compactions if place == revision)
 
 
@@ -78,13 +76,3 @@ def _step(event: kv.Event) -> tuple[str, Line]:
     if event.type == kv.Event.DELETE:
         return "delete", {"key": key}
     return "put", {"key": key, "value": event.kv.value.decode(), "lease": event.kv.lease}
-
-
-def _writers(changes: Changes) -> Mapping[tuple[str, str], list[int]]:
-    """Returns for each (key, value) the revisions that wrote it."""
-    found: dict[tuple[str, str], list[int]] = {}
-    for revision, events in changes.items():
-        for event in events:
-            if event.type == kv.Event.PUT:
-                found.setdefault((event.kv.key.decode(), event.kv.value.decode()), []).append(revision)
-    return found

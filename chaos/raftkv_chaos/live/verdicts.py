@@ -10,13 +10,14 @@ from raftkv.clock import Clock
 from raftkv_chaos.live.change_recorder import Changes
 from raftkv_chaos.live.committed_log import CommittedLog
 from raftkv_chaos.live.compactions import judge_past_reads
-from raftkv_chaos.live.settling import lost_writes, settle, stale_responses
+from raftkv_chaos.live.responses import lost_writes, stale_responses
 from raftkv_jepsen.checkers import check_leases, check_list_append, check_locks, check_reads, check_watches
 from raftkv_jepsen.errors import JepsenError
 from raftkv_jepsen.history import Event, History, pair, read_events
 from raftkv_jepsen.linearizability import check_linearizable
 from raftkv_jepsen.linearizability.budget import Budget
 from raftkv_jepsen.models import MODELS, EtcdModel
+from raftkv_jepsen.settle_observed import settle_observed
 from raftkv_jepsen.verdict import Finding, Validity, Verdict, judged
 
 MIN_RESPONSES = 10
@@ -147,7 +148,7 @@ def _store(history: History, evidence: Evidence) -> Verdict:
     reported = [*lost_writes(history.operations, evidence.committed), *stale_responses(history.operations)]
     seconds = BROKEN_TIMEOUT_S if reported else evidence.timeout_s  # proving that no order exists can take very long
     budget = Budget(timeout_s=seconds, clock=evidence.clock)
-    verdict = check_linearizable(settle(history.operations, evidence.committed), EtcdModel(), budget)
+    verdict = check_linearizable(settle_observed(history.operations, evidence.committed.replay), EtcdModel(), budget)
     reads = check_reads(history.operations, evidence.committed.replay)
     findings = [*reported, *reads.findings]
     if findings:
