@@ -71,16 +71,6 @@ def decode_membership(message: pb.Membership) -> m.Membership:
     return m.Membership(tuple(sorted(message.voters)), tuple(sorted(message.learners)))
 
 
-def encode_snapshot(snapshot: m.SnapshotMetadata) -> pb.SnapshotHead:
-    """The first message of a snapshot stream."""
-    return pb.SnapshotHead(index=snapshot.index, term=snapshot.term, membership=encode_membership(snapshot.membership))
-
-
-def decode_snapshot(head: pb.SnapshotHead) -> m.SnapshotMetadata:
-    """The metadata of the snapshot in a stream."""
-    return m.SnapshotMetadata(head.index, head.term, decode_membership(head.membership))
-
-
 # --- entries --------------------------------------------------------------------------------------------------------
 
 

@@ -204,10 +204,6 @@ class Raft:
         self._node.memberships.forget_before(self._log.start_index)
         return self._log.start_index
 
-    def snapshot_at(self, index: int) -> SnapshotMetadata:
-        """Returns the metadata of a snapshot at an applied `index` that the log still has. Raises as `term_at`."""
-        return SnapshotMetadata(index, self._log.term(index), self._node.memberships.at(index))
-
     def term_at(self, index: int) -> int:
         """Returns the term of an entry.
 

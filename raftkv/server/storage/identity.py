@@ -7,7 +7,7 @@ import struct
 from collections.abc import Mapping
 from typing import NamedTuple
 
-from raftkv.errors import ConfigError, StorageError
+from raftkv.errors import StorageError
 from raftkv.server.storage.engine import Batch, Engine, Reader, Table
 
 _KEY = b"identity"
@@ -55,18 +55,3 @@ def write_directory_ids(engine: Engine, ids: Mapping[int, int]) -> None:
     batch = Batch()
     batch.put(Table.META, _DIRECTORY_IDS_KEY, b"".join(_ROW.pack(*pair) for pair in sorted(ids.items())))
     engine.write(batch, sync=True)
-
-
-def check_identity(reader: Reader, identity: Identity) -> None:
-    """Rejects the data of another node. The name may change, because nothing depends on it.
-
-    Raises:
-        ConfigError: the data belongs to another node or another cluster.
-    """
-    found = read_identity(reader)
-    if found is None:
-        return
-    if found.cluster_id != identity.cluster_id:
-        raise ConfigError(f"data directory belongs to cluster {found.cluster_id:x}, not {identity.cluster_id:x}")
-    if found.node_id != identity.node_id:
-        raise ConfigError(f"data directory belongs to member {found.node_id:x} ({found.name}), not {identity.node_id:x}")

@@ -12,10 +12,8 @@ from raftkv.server.peer.codec import (
     MalformedFrameError,
     PeerMessage,
     decode,
-    decode_snapshot,
     decode_with_protobuf,
     encode,
-    encode_snapshot,
     encode_with_protobuf,
 )
 from raftkv.server.peer.rpc import PeerRequest, PeerResponse
@@ -121,11 +119,6 @@ def test_messages_of_zeros_keep_their_class() -> None:
         m.Propose(0, 0, 0, ()),
     ):
         assert decode(encode(message)) == message
-
-
-@given(snapshots)
-def test_snapshot_head_survives_the_wire(snapshot: m.SnapshotMetadata) -> None:
-    assert decode_snapshot(encode_snapshot(snapshot)) == snapshot
 
 
 @given(st.binary(max_size=60))

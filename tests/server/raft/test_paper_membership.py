@@ -315,7 +315,6 @@ def test_snapshot_has_the_membership_of_its_index() -> None:
         for message in cluster.take(1, 4) + cluster.take(4, 1):
             cluster.deliver(message)
     assert snapshots[0].snapshot.membership == Membership((1, 2, 4))
-    assert cluster[1].snapshot_at(2).membership == Membership((1, 2, 4))
 
 
 def test_invalid_forwarded_change_is_dropped_without_the_other_proposals() -> None:

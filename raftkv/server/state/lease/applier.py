@@ -17,7 +17,6 @@ from raftkv.pb.rpc import LeaseGrantRequest, LeaseGrantResponse, LeaseRevokeRequ
 from raftkv.server.state.lease.lessor import Lessor
 from raftkv.server.state.mvcc import Event, MvccStore, SlicedWork
 
-LeaseResponse = LeaseGrantResponse | LeaseRevokeResponse
 Events = Sequence[Event]
 
 

@@ -34,7 +34,6 @@ _QUOTA, _QUOTA_END = b"quota/", b"quota0"
 _USE, _USE_END = b"quota_use/", b"quota_use0"
 _numbers = Struct(">QQ")
 
-QuotaResponse = SetQuotaResponse | RemoveQuotaResponse
 QuotaKey = tuple[bytes, str]
 """Prefix and role."""
 
