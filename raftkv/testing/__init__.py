@@ -14,9 +14,16 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from raftkv.testing.cluster import Cluster
     from raftkv.testing.link import Link
+    from raftkv.testing.processes import ProcessEndedError
     from raftkv.testing.servers import Node, NotReadyError
 else:
-    _MODULES = {"Cluster": "cluster", "Link": "link", "Node": "servers", "NotReadyError": "servers"}
+    _MODULES = {
+        "Cluster": "cluster",
+        "Link": "link",
+        "Node": "servers",
+        "NotReadyError": "servers",
+        "ProcessEndedError": "processes",
+    }
 
     def __getattr__(name: str) -> object:
         if name not in _MODULES:
@@ -24,4 +31,4 @@ else:
         return getattr(import_module(f"{__name__}.{_MODULES[name]}"), name)
 
 
-__all__ = ["Cluster", "Link", "Node", "NotReadyError"]
+__all__ = ["Cluster", "Link", "Node", "NotReadyError", "ProcessEndedError"]

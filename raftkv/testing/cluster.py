@@ -3,6 +3,7 @@
 import atexit
 import os
 import shutil
+import subprocess
 import tempfile
 from collections.abc import Mapping, Sequence
 from contextlib import ExitStack
@@ -15,6 +16,9 @@ from raftkv.recipes.arguments import LeaseId, whole
 from raftkv.testing.link import Link
 from raftkv.testing.processes import Process
 from raftkv.testing.servers import RAFTKV, READY_TIMEOUT_S, Node, Servers
+
+_DELETE_AT_END_OF_INPUT = 'read _; sleep 1; rm -rf -- "$0"'
+"""For a process that is killed before `stop`: its pipe closes, and the kernel ends the nodes during the pause."""
 
 
 class _IsolatedProcess(Process):
@@ -42,6 +46,13 @@ class Cluster(Servers[Node]):
         super().__init__(Path(tempfile.mkdtemp(prefix="raftkv-")), size=size, options=flags)
         self._pid = os.getpid()
         self._clients_and_links = ExitStack()
+        self._cleaner = subprocess.Popen(  # noqa: S603 (a fixed script)
+            ["/bin/sh", "-c", _DELETE_AT_END_OF_INPUT, self.directory],
+            stdin=subprocess.PIPE,
+            stdout=subprocess.DEVNULL,
+            stderr=subprocess.DEVNULL,
+            start_new_session=True,
+        )
         atexit.register(self.stop)
 
     def __repr__(self) -> str:
@@ -63,6 +74,8 @@ class Cluster(Servers[Node]):
         finally:
             super().stop()
             shutil.rmtree(self.directory, ignore_errors=True)
+            with self._cleaner:
+                self._cleaner.kill()
 
     def client(self, link: Link | None = None, **options: Any) -> BlockingClient:
         """A new client, connected directly or through `link`, that is closed with the cluster. `options`: those of BlockingClient."""

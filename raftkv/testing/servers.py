@@ -9,6 +9,7 @@ import sys
 import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
+from inspect import iscoroutine
 from pathlib import Path
 from types import TracebackType
 from typing import ClassVar, Generic, Self, TypeVar
@@ -18,7 +19,7 @@ from google.protobuf.message import Message
 from raftkv.client import BlockingClient
 from raftkv.client.transport.method import MEMBER_LIST, RANGE, STATUS, Method, Response
 from raftkv.clock import SystemClock
-from raftkv.errors import RaftKVError
+from raftkv.errors import ArgumentError, RaftKVError
 from raftkv.pb import rpc
 from raftkv.testing.ports import Ports
 from raftkv.testing.processes import Process
@@ -134,9 +135,11 @@ class Servers(Generic[AnyNode]):
         timeout_s: float = READY_TIMEOUT_S,
     ) -> None:
         """Polls a condition until it is true; raises NotReadyError after the timeout. Fails at once if the node `watched` exits."""
+        if not callable(reached):
+            raise ArgumentError(f"reached must be a function, not {reached!r}")
         node = watched or next((node for node in self.nodes if node.process.running), None)
         deadline = CLOCK.now() + timeout_s
-        while not reached():
+        while not _holds(reached):
             if CLOCK.now() > deadline:
                 raise NotReadyError(f"{self.target}: timed out after {timeout_s} s: {what}\n{self.logs_with_stacks()}")
             if node is None:
@@ -200,6 +203,16 @@ class Servers(Generic[AnyNode]):
             **self._options,
         }
         return [*self.program, *(f"--{name}={value}" for name, value in options.items())]
+
+
+def _holds(reached: Callable[[], object]) -> bool:
+    result = reached()
+    if iscoroutine(result):  # it would count as true
+        result.close()
+        raise ArgumentError(
+            "reached must not return a coroutine, because wait_until blocks: use the client of cluster.client()"
+        )
+    return bool(result)
 
 
 def _leads(node: Node) -> bool:

@@ -10,7 +10,7 @@ import pytest
 
 from raftkv.client import ConnectionState
 from raftkv.errors import ArgumentError, LeaseNotFoundError
-from raftkv.testing import Cluster
+from raftkv.testing import Cluster, ProcessEndedError
 from tests.docs.pages import ROOT, blocks
 
 
@@ -46,6 +46,32 @@ def test_cluster_survives_its_faults_and_leaves_nothing_behind(monkeypatch, tmp_
 def test_wrong_argument_is_named(arguments):
     with pytest.raises(ArgumentError, match=f"^{next(iter(arguments))} must be"):
         Cluster(**arguments)
+
+
+def test_rejected_option_is_named():
+    with pytest.raises(ProcessEndedError, match=r"No such option.*--no-such"), Cluster(options={"no_such": 1}):
+        pass
+
+
+def test_condition_that_would_always_be_true_is_rejected():
+    async def never():
+        return False
+
+    with Cluster() as cluster:
+        for condition in (never, True):
+            with pytest.raises(ArgumentError, match=r"^reached must"):
+                cluster.wait_until(condition)
+
+
+def test_killed_test_leaves_no_data_behind():
+    program = "from raftkv.testing import Cluster\nwith Cluster() as c: print(c.directory, flush=True); input()"
+    with subprocess.Popen([sys.executable, "-c", program], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as owner:
+        directory = Path(owner.stdout.readline().strip())
+        assert (directory / "node1").exists()
+        owner.kill()
+    waiting = Cluster()
+    waiting.wait_until(lambda: not directory.exists())
+    waiting.stop()
 
 
 def test_fixtures_work_in_another_project_and_load_nothing_until_they_are_used(tmp_path):
