@@ -137,6 +137,16 @@ class Overlay(_Layered):
         self._recent.keep(key, value)
         return value
 
+    def read_ahead(self, first: bytes, end: bytes, max_bytes: int) -> None:
+        """Reads the rows of LIVE in [first, end) into memory, unless the first is there. One scan costs a fifth of reading each."""
+        if first in self._recent or first in self._pending[Table.LIVE]:
+            return
+        for key, value in self._base_scan(Table.LIVE, first, end):
+            self._recent.keep(key, value)  # if a layer has the key, it hides this value, and replaces it when it is written
+            max_bytes -= len(value)
+            if max_bytes < 0:
+                return
+
     @property
     def pending_rows(self) -> int:
         """The number of changes that are not on disk yet, for flow control. A row that changed twice counts twice."""

@@ -72,6 +72,8 @@ from raftkv.server.threshold import Threshold
 
 GROUPS_PER_SLICE: Threshold = 64
 """Each group is a transaction of its own, however few keys it has."""
+READ_AHEAD_PUTS: Threshold = 16
+"""From this number of puts on, a scan for their previous versions is cheaper than single reads."""
 
 T = TypeVar("T")
 
@@ -387,6 +389,8 @@ class MvccStore:
 
     def _put_many(self, puts: list[PlainPut]) -> list[Event]:
         """Puts different keys in one revision."""
+        if len(puts) >= READ_AHEAD_PUTS:
+            self._read_ahead([key for key, _ in puts])
         get, index, leases, main = self._state.get, self._index, self._lease_by_key, self.revision + 1
         by_create_revision = index.by_create_revision or None  # without indexed ranges there is nothing to update
         size = 0
@@ -418,6 +422,12 @@ class MvccStore:
         self.operations.puts += len(puts)
         self.operations.txns += len(puts) > 1
         return events
+
+    def _read_ahead(self, keys: list[bytes]) -> None:
+        """Prepares the reads of keys that are neighbours, as when a program writes a prefix again."""
+        first, end = min(keys), max(keys) + b"\0"
+        if self._index.count(first, end) == len(keys):
+            self._state.read_ahead(first, end, SLICE_BYTES)
 
     def _delete(self, request: DeleteRangeRequest, response: DeleteRangeResponse) -> list[Event]:
         """Deletes a single key, which needs no staging."""
