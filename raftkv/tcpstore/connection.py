@@ -12,7 +12,9 @@ is in flight, because the other key usually does not exist yet. If the wait was 
 repeated after the set.
 
 Each `get` of torch is a WAIT and a GET. The value that the WAIT has found is the response to the GET that follows: for the
-caller both are one operation, and the value was read during it.
+caller both are one operation, and the value was read during it. Keys that were found at different revisions are read again,
+because they may never have had these values together. Nothing is kept from one call to the next, not even from a `wait` to the
+`get` after it: in between, the client may have learned in a collective that the key was overwritten or deleted.
 
 In torch, a push wakes one waiting client. Here the waiting clients are on many machines, and all of them see the push. So an
 endpoint pops the item before it wakes its client, and keeps it for the QUEUE_POP that follows. If another request follows, or
@@ -41,17 +43,23 @@ MAX_UNSETTLED = 4096
 RESERVATION_S = 0.2
 """How long an item is kept for a client that has waited for its queue."""
 
+_GETS = (Query.GET, Query.MULTI_GET)
+
 T = TypeVar("T")
 
 log = structlog.get_logger()
 
 
-class ClientConnection(asyncio.Protocol):
-    """`run` executes the requests, and returns when the client has disconnected."""
+class ClientConnection(asyncio.BufferedProtocol):
+    """`run` executes the requests, and returns when the client has disconnected.
 
-    def __init__(self, space: Space, started: "Callable[[ClientConnection], None]") -> None:
+    `buffer` receives the bytes, and the connections of an event loop may share it. Without it, asyncio allocates 256 KiB for each read.
+    """
+
+    def __init__(self, space: Space, started: "Callable[[ClientConnection], None]", buffer: memoryview) -> None:
         self._space = space
         self._started = started
+        self._buffer = buffer
         self._decoder = RequestDecoder()
         self._inbox: deque[Request] = deque()
         self._received = asyncio.Event()
@@ -67,10 +75,10 @@ class ClientConnection(asyncio.Protocol):
         """The number of these writes."""
         self._own: set[bytes] = set()
         """The keys of these writes."""
-        self._wait_timeout: asyncio.Timeout | None = None
-        """Ends the current WAIT or BARRIER."""
+        self._waiting: asyncio.Task[object] | None = None
+        """The task of `run`, while a WAIT or BARRIER can be ended."""
         self._found: dict[bytes, Found] = {}
-        """The keys that the previous request, a WAIT, has found."""
+        """The keys that a WAIT has found, from its response until the next request."""
         self._reserved: tuple[bytes, PoppedItem] | None = None
         """A queue, and the item that was popped from it for the next QUEUE_POP."""
         self._reservation_timer: asyncio.TimerHandle | None = None
@@ -97,25 +105,30 @@ class ClientConnection(asyncio.Protocol):
             Query.BARRIER: self._barrier,
         }
 
-    # --- asyncio.Protocol
+    # --- asyncio.BufferedProtocol
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         assert isinstance(transport, asyncio.Transport)
         self._transport = transport
         self._started(self)
 
-    def data_received(self, data: bytes) -> None:
-        self._decoder.feed(data)
+    def get_buffer(self, sizehint: int) -> memoryview:  # noqa: ARG002 (any size will do)
+        return self._buffer
+
+    def buffer_updated(self, nbytes: int) -> None:
+        self._decoder.feed(self._buffer[:nbytes])
         try:
             while (request := self._decoder.next()) is not None:
-                self._inbox.append(request)
+                if self._inbox or not (self._found and self._get_found(request)):
+                    self._inbox.append(request)
         except ProtocolError as error:
             self._refuse(error)
         if len(self._inbox) > MAX_INBOX and not self._paused:
             self._paused = True
             self._transport.pause_reading()
-        self._received.set()
-        if self._is_wait_cancelled():
+        if self._inbox:
+            self._received.set()
+        if self._waiting is not None and self._is_wait_cancelled():
             self._end_wait()
 
     def pause_writing(self) -> None:
@@ -135,36 +148,40 @@ class ClientConnection(asyncio.Protocol):
     async def run(self) -> None:
         """Executes requests until the client has disconnected."""
         try:
-            while (request := await self._next()) is not None:
-                await self._handle(request)
-                await self._room.wait()
+            while self._inbox or await self._receive():
+                request = self._next()
+                if not (self._found and self._get_found(request)):
+                    await self._handlers[request.query](request)
+                if not self._room.is_set():
+                    await self._room.wait()
         except RaftKVError as error:
             self._refuse(error)
         finally:
+            self._space.expected.discard(self)
             self._put_back()
             self._transport.close()
 
-    async def _next(self) -> Request | None:
-        """Returns the next request, or None if the client has disconnected."""
+    async def _receive(self) -> bool:
+        """Waits for a request. Returns False if the client has disconnected."""
         while not self._inbox:
             if self._disconnected or self._transport.is_closing():
-                return None
+                return False
             self._received.clear()
             await self._received.wait()
+        return True
+
+    def _next(self) -> Request:
+        """Takes the next request from the inbox, and prepares its execution."""
         request = self._inbox.popleft()
+        self._space.expected.discard(self)
         if self._paused and len(self._inbox) <= MAX_INBOX // 2:
             self._paused = False
             self._transport.resume_reading()
-        return request
-
-    async def _handle(self, request: Request) -> None:
         if not self._validated and request.query is not Query.VALIDATE:
             raise ProtocolError("the first request has to be VALIDATE")
         if self._reserved is not None and (request.query, *request.keys) != (Query.QUEUE_POP, self._reserved[0]):
             self._put_back()
-        await self._handlers[request.query](request)
-        if request.query is not Query.WAIT:
-            self._found = {}
+        return request
 
     def _refuse(self, error: RaftKVError) -> None:
         """Closes the connection: the protocol has no error responses, and torch's server does the same."""
@@ -227,13 +244,13 @@ class ClientConnection(asyncio.Protocol):
     # --- writes with a response: they are committed after all earlier writes
 
     async def _add(self, request: Request) -> None:
-        written = self._space.write(Change.ADD, request.keys[0], amount=request.number)
-        result = await self._result(written)
-        if result.refused:
+        number = await self._space.add(request.keys[0], request.number)
+        await self._settle()
+        if number is None:
             raise ProtocolError(
                 f"cannot add {request.number} to {request.keys[0]!r}: its value is not a number, or the sum is too large"
             )
-        self._send(protocol.encode_number(result.number))
+        self._send(protocol.encode_number(number))
 
     async def _compare_set(self, request: Request) -> None:
         expected, value = request.values
@@ -259,15 +276,29 @@ class ClientConnection(asyncio.Protocol):
 
     async def _get(self, request: Request) -> None:
         await self._settle()
-        names = list(request.keys)
-        known = [self._found[name] for name in names if name in self._found]
-        found = known if len(known) == len(names) else await self._space.read(names)
-        self._send(b"".join(protocol.encode_bytes(held.value or b"") for held in found))
+        self._send_values(await self._space.read(request.keys))
+
+    def _get_found(self, request: Request) -> bool:
+        """Takes the request after a WAIT, and responds if it gets the keys that the WAIT has found. Needs no turn of the task."""
+        found, self._found = self._found, {}
+        if request.query not in _GETS or not all(map(found.__contains__, request.keys)):
+            return False
+        self._space.expected.discard(self)
+        self._send_values([found[name] for name in request.keys])
+        return True
+
+    def _send_values(self, found: list[Found]) -> None:
+        self._send(b"".join([protocol.encode_bytes(held.value or b"") for held in found]))
 
     async def _check(self, request: Request) -> None:
-        await self._settle()
-        found = await self._space.read(request.keys)
+        found = await self._read_own(request.keys) or await self._space.read(request.keys)
         self._send(protocol.READY if all(held.is_there for held in found) else protocol.NOT_READY)
+
+    async def _read_own(self, names: tuple[bytes, ...]) -> list[Found] | None:
+        """Waits until all writes of this client are committed. Returns the keys if that has also read them."""
+        found = await self._space.read_own(names) if self._own.issuperset(names) else None
+        await self._settle()
+        return found
 
     async def _count(self, request: Request) -> None:  # noqa: ARG002 (the signature of handlers)
         await self._settle()
@@ -290,18 +321,20 @@ class ClientConnection(asyncio.Protocol):
         if len(found) == 1 and found[0].value is None and not await self._reserve(request):
             await self._wait(request)
             return
-        self._found = dict(zip(request.keys, found, strict=True))
+        if self._reserved is None and (len(found) == 1 or len({each.revision for each in found}) == 1):
+            self._found = dict(zip(request.keys, found, strict=True))
         self._send(protocol.STOP_WAITING)
 
     async def _barrier(self, request: Request) -> None:
         """Counts this client, and waits until the count has reached the world size."""
         key = request.keys[0]
-        result = await self._result(self._space.write(Change.ADD, key, amount=1))
-        if result.refused:
+        number = await self._space.add(key, 1)
+        await self._settle()
+        if number is None:
             raise ProtocolError(f"{key!r} cannot count a barrier: its value is not a number")
 
         async def count_reached() -> bool:
-            if result.number < request.number:
+            if number < request.number:
                 await self._space.count_to(key, request.number)
             return True
 
@@ -310,15 +343,20 @@ class ClientConnection(asyncio.Protocol):
 
     async def _unless_cancelled(self, wait: Callable[[], Awaitable[T]]) -> T | None:
         """Returns the result of `wait`, or None if the client cancels it or disconnects. Raises the error of a failed earlier write."""
-        try:
-            async with asyncio.timeout(None) as self._wait_timeout:
-                return None if self._is_wait_cancelled() else await wait()
-        except TimeoutError:
-            if not self._is_wait_cancelled():
-                await self._settle()
+        if self._is_wait_cancelled():
             return None
+        task = self._waiting = asyncio.current_task()
+        assert task is not None
+        try:
+            return await wait()
+        except asyncio.CancelledError:
+            if self._waiting is not None or task.uncancel():
+                raise  # not only `_end_wait` has cancelled the task
         finally:
-            self._wait_timeout = None
+            self._waiting = None
+        if not self._is_wait_cancelled():
+            await self._settle()
+        return None
 
     async def _present(self, names: tuple[bytes, ...]) -> list[Found]:
         """Waits for the keys; the result is as of a revision at which all earlier writes of the client are committed."""
@@ -328,7 +366,8 @@ class ClientConnection(asyncio.Protocol):
             found = await self._space.wait(names)
             if min((each.revision for each in found), default=0) >= await self._settle():
                 return found
-        await self._settle()
+        if self._unconfirmed and (own := await self._read_own(names)):
+            return own
         return await self._space.wait(names)
 
     def _written(self, response: "asyncio.Future[UpdateResponse]") -> None:
@@ -337,9 +376,9 @@ class ClientConnection(asyncio.Protocol):
             self._end_wait()
 
     def _end_wait(self) -> None:
-        if self._wait_timeout is not None:
-            self._wait_timeout.reschedule(0.0)
-            self._wait_timeout = None
+        if self._waiting is not None:
+            self._waiting.cancel()
+            self._waiting = None
 
     def _is_wait_cancelled(self) -> bool:
         return self._disconnected or (bool(self._inbox) and self._inbox[0].query is Query.CANCEL_WAIT)
@@ -369,3 +408,4 @@ class ClientConnection(asyncio.Protocol):
 
     def _send(self, response: bytes) -> None:
         self._transport.write(response)
+        self._space.expected.add(self)

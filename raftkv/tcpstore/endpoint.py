@@ -3,12 +3,15 @@
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from functools import partial
 from socket import socket
 from typing import Any
 
 from raftkv.client import Client
 from raftkv.tcpstore.connection import ClientConnection
 from raftkv.tcpstore.keyspace import Namespace, Space, opened
+
+BUFFER_BYTES = 256 * 1024
 
 
 class Endpoint:
@@ -25,7 +28,8 @@ class Endpoint:
     async def listen(self, host: str, port: int, bound: socket | None = None) -> asyncio.Server:
         """Starts to accept clients."""
         where: dict[str, Any] = {"host": host, "port": port} if bound is None else {"sock": bound.dup()}
-        server = await asyncio.get_running_loop().create_server(lambda: ClientConnection(self.space, self._start), **where)
+        connection = partial(ClientConnection, self.space, self._start, memoryview(bytearray(BUFFER_BYTES)))
+        server = await asyncio.get_running_loop().create_server(connection, **where)
         self.host, self.port = server.sockets[0].getsockname()[:2]
         return server
 

@@ -18,18 +18,18 @@ from dataclasses import dataclass
 from typing import NamedTuple
 from urllib.parse import quote, quote_from_bytes, unquote_to_bytes
 
-from raftkv.client import Client, Get
+from raftkv.client import Client
 from raftkv.errors import Code, LeaseExistsError, RaftKVError, RequestError
 from raftkv.pb.kv import KeyValue
-from raftkv.pb.rpc import RequestOp, TxnResponse
+from raftkv.pb.rpc import TxnRequest, TxnResponse
 from raftkv.pb.update import Change, ChangeResult, UpdateResponse
-from raftkv.tcpstore.batcher import RequestBatch, RequestBatcher
+from raftkv.tcpstore.batcher import ExpectedClients, RequestBatch, RequestBatcher
 from raftkv.tcpstore.key_watches import KeyWatches
 
 ROOT = "/raftkv/store"
 TTL_S = 120
-_PLAIN = "".join(chr(code) for code in range(0x21, 0x7F) if chr(code) != "%")
-_FOREIGN = "%%"
+_PLAIN = bytes(range(0x21, 0x7F)).replace(b"%", b"")
+_FOREIGN = b"%%"
 """Marks a key without torch's "/"; quoted keys never contain it."""
 _AFTER = b"!"
 """Appended to a key: the end of the range of the key and its queue."""
@@ -38,6 +38,8 @@ CHANGES = 1024
 READS = 64
 """Keys in one read."""
 MAX_READ_BATCHES = 4
+MAX_MERGED_AMOUNT = 2**24
+"""Adds up to this amount are merged. The sum of a batch then has far less than 64 bits."""
 BATCH_BYTES = 1024 * 1024
 
 
@@ -63,14 +65,20 @@ class Namespace:
 
     def key(self, name: bytes) -> bytes:
         """The key in the cluster for a key of the protocol."""
-        quoted = quote_from_bytes(name.removeprefix(b"/"), safe=_PLAIN)
-        return self.prefix + (quoted if name.startswith(b"/") else _FOREIGN + quoted).encode()
+        return self.prefix + _quoted(name)
 
     def name(self, key: bytes) -> bytes:
         """The inverse of `key`."""
         quoted = key.removeprefix(self.prefix)
-        foreign = quoted.startswith(_FOREIGN.encode())
+        foreign = quoted.startswith(_FOREIGN)
         return unquote_to_bytes(quoted[2:]) if foreign else b"/" + unquote_to_bytes(quoted)
+
+
+def _quoted(name: bytes) -> bytes:
+    """The key in the cluster, without the prefix."""
+    rest = name.removeprefix(b"/")
+    quoted = quote_from_bytes(rest, safe=_PLAIN).encode() if rest.strip(_PLAIN) else rest
+    return quoted if len(rest) < len(name) else _FOREIGN + quoted
 
 
 class Found(NamedTuple):
@@ -105,25 +113,51 @@ class Space:
     def __init__(self, client: Client, namespace: Namespace, tasks: asyncio.TaskGroup) -> None:
         self._client = client
         self._namespace = namespace
+        self._prefix = namespace.prefix
+        self._lease_id = namespace.lease_id
+        self.expected = ExpectedClients()
         self._writes: RequestBatcher[Change, UpdateResponse] = RequestBatcher(
-            self._update, max_items=CHANGES, max_bytes=BATCH_BYTES, max_in_flight=1
+            self._update, max_items=CHANGES, max_bytes=BATCH_BYTES, max_in_flight=1, expected=self.expected
         )
-        self._reads: RequestBatcher[RequestOp, TxnResponse] = RequestBatcher(
-            self._read, max_items=READS, max_bytes=BATCH_BYTES, max_in_flight=MAX_READ_BATCHES
+        self._reads: RequestBatcher[bytes, TxnResponse] = RequestBatcher(
+            self._read, max_items=READS, max_bytes=BATCH_BYTES, max_in_flight=MAX_READ_BATCHES, expected=self.expected
         )
-        self._key_watches = KeyWatches(client, self._read_first, tasks)
+        self._key_watches = KeyWatches(client, self._read_first, tasks, self._prefix)
 
     # --- writes, in the order in which they are submitted
 
     def write(self, kind: Change.Kind, name: bytes, value: bytes = b"", *, expected: bytes = b"", amount: int = 0) -> Written:
-        """Submits a change; `result` waits for its result."""
-        key = self._namespace.key(name).removeprefix(self._namespace.prefix)
+        """Submits a change; `result` waits for its result.
+
+        A batch has one event for each key, so a delete does not share one with the set that has to wake the waiting clients.
+        """
+        key = _quoted(name)
         change = Change(kind=kind, key=key, value=value, expected=expected, amount=amount)
-        return self._writes.submit(change, len(key) + len(value) + len(expected))
+        size = len(key) + len(value) + len(expected)
+        return self._writes.submit(change, size, name, shared=kind == Change.SET, apart=kind == Change.DELETE)
+
+    async def add(self, name: bytes, amount: int) -> int | None:
+        """Adds to a counter, and returns the sum. None: the value is not a number, or the sum is too large.
+
+        Adds to a key that follow each other in a batch become one change. None of them is negative, so all fit if their sum does.
+        """
+        if 0 <= amount <= MAX_MERGED_AMOUNT:
+            written = self._writes.unsent(name)
+            if written is None or written[0].items[written[1]].kind != Change.ADD:
+                key = _quoted(name)
+                written = self._writes.submit(Change(kind=Change.ADD, key=key), len(key), name, shared=True)
+            batch, place = written
+            change = batch.items[place]
+            change.amount = so_far = change.amount + amount
+            result = (await batch.wait()).results[place]
+            if not result.refused:
+                return result.number - (change.amount - so_far)
+        result = await self.result(self.write(Change.ADD, name, amount=amount))  # if the sum was refused, it may fit by itself
+        return None if result.refused else result.number
 
     def put_back(self, item: PoppedItem) -> Written:
         """Submits the return of a popped item to its position."""
-        key = item.key.removeprefix(self._namespace.prefix)
+        key = item.key.removeprefix(self._prefix)
         return self._writes.submit(Change(kind=Change.SET, key=key, value=item.value), len(key) + len(item.value))
 
     async def result(self, written: Written) -> ChangeResult:
@@ -139,20 +173,48 @@ class Space:
     # --- reads
 
     async def read(self, names: Sequence[bytes]) -> list[Found]:
-        """Reads keys, linearizably."""
-        submitted = []
+        """Reads keys, linearizably. Callers share the read of a key until it is sent; one that is in flight may be too old."""
+        reads = self._reads
+        submitted = [reads.unsent(name) or reads.submit(self._key(name), len(name), name, shared=True) for name in names]
+        found = []
+        for batch, place in submitted:
+            found.append(_found(batch.items[place], await batch.wait(), place))
+        return found
+
+    async def read_own(self, names: Sequence[bytes]) -> list[Found] | None:
+        """Reads keys whose sets are not sent yet, without a request: the read takes effect with the sets, during this call.
+
+        Returns None at once for other keys. A set that is in flight may already be committed and overwritten.
+        """
+        values = []
+        batch = None
         for name in names:
-            key = self._namespace.key(name)
-            submitted.append((key, self._reads.submit(Get(key, key + _AFTER, limit=1), len(key))))
-        return [_found(key, await batch.wait(), place) for key, (batch, place) in submitted]
+            written = self._writes.unsent(name)
+            if written is None:
+                return None
+            batch, place = written
+            if batch.items[place].kind != Change.SET:
+                return None
+            values.append(batch.items[place].value)
+        if batch is None:
+            return None
+        revision = (await batch.wait()).header.revision
+        return [Found(value, queued=False, revision=revision) for value in values]
 
     async def wait(self, names: Sequence[bytes]) -> list[Found]:
         """Waits until each key, or an item of its queue, has existed; returns what was found."""
         found = await self.read(names)
+        if len(found) == 1:  # the usual case
+            if found[0].is_there:
+                return found
+            key = self._key(names[0])
+            future = self._key_watches.wait_for_put(key, key + _AFTER, found[0].revision)
+            try:
+                return [_arrived(key, await future)]
+            finally:
+                future.cancel()
         missing = {name: held.revision for name, held in zip(names, found, strict=True) if not held.is_there}
-        if not missing:
-            return found
-        keys = {name: self._namespace.key(name) for name in missing}
+        keys = {name: self._key(name) for name in missing}
         futures = {name: self._key_watches.wait_for_put(key, key + _AFTER, missing[name]) for name, key in keys.items()}
         try:
             arrived = {name: _arrived(keys[name], await future) for name, future in futures.items()}
@@ -163,7 +225,7 @@ class Space:
 
     async def count_to(self, name: bytes, goal: int) -> None:
         """Waits until the number in a key has reached `goal`."""
-        key = self._namespace.key(name)
+        key = self._key(name)
         (found,) = await self.read([name])
         if not _reached(found.value, goal):
             reached = self._key_watches.wait_for_put(
@@ -176,12 +238,15 @@ class Space:
 
     async def queue_length(self, name: bytes) -> int:
         """Returns the length of a queue."""
-        return (await self._client.range(self._namespace.key(name) + b" ", prefix=True, count_only=True)).count
+        return (await self._client.range(self._key(name) + b" ", prefix=True, count_only=True)).count
 
     async def names(self) -> list[bytes]:
         """Returns all keys except queues."""
-        found = await self._client.range(self._namespace.prefix, prefix=True, keys_only=True)
+        found = await self._client.range(self._prefix, prefix=True, keys_only=True)
         return [self._namespace.name(kv.key) for kv in found.kvs if b" " not in kv.key]
+
+    def _key(self, name: bytes) -> bytes:
+        return self._prefix + _quoted(name)
 
     async def _read_first(self, key: bytes) -> tuple[KeyValue | None, int]:
         response = await self._client.range(key, key + _AFTER, limit=1)
@@ -190,16 +255,20 @@ class Space:
     # --- the cluster
 
     async def _update(self, changes: list[Change]) -> UpdateResponse:
-        return await self._client.update(changes, prefix=self._namespace.prefix, lease=self._namespace.lease_id)
+        return await self._client.update(changes, prefix=self._prefix, lease=self._lease_id)
 
-    async def _read(self, operations: list[RequestOp]) -> TxnResponse:
+    async def _read(self, keys: list[bytes]) -> TxnResponse:
+        request = TxnRequest()
+        for key in keys:
+            read = request.success.add().request_range
+            read.key, read.range_end, read.limit = key, key + _AFTER, 1
         try:
-            return await self._client.txn(success=operations)
+            return await self._client.txn(success=request.success)
         except RequestError as error:
-            half = len(operations) // 2
+            half = len(keys) // 2
             if error.code != Code.RESOURCE_EXHAUSTED or not half:
                 raise  # otherwise the values are too large for one response
-        first, second = await self._read(operations[:half]), await self._read(operations[half:])
+        first, second = await self._read(keys[:half]), await self._read(keys[half:])
         first.responses.extend(second.responses)  # with the first revision: a wait then sees all later changes
         return first
 

@@ -49,6 +49,8 @@ class Query(IntEnum):
     """Since torch 2.13.0."""
 
 
+_QUERIES = tuple(Query)
+
 STOP_WAITING = b"\0"
 WAIT_CANCELED = b"\1"
 READY = b"\0"
@@ -80,7 +82,7 @@ class RequestDecoder:
         self._buffer = bytearray()
         self._at = 0
 
-    def feed(self, data: bytes) -> None:
+    def feed(self, data: bytes | memoryview) -> None:
         """Appends received bytes."""
         self._buffer += data
 
@@ -94,9 +96,9 @@ class RequestDecoder:
             return None
         start = self._at
         code = self._buffer[start]
-        if code > Query.BARRIER:
+        if code >= len(_QUERIES):
             raise ProtocolError(f"unknown query {code}")
-        query = Query(code)
+        query = _QUERIES[code]
         self._at = start + 1
         try:
             request = _SHAPES[query](self, query)
@@ -167,7 +169,7 @@ def _key_number(decoder: RequestDecoder, query: Query) -> Request:
 
 
 def _keys(decoder: RequestDecoder, query: Query) -> Request:
-    return Request(query, tuple(decoder.data() for _ in range(decoder.count())))
+    return Request(query, tuple([decoder.data() for _ in range(decoder.count())]))
 
 
 def _pairs(decoder: RequestDecoder, query: Query) -> Request:

@@ -78,10 +78,9 @@ class Store(dist.Store):
         return self._wait([key], None)[0]
 
     def add(self, key: str, amount: int) -> int:
-        result = self._change(Change.ADD, key, amount=amount)
-        if result.refused:
+        number = self._run(self._space.add(_name(key), amount))
+        if number is None:
             raise ValueError(f"cannot add {amount} to {key}: its value is not a number, or the sum is too large")
-        number: int = result.number
         return number
 
     def compare_set(self, key: str, expected: Data, desired: Data) -> bytes:

@@ -2,7 +2,8 @@ import asyncio
 
 import pytest
 
-from raftkv.tcpstore.batcher import RequestBatcher
+from raftkv.tcpstore.batcher import MAX_DELAY_S, ExpectedClients, RequestBatcher
+from raftkv_chaos.sim.loop import VirtualLoop
 
 
 class Cluster:
@@ -68,7 +69,7 @@ async def test_a_failed_batch_fails_all_its_requests_and_no_others() -> None:
         running.cancel()
 
 
-async def test_several_batches_can_be_in_flight() -> None:
+async def test_several_full_batches_can_be_in_flight() -> None:
     cluster = Cluster()
     batches: RequestBatcher[int, list[int]] = RequestBatcher(cluster.send, max_items=1, max_bytes=10, max_in_flight=2)
     async with asyncio.TaskGroup() as tasks:
@@ -78,3 +79,46 @@ async def test_several_batches_can_be_in_flight() -> None:
         await settle()
         assert cluster.seen == [[0], [1]]
         running.cancel()
+
+
+def round_trips(turnarounds_s: list[float], round_trip_s: float) -> list[tuple[float, list[int]]]:
+    """Returns the start in ms and the clients of each batch. Client 1 starts a little later; each one sends three requests."""
+    sent: list[tuple[float, list[int]]] = []
+
+    async def send(items: list[int]) -> None:
+        sent.append((round(1000 * asyncio.get_running_loop().time(), 3), items))
+        await asyncio.sleep(round_trip_s)
+
+    async def client(number: int, batches: RequestBatcher[int, None], expected: ExpectedClients) -> None:
+        await asyncio.sleep(number * round_trip_s / 2)
+        for _ in range(3):
+            expected.discard(number)
+            await batches.submit(number, 1)[0].wait()
+            expected.add(number)
+            await asyncio.sleep(turnarounds_s[number])
+
+    async def run() -> None:
+        expected = ExpectedClients()
+        batches = RequestBatcher(send, max_items=9, max_bytes=9, max_in_flight=2, expected=expected)
+        async with asyncio.TaskGroup() as tasks:
+            running = tasks.create_task(batches.run())
+            await asyncio.gather(*(client(number, batches, expected) for number in range(len(turnarounds_s))))
+            running.cancel()
+
+    with asyncio.Runner(loop_factory=VirtualLoop) as runner:
+        runner.run(run())
+    return sent
+
+
+def test_a_single_client_is_not_delayed() -> None:
+    assert round_trips([0.001], 0.002) == [(0, [0]), (3, [0]), (6, [0])]
+
+
+def test_a_batch_waits_for_the_clients_that_have_just_got_a_response() -> None:
+    assert round_trips([0.001, 0.001], 0.002)[:3] == [(0, [0]), (3, [1, 0]), (6, [1, 0])]
+
+
+@pytest.mark.parametrize(("round_trip_s", "delay_s"), [(0.002, 0.002), (1.0, MAX_DELAY_S)])
+def test_a_client_that_sends_nothing_more_delays_only_one_batch(round_trip_s: float, delay_s: float) -> None:
+    (_, _), (second, _), (third, _) = round_trips([100, 0], round_trip_s)[:3]
+    assert (second, third) == pytest.approx((1000 * (round_trip_s + delay_s), 1000 * (2 * round_trip_s + delay_s)))

@@ -1,9 +1,7 @@
 """Endpoints in front of a real node, with a client that sends what torch's sends (tests/torch has torch itself)."""
 
 import asyncio
-import math
-from collections.abc import AsyncIterator, Iterator
-from contextlib import AsyncExitStack
+from collections.abc import AsyncIterator
 from dataclasses import replace
 from typing import Any, cast
 
@@ -17,47 +15,7 @@ from raftkv.pb.update import Change, UpdateResponse
 from raftkv.tcpstore import Endpoint, Namespace, protocol, serve
 from raftkv.tcpstore.key_watches import KeyWatches
 from raftkv.tcpstore.protocol import Query
-from raftkv_chaos.rigs.server_cluster import ServerCluster
-from tests.harness.raftkv import RaftkvCluster
 from tests.tcpstore.wire_client import WireClient, connected
-
-
-@pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ServerCluster]:
-    with RaftkvCluster(tmp_path_factory.mktemp("store")) as cluster:
-        yield cluster
-
-
-@pytest.fixture
-def namespace(request: pytest.FixtureRequest) -> Namespace:
-    return Namespace("a job/é", request.node.name)
-
-
-@pytest.fixture
-async def client(cluster: ServerCluster) -> AsyncIterator[Client]:
-    async with Client(cluster.endpoints, timeout=math.inf) as client:
-        yield client
-
-
-@pytest.fixture
-async def endpoint(client: Client, namespace: Namespace) -> AsyncIterator[Endpoint]:
-    async with serve(client, namespace) as endpoint:
-        yield endpoint
-
-
-@pytest.fixture
-async def one(endpoint: Endpoint) -> AsyncIterator[WireClient]:
-    async with connected(endpoint.port) as client:
-        yield client
-
-
-@pytest.fixture
-async def other(cluster: ServerCluster, namespace: Namespace) -> AsyncIterator[WireClient]:
-    """A client of another endpoint of the same round."""
-    async with AsyncExitStack() as stack:
-        client = await stack.enter_async_context(Client(cluster.endpoints, timeout=math.inf))
-        endpoint = await stack.enter_async_context(serve(client, namespace))
-        yield await stack.enter_async_context(connected(endpoint.port))
 
 
 async def test_a_client_gets_what_another_has_set(one: WireClient, other: WireClient) -> None:
@@ -95,7 +53,7 @@ async def test_waits_that_share_a_watch_also_get_a_put_that_it_has_reported(clie
 
     seen = (await client.status()).header.revision
     async with asyncio.TaskGroup() as tasks:
-        watches = KeyWatches(client, read, tasks)
+        watches = KeyWatches(client, read, tasks, b"k")
         last = watches.wait_for_put(b"key", b"key\0", seen, lambda put: put.value == b"2")  # keeps the watch open
         first = watches.wait_for_put(b"key", b"key\0", seen)
         await client.put("key", "1")

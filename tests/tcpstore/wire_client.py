@@ -43,6 +43,14 @@ class WireClient:
         self.send(Query.GET, key)
         return await self.data()
 
+    async def check(self, *keys: bytes) -> bool:
+        self.send(Query.CHECK, *keys)
+        return await self.byte() == protocol.READY[0]
+
+    async def delete(self, key: bytes) -> int:
+        self.send(Query.DELETE_KEY, key)
+        return await self.number()
+
     async def add(self, key: bytes, amount: int) -> int:
         self.send(Query.ADD, key, number=amount)
         return await self.number()

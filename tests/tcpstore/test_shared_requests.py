@@ -1,0 +1,268 @@
+"""Clients share reads, changes and watches: that saves requests, and no client sees an older state for it."""
+
+import asyncio
+from collections.abc import AsyncIterator
+from typing import Any, cast
+
+import pytest
+
+from raftkv.client import Client, Watch
+from raftkv.pb.rpc import RequestOp, TxnResponse
+from raftkv.pb.update import Change, UpdateResponse
+from raftkv.tcpstore import Endpoint, Namespace, key_watches, protocol, serve
+from raftkv.tcpstore.key_watches import EVENT_BYTES, EVENTS_PER_WAIT, MANY_KEYS
+from raftkv.tcpstore.keyspace import Found, Space
+from raftkv.tcpstore.protocol import Query
+from tests.tcpstore.wire_client import WireClient
+
+NAMES = [b"/%d" % number for number in range(3 * MANY_KEYS)]
+
+
+class Recorded:
+    """A client that records the requests that the cluster has executed, and can delay their responses."""
+
+    def __init__(self, client: Client) -> None:
+        self.client = client
+        self.reads: list[int] = []
+        self.updates: list[int] = []
+        """The number of keys in each request."""
+        self.watches: list[bytes] = []
+        self.responds = asyncio.Event()
+        self.responds.set()
+        self._changed = asyncio.Event()
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self.client, name)
+
+    async def until(self, *, reads: int = 0, updates: int = 0, watches: int = 0) -> None:
+        while len(self.reads) < reads or len(self.updates) < updates or len(self.watches) < watches:
+            self._changed.clear()
+            await self._changed.wait()
+
+    async def txn(self, success: list[RequestOp]) -> TxnResponse:
+        response = await self.client.txn(success=success)
+        await self._executed(self.reads, len(success))
+        return response
+
+    async def update(self, changes: list[Change], **options: Any) -> UpdateResponse:
+        response = await self.client.update(changes, **options)
+        await self._executed(self.updates, len(changes))
+        return response
+
+    def watch(self, key: bytes, *args: Any, **options: Any) -> Watch:
+        self.watches.append(key)
+        self._changed.set()
+        return self.client.watch(key, *args, **options)
+
+    async def _executed(self, requests: list[int], keys: int) -> None:
+        requests.append(keys)
+        self._changed.set()
+        await self.responds.wait()
+
+
+@pytest.fixture
+async def recorded(client: Client) -> Recorded:
+    return Recorded(client)
+
+
+@pytest.fixture
+async def endpoint(recorded: Recorded, namespace: Namespace) -> AsyncIterator[Endpoint]:
+    async with serve(cast("Client", recorded), namespace) as endpoint:
+        yield endpoint
+
+
+@pytest.fixture
+def space(endpoint: Endpoint) -> Space:
+    return endpoint.space
+
+
+async def commit(client: WireClient, pairs: dict[bytes, bytes]) -> None:
+    client.send(Query.MULTI_SET, *pairs, values=tuple(pairs.values()))
+    await client.ping(1)
+
+
+def values(found: list[Found]) -> list[bytes | None]:
+    return [each.value for each in found]
+
+
+# --- reads
+
+
+async def test_callers_share_the_read_of_a_key(recorded: Recorded, space: Space, other: WireClient) -> None:
+    await commit(other, {b"/a": b"1"})
+    found = await asyncio.gather(*(space.read([b"/a", b"/b"]) for _ in range(64)))
+    assert [values(each) for each in found] == [[b"1", None]] * 64
+    assert recorded.reads == [2]
+
+
+async def test_a_read_in_flight_is_not_shared(recorded: Recorded, space: Space, other: WireClient) -> None:
+    await commit(other, {b"/a": b"old"})
+    recorded.responds.clear()
+    async with asyncio.TaskGroup() as tasks:
+        first = tasks.create_task(space.read([b"/a"]))
+        await recorded.until(reads=1)
+        await commit(other, {b"/a": b"new"})
+        second = tasks.create_task(space.read([b"/a"]))
+        recorded.responds.set()
+    assert values(first.result() + second.result()) == [b"old", b"new"]
+
+
+async def test_a_get_after_a_wait_sees_what_another_endpoint_did_in_between(one: WireClient, other: WireClient) -> None:
+    one.send(Query.WAIT, b"/a")
+    await commit(other, {b"/a": b"old"})
+    assert await one.byte() == protocol.STOP_WAITING[0]
+    await commit(other, {b"/a": b"new"})
+    assert await one.get(b"/a") == b"new"
+    assert await other.delete(b"/a") == 1
+    assert not await one.check(b"/a")
+
+
+async def test_a_multi_get_returns_values_that_the_keys_had_together(
+    recorded: Recorded, one: WireClient, other: WireClient
+) -> None:
+    await commit(other, {b"/a": b"old"})
+    one.send(Query.WAIT, b"/a", b"/b")
+    await recorded.until(watches=1)
+    await commit(other, {b"/a": b"new", b"/b": b"new"})
+    assert await one.byte() == protocol.STOP_WAITING[0]
+    one.send(Query.MULTI_GET, b"/a", b"/b")
+    assert (await one.data(), await one.data()) == (b"new", b"new")
+
+
+async def test_a_client_reads_its_unsent_set_without_a_request(recorded: Recorded, one: WireClient) -> None:
+    one.set(b"/a", b"1")
+    assert await one.check(b"/a")
+    one.set(b"/a", b"2")
+    assert await one.get(b"/a") == b"2"
+    assert recorded.reads == []
+    one.set(b"/a", b"3")
+    one.send(Query.APPEND, b"/a", values=(b"4",))
+    assert await one.get(b"/a") == b"34"
+    one.set(b"/a", b"5")
+    assert not await one.check(b"/a", b"/b")
+
+
+async def test_a_set_in_flight_does_not_answer_a_check(recorded: Recorded, one: WireClient, other: WireClient) -> None:
+    recorded.responds.clear()
+    one.set(b"/a", b"1")
+    await recorded.until(updates=1)
+    assert await other.delete(b"/a") == 1
+    one.send(Query.CHECK, b"/a")
+    await other.length(b"/q")  # a round trip, during which the endpoint receives the check
+    recorded.responds.set()
+    assert await one.byte() == protocol.NOT_READY[0]
+
+
+# --- writes
+
+
+async def test_adds_become_one_change_and_return_their_own_sums(recorded: Recorded, space: Space) -> None:
+    assert await asyncio.gather(*(space.add(b"/n", amount) for amount in (1, 0, 5, 2))) == [1, 1, 6, 8]
+    assert recorded.updates == [1]
+
+
+async def test_adds_are_not_merged_across_other_changes_of_their_key(space: Space) -> None:
+    async def change(kind: Change.Kind, value: bytes = b"", amount: int = 0) -> int:
+        return (await space.result(space.write(kind, b"/n", value, amount=amount))).number
+
+    steps = [change(Change.SET, b"10"), change(Change.DELETE), change(Change.ADD, amount=7), space.add(b"/n", -20)]
+    results = await asyncio.gather(*(each for step in steps for each in (step, space.add(b"/n", 1))))
+    assert results == [0, 11, 1, 1, 8, 9, -11, -10]
+
+
+async def test_only_the_adds_that_overflow_are_refused(space: Space) -> None:
+    assert await space.add(b"/n", 2**63 - 3) == 2**63 - 3
+    assert await asyncio.gather(*(space.add(b"/n", 1) for _ in range(3))) == [2**63 - 2, 2**63 - 1, None]
+
+
+async def test_a_set_wakes_a_client_even_if_a_delete_follows_at_once(
+    recorded: Recorded, one: WireClient, other: WireClient
+) -> None:
+    one.send(Query.WAIT, b"/a")
+    await recorded.until(watches=1)
+    other.set(b"/a", b"1")
+    assert await other.delete(b"/a") == 1
+    assert await one.byte() == protocol.STOP_WAITING[0]
+
+
+# --- the watch of the round
+
+
+async def test_waits_for_many_keys_share_the_watch_of_the_round(
+    recorded: Recorded, space: Space, other: WireClient, namespace: Namespace
+) -> None:
+    async with asyncio.TaskGroup() as tasks:
+        waiting = tasks.create_task(space.wait([*NAMES, b"/q"]))
+        await recorded.until(watches=MANY_KEYS + 1)
+        await commit(other, {name: name for name in NAMES})
+        await other.push(b"/q", b"1")
+    assert values(waiting.result()) == [*NAMES, None]
+    assert recorded.watches[MANY_KEYS:] == [namespace.prefix]
+
+
+@pytest.mark.parametrize("forgotten", [False, True])
+async def test_a_put_that_arrives_before_the_response_to_the_read_ends_the_wait(
+    recorded: Recorded, space: Space, other: WireClient, monkeypatch: pytest.MonkeyPatch, *, forgotten: bool
+) -> None:
+    if forgotten:
+        monkeypatch.setattr(key_watches, "RECENT_EVENTS", 0)
+    async with asyncio.TaskGroup() as tasks:
+        rest = tasks.create_task(space.wait(NAMES[:-2]))
+        markers = {name: tasks.create_task(space.wait([name])) for name in NAMES[-2:]}
+        await recorded.until(watches=MANY_KEYS + 1)
+        recorded.responds.clear()
+        late = tasks.create_task(space.wait([b"/late"]))
+        await recorded.until(reads=2)
+        await commit(other, {b"/late": b"1"})
+        for name, marker in markers.items():
+            await commit(other, {name: b""})
+            await marker
+        recorded.responds.set()
+        assert values(await late) == [b"1"]
+        rest.cancel()
+    assert len(recorded.watches) == MANY_KEYS + 1 + forgotten
+
+
+async def test_the_watch_of_the_round_does_not_end_a_wait_with_a_deleted_key(
+    recorded: Recorded, space: Space, other: WireClient
+) -> None:
+    async with asyncio.TaskGroup() as tasks:
+        rest = tasks.create_task(space.wait(NAMES))
+        marker = tasks.create_task(space.wait([b"/a"]))
+        await recorded.until(watches=MANY_KEYS + 1)
+        await commit(other, {b"/a": b"old"})
+        await marker
+        await other.delete(b"/a")
+        again = tasks.create_task(space.wait([b"/a"]))
+        await recorded.until(reads=2)
+        await commit(other, {b"/a": b"new"})
+        assert values(await again) == [b"new"]
+        rest.cancel()
+
+
+async def test_puts_that_no_caller_waits_for_end_the_watch_of_the_round(
+    recorded: Recorded, space: Space, other: WireClient, namespace: Namespace
+) -> None:
+    async with asyncio.TaskGroup() as tasks:
+        waiting = tasks.create_task(space.wait(NAMES))
+        await recorded.until(watches=MANY_KEYS + 1)
+        await commit(other, {b"/large": bytes(len(NAMES) * EVENTS_PER_WAIT * EVENT_BYTES)})
+        await recorded.until(watches=len(NAMES) + 1)
+        another = tasks.create_task(space.wait([b"/another"]))
+        await recorded.until(watches=len(NAMES) + 2)
+        await commit(other, {name: name for name in [*NAMES, b"/another"]})
+    assert values(waiting.result() + another.result()) == [*NAMES, b"/another"]
+    assert recorded.watches.count(namespace.prefix) == 1
+
+
+async def test_waits_for_many_keys_end_if_their_puts_were_compacted(
+    recorded: Recorded, space: Space, other: WireClient
+) -> None:
+    recorded.responds.clear()
+    async with asyncio.TaskGroup() as tasks:
+        waiting = tasks.create_task(space.wait(NAMES))
+        await recorded.until(reads=1)
+        await commit(other, {name: name for name in NAMES})
+        await recorded.client.compact((await recorded.client.put("elsewhere", "")).header.revision)
+        recorded.responds.set()
+    assert values(waiting.result()) == NAMES
