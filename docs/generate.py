@@ -17,7 +17,7 @@ def settings() -> Iterator[str]:
     yield "|---|---|---|"
     for field in fields(ServerConfig):
         flag = f"`--{field.name.replace('_', '-')}`"
-        others = ", ".join(f"`--{alias}`" for alias in field.metadata["aliases"])
+        others = ", ".join(f"`--{alias}`" for alias in field.metadata["aliases"] if not alias.startswith("experimental-"))
         default = f"`{str(field.default).lower() if isinstance(field.default, bool) else field.default}`"
         text = field.metadata["help"].replace("|", "\\|").replace("<", "&lt;") + (f" Also {others}." if others else "")
         yield f"| {flag} | {default if field.default not in {'', None} else ''} | {text} |"

@@ -1,4 +1,4 @@
-"""Compares docs/security.md with the flags and their defaults."""
+"""Compares docs/security.md and docs/limits.md with the flags and their defaults."""
 
 import re
 from dataclasses import fields
@@ -12,6 +12,7 @@ from raftkv.server.replica.components import ReplicaSettings
 from raftkv_cli.root import raftkv
 
 TEXT = (Path(__file__).parents[2] / "docs" / "security.md").read_text()
+LIMITS = (Path(__file__).parents[2] / "docs" / "limits.md").read_text()
 CONFIG = ServerConfig()
 
 
@@ -28,8 +29,10 @@ def test_every_command_is_complete() -> None:
 
 
 def test_limits_are_the_defaults() -> None:
-    for flag, default in re.findall(r"^\| `--([a-z-]+)` \| (\w+) \|", TEXT, re.MULTILINE):
-        assert str(getattr(CONFIG, flag.replace("-", "_"))) == default
+    counts = re.findall(r"^\| [^|]+ \| ([\d,]+)(?:;[^|]+)? \| `--([a-z-]+)` \|", LIMITS, re.MULTILINE)
+    assert len(counts) >= 5
+    for default, flag in counts:
+        assert f"{getattr(CONFIG, flag.replace('-', '_')):,}" == default
     options, settings = ServerOptions(), ReplicaSettings(cluster_id=1, node_id=1)
     assert (options.max_handshakes, options.handshake_seconds, options.max_header_list_bytes) == (1000, 10.0, 16 << 10)
     assert (options.max_buffered_bytes, options.max_queued_bytes, options.max_held_bytes) == (64 << 20, 64 << 20, 1 << 30)
