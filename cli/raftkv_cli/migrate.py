@@ -1,23 +1,26 @@
 """`raftkv migrate`: copies a live etcd cluster to raftkv."""
 
 import asyncio
+import re
 import signal
-from contextlib import ExitStack
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 import click
 
-from raftkv.errors import Code, RequestError
+from raftkv.errors import Code, CompactedError, ConfigError, NotAllowedError, RaftKVError, RequestError
 from raftkv_cli.cli_context import CliContext, with_cli_context
 from raftkv_cli.command import Command
-from raftkv_cli.parameter_types import PathType
+from raftkv_cli.parameter_types import PathType, expand_home
 from raftkv_cli.password import PasswordLine, read_passwords
 from raftkv_cli.progress import ProgressBar
 from raftkv_cli.signals import SignalQueue, run_interruptible
 
 if TYPE_CHECKING:
     from raftkv.client import Client
+    from raftkv.pb import rpc
     from raftkv_cli.migration.run import MigrationResult
 
 
@@ -82,14 +85,41 @@ async def _migrate(
             handlers.enter_context(signals.handled_by(request_cut_over))
         click.echo(f"Copied {keys} keys. Following the old cluster: stop its writers, then press Ctrl-C to cut over")
 
-    async with old.client() as source, cli.client() as target:
+    with _about_old_cluster():
+        source = old.client()
+    async with source, cli.client() as target:
         bar = ProgressBar("copying")
         migration = Migration(source, target, bar.show)
-        await migration.begin()
+        await migration.begin(await _first_contact(source))
         if users:
             await _copy_users(source, target, passwords)
-        with handlers, bar:
-            return await migration.run(cut_over_requested, following)
+        try:
+            with handlers, bar:
+                return await migration.run(cut_over_requested, following)
+        except* CompactedError:
+            raise click.ClickException(
+                "the old cluster has compacted revisions that are not copied yet. Pause its compaction, delete the copied keys with "
+                f"`raftkv --endpoints={','.join(cli.settings.endpoint_list())} del --prefix ''`, and run this command again"
+            ) from None
+
+
+async def _first_contact(source: "Client") -> "rpc.ResponseHeader":
+    from raftkv_cli.migration.source import SourceCluster
+
+    with _about_old_cluster():
+        return await SourceCluster(source).now()
+
+
+@contextmanager
+def _about_old_cluster() -> Iterator[None]:
+    """Makes errors name the cluster, and its options instead of the global ones."""
+    try:
+        yield
+    except RaftKVError as error:
+        text = re.sub(r"--(cacert|cert|key)\b(, RAFTKV_\w+)?", r"--from-\1", str(error))
+        advice = "; give a user with the role root as --from-user" if isinstance(error, NotAllowedError) else ""
+        kind = click.UsageError if isinstance(error, ConfigError) else click.ClickException
+        raise kind(f"the old cluster: {text}{advice}") from error
 
 
 async def _copy_users(source: "Client", target: "Client", passwords: dict[str, PasswordLine]) -> None:
@@ -122,8 +152,8 @@ def _source_context(cli: CliContext, options: dict[str, str]) -> CliContext:
         endpoints=options["old"],
         user=options["from_user"],
         password="",
-        cacert=options["from_cacert"],
-        cert=options["from_cert"],
-        key=options["from_key"],
+        cacert=expand_home(options["from_cacert"]),
+        cert=expand_home(options["from_cert"]),
+        key=expand_home(options["from_key"]),
     )
     return CliContext(settings)

@@ -1,14 +1,19 @@
 """A live etcd, moved to raftkv."""
 
 import signal
+from functools import partialmethod
 from pathlib import Path
 
 import pytest
 
+from raftkv.client import Client
 from raftkv.pb import auth, kv, rpc
 from raftkv_chaos.rigs.etcd import EtcdCluster
 from raftkv_chaos.rigs.server_cluster import ServerCluster, ServerNode
 from raftkv_cli.migration.plan import MAX_OPERATIONS, KeyChange, KeyRevisions, PutStep, put_order, split_changes
+from raftkv_cli.migration.run import Migration
+from raftkv_cli.root import invoke
+from tests.cli.commands import follow_advice, raftkv
 from tests.cli.interactive_process import RAFTKV, Conversation
 from tests.conftest import StartCluster
 from tests.harness.preloaded import run_raftkv
@@ -115,6 +120,7 @@ def test_an_old_cluster_with_authentication_is_read_as_root(start_cluster: Start
     old.caller.ask(rpc.AuthEnableRequest())
     done = run_raftkv(*migrate(source, target, "--cut-over"))
     assert done.returncode == 1
+    assert b"the old cluster: etcdserver: user name is empty; give a user with the role root as --from-user" in done.stderr
     done = run_raftkv(*migrate(source, target, "--cut-over", "--from-user", "root:secret"))
     assert done.returncode == 0, done.stderr
     assert b"After the cut-over: raftkv auth enable" in done.stdout
@@ -151,3 +157,50 @@ def test_a_target_with_foreign_keys_is_rejected(key: bytes, error_text: bytes, s
         code, _, error_texts = running.end(signal.SIGINT)
     assert code == 1
     assert error_text in error_texts
+
+
+def test_a_write_to_the_old_cluster_during_the_comparison_prevents_the_cut_over(start_cluster, monkeypatch, capsys):
+    source, target = start_cluster(EtcdCluster), start_cluster(RaftkvCluster)
+    old, compare = source.nodes[0], Migration._compare
+    put(old, b"expires")
+    meanwhile = [rpc.PutRequest(key=b"late"), rpc.DeleteRangeRequest(key=b"expires")]
+
+    def compare_while_written(*arguments):
+        old.caller.ask(meanwhile.pop(0))
+        return compare(*arguments)
+
+    monkeypatch.setattr(Migration, "_compare", compare_while_written)
+    assert invoke(migrate(source, target, "--cut-over")) == 1
+    assert "key b'late': a client still writes to the old cluster" in capsys.readouterr().err
+    assert invoke(migrate(source, target, "--cut-over")) == 0
+    assert b"late" in [one.key for one in everything(target.nodes[0])]
+
+
+def test_a_migration_whose_revisions_were_compacted_can_start_again(start_cluster):
+    source, target = start_cluster(EtcdCluster), start_cluster(RaftkvCluster)
+    old = source.nodes[0]
+    fill(old)
+    with Conversation([*RAFTKV, *migrate(source, target)]) as running:
+        running.read_until(b"Following the old cluster")
+        running.end(signal.SIGKILL)
+    put(old, b"first")
+    old.caller.ask(rpc.CompactionRequest(revision=old.caller.ask(rpc.PutRequest(key=b"second")).header.revision))
+    follow_advice([], raftkv([], *migrate(source, target, "--cut-over"), code=1))
+    raftkv([], *migrate(source, target, "--cut-over"))
+    assert orders(everything(target.nodes[0])) == orders(everything(old))
+
+
+def test_errors_about_the_old_cluster_name_its_options(raftkv_node, tmp_path, monkeypatch, capsys):
+    monkeypatch.setenv("HOME", str(tmp_path))
+    endpoint = raftkv_node.endpoints[0]
+    assert invoke(["--endpoints", endpoint, "migrate", "--from", endpoint, "--from-cacert=~/ca.pem"]) == 2
+    assert f"the old cluster: the CA file {tmp_path}/ca.pem (--from-cacert): No such file" in capsys.readouterr().err
+
+
+def test_values_that_exceed_the_limit_of_one_response_are_read_in_parts(start_cluster, monkeypatch):
+    source, target = start_cluster(EtcdCluster), start_cluster(RaftkvCluster)
+    for number in range(20):
+        put(source.nodes[0], b"%d" % number, bytes(1000))
+    monkeypatch.setattr(Client, "__init__", partialmethod(Client.__init__, max_message_bytes=4000))
+    assert invoke(migrate(source, target, "--cut-over")) == 0
+    assert len(everything(target.nodes[0])) == 20

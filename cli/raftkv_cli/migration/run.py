@@ -3,15 +3,18 @@
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress
+from math import inf
 from typing import NamedTuple
 
 import click
 
 from raftkv.client import Client, Watch
+from raftkv.errors import RequestError
+from raftkv.pb import rpc
 from raftkv_cli.migration import MARKER
 from raftkv_cli.migration.leases import LeaseMirror
 from raftkv_cli.migration.plan import KeyChange, by_revision, put_order
-from raftkv_cli.migration.source import PAGE_KEYS, SourceCluster
+from raftkv_cli.migration.source import PAGE_KEYS, TOO_MUCH, SourceCluster
 from raftkv_cli.migration.target import TargetCluster
 
 STEPS_AT_ONCE = 256
@@ -41,9 +44,9 @@ class Migration:
         self._moved = asyncio.Event()
         """Set after changes of the old cluster were applied."""
 
-    async def begin(self) -> None:
+    async def begin(self, source: rpc.ResponseHeader) -> None:
         """Claims the new cluster, before `run`. Raises click.ClickException if it has other data."""
-        await self._target.begin(await self._source.now())
+        await self._target.begin(source)
 
     async def run(self, cut_over: asyncio.Event, following: Callable[[int], None]) -> MigrationResult:
         """Copies, follows until `cut_over`, and compares. `following` is called once, with the number of keys copied."""
@@ -55,6 +58,7 @@ class Migration:
             leases.cancel()
         await self._leases.renew(everything=True)
         keys = await self._compare(revision)
+        await self._check_writers_stopped(revision)
         await self._target.end()
         end = await SourceCluster(self._target.client).now()
         return MigrationResult(keys, revision, end.revision, self._leases.count)
@@ -97,23 +101,42 @@ class Migration:
 
     async def _compare(self, revision: int) -> int:
         """Reads both clusters again and compares them; returns the number of keys. Raises click.ClickException if they differ."""
-        count = 0
+        count, limit = 0, PAGE_KEYS // 10
         first = b"\0"
         while True:
-            old = await self._source.client.range(first, from_key=True, revision=revision, limit=PAGE_KEYS // 10)
-            last = old.kvs[-1].key if old.more else b""
-            new = await self._target.client.range(first, last + b"\0" if last else None, from_key=not last)
+            try:
+                old = await self._source.client.range(first, from_key=True, revision=revision, limit=limit)
+                last = old.kvs[-1].key if old.more else b""
+                new = await self._target.client.range(first, last + b"\0" if last else None, from_key=not last)
+            except RequestError as error:
+                if error.code not in TOO_MUCH or not (limit := limit // 2):
+                    raise
+                continue
             here = {one.key: one.value for one in new.kvs if one.key != MARKER}
             there = {one.key: one.value for one in old.kvs}
             if here != there:
                 key = min(key for key in here.keys() | there.keys() if here.get(key) != there.get(key))
                 raise click.ClickException(
-                    f"the clusters differ at key {key!r}: a client still writes to the old cluster or to the new one"
+                    f"the clusters differ at key {key!r}: a client still writes to the old cluster or to the new one. Stop it, undo "
+                    "its writes to the new one, and run this command again"
                 )
             count += len(there)
             if not last:
                 return count
             first = last + b"\0"
+
+    async def _check_writers_stopped(self, revision: int) -> None:
+        """Raises click.ClickException for a put after `revision`. Deletions are expected, because leases of the writers expire."""
+        if (await self._source.now()).revision == revision:
+            return
+        late = await self._source.client.range(
+            b"\0", from_key=True, min_mod_revision=revision + 1, limit=1, keys_only=True, timeout=inf
+        )
+        if late.kvs:
+            raise click.ClickException(
+                f"the clusters differ at key {late.kvs[0].key!r}: a client still writes to the old cluster. Stop it, and run this "
+                "command again"
+            )
 
 
 async def _first_of(event: asyncio.Event, task: "asyncio.Task[None]") -> None:

@@ -1,14 +1,17 @@
 """Reads from the old cluster."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 
 from raftkv.client import Client
 from raftkv.client.request import Get
+from raftkv.errors import Code, RequestError
 from raftkv.pb import kv, rpc
 from raftkv_cli.migration.plan import KeyRevisions
 
 PAGE_KEYS = 5000
 VALUES_AT_ONCE = 64
+TOO_MUCH = (Code.RESOURCE_EXHAUSTED, Code.DEADLINE_EXCEEDED)
+"""After these errors a read is repeated with half of the keys, because the size of values is unknown before."""
 
 
 class SourceCluster:
@@ -35,12 +38,15 @@ class SourceCluster:
     async def values(self, keys: Sequence[bytes], revision: int) -> dict[bytes, kv.KeyValue]:
         """Returns keys with their values at a revision."""
         found: dict[bytes, kv.KeyValue] = {}
-        for some in _in_pieces(keys):
-            response = await self.client.txn(success=[Get(key, revision=revision) for key in some])
-            found |= {one.key: one for each in response.responses for one in each.response_range.kvs}
+        for first in range(0, len(keys), VALUES_AT_ONCE):
+            found |= await self._read(keys[first : first + VALUES_AT_ONCE], revision)
         return found
 
-
-def _in_pieces(keys: Sequence[bytes]) -> Iterator[Sequence[bytes]]:
-    for first in range(0, len(keys), VALUES_AT_ONCE):
-        yield keys[first : first + VALUES_AT_ONCE]
+    async def _read(self, keys: Sequence[bytes], revision: int) -> dict[bytes, kv.KeyValue]:
+        try:
+            response = await self.client.txn(success=[Get(key, revision=revision) for key in keys])
+        except RequestError as error:
+            if error.code not in TOO_MUCH or not (half := len(keys) // 2):
+                raise
+            return await self._read(keys[:half], revision) | await self._read(keys[half:], revision)
+        return {one.key: one for each in response.responses for one in each.response_range.kvs}
