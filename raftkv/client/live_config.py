@@ -22,7 +22,7 @@ from raftkv.client import forked, threads
 from raftkv.client.blocking_methods import BlockingBlock, blocking, closing
 from raftkv.client.loop_thread import ThreadedCallback, close_on_loop
 from raftkv.client.transport.dispatcher import CallDispatcher
-from raftkv.errors import ClientClosedError, ConfigError, InheritedError, RaftKVError
+from raftkv.errors import ArgumentError, ClientClosedError, ConfigError, InheritedError, RaftKVError
 from raftkv.recipes.arguments import check_function
 from raftkv.recipes.log import ClientLogger
 from raftkv.recipes.signal import call_back, loop_of_child
@@ -114,7 +114,7 @@ class LiveConfig(Settings):
         self._make_cache = make_cache
         self._make_dispatcher = dispatcher
         self._dispatcher: CallDispatcher | None = None
-        self._defaults = {name: value if isinstance(value, str) else json.dumps(value) for name, value in defaults.items()}
+        self._defaults = _as_texts(defaults)
         self._current: Mapping[str, str] = self._defaults
         self._timeout_s = timeout_s
         self._prefix = make_cache().prefix
@@ -150,7 +150,7 @@ class LiveConfig(Settings):
 
         `callback` runs on the client's event loop and must not block; it may be a coroutine function.
         """
-        check_function("callback", callback, may_be_coroutine_function=True)
+        check_function("callback", callback, may_be_coroutine_function=True, called_with=("names",))
         self._follow_in_child()
         key = object()
         self._callbacks[key] = callback
@@ -261,6 +261,13 @@ class LiveConfig(Settings):
                 call_back(callback, changed)
 
 
+def _as_texts(defaults: Mapping[str, object]) -> dict[str, str]:
+    try:
+        return {name: value if isinstance(value, str) else json.dumps(value) for name, value in defaults.items()}
+    except (AttributeError, TypeError, ValueError) as error:
+        raise ArgumentError(f"defaults must map names to strings or to values of JSON: {error}") from None
+
+
 class BlockingLiveConfig(BlockingBlock[LiveConfig], Settings):
     """As `LiveConfig`, for `with`. The client's thread follows the cluster."""
 
@@ -278,7 +285,7 @@ class BlockingLiveConfig(BlockingBlock[LiveConfig], Settings):
 
     def on_change(self, callback: Changed) -> Callable[[], None]:
         """As `LiveConfig.on_change`, but calls `callback` on a thread of its own: it may block and call the client."""
-        check_function("callback", callback, may_be_coroutine_function=True)
+        check_function("callback", callback, may_be_coroutine_function=True, called_with=("names",))
         _WITH_CALLBACKS[id(self._inner)] = self._inner
         return self._config().on_change(ThreadedCallback(callback))
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from raftkv.errors import ConfigError
+from raftkv.errors import ArgumentError, ConfigError
 
 
 def test_invalid_value_keeps_the_last_good_one_with_one_warning(cluster, client, name, caplog):
@@ -24,3 +24,11 @@ def test_invalid_value_keeps_the_last_good_one_with_one_warning(cluster, client,
         "setting 'n' must be a whole number, not 'four'; keeping '4'",
         "setting 'n' must be a whole number, not '8.5'; keeping '8'",
     ]
+
+
+def test_wrong_arguments_are_named_at_the_call(client, name):
+    for defaults in (["n"], {"n": object()}):
+        with pytest.raises(ArgumentError, match=r"^defaults "):
+            client.live_config(name, defaults)
+    with pytest.raises(ArgumentError, match=r"^callback is called as callback\(names\)"):
+        client.live_config(name).on_change(lambda: None)
