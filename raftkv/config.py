@@ -349,12 +349,13 @@ class ServerConfig:
                 raise ConfigError(f"--{_flag(option)}: {getattr(self, option)!r} is not one of {', '.join(choices)}")
         if not self.name or any(character in self.name for character in ",="):
             raise ConfigError(f"--name: {self.name!r} must be a word without ',' and '='")
-        try:
-            os.fsencode(self.directory)
-        except UnicodeEncodeError:
-            raise ConfigError(
-                f"--name: the locale of this process cannot encode the directory {self.directory}: set LC_ALL=C.UTF-8, or --data-dir"
-            ) from None
+        for flag, path in (("name", self.directory), ("log-outputs", self.log_outputs)):
+            try:
+                os.fsencode(path)
+            except UnicodeEncodeError:
+                raise ConfigError(
+                    f"--{flag}: the locale of this process cannot encode the path {path}: set LC_ALL=C.UTF-8"
+                ) from None
         self._check_times()
         self._check_telemetry()
         self._check_limits()

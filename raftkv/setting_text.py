@@ -65,10 +65,11 @@ def duration_in(unit: str, text: str, *, bare: str = "") -> Fraction | None:
     return sum(Fraction(number) * _SECONDS[name.lower()] for number, name in parts) / _SECONDS[unit]
 
 
-def not_a_duration(text: str) -> str:
+def not_a_duration(text: str, likely_unit: str = "") -> str:
     """Returns the error text for what `duration_s` rejects."""
     if re.fullmatch(_NUMBER, number := text.strip()):
-        return f"{text!r} needs a unit: write {number}s for seconds, or {number}ms, {number}m, {number}h"
+        usual = f"{number}s for seconds, or {number}ms, {number}m, {number}h"
+        return f"{text!r} needs a unit: write {number + likely_unit if likely_unit else usual}"
     return f"{text!r} is not a duration such as 500ms, 5s or 1h30m"
 
 

@@ -9,14 +9,16 @@ from typing import TYPE_CHECKING
 
 import click
 
+from raftkv.errors import ConfigError
 from raftkv_cli.command import Group
-from raftkv_cli.parameter_types import DURATION, PathType
+from raftkv_cli.parameter_types import DurationType, PathType
 
 if TYPE_CHECKING:
     from cryptography.x509 import Certificate
 
     from raftkv.tls.authority import Authority
 
+DURATION = DurationType(likely_unit="d")
 CA_VALIDITY, VALIDITY = "10y", "1y"
 _DIRECTORY = click.option(
     "--dir", "folder", type=PathType(file_okay=False), default="pki", show_default=True, help="Folder of the authority."
@@ -78,10 +80,16 @@ def renew(*, names: tuple[str, ...], folder: Path, valid_for: float | None) -> N
 
     Then copy them to their machines; nodes need no restart. Certificates stay valid when their authority is renewed.
     """
+    failures: dict[str, None] = {}
     for name in sorted(names, key=lambda name: name != "ca"):  # the authority limits the validity of the others
         seconds = valid_for or DURATION(CA_VALIDITY if name == "ca" else VALIDITY)
         authority = _authority(folder, seconds)
-        _report("Renewed", authority.renew(name), seconds, authority.files(name)[0])
+        try:
+            _report("Renewed", authority.renew(name), seconds, authority.files(name)[0])
+        except ConfigError as error:
+            failures[str(error)] = None
+    if failures:
+        raise ConfigError("; ".join(failures))
 
 
 def _authority(folder: Path, valid_for: float) -> "Authority":

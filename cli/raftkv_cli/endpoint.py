@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 import click
 
 from raftkv.clock import SystemClock
-from raftkv.errors import PermissionDeniedError, RaftKVError
+from raftkv.errors import DeadlineExceededError, PermissionDeniedError, RaftKVError, UnavailableError
 from raftkv.pb import rpc
 from raftkv_cli.cli_context import CliContext, with_cli_context
 from raftkv_cli.command import Command, Group
@@ -23,6 +23,8 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
+STATUS_TIMEOUT_S = 1.0
+"""For the cluster id of an endpoint whose read has failed."""
 CLUSTER = click.option("--cluster", is_flag=True, help="Use the client URLs of all members instead of --endpoints.")
 
 
@@ -160,7 +162,12 @@ async def _health_of(cli: CliContext, name: str) -> EndpointHealth:
             seconds = clock.now() - begun
             return await _with_alarms(client, EndpointHealth(name, seconds))
     except RaftKVError as error:
-        return EndpointHealth(name, clock.now() - begun, str(error))
+        failed = EndpointHealth(name, clock.now() - begun, str(error))
+        if isinstance(error, DeadlineExceededError | UnavailableError):  # it may lack a quorum because it was restored alone
+            with suppress(RaftKVError):
+                async with cli.client(name) as client:
+                    return replace(failed, cluster_id=(await client.status(name, timeout=STATUS_TIMEOUT_S)).header.cluster_id)
+        return failed
 
 
 async def _with_alarms(client: "Client", health: EndpointHealth) -> EndpointHealth:

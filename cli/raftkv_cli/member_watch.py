@@ -42,6 +42,8 @@ def differences(before: ClusterFacts, after: ClusterFacts) -> Iterator[str]:
 
 
 def _state(cluster: ClusterFacts, member: MemberFacts) -> str:
+    if member.denied:
+        return f"rejects this command: {member.error}"
     if member.status is None:
         return "does not respond" if member.endpoint else "has not started"
     if member is cluster.leader:

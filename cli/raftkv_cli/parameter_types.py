@@ -20,7 +20,9 @@ class DurationType(click.ParamType):  # type: ignore[type-arg]  # generic only f
 
     name = "duration"
 
-    def __init__(self, *, may_be_zero: bool = False) -> None:
+    def __init__(self, *, may_be_zero: bool = False, likely_unit: str = "") -> None:
+        """`likely_unit`: the unit that the error for a bare number suggests, if that is not seconds."""
+        self._likely_unit = likely_unit
         self._may_be_zero = may_be_zero
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> float:
@@ -28,7 +30,7 @@ class DurationType(click.ParamType):  # type: ignore[type-arg]  # generic only f
             return float(value)
         seconds = duration_s(value)
         if seconds is None:
-            self.fail(not_a_duration(value), param, ctx)
+            self.fail(not_a_duration(value, self._likely_unit), param, ctx)
         if seconds == 0 and not self._may_be_zero:
             self.fail(f"{value!r} must be positive", param, ctx)
         if seconds >= MAX_SECONDS:

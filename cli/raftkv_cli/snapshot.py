@@ -90,7 +90,10 @@ def backup(cli: CliContext, /, *, directory: Path, keep: int) -> None:
         click.echo(f"Snapshot saved at {file}\n{file.name}: ", nl=False)
     cli.show(SnapshotStatus(found.checksum, found.revision, found.keys, found.size))
     for old in sorted(set(directory.glob("raftkv-[0-9]*Z.snapshot")) - {file}, reverse=True)[keep - 1 :]:
-        old.unlink(missing_ok=True)
+        try:
+            old.unlink(missing_ok=True)
+        except OSError as error:
+            click.echo(f"Warning: cannot delete {old}: {error.strerror}", err=True)
 
 
 async def _download(cli: CliContext, file: BinaryIO, *, etcd_format: bool) -> None:

@@ -99,6 +99,8 @@ def overview(rates: CounterRates, width: int = PLAIN_WIDTH) -> "Group":
 
 
 def _headline(cluster: ClusterFacts) -> str:
+    if cluster.members and all(member.denied for member in cluster.members):
+        return "[yellow]access denied[/]"
     leader = cluster.leader
     newest = leader or max(
         cluster.responding, key=lambda member: member.status.header.revision if member.status else 0, default=None
@@ -133,7 +135,7 @@ def _table(rates: CounterRates, width: int) -> "Table":
 def _row(rates: CounterRates, member: MemberFacts) -> list[str]:
     status, metrics = member.status, member.metrics
     if status is None:
-        return [member.name, "[red]unreachable[/]", *[""] * (len(COLUMNS) - 2)]
+        return [member.name, "[yellow]denied[/]" if member.denied else "[red]unreachable[/]", *[""] * (len(COLUMNS) - 2)]
     role = "[bold green]leader[/]" if member.leads else "learner" if member.is_learner else "follower"
     leader = rates.now.leader
     lag = leader.status.raftIndex - status.raftAppliedIndex if leader is not None and leader.status is not None else 0
@@ -160,7 +162,8 @@ def _unread(cluster: ClusterFacts) -> list["Text"]:
     """Returns the reasons for missing values."""
     from rich.text import Text
 
-    return [
+    denied = [Text(f"{member.name}: {member.error}; see --user", style="yellow") for member in cluster.members if member.denied]
+    return denied + [
         Text(f"{subject}: {what} could not be read: {why}", style="yellow")
         for subject, unread in [("cluster", cluster.unread), *((member.name, member.unread) for member in cluster.responding)]
         for what, why in unread.items()

@@ -110,6 +110,8 @@ class Authority:
         certificate = self._read(CA)
         try:
             key = load_pem_private_key(key_file.read_bytes(), None)
+        except FileNotFoundError:
+            raise ConfigError(f"{key_file} does not exist: run this where the authority's key is kept") from None
         except (ValueError, TypeError):
             raise ConfigError(f"{key_file} is not an unencrypted key in PEM format") from None
         if not isinstance(key, ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey) or key.public_key() != certificate.public_key():
@@ -121,7 +123,10 @@ class Authority:
 
     def _read(self, name: str) -> x509.Certificate:
         file = self.files(name)[0]
-        data = file.read_bytes()
+        try:
+            data = file.read_bytes()
+        except OSError as error:
+            raise ConfigError(f"cannot read {file}: {error.strerror}") from error
         if data.count(b"-----BEGIN") > 1:
             raise ConfigError(f"{file} must have one certificate, and neither a chain nor a key")
         try:

@@ -83,6 +83,18 @@ def test_mistakes_change_no_file(command):
     assert contents("*.pem") == before
 
 
+def test_a_misspelt_name_does_not_stop_the_other_renewals(capsys):
+    before = read("root")
+    assert cert("renew nobody root") == 2
+    assert "cannot read pki/nobody.pem" in capsys.readouterr().err
+    assert read("root") != before
+
+
+def test_a_validity_without_a_unit_is_probably_days(capsys):
+    assert cert("client bob --valid-for 365") == 2
+    assert "write 365d" in capsys.readouterr().err
+
+
 @pytest.mark.parametrize("encoding", [Encoding.PEM, Encoding.DER])
 def test_the_log_warns_before_and_at_the_expiry_of_a_revocation_list(encoding):
     expiry = write_crl(1, encoding)
@@ -101,6 +113,10 @@ def test_doctor_reports_a_revocation_list_before_and_after_its_expiry(raftkv_nod
     raftkv_node.wait_until(lambda: "revocation list for clients expires" in node.log.read_text(), "the node warns")
     tls = ("--cacert=pki/ca.pem", "--cert=pki/root.pem", "--key=pki/root.key.pem")
     assert "WARNING revocation-list" in raftkv([node], *tls, "doctor", code=1)
+    assert "cert member --host" in raftkv(
+        [], *tls, "--endpoints", node.endpoint.replace("127.0.0.1", "localhost"), "doctor", code=1
+    )
+    assert "Give --cacert" in raftkv([node], *tls[1:], "doctor", code=1)
     write_crl(-1)
     assert "--client-crl-file" in raftkv([node], *tls, "doctor", code=1)
     write_crl(240)

@@ -134,10 +134,11 @@ def test_the_home_directory_is_expanded_unless_data_lies_in_a_folder_of_that_nam
     assert "move it to use /home/a/data" in capsys.readouterr().err
 
 
-def test_a_name_that_the_locale_cannot_encode_is_explained(tmp_path):
-    (tmp_path / "node").write_bytes("name: Zürich".encode())
+@pytest.mark.parametrize("setting", ["name", "log-outputs"])
+def test_a_name_that_the_locale_cannot_encode_is_explained(tmp_path, setting):
+    (tmp_path / "node").write_bytes(f"{setting}: Zürich".encode())
     command = [sys.executable, "-m", "raftkv_cli", "serve", "--config-file", "node"]
     done = subprocess.run(
         command, cwd=tmp_path, env={"LC_ALL": "C", "PYTHONUTF8": "0"}, capture_output=True, check=False, timeout=50
     )
-    assert done.stderr.startswith(b"Error: node: --name: the locale of this process cannot encode")
+    assert done.stderr.startswith(f"Error: node: --{setting}: the locale of this process cannot encode".encode())

@@ -35,7 +35,16 @@ def test_a_member_that_was_restored_alone_is_found_and_replaced(start_cluster, t
         ]
     lost.kill()
     shutil.rmtree(lost.data)
-    restart(lost, "--initial-cluster-state=auto", "--initial-cluster", ",".join(f"{one.name}={one.peer_url}" for one in nodes))
+    everyone = "--initial-cluster=" + ",".join(f"{one.name}={one.peer_url}" for one in nodes)
+    as_one_of_three = (everyone, "--name", lost.name, "--initial-advertise-peer-urls", lost.peer_url)
+    raftkv([], "snapshot", "restore", tmp_path / "s", "--data-dir", lost.data, *as_one_of_three)
+    restart(lost, everyone)
+    cluster.wait_until(
+        lambda: "belongs to another cluster" in raftkv(nodes, "endpoint", "health", "--command-timeout=1s", code=1)
+    )
+    lost.kill()
+    shutil.rmtree(lost.data)
+    restart(lost, "--initial-cluster-state=auto")
     cluster.wait_ready()
     raftkv(nodes, "endpoint", "health")
 
@@ -84,11 +93,36 @@ def test_a_defragmentation_that_cannot_write_fails(raftkv_node):
     assert "cannot compact" in raftkv([node], "defrag", code=1)
 
 
+def test_a_member_that_rejects_the_user_is_not_reported_as_dead(start_cluster):
+    nodes = start_cluster(RaftkvCluster, options={"bcrypt-cost": 4}).nodes
+    raftkv(nodes, "user", "add", "root:secret")
+    raftkv(nodes, "auth", "enable")
+    for user in ((), ("--user", "root:wrong")):
+        (finding,) = json.loads(raftkv(nodes, *user, "doctor", "-w", "json", code=1))
+        assert (finding["check"], "--user" in finding["advice"]) == ("unread", True)
+    assert "user name is empty" in run_raftkv("--endpoints", nodes[0].endpoint, "top", "--interval=1ms").stdout.decode()
+
+
+def test_a_backup_deletes_the_old_snapshots_that_it_can(raftkv_node, tmp_path):
+    older, newer = (tmp_path / f"raftkv-2020010{day}T000000Z.snapshot" for day in (1, 2))
+    older.touch()
+    newer.mkdir()
+    assert f"Warning: cannot delete {newer}" in raftkv(raftkv_node.nodes, "snapshot", "backup", tmp_path, "--keep=1")
+    assert not older.exists()
+
+
 def test_doctor_warns_before_the_limit_of_jobs():
     status = rpc.StatusResponse(leader=1, header=rpc.ResponseHeader(member_id=1))
     for kept, expected in ((79, []), (80, ["many-jobs"])):
         leader = MemberFacts(name="a", status=status, metrics=Scrape.parse(f"raftkv_jobs_kept {kept}\nraftkv_jobs_limit 100"))
         assert [finding.check for finding in diagnose(ClusterFacts(members=[leader]))] == expected
+
+
+def test_doctor_does_not_promise_that_defrag_frees_the_raft_log():
+    status = rpc.StatusResponse(leader=1, dbSize=150 << 20, dbSizeInUse=150 << 20)
+    member = MemberFacts(name="a", status=status, metrics=Scrape.parse(f"raftkv_data_dir_bytes {500 << 20}"))
+    (finding,) = diagnose(ClusterFacts(members=[member]))
+    assert "--snapshot-count" in finding.advice
 
 
 def test_raw_returns_the_bytes_that_were_put(raftkv_node):

@@ -12,6 +12,21 @@ from raftkv_cli.inspection.facts import ClusterFacts, MemberFacts
 MAX_CHANGES_PER_HOUR = 4.0
 MIN_CHANGES = 4
 """Leader changes while a cluster starts are normal."""
+EXPIRED_CRL = 'A member whose revocation list (--client-crl-file) has expired rejects all clients, and logs "CRL has expired": replace that file.'
+TLS_ADVICE = (
+    (
+        "mismatch",
+        "Use a name or address of its certificate in --endpoints, or issue one for this name: raftkv cert member --host",
+    ),
+    (
+        "TLS: certificate has expired",
+        "Renew its certificate (raftkv cert renew NAME), and replace the file; no restart is needed.",
+    ),
+    ("name its authority", "Give --cacert the certificate of the authority that has signed the member's."),
+    ("the server speaks", "Write the endpoint as shown, in --endpoints or in the member's --advertise-client-urls."),
+    ("", "Check --cacert, --cert and --key. " + EXPIRED_CRL),
+)
+"""By a part of the error's text; the first match applies."""
 
 
 def check_responding(cluster: ClusterFacts) -> Iterator[Finding]:
@@ -28,11 +43,18 @@ def check_responding(cluster: ClusterFacts) -> Iterator[Finding]:
                 advice="Correct --endpoints. If it should be a member, as after a restore of this member alone: stop it, move its "
                 "data directory away, and start it with --initial-cluster-state auto. Writes that it accepted stay in that directory.",
             )
+        elif member.denied:
+            yield Finding(
+                severity=Severity.WARNING,
+                check="unread",
+                subject=member.name,
+                problem=f"it responds, but rejects this command, so it was not checked: {member.error}",
+                advice="Run it again as a user with the role root: --user NAME, or --cert and --key.",
+            )
         elif "TLS" in member.error or "certificate" in member.error:
             yield replace(
                 health_rules.unreachable(member.name, f"TLS fails at {member.endpoint}: {member.error}"),
-                advice="Check --cacert, --cert and --key. A member whose revocation list (--client-crl-file) has expired rejects "
-                'all clients, and logs "CRL has expired": replace that file.',
+                advice=next(advice for cause, advice in TLS_ADVICE if cause in member.error),
             )
         elif member.never_started:
             yield health_rules.not_started(member.name, member.id)

@@ -20,6 +20,8 @@ class MemberFacts:
     status: rpc.StatusResponse | None = None
     error: str = ""
     """Why `status` is missing."""
+    denied: bool = False
+    """Whether it responds, but rejects the user of this command."""
     other_cluster: int = 0
     """The id of its cluster, if that is not the inspected one. It then has no `status`."""
     metrics: Scrape | None = None

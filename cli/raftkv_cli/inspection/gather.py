@@ -15,7 +15,7 @@ from email.utils import parsedate_to_datetime
 
 from raftkv.client.transport.endpoint import parse_endpoint
 from raftkv.clock import unix_time
-from raftkv.errors import RaftKVError
+from raftkv.errors import NotAllowedError, RaftKVError
 from raftkv.pb import rpc
 from raftkv_cli.cli_context import CliContext
 from raftkv_cli.http_get import http_get, http_url
@@ -109,7 +109,7 @@ async def _query_member(cli: CliContext, endpoint: str, member: rpc.Member | Non
         async with cli.client(endpoint) as client:
             facts = replace(facts, status=await client.status(endpoint))
     except RaftKVError as error:
-        return replace(facts, error=str(error))
+        return replace(facts, error=str(error), denied=isinstance(error, NotAllowedError))
     facts = await asyncio.to_thread(_with_metrics, cli, facts)
     if http_url(cli, endpoint).startswith("https:"):
         facts = await asyncio.to_thread(_with_certificate, cli, facts)

@@ -16,6 +16,10 @@ MIN_SAMPLES = 20
 """Minimum number of samples for a meaningful quantile."""
 MAX_FRAGMENTATION = 3.0
 MIN_FRAGMENTED_BYTES = 256 * 1024 * 1024
+FRAGMENTED_DIRECTORY = (
+    "raftkv defrag frees the space of deleted data. The files also hold current values twice, and the Raft log: with large values, "
+    "lower --snapshot-count and --snapshot-catchup-entries."
+)
 DESCRIPTOR_SHARE = 0.8
 BUSY_CORE_SHARE = 0.25
 """From this average CPU time on, the compiled build is worth its installation."""
@@ -124,14 +128,15 @@ def check_space(cluster: ClusterFacts) -> Iterator[Finding]:
         yield from health_rules.check_quota(member.name, status.dbSize, quota)
         if metrics is not None and (free := metrics.value("raftkv_disk_free_bytes", default=-1.0)) >= 0:
             yield from health_rules.check_disk_space(member.name, int(free), status.dbSize, quota)
-        on_disk = (metrics and metrics.value("raftkv_data_dir_bytes")) or status.dbSize  # the latter is etcd's file
+        directory_bytes = metrics.value("raftkv_data_dir_bytes") if metrics is not None else 0
+        on_disk = directory_bytes or status.dbSize  # the latter is etcd's file
         if on_disk > max(MIN_FRAGMENTED_BYTES, MAX_FRAGMENTATION * status.dbSizeInUse):
             yield Finding(
                 severity=Severity.NOTE,
                 check="fragmented",
                 subject=member.name,
                 problem=f"{on_disk / 2**20:.0f} MiB on disk hold {status.dbSizeInUse / 2**20:.0f} MiB",
-                advice="raftkv defrag frees the rest.",
+                advice=FRAGMENTED_DIRECTORY if directory_bytes else "raftkv defrag frees the rest.",
             )
         if metrics is not None and metrics.value("process_open_fds") > DESCRIPTOR_SHARE * metrics.value(
             "process_max_fds", default=inf
@@ -159,7 +164,7 @@ def check_build(cluster: ClusterFacts) -> Iterator[Finding]:
                 check="interpreted",
                 subject=member.name,
                 problem=f"it runs the interpreted build, and has used {share:.0%} of a core since its start",
-                advice="Install the compiled build, which handles a third more requests: see docs/install.md",
+                advice="Install the compiled build, which needs less CPU time: see docs/install.md",
             )
 
 

@@ -20,6 +20,7 @@ from raftkv.config import ServerConfig
 from raftkv.errors import ConfigError, NotAllowedError, RaftKVError
 from raftkv.pb.rpc import Member, MemberListResponse
 from raftkv.server.node.formation import find_by_peer_urls
+from raftkv.setting_text import clean_text
 
 log = structlog.get_logger(__name__)
 
@@ -66,7 +67,8 @@ async def replace_member(client: MembershipClient, urls: Sequence[str]) -> None:
         except NotAllowedError as error:
             raise ConfigError(
                 f"--initial-cluster-state auto: the cluster rejects changes of its members: {error}; "
-                "set RAFTKV_USER and RAFTKV_PASSWORD to a user with the role root"
+                "set RAFTKV_USER and RAFTKV_PASSWORD to a user with the role root, or, with --client-cert-auth, grant that role to "
+                "the common name of --cert-file (raftkv-member, if `raftkv cert` has created it)"
             ) from error
         except RaftKVError as error:
             if str(error) not in reasons:
@@ -86,5 +88,6 @@ def _client(config: ServerConfig, members: Sequence[Member]) -> Client:
         tls = TLSConfig(
             ca_file=config.trusted_ca_file, cert_file=config.cert_file, key_file=config.key_file, verify=not config.auto_tls
         )
-    user, _, password = os.environ.get("RAFTKV_USER", "").partition(":")
-    return Client(endpoints, user=user or None, password=os.environ.get("RAFTKV_PASSWORD", password), tls=tls)
+    user, _, inline = clean_text(os.environ.get("RAFTKV_USER", "")).partition(":")
+    password = os.environ.get("RAFTKV_PASSWORD", "").strip("\r\n") or inline
+    return Client(endpoints, user=user or None, password=password, tls=tls)
