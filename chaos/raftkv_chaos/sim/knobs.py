@@ -190,6 +190,10 @@ def draw_setup(
     connected = needs_connections(schedule) or (workload == LOAD and rng.random() < 0.7)
     if connected:  # else a report of a lost connection can overtake the keepalives before it, which TCP rules out
         traffic = replace(traffic, bound_leaseholders=Random(f"raftkv-chaos connections {seed}").randint(0, 2))
+    if (
+        workload == LOAD and not traffic.leaseholders
+    ):  # a leader proposes one expiry at a time, so a right one can hide a wrong one
+        traffic = replace(traffic, lockers=0, campaigners=0, bound_leaseholders=0)
     training_traffic = _draw_training_traffic(Random(f"raftkv-chaos training {seed}")) if workload == TRAINING else None
     return Setup(
         workload=workload,

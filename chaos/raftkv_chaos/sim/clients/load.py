@@ -84,7 +84,7 @@ class BulkWriter(WireClient):
     async def act(self) -> None:
         keys = [f"bulk{number:02}" for number in range(BULK_KEYS)]
         first = self.number * 1_000_000 + self._leases
-        leases = range(first, first + self.rng.choice((0, 3, 12)))
+        leases = range(first, first + (self.rng.choice((0, 3, 12)) if self.traffic.leaseholders else 0))
         self._leases += len(leases)
         granted = await self.request("lease_grant", *({"id": lease, "ttl": 1} for lease in leases))
         owners = [*(leases if granted else ()), *[0] * 20]
@@ -204,7 +204,10 @@ class Meddler(WireClient):
         self._actions: list[Callable[[NodeInstance], None]] = [self._hash, self._list, self._defragment, self._back_up]
         self._actions += [self._watch, self._compact, self._update_member]
         if self.cluster.setup.schedule.faults:
-            self._actions += [fault for fault in (self._restart, self._transfer, self._stall) if self.rng.random() < 0.5]
+            self._actions += [fault for fault in (self._restart, self._transfer) if self.rng.random() < 0.5]
+            self._actions += [self._stall] * self.rng.choice((0, 0, 1, 4))
+            if self._stall not in self._actions and self.rng.random() < 0.7:
+                await self._stall_healthy_leaders()
 
     def _on_begin(self, node: NodeInstance, activity: str) -> None:
         """Rare activities get the most attention."""
@@ -263,9 +266,17 @@ class Meddler(WireClient):
         self.cluster.later(RESTART_S, self.cluster.start, node.number)
 
     def _stall(self, node: NodeInstance) -> None:
-        """Slows down one write, while no other disk is slow."""
+        """Slows down one write, while no other disk is slow. Half of the stalls outlast the timeouts of leases and connections."""
         if not any(machine.instance and machine.instance.storage.impaired for machine in self.cluster.running()):
-            node.storage.stall_s = self.rng.uniform(1.0, MAX_FLOOD_S)
+            node.storage.stall_s = self.rng.choice((self.rng.uniform(1.0, MAX_FLOOD_S), MAX_FLOOD_S))
+
+    async def _stall_healthy_leaders(self) -> None:
+        """Activities begin mostly at starts and under faults, when holders and polite clients are promised nothing."""
+        while self.cluster.now() < self.cluster.setup.schedule.duration_s:
+            leader = self.cluster.leader()
+            if leader is not None and leader.instance is not None and self.health.quorum_since() + 1.0 < self.cluster.now():
+                self._stall(leader.instance)
+            await asyncio.sleep(self.rng.uniform(0.0, 4.0))
 
     def _transfer(self, _node: NodeInstance) -> None:
         self.cluster.transfer(self.rng.randrange(1 << 30))
