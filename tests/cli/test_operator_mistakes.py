@@ -103,6 +103,19 @@ def test_a_member_that_rejects_the_user_is_not_reported_as_dead(start_cluster):
     assert "user name is empty" in run_raftkv("--endpoints", nodes[0].endpoint, "top", "--interval=1ms").stdout.decode()
 
 
+def test_a_member_replaces_itself_with_the_user_of_an_environment_file_from_windows(start_cluster, monkeypatch):
+    cluster = start_cluster(RaftkvCluster, size=3, options={"bcrypt-cost": 4})
+    lost, *others = cluster.nodes
+    raftkv(others, "user", "add", "root:secret")
+    raftkv(others, "auth", "enable")
+    lost.kill()
+    shutil.rmtree(lost.data)
+    monkeypatch.setenv("RAFTKV_USER", '"root"\r')
+    monkeypatch.setenv("RAFTKV_PASSWORD", "secret\r")
+    restart(lost, "--initial-cluster-state=auto")
+    cluster.wait_until(lambda: "adding this node to the cluster" in lost.log.read_text(), "the node replaces its member")
+
+
 def test_a_backup_deletes_the_old_snapshots_that_it_can(raftkv_node, tmp_path):
     older, newer = (tmp_path / f"raftkv-2020010{day}T000000Z.snapshot" for day in (1, 2))
     older.touch()

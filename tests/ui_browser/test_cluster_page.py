@@ -1,9 +1,12 @@
 """Charts, the menu, and the width of tables."""
 
+import os
 import re
+import socket
 
 from playwright.sync_api import expect
 
+from raftkv.client import BlockingClient
 from tests.harness.raftkv import RaftkvCluster
 from tests.ui_browser.conftest import PICTURES
 from tests.ui_browser.gateway import Gateway
@@ -41,3 +44,18 @@ def test_charts_show_what_happened_before_the_page_was_opened(open_page, start_c
         expect(page.get_by_role("region", name=title).locator(".note")).to_contain_text(re.compile(text), timeout=20_000)
     expect(page.get_by_role("link", name="Quorums")).to_be_hidden()
     page.screenshot(path=PICTURES / "charts.png", full_page=True)
+
+
+def test_the_process_that_holds_a_lock_is_shown_and_fits(open_page, raftkv_node, monkeypatch):
+    host, name = "billing-scheduler-7d9f8b6c5d-x2x4z.eu-west-1.compute.internal", "billing/nightly-report"
+    monkeypatch.setattr(socket, "gethostname", lambda: host)
+    (endpoint,) = raftkv_node.endpoints
+    with BlockingClient(endpoint, timeout=30) as client, client.election(name, ttl=600).campaign(f"{host}:9000"):
+        page = open_page(endpoint, "locks", width=1280 - 15)
+        for view in ("locks", "lock"):
+            if view == "lock":
+                page.get_by_role("link", name=name).click()
+                expect(page.get_by_role("columnheader", name="Place")).to_be_visible()
+            expect(page.locator("tbody tr").first).to_contain_text(f"pid {os.getpid()}", timeout=20_000)
+            page.screenshot(path=PICTURES / f"{view}-with-owner.png")
+            assert page.evaluate(TOO_WIDE) == []

@@ -1,6 +1,6 @@
 """Ten thousand keys, a thousand leases, a thousand ranks: shown a page at a time, by a page and a node that stay quick."""
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 
 import pytest
 from playwright.sync_api import Page, expect
@@ -11,7 +11,8 @@ from tests.ui_browser.conftest import PICTURES, OpenPage
 from tests.ui_browser.gateway import Gateway, b64, for_url
 
 RANKS, LEASES, KEYS = 1000, 1000, 10_000
-LONGEST_TASK_MS = 250
+MOST_CPU_S = 0.5
+"""For one view, with its clicks."""
 MOST_ELEMENTS = 2500
 QUESTIONS = ("cluster", f"keys?prefix={for_url('many/')}", "leases", "locks", "jobs", "job?name=large", "events")
 
@@ -40,9 +41,18 @@ def crowded(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RaftkvCluster]
         yield cluster
 
 
-def longest_task_ms(page: Page) -> float:
-    longest = "() => new Promise((told) => new PerformanceObserver((list) => told(Math.max(...list.getEntries().map((task) => task.duration)))).observe({ type: 'longtask', buffered: true }) || setTimeout(() => told(0), 50))"
-    return float(page.evaluate(longest))
+def cpu_meter(page: Page) -> Callable[[], float]:
+    """Returns a function with the page's CPU seconds in scripts and layout since its last call. Other processes do not change them."""
+    session, before = page.context.new_cdp_session(page), 0.0
+    session.send("Performance.enable", {"timeDomain": "threadTicks"})
+
+    def used_s() -> float:
+        nonlocal before
+        metrics = {each["name"]: each["value"] for each in session.send("Performance.getMetrics")["metrics"]}
+        earlier, before = before, sum(metrics[f"{kind}Duration"] for kind in ("Script", "Layout", "RecalcStyle"))
+        return float(before - earlier)
+
+    return used_s
 
 
 def elements(page: Page) -> int:
@@ -52,29 +62,30 @@ def elements(page: Page) -> int:
 def test_the_page_stays_small_and_quick(open_page: OpenPage, crowded: RaftkvCluster) -> None:
     endpoint = crowded.endpoints[0]
     page = open_page(endpoint, "keys")
+    cpu_s = cpu_meter(page)
     page.get_by_role("button", name="many/").click()
     expect(page.get_by_role("button", name="many/")).to_contain_text("10,000")
     tree = page.get_by_role("region", name="Tree of keys")
     expect(tree.get_by_role("link")).to_have_count(100)
-    sizes = [elements(page)]
+    sizes = [(elements(page), cpu_s())]
     page.goto(f"http://{endpoint}/ui/#/leases")
     expect(page.get_by_text("1\N{EN DASH}50 of 1,000 leases")).to_be_visible()
     page.get_by_role("button", name="Next").click()
     expect(page.get_by_text("51\N{EN DASH}100 of 1,000 leases")).to_be_visible()
     page.get_by_role("searchbox").fill("node-77")
     expect(page.get_by_text("11 of 1,000 leases")).to_be_visible()
-    sizes.append(elements(page))
+    sizes.append((elements(page), cpu_s()))
     page.goto(f"http://{endpoint}/ui/#/job?name=large")
     expect(page.get_by_text("1,000 ranks at work")).to_be_visible()
     expect(page.get_by_text("1\N{EN DASH}50 of 1,000 ranks")).to_be_visible()
     page.get_by_role("button", name="Next").click()
     expect(page.get_by_role("rowheader", name="99", exact=True)).to_be_visible()
     page.screenshot(path=PICTURES / "thousand-ranks.png", full_page=True)
-    sizes.append(elements(page))
+    sizes.append((elements(page), cpu_s()))
     page.goto(f"http://{endpoint}/ui/#/locks")
     expect(page.get_by_role("table", name="Locks and elections by name").locator("tbody tr")).to_have_count(40)
-    assert max(sizes) < MOST_ELEMENTS
-    assert longest_task_ms(page) < LONGEST_TASK_MS
+    sizes.append((elements(page), cpu_s()))
+    assert all(count < MOST_ELEMENTS and 0 < seconds < MOST_CPU_S for count, seconds in sizes), sizes
 
 
 def test_the_node_answers_each_question_at_once(crowded: RaftkvCluster) -> None:
