@@ -1,5 +1,6 @@
 """Imports of the client: fast, because modules are loaded on first use."""
 
+import os
 import pickle
 import subprocess
 import sys
@@ -22,7 +23,10 @@ FOR_FEW = {
 def loaded_by(program: str) -> set[str]:
     """The modules that a fresh interpreter has loaded after the program."""
     command = [sys.executable, "-c", f"import sys\n{program}\nprint(*sys.modules)"]
-    return set(subprocess.run(command, capture_output=True, text=True, check=True, timeout=60).stdout.split())
+    unmeasured = {
+        name: value for name, value in os.environ.items() if not name.startswith("COVERAGE_")
+    }  # it loads modules, too
+    return set(subprocess.run(command, env=unmeasured, capture_output=True, text=True, check=True, timeout=60).stdout.split())
 
 
 def test_importing_the_package_loads_neither_the_event_loop_nor_the_messages():
