@@ -1,19 +1,23 @@
 """Measures raftkv's TCPStore endpoint and torch's own server with torch's client: `python -m benchmarks.stores` (needs torch).
 
 Clients are threads of a few processes, because torch's client releases the interpreter's lock while it waits. `set` has no
-response, so each one is followed by a `check` of its key, whose response shows that the set is done.
+response, so each one is followed by a `check` of its key, whose response shows that the set is done. The ranks of the
+process groups are processes, and use gloo. Each measurement has a new server or endpoint and new keys; the two alternate.
 """
 
 import argparse
 import multiprocessing
 import os
+import resource
+import statistics
 import tempfile
 import threading
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import AbstractContextManager, ExitStack, contextmanager
 from datetime import timedelta
+from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 import torch.distributed as dist
 
@@ -23,11 +27,16 @@ from raftkv_chaos.rigs.raftkv import RaftkvCluster
 from raftkv_chaos.rigs.store_endpoint import endpoint
 
 PROCESSES = 4
+GROUPS = 20
 TIMEOUT = timedelta(seconds=60)
 CLOCK = SystemClock()
 DOCUMENT = Path(__file__).parent.parent / "docs" / "torch.md"
+CONTEXT = multiprocessing.get_context("forkserver")
+"""Importing torch takes longer than most measurements, so all processes are forked from one that has imported it."""
 
 Operation = Callable[[Any, int, int], None]
+Serve = Callable[[str, int], AbstractContextManager[list[int]]]
+"""Serves the keys of a job at a number of endpoints, and yields their ports."""
 
 
 def _set(store: Any, client: int, step: int) -> None:
@@ -58,7 +67,27 @@ def _wait(store: Any, client: int, step: int) -> None:
 
 
 OPERATIONS: dict[str, Operation] = {"set": _set, "get": _get, "add": _add, "wait": _wait}
-LABELS = {"set": "set, then check", "get": "get", "add": "add", "wait": "wait, both directions"}
+
+
+class Row(NamedTuple):
+    """A row of the table of operations."""
+
+    label: str
+    operation: str
+    endpoints: int = 1
+
+
+ROWS = (
+    Row("set, then check", "set"),
+    Row("get", "get"),
+    Row("add", "add"),
+    Row("wait, both directions", "wait"),
+    Row("wait, between two endpoints", "wait", endpoints=2),
+)
+
+
+def _connect(port: int) -> Any:
+    return dist.TCPStore("127.0.0.1", port, is_master=False, timeout=TIMEOUT, wait_for_workers=False)
 
 
 def _client(store: Any, client: int, operation: str, count: int, latencies: list[float]) -> None:
@@ -69,47 +98,78 @@ def _client(store: Any, client: int, operation: str, count: int, latencies: list
         latencies.append(CLOCK.now() - begun)
 
 
-def _process(port: int, clients: list[int], work: tuple[str, int], start_barrier: Any, results: Any) -> None:
-    """`work`: (operation, number of repetitions for each client). All clients connect before any of them starts."""
+def _clients(ports: Sequence[int], clients: list[int], operation: str, count: int, start: Callable[[], None]) -> list[float]:
+    """Returns the latencies of `count` operations of each client. All clients connect before any of them starts."""
     latencies: list[float] = []
-    stores = [dist.TCPStore("127.0.0.1", port, is_master=False, timeout=TIMEOUT, wait_for_workers=False) for _ in clients]
-    start_barrier.wait()
+    stores = [_connect(ports[client % len(ports)]) for client in clients]
+    start()
     pairs = zip(stores, clients, strict=True)
-    threads = [threading.Thread(target=_client, args=(store, client, *work, latencies)) for store, client in pairs]
+    threads = [threading.Thread(target=_client, args=(store, client, operation, count, latencies)) for store, client in pairs]
     for thread in threads:
         thread.start()
     for thread in threads:
         thread.join()
-    results.put((latencies, CLOCK.now()))
+    if len(latencies) < count * len(clients):
+        raise RuntimeError(f"a client failed in {operation}")
+    return latencies
 
 
-def measure(port: int, operation: str, clients: int, count: int) -> tuple[float, float, float]:
-    """Returns the operations per second, and the median and 99th percentile latency in milliseconds."""
-    context = multiprocessing.get_context("spawn")
-    start_barrier, results = context.Barrier(PROCESSES + 1), context.Queue()
-    parts = [list(range(number * 2, clients, PROCESSES * 2)) for number in range(PROCESSES)]
-    parts = [[client for first in part for client in (first, first + 1)] for part in parts]
-    processes = [
-        context.Process(target=_process, args=(port, part, (operation, count), start_barrier, results)) for part in parts
-    ]
+def _rank(port: int, rank: int, ranks: int, start: Callable[[], None]) -> list[float]:
+    _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))  # each group has a socket for each other rank
+    start()
+    dist.init_process_group("gloo", store=_connect(port), rank=rank, world_size=ranks, timeout=TIMEOUT)
+    for _ in range(GROUPS):
+        dist.new_group(timeout=TIMEOUT)
+    return []
+
+
+Work = Callable[[Callable[[], None]], list[float]]
+"""The work of a process. It calls its argument when it is ready to start, and returns latencies."""
+
+
+def _process(work: Work, barrier: Any, results: Any) -> None:
+    try:
+        results.put((work(barrier.wait), CLOCK.now()))
+    except Exception:
+        barrier.abort()
+        raise
+    barrier.wait()  # an exit takes CPU time from the others, and closes the connections of a rank
+
+
+def _run(works: Sequence[Work]) -> tuple[float, list[float]]:
+    """Runs each work in a process. Returns the seconds from their common start until the last has ended, and all latencies."""
+    barrier, results = CONTEXT.Barrier(len(works) + 1), CONTEXT.Queue()
+    processes = [CONTEXT.Process(target=_process, args=(work, barrier, results), daemon=True) for work in works]
     for process in processes:
         process.start()
-    start_barrier.wait()
+    barrier.wait()
     begun = CLOCK.now()
+    barrier.wait()
     finished = [results.get() for _ in processes]
-    times = sorted(each for latencies, _ in finished for each in latencies)
     for process in processes:
         process.join()
-    rate = len(times) / (max(end for _, end in finished) - begun)
-    return rate, 1000 * times[len(times) // 2], 1000 * times[len(times) * 99 // 100]
+    return max(end for _, end in finished) - begun, sorted(each for latencies, _ in finished for each in latencies)
+
+
+def measure(ports: Sequence[int], operation: str, clients: int, count: int) -> tuple[float, float, float]:
+    """Returns the operations per second, and the median and 99th percentile latency in milliseconds."""
+    parts = [list(range(number * 2, clients, PROCESSES * 2)) for number in range(PROCESSES)]
+    parts = [[client for first in part for client in (first, first + 1)] for part in parts]
+    seconds, times = _run([partial(_clients, ports, part, operation, count) for part in parts])
+    return len(times) / seconds, 1000 * times[len(times) // 2], 1000 * times[len(times) * 99 // 100]
+
+
+def measure_groups(port: int, ranks: int) -> float:
+    """Returns the seconds until all ranks have connected, and finished `init_process_group` and GROUPS `new_group`."""
+    return _run([partial(_rank, port, rank, ranks) for rank in range(ranks)])[0]
 
 
 @contextmanager
 def own_server(_name: str) -> Iterator[int]:
     """Runs torch's own server in a separate process."""
-    context = multiprocessing.get_context("spawn")
-    port, end = context.SimpleQueue(), context.Event()
-    process = context.Process(target=_serve, args=(port, end))
+    port, end = CONTEXT.SimpleQueue(), CONTEXT.Event()
+    process = CONTEXT.Process(target=_serve, args=(port, end), daemon=True)
     process.start()
     yield port.get()
     end.set()
@@ -122,8 +182,47 @@ def _serve(port: Any, end: Any) -> None:
     end.wait()
 
 
+@contextmanager
+def _only_server(job: str, _count: int) -> Iterator[list[int]]:
+    with own_server(job) as port:
+        yield [port]
+
+
+@contextmanager
+def _endpoints(cluster: RaftkvCluster, job: str, count: int) -> Iterator[list[int]]:
+    with ExitStack() as stack:
+        yield [stack.enter_context(endpoint(",".join(cluster.endpoints), job)) for _ in range(count)]
+
+
+def _operations_table(servers: Sequence[Serve], clients: int, count: int, rounds: int) -> Iterator[str]:
+    yield "| | torch, per second | p50 ms | p99 ms | raftkv, per second | p50 ms | p99 ms |"
+    yield "|---|---|---|---|---|---|---|"
+    for row in ROWS:
+        samples: list[list[tuple[float, float, float]]] = [[] for _ in servers]
+        for number in range(rounds):
+            for serve, own in zip(servers, samples, strict=True):
+                with serve(f"{row.operation}-{row.endpoints}-{number}", row.endpoints) as ports:
+                    own.append(measure(ports, row.operation, clients, count))
+        medians = [map(statistics.median, zip(*own, strict=True)) for own in samples]
+        cells = [f"{rate:,.0f} | {median:.2f} | {tail:.2f}" for rate, median, tail in medians]
+        yield f"| {row.label} | {' | '.join(cells)} |"
+
+
+def _groups_table(servers: Sequence[Serve], worlds: Sequence[int], rounds: int) -> Iterator[str]:
+    yield f"| `init_process_group` and {GROUPS} `new_group` | torch, seconds | raftkv, seconds | ratio |"
+    yield "|---|---|---|---|"
+    for ranks in worlds:
+        samples: list[list[float]] = [[] for _ in servers]
+        for number in range(rounds):
+            for serve, own in zip(servers, samples, strict=True):
+                with serve(f"groups-{ranks}-{number}", 1) as (port,):
+                    own.append(measure_groups(port, ranks))
+        theirs, ours = map(statistics.median, samples)
+        yield f"| {ranks} ranks | {theirs:.2f} | {ours:.2f} | {ours / theirs:.2f} |"
+
+
 def main() -> None:
-    """Prints a table, and with --write inserts it into docs/torch.md."""
+    """Prints the tables, and with --write inserts them into docs/torch.md."""
     parser = argparse.ArgumentParser(
         prog="python -m benchmarks.stores",
         description="Measure raftkv's TCPStore endpoint and torch's own server with torch's client.",
@@ -131,22 +230,20 @@ def main() -> None:
     )
     parser.add_argument("--clients", type=int, default=64, help="number of clients (default 64)")
     parser.add_argument("--count", type=int, default=100, help="operations of each client (default 100)")
-    parser.add_argument("--write", action="store_true", help="insert the table into docs/torch.md")
+    parser.add_argument(
+        "--ranks", type=int, nargs="*", default=[8], help="sizes of the groups; 64 overload two CPUs (default 8)"
+    )
+    parser.add_argument("--rounds", type=int, default=3, help="measurements for each median (default 3)")
+    parser.add_argument("--write", action="store_true", help="insert the tables into docs/torch.md")
     options = parser.parse_args()
-    lines = [
-        f"{options.clients} clients, {options.count} operations each; {os.cpu_count()} CPUs, load {os.getloadavg()[0]:.1f} at the beginning.",
-        "",
-        "| | torch, per second | p50 ms | p99 ms | raftkv, per second | p50 ms | p99 ms |",
-        "|---|---|---|---|---|---|---|",
-    ]
+    CONTEXT.set_forkserver_preload(["torch.distributed", "raftkv_chaos.rigs.raftkv"])
+    method = f"{options.clients} clients, {options.count} operations each; medians of {options.rounds} alternating rounds"
+    lines = [f"{method}; {os.cpu_count()} CPUs, load {os.getloadavg()[0]:.1f} at the beginning.", ""]
     with tempfile.TemporaryDirectory() as folder, RaftkvCluster(Path(folder), size=3) as cluster:
-        for name in OPERATIONS:
-            cells: list[str] = []
-            for serve in (own_server, lambda job: endpoint(",".join(cluster.endpoints), job)):
-                with serve(name) as port:
-                    rate, median, tail = measure(port, name, options.clients, options.count)
-                    cells += [f"{rate:,.0f}", f"{median:.2f}", f"{tail:.2f}"]
-            lines.append(f"| {LABELS[name]} | {' | '.join(cells)} |")
+        servers: list[Serve] = [_only_server, partial(_endpoints, cluster)]
+        lines += _operations_table(servers, options.clients, options.count, options.rounds)
+        if options.ranks:
+            lines += ["", *_groups_table(servers, options.ranks, options.rounds)]
     print("\n".join(lines))
     if options.write:
         write_section(DOCUMENT, "stores", "\n".join(lines))
