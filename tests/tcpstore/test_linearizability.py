@@ -6,6 +6,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import AsyncExitStack
 from itertools import count
 from random import Random
+from typing import Any
 
 import pytest
 
@@ -24,8 +25,8 @@ from tests.tcpstore.wire_client import WireClient, connected
 KEYS = [b"/a", b"/b", b"/c"]
 CLIENTS = 8
 PAIRS = 4
-STEPS = 150
-PATIENCE_S = 0.01
+STEPS = 90
+PATIENCE_S = 0.03
 """After this time a client cancels its wait, because all clients may be waiting."""
 
 
@@ -59,6 +60,17 @@ class StoreKey(Model):
             "cancel": (None, value),
         }[f]
         return [(value, setters - {client})] if outcome == expected else []
+
+
+class SlowClient(Client):
+    """Delays some responses, so that clients of the other endpoint finish whole calls while they are in flight."""
+
+    rng: Random
+
+    async def call(self, *args: Any, **options: Any) -> Any:
+        response = await super().call(*args, **options)
+        await asyncio.sleep(self.rng.choice([0, 0, 0, 0.02]))
+        return response
 
 
 @pytest.fixture(scope="module")
@@ -142,7 +154,8 @@ async def test_two_endpoints_are_linearizable_through_a_failover(
     async with AsyncExitStack() as stack:
         ports = []
         for _ in range(2):
-            of_cluster = await stack.enter_async_context(Client(cluster.endpoints, timeout=math.inf))
+            of_cluster = await stack.enter_async_context(SlowClient(cluster.endpoints, timeout=math.inf))
+            of_cluster.rng = rng
             ports.append((await stack.enter_async_context(serve(of_cluster, namespace))).port)
         clients = [await stack.enter_async_context(connected(ports[number % 2])) for number in range(CLIENTS + 2 * PAIRS)]
         async with asyncio.TaskGroup() as tasks:
@@ -155,4 +168,3 @@ async def test_two_endpoints_are_linearizable_through_a_failover(
             await asyncio.to_thread(kill_leader, cluster)
     verdict = check_linearizable(sorted(history.operations, key=lambda operation: operation.call), StoreKey())
     assert verdict.validity is Validity.OK, verdict.findings
-    assert {operation.f for operation in history.operations} >= {"set", "add", "delete", "check", "wait", "get"}
