@@ -183,7 +183,9 @@ def restore(
     start it with an empty data directory and --initial-cluster-state auto.
     """
     from raftkv.server.replica.restore import RestoredMember, restore_file
+    from raftkv.telemetry import configure_logs
 
+    configure_logs("warn", "console")
     new = RestoredMember(
         name=name,
         members=parse_cluster(initial_cluster),

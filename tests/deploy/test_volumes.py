@@ -14,11 +14,11 @@ class UnprivilegedCluster(RaftkvCluster):
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can create a directory of another user")
-def test_node_and_backup_work_on_volumes_of_another_owner(tmp_path):
+def test_node_backup_and_restore_work_on_volumes_of_another_owner(tmp_path):
     cluster = UnprivilegedCluster(tmp_path)
     (node,) = cluster.nodes
-    backups = tmp_path / "backups"
-    for volume in (node.data, backups):
+    backups, restored = tmp_path / "backups", tmp_path / "restored"
+    for volume in (node.data, backups, restored):
         volume.mkdir()
         os.chown(volume, 4242, os.getegid())
         volume.chmod(0o2775)
@@ -28,6 +28,9 @@ def test_node_and_backup_work_on_volumes_of_another_owner(tmp_path):
         assert "cannot change the mode" in node.log.read_text()
         (snapshot,) = backups.iterdir()
         assert {file.stat().st_mode & 0o007 for file in (snapshot, *node.data.iterdir())} == {0}
+    command = [*cluster.program[:-1], "snapshot", "restore", snapshot, "--data-dir", restored]
+    assert b"cannot change the owner" in subprocess.run(command, capture_output=True, check=True).stderr
+    assert (restored / "CURRENT").exists()
 
 
 @pytest.mark.parametrize(("before", "after"), [(0o755, 0o700), (0o775, 0o770)])

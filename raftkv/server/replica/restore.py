@@ -19,6 +19,8 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
+import structlog
+
 from raftkv.bbolt import Database
 from raftkv.errors import ConfigError, PeerError, SnapshotFileError
 from raftkv.pb import raft as pb
@@ -40,6 +42,8 @@ from raftkv.server.storage.overlay import Overlay
 from raftkv.server.storage.rocks import RocksEngine
 from raftkv.server.storage.snapshot import SnapshotReceiver
 from raftkv.server.storage.snapshot_file import Progress, SnapshotFile, check_sha256, has_own_format
+
+log = structlog.get_logger(__name__)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -181,8 +185,11 @@ def _give_to_owner(new: Path, directory: Path) -> None:
     """A restore by root into the directory of the service's user gives the files to that user."""
     if os.geteuid() == 0:
         owner = directory.stat()
-        for path in (new, *new.rglob("*")):
-            os.chown(path, owner.st_uid, owner.st_gid)
+        try:
+            for path in (new, *new.rglob("*")):
+                os.chown(path, owner.st_uid, owner.st_gid)
+        except PermissionError:  # in a container without that capability, or on NFS
+            log.warning("cannot change the owner of the restored files: they belong to root", path=str(directory))
 
 
 def _clear(directory: Path) -> None:
