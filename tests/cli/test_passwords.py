@@ -67,6 +67,14 @@ def test_passwords_can_be_given_after_a_migration_from_etcd_3_4(start_cluster):
     assert raftkv(new, "--user", "root:new", "get", "k") == "k\nv\n"
 
 
+def test_the_advice_of_auth_enable_gives_root_a_password(start_cluster):
+    nodes = start_cluster(RaftkvCluster, options=FAST).nodes
+    raftkv(nodes, "user", "add", "root", "--no-password")
+    follow_advice(nodes, raftkv(nodes, "auth", "enable", code=1), text=b"new\nnew\n")
+    raftkv(nodes, "auth", "enable")
+    raftkv(nodes, "--user", "root:new", "put", "k", "v")
+
+
 def test_the_way_back_from_a_lockout(start_cluster, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     cluster = start_cluster(RaftkvCluster, options=FAST)

@@ -157,9 +157,11 @@ class AuthService:
             await self._replica.read(lambda: None)
             roots = [user for name, user in self._auth.users.items() if ROOT in {name, *user.roles}]
             if ROOT in self._auth.users and not any(user.password for user in roots):
+                for_certificates = self._auth.user(ROOT).options.no_password
+                commands = self._commands_to_create(ROOT) if for_certificates else "raftkv user passwd root"
                 raise RequestError(
                     "root has no password, and this connection has no client certificate: no user could manage the cluster. "
-                    "Run `raftkv user passwd root`, or connect with --cert to a node with --client-cert-auth, or insist with --force",
+                    f"Run `{commands}`, or connect with --cert to a node with --client-cert-auth, or insist with --force",
                     code=Code.FAILED_PRECONDITION,
                 )
         response: rpc.AuthEnableResponse = await self._propose(command.AUTH_ENABLE, request, call)
@@ -186,9 +188,12 @@ class AuthService:
         response: rpc.AuthUserChangePasswordResponse = await self._propose(command.USER_CHANGE_PASSWORD, proposed, call)
         return response
 
-    def _how_to_give_password(self, name: str) -> str:
+    def _commands_to_create(self, name: str) -> str:
         steps = [["delete", name], ["add", name], *(["grant-role", name, role] for role in self._auth.user(name).roles)]
-        commands = " && ".join(f"raftkv user {shlex.join(step)}" for step in steps)
+        return " && ".join(f"raftkv user {shlex.join(step)}" for step in steps)
+
+    def _how_to_give_password(self, name: str) -> str:
+        commands = self._commands_to_create(name)
         when = " while authentication is disabled" if name == ROOT and self._auth.enabled else ""
         return f"user {name} was created for certificates only, and cannot get a password; create it again{when}: `{commands}`"
 
