@@ -310,9 +310,10 @@ class BlockingClient(BlockingTwin[Client]):
         on_lost: Callable[[LostError], object] | None = None,
     ) -> BlockingLeaderOnly:
         """Decorates a function or method: a call waits until this process leads, then runs it; see `BlockingElection.only`."""
+        election = self.election(name, ttl=ttl, disconnect_grace=disconnect_grace)
 
         def decorate(work: Callable[..., R]) -> Callable[..., R]:
-            return self.election(name, ttl=ttl, disconnect_grace=disconnect_grace).only(work, value, on_lost=on_lost)
+            return election.only(work, value, on_lost=on_lost)
 
         return cast("BlockingLeaderOnly", decorate)
 

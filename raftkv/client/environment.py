@@ -73,7 +73,7 @@ def complete(
         return Arguments(split_endpoints(endpoints), user or None, password, tls)
     given = [_text(environment, "ENDPOINTS") or DEFAULT_ENDPOINTS]
     if tls is None:
-        tls = tls_from(*(_text(environment, name) for name in ("CACERT", "CERT", "KEY")))
+        tls = tls_from(*(_path(_text(environment, name)) for name in ("CACERT", "CERT", "KEY")))
     if user is None:
         user, password = split_user(
             _text(environment, "USER"), password or environment.get("RAFTKV_PASSWORD", "").strip("\r\n")
@@ -101,6 +101,11 @@ def split_user(user: str, password: str) -> tuple[str, str]:
         return user, password
     name, _, inline = user.partition(":")
     return name, inline
+
+
+def _path(text: str) -> str:
+    """Expands `~`, which environment files keep, unless the path exists as it is written."""
+    return text if os.path.lexists(text) else os.path.expanduser(text)  # noqa: PTH111   # pathlib loads slowly
 
 
 def tls_from(ca_file: str, cert_file: str, key_file: str) -> TLSConfig | None:

@@ -92,3 +92,9 @@ def test_invalid_unicode_is_rejected_with_the_name_of_the_argument() -> None:
     for refused in (lambda: text("\udcff"), lambda: data("\udcff"), lambda: as_bytes("\udcff")):
         with pytest.raises(ArgumentError, match="cannot be written in UTF-8"):
             refused()
+
+
+@pytest.mark.parametrize("kind", [Client, BlockingClient])
+def test_leader_only_without_a_name_fails_where_it_is_applied(kind):
+    with pytest.raises(ArgumentError, match="a name must be"):
+        kind("127.0.0.1:1").leader_only(print)

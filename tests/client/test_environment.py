@@ -27,6 +27,11 @@ def test_settings_for_a_child_process_are_read_unchanged():
     assert access_from(access.environment()) == access
 
 
+def test_a_path_may_begin_with_the_home_directory(monkeypatch):
+    monkeypatch.setenv("HOME", "/people/me")
+    assert access_from({"RAFTKV_CACERT": "~/ca.pem"}).tls == TLSConfig(ca_file="/people/me/ca.pem")
+
+
 def test_a_key_without_a_certificate_is_rejected():
     with pytest.raises(ConfigError, match="without its certificate"):
         access_from({"RAFTKV_KEY": "k"})

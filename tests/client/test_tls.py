@@ -132,6 +132,7 @@ def test_invalid_file_is_named_with_its_option(tmp_path: Path) -> None:
         ),
         ({"ca_file": tmp_path, "cert_file": CLIENT}, f"the CA file {tmp_path} (--cacert, RAFTKV_CACERT): Is a directory"),
         ({"cert_file": CLIENT, "key_file": SERVER}, f"the certificate {CLIENT} (--cert, RAFTKV_CERT): it does not fit the key"),
+        ({"cert_file": CLIENT, "key_file": __file__}, f"the key {__file__} (--key, RAFTKV_KEY): it contains no private key"),
         ({"cert_file": CLIENT, "key_file": encrypted}, f"the key {encrypted} is encrypted: decrypt it with openssl pkey"),
     ):
         with pytest.raises(ConfigError) as caught:

@@ -225,8 +225,9 @@ class TLSConfig:
             def reject_encrypted_key() -> NoReturn:  # otherwise OpenSSL would ask for a password at the terminal
                 raise ConfigError(f"the key {key_file} is encrypted: decrypt it with openssl pkey -in {key_file} -out NEW_FILE")
 
-            with _named("the key", "--key, RAFTKV_KEY", key_file):
-                open(key_file, "rb").close()  # noqa: PTH123   # reports a missing key; pathlib loads slowly
+            with _named("the key", "--key, RAFTKV_KEY", key_file), open(key_file, "rb") as key:  # noqa: PTH123   # pathlib loads slowly
+                if b"PRIVATE KEY-----" not in key.read():  # OpenSSL's error does not name the file
+                    raise OSError("it contains no private key in PEM format")
             with _named("the certificate", "--cert, RAFTKV_CERT", self.cert_file):
                 context.load_cert_chain(self.cert_file, self.key_file, reject_encrypted_key)
         if not self.verify:
