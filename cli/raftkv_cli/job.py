@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from raftkv.errors import JobNotFoundError, UnimplementedError
+from raftkv.errors import JobNotFoundError, RoundOverError, UnimplementedError
 from raftkv.pb import rendezvous as pb
 from raftkv_cli.cli_context import CliContext, with_cli_context
 from raftkv_cli.command import Group
@@ -22,6 +22,8 @@ NO_HEARTBEATS = (
     "no worker of {} has reported a step. Workers report steps with `with client.job().steps() as steps: steps.done(step)` "
     "in the training loop"
 )
+NO_WORLD = "job {0} has no running world, so it got no notice. `raftkv job show {0}` shows its state"
+NOT_STOPPABLE = "Warning: no worker of {} uses preemption() so far. The job goes on until all of its nodes answer the notice"
 
 
 async def _existing(client: "Client", name: str) -> pb.Standing:
@@ -180,7 +182,17 @@ def preempt(cli: CliContext, /, *, name: str, node: str, reason: str) -> None:
 
     The job is then paused until its command is run again. With --node, the other nodes go on at once.
     """
-    _show(cli, JobDetails(cli.call(lambda client: client.rendezvous(name).preempt(reason, node=node))))
+
+    async def give_notice(client: "Client") -> pb.Standing:
+        try:
+            return await client.rendezvous(name).preempt(reason, node=node)
+        except RoundOverError:
+            raise click.ClickException(NO_WORLD.format(name)) from None
+
+    status = cli.call(give_notice)
+    _show(cli, JobDetails(status))
+    if status.rules and not status.stoppable:
+        click.echo(NOT_STOPPABLE.format(name), err=True)
 
 
 @job.command("exclude", tabular=True, examples="raftkv job exclude mnist node-7 --reason 'ECC errors' --cool-down 1h")

@@ -22,6 +22,14 @@ def test_an_unknown_name_gets_a_warning(cluster, pair):
     assert (code, "Warning: job mnist has no node or machine named gpu8" in output) == (0, True)
 
 
+def test_a_notice_that_stops_nothing_is_reported(cluster, pair):
+    code, output = raftkv(cluster, "job", "preempt", "mnist")
+    assert (code, "Warning: no worker of mnist uses preemption()" in output) == (0, True)
+    pair[1].leave("maintenance")
+    code, output = raftkv(cluster, "job", "preempt", "mnist")
+    assert (code, "job mnist has no running world" in output) == (1, True)
+
+
 def test_a_discarded_checkpoint_gives_way_to_the_one_before(cluster, pair):
     for step in (100, 200):
         for node in pair:
