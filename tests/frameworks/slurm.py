@@ -5,6 +5,7 @@ import socket
 import subprocess
 import sys
 from contextlib import ExitStack, contextmanager
+from importlib.metadata import files
 from pathlib import Path
 
 from raftkv.testing.ports import Ports
@@ -32,12 +33,17 @@ PartitionName=all Nodes=ALL Default=YES
 """
 
 
+def raftkv_script():
+    """torch's environment sees the packages of another one, but not its commands."""
+    return next(Path(file.locate()).resolve() for file in files("raftkv") if file.parts[-2:] == ("bin", "raftkv"))
+
+
 class Slurm:
     def __init__(self, folder, ports):
         self.folder = folder
         self.environment = {
             "SLURM_CONF": str(folder / "slurm.conf"),
-            "PATH": os.pathsep.join([str(Path(sys.executable).parent), os.environ["PATH"]]),
+            "PATH": os.pathsep.join([str(Path(sys.executable).parent), str(raftkv_script().parent), os.environ["PATH"]]),
             "OMP_NUM_THREADS": "1",
             "RAFTKV_CLIENT_PORT": str(ports.take()),
             "RAFTKV_PEER_PORT": str(ports.take()),
@@ -82,8 +88,8 @@ def running(folder):
         lines += [f"NodeName={node} NodeHostname=127.0.0.1{node[1]} NodeAddr=127.0.0.1 Port={ports.take()}" for node in NODES]
         (folder / "slurm.conf").write_text("\n".join(lines) + "\n")
         slurm.run("mungekey", "--create", f"--keyfile={folder}/munge.key")
-        files = [f"--{kind}-file={folder}/munge.{kind}" for kind in ("key", "pid", "seed")]
-        stack.callback(slurm.start("munged", "munged", "--foreground", "--force", f"--socket={folder}/munge", *files).end)
+        options = [f"--{kind}-file={folder}/munge.{kind}" for kind in ("key", "pid", "seed")]
+        stack.callback(slurm.start("munged", "munged", "--foreground", "--force", f"--socket={folder}/munge", *options).end)
         slurm.wait_until((folder / "munge").exists)
         stack.callback(slurm.start("slurmctld", "slurmctld", "-D").terminate)
         for node in NODES:
