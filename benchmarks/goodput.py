@@ -16,6 +16,7 @@ import re
 import signal
 import sys
 import tempfile
+import time
 from collections.abc import Sequence
 from contextlib import ExitStack, suppress
 from itertools import cycle, islice, pairwise
@@ -83,9 +84,11 @@ class Job(ExitStack):
         return max((step for agent in self._agents for step, _ in _steps(agent)), default=0)
 
     def wait(self, seconds: float) -> None:
-        """Raises ProcessEndedError if the job ends meanwhile."""
-        self._agents[0].ended_within(max(0.0, seconds))
-        self._agents[0].check_running()
+        """Lets the job run. If it ends, it makes no more steps, and the other jobs go on."""
+        until = CLOCK.now() + seconds
+        if self._agents[0].ended_within(max(0.0, seconds)):
+            print(f"{self._target}: the first agent has ended", file=sys.stderr)
+            time.sleep(max(0.0, until - CLOCK.now()))
 
     def wait_for_first_step(self) -> None:
         """Raises TimeoutError, ProcessEndedError."""
@@ -94,6 +97,7 @@ class Job(ExitStack):
             if CLOCK.now() > deadline:
                 raise TimeoutError(f"{self._target}: no step within {LIMIT_S:g} s")
             self.wait(0.2)
+            self._agents[0].check_running()
 
     def inject(self, fault: str) -> None:
         """Hits a node that trains; none if the job has not recovered from the last fault."""
