@@ -30,7 +30,8 @@ ACTIVITIES = (*_OBSERVED, HASHING, READING, STARTING, STOPPING)
 _REPLACING = ("installing a snapshot", "loading a snapshot")
 _ON_THE_STATE = ("deleting versions", "long entry", "watch catch-up", HASHING, READING)
 _EXCLUSIVE = (
-    {"receiving a snapshot", *_REPLACING, "mass expiry"},  # the stages of a follower's snapshot, and a task of the leader
+    {"receiving a snapshot", *_REPLACING},  # the stages of a follower's snapshot
+    {*_REPLACING, "mass expiry"},  # a task of the leader, which steps down only when the whole snapshot has arrived
     {STARTING, "mass expiry"},
     *({*_REPLACING, work} for work in _ON_THE_STATE),  # raftkv.server.replica.state_work
 )
