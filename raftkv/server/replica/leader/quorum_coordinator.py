@@ -18,7 +18,7 @@ import structlog
 from google.protobuf.message import DecodeError
 
 from raftkv.clock import Clock
-from raftkv.errors import InvalidArgumentError, NotLeaderError, RequestError
+from raftkv.errors import InvalidArgumentError, NotLeaderError, RequestError, StoppedError, StorageError
 from raftkv.pb.kv import KeyValue
 from raftkv.pb.lighthouse import FormQuorum, LighthouseAnswers, LighthouseNews, WaitingCall
 from raftkv.pb.rpc import RangeRequest
@@ -286,7 +286,12 @@ class QuorumCoordinator:
         return job.options
 
     def _stored(self, key: str) -> KeyValue | None:
-        response = finish(self._replica.store.range(RangeRequest(key=key.encode())))
+        """Stops the node and raises StoppedError if the row is damaged."""
+        try:
+            response = finish(self._replica.store.range(RangeRequest(key=key.encode())))
+        except StorageError as error:
+            self._replica.fail(error)
+            raise StoppedError from error
         return next(iter(response.kvs), None)
 
 
