@@ -12,7 +12,7 @@ from asyncio import AbstractEventLoop, TimerHandle
 from collections.abc import Callable
 
 from raftkv.clock import Clock
-from raftkv.errors import StoppedError
+from raftkv.errors import StoppedError, StorageError
 from raftkv.server.replica.replica import Replica
 
 STALL_S = 0.5
@@ -32,7 +32,9 @@ class LeaderTask:
         begin: Callable[[int], None],
         tick: Callable[[float], None],
     ) -> None:
-        """`tick` is called with the time every `interval_s` seconds while this node leads. It may raise StoppedError."""
+        """`tick` is called with the time every `interval_s` seconds while this node leads. It may raise StoppedError, or StorageError,
+        which stops the node.
+        """
         self._replica = replica
         self._clock = clock
         self._loop = loop
@@ -89,3 +91,5 @@ class LeaderTask:
             self._on_tick(now)
         except StoppedError:
             self.stop()
+        except StorageError as error:
+            self._replica.fail(error)
