@@ -6,7 +6,6 @@ Exit codes: 0 the check passed; 1 it found a violation; 2 no result, or invalid 
 import os
 import sys
 from collections.abc import Callable
-from concurrent.futures import ProcessPoolExecutor
 from contextlib import nullcontext
 from pathlib import Path
 
@@ -20,6 +19,7 @@ from raftkv_jepsen.checkers import CHECKERS, CheckRequest
 from raftkv_jepsen.errors import HistoryError, JepsenError
 from raftkv_jepsen.linearizability.budget import Budget
 from raftkv_jepsen.verdict import Validity, Verdict
+from raftkv_jepsen.workers import worker_pool
 
 NO_RESULT = 2
 MIN_PARALLEL_OPERATIONS = 20_000
@@ -77,7 +77,7 @@ def check(  # noqa: PLR0917  (click passes them by name)
         raise HistoryError(f"{file}: no operations")
     processes = jobs or os.cpu_count() or 1
     parallel = processes > 1 and len(history.operations) >= MIN_PARALLEL_OPERATIONS
-    with ProcessPoolExecutor(processes) if parallel else nullcontext() as executor:
+    with worker_pool(processes) if parallel else nullcontext() as executor:
         request = CheckRequest(history, log_file, Budget(max_steps, timeout, clock), executor)
         verdict = CHECKERS[model](request)
     if html is not None:
@@ -101,7 +101,7 @@ def check(  # noqa: PLR0917  (click passes them by name)
 def bench(seed: int, timeout: float, jobs: int | None) -> None:
     """Measure the checkers on generated histories."""
     click.echo(HEADING)
-    with ProcessPoolExecutor(jobs or os.cpu_count() or 1) as executor:
+    with worker_pool(jobs or os.cpu_count() or 1) as executor:
         for figure in measure(SystemClock(), seed, timeout, executor):
             click.echo(str(figure))
 

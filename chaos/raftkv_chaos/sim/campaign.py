@@ -2,13 +2,13 @@
 
 import importlib
 from collections.abc import Callable, Generator, Iterable
-from concurrent.futures import FIRST_COMPLETED, Executor, Future, ProcessPoolExecutor, wait
+from concurrent.futures import FIRST_COMPLETED, Executor, Future, wait
 from itertools import islice
-from multiprocessing import get_context
 from typing import Any
 
 from raftkv_chaos.sim.case import Case
 from raftkv_chaos.sim.run import SeedResult
+from raftkv_jepsen.workers import worker_pool
 
 SUBMITTED_PER_JOB = 4
 """Cases that the executor has at a time, for each job, so that no process waits for work."""
@@ -27,7 +27,7 @@ def make_executor(address: str, jobs: int) -> Executor:
         ExecutorError: it cannot be created.
     """
     if not address:
-        return ProcessPoolExecutor(jobs, mp_context=get_context("spawn"))
+        return worker_pool(jobs, "spawn")
     module_name, separator, name = address.partition("://" if address.startswith("dask://") else ":")
     try:
         executor = _dask(name) if module_name == "dask" else getattr(importlib.import_module(module_name), name)()
