@@ -87,7 +87,7 @@ def main() -> int:
             curves = _measure(bench, size, part, options.operations)
             if curves and options.write:
                 CHART.write_text(latency_chart(curves))
-            _report(part, f"{tables(bench.figures)}\n{size.describe(part)}", write=options.write)
+            _report(part, f"{tables(bench.figures)}\n{size.describe(part)}", write=options.write and part != "scale")
     return 0
 
 
@@ -108,7 +108,9 @@ def _parser() -> argparse.ArgumentParser:
         "--targets", nargs="+", choices=tuple(TARGETS), default=tuple(TARGETS), help="clusters to measure (default: all)"
     )
     parser.add_argument("--directory", type=Path, help="folder for the servers' data (default: a temporary folder)")
-    parser.add_argument("--write", action="store_true", help="also write the parts' sections of docs/benchmarks.md")
+    parser.add_argument(
+        "--write", action="store_true", help="also write the parts' sections of docs/benchmarks.md; scale has none"
+    )
     return parser
 
 
