@@ -92,7 +92,7 @@ test-torchft: $(TORCH_VENV)/.done  ## torchft's own client and Manager
 
 test-frameworks: $(TORCH_VENV)/.done  ## Hugging Face's Trainer, Lightning and torch.distributed.checkpoint through a job's faults; as root with Debian's slurmctld and slurmd, also the Slurm script
 	$(TORCH_VENV)/bin/python -m pip install --quiet --disable-pip-version-check --no-compile transformers==5.27.1 accelerate==1.16.0 lightning==2.6.6
-	$(TORCH_VENV)/bin/python -m pytest tests/frameworks
+	$(TORCH_VENV)/bin/python -m pytest -o faulthandler_timeout=0 tests/frameworks
 
 # Debian's Chromium: playwright's own cannot be had everywhere.
 CHROMIUM ?= $(shell command -v chromium || echo /usr/bin/chromium)
@@ -189,7 +189,7 @@ test-newest:  ## both builds on the newest Python, with the newest version of ea
 	$(MAKE) unit test-installed test-wheel PYTHON=$(NEWEST_PYTHON) CLIENTS_PYTHON=$(PYTHON) VENV=build/newest/venv DIST=build/newest/dist
 
 MUTANT_JOBS ?= 4
-mutants: $(VENV)/.dev  ## every planted bug of the catalogue, and what found it (an hour on 4 cores): docs/mutants.md
+mutants: $(VENV)/.dev  ## every planted bug of the catalogue, and what found it (an hour on 4 cores): build/mutants.md
 	RAFTKV_CAMPAIGNS=full $(BIN)/raftkv-chaos mutants --budget 5000 --seconds 85 --jobs $(MUTANT_JOBS) --write docs/mutants.md
 
 bench: native  ## both builds beside etcd and ZooKeeper on this machine; some parts: make bench BENCH="--parts python single"
