@@ -2,8 +2,9 @@
 
 import asyncio
 import hashlib
+import sys
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, nullcontext
+from contextlib import contextmanager, nullcontext, redirect_stdout
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import BinaryIO
@@ -183,9 +184,7 @@ def restore(
     start it with an empty data directory and --initial-cluster-state auto.
     """
     from raftkv.server.replica.restore import RestoredMember, restore_file
-    from raftkv.telemetry import configure_logs
 
-    configure_logs("warn", "console")
     new = RestoredMember(
         name=name,
         members=parse_cluster(initial_cluster),
@@ -197,7 +196,7 @@ def restore(
     directory = data_dir if data_dir is not None else Path(f"{name}.raftkv")
     hide_new_files()
     source = nullcontext(file) if file.is_dir() else as_regular_file(file)
-    with keyboard_interrupts(), source as plain, _progress("restored") as report:
+    with keyboard_interrupts(), source as plain, _progress("restored") as report, redirect_stdout(sys.stderr):  # for warnings
         identity = restore_file(plain, directory, new, report, check=not skip_hash_check)
     click.echo(f"Restored {file} to {directory}: member {identity.node_id:x} of cluster {identity.cluster_id:x}")
     if len(new.members) == 1:
