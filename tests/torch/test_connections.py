@@ -29,8 +29,10 @@ LARGE = "x" * 1_000_000
 def connections(cluster: ServerCluster) -> Counter[str]:
     """How many each node's client port holds, as the kernel counts them there."""
     names = {f"0100007F:{int(node.endpoint.rpartition(':')[2]):04X}": node.name for node in cluster.nodes}
-    rows = (line.split() for line in Path("/proc/net/tcp").read_text().splitlines()[1:])
-    return Counter(names[row[1]] for row in rows if row[1] in names and row[3] == ESTABLISHED)
+    # The kernel lists them in pieces, so a reading may repeat or skip one while other tests open and close sockets.
+    lines = [line for _ in range(2) for line in Path("/proc/net/tcp").read_text().splitlines()[1:]]
+    rows = {tuple(line.split()[1:4]) for line in lines}
+    return Counter(names[local] for local, _, state in rows if local in names and state == ESTABLISHED)
 
 
 @pytest.fixture
@@ -109,7 +111,8 @@ def test_heartbeats_come_through_beside_large_values_and_waits(endpoints: str) -
         assert (standing.phase, standing.token) == (pb.FORMED, token), "nobody took the node for dead"
 
 
-def test_store_and_server_close_in_any_order(cluster: ServerCluster, endpoints: str, held: Callable[[], int]) -> None:
+def test_store_and_server_close_in_any_order(cluster: ServerCluster, held: Callable[[], int]) -> None:
+    endpoints = cluster.leader().endpoint  # with several, a client opens a second connection if its first node is busy
     for number, order in enumerate((("store", "server"), ("server", "store"), ("store", "store"))):
         server = StoreServer(Access(endpoints), Namespace("orders", str(number)))
         store = server.store()
