@@ -122,6 +122,8 @@ $(JAX_VENV)/.done: pyproject.toml
 	$(JAX_VENV)/bin/python -m pip install --quiet --disable-pip-version-check -e ".[dev,jax]" jax==0.10.2 jaxlib==0.10.2
 	touch $@
 
+# torch looks up the name of each address that it connects to, so a slow name server would decide the figures.
+bench-torch: export RES_OPTIONS = attempts:0
 bench-torch: $(TORCH_VENV)/.done  ## kills and rendezvous beside c10d and etcd, TCPStore beside torch's own server: docs/torch.md
 	$(TORCH_VENV)/bin/python -m benchmarks.kills
 	$(TORCH_VENV)/bin/python -m benchmarks.stores

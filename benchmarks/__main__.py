@@ -87,7 +87,7 @@ def main() -> int:
             curves = _measure(bench, size, part, options.operations)
             if curves and options.write:
                 CHART.write_text(latency_chart(curves))
-            _report(part, f"{tables(bench.figures)}\n{size.describe(part)}", write=options.write and part != "scale")
+            _report(part, f"{tables(bench.figures)}\n{size.describe(part)}".lstrip(), write=options.write and part != "scale")
     return 0
 
 

@@ -10,6 +10,7 @@ import multiprocessing
 import os
 import resource
 import statistics
+import sys
 import tempfile
 import threading
 from collections.abc import Callable, Iterator, Sequence
@@ -200,6 +201,7 @@ def _operations_table(servers: Sequence[Serve], clients: int, count: int, rounds
     for row in ROWS:
         samples: list[list[tuple[float, float, float]]] = [[] for _ in servers]
         for number in range(rounds):
+            print(f"{row.label}: round {number + 1} of {rounds}", file=sys.stderr)
             for serve, own in zip(servers, samples, strict=True):
                 with serve(f"{row.operation}-{row.endpoints}-{number}", row.endpoints) as ports:
                     own.append(measure(ports, row.operation, clients, count))
@@ -214,6 +216,7 @@ def _groups_table(servers: Sequence[Serve], worlds: Sequence[int], rounds: int) 
     for ranks in worlds:
         samples: list[list[float]] = [[] for _ in servers]
         for number in range(rounds):
+            print(f"{ranks} ranks: round {number + 1} of {rounds}", file=sys.stderr)
             for serve, own in zip(servers, samples, strict=True):
                 with serve(f"groups-{ranks}-{number}", 1) as (port,):
                     own.append(measure_groups(port, ranks))

@@ -12,6 +12,7 @@ def cells(line: str) -> list[str]:
 def test_figures_are_those_of_the_benchmarks_page() -> None:
     section = (ROOT / "README.md").read_text().partition("## Figures")[2].partition("\n## ")[0]
     shown = [cells(line)[1:] for line in section.splitlines() if line.startswith("|")][2:]
-    measured = [cells(line)[1:4] for line in (ROOT / "docs" / "benchmarks.md").read_text().splitlines() if line.startswith("|")]
+    rows = [cells(line) for line in (ROOT / "docs" / "benchmarks.md").read_text().splitlines() if line.startswith("|")]
+    measured = [[peer, compiled, ratio, interpreted] for _, peer, compiled, ratio, _, interpreted in rows]
     assert len(shown) >= 5
     assert [row for row in shown if row not in measured] == []
