@@ -12,6 +12,7 @@ from tests.client.targets import OPTIONS, TARGETS
 BUILTIN_ONLY = {
     "fork": "grpcio does not work after a fork",
     "test_examples_of_the_guide_work": "grpcio does not work after a fork",
+    "test_a_lock_is_released_when_its_holder_is_killed": "with grpcio the kill may come before the first keepalive",
     "gevent": "grpc.aio does not work with gevent",
     "test_direct.py": "only the built-in transport makes calls in the calling thread",
     "test_channel.py": "tests the built-in transport",

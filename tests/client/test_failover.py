@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from raftkv.client import BlockingClient, Client
-from raftkv.errors import ConnectError, OutcomeUnknownError
+from raftkv.errors import ConnectError, OutcomeUnknownError, RaftKVError
 from raftkv_chaos.rigs.server_cluster import ServerCluster
 from tests.client.targets import OPTIONS, TARGETS
 from tests.conftest import StartCluster
@@ -83,6 +83,8 @@ def test_error_names_every_unreachable_endpoint(start_cluster: StartCluster, tar
     with BlockingClient([endpoint, "127.0.0.1:1"], timeout=30.0) as client:
         client.status(endpoint)
         cluster.nodes[0].kill()
+        with pytest.raises(RaftKVError):  # a write on a connection whose end is not noticed yet has an unknown outcome
+            client.get("k", timeout=0.5)
         with pytest.raises(ConnectError) as caught:
             client.put("k", timeout=2.0)
     assert caught.value.reasons == {endpoint: "connection refused", "127.0.0.1:1": "connection refused"}

@@ -38,7 +38,8 @@ from raftkv.client import Client
 
 async def main():
     async with Client(sys.argv[1]) as client, client.lease(600, disconnect_grace=0.5) as lease:
-        await client.lease_time_to_live(lease.id)  # its first keepalive is on the way before this
+        while not client._get_dispatcher().keepalives(0.5).raft_term:  # until its first keepalive has a response
+            await asyncio.sleep(0.01)
         await client.put(sys.argv[2], "v", lease=lease.id)
         await asyncio.sleep(600)
 
