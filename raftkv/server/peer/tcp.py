@@ -84,7 +84,7 @@ class TcpTransport:
         self._closed = False
         self._addresses: Mapping[int, str] = {}
         """The members' peer URLs, as the replica knows them."""
-        self._inbound: set[InboundConnection] = set()
+        self._inbound: dict[InboundConnection, None] = {}  # ordered, so that a simulated run repeats
         self._senders: dict[int, InboundConnection] = {}
         """The connection on which each node's messages arrive."""
         self.sent_bytes: Counter[int] = Counter()
@@ -213,7 +213,7 @@ class TcpTransport:
             removed=target in self._admission.removed,
             directory_ids=self._directories.known,
             token_hash=self.this.token_hash,
-        ).SerializeToString()
+        ).SerializeToString(deterministic=True)
 
     @property
     def started(self) -> bool:
@@ -243,7 +243,7 @@ class TcpTransport:
         if connection not in self._inbound:
             if len(self._inbound) >= MAX_INBOUND:
                 return False
-            self._inbound.add(connection)
+            self._inbound[connection] = None
         return True
 
     def register_sender(self, connection: InboundConnection) -> None:
@@ -261,7 +261,7 @@ class TcpTransport:
 
     def closed(self, connection: InboundConnection) -> None:
         """An accepted connection closed. The process of its member may have died."""
-        self._inbound.discard(connection)
+        self._inbound.pop(connection, None)
         if connection.source and self._senders.get(connection.source) is connection:
             del self._senders[connection.source]
             self.receiver.peer_disconnected(connection.source)
