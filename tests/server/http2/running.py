@@ -47,7 +47,7 @@ class Running:
 class Client:
     """The echo methods of a grpcio channel."""
 
-    def __init__(self, channel: grpc.aio.Channel) -> None:
+    def __init__(self, channel: grpc.Channel | grpc.aio.Channel) -> None:
         self.channel: Any = channel
         form: Any = {"request_serializer": PutRequest.SerializeToString, "response_deserializer": PutRequest.FromString}
         self.unary: Any = channel.unary_unary(SERVICE + "Unary", **form)

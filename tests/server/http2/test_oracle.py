@@ -1,6 +1,7 @@
 """The same handlers under this server and under grpc.aio: clients see no difference."""
 
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+import asyncio
+from collections.abc import AsyncIterator, Callable, Iterator
 from typing import Any
 
 import grpc
@@ -59,61 +60,47 @@ LIKE_IN_CODE_ONLY: dict[str, Scenario] = {
 }
 
 
-async def outcome_of(scenario: Scenario, client: Client) -> Outcome:
-    """Returns how a call ends. grpc.aio's client sometimes reports the failure of a write instead of the status that ended the
-    call. Such a call is repeated, because that says nothing about the server.
+async def outcome_of(scenario: Scenario, address: str) -> Outcome:
+    """Returns how a call ends for grpcio's blocking client. That of grpc.aio may report a failed write in place of the status that
+    ended the call (`_write` in grpc/aio/_call.py).
     """
-    for _ in range(5):
-        outcome = await one_outcome(scenario, client)
-        if outcome[2] != "Internal error from Core":
-            break
-    return outcome
 
+    def call() -> Outcome:
+        responses: list[PutRequest] = []
+        with grpc.insecure_channel(address) as channel:
+            try:
+                result = scenario(Client(channel))
+                for response in result if isinstance(result, Iterator) else [result]:
+                    responses.append(response)  # noqa: PERF402 (those before an error count)
+            except grpc.RpcError as error:
+                return responses, error.code(), error.details()
+        return responses, grpc.StatusCode.OK, ""
 
-async def one_outcome(scenario: Scenario, client: Client) -> Outcome:
-    call, responses = scenario(client), []
-    try:
-        if isinstance(call, grpc.aio.UnaryUnaryCall | grpc.aio.StreamUnaryCall):
-            responses.append(await call)
-        else:
-            responses += [response async for response in call]
-    except grpc.aio.AioRpcError:
-        pass
-    return responses, await call.code(), await call.details()
+    return await asyncio.to_thread(call)
 
 
 @pytest.fixture
-async def ask_oracle() -> AsyncIterator["AskOracle"]:
+async def oracle() -> AsyncIterator[str]:
+    """The address of a server of grpc.aio."""
     server = grpc.aio.server()
     server.add_generic_rpc_handlers((generic_handler(Echo().methods()),))
     port = server.add_insecure_port(f"{LOOPBACK}:0")
     await server.start()
-    channels: list[grpc.aio.Channel] = []
-
-    async def ask(scenario: Scenario) -> Outcome:
-        channels.append(grpc.aio.insecure_channel(f"{LOOPBACK}:{port}"))
-        return await outcome_of(scenario, Client(channels[-1]))
-
-    yield ask
-    for channel in channels:
-        await channel.close()
+    yield f"{LOOPBACK}:{port}"
     await server.stop(None)
 
 
-AskOracle = Callable[[Scenario], Awaitable[Outcome]]
-
-
-async def test_responses_codes_and_details_equal_those_of_grpc_aio(start: StartServer, ask_oracle: AskOracle) -> None:
-    client = (await start()).client()
+async def test_responses_codes_and_details_equal_those_of_grpc_aio(start: StartServer, oracle: str) -> None:
+    address = (await start()).address
     for name, scenario in SCENARIOS.items():
-        assert await outcome_of(scenario, client) == await ask_oracle(scenario), name
+        assert await outcome_of(scenario, address) == await outcome_of(scenario, oracle), name
 
 
-async def test_codes_equal_those_of_grpc_aio_where_the_texts_differ(start: StartServer, ask_oracle: AskOracle) -> None:
+async def test_codes_equal_those_of_grpc_aio_where_the_texts_differ(start: StartServer, oracle: str) -> None:
     crashes: list[BaseException] = []
-    client = (await start(hooks=Hooks(crashed=lambda method, error: crashes.append(error)))).client()
+    address = (await start(hooks=Hooks(crashed=lambda method, error: crashes.append(error)))).address
     for name, scenario in LIKE_IN_CODE_ONLY.items():
-        responses, code, _ = await outcome_of(scenario, client)
-        theirs = await ask_oracle(scenario)
+        responses, code, _ = await outcome_of(scenario, address)
+        theirs = await outcome_of(scenario, oracle)
         assert (responses, code) == theirs[:2], name
     assert [type(error) for error in crashes] == [ValueError, ValueError]
