@@ -15,9 +15,9 @@ from collections.abc import Iterable, Sequence
 from google.protobuf.message import DecodeError
 
 from raftkv.clock import Clock
-from raftkv.errors import RequestError, StoppedError, TooManyRequestsError
+from raftkv.errors import RequestError, StoppedError, TooManyRequestsError, UnavailableError
 from raftkv.pb.lighthouse import LighthouseAnswers, LighthouseNews
-from raftkv.pb.torchft import QuorumMember
+from raftkv.pb.torchft import LighthouseQuorumResponse, QuorumMember
 from raftkv.reply import Reply
 from raftkv.server.peer.rpc import PeerMethod
 from raftkv.server.raft.messages import NO_NODE
@@ -172,10 +172,10 @@ class PendingQuorumCalls:
             return
         try:
             answers_ = LighthouseAnswers.FromString(reply.result())
+            for answer in answers_.answers:
+                self._answer(answer.tickets, answer.response)
         except DecodeError:
             return  # a malformed response counts as none
-        for answer in answers_.answers:
-            self._answer(answer.tickets, answer.response)
         for ticket in answers_.refused:
             self._fail(ticket, TooManyRequestsError())
 
@@ -186,11 +186,20 @@ class PendingQuorumCalls:
         self.quorums += 1
         self._answer(tickets, response)
 
-    def _answer(self, tickets: Iterable[int], response: bytes) -> None:
-        for ticket in tickets:
-            call = self._take(ticket)
-            if call is not None and not call.reply.done():
+    def _answer(self, tickets: Sequence[int], response: bytes) -> None:
+        """The leader can only estimate which of a group's calls is the latest. A call with another state than the quorum's fails:
+        a restarted group must not conclude that it has the step of its previous process.
+        """
+        if self._calls.keys().isdisjoint(tickets):
+            return
+        members = {member.replica_id: member for member in LighthouseQuorumResponse.FromString(response).quorum.participants}
+        for call in map(self._take, tickets):
+            if call is None or call.reply.done():
+                continue
+            if members.get(call.member.replica_id) == call.member:
                 call.reply.set_result(response)
+            else:
+                call.reply.set_exception(UnavailableError("raftkv: the quorum has another request of this replica group"))
 
     def _fail(self, ticket: int, error: RequestError) -> None:
         call = self._take(ticket)

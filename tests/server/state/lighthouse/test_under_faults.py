@@ -5,7 +5,7 @@ from collections.abc import Awaitable, Callable
 
 import pytest
 
-from raftkv.errors import InvalidArgumentError
+from raftkv.errors import InvalidArgumentError, UnavailableError
 from raftkv.pb.lighthouse import LighthouseNews, WaitingCall
 from raftkv.pb.torchft import LighthouseQuorumResponse, QuorumMember
 from raftkv.server.peer.rpc import PeerMethod
@@ -235,5 +235,21 @@ def test_latest_call_of_a_group_counts_in_any_order_of_arrival() -> None:
             received = await training.callers(leader).call(JOB, b)
         members = LighthouseQuorumResponse.FromString(received).quorum.participants
         assert [(member.replica_id, member.step) for member in members] == [("a", 1), ("b", 0)]
+
+    play(scenario)
+
+
+def test_call_fails_if_the_quorum_has_another_state_of_its_group() -> None:
+    """The call of a group's previous process was delayed on its way to the leader, so it seems to be the later one."""
+
+    async def scenario(training: Training, tasks: asyncio.TaskGroup) -> None:
+        leader = await training.cluster.leader()
+        restarted = training.callers(leader).call(JOB, QuorumMember(replica_id="a", step=0))
+        await asyncio.sleep(0.2)
+        delayed = WaitingCall(ticket=1, job=JOB, member=QuorumMember(replica_id="a", step=22))
+        training.coordinator(leader)._take(LighthouseNews(waiting=[delayed]).SerializeToString(), 99)
+        await training.callers(leader).call(JOB, Group(training, "b").member)
+        with pytest.raises(UnavailableError, match="another request of this replica group"):
+            await restarted
 
     play(scenario)
