@@ -87,7 +87,7 @@ class Signal:
         self._due = due
         self._process = os.getpid()
         self._callbacks: dict[Callable[[], object], None] = {}
-        self._waiters: set[asyncio.Future[None]] = set()
+        self._waiters: dict[asyncio.Future[None], None] = {}
 
     def is_set(self) -> bool:
         """Whether the signal is set, or due by the clock."""
@@ -119,11 +119,11 @@ class Signal:
         if self._settled():
             return
         waiter: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self._waiters.add(waiter)
+        self._waiters[waiter] = None
         try:
             await waiter
         finally:
-            self._waiters.discard(waiter)
+            del self._waiters[waiter]
 
     def add_callback(self, callback: Callable[[], object]) -> None:
         """Calls `callback` when the signal is set; at once if it already is."""

@@ -1,6 +1,7 @@
 """The event loop with virtual time: waiting takes no real time, timers keep their order, and a deadlock is an error."""
 
 import asyncio
+from contextlib import suppress
 
 import pytest
 
@@ -33,3 +34,22 @@ def test_a_deadlock_is_an_error() -> None:
 
     with pytest.raises(DeadlockError):
         run(forever())
+
+
+def test_sets_of_tasks_have_the_same_order_at_any_addresses() -> None:
+    async def order_of_cancellation() -> list[int]:
+        order: list[int] = []
+
+        async def wait(number: int) -> None:
+            try:
+                await asyncio.sleep(1)
+            finally:
+                order.append(number)
+
+        with suppress(TimeoutError):
+            async with asyncio.timeout(0.5), asyncio.TaskGroup() as group:
+                kept.extend(group.create_task(wait(number)) for number in range(50))
+        return order
+
+    kept: list[asyncio.Task[None]] = []
+    assert run(order_of_cancellation()) == run(order_of_cancellation())

@@ -12,7 +12,8 @@ from raftkv.server.watch.hub import Hub
 from raftkv_chaos.sim.run import OK, VIOLATION, VOID, run_seed
 from tests.campaigns import campaign
 
-REPLAYED = campaign((28, 3), (28, 12, 3))
+REPLAYED = campaign((28, 6), (28, 12, 6, 3))
+"""Seed 6 uses simulated TCP."""
 TRACES = f"""
 from raftkv_chaos.sim.run import run_seed
 for seed in sorted({REPLAYED}):

@@ -10,6 +10,7 @@ from collections import deque
 from collections.abc import Callable, Coroutine
 from contextvars import Context, copy_context
 from heapq import heappop, heappush
+from itertools import count
 from typing import Any, Protocol, TypeVar
 
 T = TypeVar("T")
@@ -75,6 +76,17 @@ class Timer(float):
         return self.callback is None
 
 
+class NumberedTask(asyncio.Task[Any]):
+    """Its hash is its number in the run instead of its address, so sets of tasks, as in asyncio.TaskGroup, have a fixed order."""
+
+    def __init__(self, number: int, coro: Any, **options: Any) -> None:
+        self.number = number
+        super().__init__(coro, **options)
+
+    def __hash__(self) -> int:
+        return self.number
+
+
 class VirtualLoop(asyncio.SelectorEventLoop):
     """The event loop. `time()` starts at 0."""
 
@@ -86,10 +98,14 @@ class VirtualLoop(asyncio.SelectorEventLoop):
         self._virtual = _NoSelector()
         self._due: deque[Timer] = deque()
         self._timers: list[Timer] = []
+        self._task_numbers = count()
         super().__init__(self._virtual)
 
     def time(self) -> float:
         return self._virtual.elapsed
+
+    def create_task(self, coro: Any, **options: Any) -> "asyncio.Task[Any]":
+        return NumberedTask(next(self._task_numbers), coro, loop=self, **options)
 
     def call_soon(self, callback: Callable[..., object], *args: Any, context: Context | None = None) -> Any:  # type: ignore[override] # untyped arguments
         timer = Timer()

@@ -293,7 +293,7 @@ class _Run:
         for machine in self._cluster.machines.values():
             machine.end(self._cluster.network, power=True)
         for _ in range(CANCEL_ROUNDS):  # cancelled tasks may clean up, and no server responds any more
-            others = asyncio.all_tasks() - {asyncio.current_task()}
+            others = sorted(asyncio.all_tasks() - {asyncio.current_task()}, key=hash)
             for task in others:
                 task.cancel()
             if others:
