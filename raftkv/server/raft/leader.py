@@ -27,6 +27,8 @@ DISK_STALL_ELECTION_TIMEOUTS = 5
 """Election timeouts in which no pending entry has reached this node's disk, after which a leader steps down. One is enough if the other
 disks have committed that entry.
 """
+MAX_DEFERRED_BYTES = 64 * 1024 * 1024
+"""Of forwarded proposals that wait until the leader can append them. Further ones are dropped, and time out."""
 
 
 class Leader:
@@ -40,6 +42,8 @@ class Leader:
         self._read_only = ReadOnly(node.config.max_pending_reads)
         self._uncommitted: deque[tuple[int, int]] = deque()  # (last index, bytes) of each append
         self._uncommitted_bytes = 0
+        self._deferred: deque[tuple[Proposals, int]] = deque()  # forwarded proposals, with their bytes
+        self._deferred_bytes = 0
         self._first_index = node.log.last_index + 1
         """The first entry of this term. Nothing counts as committed before this entry is (R1, R14, R19)."""
         self._heartbeat_elapsed = 0
@@ -74,7 +78,7 @@ class Leader:
         if self.transfer_target != NO_NODE:
             self._transfer_elapsed += 1
             if self._transfer_elapsed >= config.election_ticks:
-                self.transfer_target = NO_NODE
+                self._abort_transfer()
         self._heartbeat_elapsed += 1
         if self._heartbeat_elapsed >= config.heartbeat_ticks:
             self._heartbeat_elapsed = 0
@@ -112,6 +116,8 @@ class Leader:
 
     def propose(self, proposals: Proposals) -> None:
         size = sum([len(data) for _, data in proposals])
+        if self._deferred:
+            raise ProposalDroppedError("forwarded proposals have waited for longer")
         self._check_can_propose(size)
         changes = [data for kind, data in proposals if kind]
         if changes:
@@ -119,17 +125,30 @@ class Leader:
         self._append(proposals, size)
 
     def _on_propose(self, message: Propose) -> None:
-        """Appends proposals that a follower forwarded, without the membership changes that are not possible now."""
+        """Forwarded proposals wait here while the leader cannot append them, because their sender may not repeat them in this term."""
+        size = sum([len(data) for _, data in message.proposals])
         if message.source not in self.replication.peers:
             self._node.ignore("proposals from a node that is not a member")
-            return
-        proposals: Proposals = message.proposals
-        size = sum([len(data) for _, data in proposals])
-        try:
-            self._check_can_propose(size)
-        except ProposalDroppedError:
+        elif self._deferred and self._deferred_bytes + size > MAX_DEFERRED_BYTES:
             self._node.ignore("forwarded proposals that cannot be accepted now")
-            return
+        else:
+            self._deferred.append((message.proposals, size))
+            self._deferred_bytes += size
+            self._append_deferred()
+
+    def _append_deferred(self) -> None:
+        while self._deferred:
+            proposals, size = self._deferred[0]
+            try:
+                self._check_can_propose(size)
+            except ProposalDroppedError:
+                return
+            self._deferred.popleft()
+            self._deferred_bytes -= size
+            self._append_forwarded(proposals, size)
+
+    def _append_forwarded(self, proposals: Proposals, size: int) -> None:
+        """Leaves out the membership changes that are not possible now."""
         changes = [data for kind, data in proposals if kind]
         try:
             self._check_changes(changes)
@@ -320,7 +339,7 @@ class Leader:
         """Stops taking proposals, and hands over to `target` once that has the whole log (thesis 3.10)."""
         node = self._node
         if target == node.node_id:
-            self.transfer_target = NO_NODE
+            self._abort_transfer()
             return
         if target not in node.memberships.current.voters:
             raise TransferDroppedError(f"node {target} is no voter")
@@ -330,6 +349,10 @@ class Leader:
             self.needs_flush = True
             self._maybe_send_timeout_now()
 
+    def _abort_transfer(self) -> None:
+        self.transfer_target = NO_NODE
+        self.needs_flush = True
+
     def _maybe_send_timeout_now(self) -> None:
         node, target = self._node, self.transfer_target
         if target != NO_NODE and self.replication.peers[target].match == node.log.last_index:
@@ -338,6 +361,7 @@ class Leader:
     # --- turns -----------------------------------------------------------------------------------------------------
 
     def flush(self) -> None:
+        self._append_deferred()
         self.needs_flush = False
         self.replication.send_appends()
         self._start_round()

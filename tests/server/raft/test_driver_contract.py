@@ -180,14 +180,26 @@ def test_proposals_without_a_leader_are_dropped() -> None:
         cluster[1].campaign()
 
 
+def test_forwarded_proposals_over_the_limit_wait_and_go_before_later_ones() -> None:
+    cluster = RaftCluster([1, 2, 3], max_uncommitted_bytes=10)
+    cluster.elect(1)
+    cluster.propose(1, b"own")
+    cluster[1].step(Propose(2, 1, cluster[1].term, ((NORMAL, b"forwarded"),)))
+    with pytest.raises(ProposalDroppedError):
+        cluster[1].propose([(NORMAL, b"x")])
+    cluster.settle()
+    assert cluster.data(2) == [b"own", b"forwarded"]
+
+
 def test_uncommitted_proposals_are_limited_in_bytes() -> None:
     cluster = RaftCluster([1, 2, 3], max_uncommitted_bytes=10)
     cluster.elect(1)
     assert cluster.propose(1, b"x" * 50), "a large one is taken when it is alone"
     assert not cluster.propose(1, b"y")
-    cluster[1].step(Propose(2, 1, 1, ((NORMAL, b"y"),)))
+    cluster[1].step(Propose(2, 1, 1, ((NORMAL, b"z"),)))
+    assert cluster[1].status().last_index == 2
     cluster.settle()
-    assert cluster.data(1) == [b"x" * 50]
+    assert cluster.data(1) == [b"x" * 50, b"z"]
     for _ in range(3):
         assert cluster.propose(1, b"12345", b"12345")
         cluster.settle()

@@ -45,13 +45,15 @@ def test_proposals_are_rejected_during_a_transfer() -> None:
         cluster[1].propose([(EntryKind.NORMAL, b"x")])
 
 
-def test_forwarded_proposals_are_dropped_during_a_transfer() -> None:
+def test_forwarded_proposals_wait_until_a_transfer_is_aborted() -> None:
     cluster = leading()
     cluster.cut([1, 3], [2])
     cluster[1].transfer_leadership(2)
     cluster.propose(3, b"x")
     cluster.settle()
     assert cluster[1].status().last_index == 1
+    cluster.pass_time(ELECTION_TICKS)
+    assert cluster.data(3) == [b"x"]
 
 
 def test_transfer_is_aborted_after_an_election_timeout() -> None:
