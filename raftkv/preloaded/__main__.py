@@ -42,9 +42,8 @@ def _forked(server: socket.socket, arguments: list[str]) -> int:
             "directory": os.getcwd(),  # noqa: PTH109  # importing pathlib would take longer than the rest
             "cpus": list(os.sched_getaffinity(0)),
         }
-        file = os.memfd_create("program")
-        os.write(file, json.dumps(program).encode())
-        socket.send_fds(server, [b"\0"], [0, 1, 2, file])
+        socket.send_fds(server, [b"\0"], [0, 1, 2])
+        server.sendall(json.dumps(program).encode() + b"\n")
         return int.from_bytes(server.recv(4, socket.MSG_WAITALL), sys.byteorder)
     except OSError:
         return 0

@@ -94,30 +94,46 @@ class Server:
 
     def __init__(self, listener: socket.socket) -> None:
         self._listener = listener
-        self._workers: dict[int, ForkedProcess] = {}
-        """By a descriptor that is readable when the worker has ended."""
+        self._workers: list[ForkedProcess] = []
         self._proxies: dict[socket.socket, int] = {}
         """The workers by the connections to their proxies, which are readable when the proxy was killed."""
+        self._signals, self._wakeup = socket.socketpair()
+        """The first is readable when a worker has ended. conda-forge's Python and kernels before 5.3 lack `pidfd_open`."""
 
     def serve(self) -> Program | None:
         """Returns None at the end of standard input, and in each worker what it has to run."""
+        self._wakeup.setblocking(False)
+        wakeup = signal.set_wakeup_fd(self._wakeup.fileno())
+        handler = signal.signal(signal.SIGCHLD, lambda *_: None)
+        with self._signals, self._wakeup:
+            try:
+                return self._serve()
+            finally:
+                signal.signal(signal.SIGCHLD, handler)
+                signal.set_wakeup_fd(wakeup)
+
+    def _serve(self) -> Program | None:
         while True:
-            ready = select([sys.stdin, self._listener, *self._workers, *self._proxies], [], [])[0]
+            ready = select([sys.stdin, self._listener, self._signals, *self._proxies], [], [])[0]
             if sys.stdin in ready:
-                for worker in self._workers.values():
+                for worker in self._workers:
                     os.killpg(worker.pid, signal.SIGKILL)
                 return None
             for proxy in self._proxies.keys() & ready:
                 os.killpg(self._proxies.pop(proxy), signal.SIGKILL)
-            for ended in self._workers.keys() & ready:
-                self._report(ended)
+            if self._signals in ready:
+                self._signals.recv(4096)
+                for worker in list(self._workers):
+                    self._report_if_ended(worker)
             if self._listener in ready and (program := self._fork(self._listener.accept()[0])) is not None:
                 return program
 
-    def _report(self, ended: int) -> None:
-        worker = self._workers.pop(ended)
-        os.close(ended)
-        code = os.waitstatus_to_exitcode(os.waitpid(worker.pid, 0)[1])
+    def _report_if_ended(self, worker: ForkedProcess) -> None:
+        ended, status = os.waitpid(worker.pid, os.WNOHANG)
+        if not ended:
+            return
+        self._workers.remove(worker)
+        code = os.waitstatus_to_exitcode(status)
         with contextlib.suppress(OSError), worker.proxy:
             worker.proxy.sendall(struct.pack("i", code))
         self._proxies.pop(worker.proxy, None)
@@ -137,7 +153,7 @@ class Server:
                 os.close(descriptor)
             with contextlib.suppress(OSError):  # the proxy was killed; its connection is readable, which ends the worker
                 proxy.sendall(struct.pack("i", pid))
-            self._workers[os.pidfd_open(pid)] = ForkedProcess(pid, proxy)
+            self._workers.append(ForkedProcess(pid, proxy))
             self._proxies[proxy] = pid
             return None
         for number, descriptor in enumerate(output):
@@ -145,18 +161,20 @@ class Server:
             os.close(descriptor)
         for connection in (self._listener, proxy, *self._proxies):
             connection.close()
-        for ended in self._workers:
-            os.close(ended)
         return program
 
 
 def _received(proxy: socket.socket) -> tuple[Program, list[int]]:
     """The program, and the standard input, output and error output of the proxy."""
     proxy.settimeout(REQUEST_TIMEOUT_S)
-    (*output, program) = socket.recv_fds(proxy, 1, 4)[1]
-    with open(program, "rb") as file:  # noqa: PTH123  # a descriptor has no path
-        file.seek(0)
-        return Program(**json.load(file)), output
+    output = socket.recv_fds(proxy, 1, 3)[1]
+    try:
+        with proxy.makefile("rb") as lines:
+            return Program(**json.loads(lines.readline())), output
+    except (OSError, ValueError):
+        for descriptor in output:
+            os.close(descriptor)
+        raise
 
 
 def main() -> None:

@@ -16,7 +16,7 @@ from raftkv.preloaded.server import PreloadedServer
 PRELOADED = "ftplib"
 """A module that no program here imports."""
 PROGRAM = f"""
-import json, os, pickle, signal, sys
+import json, os, pickle, signal, sys, time
 import beside
 
 class Kept: pass
@@ -82,7 +82,9 @@ def test_program_sees_and_returns_what_it_would_under_python(start: Start, comma
     assert same_output != output
 
 
-WAITS = "signal.signal(signal.SIGTERM, lambda *_: sys.exit(7)); print('waits', flush=True); signal.pause()"
+WAITS = (
+    "signal.signal(signal.SIGTERM, lambda *_: sys.exit(7)); print('waits', flush=True); [time.sleep(0.1) for _ in range(6000)]"
+)
 
 
 def waiting(start: Start) -> subprocess.Popen[str]:
