@@ -1,6 +1,7 @@
 """Creates certificate authorities for tests when they are needed, so that the repository has no keys and nothing expires."""
 
 import ipaddress
+import ssl
 from collections.abc import Sequence
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -71,6 +72,13 @@ class Authority:
         file = self._folder / f"{self._name}.crl.pem"
         file.write_bytes(builder.sign(self._key, hashes.SHA256()).public_bytes(Encoding.PEM))
         return file
+
+
+def trusting(authority: Path) -> ssl.SSLContext:
+    """A client's context. Like many in use, these certificates lack extensions that the default context of Python 3.13 requires."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.load_verify_locations(authority)
+    return context
 
 
 _NO_USAGE = dict.fromkeys(

@@ -13,7 +13,7 @@ from raftkv.pb import rpc
 from raftkv.testing.ports import Ports
 from raftkv.tls.names import common_name
 from raftkv_chaos.rigs.calls import Caller, Failure
-from tests.harness.certificates import Authority
+from tests.harness.certificates import Authority, trusting
 from tests.harness.preloaded import PreloadedProcess, run_raftkv
 from tests.tls.secure import SecureCluster, credentials, etcdctl
 
@@ -48,7 +48,7 @@ def test_all_clients_can_use_a_cluster_with_tls_and_none_without_a_certificate(
     # every client reads what another one wrote on another node
     done = etcdctl(f"https://{second.endpoint}", "get", "k", "--print-value-only", flags=flags_of(cluster))
     assert (done.returncode, done.stdout) == (0, "v\n"), done.stderr
-    context = ssl.create_default_context(cafile=str(cluster.authority.cert))
+    context = trusting(cluster.authority.cert)
     context.load_cert_chain(*cluster.client)
     body = b'{"key":"aw=="}'
     head = b"POST /v3/kv/range HTTP/1.1\r\nHost: x\r\nConnection: close\r\nContent-Length: %d\r\n\r\n" % len(body)
@@ -91,7 +91,7 @@ def test_certificates_are_renewed_one_node_after_another_without_restarts(tmp_pa
         cluster.wait_ready([follower])
         with Caller(leader.endpoint, credentials(authority, cluster.client)) as fresh:
             fresh.ask(rpc.PutRequest(key=b"k", value=b"v"))
-        context = ssl.create_default_context(cafile=str(authority.cert))
+        context = trusting(authority.cert)
         context.load_cert_chain(*cluster.client)
         host, _, port = leader.endpoint.rpartition(":")
         with socket.create_connection((host, int(port))) as plain, context.wrap_socket(plain, server_hostname=host) as s:

@@ -16,7 +16,7 @@ from raftkv.pb.rpc import PutRequest
 from raftkv.server.http2 import ServerOptions
 from raftkv.tls import ServerTLS, TLSListener, TLSSettings
 from raftkv.wire import frame_message
-from tests.harness.certificates import Authority, Pair
+from tests.harness.certificates import Authority, Pair, trusting
 from tests.server.http2.echo import Echo
 from tests.server.http2.raw import RawClient, request_headers
 from tests.server.http2.running import LOOPBACK, SECONDS, Running
@@ -58,7 +58,7 @@ class RunningServer:
 
 
 def client_context(authority: Authority, pair: Pair | None = None) -> ssl.SSLContext:
-    context = ssl.create_default_context(cafile=str(authority.cert))
+    context = trusting(authority.cert)
     context.set_alpn_protocols(["h2"])
     if pair is not None:
         context.load_cert_chain(pair.cert, pair.key)

@@ -219,6 +219,8 @@ class TLSConfig:
         """Creates the SSL context for HTTP/2 (RFC 9113, 3.2: ALPN h2). Raises ConfigError if a file is invalid."""
         with _named("the CA file", "--cacert, RAFTKV_CACERT", self.ca_file):
             context = ssl.create_default_context(cafile=self.ca_file)
+        # Python 3.13 sets this flag, and then rejects certificates without a key identifier, which etcd's clients accept.
+        context.verify_flags &= ~ssl.VERIFY_X509_STRICT
         if self.cert_file is not None:
             key_file = self.key_file or self.cert_file
 

@@ -14,6 +14,7 @@ from raftkv.pb.rpc import PutRequest
 from raftkv.server.http2 import GrpcServer, ServerOptions, frames
 from raftkv.tls import ServerTLS, TLSSettings
 from raftkv.wire import frame_message
+from tests.harness.certificates import trusting
 from tests.server.http2.echo import SERVICE, Echo
 from tests.server.http2.raw import RawClient, request_headers
 from tests.server.http2.running import LOOPBACK, SECONDS, Client, StartServer
@@ -35,7 +36,7 @@ def server_tls(*, ask_client: bool = False) -> ServerTLS:
 
 
 def client_tls(*protocols: str, certificate: bool = False) -> ssl.SSLContext:
-    context = ssl.create_default_context(cafile=str(CERTIFICATES / "authority.pem"))
+    context = trusting(CERTIFICATES / "authority.pem")
     if protocols:
         context.set_alpn_protocols(list(protocols))
     if certificate:
