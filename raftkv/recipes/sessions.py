@@ -57,7 +57,8 @@ class Sessions:
                 raise ClientClosedError
             opening = self._openings[options] = asyncio.get_running_loop().create_task(self._open(options))
             opening.add_done_callback(_mark_retrieved)
-        return await asyncio.shield(opening)  # other callers wait for it, too
+        await asyncio.wait([opening])  # not cancelled with this caller; Python 3.14's `shield` would log a later error
+        return opening.result()
 
     async def _open(self, options: LeaseOptions) -> Session:
         try:

@@ -30,7 +30,7 @@ def loaded_by(program: str) -> set[str]:
 
 
 def test_importing_the_package_loads_neither_the_event_loop_nor_the_messages():
-    loaded = loaded_by("import raftkv.client")
+    loaded = loaded_by("import raftkv.client") - loaded_by("import logging")  # on Python 3.14 that loads inspect
     assert not {"asyncio", "google.protobuf", "ssl", "inspect", *FOR_FEW} & loaded
     assert {module for module in loaded if module.startswith("raftkv.")} == {
         "raftkv.client",

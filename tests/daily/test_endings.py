@@ -55,8 +55,8 @@ if how.startswith("blocking"):
     client.lease(600).open()
     held.lost.add_callback(lambda: os._exit(99))
     say()
-    if how != "blocking return":
-        time.sleep(600)
+    while how != "blocking return":
+        time.sleep(0.1)  # Python handles a signal that arrives just before a sleep only after it
 elif how == "old loop":
     loop = asyncio.new_event_loop()
     loop.run_until_complete(hold())

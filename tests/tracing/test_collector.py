@@ -120,8 +120,9 @@ def with_passwords(cluster: ServerCluster) -> None:
         client.get("s3cret-key")
     headers = {"Authorization": "s3cret-value"}
     request = urllib.request.Request(f"{cluster.nodes[0].client_url}/v3/kv/range", data=b"{}", headers=headers)
-    with pytest.raises(urllib.error.HTTPError):
+    with pytest.raises(urllib.error.HTTPError) as raised:
         urllib.request.urlopen(request, timeout=10)
+    raised.value.close()
 
 
 def check_logs(cluster: ServerCluster, trace_id: str) -> None:

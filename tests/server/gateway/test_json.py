@@ -128,7 +128,7 @@ def test_errors_of_enums_and_lists_have_the_texts_of_etcd() -> None:
 
 
 def test_deeply_nested_json_is_rejected() -> None:
-    for text in (b"[" * 500_000, b'{"a":' * 200_000, b'{"x":' + b"[" * 20_000 + b"]" * 20_000 + b"}"):
+    for text in (b"[" * 500_000, b'{"a":' * 200_000, b'{"x":' + b"[" * 500_000 + b"]" * 500_000 + b"}"):
         assert refusal(rpc.PutRequest(), text) == "invalid character '[' exceeded max depth"
 
 

@@ -37,7 +37,8 @@ def responses(node: ServerNode) -> list[tuple[int, str]]:
             with urllib.request.urlopen(request, timeout=10) as response:
                 found.append((response.status, OWN.sub("", response.read().decode())))
         except urllib.error.HTTPError as error:
-            found.append((error.code, OWN.sub("", error.read().decode())))
+            with error:
+                found.append((error.code, OWN.sub("", error.read().decode())))
     return found
 
 

@@ -2,14 +2,15 @@
 
 import os
 import re
-import select
 import signal
 import sys
+import time
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
+from raftkv.clock import SystemClock
 from raftkv.errors import ConfigError
 from raftkv.pb import rpc
 from raftkv.testing.ports import Ports
@@ -108,13 +109,24 @@ def test_closing_the_terminal_stops_all_nodes_of_dev(tmp_path: Path, base_port: 
     assert_ended(output)
 
 
+def is_running(pid: int) -> bool:
+    """False also for an orphan that no process has waited for yet."""
+    try:
+        return "State:\tZ" not in Path(f"/proc/{pid}/status").read_text()
+    except OSError:
+        return False
+
+
 def test_nodes_end_when_their_dev_process_is_killed(dev: Dev) -> None:
     dev.until(r"leader \| n\d")
-    nodes = [os.pidfd_open(int(pid)) for pid in re.findall(r"process (\d+)", dev.output)]
+    nodes = [int(pid) for pid in re.findall(r"process (\d+)", dev.output)]
+    assert nodes
+    assert all(map(is_running, nodes))
     dev.process.kill()
-    for node in nodes:
-        assert select.select([node], [], [], 15.0)[0], "it goes on"
-        os.close(node)
+    deadline = SystemClock().now() + 15.0
+    while any(map(is_running, nodes)):
+        assert SystemClock().now() < deadline, "they go on"
+        time.sleep(0.01)
 
 
 def test_a_second_dev_on_the_same_ports_fails_with_one_line(dev: Dev, tmp_path: Path) -> None:

@@ -17,7 +17,8 @@ def status_of(url: str, data: bytes | None = None) -> int:
         with urllib.request.urlopen(url, data=data, timeout=10) as response:
             return int(response.status)
     except urllib.error.HTTPError as error:
-        return error.code
+        with error:
+            return error.code
 
 
 def test_http_and_metrics_can_have_their_own_ports(start_cluster: StartCluster) -> None:

@@ -136,4 +136,5 @@ def test_only_root_sets_quotas_and_readers_of_a_prefix_see_its_quotas(start_clus
     request = urllib.request.Request(f"{cluster.nodes[0].client_url}/v3/quotas/list", data=b"{}", method="POST")
     with pytest.raises(urllib.error.HTTPError) as raised:
         urllib.request.urlopen(request, timeout=10)
-    assert "user name is empty" in json.loads(raised.value.read())["message"]
+    with raised.value:
+        assert "user name is empty" in json.loads(raised.value.read())["message"]
