@@ -53,8 +53,8 @@ coverage: $(VENV)/.dev $(VENV)/clients/.done  ## branch coverage, with pages in 
 	rm -rf build/coverage && mkdir -p build/coverage
 	-$(SCRATCH) $(COVERAGE) run -m pytest -n $(JOBS) --dist worksteal --timeout=600 -o faulthandler_timeout=0 $(TESTS)
 	$(COVERAGE) combine --quiet
-	$(COVERAGE) html --quiet --directory build/coverage/html
-	$(COVERAGE) report
+	$(COVERAGE) html --include "$(CURDIR)/*" --quiet --directory build/coverage/html
+	$(COVERAGE) report --include "$(CURDIR)/*"
 
 applications: $(VENV)/.dev  ## the client inside Celery, Django, gunicorn and uvicorn, under faults
 	$(call install,$(VENV),celery django gunicorn uvicorn)

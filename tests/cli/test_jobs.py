@@ -56,6 +56,53 @@ def test_jobs_are_listed_and_shown(cluster: ServerCluster, pair: Pair) -> None:
     assert raftkv(cluster, "job", "show", "nobody") == (1, "Error: raftkv: job not found\n")
 
 
+@pytest.mark.parametrize("form", ["simple", "table", "fields", "json", "value"])
+def test_each_output_format_has_the_facts_of_a_job_or_is_refused_in_one_line(cluster, pair, form) -> None:
+    a = pair[0]
+    for node in pair:
+        node.announce(777, "/ckpt")
+    with CommandLine(RAFTKV, cluster.endpoints, "barrier", "wait", "mnist", "loaded", "--node", "b") as waiting:
+        a.barrier("loaded", timeout=20)
+        waiting.end()
+    with a.worker().steps() as steps:
+        steps.done(4242)
+        while raftkv(cluster, "job", "steps", "mnist")[0]:  # the first heartbeat is on its way
+            pass
+        for fact, *command in (
+            ("mnist", "job", "list"),
+            ("mnist", "job", "show", "mnist"),
+            ("4242", "job", "steps", "mnist"),
+            ("", "job", "history", "mnist"),
+            ("loaded", "barrier", "list", "mnist"),
+            ("777", "checkpoint", "list", "mnist"),
+        ):
+            code, output = raftkv(cluster, *command, "-w", form)
+            refused = form == "value" and code and output.startswith("Error: ") and output.count("\n") == 1
+            assert refused or (code, fact in output) == (0, True), (command, output)
+
+
+def test_configuration_is_listed_and_watched_and_removed_with_its_job(cluster: ServerCluster) -> None:
+    with BlockingClient(cluster.endpoints, timeout=30.0) as client:
+        with client.rendezvous("tuned").participant("a", JobSettings(min_nodes=1, max_nodes=1)) as node:
+            node.next_round(timeout=20)
+            raftkv(cluster, "job", "config", "set", "tuned", "rate", "0.1")
+            with CommandLine(RAFTKV, cluster.endpoints, "job", "config", "watch", "tuned") as watching:
+                watching.read_until(b"rate=0.1\n\n")
+                raftkv(cluster, "job", "config", "set", "tuned", "batch", "64")
+                watching.read_until(b"batch=64\nrate=0.1\n\n")
+            assert raftkv(cluster, "job", "config", "list", "tuned") == (0, "batch=64\nrate=0.1\n")
+            assert raftkv(cluster, "job", "remove", "tuned")[0] == 1
+        assert raftkv(cluster, "job", "remove", "tuned")[0] == 0
+        assert raftkv(cluster, "job", "config", "list", "tuned") == (0, "")
+
+
+def test_get_with_stream_prints_what_get_prints(cluster: ServerCluster) -> None:
+    for key in ("streamed/1", "streamed/2"):
+        raftkv(cluster, "put", key, "v")
+    assert raftkv(cluster, "get", "streamed/", "--prefix", "--stream") == (0, "streamed/1\nv\nstreamed/2\nv\n")
+    assert "cannot be combined" in raftkv(cluster, "get", "streamed/", "--stream", "--count-only")[1]
+
+
 def test_job_watch_prints_an_exclusion_and_the_end(cluster: ServerCluster, pair: Pair) -> None:
     with CommandLine(RAFTKV, cluster.endpoints, "job", "watch", "mnist") as watching:
         watching.read_until(b"formed")

@@ -41,7 +41,7 @@ def test_both_clients_have_the_same_methods_with_the_same_signatures() -> None:
 
 def test_help_shows_signatures_of_the_blocking_client() -> None:
     help_of_lock = pydoc.plain(pydoc.render_doc(BlockingClient.lock))
-    assert "-> 'BlockingLock'" in help_of_lock
+    assert re.search("-> '?BlockingLock", help_of_lock)
     for name in public_methods(BlockingClient):
         assert not re.search(r"\b(async|await)\b", getattr(BlockingClient, name).__doc__ or "no text: await one"), name
 
@@ -49,6 +49,15 @@ def test_help_shows_signatures_of_the_blocking_client() -> None:
 def test_both_clients_have_the_same_constructor_arguments() -> None:
     blocking, plain = (inspect.signature(kind.__init__).parameters for kind in (BlockingClient, Client))
     assert dict(blocking) == {name: parameter for name, parameter in plain.items() if name != "open_channel"}
+
+
+def test_tree_cache_is_a_mapping_with_revisions(endpoint: str, prefix: str) -> None:
+    key = f"{prefix}k"
+    with BlockingClient(endpoint, timeout=30.0) as client:
+        revision = client.put(key, "v").header.revision
+        with client.tree_cache(prefix) as cache:
+            assert (list(cache), len(cache), key in cache, "other" in cache) == ([key.encode()], 1, True, False)
+            assert cache.revision >= cache.entry(key).mod_revision == revision
 
 
 def test_calls_return_responses_and_raise_errors(endpoint: str, prefix: str) -> None:

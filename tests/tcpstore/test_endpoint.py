@@ -26,6 +26,12 @@ async def test_a_client_gets_what_another_has_set(one: WireClient, other: WireCl
     assert await other.get(b"/a") == b"1"
 
 
+async def test_compare_set_replaces_only_the_expected_value_and_returns_the_current_one(one: WireClient) -> None:
+    for expected, desired, current in ((b"", b"1", b"1"), (b"0", b"2", b"1"), (b"1", b"3", b"3")):
+        one.send(Query.COMPARE_SET, b"/a", values=(expected, desired))
+        assert await one.data() == current
+
+
 async def test_thousands_of_sets_are_batched_into_few_revisions(one: WireClient, client: Client, namespace: Namespace) -> None:
     before = (await client.status()).header.revision
     for number in range(3000):

@@ -33,11 +33,6 @@ class HistoryRecorder:
         """Returns the file of a history."""
         return self._folder / f"{history}.jsonl"
 
-    @property
-    def histories(self) -> list[str]:
-        """The histories that have events."""
-        return list(self._writers)
-
     def note(
         self,
         history: str,

@@ -4,8 +4,7 @@ import asyncio
 from typing import Any
 
 from raftkv.pb import rpc
-from raftkv.server.peer.rpc import PeerMethod
-from raftkv.server.replica.leader.primary_lessor import LeaseSettings, PrimaryLessor, pack_question
+from raftkv.server.replica.leader.primary_lessor import LeaseSettings, PrimaryLessor
 from raftkv.server.replica.renewals import Renewals
 from raftkv.server.state.command import LEASE_GRANT, PUT, body
 from raftkv_chaos.rigs.replicas import ReplicaCluster, ReplicaNode, insist
@@ -62,11 +61,6 @@ class Leases:
 
     async def renew(self, node: ReplicaNode, lease_id: int) -> int:
         return await self.renewals[node.node_id].renew(lease_id)
-
-    async def left(self, node: ReplicaNode, lease_id: int) -> int:
-        """Returns the seconds that are left of a lease, according to the leader."""
-        response = await node.replica.call_leader(PeerMethod.LEASE_TIME_TO_LIVE, pack_question(lease_id, keys=False))
-        return rpc.LeaseTimeToLiveResponse.FromString(response).TTL
 
     def has(self, node: ReplicaNode, lease_id: int) -> bool:
         return node.replica.machine.lessor.exists(lease_id)

@@ -83,10 +83,6 @@ class PlainTxn:
         self.success: PlainOperation | None = None
         self.failure: PlainOperation | None = None
 
-    def branch(self, current: int) -> PlainOperation | None:
-        """The operation to run if the compared number is `current`."""
-        return self.success if self.holds(current) else self.failure
-
     def holds(self, current: int) -> bool:
         """Whether the compare is true if the compared number is `current`."""
         if self.result == _EQUAL:

@@ -22,11 +22,6 @@ class Persistence:
         self._in_flight: Persist | None = None
         self._commit_due = False
 
-    @property
-    def in_flight(self) -> bool:
-        """Whether a persist was handed out that is not synced yet."""
-        return self._in_flight is not None
-
     def tick(self) -> None:
         """Allows the commit index to be written alone."""
         self._commit_due = self._last_hard_state.commit != self._node.log.commit
