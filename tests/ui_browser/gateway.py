@@ -24,7 +24,8 @@ class Gateway:
             with urlopen(request, timeout=20) as answer:
                 return json.loads(answer.read())
         except HTTPError as error:
-            return json.loads(error.read())
+            with error:
+                return json.loads(error.read())
 
     def ask(self, question: str) -> Any:
         """What the dashboard answers."""

@@ -145,7 +145,7 @@ class CorruptionChecker:
         }
         # Two other members agree if they differ by no more than was written meanwhile.
         agrees_with = {
-            member: min(peer for peer in other if abs(other[peer] - revision) <= after[0] - before[0])
+            member: min(peer for peer in other if abs(other[peer] - revision) <= abs(after[0] - before[0]))
             for member, revision in other.items()
         }
         return _minority({own: own} | dict.fromkeys(found, own) | agrees_with)

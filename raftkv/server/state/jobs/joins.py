@@ -98,6 +98,6 @@ class Joins:
                 "survivor": known is not None,
                 "since": known.since if known is not None else 0 if job.legacy else self._writer.revision,
                 "machine": request.machine,
-                "temporary_name": request.temporary_name,
+                "temporary_name": request.temporary_name and bool(request.machine),  # stored only with a machine
             }
         )
