@@ -1,18 +1,22 @@
 """The workloads `load` and `api`: their seeds pass and replay, their checks can fail, and `--coverage` reports what they miss."""
 
 import re
+from random import Random
 
 import pytest
 from click.testing import CliRunner
 
 from raftkv.pb import rpc
 from raftkv.reply import Reply
+from raftkv.server.raft.follower import Follower
+from raftkv.server.replica.corruption import CorruptionChecker
 from raftkv.server.replica.leader.primary_lessor import PrimaryLessor
 from raftkv_chaos.sim import reference
+from raftkv_chaos.sim.clients.api import FOCUSES
 from raftkv_chaos.sim.command import sim
 from raftkv_chaos.sim.coverage import obstacle
 from raftkv_chaos.sim.knobs import API, LOAD
-from raftkv_chaos.sim.run import OK, run_seed
+from raftkv_chaos.sim.run import OK, VIOLATION, run_seed
 from tests.campaigns import FULL, campaign
 
 
@@ -46,6 +50,27 @@ def test_a_response_that_differs_from_the_reference_is_found(monkeypatch):
 
     monkeypatch.setattr("raftkv_chaos.sim.run.judge_api", miscount)
     assert run_seed(4, workload=API, nodes=1, kinds=(), duration_s=3.0).found_by == "reference"
+
+
+def test_random_requests_form_worlds_of_jobs():
+    """A new field of a join once made the cluster reject all of them, and no check noticed."""
+    seed = next(seed for seed in range(100) if Random(seed).choice(FOCUSES) == "Rendezvous")
+    events = run_seed(seed, workload=API, nodes=1, kinds=(), duration_s=5.0, keep=True).history
+    assert any(event.f.endswith("/Announce") and event.value == "OK" for event in events)
+
+
+def test_a_member_that_diverges_unnoticed_is_found(monkeypatch):
+    async def no_member(self):
+        return set()
+
+    monkeypatch.setattr(CorruptionChecker, "_members_with_other_revisions", no_member)
+    monkeypatch.setattr("raftkv.server.replica.corruption.find_corrupt_members", lambda hashes: set())
+    assert run_seed(5, workload=API, nodes=3, kinds=(), duration_s=1.0).found_by == "divergence"
+
+
+def test_a_follower_that_appends_a_malformed_entry_is_found(monkeypatch):
+    monkeypatch.setattr(Follower, "_is_well_formed", lambda self, append: True)
+    assert run_seed(5, workload=API, nodes=3, kinds=(), duration_s=20.0).verdict == VIOLATION
 
 
 @pytest.mark.skipif(not FULL, reason="parses the whole server, which takes seconds: make test-all")

@@ -68,6 +68,8 @@ class SimCluster:
         """By member id."""
         self._corrupted: set[int] = set()
         """Numbers of the machines whose stored data was corrupted."""
+        self._diverged = 0
+        """The number of the machine whose state was changed on purpose, and is not checked any more."""
         self.failpoints: list[tuple[int, str, Callable[[int], None]]] = []
         """Failpoints that no node has reached yet: (number of the machine, or 0 for any; name; action)."""
         self.faulty_disks: set[int] = set()
@@ -119,6 +121,8 @@ class SimCluster:
     def _on_step(self, instance: NodeInstance) -> None:
         if self.activities is not None:
             self.activities.observe(instance)
+        if instance.number == self._diverged:
+            return
         try:
             self.invariants.check(self._members[instance.member_id], self._members, self._loop.time())
         except ViolationError as error:
@@ -153,6 +157,10 @@ class SimCluster:
             if instance.member_id not in instance.machine.removed and not self._was_removed(instance.member_id):
                 self.report(ViolationError("node failed", f"node {instance.number} exited as removed, but was not removed"))
             machine.retired = True
+            self.end(instance.number, power=False)
+            return
+        if isinstance(error, StorageError) and instance.number == self._diverged:
+            machine.damaged = True
             self.end(instance.number, power=False)
             return
         if not isinstance(error, StorageError) or instance.number not in self.faulty_disks:
@@ -269,6 +277,13 @@ class SimCluster:
         if self._may_lose_disk(number) and corrupt(self.machines[number]):
             self._corrupted.add(number)
             self.faulty_disks.add(number)
+
+    def diverge(self, number: int) -> None:
+        """Called before a machine's state is changed. It may exit because of that, and then stays down."""
+        self._diverged = number
+        self._corrupted.add(number)
+        self.faulty_disks.add(number)
+        self.injected["divergence"] += 1
 
     def lose_volume(self, number: int) -> bool:
         """Replaces a machine's disk with an empty one, if the cluster can survive it."""

@@ -21,6 +21,7 @@ from raftkv.server.http2.protocol import GrpcProtocol
 from raftkv.server.http2.server_context import ServerContext
 from raftkv.server.node.component_settings import server_options
 from raftkv.server.node.node import load_directory_ids
+from raftkv.server.peer.rpc import PeerMethod
 from raftkv.server.raft.messages import Message
 from raftkv.server.raft.raft import Raft
 from raftkv.server.replica.auto_compaction import PeriodicCompactor, RevisionCompactor, run_auto_compaction
@@ -45,6 +46,7 @@ from raftkv.server.rpc.services import services
 from raftkv.server.rpc.tracing_interceptor import traced
 from raftkv.server.rpc.watch import WatchSettings
 from raftkv.server.state.auth.tokens import SimpleTokenProvider
+from raftkv.server.state.jobs import rules
 from raftkv.server.state.machine import StateMachine
 from raftkv.server.state.mvcc import sliced_work
 from raftkv.server.watch.backlog_limit import BacklogLimit
@@ -172,6 +174,8 @@ class NodeInstance:
         self.machine, self.raft = components.machine, components.raft
         self.replica = Replica(_settings(environment.cluster_id, self.member_id, knobs), components, self.time, self.tasks)  # type: ignore[arg-type] # the part of a loop that it uses
         self.replica.failed.add_done_callback(self._on_replica_failure)
+        if not knobs.knows_job_rules:
+            del self.replica.peer_rpc._handlers[PeerMethod.NEWEST_COMMAND]
         self.replica.watches.backlog_limit = BacklogLimit(knobs.watch_backlog_bytes)
         self.directories = load_directory_ids(self.member_id, components, self.replica.fail)
         self.primary_lessor = PrimaryLessor(
@@ -287,7 +291,7 @@ class _TrainingServices:
 
     def __init__(self, replica: Replica, time: MachineTime) -> None:
         loop: Any = time  # the part of a loop that they use
-        self.jobs = JobTimers(replica, time, loop)
+        self.jobs = JobTimers(replica, time, loop, max_jobs=rules.MAX_JOBS)
         self.lighthouse = QuorumCoordinator(replica, time, loop, time.now)
         self.pending_calls = PendingQuorumCalls(replica, time, loop)
 

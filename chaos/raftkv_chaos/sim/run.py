@@ -44,6 +44,8 @@ from raftkv_chaos.sim.convergence import (
     POWERED_OFF,
     Convergence,
 )
+from raftkv_chaos.sim.divergence import check_divergence_is_noticed
+from raftkv_chaos.sim.faulty_peer import send_impossible_messages
 from raftkv_chaos.sim.health import Health
 from raftkv_chaos.sim.judge import Verdicts, judge
 from raftkv_chaos.sim.knobs import API, DURATION_S, LOAD, STORE, USERS, Setup, TrainingTraffic, draw_setup, needs_connections
@@ -208,6 +210,8 @@ class _Run:
         loop = asyncio.get_running_loop()
         client_tasks = [loop.create_task(client.run()) for client in self._clients]
         client_tasks.append(loop.create_task(check_memory_at_random(self._cluster, random.Random(self._seed))))
+        if self._setup.workload == API:
+            client_tasks.append(loop.create_task(send_impossible_messages(self._cluster, self._fork())))
         for task in client_tasks:
             task.add_done_callback(self._on_client_end)
         await asyncio.sleep(self._setup.schedule.duration_s)
@@ -232,6 +236,8 @@ class _Run:
         self._record_end()
         for task in client_tasks:
             task.cancel()
+        if self._setup.workload == API:
+            await check_divergence_is_noticed(self._cluster, self._fork())
 
     def _record_end(self) -> None:
         """Marks the end of the history: every open watch has received its events, or never will."""

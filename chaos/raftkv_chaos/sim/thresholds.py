@@ -22,15 +22,18 @@ MAX_BYTES = 4096
 
 LIMITS = {
     "replica.disk_maintenance": ("MAX_ARCHIVES",),
+    "replica.heartbeats": ("MAX_WAITING",),
     "replica.leader.quorum_coordinator": ("MAX_JOBS", "MAX_GROUPS"),
     "replica.leader.straggler_monitor": ("MAX_WORKERS",),
     "replica.leader_client": ("MAX_OUTSTANDING",),
-    "replica.pending_quorum_calls": ("MAX_CALLS", "MAX_HEARTBEATS"),
-    "state.jobs.barriers": ("MAX_DECIDED",),
+    "replica.pending_quorum_calls": ("MAX_CALLS", "MAX_CALLS_BYTES", "MAX_HEARTBEATS"),
+    "state.jobs.barriers": ("MAX_OPEN", "MAX_DECIDED"),
     "state.jobs.checkpoints": ("MAX_BEING_WRITTEN",),
+    "state.jobs.failures": ("MAX_FAILURES",),
     "state.jobs.history": ("MAX_WORLDS",),
     "state.jobs.retention": ("MAX_CLOSED_JOBS",),
     "state.jobs.rules": ("MAX_JOBS",),
+    "state.jobs.state_machine": ("MAX_NAMED",),
     "state.lighthouse.quorums": ("MAX_JOBS",),
     "state.quotas.tenant_quotas": ("MAX_QUOTAS",),
 }

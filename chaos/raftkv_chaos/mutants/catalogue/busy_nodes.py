@@ -50,7 +50,7 @@ MUTANTS = (
         "CorruptionChecker._members_with_other_revisions",
         "if not (before[0] <= revision <= after[0] and before[1] <= compacted <= after[1])",
         "if False",
-        ("tests:tests/server/replica/test_corruption.py",),
+        ("api", "tests:tests/server/replica/test_corruption.py"),
     ),
     _one(
         "B3",

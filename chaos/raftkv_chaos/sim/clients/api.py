@@ -13,6 +13,7 @@ from raftkv.server.rpc.lighthouse import JOB
 from raftkv.server.rpc.metadata import DISCONNECT_GRACE, HAS_LEADER, MAX_STALENESS, REQUEST_ID, SNAPSHOT_FORMAT
 from raftkv.server.rpc.method import Kind, RpcMethod
 from raftkv.server.state.lighthouse.layout import options_key
+from raftkv_chaos.sim.clients.job_requests import fit_to_job
 from raftkv_chaos.sim.clients.load import WireClient
 from raftkv_chaos.sim.clients.requests import RequestMaker
 from raftkv_chaos.sim.http2 import Http2Call, Http2Connection
@@ -29,8 +30,25 @@ WEIGHTS: dict[str, float] = {
     "Report": 6,
     "Announce": 4,
 }
-WEIGHTS |= {"Barrier": 4, "AcknowledgePreemption": 3, "Heartbeat": 4, "Quorum": 4, "Set": 3, "RoleGrantPermission": 4}
-WEIGHTS |= {"Close": 0.3, "UserAdd": 2, "RoleAdd": 2, "UserGrantRole": 3, "MemberAdd": 0, "ServerReflectionInfo": 0}
+WEIGHTS |= {
+    "Barrier": 4,
+    "AcknowledgePreemption": 8,
+    "Preempt": 2,
+    "Heartbeat": 4,
+    "Quorum": 4,
+    "Set": 3,
+    "RoleGrantPermission": 4,
+}
+WEIGHTS |= {
+    "Close": 0.1,
+    "Exclude": 0.5,
+    "Leave": 0.5,
+    "UserAdd": 2,
+    "RoleAdd": 2,
+    "UserGrantRole": 3,
+    "MemberAdd": 0,
+    "ServerReflectionInfo": 0,
+}
 """By the name of the method; 1 for all others. A member that no machine runs would block the operator's changes."""
 ALWAYS = ("/etcdserverpb.KV", "/etcdserverpb.Lease")
 """Each other service is used by some of the seeds."""
@@ -40,6 +58,7 @@ FOCUSES = (
     "Rendezvous",
     "Rendezvous",
     "Rendezvous",
+    "Auth",
     "Auth",
     "Updates",
     "Watch",
@@ -119,7 +138,9 @@ class ApiClient(WireClient):
         member = self.rng.choice([*connection.instance.machine.members.values(), rpc.Member(ID=99)])
         if self.cluster.now() > self.cluster.setup.schedule.duration_s or isinstance(request, rpc.MemberRemoveRequest):
             member = rpc.Member(ID=99)  # the simulator must know which nodes form a quorum
-        if isinstance(request, rpc.PutRequest) and self.rng.random() < 0.05:
+        if hasattr(request, "job"):
+            fit_to_job(request, connection.instance.machine, self.rng)
+        elif isinstance(request, rpc.PutRequest) and self.rng.random() < 0.05:
             request.key, request.value = options_key("j").encode(), self.rng.choice(LIGHTHOUSE_OPTIONS)
         elif isinstance(request, rpc.MoveLeaderRequest):
             request.targetID = member.ID

@@ -40,6 +40,7 @@ USUAL: dict[str, Sequence[Any]] = {
     "GetQuotaRequest.role": ("", "", "x"),
     "RemoveQuotaRequest.role": ("", "", "x"),
     "password": ("secret",),
+    "no_password": (False, False, True),
     "max_bytes": (100, 2000, 50_000),
     "max_keys": (2, 8, 100),
     "requests_per_second": (20, 1000),
@@ -48,18 +49,29 @@ USUAL: dict[str, Sequence[Any]] = {
     "nodes": _NAMES,
     "segments": _NAMES,
     "replica_id": _NAMES,
-    "incarnation": ("first",) * 9 + ("second",),
+    "incarnation": ("first",) * 19 + ("second",),
     "step": (1, 2, 3),
     "worker": (0, 0, 0, 1),
     "workers": (1, 1, 2),
     "last_call_ms": (0, 50, 300),
-    "gather_timeout_ms": (200, 1000),
+    "gather_timeout_ms": (0, 0, 300, 2000),
     "hang_timeout_ms": (0, 100),
+    "cool_down_ms": (0, 100, 1000),
+    "timeout_ms": (0, 20, 1000),
+    "machine": ("", "m", "m", "n.example"),
+    "program": ("", *("train",) * 8, "other"),
+    "failure": ("", "", "exit code 1"),
+    "failed_at_ms": (0, 1, 2, 3),
+    "stack": ("", "all_reduce", "sleep"),
+    "max_rounds_without_progress": (0, 0, 0, 3),
+    "ExcludeRequest.node": (*_NAMES, "m"),
+    "ReadmitRequest.node": (*_NAMES, "m"),
+    "PreemptRequest.node": ("", *_NAMES, "m"),
     "restart_hung": (False, True),
-    "max_node_failures": (0, 1, 2),
+    "max_node_failures": (0, 0, 1, 3),
     "keep_checkpoints": (0, 1),
     "min_nodes": (1, 2),
-    "max_nodes": (2, 3),
+    "max_nodes": (2, 3, 4),
     "max_restarts": (0, 2, 100, 100),
     "DowngradeRequest.version": ("3.5", "3.5.0", "3.4"),
     "memberID": (98, 99),
@@ -91,13 +103,11 @@ class RequestMaker:
         self._rng = rng
         self._learned = {"revision": 1, "token": 0, "round": 0}
         """The last values in responses."""
-        self._settings: Message | None = None
 
     def learn(self, response: Message) -> None:
         """Remembers the numbers that later requests must repeat."""
         for field, value in response.ListFields():
             if isinstance(value, Message):
-                self._settings = value if field.name == "settings" else self._settings
                 self.learn(value)
             elif field.name in self._learned and isinstance(value, int):
                 self._learned[field.name] = value
@@ -106,11 +116,6 @@ class RequestMaker:
         """Returns a request."""
         request: Any = kind()
         self._fill(request, self._rng.choice((0.15, 1.0)), 0)
-        if hasattr(request, "settings"):  # the nodes of a job must agree on them
-            if self._settings is None:
-                self._settings = request.settings
-            elif self._rng.random() < 0.9:
-                request.settings.CopyFrom(self._settings)
         return request
 
     def _fill(self, message: Any, options: float, depth: int) -> None:
