@@ -10,7 +10,7 @@ def test_a_threshold_is_lowered_where_it_was_imported_and_restored_afterwards():
     with lowered({"state.mvcc.sliced_work.SLICE_ROWS": 2, "state.mvcc.index.CHUNK": 1}):
         assert sliced_work.SLICE_ROWS == store.SLICE_ROWS == 2
         index = LiveKeyIndex()
-        index.extend([b"a", b"b"])
+        index.extend([b"a", b"b"], [0, 0])
         assert index._chunks == [[b"a"], [b"b"]]
     assert usual == sliced_work.SLICE_ROWS == store.SLICE_ROWS
 

@@ -33,6 +33,7 @@ NOT_LOADED = frozenset(
         *("MvccStore.operations", "TenantQuotas.refused"),  # metrics
         *("LeaseApplier.granted", "LeaseApplier.revoked", "LeaseApplier.expired"),  # metrics
         *("StateMachine.entry_term", "TenantQuotas._requester"),  # set anew by each entry
+        "MvccStore.needs_previous",  # set by watchers
         *("AuthStore._identities", "AuthStore._loaded"),  # what this process has seen since the last load
         *("AuthStore._permissions", "AuthStore.tokens"),  # checked by `_cached`
     }
@@ -87,10 +88,11 @@ def _cached(instance: NodeInstance, fresh: StateMachine) -> Iterator[tuple[str, 
         yield "permissions", machine.auth._permissions[user], fresh.auth.permissions(AuthInfo(user, fresh.auth.revision))
     hub = instance.replica.watches
     first = max(hub._recent.begin, fresh.store.compact_revision) + 1
+    previous, remembered = machine.store.needs_previous, hub._recent.between(first, hub.revision, fresh.store.compact_revision)
     yield (
         "recent events",
-        [event for some in hub._recent.between(first, hub.revision, fresh.store.compact_revision) for event in some],
-        [event for some in fresh.store.changes(first, hub.revision, previous=True) for event in some],
+        [event if previous else event._replace(previous=None) for some in remembered for event in some],
+        [event for some in fresh.store.changes(first, hub.revision, previous=previous) for event in some],
     )
 
 
@@ -99,7 +101,7 @@ def differences(path: str, one: Any, other: Any, seen: set[int]) -> Iterator[str
     if isinstance(one, Overlay) or callable(one) or id(one) in seen:
         return
     if isinstance(one, LiveKeyIndex) and isinstance(other, LiveKeyIndex):  # its chunks depend on its past
-        one, other = list(one.keys(b"", None)), list(other.keys(b"", None))
+        one, other = (list(zip(index.keys(b"", None), index.stamps(), strict=True)) for index in (one, other))
     if one == other:
         return
     if isinstance(one, _VALUES) or type(one) is not type(other):

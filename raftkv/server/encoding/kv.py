@@ -30,8 +30,6 @@ _MOD_REVISION: Final = tag(KeyValue, "mod_revision")
 _VERSION: Final = tag(KeyValue, "version")
 _VALUE: Final = tag(KeyValue, "value")
 _LEASE: Final = tag(KeyValue, "lease")
-_FIRST_VERSION: Final = _VERSION + ONE
-_TAGS: Final = (_CREATE_REVISION[0], _MOD_REVISION[0], _VERSION[0])
 
 _CONTINUES = 0x80
 _CREATE, _MOD = int(Compare.CREATE), int(Compare.MOD)
@@ -69,17 +67,11 @@ def plain_get_response(found: bytes | None) -> bytes:
     return b"" if found is None else b"%b%b%b%b" % (_KVS, varint(len(found)), found, _COUNT_ONE)
 
 
-def created_at(revision: int) -> bytes:
-    """The revisions and the version in the KeyValue of a key that is created at `revision`."""
-    number = varint(revision)
-    return b"%b%b%b%b%b" % (_CREATE_REVISION, number, _MOD_REVISION, number, _FIRST_VERSION)
-
-
-def first_version(key: bytes, value: bytes, created: bytes) -> bytes:
-    """The encoded KeyValue that a plain put of a new key stores. `created`: from `created_at`."""
-    if not value:
-        return b"%b%b%b%b" % (_KEY, varint(len(key)), key, created)
-    return b"%b%b%b%b%b%b%b" % (_KEY, varint(len(key)), key, created, _VALUE, varint(len(value)), value)
+def create_revision_and_version(encoded: bytes, key: bytes) -> tuple[int, int]:
+    """Decodes these two numbers from the KeyValue of `key`."""
+    create, at = read_varint(encoded, 2 + len(varint(len(key))) + len(key))
+    _, at = read_varint(encoded, at + 1)
+    return create, read_varint(encoded, at + 1)[0]
 
 
 def compared_number(encoded: bytes, key: bytes, target: int) -> int:
@@ -92,29 +84,18 @@ def compared_number(encoded: bytes, key: bytes, target: int) -> int:
     return mod if target == _MOD else read_varint(encoded, at + 1)[0]
 
 
-def plain_version(key: bytes, value: bytes, previous: bytes | None, revision: int, lease: int = 0) -> bytes:
-    """The encoded KeyValue that a plain put stores at `revision`. `previous`: the key's current KeyValue, if there is one."""
-    lease_field = _LEASE + varint(lease) if lease else b""
-    if previous is None:
-        return first_version(key, value, created_at(revision)) + lease_field
-    at = create_at = 1 + len(varint(len(key))) + len(key)
-    while previous[at + 1] >= _CONTINUES:
-        at += 1
-    at = mod_at = at + 2
-    while previous[at + 1] >= _CONTINUES:
-        at += 1
-    at += 2
-    assert (previous[create_at], previous[mod_at], previous[at]) == _TAGS, (
-        f"incomplete KeyValue: {KeyValue.FromString(previous)}"
-    )
-    version, _ = read_varint(previous, at + 1)
-    stored = b"%b%b%b" % (_VALUE, varint(len(value)), value) if value else b""
-    return b"%b%b%b%b%b%b%b" % (
-        previous[:mod_at],
+def plain_version(key: bytes, value: bytes, create_revision: int, revision: int, version: int, *, lease: int = 0) -> bytes:
+    """The encoded KeyValue that a plain put stores at `revision`."""
+    head = b"%b%b%b%b%b%b%b%b%b" % (
+        _KEY,
+        varint(len(key)),
+        key,
+        _CREATE_REVISION,
+        varint(create_revision),
         _MOD_REVISION,
         varint(revision),
         _VERSION,
-        varint(version + 1),
-        stored,
-        lease_field,
+        varint(version),
     )
+    encoded = b"%b%b%b%b" % (head, _VALUE, varint(len(value)), value) if value else head
+    return encoded + _LEASE + varint(lease) if lease else encoded

@@ -43,6 +43,10 @@ class UpdateApplier:
         response = UpdateResponse()
         for change in request.changes:
             _CHANGES[change.kind](draft, request.prefix + change.key, change, response.results.add())
+        events = self._store.put_many(draft.puts(), request.lease)
+        if events is not None:
+            response.header.revision = self._store.revision
+            return response, events
         transaction = draft.transaction(request.lease)
         if not transaction.success:
             response.header.revision = self._store.revision
@@ -67,8 +71,6 @@ class _Draft:
         self._store = store
         self._pops = sum(change.kind == Change.POP for change in request.changes)
         self._values: dict[bytes, bytes | None] = {}
-        self._before: dict[bytes, bytes | None] = {}
-        """The stored values of the keys that were read; None: the key does not exist."""
         self._written: dict[bytes, None] = {}
         """The changed keys, in the order of their first change."""
         self._queues: dict[bytes, deque[bytes]] = {}
@@ -80,13 +82,15 @@ class _Draft:
     def get(self, key: bytes) -> bytes | None:
         """The value of a key; None if it does not exist."""
         if key not in self._values:
-            found = finish(self._store.range(RangeRequest(key=key))).kvs
-            self._values[key] = self._before[key] = found[0].value if found else None
+            self._values[key] = self._stored(key)
         return self._values[key]
+
+    def _stored(self, key: bytes) -> bytes | None:
+        found = finish(self._store.range(RangeRequest(key=key))).kvs
+        return found[0].value if found else None
 
     def set(self, key: bytes, value: bytes | None) -> None:
         """Sets a value; None deletes the key."""
-        self.get(key)
         self._values[key] = value
         self._written[key] = None
 
@@ -120,6 +124,11 @@ class _Draft:
                 return item, value
         return None
 
+    def puts(self) -> list[tuple[bytes, bytes]]:
+        """The changed keys and their values; nothing if a key is deleted."""
+        puts = [(key, value) for key in self._written if (value := self._values[key]) is not None]
+        return puts if len(puts) == len(self._written) else []
+
     def transaction(self, lease: int) -> TxnRequest:
         """The transaction that makes the changes. Keys that were created and deleted in this request are left out."""
         transaction = TxnRequest()
@@ -128,7 +137,7 @@ class _Draft:
             if value is not None:
                 put = transaction.success.add().request_put
                 put.key, put.value, put.lease = key, value, lease
-            elif self._before[key] is not None:
+            elif self._stored(key) is not None:
                 transaction.success.add().request_delete_range.key = key
         return transaction
 
@@ -142,8 +151,7 @@ class _Draft:
 
     def _cache(self, stored: Sequence[KeyValue]) -> None:
         for kv in stored:
-            if kv.key not in self._before:
-                self._values[kv.key] = self._before[kv.key] = kv.value
+            self._values.setdefault(kv.key, kv.value)
 
 
 # --- the kinds of changes: each fills the result ----------------------------------------------------------------------

@@ -12,8 +12,8 @@ A read collects the layers before it reads the engine. The storage thread may fi
 read sees its rows twice, which is harmless. In the other order it could miss them: not in the engine's state yet, and no longer
 among the layers.
 
-Rows recently put into LIVE stay in memory for a while after they are on disk (`_Recent`), because keys are often written
-repeatedly, and each write reads the previous version.
+Rows recently put into LIVE stay in memory for a while after they are on disk (`_Recent`), because keys are often read and
+compared soon after they were written.
 """
 
 from bisect import bisect_left
@@ -136,16 +136,6 @@ class Overlay(_Layered):
         value = self._base_get(table, key)
         self._recent.keep(key, value)
         return value
-
-    def read_ahead(self, first: bytes, end: bytes, max_bytes: int) -> None:
-        """Reads the rows of LIVE in [first, end) into memory, unless the first is there. One scan costs a fifth of reading each."""
-        if first in self._recent or first in self._pending[Table.LIVE]:
-            return
-        for key, value in self._base_scan(Table.LIVE, first, end):
-            self._recent.keep(key, value)  # if a layer has the key, it hides this value, and replaces it when it is written
-            max_bytes -= len(value)
-            if max_bytes < 0:
-                return
 
     @property
     def pending_rows(self) -> int:

@@ -107,6 +107,9 @@ class Hub:
         """Synced groups have got everything up to here."""
         self.streams = 0
         self.watchers = 0
+        self._previous_watchers = 0
+        """Those that request previous KeyValues."""
+        self._store.needs_previous = False
         self.slow_watchers = 0
         self.events_sent = 0
         self.abandoned_streams = 0
@@ -204,6 +207,15 @@ class Hub:
         self._start_catch_up()
 
     # --- watcher groups -------------------------------------------------------------------------------------------------
+
+    def count_watcher(self, change: int, *, previous: bool) -> None:
+        """Called with 1 before a new watcher is scheduled, and with -1 at its end."""
+        self.watchers += change
+        if previous:
+            if not self._previous_watchers:  # the events so far may lack what it needs
+                self._recent.restart(self._store.revision)
+            self._previous_watchers += change
+            self._store.needs_previous = self._previous_watchers > 0
 
     def full(self, subscriber: Subscriber) -> bool:
         """Returns whether a stream has too many unread responses."""

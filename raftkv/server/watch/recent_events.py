@@ -39,7 +39,7 @@ class RecentEvents:
             oldest, size = self._batches.popleft()
             self._events -= len(oldest)
             self._bytes -= size
-            self.begin = oldest[-1].revision
+            self.begin = max(self.begin, oldest[-1].revision)
 
     def between(self, first: int, last: int, compact_revision: int) -> Generator[list[Event], None, None]:
         """Returns the events of revisions `first` to `last`, in slices. All of them must be in memory; events that are added

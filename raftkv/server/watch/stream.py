@@ -69,7 +69,7 @@ class WatchStream:
         group = WatcherGroup(self._subscriber, _watch_filter(request), start - 1)
         watcher = self._watchers[watch_id] = Watcher(watch_id, request, group)
         group.add(watcher)
-        hub.watchers += 1
+        hub.count_watcher(1, previous=request.prev_kv)
         if self._observer is not None:
             self._observer.began(request)
         self._sink.send(encoding.created(hub.head(hub.revision), watch_id))
@@ -120,9 +120,9 @@ class WatchStream:
         for watcher in self._watchers.values():
             if watcher.group.state is not GroupState.REMOVED:
                 self._hub.remove(watcher.group)
+            self._hub.count_watcher(-1, previous=watcher.request.prev_kv)
             if self._observer is not None:
                 self._observer.ended(watcher.request)
-        self._hub.watchers -= len(self._watchers)
         self._hub.backlog_limit.forget(self._subscriber)
         self._watchers.clear()
         self._hub.streams -= 1
@@ -149,7 +149,7 @@ class WatchStream:
     def _remove(self, watcher: Watcher) -> None:
         group = watcher.group
         del self._watchers[watcher.id]
-        self._hub.watchers -= 1
+        self._hub.count_watcher(-1, previous=watcher.request.prev_kv)
         if self._observer is not None:
             self._observer.ended(watcher.request)
         if len(group.watchers) == 1:

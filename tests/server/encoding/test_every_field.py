@@ -112,7 +112,7 @@ def test_a_field_is_decoded_or_the_message_is_left_to_protobuf(plain):
 
 
 def test_stored_versions_and_events_have_every_field():
-    stored = plain_version(b"k", b"v", plain_version(b"k", b"", None, 2), 3, lease=4)
+    stored = plain_version(b"k", b"v", 2, 3, 2, lease=4)
     (event,) = rpc.WatchResponse.FromString(event_field(b"k", 5, None, stored)).events
     for message in (event, event.prev_kv):
         assert [field.name for field, _ in message.ListFields()] == [field.name for field in message.DESCRIPTOR.fields]

@@ -239,10 +239,6 @@ class OverlayMachine(RuleBasedStateMachine):
                 else:
                     self.model[table][key] = value
 
-    @rule(first=KEYS, end=KEYS, max_bytes=st.integers(0, 8))
-    def read_ahead(self, first, end, max_bytes):
-        self.overlay.read_ahead(first, end, max_bytes)
-
     @rule()
     def seal(self) -> None:
         self.sealed.append((self.overlay.seal(), self.copy()))
@@ -379,20 +375,6 @@ def test_rows_written_or_read_of_late_are_not_read_again() -> None:
     overlay.written()
     assert [overlay.get(Table.LIVE, key) for key in (b"old", b"none")] == [None, b"3"]
     assert base.asked == [b"old", b"none"]
-
-
-def test_rows_that_were_read_ahead_come_from_memory_and_never_hide_a_change():
-    engine = MemoryEngine()
-    store(engine, {Table.LIVE: dict.fromkeys((b"a", b"b", b"c", b"d"), b"old")})
-    base = Counting(engine)
-    overlay = Overlay(base)
-    overlay.put(Table.LIVE, b"b", b"new")
-    sealed = overlay.seal()
-    overlay.read_ahead(b"a", b"z", max_bytes=7)
-    store(engine, sealed)
-    overlay.written()
-    assert [overlay.get(Table.LIVE, key) for key in (b"a", b"b", b"c", b"d")] == [b"old", b"new", b"old", b"old"]
-    assert base.asked == [b"d"]
 
 
 def test_after_a_batch_of_very_many_rows_nothing_stale_is_read() -> None:

@@ -46,6 +46,22 @@ def test_watch_created_in_the_middle_of_a_turn_misses_no_event() -> None:
     assert client.responses[0].header.revision == 1
 
 
+@pytest.mark.parametrize("published", [False, True])
+def test_first_watch_with_previous_values_gets_those_that_no_put_has_read(published) -> None:
+    rig = Rig()
+    rig.client().watch(b"a")
+    for value in (b"1", b"2"):
+        rig.hub.add([rig.store.put_plain(b"a", value)])
+    if published:
+        rig.hub.publish()
+    client = rig.client()
+    client.watch(b"a", start_revision=3, prev_kv=True)
+    rig.hub.add([rig.store.put_plain(b"a", b"3")])
+    rig.hub.publish()
+    rig.settle([client])
+    assert [event.prev_kv.value for response in client.responses for event in response.events] == [b"1", b"2"]
+
+
 def test_watch_from_a_past_revision_gets_history_and_then_new_events() -> None:
     rig = Rig()
     for value in (b"1", b"2", b"3"):

@@ -110,11 +110,11 @@ REVISIONS = (
         "the version of a key that was deleted and created again continues",
         STORE,
         "MvccStore._put",
-        "event = self._set(key, next_version(request, previous, main), previous)",
+        "encoded = next_version(request, previous, main)",
         """
         versions = self._state.scan(_HISTORY, version_prefix(key), version_prefix(key) + b"\\xff" * 12, reverse=True)
         older = previous if previous is not None else next((value for _, value in versions if value), None)
-        event = self._set(key, next_version(request, older, main), previous)
+        encoded = next_version(request, older, main)
         """,
     ),
     _one(

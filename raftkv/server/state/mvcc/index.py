@@ -3,8 +3,11 @@
 The keys are in sorted chunks of at most 2,000, beside a list of each chunk's last key. A count adds the lengths of the chunks
 between two positions: 20 us for a million keys. Clearing a range drops whole chunks. `copy` shares the chunks; either index
 copies a shared chunk before it changes it.
+
+Each key has a stamp of 8 bytes with its create revision and its version, so that a put need not read the previous KeyValue.
 """
 
+from array import array
 from bisect import bisect_left
 from collections.abc import Iterator
 
@@ -14,6 +17,18 @@ from raftkv.server.threshold import Threshold
 CHUNK: Threshold = 1000
 """Keys of a chunk after a load or a split. A chunk is split at twice this size."""
 
+VERSION_BITS = 24
+MAX_VERSION = (1 << 24) - 1
+MAX_CREATE_REVISION = (1 << 38) - 1
+NO_STAMP = 0
+"""The numbers are too large for a stamp."""
+
+
+def stamp_of(create_revision: int, version: int) -> int:
+    """Packs the two numbers, or returns NO_STAMP."""
+    fits = version <= MAX_VERSION and create_revision <= MAX_CREATE_REVISION
+    return create_revision << VERSION_BITS | version if fits else NO_STAMP
+
 
 class LiveKeyIndex:
     """A sorted set of keys.
@@ -22,12 +37,14 @@ class LiveKeyIndex:
     chunk i.
     """
 
-    __slots__ = ("_chunks", "_lasts", "_own", "by_create_revision")
+    __slots__ = ("_chunks", "_lasts", "_own", "_stamps", "by_create_revision")
 
     def __init__(self) -> None:
         self._chunks: list[list[bytes]] = []
         self._lasts: list[bytes] = []
         self._own: list[bool] = []
+        self._stamps: list[array[int]] | None = []
+        """For each chunk. A copy has none."""
         self.by_create_revision: CreateRevisionIndexes | None = CreateRevisionIndexes()
         """Indexes of some ranges by create revision. Code that changes this index updates them too. A copy has none."""
 
@@ -44,34 +61,57 @@ class LiveKeyIndex:
         chunk = self._chunks[at]
         return chunk[bisect_left(chunk, key)] == key
 
-    def extend(self, keys: list[bytes]) -> None:
+    def extend(self, keys: list[bytes], stamps: list[int]) -> None:
         """Appends sorted keys that are greater than all present ones. Used for loading."""
         for start in range(0, len(keys), CHUNK):
             chunk = keys[start : start + CHUNK]
             self._chunks.append(chunk)
             self._lasts.append(chunk[-1])
             self._own.append(True)
+            if self._stamps is not None:
+                self._stamps.append(array("q", stamps[start : start + CHUNK]))
 
-    def add(self, key: bytes) -> bool:
-        """Adds a key. Returns False if it is in the index already."""
-        lasts = self._lasts
-        at = bisect_left(lasts, key)
-        if at == len(lasts):
-            if not lasts:
-                self.extend([key])
-                return True
+    def add(self, key: bytes, stamp: int = NO_STAMP) -> None:
+        """Adds a key, or replaces its stamp."""
+        at, place = self._position(key)
+        if at == len(self._chunks) or self._chunks[at][place] != key:
+            self._insert(key, stamp, at, place)
+        elif self._stamps is not None:
+            self._stamps[at][place] = stamp
+
+    def count_put(self, key: bytes, revision: int) -> int:
+        """Adds a key that is created at `revision`, or increases its version. Returns the new stamp, which a new key always has."""
+        assert self._stamps is not None, "a copy is only read"
+        at, place = self._position(key)
+        if at == len(self._chunks) or self._chunks[at][place] != key:
+            self._insert(key, stamp_of(revision, 1), at, place)
+            return revision << VERSION_BITS | 1
+        stamps = self._stamps[at]
+        stamp: int = stamps[place]
+        if stamp == NO_STAMP or stamp & MAX_VERSION == MAX_VERSION:
+            stamps[place] = NO_STAMP
+            return NO_STAMP
+        stamps[place] = stamp + 1
+        return stamp + 1
+
+    def stamps(self) -> list[int]:
+        """Those of all keys, in order."""
+        return [stamp for stamps in self._stamps or [] for stamp in stamps]
+
+    def _insert(self, key: bytes, stamp: int, at: int, place: int) -> None:
+        if not self._chunks:
+            self.extend([key], [stamp])
+            return
+        if at == len(self._chunks):
             at -= 1
-            lasts[at] = key
+            self._lasts[at] = key
             place = len(self._chunks[at])
-        else:
-            place = bisect_left(self._chunks[at], key)
-            if self._chunks[at][place] == key:
-                return False
         chunk = self._writable(at)
         chunk.insert(place, key)
+        if self._stamps is not None:
+            self._stamps[at].insert(place, stamp)
         if len(chunk) >= 2 * CHUNK:
             self._split(at)
-        return True
 
     def clear(self, first: bytes, end: bytes | None) -> None:
         """Removes the keys of [first, end). `end` None: no end."""
@@ -87,7 +127,7 @@ class LiveKeyIndex:
         if low_at:
             self._remove(low, low_at, len(self._chunks[low]))
             low += 1
-        del self._chunks[low:high], self._lasts[low:high], self._own[low:high]
+        self._drop_chunks(low, high)
 
     def count(self, first: bytes, end: bytes | None) -> int:
         """The number of keys in [first, end)."""
@@ -112,7 +152,7 @@ class LiveKeyIndex:
     def copy(self) -> "LiveKeyIndex":
         """A copy-on-write copy."""
         copied = LiveKeyIndex()
-        copied.by_create_revision = None
+        copied.by_create_revision = copied._stamps = None
         copied._chunks, copied._lasts = self._chunks.copy(), self._lasts.copy()
         copied._own = [False] * len(self._chunks)
         self._own = copied._own.copy()
@@ -138,12 +178,22 @@ class LiveKeyIndex:
         self._chunks[number : number + 1] = [chunk[:CHUNK], chunk[CHUNK:]]
         self._lasts.insert(number, chunk[CHUNK - 1])
         self._own.insert(number, True)
+        if self._stamps is not None:
+            stamps = self._stamps[number]
+            self._stamps[number : number + 1] = [stamps[:CHUNK], stamps[CHUNK:]]
 
     def _remove(self, number: int, first: int, end: int) -> None:
         """Removes the offsets [first, end) of a chunk, and the chunk if it is empty then."""
         chunk = self._writable(number)
         del chunk[first:end]
+        if self._stamps is not None:
+            del self._stamps[number][first:end]
         if chunk:
             self._lasts[number] = chunk[-1]
         else:
-            del self._chunks[number], self._lasts[number], self._own[number]
+            self._drop_chunks(number, number + 1)
+
+    def _drop_chunks(self, low: int, high: int) -> None:
+        del self._chunks[low:high], self._lasts[low:high], self._own[low:high]
+        if self._stamps is not None:
+            del self._stamps[low:high]

@@ -34,8 +34,7 @@ from raftkv.pb.rpc import (
 from raftkv.server.encoding.kv import (
     PlainPut,
     compared_number,
-    created_at,
-    first_version,
+    create_revision_and_version,
     plain_get_response,
     plain_version,
 )
@@ -45,7 +44,7 @@ from raftkv.server.state.mvcc.checks import plain_puts
 from raftkv.server.state.mvcc.compaction import gc_step, is_sweep_cheaper, sweep
 from raftkv.server.state.mvcc.events import EventSelector, read_events
 from raftkv.server.state.mvcc.hashing import KeyValueHash, hash_history, hash_tables
-from raftkv.server.state.mvcc.index import LiveKeyIndex
+from raftkv.server.state.mvcc.index import MAX_VERSION, NO_STAMP, VERSION_BITS, LiveKeyIndex, stamp_of
 from raftkv.server.state.mvcc.layout import (
     CREATE,
     DELETE,
@@ -72,8 +71,6 @@ from raftkv.server.threshold import Threshold
 
 GROUPS_PER_SLICE: Threshold = 64
 """Each group is a transaction of its own, however few keys it has."""
-READ_AHEAD_PUTS: Threshold = 16
-"""From this number of puts on, a scan for their previous versions is cheaper than single reads."""
 
 T = TypeVar("T")
 
@@ -87,6 +84,11 @@ class WriteResult(NamedTuple):
 
     response: WriteResponse
     events: Sequence[Event] = ()
+
+
+def _stamp(key: bytes, encoded: bytes) -> int:
+    create_revision, version = create_revision_and_version(encoded, key)
+    return stamp_of(create_revision, version)
 
 
 def _no_lease(_lease: int) -> bool:
@@ -105,6 +107,8 @@ class MvccStore:
         self._lease_by_key = self._attachments.by_key
         self.quota_accounting: QuotaAccounting | None = None
         """Counts the usage of the live keys; None if there are no quotas."""
+        self.needs_previous = True
+        """False: the events of plain puts may lack the previous KeyValue, which saves reading it."""
         self.operations = OperationCounts()
         self._index = LiveKeyIndex()
         self._restore(StoreMetadata())
@@ -124,8 +128,8 @@ class MvccStore:
     def load(self) -> SlicedWork[None]:
         """Reads the index from the tables in slices, then replaces it and the counters at once."""
         index, rows = LiveKeyIndex(), self._state.scan(_LIVE)
-        while keys := [key for key, _ in islice(rows, 2 * SLICE_ROWS)]:
-            index.extend(keys)
+        while batch := list(islice(rows, 2 * SLICE_ROWS)):
+            index.extend([key for key, _ in batch], [_stamp(key, encoded) for key, encoded in batch])
             yield
         row = self._state.get(_STATE, METADATA_ROW)
         self._restore(StoreMetadata() if row is None else StoreMetadata.decode(row))
@@ -260,41 +264,52 @@ class MvccStore:
             raise LeaseNotFoundError
         key, main = request.key, self.revision + 1
         previous = self._state.get(_LIVE, key)
-        event = self._set(key, next_version(request, previous, main), previous)
+        encoded = next_version(request, previous, main)
+        if self.quota_accounting is not None:
+            self.quota_accounting.put(key, encoded, previous)
+        self._index.add(key, _stamp(key, encoded))
+        self._write(key, encoded, created=previous is None)
         response.header.revision = main
         if request.prev_kv and previous is not None:
             response.prev_kv.MergeFromString(previous)
         if (lease or key in self._lease_by_key) and not request.ignore_lease:
             self._attachments.attach(key, lease)
-        return event
+        return Event(key, main, encoded, previous)
 
     def put_plain(self, key: bytes, value: bytes, lease: int = 0) -> Event:
         """Puts a key and a value without any option but a lease, which must exist. The response has only the event's revision."""
-        previous = self._state.get(_LIVE, key)
-        event = self._set(key, plain_version(key, value, previous, self.revision + 1, lease), previous)
+        if self.quota_accounting is not None:
+            return self._put(PutRequest(key=key, value=value, lease=lease), PutResponse())
+        main = self.revision + 1
+        stamp = self._index.count_put(key, main)
+        encoded, previous = self._plain_version(key, value, lease, stamp)
+        self._write(key, encoded, created=stamp & MAX_VERSION == 1)
         if lease or key in self._lease_by_key:
             self._attachments.attach(key, lease)
-        return event
+        return Event(key, main, encoded, previous)
 
-    def _set(self, key: bytes, encoded: bytes, previous: bytes | None) -> Event:
-        """Writes a single put: its three rows need no staging."""
-        if self.quota_accounting is not None:
-            self.quota_accounting.put(key, encoded, previous)
+    def _plain_version(self, key: bytes, value: bytes, lease: int, stamp: int) -> tuple[bytes, bytes | None]:
+        """Returns the KeyValue of a put that the index has counted, and the previous one if it was read."""
+        create_revision, version = stamp >> VERSION_BITS, stamp & MAX_VERSION
+        previous = self._state.get(_LIVE, key) if stamp == NO_STAMP or (self.needs_previous and version > 1) else None
+        if stamp == NO_STAMP:
+            assert previous is not None, "a new key has a stamp"
+            create_revision, version = create_revision_and_version(previous, key)
+            version += 1
+        return plain_version(key, value, create_revision, self.revision + 1, version, lease=lease), previous
+
+    def _write(self, key: bytes, encoded: bytes, *, created: bool) -> None:
+        """Writes a single put that the index has: its three rows need no staging."""
         state, main = self._state, self.revision + 1
         row = encode_revision(main, 0)
         state.put(_LIVE, key, encoded)
         state.put(_HISTORY, version_prefix(key) + row, encoded)
-        if previous is None:
-            state.put(_REVISIONS, row, CREATE + key)
-            self._index.add(key)
-            if self._index.by_create_revision:
-                self._index.by_create_revision.update(key, main)
-        else:
-            state.put(_REVISIONS, row, UPDATE + key)
+        state.put(_REVISIONS, row, (CREATE if created else UPDATE) + key)
+        if created and self._index.by_create_revision:
+            self._index.by_create_revision.update(key, main)
         self.size_in_use += len(key) + len(encoded) + VERSION_OVERHEAD
         self.revision = main
         self.operations.puts += 1
-        return Event(key, main, encoded, previous)
 
     def delete_range(self, request: DeleteRangeRequest) -> WriteResult | SlicedWork[WriteResult]:
         """Executes a DeleteRange request."""
@@ -325,10 +340,8 @@ class MvccStore:
         was done, because its lease does not exist, or because the changes need staging.
         """
         if isinstance(txn, list):
-            if self._puts_need_staging(len(txn)):
-                return None
-            events = self._put_many(txn)
-            return plain_puts_fields(self.revision, len(txn)), events
+            events = self.put_many(txn)
+            return None if events is None else (plain_puts_fields(self.revision, len(txn)), events)
         compared = self._state.get(_LIVE, txn.key)
         succeeded = txn.holds(0 if compared is None else compared_number(compared, txn.key, txn.target))
         operation = txn.success if succeeded else txn.failure
@@ -377,9 +390,9 @@ class MvccStore:
     def _txn_of_puts(self, operations: Sequence[RequestOp]) -> WriteResult | None:
         """Runs many plain puts. None: the transaction needs staging."""
         puts = None if self._puts_need_staging(len(operations)) else plain_puts(operations)
-        if puts is None:
+        events = None if puts is None else self.put_many(puts)
+        if events is None:
             return None
-        events = self._put_many(puts)
         response = TxnResponse.FromString(plain_puts_fields(self.revision, len(operations)))
         response.header.revision = self.revision
         return WriteResult(response, events)
@@ -387,33 +400,28 @@ class MvccStore:
     def _puts_need_staging(self, count: int) -> bool:
         return not 0 < count <= SLICE_ROWS or self.quota_accounting is not None
 
-    def _put_many(self, puts: list[PlainPut]) -> list[Event]:
-        """Puts different keys in one revision."""
-        if len(puts) >= READ_AHEAD_PUTS:
-            self._read_ahead([key for key, _ in puts])
-        get, index, leases, main = self._state.get, self._index, self._lease_by_key, self.revision + 1
+    def put_many(self, puts: list[PlainPut], lease: int = 0) -> list[Event] | None:
+        """Puts different keys in one revision. None: nothing was done, for the reasons of `txn_plain`."""
+        if self._puts_need_staging(len(puts)) or (lease and not self._lease_exists(lease)):
+            return None
+        index, leases, main = self._index, self._lease_by_key, self.revision + 1
         by_create_revision = index.by_create_revision or None  # without indexed ranges there is nothing to update
         size = 0
         live: Rows = {}
         history: Rows = {}
         revisions: Rows = {}
         events = []
-        created = created_at(main)
         for sub, (key, value) in enumerate(puts):
             row = encode_revision(main, sub)
-            if index.add(key):
-                previous = None
-                encoded = first_version(key, value, created)
-                revisions[row] = CREATE + key
-                if by_create_revision is not None:
-                    by_create_revision.update(key, main)
-            else:
-                previous = get(_LIVE, key)
-                encoded = plain_version(key, value, previous, main)
-                revisions[row] = UPDATE + key
+            stamp = index.count_put(key, main)
+            encoded, previous = self._plain_version(key, value, lease, stamp)
+            created = stamp & MAX_VERSION == 1
+            revisions[row] = (CREATE if created else UPDATE) + key
+            if created and by_create_revision is not None:
+                by_create_revision.update(key, main)
             live[key] = history[version_prefix(key) + row] = encoded
-            if key in leases:
-                self._attachments.attach(key, 0)
+            if lease or key in leases:
+                self._attachments.attach(key, lease)
             size += len(key) + len(encoded)
             events.append(Event(key, main, encoded, previous))
         self.size_in_use += size + len(puts) * VERSION_OVERHEAD
@@ -422,12 +430,6 @@ class MvccStore:
         self.operations.puts += len(puts)
         self.operations.txns += len(puts) > 1
         return events
-
-    def _read_ahead(self, keys: list[bytes]) -> None:
-        """Prepares the reads of keys that are neighbours, as when a program writes a prefix again."""
-        first, end = min(keys), max(keys) + b"\0"
-        if self._index.count(first, end) == len(keys):
-            self._state.read_ahead(first, end, SLICE_BYTES)
 
     def _delete(self, request: DeleteRangeRequest, response: DeleteRangeResponse) -> list[Event]:
         """Deletes a single key, which needs no staging."""
@@ -537,6 +539,9 @@ class MvccStore:
                 transaction.txn_usage.commit()
             self._state.merge(transaction.rows)
             transaction.update_index(self._index)
+            for key, encoded in transaction.staged.items():
+                if encoded is not None:
+                    self._index.add(key, _stamp(key, encoded))
             if self._index.by_create_revision:
                 transaction.update_create_revision_indexes(self._index.by_create_revision)
             for key, lease in transaction.leases.items():

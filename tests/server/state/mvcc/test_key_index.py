@@ -48,7 +48,7 @@ def test_index_equals_a_sorted_set(
     loaded: set[bytes], changes: list[tuple[str, bytes, bytes | None]], asked: list[tuple[bytes, bytes | None]]
 ) -> None:
     index, plain = LiveKeyIndex(), set(loaded)
-    index.extend(sorted(loaded))
+    index.extend(sorted(loaded), [0] * len(loaded))
     for step in changes:
         change(index, plain, step)
         check(index)
@@ -67,7 +67,7 @@ def test_copies_of_an_index_are_independent(
     loaded: set[bytes], changes: list[tuple[str, bytes, bytes | None]], later: list[tuple[str, bytes, bytes | None]]
 ) -> None:
     index, plain = LiveKeyIndex(), set(loaded)
-    index.extend(sorted(loaded))
+    index.extend(sorted(loaded), [0] * len(loaded))
     twin, twin_plain = index.copy(), set(plain)
     for step in changes:
         change(index, plain, step)

@@ -11,13 +11,21 @@ from raftkv.pb.command import Command, RequestId
 from raftkv.pb.kv import KeyValue
 from raftkv.pb.rpc import Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, TxnResponse
 from raftkv.server.encoding.command import CommandHead, parse_plain_put, parse_plain_txn
-from raftkv.server.encoding.kv import PlainPut, compared_number, is_plain_get, plain_version, read_plain_put
+from raftkv.server.encoding.kv import (
+    PlainPut,
+    compared_number,
+    create_revision_and_version,
+    is_plain_get,
+    plain_version,
+    read_plain_put,
+)
 from raftkv.server.encoding.txn import DELETE, PlainTxn, read_plain_txn
 from raftkv.server.encoding.txn import PUT as PUT_KEY
 from raftkv.server.state.command import PUT, TXN, body
 from raftkv.server.state.lease import Lessor
 from raftkv.server.state.mvcc import MvccStore, finish
 from raftkv.server.state.mvcc.checks import check_txn
+from raftkv.server.state.mvcc.index import MAX_CREATE_REVISION, MAX_VERSION
 from raftkv.server.state.mvcc.store import WriteResult
 from raftkv.server.state.mvcc.write_txn import next_version
 from raftkv.server.storage.engine import Table
@@ -35,7 +43,7 @@ leases = st.one_of(st.just(0), st.integers(1, (1 << 63) - 1))
 @given(keys, values, revisions, leases)
 def test_the_first_version_is_protobufs(key: bytes, value: bytes, revision: int, lease: int) -> None:
     expected = next_version(PutRequest(key=key, value=value, lease=lease), None, revision)
-    assert plain_version(key, value, None, revision, lease) == expected
+    assert plain_version(key, value, revision, revision, 1, lease=lease) == expected
 
 
 @given(
@@ -49,7 +57,23 @@ def test_the_next_version_is_protobufs(
     )
     previous = before.SerializeToString()
     expected = next_version(PutRequest(key=key, value=value, lease=leases[1]), previous, past[1] + 1)
-    assert plain_version(key, value, previous, past[1] + 1, leases[1]) == expected
+    assert plain_version(key, value, past[0], past[1] + 1, version + 2, lease=leases[1]) == expected
+    assert create_revision_and_version(previous, key) == (past[0], version + 1)
+
+
+@pytest.mark.parametrize(("created", "version"), [(2, 1), (2, MAX_VERSION - 1), (MAX_CREATE_REVISION + 1, 1)])
+def test_a_put_reads_the_previous_version_only_if_its_numbers_fit_no_stamp(created, version) -> None:
+    rows = Overlay(MemoryEngine())
+    rows.put(Table.LIVE, b"k", plain_version(b"k", b"old", created, created, version))
+    store = MvccStore(rows)
+    finish(store.load())
+    store.needs_previous, store.revision = False, created
+    store.put_many([(b"k", b"1"), (b"other", b"1")])
+    store.put_plain(b"k", b"2")
+    event = store.put_plain(b"k", b"3")
+    assert (event.kv.create_revision, event.kv.version) == (created, version + 3)
+    assert (event.previous is None) == ((created, version) == (2, 1))
+    assert store.put_plain(b"other", b"2").kv.create_revision == created + 1
 
 
 @given(keys, values)
