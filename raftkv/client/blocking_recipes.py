@@ -179,7 +179,7 @@ class BlockingAcquirable(BlockingRecipe[Acquirable[AnyHeld]], Generic[AnyHeld, T
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
         held = self._blocks.leave(threading.get_ident())
         try:
-            if kind is None:
+            if kind is None and held.lost.is_set():  # the check costs two switches of threads
                 held.check_lost()
         finally:
             held.release()
