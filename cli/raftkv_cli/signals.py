@@ -33,14 +33,16 @@ Handler = Callable[[int, FrameType | None], object]
 T = TypeVar("T")
 
 
-def run_interruptible(coroutine: Coroutine[Any, Any, T]) -> T:
+def run_interruptible(
+    coroutine: Coroutine[Any, Any, T], *, loop_factory: Callable[[], asyncio.AbstractEventLoop] | None = None
+) -> T:
     """Runs a coroutine like asyncio.run. Raises KeyboardInterrupt after Ctrl-C, once the coroutine has cleaned up.
 
     asyncio.run cancels the task from the signal handler, in the middle of any callback, which then fails and prints a traceback.
     Here the task is cancelled between two callbacks.
     """
     ctrl_c = _CtrlC()
-    with asyncio.Runner() as runner:
+    with asyncio.Runner(loop_factory=loop_factory) as runner:
         try:
             return runner.run(ctrl_c.run(coroutine))
         except BaseException as error:

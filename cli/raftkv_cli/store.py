@@ -43,7 +43,9 @@ def serve(cli: CliContext, /, *, job: str, round_name: str, listen: str, ttl: in
     Start workers with this address in MASTER_ADDR and MASTER_PORT, and with TORCHELASTIC_USE_AGENT_STORE=True. Any number of
     endpoints, on any hosts, serve the same keys.
     """
-    run_interruptible(_serve(cli, (job, round_name, ttl), *parse_listen_address(listen)))
+    import uvloop
+
+    run_interruptible(_serve(cli, (job, round_name, ttl), *parse_listen_address(listen)), loop_factory=uvloop.new_event_loop)
 
 
 async def _serve(cli: CliContext, namespace: tuple[str, str, int], host: str, port: int) -> None:

@@ -24,7 +24,7 @@ none within RESERVATION_S, the item returns to its position, so a client that on
 import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable
-from typing import TypeVar
+from typing import TypeVar, cast
 
 import structlog
 
@@ -108,8 +108,7 @@ class ClientConnection(asyncio.BufferedProtocol):
     # --- asyncio.BufferedProtocol
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        assert isinstance(transport, asyncio.Transport)
-        self._transport = transport
+        self._transport = cast("asyncio.Transport", transport)  # uvloop's transports do not inherit from it
         self._started(self)
 
     def get_buffer(self, sizehint: int) -> memoryview:  # noqa: ARG002 (any size will do)

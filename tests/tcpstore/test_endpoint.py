@@ -6,6 +6,7 @@ from dataclasses import replace
 from typing import Any, cast
 
 import pytest
+import uvloop
 
 from raftkv.client import Client, Watch
 from raftkv.errors import InvalidArgumentError, LeaseLostError, RaftKVError
@@ -24,6 +25,15 @@ async def test_a_client_gets_what_another_has_set(one: WireClient, other: WireCl
     other.send(Query.CHECK, b"/a")
     assert await other.byte() == protocol.READY[0]
     assert await other.get(b"/a") == b"1"
+
+
+def test_an_endpoint_serves_on_uvloop(cluster, namespace) -> None:
+    async def set_and_get() -> bytes:
+        async with Client(cluster.endpoints) as client, serve(client, namespace) as endpoint, connected(endpoint.port) as one:
+            one.set(b"/a", b"1")
+            return await one.get(b"/a")
+
+    assert uvloop.run(set_and_get()) == b"1"
 
 
 async def test_compare_set_replaces_only_the_expected_value_and_returns_the_current_one(one: WireClient) -> None:
