@@ -118,6 +118,15 @@ REVISIONS = (
         """,
     ),
     _one(
+        "K9b",
+        "a transaction leaves the old version of a key in the index",
+        STORE,
+        "MvccStore._commit",
+        "if encoded is not None:",
+        "if encoded is not None and key not in transaction.leases and len(transaction.staged) == 1:",
+        ("sim",),
+    ),
+    _one(
         "K17",
         "the hash of a revision includes later ones",
         HASHING,
