@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from random import Random
 
-from raftkv.errors import TransferDroppedError
+from raftkv.errors import ProposalDroppedError, TransferDroppedError
 from raftkv.server.peer.rpc import PeerMethod
 from raftkv.server.raft import messages as raft
 from raftkv.server.raft.membership import encode_change
@@ -29,7 +29,7 @@ async def send_impossible_messages(cluster: SimCluster, rng: Random) -> None:
         await asyncio.sleep(rng.expovariate(1 / MEAN_INTERVAL_S))
         instance = rng.choice(cluster.reachable()).instance
         if instance is not None:
-            instance.time.call_soon(rng.choice((_receive, _receive, _call, _transfer)), cluster, instance, rng)
+            instance.time.call_soon(rng.choice((_receive, _receive, _call, _request)), cluster, instance, rng)
 
 
 def _call(cluster: SimCluster, instance: NodeInstance, rng: Random) -> None:
@@ -38,10 +38,14 @@ def _call(cluster: SimCluster, instance: NodeInstance, rng: Random) -> None:
         instance.replica.peer_rpc.call(target, rng.choice(list(PeerMethod)), rng.choice(GARBAGE[:2]), 1.0)
 
 
-def _transfer(_cluster: SimCluster, instance: NodeInstance, rng: Random) -> None:
-    """Requests that arrive after the leader or the members have changed."""
+def _request(cluster: SimCluster, instance: NodeInstance, rng: Random) -> None:
+    """Requests to Raft that do not fit its role or its members."""
     if instance.replica.is_leader:
         instance.raft.campaign()
+        change = EntryKind.MEMBERSHIP, encode_change(MembershipChange(ChangeKind.ADD_VOTER, STRANGER))
+        with suppress(ProposalDroppedError):
+            instance.raft.propose([change, change])
+            cluster.report(ViolationError("impossible message", "the leader accepts two membership changes at once"))
     with suppress(TransferDroppedError):
         instance.raft.transfer_leadership(rng.choice((instance.member_id, STRANGER)))
     instance.replica.wake()

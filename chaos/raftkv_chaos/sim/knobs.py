@@ -42,6 +42,7 @@ class Knobs:
     max_inflight_messages: int = 2
     max_committed_bytes: int = 4 * 1024 * 1024
     max_cached_entries: int = 16384
+    max_cached_bytes: int = Config(1).max_cached_bytes
     max_uncommitted_bytes: int = 256 * 1024 * 1024
     progress_interval_s: float = 600.0
     fragment_bytes: int = 2 * 1024 * 1024
@@ -78,6 +79,7 @@ class Knobs:
             max_inflight_bytes=self.max_inflight_messages * self.max_append_bytes,
             max_committed_bytes=self.max_committed_bytes,
             max_cached_entries=self.max_cached_entries,
+            max_cached_bytes=self.max_cached_bytes,
             max_uncommitted_bytes=self.max_uncommitted_bytes,
         )
 
@@ -238,6 +240,7 @@ def _with_features(knobs: Knobs, rng: Random) -> Knobs:
         probes=True,
         max_pending=rng.choice((20_000, 20_000, 2)),
         watch_backlog_bytes=rng.choice((knobs.watch_backlog_bytes, 100)),
+        max_cached_bytes=rng.choice((knobs.max_cached_bytes, 1, 500)),
     )
 
 

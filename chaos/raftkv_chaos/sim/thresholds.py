@@ -33,7 +33,7 @@ LIMITS = {
     "state.jobs.history": ("MAX_WORLDS",),
     "state.jobs.retention": ("MAX_CLOSED_JOBS",),
     "state.jobs.rules": ("MAX_JOBS",),
-    "state.jobs.state_machine": ("MAX_NAMED",),
+    "state.jobs.state_machine": ("MAX_NAMED", "MAX_WORLDS"),
     "state.lighthouse.quorums": ("MAX_JOBS",),
     "state.quotas.tenant_quotas": ("MAX_QUOTAS",),
 }

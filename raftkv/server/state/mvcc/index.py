@@ -19,7 +19,7 @@ CHUNK: Threshold = 1000
 
 VERSION_BITS = 24
 MAX_VERSION = (1 << 24) - 1
-MAX_CREATE_REVISION = (1 << 38) - 1
+MAX_CREATE_REVISION: Threshold = (1 << 38) - 1
 NO_STAMP = 0
 """The numbers are too large for a stamp."""
 
