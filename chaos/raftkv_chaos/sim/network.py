@@ -296,7 +296,10 @@ class SimNetwork:
         async with aclosing(chunks):
             try:
                 await node.replica.receive_snapshot(message, chunks)
-            except (PeerError, StorageError) as error:
+            except PeerError as error:
+                return error
+            except StorageError as error:  # it ends the task of a real node's connection, and with it the process
+                node.replica.fail(error)
                 return error
         return None
 
