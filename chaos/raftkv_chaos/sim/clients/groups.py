@@ -41,7 +41,8 @@ class ReplicaGroup(SimClient):
         return f"g{self.number}"
 
     async def run(self) -> None:
-        while self.busy and not await self._set_options():  # noqa: ASYNC110 (virtual time passes)
+        while self.busy and not await self._set_options():
+            self.switch_node()  # it may be a learner
             await asyncio.sleep(1.0)
         while self.busy and not self.stays_dead:
             loop = asyncio.get_running_loop()
