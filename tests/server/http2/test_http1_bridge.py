@@ -22,7 +22,7 @@ def head(method: str, path: str = "/", **fields: str) -> list[tuple[str, str]]:
 
 
 async def echo(request: web.BaseRequest) -> web.StreamResponse:
-    body = await request.read()
+    body = await request.content.read()
     if request.path == "/empty":
         return web.Response(status=204)
     if request.path == "/stream":
