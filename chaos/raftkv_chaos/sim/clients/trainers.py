@@ -236,7 +236,10 @@ class Trainer(SimClient):
         self.recorder.note("invoke", process, "join", {"node": self.name}, key=job)
         standing = pb.Standing()
         while self.busy:
-            if standing.role in {pb.READY, pb.WAITING, pb.SPARE}:
+            if standing.role == pb.READY and standing.paused:  # a launcher exits, and its next start resumes the job
+                self.recorder.note("fail", process, "join", key=job)
+                await self._leave(TrainingWorld(standing))
+            elif standing.role in {pb.READY, pb.WAITING, pb.SPARE}:
                 await asyncio.sleep(self.rng.uniform(*POLL_INTERVALS_S))
                 standing = await self.job_status()
             elif standing.role == pb.MEMBER and standing.token != before:
