@@ -109,7 +109,7 @@ class Server:
             try:
                 return self._serve()
             finally:
-                signal.signal(signal.SIGCHLD, handler)
+                signal.signal(signal.SIGCHLD, handler or signal.SIG_DFL)  # None: C code had set it
                 signal.set_wakeup_fd(wakeup)
 
     def _serve(self) -> Program | None:
