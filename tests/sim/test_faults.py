@@ -113,4 +113,5 @@ def test_a_full_log_disk_changes_nothing() -> None:
         return [(event.time, event.process, event.type, event.value) for event in events if event.process != "nemesis"]
 
     crash = Crash(at_s=1.0, for_s=0.2, node=LEADER)  # so that the node writes log lines
-    assert outcome(crash) == outcome(FullLogDisk(at_s=0.0, for_s=3.0), crash)
+    nothing = Clog(at_s=0.0, for_s=3.0, links=())  # other timers would change the order of those that are due together
+    assert outcome(nothing, crash) == outcome(FullLogDisk(at_s=0.0, for_s=3.0), crash)

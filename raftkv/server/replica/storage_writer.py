@@ -1,10 +1,10 @@
 """Decides when data is written to disk, and what is written together.
 
 Raft's entries and the rows changed by applied entries are written in one batch with one sync. A change of only the commit index
-waits for the next batch, because nothing depends on it. Rows alone wait up to LINGER_S for a batch, and are not synced, because
-the log can reproduce them.
+waits for the next batch, because nothing depends on it. Rows wait up to LINGER_S, and need no sync, because the log can reproduce
+them. A few rows stay out of a batch that a request waits for: each table in it delays the sync.
 
-    persist with entries or votes   -> written at once, with all pending rows, synced
+    persist with entries or votes   -> written at once and synced, with the pending rows unless they are few and not due
     persist of the commit index     -> kept for the next batch
     pending rows                    -> written after LINGER_S, not synced
 
@@ -28,7 +28,9 @@ from raftkv.server.storage.thread import StorageExecutor
 from raftkv.server.threshold import Threshold
 
 LINGER_S = 0.1
-"""The time for which rows wait for the next batch. At 10 writes a second or more, it is the one of the next write."""
+"""The time for which rows wait."""
+FEW_BYTES: Threshold = 32 * 1024
+"""Pending rows up to this size stay out of a synced batch."""
 MAX_LINGERING_ROWS: Threshold = 2000
 """Above this number rows do not wait: writing a batch holds the interpreter's lock for about 1 us a row."""
 
@@ -74,10 +76,14 @@ class StorageWriter:
             self._hard_state = persist.hard_state or self._hard_state
             self.linger()
             return False
-        batch = self._batch(persist)
+        with_rows = self._overlay.pending_bytes > FEW_BYTES or self._compact_to > 0 or self._loop.time() >= self._due
+        batch = self._seal() if with_rows else Batch()
+        self._log.save(batch, persist.hard_state or self._hard_state, persist.entries)
+        self._hard_state = None
 
         def saved() -> None:
-            self._overlay.written()
+            if with_rows:
+                self._overlay.written()
             self._log.saved()
             self._synced(persist)
 
@@ -150,13 +156,15 @@ class StorageWriter:
         if left > LINGER_S / 100:  # a shorter rest would not be worth another timer
             self._timer = self._loop.call_later(left, self._on_timer)
         elif self._under_way:  # the disk is slow: collect more for one batch
-            self._due = inf
             self.linger()
         else:
             self._write_alone(sync=False)
 
     def _write_alone(self, *, sync: bool) -> None:
-        batch = self._batch(None)
+        batch = self._seal()
+        if self._hard_state is not None:
+            self._log.save(batch, self._hard_state, ())
+            self._hard_state = None
         self._submit(lambda: self._write(batch, sync=sync), self._overlay.written)
 
     def _write(self, batch: Batch, *, sync: bool) -> None:
@@ -168,17 +176,13 @@ class StorageWriter:
             self._metrics.sync_s.observe(took)
         self._metrics.commit_s.observe(took)
 
-    def _batch(self, persist: Persist | None) -> Batch:
+    def _seal(self) -> Batch:
+        """A batch with the pending rows, and the compaction of the log, which must not be ahead of them."""
         self._due = inf
         batch = Batch(rows=self._overlay.seal())
         if self._compact_to:
             self._log.compact(batch, self._compact_to)
             self._compact_to = 0
-        hard_state, self._hard_state = self._hard_state, None
-        if persist is not None:
-            self._log.save(batch, persist.hard_state or hard_state, persist.entries)
-        elif hard_state is not None:
-            self._log.save(batch, hard_state, ())
         return batch
 
     def _submit(self, job: Callable[[], None], then: Callable[[], None]) -> None:

@@ -9,6 +9,7 @@ from raftkv.errors import PeerError, RequestTimeoutError, StoppedError, StorageE
 from raftkv.pb import rpc
 from raftkv.pb.command import RequestId
 from raftkv.server.raft.messages import InstallSnapshot
+from raftkv.server.replica.storage_writer import FEW_BYTES, LINGER_S
 from raftkv.server.state.command import ALARM, COMPACT, body
 from raftkv.server.state.machine import read_snapshot_metadata
 from raftkv.server.storage.engine import Batch, Table
@@ -57,15 +58,19 @@ def test_writes_of_one_turn_share_one_synced_batch() -> None:
     simulate(scenario)
 
 
-def test_rows_of_a_write_share_the_batch_of_the_next_one() -> None:
+@pytest.mark.parametrize(("size", "batches_with_rows"), [(1, range(4, 8)), (FEW_BYTES, range(19, 21))])
+def test_few_rows_are_collected_and_many_share_the_batch_of_the_next_write(size: int, batches_with_rows: range) -> None:
     async def scenario(cluster: ReplicaCluster) -> None:
         leader = await cluster.leader()
         await leader.put("warm", "up")
         batches = count_batches(leader)
         for number in range(20):
-            await leader.put(f"k{number}", "v")
+            await leader.put(f"k{number}", "v" * size)
             await asyncio.sleep(0.03)
-        assert len(batches) <= 21
+        assert sum(rows > 2 for rows in batches) in batches_with_rows  # more than the entry and the hard state
+        assert len(batches) <= 21 or size < FEW_BYTES
+        await asyncio.sleep(2 * LINGER_S)
+        assert leader.engine.get(Table.LIVE, b"k19") is not None
 
     simulate(scenario)
 
