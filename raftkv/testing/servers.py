@@ -38,18 +38,31 @@ class NotReadyError(Exception):
 class Node:
     """A server: its process and its addresses."""
 
-    def __init__(self, name: str, *, directory: Path, client_port: int, peer_port: int) -> None:
+    def __init__(self, name: str, *, directory: Path, client_port: int, peer_port: int, host: str = "127.0.0.1") -> None:
         self.name = name
         self.data = directory / name
         self.log = directory / f"{name}.log"
-        self.endpoint = f"127.0.0.1:{client_port}"
-        self.peer_url = f"http://127.0.0.1:{peer_port}"
+        self.endpoint = f"{host}:{client_port}"
+        self.peer_url = f"http://{host}:{peer_port}"
         self.process: Process
 
     @property
     def client_url(self) -> str:
         """The endpoint as a URL."""
         return f"http://{self.endpoint}"
+
+    def options(self, initial_cluster: str, state: str = "new") -> dict[str, str]:
+        """The flags that make a server this node, by their names."""
+        return {
+            "name": self.name,
+            "data-dir": str(self.data),
+            "listen-client-urls": self.client_url,
+            "advertise-client-urls": self.client_url,
+            "listen-peer-urls": self.peer_url,
+            "initial-advertise-peer-urls": self.peer_url,
+            "initial-cluster": initial_cluster,
+            "initial-cluster-state": state,
+        }
 
     def start(self) -> None:
         """Starts the process without waiting until it is ready."""
@@ -191,17 +204,7 @@ class Servers(Generic[AnyNode]):
         return self.node_type(name, directory=directory, client_port=self._ports.take(), peer_port=self._ports.take())
 
     def _command(self, node: AnyNode) -> list[str]:
-        options = {
-            "name": node.name,
-            "data-dir": str(node.data),
-            "listen-client-urls": node.client_url,
-            "advertise-client-urls": node.client_url,
-            "listen-peer-urls": node.peer_url,
-            "initial-advertise-peer-urls": node.peer_url,
-            "initial-cluster": ",".join(f"{other.name}={other.peer_url}" for other in self.nodes),
-            "initial-cluster-state": "new",
-            **self._options,
-        }
+        options = node.options(",".join(f"{other.name}={other.peer_url}" for other in self.nodes)) | self._options
         return [*self.program, *(f"--{name}={value}" for name, value in options.items())]
 
 

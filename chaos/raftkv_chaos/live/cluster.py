@@ -15,6 +15,7 @@ from raftkv.client import Client
 from raftkv.clock import Clock
 from raftkv.errors import RaftKVError
 from raftkv.testing.processes import Process
+from raftkv.testing.servers import Node
 from raftkv_chaos.live import power
 from raftkv_chaos.live.errors import LiveError
 from raftkv_chaos.live.namespaces import Namespaces
@@ -26,29 +27,22 @@ READY_TIMEOUT_S = 60.0
 POLL_INTERVAL_S = 0.05
 
 
-class LiveNode:
-    """A server."""
+class LiveNode(Node):
+    """A server behind proxies: `endpoint` and `peer_url` are theirs."""
 
     def __init__(self, name: str, folder: Path, ports: NodePorts, control: Control | None) -> None:
-        self.name = name
-        self.folder = folder
-        self.data = folder / "data"
+        super().__init__(name, directory=folder, client_port=ports.client_relay, peer_port=ports.peer_relay, host=ports.host)
+        self.data, self.log = folder / "data", folder / "log"
         self.ports = ports
         self.control = control
-        self.process: Process
         self.paused = False
         self.removed = False
         """Whether it is temporarily removed from the cluster, so that its process need not run."""
 
-    @property
-    def endpoint(self) -> str:
-        """The address for clients."""
-        return f"{self.ports.host}:{self.ports.client_relay}"
-
-    @property
-    def peer_url(self) -> str:
-        """The address for other nodes."""
-        return f"http://{self.ports.host}:{self.ports.peer_relay}"
+    def options(self, initial_cluster: str, state: str = "new") -> dict[str, str]:
+        host, client, peer = self.ports.host, self.ports.client, self.ports.peer
+        listening = {"listen-client-urls": f"http://{host}:{client}", "listen-peer-urls": f"http://{host}:{peer}"}
+        return super().options(initial_cluster, state) | listening
 
     @property
     def running(self) -> bool:
@@ -110,21 +104,10 @@ class LiveCluster:
 
     def set_command(self, node: LiveNode, cluster: str, state: str) -> None:
         """Sets the command line for the node's next starts."""
-        ports = node.ports
-        options = {
-            "name": node.name,
-            "data-dir": str(node.data),
-            "listen-client-urls": f"http://{ports.host}:{ports.client}",
-            "advertise-client-urls": f"http://{node.endpoint}",
-            "listen-peer-urls": f"http://{ports.host}:{ports.peer}",
-            "initial-advertise-peer-urls": node.peer_url,
-            "initial-cluster": cluster,
-            "initial-cluster-state": state,
-        }
-        flags = [f"--{name}={value}" for name, value in options.items()]
+        flags = [f"--{name}={value}" for name, value in node.options(cluster, state).items()]
         command = [*self.network.command(node.name), *self.target.program, *flags, *self.target.options, *self._options]
         environment = None if node.control is None else node.control.environment
-        node.process = Process(f"{self.target.name} {node.name}", command, log=node.folder / "log", environment=environment)
+        node.process = Process(f"{self.target.name} {node.name}", command, log=node.log, environment=environment)
 
     async def start(self, tasks: asyncio.TaskGroup) -> None:
         """Starts proxies and nodes, and waits until each node serves a linearizable read.
