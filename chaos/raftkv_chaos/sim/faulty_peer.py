@@ -92,5 +92,5 @@ def _to_follower(status: Status, last_term: int, rng: Random) -> Iterator[Messag
     yield raft.Heartbeat(*head, last + 1)
     yield raft.Heartbeat(STRANGER, status.node_id, status.term, last)
     yield raft.InstallSnapshot(*head, raft.SnapshotMetadata(last + 1, status.term, raft.Membership()))
-    if status.node_id not in voters:
+    if status.node_id not in voters and not status.pending_membership:  # see NodeState.may_campaign
         yield raft.TimeoutNow(*head)
