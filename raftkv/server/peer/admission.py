@@ -4,7 +4,7 @@ A node that lags does not know members that were added meanwhile, and one of the
 unknown node connects, it is rejected, and it requests the list of members from those that it knows. If one of them knows the node,
 its next attempt, within LAST_RETRY_S, is accepted, and this node connects to it, because it waits for responses.
 
-A node whose known members have all been replaced cannot check any node: remove it from the cluster and add it again.
+A node whose known members have all been replaced cannot check any node. It logs that, with the remedy.
 """
 
 import asyncio
@@ -28,6 +28,8 @@ log = structlog.get_logger(__name__)
 
 REQUEST_INTERVAL_S = 1.0
 """Between two rounds of requests to the known members."""
+CANNOT_CHECK = "cannot check an unknown peer: none of the members that this node knows responds"
+CANNOT_CHECK_REMEDY = "start one of them; if all were replaced while this node was away, remove it from the cluster and add it again without its data"
 
 
 class Admission:
@@ -121,19 +123,24 @@ class Admission:
         self._next_request_at = now + REQUEST_INTERVAL_S
         urls = {member.ID: member.peerURLs[0] for member in self._members() if member.peerURLs}
         urls.pop(self._this.node_id, None)
-        for node_id, url in urls.items():
-            self._tasks.create_task(self._fetch_members(url), name=f"members according to {node_id:x}")
+        if urls:
+            self._tasks.create_task(self._fetch_from_all(list(urls.values())), name="members according to the others")
 
-    async def _fetch_members(self, url: str) -> None:
+    async def _fetch_from_all(self, urls: Sequence[str]) -> None:
+        if not any(await asyncio.gather(*map(self._fetch_members, urls))) and self._log_throttle.allows(CANNOT_CHECK):
+            log.warning(CANNOT_CHECK, known=",".join(urls), remedy=CANNOT_CHECK_REMEDY)
+
+    async def _fetch_members(self, url: str) -> bool:
+        """Returns whether the member has responded."""
         try:
             reader, writer = await self._dialler.open(url)
         except PeerError:
-            return
+            return False
         try:
             async with asyncio.timeout(HELLO_TIMEOUT_S):
                 hello, members = await request_members(reader, writer)
         except (PeerError, OSError, EOFError):  # TimeoutError is an OSError
-            return
+            return False
         finally:
             writer.close()
         known = {member.ID for member in self._members()} | self.removed
@@ -141,6 +148,7 @@ class Admission:
         if hello.cluster_id == self._this.cluster_id and new and not self._other_history(hello):
             self._named |= new
             self._found()
+        return True
 
 
 def _hosts(urls: Sequence[str]) -> Iterator[str]:

@@ -8,6 +8,7 @@ from dataclasses import replace
 
 import pytest
 import uvloop
+from structlog.testing import capture_logs
 
 from raftkv.errors import PeerError
 from raftkv.pb import raft as pb
@@ -394,6 +395,18 @@ async def test_a_member_that_only_others_know_yet_gets_in_and_is_answered() -> N
         assert 3 not in a.peers._links
         for node in (a, b, added):
             await node.peers.close()
+
+
+async def test_a_node_whose_known_members_are_gone_logs_the_remedy() -> None:
+    async with asyncio.timeout(30), asyncio.TaskGroup() as tasks:
+        a, b = await pair(tasks)
+        await b.peers.close()
+        with capture_logs() as logs:
+            assert "is not a member of the cluster" in await refusal(a.port, source=3, target=1)
+            while not (lines := [line for line in logs if "cannot check an unknown peer" in line["event"]]):  # noqa: ASYNC110
+                await asyncio.sleep(0.001)
+        assert "add it again" in lines[0]["remedy"]
+        await a.peers.close()
 
 
 async def test_a_removed_member_is_told_so() -> None:
