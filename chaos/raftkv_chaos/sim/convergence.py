@@ -171,9 +171,13 @@ class Convergence:
         self._compare_states(self._current_members(machines))
 
     def _current_members(self, machines: list[SimMachine]) -> list[SimMachine]:
-        """Returns the nodes that are still members: a node may learn only now that it was removed."""
+        """Returns the nodes that are still members: a node may learn only now that it was removed.
+
+        A node that knows no other present member is left out, because it needs an operator (raftkv.server.peer.admission).
+        """
         members = {member.ID for member in self._cluster.known_members()}
-        return [machine for machine in machines if machine.up and machine.member_id in members]
+        current = [machine for machine in machines if machine.up and machine.member_id in members]
+        return [each for each in current if len(members) == 1 or members.intersection(each.state.members) != {each.member_id}]
 
     async def _wait_for_write(self, machines: list[SimMachine], phase: str) -> None:
         """Repeats a write until it succeeds."""

@@ -29,6 +29,8 @@ RESTART_S = 0.5
 """The delay until the supervisor restarts a node that has exited."""
 CHANGE_TIMEOUT_S = 3.0
 """The operator's timeout for a membership change."""
+PATIENCE_S = 15.0
+"""After this time the operator restarts a node that waits for its first members, which may have been replaced meanwhile."""
 ID_OFFSET = 1000
 """Added to the member id each time that a machine is added again."""
 
@@ -129,11 +131,16 @@ class Volumes:
         """Starts the node once. Returns False if it refuses to start."""
         added_again = machine.member_id not in self.lost
         first_start = machine.number in self._initial_cluster and not added_again
-        # A node whose flags name no other member could contact none, so a cluster that grew from one node gets current flags.
-        cluster = self._initial_cluster if first_start and len(self._initial_cluster) > 1 else self._current_cluster()
+        cluster = self._current_cluster()
+        # A node whose flags name no other member could contact none, so the operator gives it current flags.
+        if first_start and (self._initial_cluster.keys() & cluster.keys()) - {machine.number}:
+            cluster = self._initial_cluster
         state = "new" if first_start else "existing"
         try:
-            identity = await load_or_create_identity(machine.engine, server_config(machine.number, cluster, state))
+            async with asyncio.timeout(PATIENCE_S):
+                identity = await load_or_create_identity(machine.engine, server_config(machine.number, cluster, state))
+        except TimeoutError:
+            return False
         except ConfigError:
             if not added_again:
                 self._cluster.injected["volume refused"] += 1
