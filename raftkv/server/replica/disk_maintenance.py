@@ -87,8 +87,12 @@ class DiskMaintenance:
         self._defragmenting.append(reply)
         if len(self._defragmenting) == 1:
             self._defragmentation_began = self._clock.now()
-            self._storage.submit_background(self._engine.compact, self._defragmented)
+            self._flush()  # pending deletions may free much space
+            self._storage.submit(lambda: None, self._on_flushed)
         return reply
+
+    def _on_flushed(self, _: object) -> None:
+        self._storage.submit_background(self._engine.compact, self._defragmented)
 
     def _defragmented(self, result: BaseException | None) -> None:
         waiting, self._defragmenting = self._defragmenting, []

@@ -75,6 +75,17 @@ def test_few_rows_are_collected_and_many_share_the_batch_of_the_next_write(size:
     simulate(scenario)
 
 
+def test_a_defragmentation_includes_the_pending_rows() -> None:
+    async def scenario(cluster: ReplicaCluster) -> None:
+        leader, seen = await cluster.leader(), []
+        leader.engine.compact = lambda: seen.append(leader.engine.get(Table.LIVE, b"k") is not None)
+        await leader.put("k", "v")
+        await leader.replica.maintenance.defragment()
+        assert seen == [True]
+
+    simulate(scenario)
+
+
 def test_many_deleted_versions_are_not_written_in_one_batch() -> None:
     async def scenario(cluster: ReplicaCluster) -> None:
         leader = await cluster.leader()
