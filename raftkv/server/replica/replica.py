@@ -139,7 +139,7 @@ class Replica:
         )
         self._components = components
         self._work = self._new_work()
-        self._outgoing = OutgoingSnapshots(components, loop, tasks, rpc=self.peer_rpc, wake=self.wake)
+        self._outgoing = OutgoingSnapshots(components, loop, tasks, rpc=self.peer_rpc, wake=self.wake, flush=self._writer.flush)
         self._incoming = IncomingSnapshot(
             components, self._writer, self._history_scheduler, loop, rpc=self.peer_rpc, wake=self.wake, metrics=self.metrics
         )

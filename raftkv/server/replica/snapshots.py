@@ -127,9 +127,11 @@ class OutgoingSnapshots:
         *,
         rpc: PeerRpc,
         wake: Callable[[], None],
+        flush: Callable[[], None],
     ) -> None:
-        """`wake` schedules a turn of the replica."""
+        """`wake` schedules a turn of the replica. `flush` submits all applied changes to the storage thread."""
         self.peers: PeerTransport
+        self._flush = flush
         self._raft = components.raft
         self._engine = components.engine
         self._storage = components.storage
@@ -153,6 +155,7 @@ class OutgoingSnapshots:
         """Starts to stream the state to the target of `message`."""
         if message.target not in self._under_way:
             self._under_way.add(message.target)
+            self._flush()  # an older state than the announced one would need entries that the log does not keep
             self._needs[message.target] = _Need(message.snapshot.index, self._loop.time())
             self._tasks.create_task(self._stream(message), name=f"snapshot to {message.target:x}")
 

@@ -143,3 +143,28 @@ def test_half_a_snapshot_leaves_nothing_on_the_disk(stream: Callable[[Reader], A
         assert not follower.engine._staging._open
 
     simulate(scenario)
+
+
+@pytest.mark.parametrize("pause_s", [0.01, 0.03, 0.07])
+def test_one_slow_snapshot_is_enough_while_clients_write(pause_s: float) -> None:
+    """The log is kept from the announced index on, so the state that is sent must not be older."""
+
+    async def scenario(cluster: ReplicaCluster) -> None:
+        leader, follower = await cluster.leader(), await cluster.follower()
+        outgoing = leader.replica.outgoing_snapshots
+        send = outgoing.peers.send_snapshot
+
+        async def slowly(message: InstallSnapshot, frames: AsyncIterator[bytes]) -> None:
+            await asyncio.sleep(2.0)
+            await send(message, frames)
+
+        outgoing.peers.send_snapshot = slowly
+        follower.crash()
+        for number in range(round(10 / pause_s)):
+            if number == 23:
+                follower.start()
+            await leader.put(f"k{number}", "v")
+            await asyncio.sleep(pause_s)
+        assert outgoing.sent[follower.node_id] == 1
+
+    simulate(scenario, snapshot_count=10, catch_up_entries=5)
