@@ -11,6 +11,7 @@ import ctypes
 import gc
 import os
 import random
+import warnings
 from collections.abc import Coroutine, Iterator
 from contextlib import suppress
 from typing import Any
@@ -60,6 +61,8 @@ def run(config: ServerConfig) -> None:
         ConfigError: the settings do not fit this machine or this data directory.
         StorageError: the disk failed.
     """
+    # Since Python 3.12, cancelling a coroutine that mypyc has compiled warns. With PYTHONWARNINGS=error it would fail instead.
+    warnings.filterwarnings("ignore", r"the \(type, exc, tb\) signature of throw", DeprecationWarning)
     logs = configure_logs(config.log_level, config.log_format, parse_words(config.log_outputs) or ("stderr",))
     uvloop.run(_Process(with_reachable_urls(config), logs).run())
 
