@@ -91,7 +91,8 @@ class Held:
         """Set when it is lost or released. The holder's helper tasks wait for this one."""
         self._session = session
         self._released = self._releasing = False
-        self._watching = session.start(self._watch())
+        self._watching: asyncio.TimerHandle | asyncio.Task[None]
+        self._watching = asyncio.get_running_loop().call_later(WATCH_AFTER_S, self._start_watching)
         self._LOG.log(self._LEVEL, "%s: %s, token %d", name, self._BEGUN, self.token)
         session.owners.add(self.key, holds=True)
         session.on_risk[self._log_risk] = None
@@ -230,10 +231,13 @@ class Held:
         """Whether it is lost by the clock. The session's timer then notifies the waiting tasks."""
         return not self._released and self._session.lost.is_set()
 
+    def _start_watching(self) -> None:
+        if self._session.usable:
+            self._watching = self._session.start(self._watch())
+
     async def _watch(self) -> None:
         """Watches the key, because another client may delete it or revoke the lease long before the next renewal would show that."""
         revision = int(self.token)
-        await asyncio.sleep(WATCH_AFTER_S)
         while True:
             try:
                 await deletion(self._session.store, self.key, revision)
