@@ -10,7 +10,27 @@ from raftkv_chaos.mutants.catalogue import MUTANTS, mutant
 from raftkv_chaos.mutants.table import load_finds, page, report, save_finds
 
 FINDS = load_finds()
-SAMPLE = ("K3", "R3", "R5", "D4b", "K4", "K18b", "W1", "W14", "D1", "L3", "L18", "M4", "Q5", "R5b", "R12", "R19b", "R26", "R31")
+SAMPLE = (
+    "K3",
+    "R3",
+    "R5",
+    "D4b",
+    "K4",
+    "K18b",
+    "W1",
+    "W14",
+    "D1",
+    "L3",
+    "L18",
+    "M4",
+    "Q5",
+    "R5b",
+    "R12",
+    "R19b",
+    "R26",
+    "R31",
+    "P2",
+)
 """At least one find for each finder but `failing`, chosen because it takes about a second at most. `raftkv-chaos mutants --kept` replays all."""
 
 

@@ -22,6 +22,7 @@ def find(path: str, seed: int) -> None:  # noqa: ARG001 (a finder takes a seed)
     """Runs the tests of a file or folder up to the first failure."""
     failures = _Failures()
     arguments = ["-q", "-x", "-p", "no:cacheprovider", "-p", "no:xdist", "--no-header", "--tb=no", path]
+    arguments.append("--assert=plain")  # to rewrite assertions, pytest would import its plugin raftkv without the planted bug
     try:
         status = pytest.main(arguments, plugins=[failures])
     except (pytest.PytestUnraisableExceptionWarning, ExceptionGroup):  # also for sockets that a failed test left open
