@@ -449,7 +449,10 @@ def test_close_ends_a_compaction_that_is_under_way(engine: RocksEngine) -> None:
     compaction.start()
     assert began.wait(60)
     engine.close()
+    in_time = cancelled.is_set()
+    cancelled.set()
     compaction.join(60)
+    assert in_time
     assert not compaction.is_alive()
 
 

@@ -106,7 +106,7 @@ MUTANTS = (
         "QuorumCoordinator._propose",
         "request.tickets.extend(ticket for ticket, call in job.calls.items() if call.member.replica_id in chosen)",
         "request.tickets.extend(job.calls)",
-        ("tests:tests/server/state/lighthouse/test_lighthouses.py", *SIM),
+        ("tests:tests/server/state/lighthouse/test_under_faults.py",),
     ),
     _one(
         "H12",

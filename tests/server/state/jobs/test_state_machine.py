@@ -528,11 +528,13 @@ def test_names_must_fit_into_a_key(name: str) -> None:
         Jobs().join(name)
 
 
-def test_agreed_step_stays_after_the_node_that_set_it_has_finished() -> None:
+@pytest.mark.parametrize("leaving", [False, True])
+def test_agreed_step_stays_after_the_node_that_set_it_has_finished(leaving) -> None:
     jobs, token = formed("a", "b", "c")
     jobs.change(preempt=pb.PreemptRequest(job=JOB))
     for node, step in (("a", 5), ("c", 5), ("b", 6)):
-        jobs.change(acknowledge_preemption=pb.AcknowledgePreemptionRequest(job=JOB, node=node, token=token, step=step))
+        answer = pb.AcknowledgePreemptionRequest(job=JOB, node=node, token=token, step=step, leaving=leaving)
+        jobs.change(acknowledge_preemption=answer)
     assert jobs.look().preemption.stop_step == 6
     assert jobs.report("b", "SUCCESS").preemption.stop_step == 6
     jobs = jobs.restarted()

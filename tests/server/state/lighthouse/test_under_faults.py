@@ -64,6 +64,26 @@ def test_leader_changes_make_no_quorum_smaller(seed: int) -> None:
     play(scenario, seed=seed)
 
 
+def test_a_new_leader_waits_for_a_group_of_which_no_node_has_heard() -> None:
+    async def scenario(training: Training, tasks: asyncio.TaskGroup) -> None:
+        lives = [tasks.create_task(Group(training, name).live()) for name in "abc"]
+        await asyncio.sleep(5)
+        begin = len(training.received)
+        for life in lives:
+            life.cancel()
+        for node in training.cluster.nodes.values():
+            training.restart(node)
+        await training.cluster.leader()
+        for name in "ab":
+            tasks.create_task(Group(training, name).live())
+        await asyncio.sleep(2)
+        tasks.create_task(Group(training, "c").live())
+        await together(training, "abc")
+        assert {received.members for received in training.received[begin:]} == {"abc"}
+
+    play(scenario)
+
+
 @pytest.mark.parametrize("seed", range(campaign(2, 6)))
 def test_ids_never_decrease_or_repeat_under_failures(seed: int) -> None:
     async def scenario(training: Training, tasks: asyncio.TaskGroup) -> None:
@@ -147,6 +167,9 @@ def test_newcomer_waits_while_the_others_only_shrink() -> None:
         await together(training, "ab")
         await asyncio.sleep(5)
         assert not any("n" in received.members for received in training.received)
+        with pytest.raises(TimeoutError):  # its call neither succeeds nor fails
+            async with asyncio.timeout(2):
+                await training.callers(training.node()).call(JOB, Group(training, "m").member)
 
     play(scenario)
 
