@@ -132,8 +132,9 @@ class Volumes:
         added_again = machine.member_id not in self.lost
         first_start = machine.number in self._initial_cluster and not added_again
         cluster = self._current_cluster()
-        # A node whose flags name no other member could contact none, so the operator gives it current flags.
-        if first_start and (self._initial_cluster.keys() & cluster.keys()) - {machine.number}:
+        others = cluster.keys() - {machine.number}  # none while all nodes are down
+        # A node whose flags name none of the other members could contact none, so the operator gives it current flags.
+        if first_start and len(self._initial_cluster) > 1 and (not others or others & self._initial_cluster.keys()):
             cluster = self._initial_cluster
         state = "new" if first_start else "existing"
         try:
