@@ -54,15 +54,13 @@ class Reply(Generic[T]):
         """Sets the value, and calls the callback."""
         assert self._state == _PENDING, "the result was set before"
         self._state, self._value = _DONE, value
-        if self._callback is not None:
-            self._callback(self)
+        self._call_back()
 
     def set_exception(self, error: BaseException) -> None:
         """Sets an exception, and calls the callback."""
         assert self._state == _PENDING, "the result was set before"
         self._state, self._error = _DONE, error
-        if self._callback is not None:
-            self._callback(self)
+        self._call_back()
 
     def cancel(self) -> bool:
         """Drops the callback. Returns False if the reply was already done."""
@@ -78,6 +76,12 @@ class Reply(Generic[T]):
             callback(self)
         elif self._state == _PENDING:
             self._callback = callback
+
+    def _call_back(self) -> None:
+        """Drops the callback, whose owner usually refers to this reply: only the garbage collector would free such a cycle."""
+        callback, self._callback = self._callback, None
+        if callback is not None:
+            callback(self)
 
     def __await__(self) -> Generator[Future[None], None, T]:
         if self._state == _PENDING:

@@ -85,7 +85,7 @@ class GatewayCall:
         try:
             return Code.OK, await self._call()
         except RequestError as error:
-            return error.code, await self._fail(error)
+            return error.code, await self._fail(error.with_traceback(None))  # its frames refer to the error itself
         except asyncio.CancelledError:
             task = asyncio.current_task()
             if not self._dependencies.stopping() or task is None or self._request.transport is None:
@@ -150,6 +150,8 @@ class GatewayCall:
                 handling.cancel()
         except BaseExceptionGroup as group:
             raise group.exceptions[0] from None
+        finally:
+            response_stream.abandon()  # a cancelled TaskGroup leaves a reference cycle, which would keep the unread responses
         return await self._finish()
 
     # --- requests ---------------------------------------------------------------------------------------------------

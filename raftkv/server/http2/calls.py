@@ -168,7 +168,7 @@ class ServerCall(ABC):
     def fail_with(self, error: BaseException) -> None:
         """Maps the exception of a handler to a status."""
         if isinstance(error, RequestError):
-            self.fail(error)
+            self.fail(error.with_traceback(None))  # its frames refer to the request and to the error itself
         elif isinstance(error, asyncio.CancelledError):
             self.fail(CallCancelledError())
         else:

@@ -137,7 +137,7 @@ class ServerConnection:
             interval=options.min_ping_interval_seconds,
             permit_without_calls=options.permit_pings_without_calls,
         )
-        self._dispatch = (
+        self._dispatch: tuple[Callable[[int, int, bytes], None], ...] = (
             self._on_data,
             self._on_headers,
             self._on_priority,
@@ -215,6 +215,11 @@ class ServerConnection:
         self._rest = b""
         for stream in list(self.streams.values()):
             self._abort_stream(stream, code)
+
+    def release(self) -> None:
+        """Breaks the reference cycles of a connection that is disconnected and receives no more data."""
+        self._dispatch = ()
+        self._accept = self.outbox.finished = _ignore
 
     # --- bytes ----------------------------------------------------------------------------------------------------
 
@@ -525,6 +530,10 @@ class ServerConnection:
         """Sends RST_STREAM, unless one was sent before."""
         if self._ids.end_early(stream_id):
             self.outbox.control(frames.rst_stream(stream_id, code))
+
+
+def _ignore(*_: object) -> None:
+    """No-op."""
 
 
 def _unpadded(payload: bytes) -> bytes:

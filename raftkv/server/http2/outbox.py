@@ -45,7 +45,6 @@ class Outbox:
 
     __slots__ = (
         "_deferrable",
-        "_finished",
         "_load",
         "_parts",
         "_pumping",
@@ -54,6 +53,7 @@ class Outbox:
         "_size",
         "_table_size_update",
         "congested",
+        "finished",
         "initial_window",
         "max_frame",
         "queued",
@@ -63,7 +63,7 @@ class Outbox:
     )
 
     def __init__(self, finished: Callable[[Stream], None], load: ServerLoad) -> None:
-        self._finished = finished
+        self.finished = finished
         self._load = load
         self._parts: list[bytes | memoryview] = []
         self._size = 0
@@ -162,7 +162,7 @@ class Outbox:
         )
         self._size += len(frames)
         self._parts.append(frames)
-        self._finished(stream)
+        self.finished(stream)
 
     def headers(self, stream: Stream, block: bytes, *, end_stream: bool = False) -> None:
         """Sends a header block: the first one of a stream, or one after all data is sent."""
@@ -173,7 +173,7 @@ class Outbox:
         self._parts.append(frames)
         self._table_size_update = b""
         if end_stream:
-            self._finished(stream)
+            self.finished(stream)
 
     def data(self, stream: Stream, data: bytes) -> None:
         """Sends data after what the stream has queued."""
@@ -209,7 +209,7 @@ class Outbox:
             self.headers(stream, trailers, end_stream=True)
         else:
             self._parts.append(HEADER.pack(DATA, END_STREAM, stream.id))
-            self._finished(stream)
+            self.finished(stream)
 
     def drop(self, stream: Stream) -> None:
         """Discards the queue of a stream."""

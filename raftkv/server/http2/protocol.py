@@ -135,6 +135,7 @@ class GrpcProtocol(asyncio.Protocol):
         self._shared.connections.discard(self)
         may_still_run = self._aborted or getattr(exc, "errno", None) in _UNREACHABLE
         self._connection.disconnect(ErrorCode.CANCEL if may_still_run or self._connection.client_leaving else CONNECTION_LOST)
+        self._connection.release()
         self._on_lost()
 
     def pause_writing(self) -> None:

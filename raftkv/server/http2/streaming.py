@@ -171,14 +171,16 @@ class StreamingCall(ServerCall):
 
     def _cancel(self) -> None:
         super()._cancel()
-        if self._handler is not None:
-            self._handler.close()
+        handler, self._handler = self._handler, None
+        if handler is not None:
+            handler.close()
 
     def _release(self) -> None:
         super()._release()
         self._inbox_bytes = 0
         self._inbox.clear()
         self._ended_by_client = True
+        self.on_drained = None
 
 
 class RequestIterator:

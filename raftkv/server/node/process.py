@@ -44,8 +44,10 @@ log = structlog.get_logger(__name__)
 TRANSFER_TIMEOUT_S = 1.5
 DRAIN_TIMEOUT_S = 2.0
 """Together with TRANSFER_TIMEOUT_S well within the 5 s that a stop may take."""
-GC_THRESHOLD = 50_000
-"""Requests create few reference cycles, and a full collection of a large heap would be a pause that clients notice."""
+GC_THRESHOLD = 10_000
+"""New objects that start a collection: more than the requests in progress have, and few enough for a pause of about 10 ms if all of
+them are garbage. Requests leave no reference cycles, so collections are rare.
+"""
 KEPT_BYTES = 16 * 1024 * 1024
 """Freed memory that the process keeps."""
 LARGEST_KEPT_BYTES = 4 * 1024 * 1024

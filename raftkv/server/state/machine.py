@@ -237,6 +237,8 @@ class StateMachine(StateParts):
         events: Sequence[Event],
         error: RequestError | None = None,
     ) -> ApplyResult:
+        if error is not None:
+            error.with_traceback(None)  # its frames refer to the entries and to the result
         if command.HasField("request_id") and not isinstance(error, NotAllowedError):
             request_id = command.request_id
             self._requests.record(

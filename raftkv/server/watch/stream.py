@@ -123,7 +123,9 @@ class WatchStream:
             self._hub.count_watcher(-1, previous=watcher.request.prev_kv)
             if self._observer is not None:
                 self._observer.ended(watcher.request)
+            watcher.group.remove(watcher)
         self._hub.backlog_limit.forget(self._subscriber)
+        self._subscriber.close()
         self._watchers.clear()
         self._hub.streams -= 1
 

@@ -80,6 +80,11 @@ class Subscriber:
         """The number of groups that are not synced."""
         self.blocked: dict[WatcherGroup, None] = {}
 
+    def close(self) -> None:
+        """Drops the callbacks, which form a reference cycle with the stream."""
+        self.caught_up = lambda: None
+        self.compacted = lambda _group, _revision: None
+
 
 class Watcher:
     """One watch of a stream."""
