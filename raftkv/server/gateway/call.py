@@ -86,7 +86,8 @@ class GatewayCall:
             return Code.OK, await self._call()
         except RequestError as error:
             return error.code, await self._fail(error.with_traceback(None))  # its frames refer to the error itself
-        except asyncio.CancelledError:
+        except asyncio.CancelledError as error:
+            error.with_traceback(None)  # a TaskGroup's frame refers to the error
             task = asyncio.current_task()
             if not self._dependencies.stopping() or task is None or self._request.transport is None:
                 raise
@@ -151,7 +152,7 @@ class GatewayCall:
         except BaseExceptionGroup as group:
             raise group.exceptions[0] from None
         finally:
-            response_stream.abandon()  # a cancelled TaskGroup leaves a reference cycle, which would keep the unread responses
+            response_stream.on_drained = None  # the handler refers to the stream
         return await self._finish()
 
     # --- requests ---------------------------------------------------------------------------------------------------

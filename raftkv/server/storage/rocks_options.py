@@ -78,7 +78,8 @@ class Tuning:
         options.set_max_open_files(256)
         options.set_max_file_opening_threads(2)
         options.set_max_manifest_file_size(4 * _MIB)
-        # Write table files to disk while they grow, so that a large flush does not delay the log's fdatasync.
+        # Write table files to disk while they grow, so that a large flush does not delay the log's fdatasync. No effect with the
+        # wheels of rocksdict 0.3.29, which are built without sync_file_range(2).
         options.set_bytes_per_sync(_MIB)
         # Delete old table files in the background, not in the thread that releases the last view of them: that takes 0.3 s after a
         # compaction of a million keys.

@@ -87,6 +87,8 @@ async def gateway(client):
         for lease, status in [(0, 200), (77, 404)]:
             async with session.post("/v3/kv/put", json={"key": "YQ==", "lease": lease}) as response:
                 assert response.status == status
+        async with session.post("/v3/watch", json={"create_request": {"key": "YQ=="}}) as response:
+            assert b"created" in await response.content.readline()
 
 
 @pytest.mark.parametrize("requests", [keys, rejected, leases, watches, connections, gateway])
