@@ -123,12 +123,12 @@ $(JAX_VENV)/.done: pyproject.toml
 	touch $@
 
 # torch looks up the name of each address that it connects to, so a slow name server would decide the figures.
-bench-torch: export RES_OPTIONS = attempts:0
-bench-torch: $(TORCH_VENV)/.done  ## kills and rendezvous beside c10d and etcd, TCPStore beside torch's own server: docs/torch.md
-	$(TORCH_VENV)/bin/python -m benchmarks.kills
-	$(TORCH_VENV)/bin/python -m benchmarks.stores
-	$(TORCH_VENV)/bin/python -m benchmarks.rendezvous
-	$(TORCH_VENV)/bin/python -m benchmarks.goodput
+bench-torch: TORCH_BENCH = RES_OPTIONS=attempts:0 PYTHONPATH=$(CURDIR)/.native $(TORCH_VENV)/bin/python -m
+bench-torch: native $(TORCH_VENV)/.done  ## kills and rendezvous beside c10d and etcd, TCPStore beside torch's own server: docs/torch.md
+	$(TORCH_BENCH) benchmarks.kills
+	$(TORCH_BENCH) benchmarks.stores
+	$(TORCH_BENCH) benchmarks.rendezvous
+	$(TORCH_BENCH) benchmarks.goodput
 
 # It sees what is in $(VENV). Of torch's thousands of modules only those that are used are compiled, once, whatever the environment says.
 $(TORCH_VENV)/.done: $(VENV)/.dev

@@ -148,7 +148,7 @@ TARGETS = {"c10d": 1000, "etcd-blob": 64, "raftkv": 1000}
 def main() -> None:
     """Prints a table, and with --write inserts it into docs/torch.md."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--members", type=int, nargs="+", default=[16, 64, 256, 1000])
+    parser.add_argument("--members", type=int, nargs="+", default=[16, 64], help="sizes of the rounds (default 16 64)")
     parser.add_argument("--times", type=int, default=3, help="number of rounds for the median")
     parser.add_argument("--targets", nargs="+", choices=TARGETS, default=list(TARGETS))
     parser.add_argument("--write", action="store_true", help="insert the table into docs/torch.md")
