@@ -65,3 +65,8 @@ def test_a_new_member_catches_up_although_the_log_is_compacted_faster_than_snaps
     result = run_seed(7713, nodes=3, schedule=joining)
     assert result.verdict == OK, str(result)
     assert result.injected["member add"]
+
+
+def test_no_volume_is_lost_while_a_stopped_member_has_never_caught_up() -> None:
+    result = run_seed(660176, workload="training")
+    assert result.verdict != VIOLATION, str(result)

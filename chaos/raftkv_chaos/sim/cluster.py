@@ -300,11 +300,9 @@ class SimCluster:
         return True
 
     def _is_known(self, machine: SimMachine) -> bool:
-        """Returns whether all nodes know this member's client URLs. Without them it counts as a member that has never started."""
-        memberships = [
-            instance.replica.members for instance in (each.instance for each in self.machines.values()) if instance is not None
-        ]
-        return all(machine.member_id in roster and roster[machine.member_id].clientURLs for roster in memberships)
+        """Returns whether all nodes, also stopped ones, know this member's client URLs. Without them it counts as never started."""
+        others = [each for each in self.machines.values() if each.up or (each.joined and not (each.retired or each.blank))]
+        return all(machine.member_id in each.started_members for each in others)
 
     def _may_lose_disk(self, number: int) -> bool:
         return not (self.machines[number].retired or self._tasks or self.has_pending_change()) and self._majority_keeps_data(

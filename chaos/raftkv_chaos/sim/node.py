@@ -365,6 +365,14 @@ class SimMachine:
         self.ahead_s = rng.choice(WALL_CLOCK_ERRORS_S) * rng.uniform(-1, 1)
         self.drift = 0.0
         self.disk_delay_s = 0.0
+        self._started_members: set[int] = set()
+
+    @property
+    def started_members(self) -> set[int]:
+        """Ids of the members whose client URLs the node knows, or knew when it stopped."""
+        if self.instance is None:
+            return self._started_members
+        return {number for number, member in self.instance.replica.members.items() if member.clientURLs}
 
     @property
     def up(self) -> bool:
@@ -398,6 +406,7 @@ class SimMachine:
 
     def end(self, network: SimNetwork, *, power: bool, graceful: bool = False) -> None:
         """Stops the node: gracefully, with SIGKILL, or by a power loss."""
+        self._started_members = self.started_members
         instance, self.instance = self.instance, None
         if instance is None:
             return
