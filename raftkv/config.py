@@ -170,10 +170,12 @@ class ServerConfig:
     )
     heartbeat_interval: int = _option(100, "Milliseconds between heartbeats of the leader.")
     election_timeout: int = _option(1000, "Milliseconds without a heartbeat after which a follower starts an election.")
-    snapshot_count: int = _option(10_000, "Number of applied entries after which the Raft log is compacted.")
+    snapshot_count: int = _option(
+        10_000, "Number of applied entries after which the Raft log is compacted; earlier if it has 1 GiB."
+    )
     snapshot_catchup_entries: int = _option(
         5_000,
-        "Number of applied entries to keep in the Raft log for slow followers.",
+        "Number of applied entries to keep in the Raft log for slow followers, up to 512 MiB.",
         "experimental-snapshot-catchup-entries",
     )
     quota_backend_bytes: int = _option(

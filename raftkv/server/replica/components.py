@@ -26,6 +26,10 @@ class ReplicaSettings:
     """Applied entries after which the log is compacted."""
     catch_up_entries: int = 5_000
     """Applied entries that stay in the log for slow followers."""
+    catch_up_bytes: int = 512 * 1024 * 1024
+    """The most data that stays in the log for slow followers. At twice this size the log is compacted, however few entries it has: no
+    quota covers it, and each start reads it.
+    """
     timeout_s: float = 7.0
     """How long a request may wait for the cluster (etcd: 5 s and two election timeouts)."""
     max_pending: int = 20_000

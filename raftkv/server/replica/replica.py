@@ -638,8 +638,7 @@ class Replica:
         self._work.version_gc.wake()
         if self.machine.members is not self._membership_notifier.notified:
             self._membership_notifier.notify()
-        if applied - self._compacted_at >= self.settings.snapshot_count + self.settings.catch_up_entries:
-            self._compact_log(self._outgoing.compaction_limit(applied - self.settings.catch_up_entries, self.match_indexes))
+        self._compact_log_if_long(applied)
 
     def _answer(self, outcome: ApplyResult, proposal: int) -> None:
         waiting = self._proposals.applied(proposal)
@@ -658,11 +657,16 @@ class Replica:
         if waiting.trace is not None or self._work.applier.at - waiting.since > self.request_tracer.slow_s:
             self.request_tracer.answered(waiting, self.machine.applied_index, self._work.applier.at)
 
-    def _compact_log(self, index: int) -> None:
-        if index <= self._compacted_at:
+    def _compact_log_if_long(self, applied: int) -> None:
+        settings, stored = self.settings, self._components.log
+        has_many_entries = applied - self._compacted_at >= settings.snapshot_count + settings.catch_up_entries
+        if not has_many_entries and stored.size_bytes() < 2 * settings.catch_up_bytes:
             return
-        self._compacted_at = self._raft.compact(index)
-        self._writer.compact_log(self._compacted_at)
+        wanted = max(applied - settings.catch_up_entries, min(applied, stored.start_within(settings.catch_up_bytes)))
+        index = self._outgoing.compaction_limit(wanted, self.match_indexes)
+        if index > self._compacted_at:
+            self._compacted_at = self._raft.compact(index)
+            self._writer.compact_log(self._compacted_at)
 
     def _tick(self) -> None:
         self._ticker = self._loop.call_later(self.settings.tick_s, self._tick)

@@ -17,6 +17,7 @@ compactions drop.
 
 import struct
 import zlib
+from bisect import bisect_left
 from collections.abc import Sequence
 
 from google.protobuf.message import DecodeError
@@ -44,15 +45,16 @@ _KINDS = {kind.value: kind for kind in EntryKind}
 class LogStore:
     """The log of one node. Raft reads it as a LogReader, the driver writes it."""
 
-    def __init__(self, engine: Engine, *, hard_state: HardState, runs: TermRuns, last_index: int) -> None:
+    def __init__(self, engine: Engine, *, hard_state: HardState, runs: TermRuns, offsets: list[int]) -> None:
         self._engine = engine
         self._hard_state = hard_state
         self._promised_hard_state = hard_state
         self._encoded_vote: tuple[int, int, bytes] | None = None  # the last term and vote, and their encoding
         self._runs = runs  # of all entries up to _promised
         self._start = runs.starts[0]
-        self._last = last_index  # the last visible entry on disk
-        self._promised = last_index  # the last entry on disk or in a batch
+        self._offsets = offsets  # where the data of each entry from _start to _promised ends, as if the log were one file
+        self._last = self._start + len(offsets) - 1  # the last visible entry on disk
+        self._promised = self._last  # the last entry on disk or in a batch
 
     @classmethod
     def open(cls, engine: Engine) -> "LogStore":
@@ -64,18 +66,19 @@ class LogStore:
         start_index, start_term = read_start(engine)
         hard_state = read_hard_state(engine)
         runs = TermRuns(start_index, start_term)
-        last = start_index
+        last, offsets = start_index, [0]
         for key, row in engine.scan(Table.LOG):
             entry = decode_entry(last + 1, key, row)
             if entry.term < runs.terms[-1]:
                 raise StorageError(f"log entry {entry.index} has term {entry.term}, below {runs.terms[-1]} before it")
             runs.append(entry.index, entry.term)
+            offsets.append(offsets[-1] + len(entry.data))
             last = entry.index
         if hard_state.commit > last:
             raise StorageError(f"the log ends at entry {last}, but {hard_state.commit} was committed")
         if hard_state.term < runs.terms[-1]:
             raise StorageError(f"the log has term {runs.terms[-1]}, but the node's term is {hard_state.term}")
-        return cls(engine, hard_state=hard_state, runs=runs, last_index=last)
+        return cls(engine, hard_state=hard_state, runs=runs, offsets=offsets)
 
     # --- LogReader --------------------------------------------------------------------------------------------------------
 
@@ -116,6 +119,16 @@ class LogStore:
             raise StorageError(f"log entry {first + len(entries)} is missing")
         return entries
 
+    # --- sizes, which include the entries in a batch ----------------------------------------------------------------------
+
+    def size_bytes(self) -> int:
+        """The size of the data of all entries."""
+        return self._offsets[-1] - self._offsets[0]
+
+    def start_within(self, max_bytes: int) -> int:
+        """The lowest index after which the entries have at most `max_bytes` of data."""
+        return self._start + bisect_left(self._offsets, self._offsets[-1] - max_bytes)
+
     # --- writes -----------------------------------------------------------------------------------------------------------
 
     def save(self, batch: Batch, hard_state: HardState | None, entries: Sequence[Entry]) -> None:
@@ -130,11 +143,13 @@ class LogStore:
         if first <= self._promised:
             batch.truncate(Table.LOG, _KEY.pack(first), _KEY.pack(self._promised + 1))
             self._runs.truncate(first)
+            del self._offsets[first - self._start :]
             self._last = min(self._last, first - 1)
         rows = batch.rows.setdefault(Table.LOG, {})
-        append_run = self._runs.append
+        append_run, offsets = self._runs.append, self._offsets
         for entry in entries:
             append_run(entry[0], entry[1])
+            offsets.append(offsets[-1] + len(entry[3]))
             rows[_KEY.pack(entry[0])] = encode_entry(entry)
         self._promised = entries[-1].index
 
@@ -151,6 +166,7 @@ class LogStore:
         batch.truncate(Table.LOG, _KEY.pack(self._start + 1), _KEY.pack(index + 1))
         batch.put(Table.META, _START_KEY, encode_start(index, term))
         self._runs.forget_before(index)
+        del self._offsets[: index - self._start]
         self._start = index
 
     def reset(self, batch: Batch, snapshot: SnapshotMetadata) -> None:
@@ -161,6 +177,7 @@ class LogStore:
         batch.truncate(Table.LOG, _KEY.pack(0), _KEY.pack(self._promised + 1))
         batch.put(Table.META, _START_KEY, encode_start(snapshot.index, snapshot.term))
         self._runs = TermRuns(snapshot.index, snapshot.term)
+        self._offsets = [0]
         self._start = self._last = self._promised = snapshot.index
 
     def _encode_hard_state(self, hard_state: HardState) -> bytes:

@@ -237,6 +237,22 @@ def test_a_crash_while_a_snapshot_is_installed_leaves_a_whole_state() -> None:
     simulate(scenario, snapshot_count=20, catch_up_entries=5)
 
 
+def test_few_large_entries_are_compacted_by_their_size_also_across_restarts() -> None:
+    async def scenario(cluster: ReplicaCluster) -> None:
+        leader, restarting = await cluster.leader(), await cluster.follower()
+        for number in range(100):
+            await leader.put("k", "v" * 10_000)
+            if number % 3 == 0:
+                await cluster.agree()
+                restarting.restart()
+        await cluster.agree()
+        await asyncio.sleep(1)
+        for node in cluster.nodes.values():
+            assert 40_000 <= sum(len(row) for _, row in node.engine.scan(Table.LOG)) <= 110_000
+
+    simulate(scenario, catch_up_bytes=50_000)
+
+
 def test_the_log_is_shortened_while_followers_keep_up() -> None:
     async def scenario(cluster: ReplicaCluster) -> None:
         leader = await cluster.leader()

@@ -146,7 +146,10 @@ def test_half_a_snapshot_leaves_nothing_on_the_disk(stream: Callable[[Reader], A
 
 
 @pytest.mark.parametrize("pause_s", [0.01, 0.03, 0.07])
-def test_one_slow_snapshot_is_enough_while_clients_write(pause_s: float) -> None:
+@pytest.mark.parametrize(
+    "limits", [{"snapshot_count": 10, "catch_up_entries": 5}, {"catch_up_bytes": 150}], ids=["entries", "bytes"]
+)
+def test_one_slow_snapshot_is_enough_while_clients_write(pause_s: float, limits: dict[str, int]) -> None:
     """The log is kept from the announced index on, so the state that is sent must not be older."""
 
     async def scenario(cluster: ReplicaCluster) -> None:
@@ -167,4 +170,4 @@ def test_one_slow_snapshot_is_enough_while_clients_write(pause_s: float) -> None
             await asyncio.sleep(pause_s)
         assert outgoing.sent[follower.node_id] == 1
 
-    simulate(scenario, snapshot_count=10, catch_up_entries=5)
+    simulate(scenario, **limits)

@@ -158,6 +158,15 @@ def test_compaction_removes_the_prefix_from_the_disk(engine: Engine, log: LogSto
         assert all_entries(store) == entries(7, 10, term=3)
 
 
+def test_sizes_follow_truncation_and_compaction(engine: Engine, log: LogStore, reopen: Reopen) -> None:
+    save(engine, log, [entry(index, data=bytes(100)) for index in range(1, 7)])
+    save(engine, log, [entry(4, 2, bytes(10)), entry(5, 2, bytes(1))])
+    compact(engine, log, 2)
+    for each in now_and_restarted(log, engine, reopen):
+        assert each.size_bytes() == 111
+        assert [each.start_within(size) for size in (0, 1, 10, 11, 110, 111, UNLIMITED)] == [5, 4, 4, 3, 3, 2, 2]
+
+
 def test_log_compacted_to_its_end_goes_on(engine: Engine, log: LogStore) -> None:
     save(engine, log, entries(1, 4))
     compact(engine, log, 3)
@@ -187,6 +196,7 @@ def test_reset_starts_behind_the_snapshot(engine: Engine, log: LogStore, reopen:
     for store in now_and_restarted(log, engine, reopen):
         assert store.start == (100, 5)
         assert all_entries(store) == entries(101, 103, term=6)
+        assert (store.size_bytes(), store.start_within(8)) == (16, 101)
 
 
 def test_reset_drops_entries_of_its_own_batch(engine: Engine, log: LogStore) -> None:
