@@ -114,21 +114,28 @@ class RequestBatcher(Generic[Item, Response]):
         `shared`: `unsent` returns the item. `apart`: it gets a later batch than the earlier items of its key.
         """
         batch = self._filling[-1] if self._filling else None
-        if (
-            batch is None
-            or len(batch.items) >= self._max_items
-            or batch.size + size > self._max_bytes
-            or (apart and key in batch.last)
-        ):
-            batch = RequestBatch()
-            self._filling.append(batch)
-            self._added.set()
+        if batch is None or not self._fits(len(batch.items) + 1, batch.size + size) or (apart and key in batch.last):
+            batch = self._open_batch()
         place = len(batch.items)
         if key is not None:
             batch.last[key] = place if shared else None
         batch.items.append(item)
         batch.size += size
         return batch, place
+
+    def make_room(self, items: int, size: int) -> None:
+        """Keeps the next items in one batch, if a batch can hold them. Submit them at once."""
+        batch = self._filling[-1] if self._filling else None
+        if batch is not None and self._fits(items, size) and not self._fits(len(batch.items) + items, batch.size + size):
+            self._open_batch()
+
+    def _fits(self, items: int, size: int) -> bool:
+        return items <= self._max_items and size <= self._max_bytes
+
+    def _open_batch(self) -> RequestBatch[Item, Response]:
+        self._filling.append(RequestBatch())
+        self._added.set()
+        return self._filling[-1]
 
     def unsent(self, key: bytes) -> tuple[RequestBatch[Item, Response], int] | None:
         """Returns the open batch and the index of the key's last item, if that item is in it and is shared.

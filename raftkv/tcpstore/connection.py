@@ -12,9 +12,9 @@ is in flight, because the other key usually does not exist yet. If the wait was 
 repeated after the set.
 
 Each `get` of torch is a WAIT and a GET. The value that the WAIT has found is the response to the GET that follows: for the
-caller both are one operation, and the value was read during it. Keys that were found at different revisions are read again,
-because they may never have had these values together. Nothing is kept from one call to the next, not even from a `wait` to the
-`get` after it: in between, the client may have learned in a collective that the key was overwritten or deleted.
+caller both are one operation, and the value was read during it. Keys that may never have had their values together are read again.
+Nothing is kept from one call to the next, not even from a `wait` to the `get` after it: in between, the client may have learned in
+a collective that the key was overwritten or deleted.
 
 In torch, a push wakes one waiting client. Here the waiting clients are on many machines, and all of them see the push. So an
 endpoint pops the item before it wakes its client, and keeps it for the QUEUE_POP that follows. If another request follows, or
@@ -32,7 +32,7 @@ from raftkv.errors import RaftKVError
 from raftkv.pb.update import Change, ChangeResult, UpdateResponse
 from raftkv.tcpstore import protocol
 from raftkv.tcpstore.batcher import RequestBatch
-from raftkv.tcpstore.keyspace import Found, PoppedItem, Space, Written
+from raftkv.tcpstore.keyspace import Found, PoppedItem, Space, Written, changed_during
 from raftkv.tcpstore.protocol import ProtocolError, Query, Request, RequestDecoder
 
 MAX_INBOX = 1024
@@ -95,7 +95,7 @@ class ClientConnection(asyncio.BufferedProtocol):
             Query.DELETE_KEY: self._delete,
             Query.APPEND: self._append,
             Query.MULTI_GET: self._get,
-            Query.MULTI_SET: self._set,
+            Query.MULTI_SET: self._multi_set,
             Query.CANCEL_WAIT: self._cancel_wait,
             Query.PING: self._ping,
             Query.QUEUE_PUSH: self._push,
@@ -204,6 +204,12 @@ class ClientConnection(asyncio.BufferedProtocol):
     # --- writes without a response
 
     async def _set(self, request: Request) -> None:
+        await self._write(Change.SET, request)
+
+    async def _multi_set(self, request: Request) -> None:
+        if self._unsettled + len(request.keys) > MAX_UNSETTLED:
+            await self._settle()  # not between its keys
+        self._space.keep_together(request.keys, request.values)
         await self._write(Change.SET, request)
 
     async def _append(self, request: Request) -> None:
@@ -320,7 +326,7 @@ class ClientConnection(asyncio.BufferedProtocol):
         if len(found) == 1 and found[0].value is None and not await self._reserve(request):
             await self._wait(request)
             return
-        if self._reserved is None and (len(found) == 1 or len({each.revision for each in found}) == 1):
+        if self._reserved is None and not changed_during(found):
             self._found = dict(zip(request.keys, found, strict=True))
         self._send(protocol.STOP_WAITING)
 

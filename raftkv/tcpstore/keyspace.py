@@ -13,15 +13,15 @@ closed for the TTL, and an endpoint that ends does not delete the keys of the ot
 import asyncio
 import hashlib
 from collections.abc import AsyncIterator, Sequence
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 from typing import NamedTuple
 from urllib.parse import quote, quote_from_bytes, unquote_to_bytes
 
 from raftkv.client import Client
-from raftkv.errors import Code, LeaseExistsError, RaftKVError, RequestError
+from raftkv.errors import Code, CompactedError, LeaseExistsError, RaftKVError, RequestError
 from raftkv.pb.kv import KeyValue
-from raftkv.pb.rpc import TxnRequest, TxnResponse
+from raftkv.pb.rpc import RangeResponse, TxnRequest, TxnResponse
 from raftkv.pb.update import Change, ChangeResult, UpdateResponse
 from raftkv.tcpstore.batcher import ExpectedClients, RequestBatch, RequestBatcher
 from raftkv.tcpstore.key_watches import KeyWatches
@@ -90,10 +90,20 @@ class Found(NamedTuple):
     """Whether the key does not exist, but its queue has items."""
     revision: int
     """The revision of the read."""
+    mod_revision: int = 0
+    """The revision since which the key has this value; 0: not known."""
 
     @property
     def is_there(self) -> bool:
         return self.queued or self.value is not None
+
+
+def changed_during(found: Sequence[Found]) -> list[int]:
+    """The indexes of the results that may differ from their keys at the revision of the earliest one."""
+    if len(found) <= 1:
+        return []
+    earliest = min(each.revision for each in found)
+    return [index for index, each in enumerate(found) if (each.mod_revision or each.revision) > earliest]
 
 
 class PoppedItem(NamedTuple):
@@ -136,6 +146,10 @@ class Space:
         size = len(key) + len(value) + len(expected)
         return self._writes.submit(change, size, name, shared=kind == Change.SET, apart=kind == Change.DELETE)
 
+    def keep_together(self, names: Sequence[bytes], values: Sequence[bytes]) -> None:
+        """Makes the following writes of these keys one revision, if they fit into a batch."""
+        self._writes.make_room(len(names), sum(len(_quoted(name)) for name in names) + sum(map(len, values)))
+
     async def add(self, name: bytes, amount: int) -> int | None:
         """Adds to a counter, and returns the sum. None: the value is not a number, or the sum is too large.
 
@@ -173,12 +187,32 @@ class Space:
     # --- reads
 
     async def read(self, names: Sequence[bytes]) -> list[Found]:
-        """Reads keys, linearizably. Callers share the read of a key until it is sent; one that is in flight may be too old."""
+        """Reads keys at one revision, linearizably, although they may be in several batches."""
+        while True:
+            found = await self._read_each(names)
+            if not (changed := changed_during(found)):
+                return found
+            with suppress(CompactedError):
+                await self._read_earlier(names, found, changed)
+                return found
+
+    async def _read_earlier(self, names: Sequence[bytes], found: list[Found], indexes: list[int]) -> None:
+        """Replaces some results by those at the revision of the earliest one. Raises CompactedError."""
+        revision = min(each.revision for each in found)
+        for start in range(0, len(indexes), READS):
+            part = indexes[start : start + READS]
+            response = await self._read([self._key(names[index]) for index in part], revision)
+            for index, each in zip(part, response.responses, strict=True):
+                value = next((kv.value for kv in each.response_range.kvs), None)
+                found[index] = Found(value, queued=value is None and found[index].queued, revision=revision)
+
+    async def _read_each(self, names: Sequence[bytes]) -> list[Found]:
+        """Callers share the read of a key until it is sent; one that is in flight may be too old."""
         reads = self._reads
         submitted = [reads.unsent(name) or reads.submit(self._key(name), len(name), name, shared=True) for name in names]
         found = []
         for batch, place in submitted:
-            found.append(_found(batch.items[place], await batch.wait(), place))
+            found.append(_found(batch.items[place], (await batch.wait()).responses[place].response_range))
         return found
 
     async def read_own(self, names: Sequence[bytes]) -> list[Found] | None:
@@ -203,7 +237,7 @@ class Space:
 
     async def wait(self, names: Sequence[bytes]) -> list[Found]:
         """Waits until each key, or an item of its queue, has existed; returns what was found."""
-        found = await self.read(names)
+        found = await self._read_each(names)
         if len(found) == 1:  # the usual case
             if found[0].is_there:
                 return found
@@ -257,19 +291,23 @@ class Space:
     async def _update(self, changes: list[Change]) -> UpdateResponse:
         return await self._client.update(changes, prefix=self._prefix, lease=self._lease_id)
 
-    async def _read(self, keys: list[bytes]) -> TxnResponse:
+    async def _read(self, keys: list[bytes], revision: int = 0) -> TxnResponse:
+        """At an old revision it leaves out queues, because the cluster would read all versions in their ranges."""
         request = TxnRequest()
         for key in keys:
             read = request.success.add().request_range
-            read.key, read.range_end, read.limit = key, key + _AFTER, 1
+            if revision:
+                read.key, read.revision = key, revision
+            else:
+                read.key, read.range_end, read.limit = key, key + _AFTER, 1
         try:
             return await self._client.txn(success=request.success)
         except RequestError as error:
             half = len(keys) // 2
             if error.code != Code.RESOURCE_EXHAUSTED or not half:
                 raise  # otherwise the values are too large for one response
-        first, second = await self._read(keys[:half]), await self._read(keys[half:])
-        first.responses.extend(second.responses)  # with the first revision: a wait then sees all later changes
+        first, second = await self._read(keys[:half], revision), await self._read(keys[half:], revision)
+        first.responses.extend(second.responses)  # each has its own revision
         return first
 
     async def run(self) -> None:
@@ -297,8 +335,8 @@ class Space:
                 await lease.lost.wait()
 
 
-def _found(key: bytes, response: TxnResponse, place: int) -> Found:
-    kvs, revision = response.responses[place].response_range.kvs, response.header.revision
+def _found(key: bytes, response: RangeResponse) -> Found:
+    kvs, revision = response.kvs, response.header.revision
     return _held(key, kvs[0], revision) if kvs else Found(None, queued=False, revision=revision)
 
 
@@ -312,8 +350,9 @@ def _arrived(key: bytes, put: KeyValue) -> Found:
 
 def _held(key: bytes, first: KeyValue, revision: int) -> Found:
     """`first`: the first entry in the range of the key and its queue."""
-    is_key = first.key == key
-    return Found(first.value if is_key else None, queued=not is_key, revision=revision)
+    if first.key != key:
+        return Found(None, queued=True, revision=revision)
+    return Found(first.value, queued=False, revision=revision, mod_revision=first.mod_revision)
 
 
 @asynccontextmanager

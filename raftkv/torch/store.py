@@ -16,7 +16,7 @@ import torch.distributed as dist
 from raftkv.client.environment import Access
 from raftkv.errors import RaftKVError
 from raftkv.pb.update import Change
-from raftkv.tcpstore.keyspace import Namespace, Space, opened
+from raftkv.tcpstore.keyspace import Found, Namespace, Space, changed_during, opened
 from raftkv.torch.background import Resident, with_client
 
 R = TypeVar("R")
@@ -75,7 +75,7 @@ class Store(dist.Store):
         self._change(Change.SET, key, _bytes(value))
 
     def get(self, key: str) -> bytes:
-        return self._wait([key], None)[0]
+        return self._wait([key], None)[0].value or b""
 
     def add(self, key: str, amount: int) -> int:
         number = self._run(self._space.add(_name(key), amount))
@@ -97,7 +97,10 @@ class Store(dist.Store):
         return all(found.is_there for found in self._run(self._space.read([_name(key) for key in keys])))
 
     def multi_get(self, keys: Sequence[str]) -> list[bytes]:
-        return self._wait(keys, None)
+        found = self._wait(keys, None)
+        if changed_during(found):
+            found = self._run(self._space.read([_name(key) for key in keys]))
+        return [each.value or b"" for each in found]
 
     def multi_set(self, keys: Sequence[str], values: Sequence[Data]) -> None:
         self._run(self._set_all([(_name(key), _bytes(value)) for key, value in zip(keys, values, strict=True)]))
@@ -150,6 +153,7 @@ class Store(dist.Store):
         return self._run(change())
 
     async def _set_all(self, pairs: list[tuple[bytes, bytes]]) -> None:
+        self._space.keep_together([name for name, _ in pairs], [value for _, value in pairs])
         written = [self._space.write(Change.SET, name, value) for name, value in pairs]
         for each in written:
             await self._space.result(each)
@@ -163,9 +167,8 @@ class Store(dist.Store):
                 raise dist.QueueEmptyError("queue is empty")
             await self._space.wait([_name(key)])
 
-    def _wait(self, keys: Sequence[str], timeout: timedelta | None) -> list[bytes]:
-        found = self._within(lambda: self._space.wait([_name(key) for key in keys]), timeout, keys)
-        return [each.value or b"" for each in found]
+    def _wait(self, keys: Sequence[str], timeout: timedelta | None) -> list[Found]:
+        return self._within(lambda: self._space.wait([_name(key) for key in keys]), timeout, keys)
 
     def _within(self, work: Callable[[], Coroutine[Any, Any, R]], timeout: timedelta | None, keys: Sequence[str]) -> R:
         # The base class holds the timeout, because PrefixStore.set_timeout changes it there without calling a method of this class.

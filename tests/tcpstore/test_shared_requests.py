@@ -11,7 +11,7 @@ from raftkv.pb.rpc import RequestOp, TxnResponse
 from raftkv.pb.update import Change, UpdateResponse
 from raftkv.tcpstore import Endpoint, Namespace, key_watches, protocol, serve
 from raftkv.tcpstore.key_watches import EVENT_BYTES, EVENTS_PER_WAIT, MANY_KEYS
-from raftkv.tcpstore.keyspace import Found, Space
+from raftkv.tcpstore.keyspace import BATCH_BYTES, CHANGES, READS, Found, Space
 from raftkv.tcpstore.protocol import Query
 from tests.tcpstore.wire_client import WireClient
 
@@ -129,6 +129,28 @@ async def test_a_multi_get_returns_values_that_the_keys_had_together(
     assert (await one.data(), await one.data()) == (b"new", b"new")
 
 
+@pytest.mark.parametrize(("keys", "of_others"), [(2, READS - 1), (5 * READS, 0)])
+@pytest.mark.parametrize("then", ["nothing", "compact", "delete"])
+async def test_keys_are_read_at_one_revision_although_they_need_several_requests(
+    recorded: Recorded, space: Space, other: WireClient, *, keys: int, of_others: int, then: str
+) -> None:
+    names = [b"/%d" % number for number in range(keys)]
+    await commit(other, dict.fromkeys(names, b"old"))
+    recorded.responds.clear()
+    async with asyncio.TaskGroup() as tasks:
+        for number in range(of_others):
+            tasks.create_task(space.read([b"/other/%d" % number]))
+        reading = tasks.create_task(space.read(names))
+        await recorded.until(reads=1)
+        await commit(other, dict.fromkeys(names, b"new"))
+        if then == "compact":
+            await recorded.client.compact((await recorded.client.put("elsewhere", "")).header.revision)
+        elif then == "delete":
+            await other.delete(names[-1])
+        recorded.responds.set()
+    assert values(reading.result()) == [b"new" if then == "compact" else b"old"] * keys
+
+
 async def test_a_client_reads_its_unsent_set_without_a_request(recorded: Recorded, one: WireClient) -> None:
     one.set(b"/a", b"1")
     assert await one.check(b"/a")
@@ -173,6 +195,24 @@ async def test_adds_are_not_merged_across_other_changes_of_their_key(space: Spac
 async def test_only_the_adds_that_overflow_are_refused(space: Space) -> None:
     assert await space.add(b"/n", 2**63 - 3) == 2**63 - 3
     assert await asyncio.gather(*(space.add(b"/n", 1) for _ in range(3))) == [2**63 - 2, 2**63 - 1, None]
+
+
+@pytest.mark.parametrize(("earlier", "size"), [(CHANGES - 1, 1), (1, BATCH_BYTES // 3)])
+async def test_a_multi_set_is_one_revision_although_the_batch_is_nearly_full(
+    recorded: Recorded, one: WireClient, namespace: Namespace, earlier: int, size: int
+) -> None:
+    recorded.responds.clear()
+    one.set(b"/in flight", b"")
+    await recorded.until(updates=1)
+    for number in range(earlier):
+        one.set(b"/%d" % number, bytes(size))
+    one.send(Query.MULTI_SET, b"/a", b"/b", values=(bytes(size), bytes(size)))
+    one.send(Query.CANCEL_WAIT)  # its response shows that the endpoint has submitted the sets
+    assert await one.byte() == protocol.WAIT_CANCELED[0]
+    recorded.responds.set()
+    await one.ping(1)
+    found = await recorded.client.range(namespace.key(b"/a"), namespace.key(b"/c"))
+    assert [kv.mod_revision for kv in found.kvs] == [found.kvs[0].mod_revision] * 2
 
 
 async def test_a_set_wakes_a_client_even_if_a_delete_follows_at_once(

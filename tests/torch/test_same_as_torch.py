@@ -6,6 +6,7 @@ on purpose, the test says why.
 
 import asyncio
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
 from itertools import count
 from random import Random
@@ -163,6 +164,19 @@ def test_random_operations(reference: dist.Store, ours: dist.Store, seed: int) -
         lambda: ("list_keys",),
     ]
     compare(reference, ours, [rng.choice(makers)() for _ in range(120)])
+
+
+def test_multi_get_returns_no_value_from_before_its_wait(ours: dist.Store) -> None:
+    emptied(ours)
+    writer = ours.clone()
+    with ThreadPoolExecutor(1) as threads:
+        for run in range(20):  # in most runs the reader finds the old value before it waits
+            writer.set("a", "old")
+            assert writer.check(["a"])
+            reading = threads.submit(ours.multi_get, ["a", f"b{run}"])
+            assert not writer.check([f"b{run}"])
+            writer.multi_set(["a", f"b{run}"], ["new", "new"])
+            assert reading.result() == [b"new", b"new"]
 
 
 def test_prefixed_store(ours: dist.Store) -> None:
