@@ -70,6 +70,7 @@ INTERPRETED = {
 }
 FATAL = ("Unsupported default attribute value", "Treating generator comprehension as list")
 """Warnings after which mypyc goes on, and makes something else than what is written: what breaks, or reads all at once."""
+SUSPENSIONS = (ast.Await, ast.AsyncFor, ast.AsyncWith, ast.Yield, ast.YieldFrom)
 REQUIREMENTS = ["mypy==2.4.1", "setuptools>=80", "types-protobuf"]
 MYPY_SETTINGS = """
 [mypy]
@@ -148,6 +149,7 @@ def prepare(folder: Path) -> None:
 def rewrite(text: str, name: str) -> str:
     """Returns the source that mypyc gets in place of `text`."""
     source = _Source(text, name)
+    _check_suspensions(source)
     _declare_constants(source)
     _write_constructors(source)
     return source.text()
@@ -190,6 +192,21 @@ class _Source:
         if ast.dump(ast.parse(text, self._name)) != ast.dump(self.tree):
             sys.exit(f"{self._name}: the rewritten text differs from the rewritten syntax tree")
         return text
+
+
+def _check_suspensions(source: _Source) -> None:
+    """Rejects code that may suspend while it handles an exception. Mypyc keeps that exception in the thread instead of the coroutine,
+    so two such tasks raise each other's exception, or never end. The exit of `asyncio.timeout` does not suspend.
+    """
+    for node in ast.walk(source.tree):
+        match node:
+            case ast.AsyncWith(items=[ast.withitem(ast.Call(function))]) if ast.unparse(function) == "asyncio.timeout":
+                pass
+            case ast.AsyncWith():
+                source.reject(node, "the exit of `async with` may suspend; move it to a module that is not compiled")
+            case ast.Try(handlers=handlers, finalbody=final) | ast.TryStar(handlers=handlers, finalbody=final):
+                if any(isinstance(each, SUSPENSIONS) for block in (*handlers, *final) for each in ast.walk(block)):
+                    source.reject(node, "`except` or `finally` suspends; move it to a module that is not compiled")
 
 
 def _declare_constants(source: _Source) -> None:

@@ -59,6 +59,20 @@ def test_the_build_rejects_a_dataclass_whose_constructor_it_cannot_write(definit
         rewritten(f"@dataclass(slots=True)\n{definition}")
 
 
+@pytest.mark.parametrize(
+    "body",
+    [
+        "async with aclosing(rows): pass",
+        "try: pass\n  except OSError: await close()",
+        "try: pass\n  finally: await close()",
+        "try: pass\n  finally: yield",
+    ],
+)
+def test_the_build_rejects_code_that_suspends_while_it_handles_an_exception(body):
+    with pytest.raises(SystemExit, match=r"example.py:5: cannot be compiled"):
+        rewritten(f"async def send():\n  {body}")
+
+
 def parameters(dataclass: type) -> list[tuple[str, object, bool]]:
     return [(each.name, each.kind, each.default is each.empty) for each in inspect.signature(dataclass).parameters.values()]
 

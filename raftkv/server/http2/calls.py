@@ -10,7 +10,6 @@ A call has ended if and only if its stream has no receiver. It sends nothing aft
 import asyncio
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Coroutine
-from contextlib import aclosing
 from typing import Any, Final, Protocol
 
 from google.protobuf.message import DecodeError, Message
@@ -33,6 +32,7 @@ from raftkv.server.http2.routing import Route
 from raftkv.server.http2.status import StatusBlocks, trailers
 from raftkv.server.http2.stream import Stream
 from raftkv.server.rpc.method import Call, RpcResponse
+from raftkv.server.rpc.stream_handler import close_after
 from raftkv.wire import MessageReader
 
 MAX_UNREAD_RESPONSE_BYTES: Final = 64 * 1024
@@ -241,20 +241,22 @@ class ServerCall(ABC):
 
     async def _send_all(self, responses: AsyncIterator[RpcResponse]) -> None:
         """Sends all responses of the iterator, and closes it in any case."""
-        stream, transport = self._stream, self._transport
         try:
-            async with aclosing(_with_aclose(responses)) as iterator:
-                async for response in iterator:
-                    if stream.receiver is not self:
-                        break
-                    transport.send_message(stream, encoded(response))
-                    if stream.queued > MAX_UNREAD_RESPONSE_BYTES:
-                        self._client_has_read = asyncio.get_running_loop().create_future()
-                        await self._client_has_read
+            await close_after(self._send_each(responses), responses)
         except (Exception, asyncio.CancelledError) as error:  # noqa: BLE001 - mapped to a status
             self.fail_with(error)
         else:
             self._finish()
+
+    async def _send_each(self, responses: AsyncIterator[RpcResponse]) -> None:
+        stream, transport = self._stream, self._transport
+        async for response in responses:
+            if stream.receiver is not self:
+                break
+            transport.send_message(stream, encoded(response))
+            if stream.queued > MAX_UNREAD_RESPONSE_BYTES:
+                self._client_has_read = asyncio.get_running_loop().create_future()
+                await self._client_has_read
 
     def _finish(self) -> None:
         stream, transport = self._stream, self._transport
@@ -324,21 +326,3 @@ def encoded(response: RpcResponse) -> bytes:
     if isinstance(response, bytes):
         return response
     return b"".join(response) if isinstance(response, list) else response.SerializeToString()
-
-
-def _with_aclose(responses: AsyncIterator[RpcResponse]) -> Any:
-    """Returns an iterator with `aclose`. Generators have it, other iterators may not."""
-    return responses if hasattr(responses, "aclose") else _WithAclose(responses)
-
-
-class _WithAclose:
-    """An iterator with an `aclose` that does nothing."""
-
-    def __init__(self, responses: AsyncIterator[RpcResponse]) -> None:
-        self._responses = responses
-
-    def __aiter__(self) -> AsyncIterator[RpcResponse]:
-        return self._responses
-
-    async def aclose(self) -> None:
-        """No-op."""

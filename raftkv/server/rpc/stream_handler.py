@@ -1,7 +1,7 @@
-"""The interfaces of streams that need no task. Handlers in other modules implement them, so this one is not compiled."""
+"""The parts of streams that cannot be compiled: interfaces that handlers in other modules implement, and closing a handler."""
 
 from abc import ABC, abstractmethod
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Any, Protocol
 
 from raftkv.errors import RequestError
@@ -68,3 +68,12 @@ class StreamHandler(ABC):
     @abstractmethod
     def __aiter__(self) -> AsyncIterator[bytes]:
         """For transports that do not know StreamHandler."""
+
+
+async def close_after(work: Awaitable[None], responses: AsyncIterator[object]) -> None:
+    """Awaits `work`, then closes the responses if they are a generator, also after an error or a cancellation."""
+    try:
+        await work
+    finally:
+        if hasattr(responses, "aclose"):
+            await responses.aclose()

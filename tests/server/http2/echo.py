@@ -44,6 +44,7 @@ class Echo:
     def __init__(self) -> None:
         self.begun: asyncio.Queue[str] = asyncio.Queue()
         self.cancelled: asyncio.Queue[str] = asyncio.Queue()
+        self.closing: asyncio.Queue[Any] = asyncio.Queue()
         self.go_on = asyncio.Event()
         self.calls: list[Call] = []
         self.sent = 0
@@ -125,6 +126,9 @@ class Echo:
         finally:
             if request.key == b"tell":
                 self.cancelled.put_nowait("down")
+            elif request.key == b"close slowly":
+                self.closing.put_nowait(asyncio.current_task())
+                await self.go_on.wait()
 
     async def up(self, requests: AsyncIterator[PutRequest], call: Call) -> RpcResponse:
         """Joins all values."""

@@ -299,6 +299,23 @@ async def test_a_paused_response_stream_is_closed_when_its_client_cancels(start:
         assert await running.echo.cancelled.get() == "down"
 
 
+async def test_cancelled_response_streams_end_although_they_close_at_the_same_time(start: StartServer) -> None:
+    running = await start()
+    async with RawClient(running.port) as client:
+        numbers = [client.open(request_headers(SERVICE + "Down")) for _ in range(2)]
+        request = PutRequest(key=b"close slowly", value=bytes(200_000), lease=1000)
+        for number in numbers:
+            client.send(number, frame_message(request.SerializeToString()), end_stream=True)
+        await client.until(lambda: running.echo.sent == 2)
+        for number in numbers:
+            client.http.reset_stream(number, ErrorCode.CANCEL)
+        client.flush()
+        tasks = [await running.echo.closing.get() for _ in numbers]
+        running.echo.go_on.set()
+        _, unfinished = await asyncio.wait(tasks, timeout=SECONDS)
+        assert not unfinished
+
+
 async def test_cancelling_a_grpcio_call_cancels_its_handler(start: StartServer) -> None:
     running = await start()
     call = running.client().unary(action("wait", "w"))
