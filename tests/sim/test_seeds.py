@@ -1,9 +1,13 @@
 """Seeds that every change has to pass: short ones, and complete ones that once failed."""
 
+import asyncio
+from contextlib import suppress
+
 import pytest
 
 from raftkv_chaos.faults import MemberChange
 from raftkv_chaos.schedule import NODE_KINDS, Schedule
+from raftkv_chaos.sim import node
 from raftkv_chaos.sim.knobs import draw_setup
 from raftkv_chaos.sim.run import OK, VIOLATION, run_seed
 from tests.campaigns import campaign
@@ -70,3 +74,18 @@ def test_a_new_member_catches_up_although_the_log_is_compacted_faster_than_snaps
 def test_no_volume_is_lost_while_a_stopped_member_has_never_caught_up() -> None:
     result = run_seed(660176, workload="training")
     assert result.verdict != VIOLATION, str(result)
+
+
+def test_a_task_that_never_ends_fails_its_seed_instead_of_blocking_the_campaign(monkeypatch: pytest.MonkeyPatch) -> None:
+    publish = node.publish
+
+    async def publish_and_ignore_cancellations(*args, **options):
+        with suppress(asyncio.CancelledError):
+            await publish(*args, **options)
+        while True:
+            with suppress(asyncio.CancelledError):
+                await asyncio.Event().wait()
+
+    monkeypatch.setattr(node, "publish", publish_and_ignore_cancellations)
+    result = run_seed(1, nodes=3, kinds=(), duration_s=1.0)
+    assert (result.verdict, result.text) == (VIOLATION, "a cancelled task never ends")

@@ -69,6 +69,7 @@ WIND_DOWN_S = 3.0
 """The time for clients to finish, and for the last watch responses."""
 
 CANCEL_ROUNDS = 5
+CLOSE_TIMEOUT_S = 60.0
 """The number of times that remaining tasks are cancelled."""
 
 _one_at_a_time = threading.Lock()
@@ -141,13 +142,12 @@ def run_seed(
     run = _Run(seed, setup, clients)
     loop = VirtualLoop()
     with _one_at_a_time, without_logs(), _without_garbage_collection(), lowered(setup.limits):
-        with (
-            lowered(setup.thresholds),
-            seeded_secrets(seed),
-            simulated_time(loop),
-            asyncio.Runner(loop_factory=lambda: loop) as runner,
-        ):
-            runner.run(run.simulate(overlaps=overlaps))
+        with lowered(setup.thresholds), seeded_secrets(seed), simulated_time(loop):
+            runner = asyncio.Runner(loop_factory=lambda: loop)
+            try:
+                runner.run(run.simulate(overlaps=overlaps))
+            finally:
+                run.close(runner)
         return run.result(keep=keep, checkers=checkers)
 
 
@@ -305,6 +305,15 @@ class _Run:
             if others:
                 await asyncio.wait(others, timeout=1.0)
         await asyncio.gather(phases, return_exceptions=True)
+
+    def close(self, runner: asyncio.Runner) -> None:
+        """Closes the event loop. A task that never ends is a violation, unless an earlier one may be its cause."""
+        loop = runner.get_loop()
+        loop.call_later(CLOSE_TIMEOUT_S, loop.stop)
+        try:
+            runner.close()
+        except RuntimeError:  # the loop has stopped before the tasks
+            self._violation = self._violation or Violation("exception", "a cancelled task never ends", self._now)
 
     # --- violations ------------------------------------------------------------------------------------------------
 
