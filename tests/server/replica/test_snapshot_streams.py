@@ -61,6 +61,27 @@ def test_the_snapshot_of_a_later_leader_takes_the_place_of_one_that_is_on_its_wa
     simulate(scenario)
 
 
+def test_an_unnecessary_snapshot_is_rejected_at_once() -> None:
+    """Only one is received at a time, so waiting for its installation would delay one that is necessary."""
+
+    async def scenario(cluster: ReplicaCluster) -> None:
+        leader, follower = await cluster.leader(), await cluster.follower()
+        await cluster.agree()
+        view = leader.engine.view()
+        metadata = read_snapshot_metadata(view)
+
+        async def frames() -> AsyncIterator[bytes]:
+            for message in snapshot_messages(view, metadata):
+                yield message.SerializeToString()
+
+        message = InstallSnapshot(leader.node_id, follower.node_id, leader.replica.term, metadata)
+        async with asyncio.timeout(1.0):
+            with pytest.raises(PeerError, match="does not need the snapshot"):
+                await follower.replica.receive_snapshot(message, frames())
+
+    simulate(scenario)
+
+
 async def refused(follower: ReplicaNode, message: InstallSnapshot) -> None:
     with pytest.raises(PeerError):
         await follower.replica.receive_snapshot(message, silence())

@@ -89,6 +89,7 @@ MUTANTS = (
         "_is_in",
         "return known is not None and (call.member == known.member or call.requested_at < known.requested_at)",
         "return known is not None",
+        ("tests:tests/server/state/lighthouse/test_under_faults.py",),
     ),
     _one(
         "H10",

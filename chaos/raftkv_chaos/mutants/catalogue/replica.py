@@ -129,7 +129,7 @@ MUTANTS = (
         "IncomingSnapshot._offer",
         "if self._components.raft.pending_snapshot != message.snapshot:",
         "if not message.term:",
-        ("sim",),
+        ("tests:tests/server/replica/test_snapshot_streams.py",),
     ),
     _one(
         "R32e",

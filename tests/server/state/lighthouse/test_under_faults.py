@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable
 import pytest
 
 from raftkv.errors import InvalidArgumentError, UnavailableError
-from raftkv.pb.lighthouse import LighthouseNews, WaitingCall
+from raftkv.pb.lighthouse import LighthouseAnswers, LighthouseNews, WaitingCall
 from raftkv.pb.torchft import LighthouseQuorumResponse, QuorumMember
 from raftkv.server.peer.rpc import PeerMethod
 from raftkv_chaos.rigs.replicas import ReplicaCluster, simulate, until
@@ -274,5 +274,27 @@ def test_call_fails_if_the_quorum_has_another_state_of_its_group() -> None:
         await training.callers(leader).call(JOB, Group(training, "b").member)
         with pytest.raises(UnavailableError, match="another request of this replica group"):
             await restarted
+
+    play(scenario)
+
+
+@pytest.mark.parametrize(("step", "included"), [(0, True), (1, False)])
+def test_call_during_the_commit_of_a_quorum_gets_it_only_with_the_same_step(step: int, *, included: bool) -> None:
+    async def scenario(training: Training, tasks: asyncio.TaskGroup) -> None:
+        leader = await training.cluster.leader()
+        late = LighthouseNews(waiting=[WaitingCall(ticket=1, job=JOB, member=QuorumMember(replica_id="a", step=step))])
+
+        def report() -> LighthouseAnswers:
+            return LighthouseAnswers.FromString(training.coordinator(leader)._take(late.SerializeToString(), 99).result())
+
+        await asyncio.sleep(0.2)
+        training.cluster.network.isolate(leader.node_id)
+        replies = [training.callers(leader).call(JOB, QuorumMember(replica_id=name)) for name in "ab"]
+        await asyncio.sleep(0.3)
+        report()
+        training.cluster.network.heal()
+        for reply in replies:
+            await reply
+        assert bool(report().answers) == included
 
     play(scenario)
