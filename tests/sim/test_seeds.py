@@ -76,6 +76,11 @@ def test_no_volume_is_lost_while_a_stopped_member_has_never_caught_up() -> None:
     assert result.verdict != VIOLATION, str(result)
 
 
+def test_a_check_that_reads_a_damaged_entry_before_its_node_raises_no_alarm() -> None:
+    result = run_seed(680094, workload="api")
+    assert result.verdict == OK, str(result)
+
+
 def test_a_task_that_never_ends_fails_its_seed_instead_of_blocking_the_campaign(monkeypatch: pytest.MonkeyPatch) -> None:
     publish = node.publish
 

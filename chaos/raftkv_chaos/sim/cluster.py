@@ -127,6 +127,9 @@ class SimCluster:
             self.invariants.check(self._members[instance.member_id], self._members, self._loop.time())
         except ViolationError as error:
             self.report(error)
+        except StorageError:
+            if instance.number not in self._corrupted:  # otherwise the check has read the damaged entry before the node
+                raise
 
     def _on_send(self, message: Message, instance: NodeInstance) -> None:
         try:
