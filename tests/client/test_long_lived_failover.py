@@ -11,6 +11,9 @@ from raftkv_chaos.rigs.server_cluster import ServerCluster
 from tests.client.targets import OPTIONS, TARGETS
 from tests.conftest import StartCluster
 
+ETCD_OPTIONS = {**OPTIONS["etcd"], "backend-batch-interval": "1h"}
+"""A periodic commit of etcd 3.5.1 may have an entry's index without its change, which a kill then loses (etcd-io/etcd#13766)."""
+
 
 async def kill_in_turn(cluster: ServerCluster, rounds: int) -> None:
     """The leader dies, and is back before the next one does."""
@@ -25,7 +28,7 @@ async def kill_in_turn(cluster: ServerCluster, rounds: int) -> None:
 @pytest.mark.parametrize("target", TARGETS)
 async def test_watch_and_lease_survive_failing_leaders(start_cluster: StartCluster, target: str) -> None:
     """Every watch sees every revision once and in order, and a lease that could be renewed in time is never lost."""
-    cluster = start_cluster(TARGETS[target], size=3, options=OPTIONS.get(target))
+    cluster = start_cluster(TARGETS[target], size=3, options=ETCD_OPTIONS if target == "etcd" else None)
     done = asyncio.Event()
 
     async def write(client: Client) -> None:
