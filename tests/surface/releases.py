@@ -5,7 +5,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-RELEASES = ("883f559", "6135a4e")
+RELEASES = ("883f559", "6135a4e", "d2c8063")
 ROOT = Path(__file__).parents[2]
 
 
