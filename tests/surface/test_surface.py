@@ -7,6 +7,7 @@ from functools import cache
 import griffe
 import pytest
 
+from raftkv import __version__
 from raftkv.preflight import Finding, run_checks
 from tests.surface.releases import ROOT, python
 from tests.surface.surface import signature
@@ -45,6 +46,11 @@ def breaks(old, new):
 def test_names_signatures_commands_flags_variables_and_messages_remain(release):
     found = sorted(set(breaks(surface(release), surface(ROOT))) - ACCEPTED)
     assert not found, "\n".join(found)
+
+
+def test_the_version_differs_from_that_of_each_release(release):
+    """Otherwise `doctor` and the alerts cannot see an unfinished upgrade."""
+    assert python(release, "-c", "import raftkv; print(raftkv.__version__)").strip() != __version__
 
 
 @pytest.mark.parametrize("package", ["torch", "jax"])
