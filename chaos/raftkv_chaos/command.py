@@ -7,6 +7,8 @@ from typing import cast
 
 import click
 
+from raftkv_cli.main import exit_on_signals_as_process_1
+
 INTERRUPTED = 2
 """Exit code for "no result". 1 would report a violation."""
 MODULES = {"run": "raftkv_chaos.live.command", "sim": "raftkv_chaos.sim.command", "mutants": "raftkv_chaos.mutants.command"}
@@ -42,6 +44,7 @@ def cli() -> None:
 
 def main() -> None:
     """Runs the command line of this process and exits."""
+    exit_on_signals_as_process_1()
     try:
         cli.main(sys.argv[1:], prog_name="raftkv-chaos", standalone_mode=False)
     except click.ClickException as error:

@@ -14,8 +14,9 @@ from typing import TYPE_CHECKING, TypeVar
 
 import click
 
+from raftkv_cli.main import KILLED_BY
 from raftkv_cli.signals import SignalQueue
-from raftkv_cli.supervisor import KILLED_BY, TERMINATE, KeepLock, Program, SupervisedProgram
+from raftkv_cli.supervisor import TERMINATE, KeepLock, Program, SupervisedProgram
 
 if TYPE_CHECKING:
     from raftkv.client import Client

@@ -7,6 +7,7 @@ Exit codes:
     2      invalid command line or input
     130    Ctrl-C
     141    the reader of the output closed its pipe
+    143    SIGTERM, as the first process of a container
 """
 
 import os
@@ -16,6 +17,8 @@ from errno import EIO
 from importlib import import_module
 from types import FrameType
 
+KILLED_BY = 128
+"""Shells report a program that was terminated by a signal with this exit code plus the signal's number."""
 INTERRUPTED = 130
 BROKEN_PIPE = 141
 
@@ -23,10 +26,12 @@ BROKEN_PIPE = 141
 def main() -> None:
     """Runs the command line of this process and exits. Under the name `etcd`, by a symbolic link, it is `raftkv serve`."""
     _exit_immediately_on_ctrl_c()
+    exit_on_signals_as_process_1()
     _open_closed_streams()
     started_as_etcd = os.path.basename(sys.argv[0]) == "etcd"  # noqa: PTH119 - pathlib loads slowly
     code = run(["serve"] * started_as_etcd + sys.argv[1:])
     _exit_immediately_on_ctrl_c()  # an event loop resets the handler to Python's default when it closes
+    exit_on_signals_as_process_1()
     if code == INTERRUPTED:
         os._exit(code)  # sys.exit would wait for threads, which may be blocked in a DNS lookup
     sys.exit(code)
@@ -37,6 +42,17 @@ def _exit_immediately_on_ctrl_c() -> None:
         signal.signal(signal.SIGINT, exit_immediately)
 
 
+def exit_on_signals_as_process_1() -> None:
+    """Makes the signals that stop a container end its first process, as they end any other.
+
+    The kernel discards a signal for process 1 of a PID namespace unless the process has a handler for it (pid_namespaces(7)).
+    """
+    if os.getpid() == 1:
+        for number in (signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT):
+            if signal.getsignal(number) is signal.SIG_DFL:
+                signal.signal(number, exit_immediately)
+
+
 def _open_closed_streams() -> None:
     """Replaces standard streams that were closed at the start (`>&-`), for which Python has None, by /dev/null."""
     for name, mode in (("stdin", "r"), ("stdout", "w"), ("stderr", "w")):
@@ -45,11 +61,11 @@ def _open_closed_streams() -> None:
 
 
 def exit_immediately(number: int, frame: FrameType | None) -> None:  # noqa: ARG001 - a signal handler
-    """Handles Ctrl-C, unless raftkv_cli.signals installs another handler.
+    """Handles Ctrl-C, and the stop signals of process 1, unless raftkv_cli.signals installs another handler.
 
     KeyboardInterrupt is not enough: raised in a destructor or at exit, it prints a traceback.
     """
-    os._exit(INTERRUPTED)
+    os._exit(KILLED_BY + number)
 
 
 def _flush_output() -> None:

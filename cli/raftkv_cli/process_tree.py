@@ -37,16 +37,45 @@ def set_name(name: bytes) -> None:
 
 def descendants(without: Collection[int] = ()) -> list[Descendant]:
     """Returns parents before their children. Omits the processes in `without` and their descendants."""
+    if not SUPPORTED:
+        return []
     children: defaultdict[int, list[Descendant]] = defaultdict(list)
-    for folder in Path("/proc").iterdir() if SUPPORTED else ():
-        if folder.name.isdigit() and int(folder.name) not in without:
+    for folder in Path("/proc").iterdir():
+        if folder.name.isdigit():
             with suppress(OSError):  # it has exited
                 _state, parent, group, session = (folder / "stat").read_bytes().rpartition(b")")[2].split()[:4]
                 children[int(parent)].append(Descendant(int(folder.name), int(parent), int(group), int(session)))
-    found = children.pop(os.getpid(), [])
-    for process in found:
-        found.extend(children.pop(process.pid, ()))
+    own = int(Path("/proc/self").readlink().name)
+    depth = 0 if own == os.getpid() else len(_ids_by_namespace(own)[b"NSpid"]) - 1
+    found: list[Descendant] = []
+    parents = [(own, os.getpid())]  # the id in /proc, and the id for this process
+    for listed_parent, parent_here in parents:
+        for listed in children.pop(listed_parent, ()):
+            with suppress(OSError):
+                process = _in_namespace(listed.pid, depth, parent=parent_here) if depth else listed
+                if process.pid not in without:
+                    found.append(process)
+                    parents.append((listed.pid, process.pid))
     return found
+
+
+def _in_namespace(listed_pid: int, depth: int, *, parent: int) -> Descendant:
+    """Returns the ids that a process has in the PID namespace `depth` levels below that of /proc.
+
+    After `unshare --pid --fork` without --mount-proc, /proc lists the ids of the outer namespace, which mean other processes here.
+    """
+    ids = _ids_by_namespace(listed_pid)
+    pid, group, session = (int(ids[name][depth]) for name in (b"NSpid", b"NSpgid", b"NSsid"))
+    return Descendant(pid, parent, group, session)
+
+
+def _ids_by_namespace(listed_pid: int) -> dict[bytes, list[bytes]]:
+    """Returns the fields of /proc/PID/status that have an id for each namespace, outermost first; see proc_pid_status(5)."""
+    lines = Path(f"/proc/{listed_pid}/status").read_bytes().splitlines()
+    fields = {name: ids.split() for name, _, ids in (line.partition(b":") for line in lines if line.startswith(b"NS"))}
+    if fields.get(b"NSpid", [b"0"])[0] == b"0":  # it was collected while the file was read
+        raise ProcessLookupError(listed_pid)
+    return fields
 
 
 def send(pids: Iterable[int], number: int) -> None:

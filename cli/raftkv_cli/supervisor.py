@@ -27,11 +27,10 @@ from typing import NamedTuple, NoReturn
 import click
 
 from raftkv_cli import process_tree
+from raftkv_cli.main import KILLED_BY
 from raftkv_cli.program_command import start_program
 from raftkv_cli.signals import FORWARDED_SIGNALS, STOP_SIGNALS, SignalQueue
 
-KILLED_BY = 128
-"""Shells report a program that was terminated by a signal with this exit code plus the signal's number."""
 TERMINATE = 0
 """The message for a lost lock. All other messages are the number of a signal."""
 POLL_S = 0.25

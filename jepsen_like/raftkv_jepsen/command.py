@@ -12,6 +12,7 @@ from pathlib import Path
 import click
 
 from raftkv.clock import SystemClock
+from raftkv_cli.main import exit_on_signals_as_process_1
 from raftkv_cli.parameter_types import Seconds
 from raftkv_jepsen import formats, page
 from raftkv_jepsen.benchmark import HEADING, measure
@@ -146,6 +147,7 @@ def _exit_code(act: Callable[[], object]) -> int:
 
 def main() -> None:
     """Runs the command line of this process and exits."""
+    exit_on_signals_as_process_1()
     sys.exit(run(sys.argv[1:]))
 
 
