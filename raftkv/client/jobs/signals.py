@@ -5,6 +5,7 @@ thread also reads the signals from `signal.set_wakeup_fd`, unless the program or
 """
 
 import os
+import re
 import signal
 import socket
 import threading
@@ -12,10 +13,36 @@ from collections.abc import Callable, Sequence
 from types import FrameType
 from typing import Any
 
+from raftkv.errors import ConfigError
+from raftkv.setting_text import clean_text
+
+NOTICE_SIGNALS = "RAFTKV_NOTICE_SIGNALS"
+"""The variable with the signals that the user has chosen. An agent passes it to its workers."""
 DEFAULT_SIGNALS = (signal.SIGTERM,)
-"""With these, SIGUSR1 is caught as well if it would end the process: Slurm's --signal may reach every process of a job."""
+"""With these, the signals of NOTICE_SIGNALS are caught as well. Without that variable SIGUSR1 is, if it would end the process:
+Slurm's --signal may reach every process of a job.
+"""
 PASS_ON_S = 0.25
 """How long the main thread gets to run the previous handler."""
+_NO_NOTICES = frozenset({"SIGKILL", "SIGSTOP", "SIGCHLD"})
+"""The first two cannot be caught, and the third comes whenever a child process ends."""
+
+
+def parse_signals(text: str, label: str) -> frozenset[signal.Signals]:
+    """Parses names such as `SIGUSR2,term`. `label`: where the user wrote them. Raises ConfigError."""
+    names = {"SIG" + word.removeprefix("SIG") for word in re.split(r"[,;\s]+", clean_text(text).upper()) if word}
+    if not names <= signal.Signals.__members__.keys():
+        raise ConfigError(f"{label}={text}: write names of signals, such as SIGUSR2")
+    if unfit := sorted(names & _NO_NOTICES):
+        raise ConfigError(f"{label}={text}: write other signals, because {unfit[0]} cannot be a notice")
+    return frozenset(signal.Signals[name] for name in names)
+
+
+def _default_signals() -> set[signal.Signals]:
+    chosen = set(parse_signals(os.environ.get(NOTICE_SIGNALS, ""), NOTICE_SIGNALS))
+    if not chosen and hasattr(signal, "SIGUSR1") and signal.getsignal(signal.SIGUSR1) is signal.SIG_DFL:
+        chosen.add(signal.SIGUSR1)
+    return chosen.union(DEFAULT_SIGNALS)
 
 
 class SignalCatcher:
@@ -31,10 +58,8 @@ class SignalCatcher:
         """The last signal; 0: none."""
 
     def catch(self) -> None:
-        """Installs the handlers. Only the main thread may call this."""
-        signals = list(self._signals)
-        if self._signals is DEFAULT_SIGNALS and signal.getsignal(signal.SIGUSR1) is signal.SIG_DFL:
-            signals.append(signal.SIGUSR1)
+        """Installs the handlers. Only the main thread may call this. Raises ConfigError."""
+        signals = _default_signals() if self._signals is DEFAULT_SIGNALS else set(self._signals)
         if not signals:
             return
         for number in signals:
@@ -76,6 +101,8 @@ class SignalCatcher:
         if self._passing_on:
             self.release()
             signal.raise_signal(number)
+            if signal.getsignal(number) is signal.SIG_DFL and os.getpid() == 1:  # the kernel drops such a signal for process 1
+                os._exit(128 + number)
         else:
             self._notify(number)
 
@@ -100,4 +127,5 @@ def _release_in_child() -> None:
         catcher.release()
 
 
-os.register_at_fork(after_in_child=_release_in_child)
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_release_in_child)
