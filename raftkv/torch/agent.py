@@ -8,7 +8,9 @@
                                 which kills their DataLoaders
     SIGKILL                     the workers live on                     the kernel kills them
 
-tests/torch/test_job_life.py fails if torch renames what is used here.
+Only this module reports the success of an agent's node, and only after it has seen every worker exit with 0.
+
+tests/torch/test_job_life.py fails if torch renames what is used here; `make test-oldest-torch` runs it on the oldest supported release.
 """
 # ruff: noqa: SLF001 (see above)
 
@@ -28,7 +30,7 @@ from torch.distributed.elastic.multiprocessing.api import SignalException, _term
 
 from raftkv.client.jobs.agent import NodeAgent
 from raftkv.client.loop_thread import run_on_loop
-from raftkv.clock import SystemClock
+from raftkv.clock import SystemClock, unix_time
 from raftkv.errors import RaftKVError
 from raftkv.pb import rendezvous as pb
 from raftkv.torch.launcher import POLL_S, WorkerFailure, first_failure
@@ -37,15 +39,22 @@ from raftkv.torch.loaders import NOTICES
 REPORT_S = 30
 """How long an agent tries to report an event. If it ends after that, its lease expires."""
 SHUTDOWN_TIMEOUT_S = 30
-"""Of versions of torch without --shutdown-timeout."""
+"""torch's default, which only its newer versions can change."""
 CLOCK = SystemClock()
 
 
 class AgentHooks:
-    """The replaced methods of one LocalElasticAgent."""
+    """The replaced methods of one agent."""
 
-    def __init__(self, agent: Any, host: str, after_signal: Callable[[], None]) -> None:
-        """`after_signal` is called when a signal ends the agent and its workers have ended."""
+    def __init__(self, agent: Any, host: str, after_signal: Callable[[], None], shutdown_timeout_s: float | None) -> None:
+        """`after_signal` is called when a signal ends the agent and its workers have ended.
+
+        `shutdown_timeout_s`: how long the workers have after such a signal; None: as torch decides.
+        """
+        if shutdown_timeout_s is None:
+            shutdown_timeout_s = getattr(agent, "_shutdown_timeout", SHUTDOWN_TIMEOUT_S)
+        self._shutdown_timeout_s: float = shutdown_timeout_s
+        self._signalled = False
         self._agent = agent
         self._host = host
         self._after_signal = after_signal
@@ -76,23 +85,28 @@ class AgentHooks:
 
     def _start_workers(self, group: Any) -> dict[int, int]:
         pids: dict[int, int] = self._start(group)
+        workers = getattr(self._agent, "_pcontext", None)  # only LocalElasticAgent has it
+        if workers is None:
+            return pids
         self._started = True
-        workers = self._agent._pcontext
-        if hasattr(workers, "subprocess_handlers"):  # programs, not functions: each has a process group
-            self._lifelines = [Lifeline(pid) for pid in pids.values()] if sys.platform == "linux" else []
-            close = workers.close
+        are_programs = hasattr(workers, "subprocess_handlers")  # not functions: each has a process group
+        if are_programs and sys.platform == "linux":
+            self._lifelines = [Lifeline(pid) for pid in pids.values()]
+        close = workers.close
 
-            def report_and_close(*args: Any, **options: Any) -> None:
-                self._report_failure({group.workers[local].global_rank: each for local, each in workers._failures.items()})
-                close(*args, **options)
+        def report_and_close(death_sig: signal.Signals | None = None, timeout: float = SHUTDOWN_TIMEOUT_S) -> None:
+            if are_programs and workers._failures:
+                failures = {group.workers[local].global_rank: each for local, each in workers._failures.items()}
+                self._report_failure(first_failure(failures, self._host))
+            close(death_sig, self._shutdown_timeout_s if self._signalled else timeout)
 
-            workers.close = report_and_close
+        workers.close = report_and_close
         return pids
 
-    def _report_failure(self, failures: dict[int, Any]) -> None:
-        if not failures or self.failure is not None or self._node is None:
+    def _report_failure(self, failure: WorkerFailure) -> None:
+        if self.failure is not None or self._node is None:
             return
-        self.failure = first_failure(failures, self._host)
+        self.failure = failure
         participant = self._node.participant
         if (status := participant.status) is None or self._round_status() is not None:
             _report(participant.fail(self.failure.text, failed_at=self.failure.at_ms / 1000))
@@ -101,7 +115,11 @@ class AgentHooks:
 
     def _monitor_workers(self, group: Any) -> RunResult:
         result = self._monitor(group)
-        self._report_failure(result.failures)
+        if result.failures:
+            self._report_failure(first_failure(result.failures, self._host))
+        elif result.state in {WorkerState.FAILED, WorkerState.UNHEALTHY}:  # such as a worker in uninterruptible sleep
+            text = f"torch reports the workers on {self._host} as {result.state.name.lower()}"
+            self._report_failure(WorkerFailure(text, round(1000 * unix_time())))
         if result.state != WorkerState.SUCCEEDED or self._node is None:
             return result
         node, self._node = self._node, None
@@ -111,10 +129,10 @@ class AgentHooks:
         return result if self.finished else RunResult(state=WorkerState.HEALTHY)
 
     def _shutdown(self, death_sig: signal.Signals = signal.SIGTERM, *args: Any, **options: Any) -> None:
-        signalled = isinstance(sys.exception(), SignalException)
+        signalled = self._signalled = isinstance(sys.exception(), SignalException)
         status = self._round_status()
         if signalled and death_sig in NOTICES and status is not None and status.stoppable and self._started:
-            death_sig = self._stop_with_notice(death_sig, options.get("timeout", SHUTDOWN_TIMEOUT_S))
+            death_sig = self._stop_with_notice(death_sig, self._shutdown_timeout_s)
         self.interrupted = status is not None
         self._node, self._started = None, False
         self._stop(death_sig, *args, **options)
@@ -135,7 +153,9 @@ class AgentHooks:
             if self._round_status() is None:
                 return signal.SIGTERM
             if CLOCK.now() > deadline:
-                sys.stderr.write(f"raftkv: the workers have not stopped within {timeout_s:g} s: raise --shutdown-timeout\n")
+                sys.stderr.write(
+                    f"raftkv: the workers have not stopped within {timeout_s:g} s: raise --rdzv-conf shutdown_timeout\n"
+                )
                 return signal.SIGKILL
         if not result.is_failed():
             _report(participant.succeed())  # counts only if the program has finished meanwhile

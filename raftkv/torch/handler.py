@@ -2,7 +2,8 @@
 
 next_rendezvous   joins, waits for the world, and starts this node's endpoint of the round's store
 num_nodes_waiting reads the status that the cluster has pushed; the agent calls it ten times a second, and no request is sent
-shutdown          reports success, or the failure that ends the job. If a signal ends the agent, torch does not call it, and the node leaves
+shutdown          reports the failure that ends the job, if there is one, and leaves. torch 2.6 and 2.7 also call it after a signal, so
+                  under an agent it never reports success: agent.py does that, from the workers' exit codes
 
 If this node's round has ended, num_nodes_waiting returns at least 1, which makes the agent restart its workers. agent.py has
 what this interface lacks for planned stops.
@@ -20,6 +21,7 @@ from contextlib import asynccontextmanager, contextmanager
 from functools import partial
 from typing import NamedTuple
 
+from torch.distributed.elastic.multiprocessing.api import SignalException
 from torch.distributed.elastic.multiprocessing.errors import ChildFailedError
 from torch.distributed.elastic.rendezvous import (
     RendezvousClosedError,
@@ -56,7 +58,7 @@ from raftkv.preloaded.server import PreloadedServer
 from raftkv.tcpstore import Namespace
 from raftkv.torch.agent import REPORT_S, AgentHooks
 from raftkv.torch.background import Resident, connected
-from raftkv.torch.launcher import WorkerFailure, calling_agent, first_failure, program_of, raised_through, under_torchrun
+from raftkv.torch.launcher import WorkerFailure, calling_agent, program_of, under_torchrun
 from raftkv.torch.rdzv_conf import RdzvConf, check_names, label
 from raftkv.torch.server import StoreServer
 
@@ -80,7 +82,10 @@ def create_handler(parameters: RendezvousParameters) -> "RaftkvRendezvous":
     """
     check_names(parameters.config)
     if parameters.run_id == TORCHRUNS_DEFAULT:
-        raise ConfigError("--rdzv-id is not set: every job needs an id of its own, such as --rdzv-id resnet-1")
+        raise ConfigError(
+            "--rdzv-id is not set: every job needs an id of its own, such as --rdzv-id resnet-1. "
+            "If your launcher has no such flag (accelerate, Kubeflow), set PET_RDZV_ID=resnet-1 in its environment"
+        )
     if "/" in parameters.run_id:
         raise ConfigError(f"--rdzv-id {parameters.run_id}: an id has no slashes: write {parameters.run_id.replace('/', '-')}")
     access = _access(parameters)
@@ -116,10 +121,13 @@ class RaftkvRendezvous(RendezvousHandler):
         self._store_ttl_s = options.number("store_ttl", STORE_TTL_S)
         self._modules = options.modules("preload")
         self._requeue_code = settings.requeue_exit_code(parameters.config, label)
+        self._shutdown_timeout_s = options.seconds("shutdown_timeout", 0) if options.text("shutdown_timeout") else None
         self._hooks: AgentHooks | None = None
         self._program = ""
         self._max_hangs = 0
         self._left = False
+        self._outer_error: BaseException | None = None
+        """An exception that the caller was already handling when it joined, and that is therefore no failure of the job."""
         self._resident: Resident[Agent] | None = None
         self._server: StoreServer | None = None
         self._preloaded: PreloadedServer | None = None
@@ -133,6 +141,8 @@ class RaftkvRendezvous(RendezvousHandler):
         return True
 
     def next_rendezvous(self) -> RendezvousInfo:
+        if self._resident is None:
+            self._outer_error = sys.exception()
         self._close_store()
         if self._modules and self._preloaded is None:
             self._preloaded = PreloadedServer(self._modules)  # imports them while this node waits for the others
@@ -174,10 +184,11 @@ class RaftkvRendezvous(RendezvousHandler):
         return self._job
 
     def shutdown(self) -> bool:
-        failure = raised_through(sys._getframe(1))  # noqa: SLF001 (torch calls this in the `finally` of its launch)
+        """Leaves the job. For a program that calls the handler without an agent, this reports success, unless it is raising an error."""
+        raised = None if sys.exception() is self._outer_error else sys.exception()
         try:
-            if self._resident is not None and not self._left and not (self._hooks and self._hooks.finished):
-                self._resident.run(self._report(self._resident.value.participant, failure))
+            if self._resident is not None and not self._left and not isinstance(raised, SignalException | KeyboardInterrupt):
+                self._resident.run(self._report(self._resident.value.participant, raised))
         except (RaftKVError, TimeoutError):
             return False  # the lease will expire
         finally:
@@ -188,7 +199,7 @@ class RaftkvRendezvous(RendezvousHandler):
 
     def _hook_agent(self) -> None:
         if self._hooks is None and (agent := calling_agent()) is not None:
-            self._hooks = AgentHooks(agent, self._host, self._after_signal)
+            self._hooks = AgentHooks(agent, self._host, self._after_signal, self._shutdown_timeout_s)
             self._program, self._max_hangs = program_of(agent), agent.get_worker_group().spec.max_restarts
             if self._requeue_code and under_torchrun():
                 self._hooks.catch_sigterm()
@@ -228,19 +239,19 @@ class RaftkvRendezvous(RendezvousHandler):
         if self._bound is not None:
             self._bound.close()
 
-    async def _report(self, participant: Participant, failure: BaseException | None) -> None:
-        if participant.round is None or (failure is None and self.is_closed()):
+    async def _report(self, participant: Participant, raised: BaseException | None) -> None:
+        if participant.round is None or (self._hooks is not None and self._hooks.finished):
             return
         async with asyncio.timeout(REPORT_S):
-            if failure is None:
+            if (failure := self._final_failure(raised)) is not None:
+                await participant.fail(failure.text, fatal=True, failed_at=failure.at_ms / 1000)
+            elif self._hooks is None and not self.is_closed():
                 await participant.succeed()
-            else:
-                found = self._first_failure(failure)
-                await participant.fail(found.text, fatal=True, failed_at=found.at_ms / 1000)
 
-    def _first_failure(self, raised: BaseException) -> WorkerFailure:
-        if isinstance(raised, ChildFailedError) and raised.failures:
-            return (self._hooks.failure if self._hooks else None) or first_failure(raised.failures, self._host)
+    def _final_failure(self, raised: BaseException | None) -> WorkerFailure | None:
+        of_workers = None if self._hooks is None else self._hooks.failure
+        if raised is None or (of_workers is not None and isinstance(raised, ChildFailedError)):
+            return of_workers
         return WorkerFailure(f"{type(raised).__name__}: {raised}".strip().splitlines()[0], round(1000 * unix_time()))
 
     def _joined(self) -> Resident[Agent]:

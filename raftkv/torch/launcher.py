@@ -1,6 +1,6 @@
-"""Finds torch's agent, its program, which worker failed and what ends the launch. torch passes none of these to a rendezvous handler.
+"""Finds torch's agent, its program, and which worker failed. torch passes none of these to a rendezvous handler.
 
-They are in local variables of the frames that call the handler, so they are read from there.
+The agent is a local variable of the frames that call the handler, so it is read from there.
 """
 
 import os
@@ -12,7 +12,7 @@ from types import FrameType
 from typing import NamedTuple
 
 import torch
-from torch.distributed.elastic.agent.server.local_elastic_agent import LocalElasticAgent
+from torch.distributed.elastic.agent.server.api import SimpleElasticAgent
 from torch.distributed.elastic.multiprocessing.errors import ProcessFailure
 
 from raftkv.clock import unix_time
@@ -45,32 +45,18 @@ def first_failure(failures: Mapping[int, ProcessFailure], host: str) -> WorkerFa
     return WorkerFailure(text, round(1000 * _failed_at(failure)))
 
 
-def calling_agent() -> LocalElasticAgent | None:
+def calling_agent() -> SimpleElasticAgent | None:
     """The agent that calls the handler; None: another program does."""
-    return next((found for frame in _callers() if isinstance(found := frame.f_locals.get("self"), LocalElasticAgent)), None)
+    return next((found for frame in _callers() if isinstance(found := frame.f_locals.get("self"), SimpleElasticAgent)), None)
 
 
-def program_of(agent: LocalElasticAgent) -> str:
+def program_of(agent: SimpleElasticAgent) -> str:
     """The name of the script, module or function that the workers run, without folder and arguments."""
     spec = agent.get_worker_group().spec
     name: str = spec.get_entrypoint_name()
     if name == "run_script_path" or spec.entrypoint == os.environ.get("PYTHON_EXEC", sys.executable):
         name = next((each for each in map(str, spec.args) if each not in {"-u", "-m", "raftkv.preloaded"}), name)
     return Path(name).name
-
-
-def raised_through(caller: FrameType) -> BaseException | None:
-    """The exception that is leaving the function of this frame, for code that it calls in a `finally`.
-
-    sys.exc_info alone also has an exception that a function further out is handling.
-    """
-    error = sys.exc_info()[1]
-    trace = None if error is None else error.__traceback__
-    while trace is not None:
-        if trace.tb_frame is caller:
-            return error
-        trace = trace.tb_next
-    return None
 
 
 def under_torchrun() -> bool:

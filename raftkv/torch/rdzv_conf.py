@@ -26,6 +26,7 @@ KNOWN = frozenset(
         "preload",
         "requeue_exit_code",
         "segments",
+        "shutdown_timeout",
         "slot",
         "store_ttl",
         "ttl",

@@ -67,7 +67,7 @@ def test_growth_a_notice_and_a_pause_lose_no_step_and_need_no_restart(job, start
 
 
 def test_spare_outwaits_its_timeout_and_replaces_a_killed_agent_whose_workers_end(job, start):
-    made = {node: start(node, "--nnodes=1", "--shutdown-timeout=1", conf="join_timeout=2", SAVE_S="3600") for node in "ab"}
+    made = {node: start(node, "--nnodes=1", conf="join_timeout=2,shutdown_timeout=1", SAVE_S="3600") for node in "ab"}
     wait_until(lambda: any(job.status(node).role == pb.SPARE for node in made), made["a"])
     active, spare = (made[node] for node in sorted(made, key=lambda node: job.status(node).role == pb.SPARE))
     timed_out = CLOCK.now() + 2.5
@@ -84,7 +84,7 @@ def test_spare_outwaits_its_timeout_and_replaces_a_killed_agent_whose_workers_en
     runs(job, spare, 1)
     spare.process.terminate()
     assert spare.wait() == 1
-    assert spare.said("have not stopped within 1 s: raise --shutdown-timeout")
+    assert spare.said("have not stopped within 1 s: raise --rdzv-conf shutdown_timeout")
 
 
 @pytest.mark.parametrize(("fault", "reason"), [("fail", "exit code 3"), ("hang", "step 19")])

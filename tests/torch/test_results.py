@@ -1,0 +1,87 @@
+"""A job succeeds only if its workers have, whatever ends the agent and whichever version of torch calls the handler."""
+
+import subprocess
+import sys
+from unittest.mock import patch
+
+import pytest
+from torch.distributed.elastic.agent.server.api import RunResult, WorkerState
+from torch.distributed.elastic.agent.server.local_elastic_agent import LocalElasticAgent
+from torch.distributed.elastic.multiprocessing.errors import ChildFailedError
+from torch.distributed.launcher.api import LaunchConfig, elastic_launch
+
+from raftkv.client import BlockingClient
+from raftkv.pb import rendezvous as pb
+from tests.torch.agents import Agent, agents, wait_until
+
+SAVES_ON_SIGTERM = "trap 'sleep 0.2; echo saved; exit 0' TERM; echo training; test -e finish || { sleep 600 & wait; }"
+
+
+@pytest.fixture
+def job(endpoints, request):
+    with BlockingClient(endpoints, timeout=20) as client:
+        yield client.rendezvous(request.node.name)
+
+
+@pytest.fixture
+def launch(endpoints, job):
+    """Runs an agent in this process, without its signal handlers."""
+    config = LaunchConfig(1, 1, 1, run_id=job.job, rdzv_backend="raftkv", rdzv_endpoint=endpoints, max_restarts=0)
+    with patch("signal.signal"):
+        yield lambda program, *arguments: elastic_launch(config, program)(*arguments)
+
+
+def test_sigterm_to_the_agent_of_a_plain_script_leaves_the_job_open_for_the_requeue(endpoints, job, tmp_path):
+    arguments = ["--rdzv-backend=raftkv", f"--rdzv-endpoint={endpoints}", f"--rdzv-id={job.job}"]
+    arguments += ["--no-python", "sh", "-c", SAVES_ON_SIGTERM]
+    first = Agent("first", arguments, folder=tmp_path, environment={})
+    with agents(first):
+        wait_until(lambda: first.said("training"), first)
+        first.process.terminate()
+        assert (first.wait(), first.said("saved")) == (1, ["saved"])
+    assert job.status().phase != pb.CLOSED
+    (tmp_path / "finish").touch()
+    requeued = Agent("requeued", arguments, folder=tmp_path, environment={})
+    with agents(requeued):
+        assert (requeued.wait(), requeued.said("training"), job.status().outcome) == (0, ["training"], pb.SUCCEEDED)
+
+
+def test_failed_worker_without_restarts_fails_the_job(job, launch):
+    with pytest.raises(ChildFailedError):
+        launch("false")
+    assert job.status().outcome == pb.FAILED
+    assert "exit code 1" in job.status().reason
+
+
+def test_program_that_cannot_start_fails_the_job(job, launch):
+    with pytest.raises(FileNotFoundError):
+        launch("/no/such/program")
+    assert job.status().outcome == pb.FAILED
+    assert "FileNotFoundError" in job.status().reason
+
+
+def test_unhealthy_workers_fail_the_job_although_torch_raises_nothing(job, launch):
+    with patch.object(LocalElasticAgent, "_monitor_workers", return_value=RunResult(WorkerState.UNHEALTHY)):
+        launch("sleep", "600")
+    assert job.status().outcome == pb.FAILED
+    assert "unhealthy" in job.status().reason
+
+
+def test_error_that_the_caller_is_handling_is_no_failure_of_the_job(job, launch):
+    try:
+        int("an earlier attempt")
+    except ValueError:
+        launch("true")
+    assert job.status().outcome == pb.SUCCEEDED
+
+
+def test_torch_loads_the_plugin_without_the_rest_of_raftkv():
+    program = """
+import sys, torch.distributed.checkpoint
+from torch.distributed.elastic.rendezvous import RendezvousParameters, rendezvous_handler_registry as registry
+print(sorted(name for name in sys.modules if name.startswith("raftkv")))
+print(registry.create_handler(RendezvousParameters("raftkv", "127.0.0.1:1", "job", 1, 1)).get_backend())
+"""
+    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True)
+    assert done.stdout.splitlines() == ["['raftkv', 'raftkv._torchrun']", "raftkv"]
+    assert "Traceback" not in done.stderr
