@@ -180,6 +180,8 @@ class Client(
     async def close(self) -> None:
         """Revokes the client's leases and closes its connections; pending calls fail. Idempotent.
 
+        What the client still holds is lost before its lease is revoked.
+
         Raises:
             RaftKVError: The client is in use on another event loop.
         """
@@ -187,6 +189,7 @@ class Client(
         if dispatcher is not None and not dispatcher.inherited and not dispatcher.ended:
             self._get_dispatcher()
             await self._sessions.close()
+            dispatcher.close_keepalives()
             await self._revoke(dispatcher, HELD_LEASES.of_client(self._revoke_at_exit))
             self._closed = True
             dispatcher.connection.closed()
@@ -318,12 +321,15 @@ class Client(
         )
 
     async def _end_with_loop(self) -> None:
-        """Called when the event loop is about to close. Revokes the leases, and does not notify their holders, which end, too."""
+        """Called when the event loop is about to close. Revokes the leases, which count as lost from now on."""
         dispatcher = self._get_dispatcher()
         self._sessions.abandon()
+        leases = HELD_LEASES.of_client(self._revoke_at_exit)
         with suppress(TimeoutError, RuntimeError):  # RuntimeError: at exit, no thread can be started to resolve names
             async with asyncio.timeout(REVOKE_TIMEOUT_S):
-                await self._revoke(dispatcher, HELD_LEASES.of_client(self._revoke_at_exit))
+                await self._revoke(dispatcher, leases)
+        for lease in leases:  # also after the timeout, so that the exit does not wait for them once more
+            HELD_LEASES.remove(self._revoke_at_exit, lease)
         await dispatcher.disconnect()
 
     async def _revoke_at_exit(self, leases: Sequence[int]) -> None:
@@ -338,11 +344,9 @@ class Client(
         """Revokes leases. If the cluster is unreachable, they expire by themselves."""
 
         async def revoke(lease: int) -> None:
-            try:
-                with suppress(RaftKVError):
-                    await dispatcher.call(LEASE_REVOKE, rpc.LeaseRevokeRequest(ID=lease), timeout=REVOKE_TIMEOUT_S)
-            finally:  # also at the timeout, so that the exit does not wait for it once more
-                HELD_LEASES.remove(self._revoke_at_exit, lease)
+            with suppress(RaftKVError):
+                await dispatcher.call(LEASE_REVOKE, rpc.LeaseRevokeRequest(ID=lease), timeout=REVOKE_TIMEOUT_S)
+            HELD_LEASES.remove(self._revoke_at_exit, lease)  # not if it is cancelled: then the end of the loop revokes it
 
         async with asyncio.TaskGroup() as tasks:
             for lease in leases:

@@ -4,6 +4,9 @@
     the interpreter exits                                            atexit; in a child of multiprocessing, a finalizer
     SIGTERM or SIGHUP, unless the program handles them               a signal handler, after which the signal ends the process
 
+On each of these paths the holders count as lost first, because other threads run until the process has ended, and the next holder
+starts as soon as the lease is revoked. `PROCESS_ENDS` has that effect on all leases, and `Client._end_with_loop` on those of a loop.
+
 A lease that is not revoked keeps its keys until its TTL has passed, and other clients wait for that long. This happens only if no
 code can run: after SIGKILL, os._exit or a crash.
 """
@@ -17,18 +20,38 @@ import threading
 from collections.abc import Callable, Coroutine, Sequence
 from contextlib import suppress
 from types import FrameType
-from typing import Any
+from typing import Any, NoReturn
 
-from raftkv.client import threads
+from raftkv.client import forked, threads
 from raftkv.client.event_loop import OwnLoop
 from raftkv.recipes.signal import PROCESS_ENDS
 
 REVOKE_TIMEOUT_S = 2.0
 """The maximum delay of the exit while the leases are revoked."""
-EXIT_SIGNALS = (signal.SIGTERM, signal.SIGHUP)
+EXIT_SIGNALS = tuple(getattr(signal, name) for name in ("SIGTERM", "SIGHUP") if hasattr(signal, name))
+"""Windows has no SIGHUP."""
 
 Revoke = Callable[[Sequence[int]], Coroutine[Any, Any, None]]
 """A client's function that revokes leases on the running event loop, over new connections. Raises no RaftKVError."""
+
+
+def end_by_signal(number: int) -> NoReturn:
+    """Ends the process by a signal whose default action does that. Only the main thread may call this.
+
+    The kernel drops such a signal for process 1 of a container (pid_namespaces(7)). That process exits with the status that a shell
+    reports for the signal.
+    """
+    try:
+        signal.signal(number, signal.SIG_DFL)
+        signal.raise_signal(number)
+    finally:
+        os._exit(128 + number)
+
+
+def _other_threads() -> list[threading.Thread]:
+    """The threads that the interpreter waits for before it exits, except the caller and the main thread."""
+    excepted = {threading.current_thread(), threading.main_thread()}
+    return [thread for thread in threading.enumerate() if not thread.daemon and thread.is_alive() and thread not in excepted]
 
 
 class _LeasesToRevoke:
@@ -80,7 +103,20 @@ class _LeasesToRevoke:
         from multiprocessing.util import Finalize  # noqa: PLC0415   # as above
 
         if parent_process() is not None:
-            Finalize(None, self.revoke_all, exitpriority=0)
+            Finalize(None, self._revoke_after_threads, exitpriority=0)
+
+    def _revoke_after_threads(self) -> None:
+        """Python 3.11 runs the finalizers when the child's function returns, while its threads may work on for any time."""
+
+        def join_and_revoke() -> None:
+            while running := _other_threads():
+                running[0].join()
+            self.revoke_all()
+
+        if _other_threads():
+            threading.Thread(target=join_and_revoke, name="raftkv-exit", daemon=False).start()
+        else:
+            self.revoke_all()
 
     # --- signals
 
@@ -97,10 +133,12 @@ class _LeasesToRevoke:
 
     def _end_by(self, number: int, frame: FrameType | None) -> None:  # noqa: ARG002   # the signature of signal handlers
         """Revokes the leases, then ends the process as the signal would have. A second signal ends it at once."""
-        signal.signal(number, signal.SIG_DFL)
-        # In a thread, because the main thread may have a running event loop.
-        threads.start(self.revoke_all, "raftkv-exit").wait(REVOKE_TIMEOUT_S + 1)
-        signal.raise_signal(number)
+        try:
+            signal.signal(number, lambda *_: end_by_signal(number))
+            # In a thread, because the main thread may have a running event loop.
+            threads.start(self.revoke_all, "raftkv-exit").wait(REVOKE_TIMEOUT_S + 1)
+        finally:  # also after the exception of another handler, such as KeyboardInterrupt, which the program might catch
+            end_by_signal(number)
 
     def reset_in_child(self) -> None:
         """In a forked child: forgets the leases, which belong to the parent."""
@@ -116,5 +154,5 @@ class _LeasesToRevoke:
 
 
 HELD_LEASES = _LeasesToRevoke()
-os.register_at_fork(after_in_child=HELD_LEASES.reset_in_child)
+forked.register_at_fork(after_in_child=HELD_LEASES.reset_in_child)
 atexit.register(HELD_LEASES.revoke_all)

@@ -71,8 +71,15 @@ class _ForkState:
         self.blocking_sockets = WeakSet()
 
 
+def register_at_fork(**hooks: Callable[[], object]) -> None:
+    """As `os.register_at_fork`. Does nothing on systems without fork, such as Windows."""
+    if hasattr(os, "register_at_fork"):
+        os.register_at_fork(**hooks)
+
+
 _STATE = _ForkState()
-os.register_at_fork(after_in_child=_STATE.reset_in_child)
+register_at_fork(after_in_child=threads.reset_in_child)
+register_at_fork(after_in_child=_STATE.reset_in_child)
 
 IMPORTER = "raftkv-import"
 """The name of the threads that import modules."""
@@ -83,7 +90,7 @@ Such a module must not register a `before` hook for forks. If a fork is already 
 `before` hook, but it does run the `after` hooks, which would release a lock that was never acquired. In the standard library
 `logging` and `concurrent.futures.thread` have such hooks, so they are imported above.
 """
-os.register_at_fork(before=IMPORT_LOCK.acquire, after_in_parent=IMPORT_LOCK.release, after_in_child=IMPORT_LOCK.release)
+register_at_fork(before=IMPORT_LOCK.acquire, after_in_parent=IMPORT_LOCK.release, after_in_child=IMPORT_LOCK.release)
 
 
 def load(module: str) -> Any:

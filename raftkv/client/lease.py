@@ -41,8 +41,8 @@ from raftkv.recipes.arguments import lease_id as id_of
 from raftkv.recipes.lease_keeper import LeaseKeeper
 from raftkv.recipes.lease_term import LeaseState
 from raftkv.recipes.log import ClientLogger
-from raftkv.recipes.session import INHERITED
-from raftkv.recipes.signal import call_back
+from raftkv.recipes.session import EXITING, INHERITED, LOOP_ENDED
+from raftkv.recipes.signal import PROCESS_ENDS, call_back
 
 Observer = Callable[[LeaseState], object]
 _LOG = ClientLogger("lease")
@@ -190,9 +190,17 @@ class HeldLease:
     def state(self) -> LeaseState:
         """The current state, by the clock."""
         if self._state in {LeaseState.ALIVE, LeaseState.AT_RISK}:
-            assert self._dispatcher is not None
-            return LeaseState.LOST if self.inherited or self._dispatcher.ended else self._keeper.state
+            return LeaseState.LOST if self._given_up() else self._keeper.state
         return self._state
+
+    def _given_up(self) -> str:
+        """Why this process can no longer rely on the lease, whatever the clock shows; "": it can."""
+        assert self._dispatcher is not None
+        if self.inherited:
+            return INHERITED
+        if PROCESS_ENDS.is_set():
+            return EXITING
+        return LOOP_ENDED if self._dispatcher.loop_ends or self._dispatcher.ended else ""
 
     @property
     def alive(self) -> bool:
@@ -208,7 +216,7 @@ class HeldLease:
     def loss(self) -> LeaseLostError | None:
         """The reason of the loss, once the lease is lost."""
         if self._loss is None and self.state is LeaseState.LOST:
-            return LeaseLostError(self.id, INHERITED if self.inherited else self._not_renewed())
+            return LeaseLostError(self.id, self._given_up() or self._not_renewed())
         return self._loss
 
     def _not_renewed(self) -> str:
@@ -269,7 +277,7 @@ class HeldLease:
         if error is None:
             self.on_lease_not_found()
         elif isinstance(error, ClientClosedError):
-            self._lose(str(error))
+            self._lose(str(error), revoked_later=True)
 
     def _become(self, state: LeaseState) -> None:
         if state is self._state:
@@ -283,12 +291,13 @@ class HeldLease:
         for observer in list(self._observers.values()):
             call_back(observer, state)
 
-    def _lose(self, reason: str) -> None:
+    def _lose(self, reason: str, *, revoked_later: bool = False) -> None:
         if self._state in {LeaseState.LOST, LeaseState.REVOKED}:
             return
         self._loss = LeaseLostError(self.id, reason)
         _LOG.warning("lease %x: lost: %s", self.id, reason)
-        self._calls.forget(self.id)
+        if not revoked_later:
+            self._calls.forget(self.id)
         self._end(LeaseState.LOST)
 
     def _end(self, state: LeaseState) -> None:

@@ -10,7 +10,6 @@ A forked child follows the cluster from its first read on. With callbacks, a blo
 
 import asyncio
 import json
-import os
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import aclosing, suppress
@@ -319,4 +318,4 @@ def _follow_after_fork() -> None:
         threads.start(follow, "raftkv-after-fork")
 
 
-os.register_at_fork(after_in_child=_follow_after_fork)
+forked.register_at_fork(after_in_child=_follow_after_fork)

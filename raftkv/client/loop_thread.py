@@ -9,7 +9,6 @@ destructor gets ClientClosedError, because no thread can be started any more.
 import asyncio
 import atexit
 import logging
-import os
 import sys
 import threading
 from _thread import RLock
@@ -179,7 +178,7 @@ async def _end_everything() -> None:
 
 
 _HOLDER = _LoopThreadHolder()
-os.register_at_fork(after_in_child=_HOLDER.reset_in_child)
+forked.register_at_fork(after_in_child=_HOLDER.reset_in_child)
 atexit.register(_HOLDER.stop)
 
 

@@ -10,7 +10,6 @@ the running loop for each thread; it would not renew leases while a greenlet com
 gevent is used only if the program has imported it.
 """
 
-import os
 import sys
 import threading
 from collections.abc import Callable
@@ -21,7 +20,6 @@ from weakref import WeakKeyDictionary
 
 _NAMES: dict[int, str] = {}
 """The threads that `start` has started, by `ident`."""
-os.register_at_fork(after_in_child=_NAMES.clear)
 _KEPT_HUBS: WeakKeyDictionary[Any, object] = WeakKeyDictionary()
 _MAIN_HUB: list[Any] = []
 """The hub of the main thread, once it is known."""
@@ -51,6 +49,11 @@ def ident() -> int:
 def own_name() -> str | None:
     """The name of the calling thread; None: `start` has not started it."""
     return _NAMES.get(ident())
+
+
+def reset_in_child() -> None:
+    """In a forked child: forgets the threads of the parent."""
+    _NAMES.clear()
 
 
 def start(work: Callable[[], object], name: str) -> "Event":

@@ -60,13 +60,15 @@ async def take_turn(
         retry_until_known(lambda: enter(calls, ahead, key, session.lease, value, front=FRONT), within=session.limit)
     )
     try:
-        return await _wait_for_turn(session, name, entering, ahead, blocking=blocking, waiting_for=waiting_for)
+        place = await _wait_for_turn(session, name, entering, ahead, blocking=blocking, waiting_for=waiting_for)
+        session.check(name)  # no work may start under a lease that has ended during the wait
     except BaseException as error:
         session.owners.remove(key)
         await session.undo(delete_after(entering, session, key), error)
         if isinstance(error, SessionExpiredError):
             raise LostError(name, "its key was deleted while it waited") from error
         raise
+    return place
 
 
 async def _wait_for_turn(

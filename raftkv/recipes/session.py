@@ -22,7 +22,7 @@ from raftkv.recipes.contenders import Owners
 from raftkv.recipes.lease_keeper import LeaseKeeper
 from raftkv.recipes.lease_term import LeaseState
 from raftkv.recipes.protocol import KV, SessionKV, UnaryKV
-from raftkv.recipes.signal import Signal
+from raftkv.recipes.signal import PROCESS_ENDS, Signal
 
 UNDO_TIMEOUT_S = 0.5
 """How long a cancelled caller waits until its key is deleted; after that the session deletes it in the background."""
@@ -38,6 +38,7 @@ RETRY_INTERVAL_S = 0.1
 """Pause before a write with an unknown outcome is repeated."""
 CLOSED = "its session was closed"
 LOOP_ENDED = "the event loop that kept its lease alive has ended"
+EXITING = "the process exits"
 RAN_OUT = "its lease ran out"
 INHERITED = "it belongs to the process that forked this one"
 
@@ -101,11 +102,11 @@ class Session:
     @property
     def remaining(self) -> float:
         """The seconds for which the lease lives at least."""
-        return 0.0 if self._closed or self.lost.announced else self._keeper.remaining
+        return 0.0 if self._closed or self.lost.is_set() else self._keeper.remaining
 
     def _state(self) -> LeaseState:
         """The state of the lease, by the clock."""
-        if self.inherited:
+        if self.inherited or self.abandoned or PROCESS_ENDS.is_set():
             return LeaseState.LOST
         return LeaseState.REVOKED if self._closed else self._keeper.state
 
@@ -119,9 +120,11 @@ class Session:
         """Raises LostError if the lease has ended, even if no timer has run yet to notice it."""
         if self.inherited:
             raise LostError(name, INHERITED)
+        if self.abandoned or PROCESS_ENDS.is_set():
+            raise LostError(name, self.lost_reason or EXITING)
         if self._state() is LeaseState.LOST:
             self._lose(RAN_OUT)
-        if self.lost.announced or self.abandoned:
+        if self.lost.announced:
             raise LostError(name, self.lost_reason)
 
     def expired(self) -> None:
@@ -129,23 +132,23 @@ class Session:
         self._lose("its lease was revoked or ran out")
 
     async def close(self) -> None:
-        """Revokes the lease, which deletes all keys of the session. Idempotent."""
+        """Notifies the holders of their loss, then revokes the lease, which deletes all keys of the session. Idempotent."""
         if self._closed:
             return
         self._closed = True
-        self.lost_reason = self.lost_reason or CLOSED
-        self._keeper.stop()
-        await _cancelled(self._renewing)
-        for task in [*self._tasks]:
+        was_lost = self.lost.announced
+        self._lose(CLOSED)
+        for task in [self._renewing, *self._tasks]:
             await _cancelled(task)
-        if not self.lost.announced:
+        if not was_lost:
             with suppress(RaftKVError, TimeoutError):  # if the cluster is unreachable, the lease expires
                 async with asyncio.timeout(CLOSE_TIMEOUT_S):
                     await self.store.revoke(self.lease)
-            self._lose(CLOSED)
 
     def abandon(self) -> None:
-        """Called when the event loop ends, and with it the renewals. Does not notify the holders, which end, too."""
+        """Called when the event loop ends, and with it the renewals. The holders' tasks have ended, so this notifies none;
+        a thread that checks finds the session lost.
+        """
         self._closed = self.abandoned = True
         self.lost_reason = self.lost_reason or LOOP_ENDED
         self._keeper.stop()

@@ -14,7 +14,9 @@ from raftkv.errors import InheritedError
 
 P = ParamSpec("P")
 PROCESS_ENDS = threading.Event()
-"""Set when the process exits and revokes its leases. That is not a loss, so from then on no signal is set and no callback runs."""
+"""Set before an exiting process revokes its leases. From then on they count as lost for code that checks them. The exit is no
+failure, so no waiting task is woken and no callback runs.
+"""
 _RUNNING: set[asyncio.Task[Any]] = set()
 """The running coroutines of callbacks, because the event loop keeps only weak references to its tasks."""
 _INHERITED: list[object] = []

@@ -126,6 +126,9 @@ class CallDispatcher:
         self.rng = rng
         self.waits_for_ready = wait_for_ready
         self._closed = False
+        self._keepalives_closed = False
+        self.loop_ends = False
+        """Whether the event loop is about to close, so that the leases are being revoked."""
         self._loop_end: AsyncGenerator[None, None] | None = None
         self._credentials = credentials
         self.background = BackgroundTasks(self.loop)
@@ -142,7 +145,7 @@ class CallDispatcher:
         stream = self._keepalives.get(disconnect_grace)
         if stream is None:
             stream = self._keepalives[disconnect_grace] = KeepaliveStream(self.stream_context, disconnect_grace)
-            if self._closed:
+            if self._closed or self._keepalives_closed:
                 stream.close()
         return stream
 
@@ -172,7 +175,7 @@ class CallDispatcher:
                 yield
             finally:
                 if not self.ended:
-                    self._loop_end = None
+                    self._loop_end, self.loop_ends = None, True
                     await ending()
 
         self._loop_end = wait()
@@ -296,9 +299,14 @@ class CallDispatcher:
         """Fails all pending calls and closes the connections. Idempotent."""
         self._closed = True
         self.watches.close()
-        for keepalives in self._keepalives.values():
-            keepalives.close()
+        self.close_keepalives()
         await self.disconnect()
+
+    def close_keepalives(self) -> None:
+        """Ends all renewals for good, and notifies their leases. Idempotent."""
+        self._keepalives_closed = True
+        for keepalives in list(self._keepalives.values()):
+            keepalives.close()
 
     async def disconnect(self) -> None:
         """As `close`, but does not notify watches and leases, which cannot react at the end of the event loop."""

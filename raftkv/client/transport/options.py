@@ -65,7 +65,7 @@ def _disable_fork_handlers() -> None:
     if "GRPC_ENABLE_FORK_SUPPORT" in os.environ:
         return
     if "grpc" in sys.modules:
-        os.register_at_fork(after_in_parent=_warn_of_fork)
+        forked.register_at_fork(after_in_parent=_warn_of_fork)
     else:
         os.environ["GRPC_ENABLE_FORK_SUPPORT"] = "0"
 
