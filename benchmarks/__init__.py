@@ -6,7 +6,7 @@
       single_client   one Go client: at the leader, at a follower, beside many lists
       python_clients  puts and locks of Python processes (python_client), beside kazoo on zookeeper
       failover        time from the loss of the leader to the next acknowledged write
-      scale           a million keys: memory, start, counts, pages
+      old_store       CPU time and memory of requests on large values, many versions and after churn (aged_store)
       large_store     one node with a large store: loading, a snapshot, a compaction, a start
       coordination    events for many watchers, a lock passed between clients, writes while many leases expire
       saturation      latency at fixed request rates

@@ -4,21 +4,22 @@ import argparse
 import sys
 import tempfile
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from benchmarks import machine
-from benchmarks.bench import Bench, InterpretedCluster
+from benchmarks.bench import Bench, InterpretedCluster, baseline_cluster
 from benchmarks.chart import latency_chart
 from benchmarks.coordination import run_locks, run_storms, run_watches
 from benchmarks.failover import run_failovers
+from benchmarks.figures import BASELINE, REFERENCE, Figures
 from benchmarks.large_store import run_large_store
-from benchmarks.load import LoadFailedError, ToolMissingError, build
+from benchmarks.load import Load, LoadFailedError, ToolMissingError, build
+from benchmarks.old_store import REQUESTS, STORES, Cells, old_store_report, run_old_store
 from benchmarks.python_clients import run_python_clients
 from benchmarks.report import tables
 from benchmarks.rounds import run_rounds, workloads
 from benchmarks.saturation import LatencyAtRate, run_saturation
-from benchmarks.scale import run_scale
 from benchmarks.section import write_section
 from benchmarks.single_client import run_polite_client, run_single_client
 from raftkv.testing.processes import ProcessEndedError
@@ -32,13 +33,15 @@ DOCUMENT = ROOT / "docs" / "benchmarks.md"
 CHART = ROOT / "docs" / "latency.svg"
 TARGETS: dict[str, type[ServerCluster]] = {"etcd": EtcdCluster, "raftkv": RaftkvCluster, "interpreted": InterpretedCluster}
 OPERATIONS = ("put", "range", "srange", "txn", "mixed", "scan", "count", "page", "keepalive", "renew")
-PARTS = ("rounds", "single", "python", "polite", "watches", "locks", "storm", "failover", "store", "scale", "offered")
+PARTS = ("rounds", "single", "python", "polite", "watches", "locks", "storm", "failover", "store", "old", "offered")
 
 EXAMPLES = """\
 examples:
   python -m benchmarks --quick                                        all parts, in a few minutes
   python -m benchmarks --parts rounds --operations put range --rounds 5
   python -m benchmarks --parts watches locks --targets raftkv
+  python -m benchmarks --parts old --stores churn --requests list pages   two cells of "an old store"
+  python -m benchmarks --parts rounds --baseline ../earlier/.native   beside another build in place of etcd
 """
 
 
@@ -52,6 +55,9 @@ class RunSize:
     kills: int = 10
     keys: int = 1_000_000
     rates: tuple[int, ...] = (500, 1000, 2000, 3000, 4000, 6000, 8000, 10_000, 12_000)
+    old_rounds: int = 1
+    """Rounds of the old store. CPU time varies less than rates do."""
+    cells: Cells = field(default_factory=Cells)
 
     def describe(self, part: str) -> str:
         """Returns the settings of a part as a line of the report."""
@@ -59,7 +65,7 @@ class RunSize:
         settings = {
             "failover": f"{self.kills} losses each way",
             "store": f"{rounds}; {keys}",
-            "scale": f"One round; reads for {seconds}",
+            "old": f"Rounds: {self.old_rounds}; N = {self.cells.size}",
             "offered": f"One round; each rate for {seconds}",
             "storm": rounds,
             "polite": rounds,
@@ -67,15 +73,20 @@ class RunSize:
         return f"{settings.get(part, f'{rounds}; each row for {seconds}')} (`--parts {part}`)."
 
 
-QUICK = RunSize(rounds=1, seconds=2.0, clients=(1, 100), kills=3, keys=100_000, rates=(500, 2000, 4000, 8000))
+QUICK = RunSize(
+    rounds=1, seconds=2.0, clients=(1, 100), kills=3, keys=100_000, rates=(500, 2000, 4000, 8000), cells=Cells(size=20)
+)
 
 
 def main() -> int:
     """Returns exit status 2 if the load generator cannot be built, otherwise 0."""
     options = _parser().parse_args()
     size = _size(options)
+    targets = (
+        [baseline_cluster(options.baseline), RaftkvCluster] if options.baseline else [TARGETS[name] for name in options.targets]
+    )
     try:
-        load = build(PROGRAM)
+        load = Load(PROGRAM) if set(options.parts) == {"old"} else build(PROGRAM)  # the old store needs no Go
     except ToolMissingError as error:
         sys.stderr.write(f"{error}\n")
         return 2
@@ -83,11 +94,12 @@ def main() -> int:
         facts = "\n".join(f"- {fact}" for fact in machine.facts(Path(directory)))
         _report("machine", facts, write=options.write)
         for part in options.parts:
-            bench = Bench([TARGETS[name] for name in options.targets], load, Path(directory))
+            bench = Bench(targets, load, Path(directory), Figures(reference=BASELINE if options.baseline else REFERENCE))
             curves = _measure(bench, size, part, options.operations)
             if curves and options.write:
                 CHART.write_text(latency_chart(curves))
-            _report(part, f"{tables(bench.figures)}\n{size.describe(part)}".lstrip(), write=options.write and part != "scale")
+            text = old_store_report(bench.figures, size.cells) if part == "old" else tables(bench.figures)
+            _report(part, f"{text}\n{size.describe(part)}".lstrip(), write=options.write)
     return 0
 
 
@@ -99,25 +111,51 @@ def _parser() -> argparse.ArgumentParser:
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     parser.add_argument("--quick", action="store_true", help="fewer and shorter runs")
-    parser.add_argument("--rounds", type=int, help="number of rounds (default 3, quick 1)")
+    parser.add_argument("--rounds", type=int, help="number of rounds (default 3; quick and old store 1)")
     parser.add_argument("--seconds", type=float, help="duration of each workload (default 5, quick 2)")
     parser.add_argument("--keys", type=int, help="keys of the large store (default 1,000,000, quick 100,000)")
     parser.add_argument("--parts", nargs="+", choices=PARTS, default=PARTS, help="what to measure (default: all)")
     parser.add_argument("--operations", nargs="+", choices=OPERATIONS, default=OPERATIONS, help="workloads of the rounds")
+    parser.add_argument("--clients", nargs="+", type=int, help="numbers of clients in the rounds (default 1 100 500)")
+    parser.add_argument("--stores", nargs="+", choices=tuple(STORES), default=tuple(STORES), help="old stores (default: all)")
+    parser.add_argument(
+        "--requests", nargs="+", choices=tuple(REQUESTS), default=tuple(REQUESTS), help="requests to them (default: all)"
+    )
+    parser.add_argument("--size", type=_old_size, help="N of the old stores (default 100, quick 20)")
     parser.add_argument(
         "--targets", nargs="+", choices=tuple(TARGETS), default=tuple(TARGETS), help="clusters to measure (default: all)"
     )
     parser.add_argument("--directory", type=Path, help="folder for the servers' data (default: a temporary folder)")
-    parser.add_argument(
-        "--write", action="store_true", help="also write the parts' sections of docs/benchmarks.md; scale has none"
-    )
+    output = parser.add_mutually_exclusive_group()
+    output.add_argument("--write", action="store_true", help="also write the parts' sections of docs/benchmarks.md")
+    output.add_argument("--baseline", type=_build_folder, help="compare with the build of raftkv in this folder, not with etcd")
     return parser
+
+
+def _old_size(text: str) -> int:
+    if not text.isdecimal() or int(text) < 10:
+        raise argparse.ArgumentTypeError("must be a number from 10 on")
+    return int(text)
+
+
+def _build_folder(text: str) -> str:
+    """Returns the PYTHONPATH of a build or a checkout. Python would ignore a wrong folder, and run this build twice."""
+    folder = Path(text).resolve()
+    if not (folder / "raftkv").is_dir():
+        raise argparse.ArgumentTypeError(f"{folder} has no package raftkv")
+    return f"{folder}:{folder / 'cli'}"
 
 
 def _size(options: argparse.Namespace) -> RunSize:
     size = QUICK if options.quick else RunSize()
     return replace(
-        size, rounds=options.rounds or size.rounds, seconds=options.seconds or size.seconds, keys=options.keys or size.keys
+        size,
+        rounds=options.rounds or size.rounds,
+        seconds=options.seconds or size.seconds,
+        clients=tuple(options.clients or size.clients),
+        keys=options.keys or size.keys,
+        old_rounds=options.rounds or size.old_rounds,
+        cells=Cells(stores=options.stores, requests=options.requests, size=options.size or size.cells.size),
     )
 
 
@@ -134,7 +172,7 @@ def _measure(bench: Bench, size: RunSize, part: str, operations: Sequence[str]) 
         "storm": lambda: run_storms(bench, rounds=rounds),
         "failover": lambda: run_failovers(bench, kills=size.kills),
         "store": lambda: run_large_store(bench, keys=size.keys, rounds=rounds),
-        "scale": lambda: run_scale(bench, keys=size.keys, seconds=seconds),
+        "old": lambda: run_old_store(bench, size.cells, rounds=size.old_rounds),
         "offered": lambda: run_saturation(bench, rates=size.rates, seconds=seconds),
     }
     try:

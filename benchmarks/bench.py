@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import ClassVar
 
-from benchmarks.figures import INTERPRETED, Figures
+from benchmarks.figures import BASELINE, INTERPRETED, Figures
 from benchmarks.load import Load, LoadFailedError, LoadStats
 from raftkv_chaos.rigs.raftkv import RaftkvCluster
 from raftkv_chaos.rigs.server_cluster import ServerCluster
@@ -19,6 +19,16 @@ class InterpretedCluster(RaftkvCluster):
 
     target: ClassVar[str] = INTERPRETED
     program: ClassVar[Sequence[str]] = ("env", "--unset=PYTHONPATH", *RaftkvCluster.program)
+
+
+def baseline_cluster(python_path: str) -> type[ServerCluster]:
+    """Returns the target whose nodes run another build of raftkv, which is in these folders."""
+
+    class BaselineCluster(RaftkvCluster):
+        target: ClassVar[str] = BASELINE
+        program: ClassVar[Sequence[str]] = ("env", f"PYTHONPATH={python_path}", *RaftkvCluster.program)
+
+    return BaselineCluster
 
 
 def leader_first(cluster: ServerCluster) -> list[str]:

@@ -13,6 +13,7 @@ from typing import NamedTuple
 REFERENCE = "etcd"
 TARGET = "raftkv"
 INTERPRETED = "interpreted"
+BASELINE = "baseline"
 
 
 class Quantity(NamedTuple):
@@ -59,6 +60,12 @@ class Figures:
     """Row, cluster, round: sample."""
     failures: list[str] = field(default_factory=list)
     """Descriptions of failed measurements."""
+    reference: str = REFERENCE
+    """The target in etcd's place: BASELINE, if two builds of raftkv are compared."""
+
+    def peer(self, quantity: Quantity) -> str:
+        """Returns the reference of a quantity's ratios."""
+        return self.reference if quantity.peer == REFERENCE else quantity.peer
 
     def add(self, row: Row, cluster: str, value: float, *, round_number: int = 1) -> None:
         """Adds a sample."""
@@ -74,12 +81,13 @@ class Figures:
 
     def spread(self, row: Row, cluster: str) -> Spread | None:
         """Returns the spread of a target's samples; None if it has none."""
-        samples = self.samples[row].get(cluster)
+        samples = self.samples.get(row, {}).get(cluster)
         return spread(list(samples.values())) if samples else None
 
     def advantage(self, row: Row) -> Spread | None:
         """Returns the ratio over the rounds with samples of both targets; None if there are none."""
-        reference, target = self.samples[row].get(row.quantity.peer, {}), self.samples[row].get(TARGET, {})
+        samples = self.samples.get(row, {})
+        reference, target = samples.get(self.peer(row.quantity), {}), samples.get(TARGET, {})
         both = sorted(reference.keys() & target.keys())
         ratios = [advantage(row.quantity, reference[number], target[number]) for number in both]
         return spread(ratios) if ratios else None

@@ -1,25 +1,23 @@
 """Facts about the machine for the report, and the resources that server processes use."""
 
+import ctypes
 import os
 import platform
 import subprocess
 import sys
 import sysconfig
+import time
 from pathlib import Path
 
-TICKS_PER_SECOND = os.sysconf("SC_CLK_TCK")
 PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
 
 
 def cpu_seconds(pid: int) -> float:
-    """Returns the user and system time of a process with all its threads (proc(5), /proc/PID/stat)."""
-    return cpu_seconds_of_stat(Path(f"/proc/{pid}/stat").read_text())
-
-
-def cpu_seconds_of_stat(stat: str) -> float:
-    """Fields 14 and 15. Field 2 is the program's name in parentheses, which may contain spaces, so fields are counted after it."""
-    after_name = stat[stat.rindex(")") + 2 :].split()
-    return (int(after_name[11]) + int(after_name[12])) / TICKS_PER_SECOND
+    """Returns the user and system time of a process with all its threads. /proc has it only in steps of 10 ms."""
+    clock = ctypes.c_int()
+    if error := ctypes.CDLL(None).clock_getcpuclockid(pid, ctypes.byref(clock)):
+        raise OSError(error, os.strerror(error))
+    return time.clock_gettime(clock.value)
 
 
 def resident_bytes(pid: int) -> int:
@@ -31,6 +29,11 @@ def peak_resident_bytes(pid: int) -> int:
     """Returns the largest resident memory so far (proc(5), /proc/PID/status, VmHWM)."""
     status = Path(f"/proc/{pid}/status").read_text()
     return int(status.partition("VmHWM:")[2].split()[0]) * 1024
+
+
+def reset_peak_resident_bytes(pid: int) -> None:
+    """Lowers the peak to the present resident memory (proc(5), /proc/PID/clear_refs)."""
+    Path(f"/proc/{pid}/clear_refs").write_text("5")
 
 
 def written_bytes(pid: int) -> int:

@@ -9,15 +9,24 @@ MISSING = "-"
 
 def tables(figures: Figures) -> str:
     """Returns a table for each quantity, and the list of failed measurements."""
-    parts = [_table(figures, quantity) for quantity in figures.quantities()]
+    return with_failures(figures, [_table(figures, quantity) for quantity in figures.quantities()])
+
+
+def with_failures(figures: Figures, parts: list[str]) -> str:
+    """Returns the parts of a report, followed by the list of failed measurements."""
     if figures.failures:
-        parts.append("\n".join(["Failed measurements:", "", *(f"- {failure}" for failure in figures.failures)]))
+        parts = [*parts, "\n".join(["Failed measurements:", "", *(f"- {failure}" for failure in figures.failures)])]
     return "\n\n".join(parts) + "\n"
 
 
 def _table(figures: Figures, quantity: Quantity) -> str:
-    head = [f"{quantity.title} ({quantity.unit})", quantity.peer, TARGET, "ratio", "range", INTERPRETED]
-    cells = [head, *(_cells(figures, row) for row in figures.rows(quantity))]
+    head = [f"{quantity.title} ({quantity.unit})", figures.peer(quantity), TARGET, "ratio", "range", INTERPRETED]
+    return markdown_table([head, *(_cells(figures, row) for row in figures.rows(quantity))])
+
+
+def markdown_table(cells: Sequence[Sequence[str]]) -> str:
+    """Returns a table whose first line is its head, and whose first column has the labels."""
+    head = cells[0]
     widths = [max(len(line[column]) for line in cells) for column in range(len(head))]
     lines = [_line(line, widths) for line in cells]
     rule = "|" + "|".join(_rule(column, width) for column, width in enumerate(widths)) + "|"
@@ -28,7 +37,7 @@ def _cells(figures: Figures, row: Row) -> list[str]:
     ratio = figures.advantage(row)
     return [
         row.label,
-        _middle(figures.spread(row, row.quantity.peer)),
+        _middle(figures.spread(row, figures.peer(row.quantity))),
         _middle(figures.spread(row, TARGET)),
         f"{ratio.middle:.2f}" if ratio else MISSING,
         f"{ratio.low:.2f}-{ratio.high:.2f}" if ratio and ratio.low < ratio.high else MISSING,

@@ -1,5 +1,7 @@
 """The benchmarks' report: tables, charts, and the numbers of the load generator and of /proc."""
 
+import os
+import time
 from xml.etree import ElementTree as ET
 
 import pytest
@@ -7,7 +9,7 @@ import pytest
 from benchmarks.chart import ChartScale, latency_chart
 from benchmarks.figures import Figures, Quantity, Row
 from benchmarks.load import LoadStats, parse
-from benchmarks.machine import TICKS_PER_SECOND, cpu_seconds_of_stat
+from benchmarks.machine import cpu_seconds
 from benchmarks.report import rounded, tables
 from benchmarks.rounds import samples, workloads
 from benchmarks.saturation import LatencyAtRate
@@ -69,9 +71,8 @@ def test_loading_counts_keys_not_transactions() -> None:
     assert parse(line) == LoadStats(requests=10, errors=0, per_second=200.0, p50_ms=1.0, p99_ms=3.0)
 
 
-def test_cpu_time_is_found_behind_a_name_with_spaces() -> None:
-    stat = f"42 (a ) b) S {' '.join('0' for _ in range(10))} {3 * TICKS_PER_SECOND} {TICKS_PER_SECOND} 0 0"
-    assert cpu_seconds_of_stat(stat) == pytest.approx(4.0)
+def test_cpu_time_of_a_process_is_that_which_it_reads_itself() -> None:
+    assert time.process_time() <= cpu_seconds(os.getpid()) <= time.process_time()
 
 
 def test_chart_is_well_formed_and_has_two_lines_for_each_target() -> None:

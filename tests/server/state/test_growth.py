@@ -1,4 +1,4 @@
-"""Entries whose cost once grew with the size of a table. benchmarks/growth.py looks for more on a real node."""
+"""Entries whose cost once grew with the size of a table."""
 
 from raftkv.pb import rpc
 from raftkv.recipes.requests import get, put, txn
