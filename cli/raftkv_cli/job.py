@@ -1,5 +1,6 @@
 """`raftkv job`: shows and manages training jobs."""
 
+import shlex
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
@@ -23,6 +24,7 @@ NO_HEARTBEATS = (
     "in the training loop"
 )
 NO_WORLD = "job {0} has no running world, so it got no notice. `raftkv job show {0}` shows its state"
+SUCCEEDED = "job {} has succeeded, so it stays closed. Another run needs another name"
 NOT_STOPPABLE = "Warning: no worker of {} uses preemption() so far. The job goes on until all of its nodes answer the notice"
 
 
@@ -42,7 +44,7 @@ def _show(cli: CliContext, details: JobDetails) -> None:
 
 @click.group("job", cls=Group)
 def job() -> None:
-    """Show and close training jobs, and exclude nodes."""
+    """Show, close and reopen training jobs, and exclude nodes."""
 
 
 @job.command("list", tabular=True, examples="raftkv job list")
@@ -75,7 +77,10 @@ def show(cli: CliContext, /, *, name: str) -> None:
             history = await rendezvous.history()
         return JobDetails(standing, await rendezvous.world(), steps, history)
 
-    _show(cli, cli.call(fetch))
+    details = cli.call(fetch)
+    _show(cli, details)
+    if details.message.outcome == pb.FAILED and cli.settings.write_out == "simple":
+        click.echo(f"To go on from its checkpoints, run `raftkv job reopen {shlex.quote(name)}` and start it again.", err=True)
 
 
 @job.command("history", tabular=True, examples="raftkv job history mnist")
@@ -151,9 +156,23 @@ def watch(cli: CliContext, /, *, name: str) -> None:
 @click.option("--failed", is_flag=True, help="Close the job as FAILED instead of CANCELED.")
 @with_cli_context
 def close(cli: CliContext, /, *, name: str, reason: str, failed: bool) -> None:
-    """Close a job permanently. Its nodes stop and receive the reason."""
+    """Close a job. Its nodes stop and receive the reason."""
     outcome = pb.FAILED if failed else pb.CANCELED
     _show(cli, JobDetails(cli.call(lambda client: client.rendezvous(name).close(reason, outcome=outcome))))
+
+
+@job.command("reopen", tabular=True, examples="raftkv job reopen mnist")
+@click.argument("name", metavar="JOB")
+@with_cli_context
+def reopen(cli: CliContext, /, *, name: str) -> None:
+    """Reopen a failed or canceled job, with its checkpoints.
+
+    The job is then paused until its command is run again. Its restarts count from 0, and it takes the settings of that command.
+    """
+    status = cli.call(lambda client: client.rendezvous(name).reopen())
+    if status.outcome == pb.SUCCEEDED:
+        raise click.ClickException(SUCCEEDED.format(name))
+    _show(cli, JobDetails(status))
 
 
 @job.command("remove", examples="raftkv job remove mnist")

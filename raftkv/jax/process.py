@@ -21,8 +21,9 @@ import jax
 from raftkv.client import BlockingParticipant, Client, Participant, Round
 from raftkv.client.environment import Access, wait_until_reached
 from raftkv.client.jobs.agent import NodeAgent
+from raftkv.client.jobs.settings import after_close
 from raftkv.client.loop_thread import loop_thread
-from raftkv.errors import PreemptedError, RaftKVError, RendezvousTimeoutError
+from raftkv.errors import JobClosedError, PreemptedError, RaftKVError, RendezvousTimeoutError
 from raftkv.jax.keeper import KeptLease
 from raftkv.jax.settings import ProcessSettings, from_environment
 
@@ -61,6 +62,7 @@ class Process:
             machine=socket.gethostname(),
             temporary_name=settings.temporary_name,
             program=Path(sys.argv[0]).name,
+            reopen=settings.reopen,
         )
         access = Access(settings.endpoints, settings.user, settings.password, settings.tls).environment()
         self._participant.make_lease = lambda: KeptLease(settings.job, settings.node, settings.ttl, access)
@@ -73,6 +75,9 @@ class Process:
         except PreemptedError as error:
             sys.stderr.write(f"{error}\n")
             raise SystemExit(self._settings.requeue_exit_code) from None
+        except JobClosedError as error:
+            error.add_note(after_close(error, "RAFTKV_REOPEN=true", "RAFTKV_JOB"))
+            raise
         finally:
             self._port.release()
 

@@ -10,6 +10,7 @@
     RAFTKV_LOCAL_PROCESS_ID    number           number of this process on its host, if each process uses one device only; all use all devices
     RAFTKV_SEGMENTS            a/b/c            location, from the largest unit to the smallest: rack, switch; none
     RAFTKV_REQUEUE_EXIT_CODE   number           exit code after a planned stop; 0
+    RAFTKV_REOPEN              true or false    whether a job that has failed is reopened; false
     RAFTKV_TTL                 seconds          time without a keepalive after which a process is dead; 10
 
 Each setting of the job (client/jobs/settings.py) is RAFTKV_ and its name in capitals.
@@ -25,7 +26,7 @@ from raftkv.client import TLSConfig
 from raftkv.client.environment import access_from
 from raftkv.client.jobs.address import address_towards, is_local_only
 from raftkv.client.jobs.rendezvous import unique_node_name
-from raftkv.client.jobs.settings import SETTINGS, job_settings, requeue_exit_code
+from raftkv.client.jobs.settings import SETTINGS, job_settings, reopens, requeue_exit_code
 from raftkv.client.transport.endpoint import ServerAddress, parse_endpoints
 from raftkv.config import WILDCARDS
 from raftkv.errors import ConfigError
@@ -49,6 +50,7 @@ class ProcessSettings:
     ttl: int = 10
     temporary_name: bool = False
     requeue_exit_code: int = 0
+    reopen: bool = False
     user: str | None = None
     password: str = field(default="", repr=False)
     tls: TLSConfig | None = None
@@ -74,13 +76,14 @@ def from_environment(environment: Mapping[str, str] = os.environ) -> ProcessSett
         raise ConfigError(f"RAFTKV_MAX_NODES={high} is less than RAFTKV_MIN_NODES={low}")
     address = _local_address(environment) or _address_towards(endpoints, alone=high == 1)
     local_process_id = _number(environment, "LOCAL_PROCESS_ID", -1, low=0)
-    given = {name: environment.get(_variable(name), "") for name in (*SETTINGS, "requeue_exit_code")}
+    given = {name: environment.get(_variable(name), "") for name in (*SETTINGS, "requeue_exit_code", "reopen")}
     node = clean_text(environment.get("RAFTKV_NODE", ""))
     return ProcessSettings(
         endpoints=access.endpoints,
         job=_text(environment, "JOB"),
         settings=job_settings(low, high, given, _variable),
         requeue_exit_code=requeue_exit_code(given, _variable),
+        reopen=reopens(given, _variable),
         node=node or unique_node_name(),
         temporary_name=not node,
         local_address=address,

@@ -72,7 +72,7 @@ SAVING: Section
 UNWATCHED: Section
 
 class JobSettings(_message.Message):
-    __slots__ = ("min_nodes", "max_nodes", "last_call_ms", "gather_timeout_ms", "max_restarts", "max_rounds_without_progress", "max_node_failures", "cool_down_ms", "rank_order", "keep_checkpoints", "hang_timeout_ms", "hang_factor", "restart_hung", "startup_timeout_ms", "restore_timeout_ms", "save_timeout_ms", "stop_timeout_ms", "grow_interval_ms", "same_program")
+    __slots__ = ("min_nodes", "max_nodes", "last_call_ms", "gather_timeout_ms", "max_restarts", "max_rounds_without_progress", "max_node_failures", "cool_down_ms", "rank_order", "keep_checkpoints", "hang_timeout_ms", "hang_factor", "restart_hung", "startup_timeout_ms", "restore_timeout_ms", "save_timeout_ms", "stop_timeout_ms", "grow_interval_ms", "same_program", "node_multiple")
     MIN_NODES_FIELD_NUMBER: _ClassVar[int]
     MAX_NODES_FIELD_NUMBER: _ClassVar[int]
     LAST_CALL_MS_FIELD_NUMBER: _ClassVar[int]
@@ -92,6 +92,7 @@ class JobSettings(_message.Message):
     STOP_TIMEOUT_MS_FIELD_NUMBER: _ClassVar[int]
     GROW_INTERVAL_MS_FIELD_NUMBER: _ClassVar[int]
     SAME_PROGRAM_FIELD_NUMBER: _ClassVar[int]
+    NODE_MULTIPLE_FIELD_NUMBER: _ClassVar[int]
     min_nodes: int
     max_nodes: int
     last_call_ms: int
@@ -111,7 +112,8 @@ class JobSettings(_message.Message):
     stop_timeout_ms: int
     grow_interval_ms: int
     same_program: bool
-    def __init__(self, min_nodes: _Optional[int] = ..., max_nodes: _Optional[int] = ..., last_call_ms: _Optional[int] = ..., gather_timeout_ms: _Optional[int] = ..., max_restarts: _Optional[int] = ..., max_rounds_without_progress: _Optional[int] = ..., max_node_failures: _Optional[int] = ..., cool_down_ms: _Optional[int] = ..., rank_order: _Optional[_Union[RankOrder, str]] = ..., keep_checkpoints: _Optional[int] = ..., hang_timeout_ms: _Optional[int] = ..., hang_factor: _Optional[int] = ..., restart_hung: _Optional[bool] = ..., startup_timeout_ms: _Optional[int] = ..., restore_timeout_ms: _Optional[int] = ..., save_timeout_ms: _Optional[int] = ..., stop_timeout_ms: _Optional[int] = ..., grow_interval_ms: _Optional[int] = ..., same_program: _Optional[bool] = ...) -> None: ...
+    node_multiple: int
+    def __init__(self, min_nodes: _Optional[int] = ..., max_nodes: _Optional[int] = ..., last_call_ms: _Optional[int] = ..., gather_timeout_ms: _Optional[int] = ..., max_restarts: _Optional[int] = ..., max_rounds_without_progress: _Optional[int] = ..., max_node_failures: _Optional[int] = ..., cool_down_ms: _Optional[int] = ..., rank_order: _Optional[_Union[RankOrder, str]] = ..., keep_checkpoints: _Optional[int] = ..., hang_timeout_ms: _Optional[int] = ..., hang_factor: _Optional[int] = ..., restart_hung: _Optional[bool] = ..., startup_timeout_ms: _Optional[int] = ..., restore_timeout_ms: _Optional[int] = ..., save_timeout_ms: _Optional[int] = ..., stop_timeout_ms: _Optional[int] = ..., grow_interval_ms: _Optional[int] = ..., same_program: _Optional[bool] = ..., node_multiple: _Optional[int] = ...) -> None: ...
 
 class JoinRequest(_message.Message):
     __slots__ = ("job", "node", "incarnation", "lease", "after_token", "settings", "address", "data", "segments", "slot", "failure", "failed_at_ms", "more_settings", "machine", "temporary_name", "program", "keep_paused")
@@ -204,6 +206,14 @@ class CloseRequest(_message.Message):
     outcome: Outcome
     reason: str
     def __init__(self, job: _Optional[str] = ..., outcome: _Optional[_Union[Outcome, str]] = ..., reason: _Optional[str] = ...) -> None: ...
+
+class ReopenRequest(_message.Message):
+    __slots__ = ("job", "only_failed")
+    JOB_FIELD_NUMBER: _ClassVar[int]
+    ONLY_FAILED_FIELD_NUMBER: _ClassVar[int]
+    job: str
+    only_failed: bool
+    def __init__(self, job: _Optional[str] = ..., only_failed: _Optional[bool] = ...) -> None: ...
 
 class RemoveRequest(_message.Message):
     __slots__ = ("job",)
@@ -845,7 +855,7 @@ class HeartbeatAnswers(_message.Message):
     def __init__(self, each: _Optional[_Iterable[_Union[HeartbeatAnswer, _Mapping]]] = ...) -> None: ...
 
 class JobChange(_message.Message):
-    __slots__ = ("join", "leave", "report", "close", "remove", "exclude", "readmit", "preempt", "acknowledge_preemption", "barrier", "cancel_barrier", "announce", "discard")
+    __slots__ = ("join", "leave", "report", "close", "remove", "exclude", "readmit", "preempt", "acknowledge_preemption", "barrier", "cancel_barrier", "announce", "discard", "reopen")
     JOIN_FIELD_NUMBER: _ClassVar[int]
     LEAVE_FIELD_NUMBER: _ClassVar[int]
     REPORT_FIELD_NUMBER: _ClassVar[int]
@@ -859,6 +869,7 @@ class JobChange(_message.Message):
     CANCEL_BARRIER_FIELD_NUMBER: _ClassVar[int]
     ANNOUNCE_FIELD_NUMBER: _ClassVar[int]
     DISCARD_FIELD_NUMBER: _ClassVar[int]
+    REOPEN_FIELD_NUMBER: _ClassVar[int]
     join: JoinRequest
     leave: LeaveRequest
     report: ReportRequest
@@ -872,7 +883,8 @@ class JobChange(_message.Message):
     cancel_barrier: CancelBarrierRequest
     announce: AnnounceRequest
     discard: DiscardRequest
-    def __init__(self, join: _Optional[_Union[JoinRequest, _Mapping]] = ..., leave: _Optional[_Union[LeaveRequest, _Mapping]] = ..., report: _Optional[_Union[ReportRequest, _Mapping]] = ..., close: _Optional[_Union[CloseRequest, _Mapping]] = ..., remove: _Optional[_Union[RemoveRequest, _Mapping]] = ..., exclude: _Optional[_Union[ExcludeRequest, _Mapping]] = ..., readmit: _Optional[_Union[ReadmitRequest, _Mapping]] = ..., preempt: _Optional[_Union[PreemptRequest, _Mapping]] = ..., acknowledge_preemption: _Optional[_Union[AcknowledgePreemptionRequest, _Mapping]] = ..., barrier: _Optional[_Union[BarrierRequest, _Mapping]] = ..., cancel_barrier: _Optional[_Union[CancelBarrierRequest, _Mapping]] = ..., announce: _Optional[_Union[AnnounceRequest, _Mapping]] = ..., discard: _Optional[_Union[DiscardRequest, _Mapping]] = ...) -> None: ...
+    reopen: ReopenRequest
+    def __init__(self, join: _Optional[_Union[JoinRequest, _Mapping]] = ..., leave: _Optional[_Union[LeaveRequest, _Mapping]] = ..., report: _Optional[_Union[ReportRequest, _Mapping]] = ..., close: _Optional[_Union[CloseRequest, _Mapping]] = ..., remove: _Optional[_Union[RemoveRequest, _Mapping]] = ..., exclude: _Optional[_Union[ExcludeRequest, _Mapping]] = ..., readmit: _Optional[_Union[ReadmitRequest, _Mapping]] = ..., preempt: _Optional[_Union[PreemptRequest, _Mapping]] = ..., acknowledge_preemption: _Optional[_Union[AcknowledgePreemptionRequest, _Mapping]] = ..., barrier: _Optional[_Union[BarrierRequest, _Mapping]] = ..., cancel_barrier: _Optional[_Union[CancelBarrierRequest, _Mapping]] = ..., announce: _Optional[_Union[AnnounceRequest, _Mapping]] = ..., discard: _Optional[_Union[DiscardRequest, _Mapping]] = ..., reopen: _Optional[_Union[ReopenRequest, _Mapping]] = ...) -> None: ...
 
 class Rejoin(_message.Message):
     __slots__ = ("job", "token", "ranks")

@@ -24,6 +24,9 @@ class RendezvousStub:
         self.Close: grpc.UnaryUnaryMultiCallable[rendezvous.CloseRequest, rendezvous.RendezvousResponse] = channel.unary_unary(
             "/raftkv.v1.Rendezvous/Close", rendezvous.CloseRequest.SerializeToString, rendezvous.RendezvousResponse.FromString
         )
+        self.Reopen: grpc.UnaryUnaryMultiCallable[rendezvous.ReopenRequest, rendezvous.RendezvousResponse] = channel.unary_unary(
+            "/raftkv.v1.Rendezvous/Reopen", rendezvous.ReopenRequest.SerializeToString, rendezvous.RendezvousResponse.FromString
+        )
         self.Remove: grpc.UnaryUnaryMultiCallable[rendezvous.RemoveRequest, rendezvous.RendezvousResponse] = channel.unary_unary(
             "/raftkv.v1.Rendezvous/Remove", rendezvous.RemoveRequest.SerializeToString, rendezvous.RendezvousResponse.FromString
         )
@@ -98,6 +101,9 @@ class RendezvousAsyncStub:
         )
         self.Close: grpc.aio.UnaryUnaryMultiCallable[rendezvous.CloseRequest, rendezvous.RendezvousResponse] = channel.unary_unary(
             "/raftkv.v1.Rendezvous/Close", rendezvous.CloseRequest.SerializeToString, rendezvous.RendezvousResponse.FromString
+        )
+        self.Reopen: grpc.aio.UnaryUnaryMultiCallable[rendezvous.ReopenRequest, rendezvous.RendezvousResponse] = channel.unary_unary(
+            "/raftkv.v1.Rendezvous/Reopen", rendezvous.ReopenRequest.SerializeToString, rendezvous.RendezvousResponse.FromString
         )
         self.Remove: grpc.aio.UnaryUnaryMultiCallable[rendezvous.RemoveRequest, rendezvous.RendezvousResponse] = channel.unary_unary(
             "/raftkv.v1.Rendezvous/Remove", rendezvous.RemoveRequest.SerializeToString, rendezvous.RendezvousResponse.FromString

@@ -181,6 +181,7 @@ class BlockingRendezvous(BlockingTwin[Rendezvous]):
     watch = wrapping(Rendezvous.watch, blocking_iterator)
     world = blocking(Rendezvous.world)
     close = blocking(Rendezvous.close)
+    reopen = blocking(Rendezvous.reopen)
     remove = blocking(Rendezvous.remove)
     exclude = blocking(Rendezvous.exclude)
     readmit = blocking(Rendezvous.readmit)

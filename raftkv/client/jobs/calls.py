@@ -9,7 +9,7 @@ from google.protobuf.message import Message
 from raftkv.client.lease import HeldLease
 from raftkv.client.transport.method import Method, Repeat
 from raftkv.client.transport.reconnecting_stream import ServerStream, StreamContext
-from raftkv.errors import BarrierFailedError
+from raftkv.errors import BarrierFailedError, UnimplementedError
 from raftkv.pb import rendezvous as pb
 from raftkv.pb.rendezvous import JobSteps, LookRequest, RendezvousResponse, Standing, StepsRequest, StepsResponse
 from raftkv.recipes.arguments import seconds, whole
@@ -62,6 +62,14 @@ async def list_steps(calls: JobClient, timeout: float | None) -> Sequence[pb.Job
 def change(name: str) -> Method[pb.RendezvousResponse]:
     """A method that changes a job, through the Raft log."""
     return Method(_SERVICE + name, pb.RendezvousResponse, Repeat.BY_ID)
+
+
+async def reopen_job(calls: JobClient, job: str, *, only_failed: bool) -> Standing:
+    """As `Rendezvous.reopen`."""
+    try:
+        return (await calls.call(change("Reopen"), pb.ReopenRequest(job=job, only_failed=only_failed))).standing
+    except UnimplementedError:
+        raise UnimplementedError("raftkv: reopening a job needs all members of the cluster to be upgraded") from None
 
 
 def barrier_request(

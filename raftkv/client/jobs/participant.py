@@ -21,6 +21,7 @@ from raftkv.client.jobs.calls import (
     JobStatusWatch,
     barrier_request,
     change,
+    reopen_job,
     wait_at_barrier,
 )
 from raftkv.client.jobs.worker import Place, Worker
@@ -34,6 +35,7 @@ from raftkv.errors import (
     PreemptedError,
     RaftKVError,
     RendezvousTimeoutError,
+    UnimplementedError,
 )
 from raftkv.pb import rendezvous as pb
 from raftkv.recipes.arguments import optional_seconds
@@ -103,6 +105,7 @@ class Participant:
         require_fit: Callable[[], Awaitable[object]] | None = None,
         *,
         disconnect_grace: float = DISCONNECT_GRACE_S,
+        reopen: bool = False,
     ) -> None:
         """For `Rendezvous.participant`."""
         self.job = join.job
@@ -114,6 +117,7 @@ class Participant:
         self._join = join
         self._join.incarnation = os.urandom(8).hex()
         self._has_joined = False
+        self._reopen = reopen
         self._ttl = ttl
         self.make_lease: Callable[[], NodeLease] = lambda: calls.lease(ttl, disconnect_grace=disconnect_grace)
         """Replace it before `open` to keep the node alive in another way, such as from another process."""
@@ -233,6 +237,15 @@ class Participant:
             except LeaseNotFoundError:
                 self._lease = None  # the lease has ended, and this process has not noticed yet
                 continue
+            if self._reopen and response.standing.outcome == pb.FAILED:
+                await reopen_job(self._calls, self.job, only_failed=True)
+                self._reopen = False
+                self._warn(f"job {self.job} is reopened. It had failed: {response.standing.reason}")
+                continue
+            self._reopen = False  # a failure of this run is final
+            if request.more_settings.node_multiple > 1 and response.standing.rules < 2:
+                await self.leave("node_multiple is not known")  # worlds of other sizes could not train
+                raise UnimplementedError("raftkv: node_multiple needs all members of the cluster to be upgraded")
             if request.HasField("more_settings") and not response.standing.rules:
                 names = ", ".join(field.name for field, _ in request.more_settings.ListFields())
                 self._warn(f"{names}: no effect until all members of the cluster are upgraded")

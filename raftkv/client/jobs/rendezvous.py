@@ -23,6 +23,7 @@ from raftkv.client.jobs.calls import (
     change,
     discard_checkpoint,
     latest_checkpoint,
+    reopen_job,
     wait_at_barrier,
 )
 from raftkv.client.jobs.config import JobConfig
@@ -93,8 +94,14 @@ class Rendezvous:
         return await self._calls.call(WORLD, pb.WorldRequest(job=self.job, round=round_number))
 
     async def close(self, reason: str = "", *, outcome: "pb.Outcome" = pb.CANCELED) -> pb.Standing:
-        """Closes the job permanently; its nodes get the reason. Raises JobNotFoundError."""
+        """Closes the job; its nodes get the reason. Raises JobNotFoundError."""
         return await self._request("Close", pb.CloseRequest(job=self.job, reason=reason, outcome=outcome))
+
+    async def reopen(self) -> pb.Standing:
+        """Turns a failed or canceled job into a paused one: the next node resumes it, with its checkpoints, and its limits count
+        from 0. Other jobs stay as they are. Raises JobNotFoundError.
+        """
+        return await reopen_job(self._calls, self.job, only_failed=False)
 
     async def remove(self) -> None:
         """Deletes the job and all of its keys. Raises JobNotFoundError, JobInUseError."""
@@ -135,6 +142,7 @@ class Rendezvous:
         machine: str = "",
         temporary_name: bool = False,
         program: str = "",
+        reopen: bool = False,
     ) -> "Participant":
         """A node of the job, for `async with`.
 
@@ -154,6 +162,7 @@ class Rendezvous:
             machine: The name of the host, by which operators can exclude or preempt the node.
             temporary_name: Whether `node` is different after each start. Its failures then count for the machine.
             program: What the node runs. Nodes with different programs get a warning, or are rejected with `same_program`.
+            reopen: Whether this node reopens the job if that has failed before the node first joins.
         """
         first, more = split(pb.JoinRequest(settings=settings).settings)
         join = pb.JoinRequest(
@@ -176,6 +185,7 @@ class Rendezvous:
             ttl,
             partial(self.require_fit, node, checks, check_cool_down) if checks else None,
             disconnect_grace=finite_seconds("disconnect_grace", disconnect_grace),
+            reopen=reopen,
         )
 
     async def check(self, checks: str, *, node: str = "") -> list[Finding]:

@@ -1,9 +1,10 @@
 """The settings of a job as options of launchers: `--rdzv-conf hang_timeout=10m`, `RAFTKV_HANG_TIMEOUT=10m`."""
 
+import shlex
 from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple
 
-from raftkv.errors import ConfigError
+from raftkv.errors import ConfigError, JobClosedError
 from raftkv.pb.rendezvous import JobSettings, RankOrder
 from raftkv.setting_text import clean_text, duration_s
 
@@ -49,6 +50,7 @@ class JobSetting(NamedTuple):
 
 
 SETTINGS: Mapping[str, JobSetting] = {
+    "node_multiple": JobSetting("node_multiple", _number),
     "last_call_timeout": JobSetting("last_call_ms", _milliseconds),
     "gather_timeout": JobSetting("gather_timeout_ms", _milliseconds),
     "grow_interval": JobSetting("grow_interval_ms", _milliseconds),
@@ -77,7 +79,24 @@ def job_settings(min_nodes: int, max_nodes: int, given: Mapping[str, Any], label
         value = _parse(name, given, setting.parse, label)
         if value is not None:
             setattr(settings, setting.field, value)
+    if (multiple := settings.node_multiple) and (min_nodes % multiple or max_nodes % multiple):
+        raise ConfigError(
+            f"{label('node_multiple')}={multiple}: the job has {min_nodes} to {max_nodes} nodes; write multiples of {multiple} for both"
+        )
     return settings
+
+
+def reopens(given: Mapping[str, Any], label: Callable[[str], str] = str) -> bool:
+    """The option `reopen`: whether a launcher reopens a job that has failed before its start. Raises ConfigError."""
+    return bool(_parse("reopen", given, _flag, label))
+
+
+def after_close(error: JobClosedError, reopen_option: str, name_option: str) -> str:
+    """What the user of a launcher can do about a closed job. The options are written as that launcher takes them."""
+    if error.outcome == "SUCCEEDED":
+        return f"A job that has ended stays ended: use another {name_option} for another run."
+    option = f", or add {reopen_option}" if error.outcome == "FAILED" else ""
+    return f"To go on from its checkpoints, run `raftkv job reopen {shlex.quote(error.job)}` and start it again{option}."
 
 
 def requeue_exit_code(given: Mapping[str, Any], label: Callable[[str], str] = str) -> int:

@@ -17,13 +17,14 @@ from raftkv.recipes.requests import prefix_end
 from raftkv.reply import Reply
 from raftkv.server.encoding.tags import tag
 from raftkv.server.replica.backend_quota import BackendQuota
+from raftkv.server.replica.leader.job_timers import known_rules, rules_entry
 from raftkv.server.replica.replica import Replica
 from raftkv.server.rpc.authorizer import Authorizer
 from raftkv.server.rpc.leader_monitor import LeaderMonitor
 from raftkv.server.rpc.metadata import needs_leader, request_id
 from raftkv.server.rpc.method import Call, Kind, RpcMethod
 from raftkv.server.rpc.rejoins import Rejoins
-from raftkv.server.state.command import RENDEZVOUS, SET_JOB_RULES, body
+from raftkv.server.state.command import RENDEZVOUS, body
 from raftkv.server.state.jobs import Job, JobStore, barrier_states, check_change, ranks_of, rules
 from raftkv.server.state.jobs.barriers import barrier_topic
 from raftkv.server.state.jobs.job import Checkpoint
@@ -70,6 +71,7 @@ class RendezvousService:
             RpcMethod(SERVICE + "Leave", unary, pb.LeaveRequest, answer, self._change("leave")),
             RpcMethod(SERVICE + "Report", unary, pb.ReportRequest, answer, self._change("report")),
             RpcMethod(SERVICE + "Close", unary, pb.CloseRequest, answer, self._change("close")),
+            RpcMethod(SERVICE + "Reopen", unary, pb.ReopenRequest, answer, self._change("reopen")),
             RpcMethod(SERVICE + "Remove", unary, pb.RemoveRequest, answer, self._change("remove")),
             RpcMethod(SERVICE + "Exclude", unary, pb.ExcludeRequest, answer, self._change("exclude")),
             RpcMethod(SERVICE + "Readmit", unary, pb.ReadmitRequest, answer, self._change("readmit")),
@@ -103,8 +105,8 @@ class RendezvousService:
             check_change(request)
             if len(call.body) > MAX_REQUEST_BYTES:
                 raise RequestTooLargeError
-            if not self._rendezvous.rules.version:
-                self._end_legacy_rules(needed=kind == "discard")
+            if self._rendezvous.rules.version < rules.VERSION:
+                self._update_rules(needed=rules.CHANGE_SINCE.get(kind, 0))
             if kind in _TAKE_ROOM:
                 self._quota.check(COST_BYTES + 2 * len(call.body))
             entry = body(RENDEZVOUS, bytes_field(field, call.body))
@@ -112,13 +114,14 @@ class RendezvousService:
 
         return change
 
-    def _end_legacy_rules(self, *, needed: bool) -> None:
-        """Does not wait for the leader to do so, because a job may start with its cluster. Raises UnimplementedError if `needed` in vain."""
-        if self._replica.known_commands.by_all(SET_JOB_RULES):
-            if self._new_rules is None or self._new_rules.done():
-                current = pb.JobRules(version=rules.VERSION, max_jobs=self._rendezvous.rules.max_jobs)
-                self._new_rules = self._replica.propose_internal(body(SET_JOB_RULES, current.SerializeToString()))
-        elif needed:
+    def _update_rules(self, *, needed: int) -> None:
+        """Does not wait for the leader to do so, because a job may start with its cluster. Raises UnimplementedError if a member
+        lacks the `needed` version.
+        """
+        current, known = self._rendezvous.rules, known_rules(self._replica.known_commands)
+        if known > current.version and (self._new_rules is None or self._new_rules.done()):
+            self._new_rules = self._replica.propose_internal(rules_entry(known, current.max_jobs))
+        if needed > max(known, current.version):
             raise UnimplementedError("raftkv: this request needs all members of the cluster to be upgraded")
 
     def join(self, request: pb.JoinRequest, call: Call) -> Reply[Any]:

@@ -1,7 +1,7 @@
 """The leader's timers for training jobs: last calls, rounds, exclusions and barriers. Proposes an entry when one has expired.
 
 As with leases (raftkv.server.replica.leader.primary_lessor), a new leader restarts all timers, and its entries count in its own
-term only. The leader also ends the legacy rules (raftkv.server.state.jobs.rules).
+term only. The leader also moves the cluster to newer rules (raftkv.server.state.jobs.rules).
 """
 
 from asyncio import AbstractEventLoop
@@ -11,10 +11,11 @@ from itertools import count
 
 from raftkv.clock import Clock
 from raftkv.pb.rendezvous import JobRules, JobTimeouts
+from raftkv.server.replica.known_commands import KnownCommands
 from raftkv.server.replica.leader.leader_task import LeaderTask
 from raftkv.server.replica.leader.straggler_monitor import StragglerMonitor
 from raftkv.server.replica.replica import Replica
-from raftkv.server.state.command import RENDEZVOUS_TIMEOUTS, SET_JOB_RULES, body
+from raftkv.server.state.command import RENDEZVOUS_TIMEOUTS, SET_JOB_RULES, SET_JOB_RULES_2, body
 from raftkv.server.state.jobs import Timer, rules
 from raftkv.server.threshold import Threshold
 
@@ -22,6 +23,18 @@ POLL_INTERVAL_S = 0.05
 """How often the timers are checked."""
 MAX_EXPIRED: Threshold = 1000
 """Expired timers in one entry."""
+_SET_RULES = {1: SET_JOB_RULES, 2: SET_JOB_RULES_2}
+"""By version. Each has a command of its own, because members report the commands that they know."""
+
+
+def known_rules(known_commands: KnownCommands) -> int:
+    """The newest version of the rules that all members know."""
+    return max([version for version, command in _SET_RULES.items() if known_commands.by_all(command)], default=0)
+
+
+def rules_entry(version: int, max_jobs: int) -> bytes:
+    """The body of the entry that sets the rules."""
+    return body(_SET_RULES[version], JobRules(version=version, max_jobs=max_jobs).SerializeToString())
 
 
 class JobTimers:
@@ -37,7 +50,7 @@ class JobTimers:
         max_jobs: int = rules.MAX_JOBS,
     ) -> None:
         """`unix_time`: for goodput; None: `clock`."""
-        self._rules = JobRules(version=rules.VERSION, max_jobs=max_jobs)
+        self._max_jobs = max_jobs
         self._replica = replica
         self._task = LeaderTask(replica, clock, loop, interval_s=POLL_INTERVAL_S, begin=self._begin, tick=self._tick)
         self._timers = replica.machine.rendezvous.timers
@@ -88,11 +101,12 @@ class JobTimers:
 
     def _update_rules(self, now: float) -> None:
         current, term = self._replica.machine.rendezvous.rules, self._task.term
-        if self._proposed or current == self._rules:
+        if self._proposed or (current.version, current.max_jobs) == (rules.VERSION, self._max_jobs):
             return
-        if current.version == rules.VERSION or self._replica.known_commands.by_all(SET_JOB_RULES):
+        version = max(current.version, known_rules(self._replica.known_commands))
+        if version and (version, self._max_jobs) != (current.version, current.max_jobs):
             self._proposed = True
-            reply = self._replica.propose_internal(body(SET_JOB_RULES, self._rules.SerializeToString()))
+            reply = self._replica.propose_internal(rules_entry(version, self._max_jobs))
             reply.add_done_callback(lambda _: self._on_proposed(term, [], now))
 
     def _expired(self, now: float) -> list[Timer]:

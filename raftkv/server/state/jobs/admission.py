@@ -24,6 +24,9 @@ def check_settings(job: Job, node: str, settings: JobSettings) -> None:
     if settings == job.settings:
         return
     kept, given = job.row()["settings"], settings_row(settings)
+    if job.has_all_settings:
+        kept.setdefault("node_multiple", 0)
+        given.setdefault("node_multiple", 0)
     differing = [f"{name} is {value}, not {given[name]}" for name, value in kept.items() if value != given[name]]
     if differing:
         raise InvalidArgumentError(

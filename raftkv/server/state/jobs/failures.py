@@ -58,6 +58,17 @@ def failed_at_start(job: Job, cause: Cause) -> bool:
     return cause.kind == WORKER_FAILED and bool(job.goodput.started_token) and is_dispensable(job, cause.node)
 
 
+def advice(job: Job) -> str:
+    """For a job that the failure of a node is about to end: how it could have gone on. Empty if it could not."""
+    settings = job.settings
+    if job.rules < 2 or settings.max_node_failures or len(job.members) <= settings.min_nodes:
+        return ""
+    return (
+        f"job {job.name} has more nodes than it needs. If one of them keeps failing, set max_node_failures to at most the number"
+        " of restarts: that excludes the node, and the others go on"
+    )
+
+
 def reason_of(job: Job, hang: Hang) -> str:
     """The reason of a round that a hang ended."""
     if job.legacy:

@@ -7,6 +7,8 @@ r"""The state of one job, and the rows that store it.
         |                                                              |
         '------------------------------> CLOSED <----------------------'     all succeeded, limits, timeout, by request
 
+    A job that has failed or was canceled can be reopened: it is then paused.
+
     members   all nodes that take part, each with a lease
     GATHERING members = ready + awaited     ready: joined this round; awaited: in the last world, alive, not back yet
     FORMED    members = in the world and not done + ready     ready: outside the world, waiting or spare
@@ -36,7 +38,7 @@ from raftkv.pb.rendezvous import (
     RankOrder,
 )
 from raftkv.server.state.jobs.ranks import NO_LAST_WORLD, EligibleNode, LastWorld, Path
-from raftkv.server.state.jobs.rules import LAST_LEGACY_SETTING
+from raftkv.server.state.jobs.rules import LAST_LEGACY_SETTING, VERSION
 
 Json = dict[str, Any]
 
@@ -249,8 +251,8 @@ class Job:
     def __init__(self, name: str, settings: JobSettings) -> None:  # noqa: PLR0915 (fields and their docstrings)
         self.name = name
         self.settings = settings
-        self.legacy = False
-        """Whether the cluster still follows the legacy rules (raftkv.server.state.jobs.rules)."""
+        self.rules = VERSION
+        """The version that the cluster follows (raftkv.server.state.jobs.rules)."""
         self.has_all_settings = False
         """False if it began under the legacy rules, which drop the newer settings."""
         self.program = ""
@@ -328,6 +330,11 @@ class Job:
     # --- queries ---------------------------------------------------------------------------------------------------
 
     @property
+    def legacy(self) -> bool:
+        """Whether the cluster still follows the legacy rules."""
+        return not self.rules
+
+    @property
     def token(self) -> int:
         """The token of the running world; 0: none is running."""
         return self.world.token if self.world is not None and self.phase == FORMED else 0
@@ -350,6 +357,16 @@ class Job:
     @property
     def world_size(self) -> int:
         return len(self.world.nodes) if self.world is not None and self.phase == FORMED else 0
+
+    def size_with(self, nodes: int) -> int:
+        """The size of the largest world that this many nodes can form."""
+        settings = self.settings
+        return min(settings.max_nodes, nodes - nodes % (settings.node_multiple or 1))
+
+    @property
+    def can_grow(self) -> bool:
+        """Whether the nodes outside the running world would make a larger one."""
+        return self.size_with(self.world_size + len(self.ready)) > self.world_size
 
     def works(self, node: str) -> bool:
         """Whether a node is in the running world, and has neither succeeded nor stopped."""
@@ -464,6 +481,8 @@ def settings_row(settings: JobSettings, names: Sequence[str] = _SETTINGS) -> Jso
     """Encodes the settings for the head row."""
     row: Json = {name: getattr(settings, name) for name in names}
     row["rank_order"] = RankOrder.Name(settings.rank_order)
+    if not settings.node_multiple:
+        row.pop("node_multiple", None)  # earlier versions cannot read it
     return row
 
 

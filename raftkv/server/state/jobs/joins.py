@@ -54,7 +54,7 @@ class Joins:
             job.program, job.warning = request.program, ""
             self._machine.write(job)
         if (not request.keep_paused) if job.paused else takes_over:
-            self._machine.reopen(job)
+            self._machine.gather_anew(job)
         self._machine.enter(job, self._member(job, request, known))
 
     def _match(self, job: Job, request: JoinRequest, settings: JobSettings) -> None:

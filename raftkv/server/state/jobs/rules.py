@@ -1,19 +1,27 @@
 """The version of the rules by which entries change jobs.
 
-All members must apply an entry alike, also during an upgrade. So a cluster follows the legacy rules (version 0) until its leader has
-seen that all members know the current ones, and has written that to the log (JobRules). Until then
+    0   the legacy rules, of 6135a4e
+    1   d2c8063: pauses, history, machines, shards by worker, the settings from 14 to 19
+    2   reopening, node_multiple, reasons of stops that name a missing checkpoint, advice when a node fails a job
 
-- the fields that the legacy rules do not have are cleared from requests and hangs, which turns off most of what is newer,
-- `Job.legacy` turns off the rest, and keeps rows, keys and responses as they were, byte for byte.
+All members must apply an entry alike, also during an upgrade. So a cluster follows a version only when its leader has seen that all
+members know it, and has written that to the log (JobRules). Until then
 
-tests/server/state/jobs/test_legacy_rules.py compares the result with that of the last release that has only these rules.
+- the fields that the current version does not have are cleared from requests and hangs, which turns off most of what is newer,
+- `Job.rules` turns off the rest, and keeps rows, keys and responses as they were, byte for byte.
+
+tests/server/state/jobs/test_legacy_rules.py compares the results with those of the releases.
 """
 
 from google.protobuf.message import Message
 
-VERSION = 1
+from raftkv.pb.rendezvous import JoinRequest
+
+VERSION = 2
 MAX_JOBS = 10_000
 """Including closed ones. The limit of the legacy rules, and the default."""
+CHANGE_SINCE = {"discard": 1, "reopen": 2}
+"""The first version with each kind of JobChange that the legacy rules do not have."""
 
 _LAST_LEGACY_FIELD = {
     "JoinRequest": 12,
@@ -25,9 +33,13 @@ _LAST_LEGACY_FIELD = {
 LAST_LEGACY_SETTING = 13
 
 
-def clear_newer_fields(message: Message) -> None:
-    """Leaves what a member with only the legacy rules reads."""
-    last = _LAST_LEGACY_FIELD.get(message.DESCRIPTOR.name)
-    for field, _ in message.ListFields():
-        if last is not None and field.number > last:
-            message.ClearField(field.name)
+def clear_newer_fields(message: Message, version: int = 0) -> None:
+    """Leaves what a member reads that has only this version of the rules."""
+    if version < 2 and isinstance(message, JoinRequest):
+        for settings in (message.settings, message.more_settings):
+            if settings.node_multiple:
+                settings.node_multiple = 0
+    if version < 1 and (last := _LAST_LEGACY_FIELD.get(message.DESCRIPTOR.name)) is not None:
+        for field, _ in message.ListFields():
+            if field.number > last:
+                message.ClearField(field.name)

@@ -3,10 +3,11 @@
     a member leaves the world        the next round opens in the same entry of the log
     a member leaves an open round    the round may form, if it waited for this node
     a node joins an open round       the round may form
-    a node joins during a world      it waits for the next round, or is a spare if the world is full
+    a node joins during a world      it waits for the next round, or is a spare if the world cannot grow
     an open round                    forms when max_nodes have joined, or when all survivors are back (at least one);
                                      otherwise min_nodes start the last call, and it forms when that ends
     a planned stop is complete       the next round opens, or the job pauses until a node joins
+    a closed job is reopened         it pauses until a node joins
 
 Until the last call ends, no newcomer takes the place of a survivor.
 """
@@ -136,7 +137,7 @@ class JobStateMachine:
     def blame(self, job: Job, reason: str, cause: Cause) -> None:
         """A failure in the last world becomes known after its end. Of all failures in a world one counts, and the likeliest cause is named."""
         if job.cause is None and (stopped := failures.count_round(job, cause)):
-            self.close(job, Outcome.FAILED, f"{stopped}: {reason}")
+            self._exceed(job, f"{stopped}: {reason}", cause)
         elif job.cause is None or cause < job.cause:
             job.cause, job.reason, job.deaths = cause, reason, int(cause.kind == DIED)
             self._save(job)
@@ -179,7 +180,7 @@ class JobStateMachine:
 
     def _touch(self, job: Job, node: str) -> None:
         self.affected[job.name, node] = None
-        if job.phase == FORMED and len(job.ready) <= 1:
+        if job.phase == FORMED and len(job.ready) <= (job.settings.node_multiple or 1):
             self.moved[job.name] = job  # all agents watch whether nodes are waiting
 
     # --- rounds ----------------------------------------------------------------------------------------------------
@@ -189,7 +190,7 @@ class JobStateMachine:
         self._arm_gather(job)
         self.write(job)
 
-    def reopen(self, job: Job) -> None:
+    def gather_anew(self, job: Job) -> None:
         """Starts the open round anew: the job was paused, or has new settings."""
         job.paused = False
         self._disarm_last_call(job)
@@ -213,11 +214,11 @@ class JobStateMachine:
             self._save(job)
 
     def form(self, job: Job) -> None:
-        """Makes a world of the ready nodes, at most max_nodes of them."""
+        """Makes a world of the ready nodes, at most max_nodes of them. The others become spares."""
         if not self._still_enough(job):
             return
         ready = [member.eligible() for member in job.ready.values()]
-        chosen = choose(ready, job.last, job.settings.max_nodes)
+        chosen = choose(ready, job.last, job.size_with(len(ready)))
         ranked = assign(chosen, job.last, job.settings.rank_order)
         world = world_of(job, ranked, self._writer.revision)
         missing = sorted(job.awaited)
@@ -237,6 +238,8 @@ class JobStateMachine:
         for node in world.nodes:
             member = job.ready.pop(node)
             job.returned -= member.survivor
+        if job.returned and job.settings.node_multiple:
+            self._make_spares(job)
         self._clear(job)
         self._disarm_last_call(job)
         self._disarm_gather(job)
@@ -244,6 +247,13 @@ class JobStateMachine:
         if world.round > MAX_WORLDS:
             self._writer.delete(world_key(job.name, world.round - MAX_WORLDS))
         self.write(job)
+
+    def _make_spares(self, job: Job) -> None:
+        """Survivors that the new world has no place for are spares like any other: their death is no failure of a round."""
+        for node in sorted(node for node, member in job.ready.items() if member.survivor):
+            job.ready[node].survivor = False
+            self._attach(job, job.ready[node])
+        job.returned = 0
 
     def _still_enough(self, job: Job) -> bool:
         """Excludes the node whose worker ended the last world if its workers fail too often, or have never started. False: the
@@ -279,7 +289,7 @@ class JobStateMachine:
 
     def restart(self, job: Job, reason: str, failure: Cause | None) -> None:
         """A member ends its world. Its failed worker does not count if other nodes are stopping theirs to let waiting nodes in."""
-        growing = job.ready and job.world_size < job.settings.max_nodes and not job.stoppable and not job.grow_timer
+        growing = job.can_grow and not job.stoppable and not job.grow_timer
         self.open_round(job, reason, None if growing else failure)
 
     def open_round(self, job: Job, reason: str, cause: Cause | None) -> None:
@@ -290,7 +300,7 @@ class JobStateMachine:
         if paused:
             cause = None
         if cause is not None and (stopped := failures.count_round(job, cause)):
-            self.close(job, Outcome.FAILED, f"{stopped}: {reason}")
+            self._exceed(job, f"{stopped}: {reason}", cause)
             return
         job.cause, job.deaths = cause, int(cause is not None and cause.kind == DIED)
         for node in sorted(job.succeeded):  # nodes that have finished do not take part
@@ -309,7 +319,7 @@ class JobStateMachine:
         self.consider(job)
 
     def close(self, job: Job, outcome: Outcome, reason: str, cause: Cause | None = None) -> None:
-        """Ends a job for good. `cause`: the failure that `reason` describes; an earlier one replaces it."""
+        """Ends a job. `cause`: the failure that `reason` describes; an earlier one replaces it."""
         history.record(self._writer, job, reason if job.phase == FORMED else job.reason)
         self._end_world(job)
         job.paused = False
@@ -320,6 +330,30 @@ class JobStateMachine:
         self._disarm_gather(job)
         for node in sorted(job.excluded):
             self.readmit(job, node)
+        self.write(job)
+
+    def _exceed(self, job: Job, reason: str, cause: Cause) -> None:
+        """Fails a job whose failed rounds have exceeded a limit."""
+        if cause.node:
+            job.warning = failures.advice(job) or job.warning
+        self.close(job, Outcome.FAILED, reason)
+
+    def reopen(self, job: Job) -> None:
+        """Pauses a closed job, so that the next node resumes it. Checkpoints, configuration and history stay; the limits count
+        from 0. Nodes that have not left yet join like new ones.
+        """
+        assert job.phase == CLOSED, "an open job was reopened"
+        for node in sorted(job.members):
+            self._forget(job, node)
+        self._clear(job)
+        self.stops.allow_growth(job)
+        if job.world is not None:
+            job.round = job.world.round + 1
+        job.phase, job.paused, job.planned_stop = GATHERING, True, False
+        job.outcome, job.closed_at, job.cause, job.warning = Outcome.UNDECIDED, 0, None, ""
+        job.restarts = job.idle_rounds = job.hangs = job.deaths = 0
+        job.failures = {}
+        job.reason = f"{job.reason}; reopened" if job.reason else "reopened"
         self.write(job)
 
     def fail(self, job: Job, reason: str, cause: Cause) -> None:
@@ -334,6 +368,7 @@ class JobStateMachine:
         elif job.phase != CLOSED:
             died = job.phase == GATHERING and job.cause is not None and job.cause.kind == DIED
             reason = f"{job.reason}; {reason}" if died else reason
+            job.warning = failures.advice(job) or job.warning
             self.close(job, Outcome.FAILED, reason, Cause(DIED) if died else cause)
         elif job.cause is not None and cause < job.cause:
             job.cause, job.reason = cause, reason

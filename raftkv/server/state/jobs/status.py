@@ -19,7 +19,6 @@ from raftkv.pb.rendezvous import (
     Standing,
 )
 from raftkv.server.state.jobs.job import Job
-from raftkv.server.state.jobs.rules import VERSION
 
 MAX_JOBS_SHOWN = 100
 
@@ -55,10 +54,10 @@ def fill_job_status(status: Standing, job: Job) -> None:
     status.awaited = len(job.awaited)
     if job.phase == GATHERING:
         status.ready = len(job.ready)
-    elif job.world_size >= job.settings.max_nodes:
-        status.spares = len(job.ready)
-    else:
+    elif job.can_grow:
         status.waiting = len(job.ready)
+    else:
+        status.spares = len(job.ready)
     if job.token and job.world is not None:
         status.master_node, status.master_address = job.world.nodes[0], job.world.addresses[0]
         status.master_data = job.master_data
@@ -73,7 +72,7 @@ def fill_job_status(status: Standing, job: Job) -> None:
     if job.hang is not None:
         status.hang.CopyFrom(job.hang)
     if not job.legacy:
-        status.rules, status.warning, status.hangs = VERSION, job.warning, job.hangs
+        status.rules, status.warning, status.hangs = job.rules, job.warning, job.hangs
         status.paused, status.planned_stop = job.paused, job.planned_stop
         status.stoppable, status.growth_delayed = job.stoppable, bool(job.grow_timer)
 
@@ -108,7 +107,7 @@ def role_of(job: Job, node: str) -> Role:
     if node in job.ready:
         if job.phase == GATHERING:
             return READY
-        return SPARE if job.world_size >= job.settings.max_nodes else WAITING
+        return WAITING if job.can_grow else SPARE
     if node in job.awaited:
         return SURVIVOR
     if job.token and job.world is not None and node in job.world.ranks:

@@ -136,8 +136,11 @@ def is_complete(job: Job) -> bool:
     """Whether a world in which a node has stopped can end without losing a step."""
     if len(job.stopped) + len(job.succeeded) == job.world_size:
         return True
-    if job.being_written or not any(job.stopped.values()):
-        return False
+    return not job.being_written and any(job.stopped.values()) and _is_saved(job)
+
+
+def _is_saved(job: Job) -> bool:
+    """Whether the world has a complete checkpoint of the agreed step."""
     saved = [each.step for each in job.checkpoints.values() if each.token == job.token]
     return bool(saved) and max(saved) >= job.stop_step
 
@@ -150,15 +153,25 @@ def pauses(job: Job) -> bool:
 
 
 def reason(job: Job) -> str:
-    """The reason of a round that a planned stop ends."""
+    """The reason of a round that a planned stop ends.
+
+    The agreed step had only begun when the workers answered. It is named if a checkpoint or a node's report shows that it has run.
+    """
     assert job.preemption is not None, "a stop follows a notice"
     node, why = job.preemption
     text = "paused" if pauses(job) else "stopped"
-    if job.agreed:
+    saved = job.rules < 2 or (job.agreed and _is_saved(job))
+    if job.agreed and (saved or not all(job.stopped.values())):
         text += f" after step {job.stop_step}"
     if node:
         text += f", notice for {node}" + (" and others" if len(job.preempted) > 1 else "")
-    return f"{text}: {why}" if why else text
+    if why:
+        text += f": {why}"
+    if not saved:
+        text += "; the stop has no checkpoint"
+        if job.checkpoints:
+            text += f", and the latest one is of step {job.checkpoint_steps()[-1]}"
+    return text
 
 
 def timeout_ms(job: Job) -> int:

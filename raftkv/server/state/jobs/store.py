@@ -47,6 +47,7 @@ from raftkv.pb.rendezvous import (
     Rejoin,
     RemoveRequest,
     RendezvousResponse,
+    ReopenRequest,
     ReportRequest,
     RoundEnd,
     Standing,
@@ -110,6 +111,7 @@ class JobStore:
             "leave": self._leave,
             "report": self._report,
             "close": self._close,
+            "reopen": self._reopen,
             "remove": self._remove,
             "exclude": self._exclude,
             "readmit": self._readmit,
@@ -181,11 +183,13 @@ class JobStore:
     # --- changes, in the log's order -------------------------------------------------------------------------------
 
     def set_rules(self, request: JobRules) -> tuple[None, Sequence[Event]]:
-        """Ends the legacy rules, or changes the limit of jobs."""
-        self.rules = JobRules(version=request.version, max_jobs=request.max_jobs)
-        self._writer.put_row(RULES, encode({"version": request.version, "max_jobs": request.max_jobs}))
+        """Moves on to newer rules, or changes the limit of jobs."""
+        # Any member may propose rules, so an entry with version 1 may follow one with version 2.
+        version = max(request.version, self.rules.version) if self.rules.version >= 2 else request.version
+        self.rules = JobRules(version=version, max_jobs=request.max_jobs)
+        self._writer.put_row(RULES, encode({"version": version, "max_jobs": request.max_jobs}))
         for job in self._jobs.values():
-            job.legacy = not request.version
+            job.rules = version
             # Under the legacy rules these two may differ from the row, and so from a replica that has restarted.
             stored = json.loads(self._writer.read(head_key(job.name)) or "")
             job.settings, job.failures = read_settings(stored["settings"]), stored["failures"]
@@ -201,11 +205,11 @@ class JobStore:
             JobNotFoundError, JobInUseError, TooManyJobsError, RoundOverError: see each of them.
         """
         kind = change.WhichOneof("change")
-        if kind is None or (kind == "discard" and not self.rules.version):
+        if kind is None or rules.CHANGE_SINCE.get(kind, 0) > self.rules.version:
             raise InvalidArgumentError("raftkv: a change of a kind that this version does not know")
         request = getattr(change, kind)
-        if not self.rules.version:
-            rules.clear_newer_fields(request)
+        if self.rules.version < rules.VERSION:
+            rules.clear_newer_fields(request, self.rules.version)
         check_change(request)
         job = self._handlers[kind](request)
         response = RendezvousResponse()
@@ -329,7 +333,7 @@ class JobStore:
                 raise TooManyJobsError
             self._remove(RemoveRequest(job=unneeded.name))
         job = self._jobs[request.job] = Job(request.job, request.settings)
-        job.legacy = not self.rules.version
+        job.rules = self.rules.version
         self._machine.begin(job)
         return job
 
@@ -382,6 +386,15 @@ class JobStore:
         if job.phase != CLOSED:
             outcome = request.outcome if request.outcome in Outcome.values() and request.outcome else Outcome.CANCELED
             self._machine.close(job, outcome, request.reason)
+        return job
+
+    def _reopen(self, request: ReopenRequest) -> Job:
+        job = self._job(request.job)
+        if job.outcome == Outcome.FAILED or (job.outcome == Outcome.CANCELED and not request.only_failed):
+            del self._closed[job.name]
+            self._machine.reopen(job)
+        elif job.phase != CLOSED and not request.only_failed:
+            self._warn(job, f"job {job.name} is not closed")
         return job
 
     def _remove(self, request: RemoveRequest) -> None:
@@ -485,7 +498,7 @@ class JobStore:
         stored = self._writer.read(RULES)
         self.rules = JobRules(max_jobs=rules.MAX_JOBS) if stored is None else JobRules(**json.loads(stored))
         for job in self._jobs.values():
-            job.legacy = not self.rules.version
+            job.rules = self.rules.version
             for member in job.members.values():
                 self._by_lease.setdefault(member.lease, {})[job.name, member.node] = None
             self._machine.resume(job)

@@ -55,6 +55,9 @@ def _check_join(request: JoinRequest) -> None:
     for field, value in request.more_settings.ListFields():
         if field.number <= LAST_LEGACY_SETTING or value > MAX_STEP:
             raise InvalidArgumentError(f"raftkv: more_settings cannot have {field.name}={value}")
+    multiple, settings = request.more_settings.node_multiple or request.settings.node_multiple, request.settings
+    if multiple and (settings.min_nodes % multiple or settings.max_nodes % multiple):
+        raise InvalidArgumentError(f"raftkv: min_nodes and max_nodes must be multiples of node_multiple={multiple}")
 
 
 @cache

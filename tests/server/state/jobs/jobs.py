@@ -42,8 +42,8 @@ class Jobs:
         if engine is None and not legacy:
             self.set_rules()
 
-    def set_rules(self, max_jobs=rules.MAX_JOBS):
-        self.log.apply(set_job_rules=pb.JobRules(version=rules.VERSION, max_jobs=max_jobs))
+    def set_rules(self, max_jobs=rules.MAX_JOBS, version=rules.VERSION):
+        self.log.apply(set_job_rules=pb.JobRules(version=version, max_jobs=max_jobs))
 
     @property
     def rendezvous(self) -> Any:

@@ -11,7 +11,9 @@ from tests.server.state.jobs.jobs import Recorder
 class RandomLog:
     """Draws each entry from the state so far, so that most of them have an effect."""
 
-    def __init__(self, seed):
+    def __init__(self, seed, version=1):
+        """`version`: of the rules whose entries and fields are drawn."""
+        self.version = version
         self.rng = rng = random.Random(seed)
         self.log = Recorder()
         self.name = "job"
@@ -28,13 +30,17 @@ class RandomLog:
         )
         self.more = pb.JobSettings(grow_interval_ms=rng.choice((0, 8)), stop_timeout_ms=6)
         self.workers = rng.choice((0, 2))
+        if version >= 2 and self.chance():
+            self.settings.min_nodes, self.settings.max_nodes, self.more.node_multiple = 2, 4, 2
 
     def chance(self, share=0.5):
         return self.rng.random() < share
 
     def step(self):
         job, node = self.log.machine.rendezvous.jobs.get(self.name), self.rng.choice("abcd")
-        if job is not None and job.phase == pb.CLOSED and self.chance(0.3):
+        if self.version >= 2 and self.chance(0.4 if job is not None and job.phase == pb.CLOSED else 0.01):
+            self.change(reopen=pb.ReopenRequest(job=self.name, only_failed=self.chance()))
+        elif job is not None and job.phase == pb.CLOSED and self.chance(0.3):
             self.change(remove=pb.RemoveRequest(job=self.name))
         elif job is None or self.chance(0.15 if job.token else 0.6):
             self.join(job, node)

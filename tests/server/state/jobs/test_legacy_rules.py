@@ -14,26 +14,51 @@ from tests.server.state.jobs.random_log import RandomLog
 
 RELEASED = "320e64a761e961df1a4abe4dd6165045cc057320b41bb0faf4882dd20afe14ae"
 """The digest after 6135a4e has applied the same entries. If RandomLog changes, feed its entries to that release again."""
+RELEASED_1 = "73df14adda076613fd768ad92028f0a19a4399b608a5ce166940a7a686ab1144"
+"""Likewise for d2c8063, with version 1 of the rules."""
+
+
+def digest_of(machines):
+    digest = hashlib.sha256()
+    for machine in machines:
+        rows = machine.rows()
+        jobs = {key: row for key, row in rows[Table.STATE].items() if key.startswith(b"rendezvous")}
+        digest.update(repr((jobs, rows[Table.HISTORY], rows[Table.REVISIONS], rows[Table.REQUESTS])).encode())
+    return digest.hexdigest()
+
+
+def logs(*, drawn_for, followed):
+    for seed in range(12):
+        drawn = RandomLog(seed, drawn_for)
+        if followed:
+            drawn.log.apply(set_job_rules=pb.JobRules(version=followed, max_jobs=5))
+        for _ in range(200):
+            drawn.step()
+        yield drawn.log
 
 
 def test_until_all_members_are_upgraded_rows_keys_and_responses_are_those_of_the_release():
-    digest = hashlib.sha256()
-    for seed in range(12):
-        drawn = RandomLog(seed)
-        for _ in range(200):
-            drawn.step()
-        rows = drawn.log.rows()
-        jobs = {key: row for key, row in rows[Table.STATE].items() if key.startswith(b"rendezvous")}
-        digest.update(repr((jobs, rows[Table.HISTORY], rows[Table.REVISIONS], rows[Table.REQUESTS])).encode())
-    assert digest.hexdigest() == RELEASED
+    assert digest_of(logs(drawn_for=1, followed=0)) == RELEASED
+
+
+def test_under_version_1_requests_of_version_2_have_the_effect_that_they_have_in_the_release():
+    assert digest_of(logs(drawn_for=2, followed=1)) == RELEASED_1
+
+
+def test_a_late_entry_with_version_1_does_not_undo_version_2():
+    jobs = Jobs()
+    jobs.set_rules(version=1)
+    assert jobs.restarted().join("a").rules == 2
 
 
 @pytest.mark.parametrize("seed", campaign([0, 1, 163, 218], range(220)))
 def test_a_replica_that_keeps_restarting_through_an_upgrade_has_the_same_rows(seed):
-    drawn, restless = RandomLog(seed), Machine()
+    drawn, restless = RandomLog(seed, rules.VERSION), Machine()
     for number in range(200):
         if number == seed % 3 * 15:
-            drawn.log.apply(set_job_rules=pb.JobRules(version=rules.VERSION, max_jobs=5))
+            drawn.log.apply(set_job_rules=pb.JobRules(version=1, max_jobs=5))
+        if number == seed % 3 * 30:
+            drawn.log.apply(set_job_rules_2=pb.JobRules(version=2, max_jobs=5))
         drawn.step()
         for entry in drawn.log.fed[restless.machine.applied_index :]:
             restless.apply_entry(entry)
@@ -44,6 +69,8 @@ def test_a_replica_that_keeps_restarting_through_an_upgrade_has_the_same_rows(se
         for name, job in steady.jobs.items():
             if not job.legacy:
                 assert loaded.jobs[name].row() == job.row()
+                assert (list(loaded.jobs[name].ready), loaded.jobs[name].returned) == (list(job.ready), job.returned)
+            assert job.world_size % (job.settings.node_multiple or 1) == 0
             assert all(node in job.members for node in job.last.ranks if job.works(node))
             for step, checkpoint in job.checkpoints.items():
                 shards = {(shard.rank, shard.location) for shard in steady.shards(job, step)}
