@@ -151,6 +151,7 @@ RENDEZVOUS_TIMEOUTS = _command(
     "rendezvous_timeouts", INTERNAL, lambda state, request: state.rendezvous.time_out(request, state.entry_term)
 )
 SET_JOB_RULES = _command("set_job_rules", INTERNAL, lambda state, request: state.rendezvous.set_rules(request))
+SET_JOB_RULES_2 = _command("set_job_rules_2", INTERNAL, lambda state, request: state.rendezvous.set_rules(request))
 FORM_QUORUM = _command(
     "form_quorum", INTERNAL, lambda state, request: state.lighthouses.form(request, state.entry_term), writes=True
 )

@@ -39,8 +39,8 @@ MUTANTS = (
         "a world has one node too many",
         STATE_MACHINE,
         "JobStateMachine.form",
-        "choose(ready, job.last, job.settings.max_nodes)",
-        "choose(ready, job.last, job.settings.max_nodes + 1)",
+        "choose(ready, job.last, job.size_with(len(ready)))",
+        "choose(ready, job.last, job.size_with(len(ready)) + 1)",
     ),
     _one(
         "J4",
