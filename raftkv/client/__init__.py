@@ -56,7 +56,8 @@ if TYPE_CHECKING:
     from raftkv.client.jobs.participant import Participant, Round
     from raftkv.client.jobs.preemption import Preemption
     from raftkv.client.jobs.rendezvous import Rendezvous
-    from raftkv.client.jobs.worker import Place, Steps, Worker
+    from raftkv.client.jobs.steps import Steps
+    from raftkv.client.jobs.worker import Place, Worker
     from raftkv.client.lease import HeldLease
     from raftkv.client.live_config import BlockingLiveConfig, LiveConfig
     from raftkv.client.request import (
@@ -130,7 +131,8 @@ else:
         "raftkv.client.jobs.participant": ("Participant", "Round"),
         "raftkv.client.jobs.preemption": ("Preemption",),
         "raftkv.client.jobs.rendezvous": ("Rendezvous",),
-        "raftkv.client.jobs.worker": ("Place", "Steps", "Worker"),
+        "raftkv.client.jobs.steps": ("Steps",),
+        "raftkv.client.jobs.worker": ("Place", "Worker"),
         "raftkv.client.lease": ("HeldLease",),
         "raftkv.client.live_config": ("BlockingLiveConfig", "LiveConfig"),
         "raftkv.client.request": (

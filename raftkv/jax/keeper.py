@@ -16,7 +16,7 @@ from pathlib import Path
 
 from raftkv.client import Client
 from raftkv.client.jobs.calls import change
-from raftkv.client.jobs.participant import DISCONNECT_GRACE_S
+from raftkv.client.jobs.participant import DISCONNECT_GRACE_S, node_lease
 from raftkv.errors import RaftKVError
 from raftkv.pb import rendezvous as pb
 
@@ -76,7 +76,7 @@ async def _exit_after(duty: Awaitable[None]) -> None:
 
 
 async def _hold_lease(client: Client, ttl: int) -> None:
-    async with client.lease(ttl, disconnect_grace=DISCONNECT_GRACE_S) as lease:
+    async with node_lease(client, ttl, DISCONNECT_GRACE_S) as lease:
         os.write(1, b"%d\n" % lease.id)
         await lease.lost.wait()
 

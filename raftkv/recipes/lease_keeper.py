@@ -2,6 +2,9 @@
 
 A task renews the lease every third of its TTL. A timer reports when the lease is at risk or lost. The timer does not depend on the
 task, which may be waiting for a server that does not respond.
+
+The holder of a lock must give it up by its own clock, because another may hold it by then. A node of a job need not: its token fences
+it, and a cluster without a quorum ends no lease. Such a lease stays at risk until the server responds (`ends_by_clock`).
 """
 
 import asyncio
@@ -31,7 +34,14 @@ class LeaseKeeper:
     """`renew` sends a keepalive and returns the TTL in seconds, or 0 if the lease does not exist."""
 
     def __init__(
-        self, owner: LeaseOwner, renew: Callable[[], Awaitable[int]], *, sent_at: float, ttl: int, delay: int = 0
+        self,
+        owner: LeaseOwner,
+        renew: Callable[[], Awaitable[int]],
+        *,
+        sent_at: float,
+        ttl: int,
+        delay: int = 0,
+        ends_by_clock: bool = True,
     ) -> None:
         """`sent_at`: when the request that granted the lease was sent. `delay`: seconds by which the server's TTL is longer than `ttl`."""
         self.failure: RaftKVError | None = None
@@ -40,6 +50,7 @@ class LeaseKeeper:
         self._owner = owner
         self._renew = renew
         self._delay = delay
+        self._ends_by_clock = ends_by_clock
         self._loop = asyncio.get_running_loop()
         self._timer: asyncio.TimerHandle | None = None
         self._stopped = False
@@ -47,7 +58,8 @@ class LeaseKeeper:
     @property
     def state(self) -> LeaseState:
         """ALIVE, AT_RISK or LOST, by the clock."""
-        return self.term.state(self._loop.time())
+        state = self.term.state(self._loop.time())
+        return LeaseState.AT_RISK if state is LeaseState.LOST and not self._ends_by_clock else state
 
     @property
     def remaining(self) -> float:
@@ -61,8 +73,9 @@ class LeaseKeeper:
         while not self._stopped:
             await asyncio.sleep(due - self._loop.time())
             self.term.renewal_sent(self._loop.time())
+            deadline = self.term.ends_at if self._ends_by_clock else self._loop.time() + self.term.ttl * 2 / 3
             try:
-                async with asyncio.timeout_at(self.term.ends_at):
+                async with asyncio.timeout_at(deadline):
                     ttl = await self._renew()
             except (RaftKVError, TimeoutError) as error:
                 self.term.renewal_failed()
@@ -93,4 +106,4 @@ class LeaseKeeper:
         state = self.term.state(now)
         if state is not LeaseState.LOST:
             self._timer = self._loop.call_at(self.term.next_change_at(now), self._report)
-        self._owner.on_lease_state(state)
+        self._owner.on_lease_state(self.state)

@@ -10,7 +10,8 @@ from raftkv.client.jobs.config import JobConfig
 from raftkv.client.jobs.participant import Participant, Round
 from raftkv.client.jobs.preemption import Preemption
 from raftkv.client.jobs.rendezvous import Rendezvous
-from raftkv.client.jobs.worker import Place, Steps, Worker
+from raftkv.client.jobs.steps import Steps
+from raftkv.client.jobs.worker import Place, Worker
 from raftkv.client.loop_thread import ThreadedCallback
 from raftkv.pb import rendezvous as pb
 
@@ -44,12 +45,13 @@ class BlockingSteps(BlockingTwin[Steps]):
         return self
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
-        self._run(self._inner.close())
+        self._run(self._inner.end(kind))
 
     done = direct(Steps.done)
     paused = direct(Steps.paused)
     restoring = direct(Steps.restoring)
     saving = direct(Steps.saving)
+    report = blocking(Steps.report)
 
     @property
     def scores(self) -> pb.HeartbeatResponse:
@@ -76,9 +78,7 @@ class BlockingPreemption(BlockingTwin[Preemption]):
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
         self._inner.release_signals()
-        if kind is None:
-            self._run(self._inner.leave())
-        self._run(self._inner.close())
+        self._run(self._inner.end(kind))
 
     def stop_at(self, step: int) -> bool:
         """Returns after each step whether it is the last one for all ranks; see `Preemption.stop_at`."""
@@ -89,6 +89,11 @@ class BlockingPreemption(BlockingTwin[Preemption]):
     def notice(self) -> pb.Preemption | None:
         """Which node is to be preempted, and why; None: no notice was given."""
         return self._inner.notice
+
+    @property
+    def pending(self) -> bool:
+        """Whether this worker knows of a notice. Others may not know of it yet."""
+        return self._inner.pending
 
     give = direct(Preemption.give)
 
@@ -113,6 +118,7 @@ class BlockingWorker(BlockingTwin[Worker]):
     announce = blocking(Worker.announce)
     latest = blocking(Worker.latest)
     discard = blocking(Worker.discard)
+    flush = blocking(Worker.flush)
 
 
 class BlockingParticipant(BlockingBlock[Participant]):

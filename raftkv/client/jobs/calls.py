@@ -64,6 +64,12 @@ def change(name: str) -> Method[pb.RendezvousResponse]:
     return Method(_SERVICE + name, pb.RendezvousResponse, Repeat.BY_ID)
 
 
+async def has_current_rules(calls: JobClient, job: str, timeout: float | None = None) -> bool:
+    """Whether the cluster has left the legacy rules of jobs."""
+    status = (await calls.call(LOOK, pb.LookRequest(job=job), timeout=timeout)).standing
+    return bool(status.rules) or status.phase == pb.NO_JOB
+
+
 async def reopen_job(calls: JobClient, job: str, *, only_failed: bool) -> Standing:
     """As `Rendezvous.reopen`."""
     try:
@@ -100,10 +106,10 @@ async def latest_checkpoint(calls: JobClient, job: str, rank: int | None) -> pb.
     return found[0] if found else None
 
 
-async def discard_checkpoint(calls: JobClient, job: str, step: int) -> bool:
+async def discard_checkpoint(calls: JobClient, job: str, step: int, timeout: float | None = None) -> bool:
     """As `Rendezvous.discard`."""
-    known = (await calls.call(CHECKPOINTS, pb.CheckpointsRequest(job=job))).checkpoints
-    await calls.call(change("Discard"), pb.DiscardRequest(job=job, step=whole("step", step)))
+    known = (await calls.call(CHECKPOINTS, pb.CheckpointsRequest(job=job), timeout=timeout)).checkpoints
+    await calls.call(change("Discard"), pb.DiscardRequest(job=job, step=whole("step", step)), timeout=timeout)
     return any(checkpoint.step == step for checkpoint in known)
 
 

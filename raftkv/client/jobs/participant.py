@@ -25,6 +25,7 @@ from raftkv.client.jobs.calls import (
     wait_at_barrier,
 )
 from raftkv.client.jobs.worker import Place, Worker
+from raftkv.client.lease import HeldLease
 from raftkv.client.transport.dispatcher import CallDispatcher
 from raftkv.clock import unix_time
 from raftkv.errors import (
@@ -87,6 +88,13 @@ class NodeLease(Protocol):
         ...
 
 
+def node_lease(calls: JobClient, ttl: int, disconnect_grace: float) -> HeldLease:
+    """A lease that is lost only when the cluster reports its end, so that a node outlasts an outage of any length."""
+    lease = calls.lease(ttl, disconnect_grace=disconnect_grace)
+    lease._ends_by_clock = False  # not public, because a lock with such a lease would be unsafe
+    return lease
+
+
 class Participant:
     """A node of a job in this process.
 
@@ -119,7 +127,7 @@ class Participant:
         self._has_joined = False
         self._reopen = reopen
         self._ttl = ttl
-        self.make_lease: Callable[[], NodeLease] = lambda: calls.lease(ttl, disconnect_grace=disconnect_grace)
+        self.make_lease: Callable[[], NodeLease] = lambda: node_lease(calls, ttl, disconnect_grace)
         """Replace it before `open` to keep the node alive in another way, such as from another process."""
         self._opened_with: CallDispatcher | None = None
         self._require_fit = require_fit
@@ -145,13 +153,15 @@ class Participant:
         """Leaves the job and revokes the lease. If the cluster is unreachable, the end of the lease has the same effect."""
         if self._inherited:
             return
+        loop = asyncio.get_running_loop()
+        deadline = loop.time() + self._ttl
         if self._status_watch is not None:
             self._status_watch.end()
             with suppress(RaftKVError, TimeoutError):
-                async with asyncio.timeout(self._ttl):
+                async with asyncio.timeout_at(deadline):
                     await self.leave(reason)
         if self._lease is not None:
-            await self._lease.close(timeout=self._ttl)
+            await self._lease.close(timeout=max(DISCONNECT_GRACE_S, deadline - loop.time()))
 
     async def __aenter__(self) -> Self:
         await self.open()

@@ -10,10 +10,16 @@
 A step that has begun must be finished, because other ranks may be in the middle of it. No later step begins. So all ranks stop
 after the same step, and none waits for a rank that has stopped.
 
+With a `vote` the workers need no cluster for this. After each step a collective tells all of them whether one has a notice, and that
+step is the last. Their answers then follow through the outbox, and the block does not end before the cluster has all of them:
+without them it would take the exit of the workers for the success of the job.
+
 Once the round has ended there is nothing to agree on, and a signal has its usual effect: that is how an agent restarts its workers.
 """
 
 import asyncio
+import logging
+import math
 import signal
 import threading
 from collections.abc import Callable, Sequence
@@ -24,6 +30,7 @@ from typing import Self
 from google.protobuf.message import Message
 
 from raftkv.client.jobs.calls import JobClient, JobStatusWatch, change
+from raftkv.client.jobs.outbox import WAIT_S, Outbox, ends_in_order, outbox_of
 from raftkv.client.jobs.signals import SignalCatcher
 from raftkv.client.transport.dispatcher import CallDispatcher
 from raftkv.errors import JobNotFoundError, RaftKVError, RoundOverError
@@ -33,6 +40,8 @@ RETRY_INTERVAL_S = 1.0
 LEAVE_TIMEOUT_S = 5.0
 SIGNAL_GRACE_S = 0.25
 """After a signal and the end of its round, a loop has this long to leave the block with RoundOverError."""
+
+_LOG = logging.getLogger(__name__)
 
 
 class StopAgreement:
@@ -74,6 +83,11 @@ class StopAgreement:
         with self._lock:
             self.stop_step = stop_step
 
+    def stop_after(self, step: int) -> None:
+        """The workers have voted to stop after a finished step."""
+        with self._lock:
+            self.stop_step, self.interrupted = step, True
+
     @property
     def settled(self) -> bool:
         """Whether no more answers are needed."""
@@ -94,12 +108,17 @@ class Preemption:
         session: Callable[[], CallDispatcher],
         about: pb.AcknowledgePreemptionRequest,
         signals: Sequence[signal.Signals],
+        vote: Callable[[bool], bool] | None = None,
     ) -> None:
         """`about`: identifies the worker."""
         self._calls = calls
         self._dispatcher = session
         self._about = about
         self._signals = SignalCatcher(signals, self.give)
+        self._vote = vote
+        self._outbox: Outbox
+        self._noticed = False
+        """Whether this process has given a notice. Any thread may set it."""
         self._announced = False
         self._returning: bool | None = None
         """Whether the answer of an earlier loop is being taken back; None before the first status."""
@@ -116,6 +135,8 @@ class Preemption:
     async def open(self) -> None:
         """Starts to receive notices."""
         self._active_dispatcher = self._dispatcher()
+        self._outbox = outbox_of(self._active_dispatcher, self._about)
+        self._outbox.blocks += 1
         status_watch = self._status_watch = JobStatusWatch(
             self._active_dispatcher.stream_context, self._about.job, self._about.node
         )
@@ -130,15 +151,39 @@ class Preemption:
         if begun is None or self._agreement.interrupted or self._agreement.over:
             return
         self._answering = True
+        answer = self._answer_of(begun - 1, leaving=True)
         with suppress(RaftKVError):
-            await self._calls.call(
-                change("AcknowledgePreemption"), self._answer_of(begun - 1, leaving=True), timeout=LEAVE_TIMEOUT_S
-            )
+            if self._vote is None:
+                await self._calls.call(change("AcknowledgePreemption"), answer, timeout=LEAVE_TIMEOUT_S)
+            else:
+                await self._outbox.send(lambda: self._acknowledge(answer), WAIT_S)
+
+    async def end(self, kind: type[BaseException] | None) -> None:
+        """The end of the block. Unless an error ends it, it waits until the cluster knows of a stop, and has the announcements."""
+        try:
+            if kind is None:
+                await self.leave()
+            if ends_in_order(kind) and not self._inherited:
+                await self._settle()
+        finally:
+            await self.close()
+
+    async def _settle(self) -> None:
+        stopped = self._agreement.interrupted
+        if not stopped and not self._outbox.owed:
+            return
+        if not await self._outbox.flush(2 * WAIT_S):
+            _LOG.warning("raftkv: the training loop has ended; waiting until raftkv responds, to report that")
+            await self._outbox.flush()
+        if stopped and self._vote is not None:  # the agent of this node must not report before the other workers have answered
+            await self._until(lambda status: status.preemption.agreed)
 
     async def close(self) -> None:
         """Stops receiving notices."""
         if self._inherited:
             return
+        if self._active_dispatcher is not None and not self._closed:
+            self._outbox.blocks -= 1
         self._closed = True
         self._updated.set()
         if self._status_watch is not None:
@@ -161,16 +206,15 @@ class Preemption:
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         self.release_signals()
-        if kind is None:
-            await self.leave()
-        await self.close()
+        await self.end(kind)
 
     # --- for the training loop
 
     async def stop_at(self, step: int) -> bool:
         """Returns after each step whether it is the last one on all ranks. If so, save a checkpoint and end the loop.
 
-        Waits only between a notice and the answers of all workers.
+        Waits only between a notice and the answers of all workers. With a `vote` it never waits for the cluster, and may be called
+        again with the same step, for example between the batches of an evaluation.
 
         Raises:
             RoundOverError: The round has ended, so there will be no decision.
@@ -187,7 +231,18 @@ class Preemption:
         """As `stop_at`, but returns None instead of waiting. Any thread may call it."""
         if self._active_dispatcher is not None:
             self._active_dispatcher.check_process("the notice")
-        return self._agreement.finished(step)
+        answer = self._agreement.finished(step)
+        if self._vote is None or answer or not self._vote(self.pending):
+            return answer
+        assert self._active_dispatcher is not None, "a notice is opened first"
+        self._agreement.stop_after(step)
+        self._active_dispatcher.loop.call_soon_threadsafe(self._outbox.put, lambda: self._report_vote(step))
+        return True
+
+    @property
+    def pending(self) -> bool:
+        """Whether this worker knows of a notice. Others may not know of it yet."""
+        return self._noticed or self.notice is not None
 
     @property
     def notice(self) -> pb.Preemption | None:
@@ -200,6 +255,7 @@ class Preemption:
         if self._active_dispatcher is None:
             raise RaftKVError("the notice is not open: use it in `async with`")
         self._active_dispatcher.check_process("the notice")
+        self._noticed = True
         self._active_dispatcher.loop.call_soon_threadsafe(self._give, reason)
 
     # --- internals
@@ -224,7 +280,7 @@ class Preemption:
 
     def _on_status(self) -> None:
         standing = None if self._status_watch is None else self._status_watch.standing
-        if standing is None:
+        if standing is None or self._closed:
             return
         if self._returning is None and self._active_dispatcher is not None:
             self._returning = standing.answered and not self._answering
@@ -235,18 +291,35 @@ class Preemption:
         elif self._returning:
             return
         elif standing.HasField("preemption"):
-            if standing.preemption.agreed:
-                self._agreement.agree(standing.preemption.stop_step)
-            else:
-                self._answer()
+            if self._vote is None:
+                self._follow(standing.preemption)
         elif standing.rules and not standing.stoppable and standing.rank == self._about.worker == 0:
             self._announce()
         self._updated.set()
 
+    def _follow(self, notice: pb.Preemption) -> None:
+        if notice.agreed:
+            self._agreement.agree(notice.stop_step)
+        else:
+            self._answer()
+
+    async def _report_vote(self, step: int) -> None:
+        """Sends the step after which the workers have stopped. The notice comes from the worker that has had it."""
+        await self._acknowledge(self._answer_of(0, returning=True))  # an earlier loop's answer may have arrived late
+        await self._until(lambda status: status.HasField("preemption"))
+        await self._acknowledge(self._answer_of(step))
+
+    async def _acknowledge(self, answer: pb.AcknowledgePreemptionRequest) -> None:
+        assert self._status_watch is not None, "a notice is opened first"
+        self._status_watch.take(await self._calls.call(change("AcknowledgePreemption"), answer, timeout=math.inf))
+
+    async def _until(self, condition: Callable[[pb.Standing], bool]) -> None:
+        """Also returns when the round has ended."""
+        assert self._status_watch is not None, "a notice is opened first"
+        await self._status_watch.until(lambda status: status.token != self._about.token or condition(status))
+
     async def _take_back(self) -> None:
-        request = self._answer_of(0)
-        request.returning = True
-        await self._repeat_until_done("AcknowledgePreemption", request)
+        await self._repeat_until_done("AcknowledgePreemption", self._answer_of(0, returning=True))
         self._returning = False
         self._on_status()
 
@@ -267,10 +340,10 @@ class Preemption:
             self._repeat_until_done("AcknowledgePreemption", self._answer_of(begun)), "answer to a notice"
         )
 
-    def _answer_of(self, step: int, *, leaving: bool = False) -> pb.AcknowledgePreemptionRequest:
+    def _answer_of(self, step: int, *, leaving: bool = False, returning: bool = False) -> pb.AcknowledgePreemptionRequest:
         request = pb.AcknowledgePreemptionRequest()
         request.CopyFrom(self._about)
-        request.step, request.leaving = max(0, step), leaving
+        request.step, request.leaving, request.returning = max(0, step), leaving, returning
         return request
 
     async def _repeat_until_done(self, name: str, request: Message) -> None:

@@ -13,6 +13,8 @@ from collections.abc import Callable, Sequence
 from types import FrameType
 from typing import Any
 
+from raftkv.client import forked
+from raftkv.client.exit_handlers import end_by_signal
 from raftkv.errors import ConfigError
 from raftkv.setting_text import clean_text
 
@@ -100,9 +102,9 @@ class SignalCatcher:
     def _handle(self, number: int, _frame: FrameType | None) -> None:
         if self._passing_on:
             self.release()
+            if signal.getsignal(number) is signal.SIG_DFL:
+                end_by_signal(number)
             signal.raise_signal(number)
-            if signal.getsignal(number) is signal.SIG_DFL and os.getpid() == 1:  # the kernel drops such a signal for process 1
-                os._exit(128 + number)
         else:
             self._notify(number)
 
@@ -127,5 +129,4 @@ def _release_in_child() -> None:
         catcher.release()
 
 
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_release_in_child)
+forked.register_at_fork(after_in_child=_release_in_child)
