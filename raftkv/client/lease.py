@@ -111,6 +111,8 @@ class HeldLease:
         """Set when the lease is lost, which is final; not set when this client revokes it."""
         self.ended = ClockedEvent(lambda: self.state in {LeaseState.LOST, LeaseState.REVOKED})
         """Set when the lease is lost or revoked."""
+        self._ends_by_clock = True
+        """False for the node of a job (raftkv.client.jobs.participant.node_lease)."""
         self._loss: LeaseLostError | None = None
         self._calls = calls
         self._make_dispatcher = session
@@ -147,7 +149,7 @@ class HeldLease:
         except BaseException:
             self._renewer.drop()
             raise
-        self._keeper = LeaseKeeper(self, self._renewer.renew, sent_at=sent_at, ttl=self.ttl)
+        self._keeper = LeaseKeeper(self, self._renewer.renew, sent_at=sent_at, ttl=self.ttl, ends_by_clock=self._ends_by_clock)
         self._state = LeaseState.ALIVE
         if self._revoke:
             self._calls.revoke_at_exit(self.id)
@@ -284,7 +286,10 @@ class HeldLease:
             return
         self._state = state
         if state is LeaseState.AT_RISK:
-            _LOG.warning("lease %x: at risk: lost in %.1f s unless it is renewed", self.id, self.remaining)
+            if self._ends_by_clock:
+                _LOG.warning("lease %x: at risk: lost in %.1f s unless it is renewed", self.id, self.remaining)
+            else:
+                _LOG.warning("lease %x: raftkv does not respond; this node goes on, and keeps trying", self.id)
             self.at_risk.set()
         else:
             self.at_risk.clear()
