@@ -6,6 +6,9 @@
 
 A scan runs in slices. It does not contain events that are applied meanwhile: groups that are still behind at its end wait for
 the next scan, which is shorter. The last one ends in the turn in which it began, so all groups catch up.
+
+A scan reads a value only for groups that still take part and have not got it. A group leaves when its stream is full, and the
+scan ends when all groups whose positions it has passed have left. So a client that reads slowly costs no more than a fast one.
 """
 
 from collections.abc import Generator
@@ -15,10 +18,18 @@ from typing import Protocol
 from raftkv.reply import Reply
 from raftkv.server.state.mvcc import Event, MvccStore
 from raftkv.server.state.mvcc.events import EventSelector
+from raftkv.server.threshold import Threshold
 from raftkv.server.watch.backlog_limit import BacklogLimit
 from raftkv.server.watch.encoding import MAX_RESPONSE_BYTES, MAX_SEND_BYTES, bodies, event_piece
 from raftkv.server.watch.watch_filter import FilterIndex, WatchFilter
 from raftkv.server.watch.watcher_group import GroupState, Subscriber, WatcherGroup
+
+MAX_COLLECTED_BYTES: Threshold = 4 * 1024 * 1024
+"""Events that one scan collects for all groups together. Beyond this they are sent at the end of the revision."""
+SLICE_MATCHES: Threshold = 5000
+"""Pairs of an event and a catch-up group in one slice."""
+SLICE_BYTES: Threshold = 2 * 1024 * 1024
+"""Bytes that one slice encodes or sends."""
 
 
 class CatchUpHub(Protocol):
@@ -68,8 +79,15 @@ class CatchUp:
         self._reply = reply
         self._catch_up_groups: dict[tuple[WatchFilter, int], CatchUpGroup] = {}
         self._index: FilterIndex[CatchUpGroup] = FilterIndex(hub.rng)
+        """The catch-up groups that have watcher groups."""
         self._revision = 0
-        self._large: dict[CatchUpGroup, None] = {}
+        self._send_due = False
+        """Whether the collected events are sent at the end of this revision."""
+        self._room: dict[Subscriber, int] = {}
+        """While they are sent: the bytes that streams may still get, although they are full by now."""
+        self._collected_bytes = 0
+        """The size of the collected events, each counted once."""
+        self._slice_matches = self._slice_bytes = 0
         self._first = min(group.position for group in groups) + 1
         self._last = self._first - 1 + revisions
         for group in groups:
@@ -99,48 +117,99 @@ class CatchUp:
             return
         changes = self._hub.history(self._first, last, self._selector)
         try:
-            for events in changes:
-                for event in events:
-                    self._add(event)
-                yield
+            yield from self._read(changes, last)
         finally:
             changes.close()
-        for catch_up_group in self._catch_up_groups.values():
-            self._send(catch_up_group, last)
         self._return_groups()
 
-    def _selector(self, key: bytes) -> bool | None:
+    def _read(self, changes: Generator[list[Event], None, None], last: int) -> Generator[None, None, None]:
+        for events in changes:
+            for event in events:
+                if event.revision != self._revision:
+                    assert event.revision > self._revision, "history is in the order of revisions"
+                    if self._send_due:
+                        yield from self._send_all(self._revision)
+                        self._drop_full()
+                        if not self._is_needed(event.revision):
+                            return
+                    self._revision = event.revision
+                self._add(event)
+                if self._slice_is_over():
+                    yield
+            yield
+        yield from self._send_all(last)
+
+    def _slice_is_over(self) -> bool:
+        if self._slice_matches < SLICE_MATCHES and self._slice_bytes < SLICE_BYTES:
+            return False
+        self._slice_matches = self._slice_bytes = 0
+        return True
+
+    def _is_needed(self, revision: int) -> bool:
+        """Returns whether a group still takes part and has not got this revision."""
+        return any(each.position < revision for each in self._catch_up_groups.values())
+
+    def _selector(self, key: bytes, revision: int) -> bool | None:
         """Returns whether any watcher needs the previous KeyValue; None if no watcher needs the event."""
-        catch_up_groups = self._index.match(key)
-        return any(catch_up_group.watch_filter.previous for catch_up_group in catch_up_groups) if catch_up_groups else None
+        needed = None
+        for catch_up_group in self._index.match(key):
+            if revision > catch_up_group.position:
+                if catch_up_group.watch_filter.previous:
+                    return True
+                needed = False
+        return needed
 
     def _add(self, event: Event) -> None:
-        if event.revision != self._revision:
-            large, self._large = self._large, {}
-            for catch_up_group in large:
-                self._send(catch_up_group, self._revision)
-            self._revision = event.revision
         pieces: dict[bool, bytes] = {}
         for catch_up_group in self._index.match(event.key):
+            self._slice_matches += 1
             if event.revision > catch_up_group.position and catch_up_group.watch_filter.takes(event):
                 previous = catch_up_group.watch_filter.previous
                 piece = pieces.get(previous)
                 if piece is None:
                     piece = pieces[previous] = event_piece(event, previous=previous)
+                    self._collected_bytes += len(piece)
+                    self._slice_bytes += len(piece)
                 catch_up_group.pieces.append(piece)
                 catch_up_group.size += len(piece)
                 self._hub.pending_events += 1
-                if catch_up_group.size >= catch_up_group.send_at_bytes:
-                    self._large[catch_up_group] = None
+                if catch_up_group.size >= catch_up_group.send_at_bytes or self._collected_bytes >= MAX_COLLECTED_BYTES:
+                    self._send_due = True
+
+    def _send_all(self, position: int) -> Generator[None, None, None]:
+        """Sends everything that is collected. If only the first group of a stream were sent its events, the stream would be full, and
+        those of its other groups would be read again and again.
+        """
+        self._send_due, self._collected_bytes = False, 0
+        for catch_up_group in self._catch_up_groups.values():
+            self._send(catch_up_group, position)
+            if self._slice_is_over():
+                yield
+        self._room.clear()
+
+    def _drop_full(self) -> None:
+        """Blocks the groups whose streams have no room now, so that their next events are not read in vain."""
+        for place, catch_up_group in list(self._catch_up_groups.items()):
+            for group in catch_up_group.groups:
+                if group.state is GroupState.CATCHING_UP and self._hub.full(group.subscriber):
+                    group.position = catch_up_group.position
+                    self._hub.block(group)
+            catch_up_group.groups = [group for group in catch_up_group.groups if group.state is GroupState.CATCHING_UP]
+            if not catch_up_group.groups:
+                assert not catch_up_group.pieces, "everything collected was sent"
+                del self._catch_up_groups[place]
+                self._index.remove(catch_up_group.watch_filter, catch_up_group)
 
     def _send(self, catch_up_group: CatchUpGroup, position: int) -> None:
         """Sends the collected events, which end with revision `position`, to the streams that have room."""
         hub, count = self._hub, len(catch_up_group.pieces)
         hub.pending_events -= count
+        assert hub.pending_events >= 0, "events are sent once"
         remaining = [group for group in catch_up_group.groups if group.state is GroupState.CATCHING_UP]
         if count:
             fragment_bytes = hub.fragment_bytes if catch_up_group.watch_filter.fragment else 0
             messages = list(bodies(hub.head(hub.revision), catch_up_group.pieces, fragment_bytes))
+            self._slice_bytes += catch_up_group.size * len(remaining)
             catch_up_group.pieces, catch_up_group.size = [], 0
             remaining = [group for group in remaining if self._send_to(group, messages, count, catch_up_group.position)]
         catch_up_group.groups = remaining
@@ -148,7 +217,8 @@ class CatchUp:
 
     def _send_to(self, group: WatcherGroup, messages: list[bytes], count: int, position: int) -> bool:
         """Returns whether the stream had room."""
-        if self._hub.full(group.subscriber):
+        room = self._room.get(group.subscriber, 0)
+        if room <= 0 and self._hub.full(group.subscriber):
             group.position = position
             self._hub.block(group)
             return False
@@ -158,7 +228,9 @@ class CatchUp:
             return False
         for body in messages:
             group.send(body)
-        self._hub.backlog_limit.record_sent(group.subscriber, sum(map(len, messages)) * len(group.watchers))
+        size = sum(map(len, messages)) * len(group.watchers)
+        self._room[group.subscriber] = (room if room > 0 else MAX_SEND_BYTES) - size
+        self._hub.backlog_limit.record_sent(group.subscriber, size)
         self._hub.events_sent += count * len(group.watchers)
         return True
 

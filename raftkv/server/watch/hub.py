@@ -29,6 +29,7 @@ from typing import Any
 
 from sortedcontainers import SortedDict
 
+from raftkv.pb.rpc import WatchCreateRequest
 from raftkv.reply import Reply
 from raftkv.server.state.mvcc import Event, MvccStore
 from raftkv.server.state.mvcc.events import EventSelector
@@ -36,12 +37,10 @@ from raftkv.server.threshold import Threshold
 from raftkv.server.watch.backlog_limit import BacklogLimit
 from raftkv.server.watch.catch_up import CatchUp
 from raftkv.server.watch.encoding import MAX_SEND_BYTES, batches, bodies, event_piece
-from raftkv.server.watch.recent_events import RecentEvents
-from raftkv.server.watch.watch_filter import FilterIndex, WatchFilter
+from raftkv.server.watch.recent_events import RecentEvents, events_bytes
+from raftkv.server.watch.synced_groups import SyncedGroups, SyncedIndex
 from raftkv.server.watch.watcher_group import BEHIND, GroupState, Subscriber, WatcherGroup
 
-MAX_LIVE_EVENTS: Threshold = 1000
-"""Events of one turn that are sent at once. More (a delete of a million keys) are read from history in slices."""
 MAX_BACKLOG_BYTES: Threshold = 64 * 1024
 """Unread bytes of a stream beyond which it is sent nothing more. A slow client then gets larger responses, which cost both
 sides less than many small ones.
@@ -79,18 +78,6 @@ _NOT_WAITING = frozenset({GroupState.SYNCED, GroupState.REMOVED})
 """States in which a group needs nothing to be synced."""
 
 
-class SyncedGroups:
-    """The synced watcher groups with the same filter: at most one for each stream."""
-
-    __slots__ = ("events", "groups", "watch_filter")
-
-    def __init__(self, watch_filter: WatchFilter) -> None:
-        self.watch_filter = watch_filter
-        self.groups: dict[Subscriber, WatcherGroup] = {}
-        self.events: list[int] = []
-        """The indexes of matching events among those of this turn."""
-
-
 class Hub:
     """All watches of a node."""
 
@@ -107,6 +94,8 @@ class Hub:
         """Synced groups have got everything up to here."""
         self.streams = 0
         self.watchers = 0
+        self.watchers_bytes = 0
+        """The size of their requests, which they keep."""
         self._previous_watchers = 0
         """Those that request previous KeyValues."""
         self._store.needs_previous = False
@@ -124,8 +113,7 @@ class Hub:
         """The compaction revision that watchers have been notified of, or are being notified of."""
         self._notified: Iterator[SyncedGroups] = iter(())
         """The groups that are still to be notified of a compaction."""
-        self._synced: dict[WatchFilter, SyncedGroups] = {}
-        self._index: FilterIndex[SyncedGroups] = FilterIndex(self.rng)
+        self._synced = SyncedIndex(self.rng)
         self._queue: OrderedDict[WatcherGroup, None] = OrderedDict()
         """Groups that wait for a catch-up scan."""
         self._future: SortedDict[int, dict[WatcherGroup, None]] = SortedDict()
@@ -155,22 +143,22 @@ class Hub:
         revision = self._store.revision
         if revision == self.revision:
             return
+        assert revision > self.revision, "only a snapshot replaces the store, and `resume` follows it"
         events, self._pending = self._pending, []
         before, self.revision = self.revision, revision
+        size = events_bytes(events)
         if self._skipped_events:
             self._skipped_events = False
             self._recent.restart(revision)
         elif events:
-            self._recent.add(events)
-        if len(events) > MAX_LIVE_EVENTS:
-            self._unsync_all(before)
-        elif events:
-            self._send(events, before)
+            self._recent.add(events, size)
+        if events:
+            self._send(events, size, before)
         if self._future:
             self._schedule_reached()
 
     def _begin_notifying(self) -> None:
-        self._notified = iter(list(self._synced.values()))
+        self._notified = iter(list(self._synced.by_filter.values()))
         self._notify_some()
 
     def _notify_some(self) -> None:
@@ -208,10 +196,12 @@ class Hub:
 
     # --- watcher groups -------------------------------------------------------------------------------------------------
 
-    def count_watcher(self, change: int, *, previous: bool) -> None:
+    def count_watcher(self, change: int, request: WatchCreateRequest) -> None:
         """Called with 1 before a new watcher is scheduled, and with -1 at its end."""
         self.watchers += change
-        if previous:
+        self.watchers_bytes += change * request.ByteSize()
+        assert self.watchers >= 0, "a watcher ends once"
+        if request.prev_kv:
             if not self._previous_watchers:  # the events so far may lack what it needs
                 self._recent.restart(self._store.revision)
             self._previous_watchers += change
@@ -239,7 +229,7 @@ class Hub:
         """Removes a group without watchers."""
         match group.state:
             case GroupState.SYNCED:
-                self._unsync(group)
+                self._synced.remove(group)
             case GroupState.QUEUED:
                 del self._queue[group]
             case GroupState.BLOCKED:
@@ -266,6 +256,7 @@ class Hub:
         old, group.state = group.state, state
         subscriber = group.subscriber
         subscriber.unsynced += (old in _NOT_WAITING) - (state in _NOT_WAITING)
+        assert subscriber.unsynced >= 0, "each group is counted once"
         self.slow_watchers += ((state in BEHIND) - (old in BEHIND)) * len(group.watchers)
 
     def watcher_removed(self, group: WatcherGroup) -> None:
@@ -273,26 +264,16 @@ class Hub:
         self.slow_watchers -= group.state in BEHIND
 
     def _sync(self, group: WatcherGroup) -> None:
-        synced = self._synced.get(group.watch_filter)
-        if synced is None:
-            synced = self._synced[group.watch_filter] = SyncedGroups(group.watch_filter)
-            self._index.add(group.watch_filter, synced)
-        present = synced.groups.get(group.subscriber)
+        groups = self._synced.groups_of(group.watch_filter)
+        present = groups.get(group.subscriber)
         if present is None:
-            synced.groups[group.subscriber] = group
+            groups[group.subscriber] = group
             self.set_state(group, GroupState.SYNCED)
         else:
             self.set_state(group, GroupState.REMOVED)
             present.merge(group)
         if not group.subscriber.unsynced:
             group.subscriber.caught_up()
-
-    def _unsync(self, group: WatcherGroup) -> None:
-        synced = self._synced[group.watch_filter]
-        del synced.groups[group.subscriber]
-        if not synced.groups:
-            del self._synced[group.watch_filter]
-            self._index.remove(group.watch_filter, synced)
 
     def _leave_future(self, group: WatcherGroup) -> None:
         groups = self._future[group.position]
@@ -308,19 +289,15 @@ class Hub:
 
     # --- synced groups --------------------------------------------------------------------------------------------------
 
-    def _send(self, events: list[Event], before: int) -> None:
+    def _send(self, events: list[Event], size: int, before: int) -> None:
         """Sends events to the matching groups whose streams have room. The others read them from history, after revision `before`."""
-        touched: list[SyncedGroups] = []
-        match = self._index.match
-        for number, event in enumerate(events):
-            for synced in match(event.key):
-                if synced.watch_filter.takes(event):
-                    if not synced.events:
-                        touched.append(synced)
-                    synced.events.append(number)
         pieces: dict[tuple[int, bool], bytes] = {}
         head = self.head(self.revision)
-        for synced in touched:
+        for synced in self._synced.assign(events, size):
+            if not synced.events or self.backlog_limit.exceeded:
+                synced.events = []
+                self._fall_behind(list(synced.groups.values()), before)
+                continue
             encoded = []
             for number in synced.events:
                 event, place = events[number], (number, synced.watch_filter.previous)
@@ -345,8 +322,13 @@ class Hub:
                 group.send(body)
             self.backlog_limit.record_sent(subscriber, cost)
             self.events_sent += len(encoded) * len(group.watchers)
-        for group in late:
-            self._unsync(group)
+        if late:
+            self._fall_behind(late, before)
+
+    def _fall_behind(self, groups: list[WatcherGroup], before: int) -> None:
+        """Makes synced groups read from history, after revision `before`."""
+        for group in groups:
+            self._synced.remove(group)
             group.position = before
             if self.full(group.subscriber):
                 self.block(group)
@@ -355,9 +337,8 @@ class Hub:
 
     def _unsync_all(self, before: int) -> None:
         """Makes all synced groups read from history, after revision `before`."""
-        all_synced, self._synced = self._synced, {}
-        self._index = FilterIndex(self.rng)
-        for synced in all_synced.values():
+        all_synced, self._synced = self._synced, SyncedIndex(self.rng)
+        for synced in all_synced.by_filter.values():
             for group in synced.groups.values():
                 group.position = before
                 self.schedule(group)
@@ -378,7 +359,7 @@ class Hub:
             self._schedule_backlog_poll()
             return
         groups = self._next_groups()
-        if not groups:  # all that were examined are compacted
+        if not groups:  # all that were examined are compacted or blocked
             self.loop.call_later(0, self._start_catch_up)
             return
         reply: Reply[None] = Reply()
@@ -393,6 +374,10 @@ class Hub:
         for group in list(islice(self._queue, MAX_EXAMINED)):
             if group.position + 1 < self._store.compact_revision:
                 group.subscriber.compacted(group, self._store.compact_revision)
+                continue
+            if self.full(group.subscriber):  # its events would be read in vain
+                del self._queue[group]
+                self.block(group)
                 continue
             if not chosen:
                 first = group.position

@@ -13,6 +13,14 @@ EVENT_BYTES = 200
 SLICE_EVENTS: Threshold = 500
 
 
+def events_bytes(events: list[Event]) -> int:
+    """Returns the memory that events need."""
+    size = 0
+    for event in events:
+        size += EVENT_BYTES + len(event.encoded or event.key) + len(event.previous or b"")
+    return size
+
+
 class RecentEvents:
     """The events of all revisions after `begin`, up to the last one that was added."""
 
@@ -29,9 +37,8 @@ class RecentEvents:
         self._batches.clear()
         self._events = self._bytes = 0
 
-    def add(self, events: list[Event]) -> None:
-        """Adds the events of the next revisions."""
-        size = sum(EVENT_BYTES + len(event.encoded or b"") + len(event.previous or b"") for event in events)
+    def add(self, events: list[Event], size: int) -> None:
+        """Adds the events of the next revisions. `size`: their `events_bytes`."""
         self._batches.append((events, size))
         self._events += len(events)
         self._bytes += size
@@ -49,7 +56,7 @@ class RecentEvents:
         """
         assert first > self.begin, "these events are no longer in memory"
         chosen: list[Event] = []
-        for event in _within(list(self._batches), first, last):
+        for event in _within(self._since(first), first, last):
             known = event.revision > compact_revision
             chosen.append(event if known else event._replace(previous=None))
             if len(chosen) == SLICE_EVENTS:
@@ -57,10 +64,21 @@ class RecentEvents:
                 chosen = []
         yield chosen
 
+    def _since(self, first: int) -> list[list[Event]]:
+        """Returns the batches from revision `first` on. Most watchers need only the last few."""
+        found: list[list[Event]] = []
+        for events, _ in reversed(self._batches):
+            if events[-1].revision < first:
+                break
+            found.append(events)
+        found.reverse()
+        return found
 
-def _within(batches: list[tuple[list[Event], int]], first: int, last: int) -> Iterator[Event]:
-    for events, _ in batches:
-        if events[-1].revision >= first:
-            for event in events:
-                if first <= event.revision <= last:
-                    yield event
+
+def _within(batches: list[list[Event]], first: int, last: int) -> Iterator[Event]:
+    for events in batches:
+        for event in events:
+            if event.revision > last:
+                return
+            if event.revision >= first:
+                yield event

@@ -17,6 +17,8 @@ from raftkv.server.watch.watcher_group import GroupState, ResponseSink, Subscrib
 
 MAX_WATCHERS = 1_000_000
 """Limit for one node. Each watcher needs about a kilobyte."""
+MAX_WATCHERS_BYTES = 256 * 1024 * 1024
+"""Limit for the requests of all watchers of one node, because a key may have a megabyte."""
 PROGRESS_JITTER = 0.1
 """Fraction by which the interval varies, so that streams that were opened together do not notify together."""
 NO_ID = -1
@@ -69,7 +71,7 @@ class WatchStream:
         group = WatcherGroup(self._subscriber, _watch_filter(request), start - 1)
         watcher = self._watchers[watch_id] = Watcher(watch_id, request, group)
         group.add(watcher)
-        hub.count_watcher(1, previous=request.prev_kv)
+        hub.count_watcher(1, request)
         if self._observer is not None:
             self._observer.began(request)
         self._sink.send(encoding.created(hub.head(hub.revision), watch_id))
@@ -120,7 +122,7 @@ class WatchStream:
         for watcher in self._watchers.values():
             if watcher.group.state is not GroupState.REMOVED:
                 self._hub.remove(watcher.group)
-            self._hub.count_watcher(-1, previous=watcher.request.prev_kv)
+            self._hub.count_watcher(-1, watcher.request)
             if self._observer is not None:
                 self._observer.ended(watcher.request)
             watcher.group.remove(watcher)
@@ -140,7 +142,7 @@ class WatchStream:
             return EMPTY_RANGE
         if request.watch_id and request.watch_id in self._watchers:
             return DUPLICATE_ID
-        return TOO_MANY if self._hub.watchers >= MAX_WATCHERS else ""
+        return TOO_MANY if self._hub.watchers >= MAX_WATCHERS or self._hub.watchers_bytes >= MAX_WATCHERS_BYTES else ""
 
     def _free_id(self) -> int:
         while self._next_id in self._watchers:
@@ -151,7 +153,7 @@ class WatchStream:
     def _remove(self, watcher: Watcher) -> None:
         group = watcher.group
         del self._watchers[watcher.id]
-        self._hub.count_watcher(-1, previous=watcher.request.prev_kv)
+        self._hub.count_watcher(-1, watcher.request)
         if self._observer is not None:
             self._observer.ended(watcher.request)
         if len(group.watchers) == 1:

@@ -338,7 +338,7 @@ def test_backlog_limit_counts_all_watches_of_a_stream(begins: str) -> None:
 
 @pytest.mark.interpreted
 def test_turn_with_very_many_events_is_read_from_history(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("raftkv.server.watch.hub.MAX_LIVE_EVENTS", 10)
+    monkeypatch.setattr("raftkv.server.watch.synced_groups.MAX_LIVE_EVENTS", 10)
     rig = Rig()
     client = rig.client()
     client.watch(b"a", b"z", prev_kv=True)
@@ -430,8 +430,9 @@ def test_closed_stream_leaves_no_state() -> None:
     assert client.sends == sent
     assert (rig.hub.streams, rig.hub.watchers, rig.hub.slow_watchers) == (1, 1, 0)
     other.stream.close()
-    assert not rig.hub._synced
-    assert not rig.hub._index._exact
+    assert not rig.hub._synced.by_filter
+    assert rig.hub.watchers_bytes == 0
+    assert not rig.hub._synced._index._exact
     assert not rig.hub._future
 
 

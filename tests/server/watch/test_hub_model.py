@@ -37,3 +37,23 @@ def test_previous_key_value_is_that_before_the_revision() -> None:
     for event in events:
         previous = before[event.kv.mod_revision, event.kv.key]
         assert (event.prev_kv if event.HasField("prev_kv") else None) == previous
+
+
+@pytest.mark.interpreted
+@pytest.mark.parametrize("seed", range(12))
+def test_every_watch_gets_all_its_events_when_turns_and_scans_are_large(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    for name, value in {
+        "hub.MAX_BACKLOG_BYTES": 1000,
+        "recent_events.MAX_EVENTS": 10,
+        "synced_groups.MAX_LIVE_EVENTS": 1 + seed % 4,
+        "synced_groups.MAX_LIVE_MATCHES": 5,
+        "synced_groups.FEW_EVENTS": 1 + seed % 2,
+        "catch_up.MAX_COLLECTED_BYTES": 300,
+        "catch_up.SLICE_MATCHES": 3,
+        "catch_up.SLICE_BYTES": 100,
+    }.items():
+        monkeypatch.setattr(f"raftkv.server.watch.{name}", value)
+    world = World(seed)
+    for _ in range(STEPS):
+        world.step()
+    world.check()

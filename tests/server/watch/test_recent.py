@@ -3,7 +3,7 @@
 import pytest
 
 from raftkv.server.state.mvcc import Event
-from raftkv.server.watch.recent_events import RecentEvents
+from raftkv.server.watch.recent_events import RecentEvents, events_bytes
 from raftkv_chaos.rigs.requests import put
 from raftkv_chaos.rigs.watch_hub import Rig
 
@@ -17,7 +17,7 @@ def test_recent_events_begin_with_a_whole_revision(monkeypatch: pytest.MonkeyPat
     monkeypatch.setattr("raftkv.server.watch.recent_events.MAX_EVENTS", 5)
     recent = RecentEvents(1)
     for revision in range(2, 10, 2):
-        recent.add([event(revision), event(revision), event(revision + 1)])
+        recent.add([event(revision), event(revision), event(revision + 1)], 0)
     assert recent.begin == 7
     assert [one.revision for batch in recent.between(8, 100, -1) for one in batch] == [8, 8, 9]
     assert [one.revision for batch in recent.between(9, 9, -1) for one in batch] == [9]
@@ -28,7 +28,8 @@ def test_recent_events_are_limited_in_bytes(monkeypatch: pytest.MonkeyPatch) -> 
     monkeypatch.setattr("raftkv.server.watch.recent_events.MAX_BYTES", 1000)
     recent = RecentEvents(1)
     for revision in range(2, 10):
-        recent.add([Event(b"k", revision, bytes(300), None)])
+        events = [Event(b"k", revision, bytes(300), None)]
+        recent.add(events, events_bytes(events))
     assert recent.begin == 7
 
 
