@@ -46,8 +46,10 @@ DISK_TIMEOUT_S = 600.0
 """Instead of STALL_TIMEOUT_S while the follower waits for its own disk. RocksDB stalls writes for tens of seconds on a slow one, and
 would do so again in the next attempt.
 """
-KEPT_ENTRIES = 1_000_000
-"""The log keeps at most so many entries for followers with a snapshot."""
+KEPT_BYTES = 1024 * 1024 * 1024
+"""The log keeps so much for a follower with a snapshot, and as much again as that snapshot has sent."""
+ENTRY_BYTES = 200
+"""What a kept entry counts beside its data: its row, its offset in memory, and the time in which a start reads it."""
 LOG_INTERVAL_S = 5.0
 """How often the progress of a snapshot is logged."""
 
@@ -110,6 +112,8 @@ class _Need:
 
     index: int
     moved_s: float
+    snapshot_bytes: int = 0
+    """What its snapshot has sent so far."""
 
 
 class OutgoingSnapshots:
@@ -117,6 +121,10 @@ class OutgoingSnapshots:
 
     The log keeps the entries after a snapshot until its follower has them, too. Otherwise a log that is compacted faster than a
     snapshot is sent would make another snapshot necessary, and so on forever.
+
+    It keeps at most KEPT_BYTES more than the snapshot has sent. While clients write more slowly than the follower's link carries,
+    the log grows by less than the snapshot during the transfer, and shrinks afterwards, so that follower catches up. If they write
+    faster, no log would be long enough.
     """
 
     def __init__(
@@ -134,6 +142,7 @@ class OutgoingSnapshots:
         self._flush = flush
         self._raft = components.raft
         self._engine = components.engine
+        self._log = components.log
         self._storage = components.storage
         self._loop = loop
         self._tasks = tasks
@@ -156,8 +165,8 @@ class OutgoingSnapshots:
         if message.target not in self._under_way:
             self._under_way.add(message.target)
             self._flush()  # an older state than the announced one would need entries that the log does not keep
-            self._needs[message.target] = _Need(message.snapshot.index, self._loop.time())
-            self._tasks.create_task(self._stream(message), name=f"snapshot to {message.target:x}")
+            need = self._needs[message.target] = _Need(message.snapshot.index, self._loop.time())
+            self._tasks.create_task(self._stream(message, need), name=f"snapshot to {message.target:x}")
 
     def stop(self) -> None:
         """Reports no further results to Raft."""
@@ -176,23 +185,28 @@ class OutgoingSnapshots:
         return min([index, *(need.index for need in self._needs.values())])
 
     def _waits(self, target: int, match: int | None, index: int) -> bool:
-        """Whether that follower still needs entries up to `index`, and makes progress."""
+        """Whether that follower still needs entries up to `index`, makes progress, and is not too far behind."""
         need, now = self._needs[target], self._loop.time()
-        if match is None or match >= index or index - need.index > KEPT_ENTRIES:
+        if match is None or match >= index:
             return False
         if match > need.index or target in self._under_way:
             need.index, need.moved_s = max(need.index, match), now
+        kept = self._log.bytes_after(need.index) + ENTRY_BYTES * (self._log.last_index() - need.index)
+        if kept > KEPT_BYTES + need.snapshot_bytes:
+            log.warning("follower is slower than the writes and will need another snapshot", peer=f"{target:x}", log_bytes=kept)
+            return False
         return now - need.moved_s < STALL_TIMEOUT_S
 
-    async def _stream(self, message: InstallSnapshot) -> None:
+    async def _stream(self, message: InstallSnapshot, need: _Need) -> None:
         ok = False
         try:
-            await self._send_state(message)
+            await self._send_state(message, need)
             ok = True
         except (PeerError, TimeoutError) as error:
             log.warning("snapshot not sent", target=f"{message.target:x}", reason=str(error) or "no progress")
         finally:
             self._under_way.discard(message.target)
+            need.moved_s = self._loop.time()
             if not ok:
                 self._needs.pop(message.target, None)
             (self.sent if ok else self.failed)[message.target] += 1
@@ -200,7 +214,7 @@ class OutgoingSnapshots:
                 self._raft.report_snapshot(message.target, ok=ok)
                 self._wake()
 
-    async def _send_state(self, message: InstallSnapshot) -> None:
+    async def _send_state(self, message: InstallSnapshot, need: _Need) -> None:
         view = await on_storage(self._storage, self._loop, self._engine.view)
         try:
             # The state may be newer than the one that Raft announced, so announce what is sent.
@@ -214,7 +228,8 @@ class OutgoingSnapshots:
             async with timeout(STALL_TIMEOUT_S) as stalled:
                 extending = self._tasks.create_task(self._extend_while_received(message.target, stalled))
                 try:
-                    await self.peers.send_snapshot(replace(message, snapshot=point), self._frames(messages, stalled, transfer))
+                    frames = self._frames(messages, stalled, transfer, need)
+                    await self.peers.send_snapshot(replace(message, snapshot=point), frames)
                 finally:
                     extending.cancel()
             transfer.finish()
@@ -233,7 +248,7 @@ class OutgoingSnapshots:
                     stalled.reschedule(max(stalled.when() or 0.0, self._loop.time() + STALL_TIMEOUT_S))
 
     async def _frames(
-        self, messages: Iterator[SnapshotMessage], stalled: Timeout, transfer: SnapshotProgress
+        self, messages: Iterator[SnapshotMessage], stalled: Timeout, transfer: SnapshotProgress, need: _Need
     ) -> AsyncIterator[bytes]:
         def chunk() -> bytes:
             message = next(messages, None)
@@ -243,6 +258,7 @@ class OutgoingSnapshots:
             stalled.reschedule(self._loop.time() + STALL_TIMEOUT_S)
             yield frame
             transfer.advance(len(frame))
+            need.snapshot_bytes = transfer.bytes
         stalled.reschedule(self._loop.time() + STALL_TIMEOUT_S + INSTALL_TIMEOUT_S)
 
 

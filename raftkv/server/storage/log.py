@@ -125,6 +125,10 @@ class LogStore:
         """The size of the data of all entries."""
         return self._offsets[-1] - self._offsets[0]
 
+    def bytes_after(self, index: int) -> int:
+        """The size of the data of the entries after `index`."""
+        return self._offsets[-1] - self._offsets[max(0, min(index, self._promised) - self._start)]
+
     def start_within(self, max_bytes: int) -> int:
         """The lowest index after which the entries have at most `max_bytes` of data."""
         return self._start + bisect_left(self._offsets, self._offsets[-1] - max_bytes)
@@ -152,6 +156,7 @@ class LogStore:
             offsets.append(offsets[-1] + len(entry[3]))
             rows[_KEY.pack(entry[0])] = encode_entry(entry)
         self._promised = entries[-1].index
+        assert len(offsets) == self._promised - self._start + 1, "the entries have no gaps"
 
     def saved(self) -> None:
         """The batch of the last `save` or `reset` is synced."""
