@@ -183,7 +183,7 @@ MUTANTS = (
         "W11",
         "events for a slow stream are dropped",
         HUB,
-        "Hub._send_to_synced",
+        "Hub._fall_behind",
         "group.position = before",
         "group.position = self.revision",
     ),

@@ -9,9 +9,11 @@ from raftkv.server.threshold import Threshold
 
 LOOKUPS: Threshold = 60
 """Previous versions that are looked up in one slice of work. At 25 us each, a slice takes 1.5 ms."""
+SLICE_EVENT_BYTES: Threshold = 128 * 1024
+"""KeyValues that one slice reads. Far less than a response, because a scan that ends early has read its last slice in vain."""
 
-EventSelector = Callable[[bytes], bool | None]
-"""Whether the events of a key need the previous KeyValue; None: the events are not needed at all."""
+EventSelector = Callable[[bytes, int], bool | None]
+"""Whether the event of a key at a revision needs the previous KeyValue; None: the event is not needed at all."""
 
 
 def read_events(read_view: ReadView, first: int, last: int, selector: EventSelector) -> Iterator[list[Event]]:
@@ -20,10 +22,10 @@ def read_events(read_view: ReadView, first: int, last: int, selector: EventSelec
     for batch in read_batches(read_view, Table.REVISIONS, low, high):
         reader = read_view.reader()
         events: list[Event] = []
-        lookups = 0
+        lookups = size = 0
         for row, change in batch:
             key, (main, _) = change[1:], decode_revision(row)
-            previous = selector(key)
+            previous = selector(key, main)
             if previous is None:
                 continue
             encoded = None if change[:1] == DELETE else reader.get(Table.HISTORY, version_prefix(key) + row)
@@ -32,9 +34,10 @@ def read_events(read_view: ReadView, first: int, last: int, selector: EventSelec
                 before = _before(read_view, key, main)
                 lookups += 1
             events.append(Event(key, main, encoded, before))
-            if lookups == LOOKUPS:
+            size += len(encoded or key) + len(before or b"")
+            if lookups == LOOKUPS or size >= SLICE_EVENT_BYTES:
                 yield events
-                events, lookups = [], 0
+                events, lookups, size = [], 0, 0
         yield events
 
 

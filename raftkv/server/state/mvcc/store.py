@@ -223,11 +223,11 @@ class MvccStore:
         empty.
 
         The state is frozen by this call, so a later compaction has no effect. `previous`: with the previous KeyValues;
-        `selector` decides for each key instead.
+        `selector` decides for each event instead.
         """
         if first < self.compact_revision:
             raise CompactedError
-        changes = self._changes(max(0, first), min(last, self.revision), selector or (lambda _: previous))
+        changes = self._changes(max(0, first), min(last, self.revision), selector or (lambda _key, _revision: previous))
         next(changes)  # pins the view now; dropping the generator releases it
         return changes
 
