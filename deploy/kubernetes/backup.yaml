@@ -1,14 +1,18 @@
 # A verified snapshot every hour; the newest 48 are kept: kubectl apply -f deploy/kubernetes/backup.yaml
+# Rendered from deploy/helm/raftkv by `make manifests`; change the chart, not this file.
 ---
+# Source: raftkv/templates/backup.yaml
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:
   name: raftkv-backups
+  annotations: {helm.sh/resource-policy: keep}
 spec:
   accessModes: [ReadWriteOnce]
   resources:
     requests: {storage: 50Gi}
 ---
+# Source: raftkv/templates/backup.yaml
 apiVersion: batch/v1
 kind: CronJob
 metadata:
@@ -25,11 +29,22 @@ spec:
       template:
         spec:
           restartPolicy: OnFailure
+          # Otherwise Kubernetes sets variables such as RAFTKV_PORT, which look like settings.
           enableServiceLinks: false
-          securityContext: {runAsNonRoot: true, runAsUser: 10001, fsGroup: 10001}
+          securityContext:
+            runAsNonRoot: true
+            runAsUser: 10001
+            fsGroup: 10001
+            fsGroupChangePolicy: OnRootMismatch
+            seccompProfile: {type: RuntimeDefault}
           containers:
             - name: backup
-              image: raftkv:latest
+              image: "raftkv:latest"
+              imagePullPolicy: IfNotPresent
+              securityContext:
+                allowPrivilegeEscalation: false
+                readOnlyRootFilesystem: true
+                capabilities: {drop: [ALL]}
               command: [raftkv, snapshot, backup, /backups, --keep=48]
               env:
                 - {name: RAFTKV_ENDPOINTS, value: "raftkv:2379"}
@@ -38,3 +53,4 @@ spec:
           volumes:
             - name: backups
               persistentVolumeClaim: {claimName: raftkv-backups}
+

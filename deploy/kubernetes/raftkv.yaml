@@ -1,5 +1,18 @@
 # Three members: kubectl apply -f deploy/kubernetes/raftkv.yaml
+# Rendered from deploy/helm/raftkv by `make manifests`; change the chart, not this file.
 ---
+# Source: raftkv/templates/disruption-budget.yaml
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: raftkv
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels: {app.kubernetes.io/name: raftkv}
+
+---
+# Source: raftkv/templates/services.yaml
 apiVersion: v1
 kind: Service
 metadata:
@@ -11,11 +24,12 @@ spec:
   ports:
     - {name: client, port: 2379, targetPort: client}
 ---
+# Source: raftkv/templates/services.yaml
 apiVersion: v1
 kind: Service
 metadata:
   name: raftkv-peers
-  labels: {app.kubernetes.io/name: raftkv}
+  labels: {app.kubernetes.io/name: raftkv, app.kubernetes.io/component: peers}
 spec:
   # Also resolves members that are not ready, because otherwise they could not form a quorum.
   clusterIP: None
@@ -24,16 +38,9 @@ spec:
   ports:
     - {name: client, port: 2379, targetPort: client}
     - {name: peer, port: 2380, targetPort: peer}
+
 ---
-apiVersion: policy/v1
-kind: PodDisruptionBudget
-metadata:
-  name: raftkv
-spec:
-  maxUnavailable: 1
-  selector:
-    matchLabels: {app.kubernetes.io/name: raftkv}
----
+# Source: raftkv/templates/members.yaml
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -55,14 +62,14 @@ spec:
     spec:
       # Otherwise Kubernetes sets variables such as RAFTKV_PORT, which look like settings.
       enableServiceLinks: false
-      # A stop transfers leadership and completes open calls within 5 s, so no preStop hook is needed.
-      terminationGracePeriodSeconds: 30
       securityContext:
         runAsNonRoot: true
         runAsUser: 10001
         fsGroup: 10001
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile: {type: RuntimeDefault}
+      # A stop transfers leadership and completes open calls within 5 s, so no preStop hook is needed.
+      terminationGracePeriodSeconds: 30
       affinity:
         podAntiAffinity:
           requiredDuringSchedulingIgnoredDuringExecution:
@@ -71,8 +78,12 @@ spec:
                 matchLabels: {app.kubernetes.io/name: raftkv}
       containers:
         - name: raftkv
-          image: raftkv:latest
+          image: "raftkv:latest"
           imagePullPolicy: IfNotPresent
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}
           env:
             - name: POD
               valueFrom:
@@ -108,12 +119,11 @@ spec:
             periodSeconds: 5
             timeoutSeconds: 3
           resources:
-            requests: {cpu: "1", memory: 1Gi}
-            limits: {memory: 4Gi}
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities: {drop: [ALL]}
+            limits:
+              memory: 4Gi
+            requests:
+              cpu: "1"
+              memory: 1Gi
           volumeMounts:
             - {name: data, mountPath: /var/lib/raftkv}
   volumeClaimTemplates:

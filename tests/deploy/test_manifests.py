@@ -12,6 +12,7 @@ import kubernetes_validate
 import pytest
 import yaml
 
+from raftkv import __version__
 from raftkv.config import ServerConfig
 from raftkv_cli.root import raftkv
 
@@ -73,6 +74,17 @@ def test_probes_request_existing_pages() -> None:
     probes = {name: container[name]["httpGet"] for name in ("startupProbe", "livenessProbe", "readinessProbe")}
     assert [probe["path"] for probe in probes.values()] == ["/livez", "/livez", "/readyz"]
     assert {ports[probe["port"]] for probe in probes.values()} == {2379}
+
+
+def test_the_chart_has_the_version_of_raftkv() -> None:
+    (chart,) = documents(DEPLOY / "helm" / "raftkv" / "Chart.yaml")
+    assert chart["version"] == chart["appVersion"] == __version__
+
+
+def test_backups_use_the_local_image_as_members_do() -> None:
+    (member,) = find("StatefulSet", "raftkv")["spec"]["template"]["spec"]["containers"]
+    (backup,) = find("CronJob", "raftkv-backup")["spec"]["jobTemplate"]["spec"]["template"]["spec"]["containers"]
+    assert (backup["image"], backup["imagePullPolicy"]) == (member["image"], "IfNotPresent")
 
 
 def test_compose_starts_three_members() -> None:

@@ -31,9 +31,12 @@ OWN_PROGRAMS = {"raftkv": raftkv, "raftkv-chaos": raftkv_chaos, "raftkv-jepsen":
 OTHER_PROGRAMS = {
     "RAFTKV_NATIVE=1",
     "curl",
+    "docker",
     "etcdctl",
     "export",
+    "helm",
     "kube-apiserver",
+    "kubectl",
     "pip",
     "python",
     "python3",

@@ -1,0 +1,54 @@
+# The release's name is the name of the service: clients connect to NAME:2379.
+
+# Members: 1, 3, 5 or 7. Before you lower it, run `raftkv member remove` for the last pods.
+replicas: 3
+
+# Build it with deploy/docker/Dockerfile. raftkv is in no public registry.
+image:
+  repository: raftkv
+  tag: latest
+  pullPolicy: IfNotPresent
+  pullSecrets: []
+
+# Further flags of `raftkv serve`, such as --quota-backend-bytes=8GiB.
+extraArgs: []
+
+storage:
+  size: 10Gi
+  className: ""
+
+resources:
+  requests: {cpu: "1", memory: 1Gi}
+  limits: {memory: 4Gi}
+
+# Set it to false on a Kubernetes cluster with fewer machines than members.
+oneMemberPerMachine: true
+nodeSelector: {}
+tolerations: []
+
+tls:
+  # A Secret with ca.crt, tls.crt and tls.key turns on TLS for clients and members; clients then need a certificate, too.
+  # tls.crt must be valid for NAME and *.NAME-peers.NAMESPACE.svc. Choose this at the first install: it changes the members' URLs.
+  secretName: ""
+
+auth:
+  # A Secret with the key `password` creates the user root with it, and enables authentication.
+  rootPasswordSecretName: ""
+
+backup:
+  # A verified snapshot on a volume of its own, which `helm uninstall` keeps.
+  enabled: false
+  schedule: "17 * * * *"
+  keep: 48
+  size: 50Gi
+  className: ""
+
+disruptionBudget:
+  enabled: true
+  maxUnavailable: 1
+
+serviceMonitor:
+  # Needs the Prometheus operator. `labels` are those by which your Prometheus selects ServiceMonitors.
+  enabled: false
+  interval: 15s
+  labels: {}
