@@ -62,6 +62,7 @@ def python3(folder, _option, _module, environment):
 
 def pip(_folder, action, *words):
     if action == "wheel":
+        assert os.environ.get("RAFTKV_NATIVE") == "1", "members get the compiled server"
         Path("dist").mkdir(exist_ok=True)
         Path("dist/raftkv-0-py3-none-any.whl").touch()
     else:
