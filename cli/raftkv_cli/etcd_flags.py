@@ -177,7 +177,7 @@ ETCD_FLAGS = (
         *("experimental-enable-lease-checkpoint", "experimental-enable-lease-checkpoint-persist"),
         note="Always on: leases of more than five minutes are checkpointed.",
     ),
-    _ignored("downgrade-check-time", "experimental-downgrade-check-time", note="Downgrades need no periodic check."),
+    _ignored("downgrade-check-time", "experimental-downgrade-check-time", note="A downgrade is only a stored flag."),
     _ignored(
         *("experimental-health-check-interval", "experimental-health-check-timeout", "experimental-health-check-apply-lag"),
         *("experimental-health-check-failure-threshold", "experimental-health-check-success-threshold"),

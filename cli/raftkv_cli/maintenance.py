@@ -67,14 +67,18 @@ async def _move(cli: CliContext, target: int) -> int:
 
 @click.group("downgrade", cls=Group)
 def downgrade() -> None:
-    """Downgrade the cluster to an earlier version."""
+    """Set or clear etcd's downgrade flag; nothing is downgraded.
+
+    These commands exist for tools that were written for etcd, and their versions are those of etcd's API. raftkv stores the flag
+    and shows it in `endpoint status`. To go back to an earlier raftkv, restore a snapshot that it has saved.
+    """
 
 
 @downgrade.command("validate", examples="raftkv downgrade validate 3.5.0")
 @click.argument("version")
 @with_cli_context
 def validate(cli: CliContext, /, *, version: str) -> None:
-    """Check whether the cluster can be downgraded to a version."""
+    """Check whether the flag can be set to a version of etcd."""
     _downgrade(cli, "validate", rpc.DowngradeRequest.VALIDATE, version)
 
 
@@ -82,19 +86,21 @@ def validate(cli: CliContext, /, *, version: str) -> None:
 @click.argument("version")
 @with_cli_context
 def enable(cli: CliContext, /, *, version: str) -> None:
-    """Start a downgrade to a version."""
+    """Set the flag to a version of etcd."""
     _downgrade(cli, "enable", rpc.DowngradeRequest.ENABLE, version)
 
 
 @downgrade.command("cancel", examples="raftkv downgrade cancel")
 @with_cli_context
 def cancel(cli: CliContext, /) -> None:
-    """Cancel a downgrade."""
+    """Clear the flag."""
     _downgrade(cli, "cancel", rpc.DowngradeRequest.CANCEL, "")
 
 
 def _downgrade(cli: CliContext, name: str, action: "rpc.DowngradeRequest.DowngradeAction", version: str) -> None:
     cli.show(DowngradeChanged(name, cli.call(lambda client: client.downgrade(action, version))))
+    if action != rpc.DowngradeRequest.CANCEL:
+        click.echo("Note: raftkv only stores this flag. It does not prepare its data for an earlier version.", err=True)
 
 
 # --- alarms stop writes until an operator clears them
