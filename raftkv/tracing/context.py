@@ -11,6 +11,8 @@ from collections.abc import Mapping
 from contextvars import ContextVar
 from typing import Final, NamedTuple
 
+from raftkv.errors import Code
+
 TRACEPARENT: Final = "traceparent"
 _FORM: Final = re.compile(r"([0-9a-f]{2})-([0-9a-f]{32})-([0-9a-f]{16})-([0-9a-f]{2})(-.*)?")
 _SAMPLED: Final = 1
@@ -64,3 +66,14 @@ def unpack(data: bytes) -> TraceContext | None:
     if len(data) != _TRACE_BYTES + _SPAN_BYTES:
         return None
     return TraceContext(int.from_bytes(data[:_TRACE_BYTES], "big"), int.from_bytes(data[_TRACE_BYTES:], "big"))
+
+
+def call_attributes(path: str) -> Attributes:
+    """The attributes of a call's span. OpenTelemetry has deprecated `rpc.system` and `rpc.service`, which users' queries may have."""
+    service, _, method = path[1:].partition("/")
+    return {"rpc.system.name": "grpc", "rpc.system": "grpc", "rpc.service": service, "rpc.method": method}
+
+
+def status_attributes(code: Code) -> Attributes:
+    """The attributes of a call's result, under the current name and the deprecated one."""
+    return {"rpc.response.status_code": code.name, "rpc.grpc.status_code": int(code)}

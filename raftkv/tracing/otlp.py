@@ -16,13 +16,12 @@ from opentelemetry.sdk.trace.sampling import ALWAYS_ON
 from opentelemetry.trace import NonRecordingSpan, Span, SpanContext, SpanKind, TraceFlags, Tracer, set_span_in_context
 from opentelemetry.trace.status import Status, StatusCode
 
-from raftkv.errors import ConfigError, RequestError
-from raftkv.tracing.context import Attributes, TraceContext
+from raftkv.errors import Code, ConfigError, RequestError
+from raftkv.tracing.context import Attributes, TraceContext, status_attributes
 
 log = structlog.get_logger(__name__)
 
 SEND_TIMEOUT_S: Final = 2
-CODE: Final = "rpc.grpc.status_code"
 
 
 class OtlpRecorder:
@@ -94,12 +93,12 @@ class _OpenSpan:
         if attributes:
             span.set_attributes(dict(attributes))
         if isinstance(error, RequestError):
-            span.set_attribute(CODE, int(error.code))
+            span.set_attributes(status_attributes(error.code))
             span.set_status(Status(StatusCode.ERROR, error.code.name))
         elif error is not None:
             span.set_status(Status(StatusCode.ERROR, type(error).__name__))
         else:
-            span.set_attribute(CODE, 0)
+            span.set_attributes(status_attributes(Code.OK))
         span.end(self._now())
 
 

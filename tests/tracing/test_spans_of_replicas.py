@@ -120,6 +120,7 @@ def test_a_failed_call_ends_its_span_with_its_code_and_not_its_text() -> None:
         (span,) = spans.finished()
         assert span.attributes is not None
         assert span.attributes["rpc.grpc.status_code"] == 2
+        assert (span.attributes["rpc.system.name"], span.attributes["rpc.response.status_code"]) == ("grpc", "UNKNOWN")
         assert "secret" not in span.to_json()
 
     simulate(scenario)

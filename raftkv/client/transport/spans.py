@@ -7,9 +7,9 @@ from opentelemetry.trace import SpanKind, Tracer
 from opentelemetry.trace.status import Status, StatusCode
 
 from raftkv.client.transport.channel import Metadata
-from raftkv.errors import RequestError
+from raftkv.errors import Code, RequestError
 from raftkv.tracing import TraceContext, traceparent
-from raftkv.tracing.context import TRACEPARENT
+from raftkv.tracing.context import TRACEPARENT, call_attributes, status_attributes
 
 
 class CallSpans:
@@ -21,8 +21,7 @@ class CallSpans:
     @contextmanager
     def around(self, path: str) -> Iterator[Metadata]:
         """The metadata that makes the server's spans children of this one."""
-        service, _, method = path[1:].partition("/")
-        attributes = {"rpc.system": "grpc", "rpc.service": service, "rpc.method": method}
+        attributes = call_attributes(path)
         with self._tracer.start_as_current_span(
             path[1:], kind=SpanKind.CLIENT, attributes=attributes, record_exception=False, set_status_on_exception=False
         ) as span:
@@ -32,7 +31,7 @@ class CallSpans:
                 yield ((TRACEPARENT.encode(), traceparent(context).encode()),) if made.is_valid else ()
             except BaseException as error:
                 if isinstance(error, RequestError):
-                    span.set_attribute("rpc.grpc.status_code", int(error.code))
+                    span.set_attributes(status_attributes(error.code))
                 span.set_status(Status(StatusCode.ERROR, type(error).__name__))
                 raise
-            span.set_attribute("rpc.grpc.status_code", 0)
+            span.set_attributes(status_attributes(Code.OK))

@@ -8,6 +8,7 @@ from typing import Any
 from raftkv.reply import Reply
 from raftkv.server.rpc.method import Call, Kind, RpcMethod, RpcResponse
 from raftkv.tracing import OpenSpan, Recorder, Sampling, current
+from raftkv.tracing.context import call_attributes
 
 
 def traced(method: RpcMethod, recorder: Recorder, sampling: Sampling) -> RpcMethod:
@@ -16,8 +17,7 @@ def traced(method: RpcMethod, recorder: Recorder, sampling: Sampling) -> RpcMeth
         return method
     handler: Callable[[Any, Call], Any] = method.handler
     name = method.path[1:]
-    service, _, function = name.partition("/")
-    attributes = {"rpc.system": "grpc", "rpc.service": service, "rpc.method": function}
+    attributes = call_attributes(method.path)
 
     def handle(request: Any, call: Call) -> Any:
         recorded, parent = sampling.decide(call.metadata)
