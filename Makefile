@@ -17,6 +17,9 @@ install = { UV_INDEX_URL="$(PIP_INDEX)" $(BIN)/uv pip install --quiet --python $
 up: $(VENV)/.run $(if $(NATIVE),native)  ## a three-node cluster on this machine, with data in ./dev-data; NATIVE=1: with the compiled server
 	$(if $(NATIVE),PYTHONPATH=$(CURDIR)/.native) $(BIN)/raftkv dev
 
+help:  ## this list
+	@awk -F ':.*  ## ' '/^[a-z][a-z-]*:.*  ## / { printf "make %-16s %s\n", $$1, $$2 }' Makefile
+
 test: lint contracts  ## everything that must pass before a change lands
 	$(MAKE) --no-print-directory --jobs=2 types unit
 
@@ -65,7 +68,7 @@ compilable: $(VENV)/.dev  ## whether mypyc takes the hot path; `make native` com
 
 test-all: lint types contracts  ## the same with every campaign in its full length, then each environment and every planted bug (hours)
 	RAFTKV_CAMPAIGNS=full $(MAKE) unit PYTEST_ADDOPTS=--timeout=1800
-	$(MAKE) test-released test-grpcio test-wheel test-lowest test-torch test-torchft test-frameworks test-jax test-ui applications mutants
+	$(MAKE) test-released test-client test-grpcio test-wheel test-lowest test-torch test-torchft test-frameworks test-jax test-ui applications mutants
 
 docs: $(VENV)/.dev  ## the tables of settings and of etcd's flags, then the site, in build/site; while writing: .venv/bin/mkdocs serve
 	$(BIN)/python docs/generate.py
@@ -107,11 +110,14 @@ $(CHROMIUM):
 	{ apt-get update -qq && DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends chromium; } \
 	  || { echo "the dashboard is tested in Chromium: install it, or say where it is: make test-ui CHROMIUM=/path"; exit 1; }
 
-# Of conda-forge: kubernetes-server and kubernetes-client.
+# Of conda-forge: kubernetes-server, kubernetes-client and kubernetes-helm.
 KUBERNETES ?= $(patsubst %/,%,$(dir $(shell command -v kube-apiserver)))
-test-kubernetes: $(VENV)/.dev  ## a control plane of Kubernetes with its data in raftkv; needs its programs: make test-kubernetes KUBERNETES=/folder
+test-kubernetes: $(VENV)/.dev  ## a control plane of Kubernetes with its data in raftkv, and the Helm chart; needs their programs: make test-kubernetes KUBERNETES=/folder
 	test -x "$(KUBERNETES)/kube-apiserver" || { echo "no kube-apiserver on PATH: make test-kubernetes KUBERNETES=/folder"; exit 1; }
 	RAFTKV_KUBERNETES=$(KUBERNETES) $(BIN)/pytest tests/kubernetes
+
+manifests:  ## deploy/kubernetes from the Helm chart; needs helm
+	deploy/helm/render deploy/kubernetes
 
 JAX_VENV ?= .venv-jax
 test-jax: $(JAX_VENV)/.done  ## processes of JAX that find each other through the cluster, in an environment of their own: jax is large
@@ -174,6 +180,11 @@ test-installed: $(VENV)/.dev $(VENV)/clients/.done  ## installs PACKAGE outside 
 
 test-wheel: dist  ## the compiled wheel as users get it, and the server's tests on it; equal traces of more seeds: TRACE_SEEDS=200
 	$(MAKE) test-installed PACKAGE="$$(echo $(DIST)/*manylinux*.whl)" BUILD=compiled TESTS=tests/server
+
+test-client: $(VENV)/.dev  ## raftkv-client of the last commit, from its git URL, in an empty environment
+	empty=$$(mktemp -d) && trap 'rm -rf $$empty' EXIT && $(BIN)/python -m venv --without-pip $$empty \
+	  && $(call install,$$empty,"git+file://$(CURDIR)#subdirectory=raftkv-client") \
+	  && RAFTKV_CLIENT_INSTALLED=$$empty $(BIN)/pytest tests/packaging/test_installed_client.py
 
 test-released: $(VENV)/.dev  ## everything that the releases offered still exists, and their data opens
 	RAFTKV_RELEASED=1 $(PYTEST) tests/surface

@@ -14,3 +14,10 @@ def build() -> str:
     """
     module = find_spec("raftkv.wire")
     return "interpreted" if module is None or str(module.origin).endswith(".py") else "compiled"
+
+
+def require(module: str, feature: str) -> None:
+    """Raises ModuleNotFoundError with the remedy if `module` is missing, as in an installation of raftkv-client."""
+    if find_spec(module) is None:
+        remedy = "raftkv-client has only the client; install the full package (`pip install .` in a clone of raftkv)"
+        raise ModuleNotFoundError(f"{feature} needs the module {module}: {remedy}", name=module)

@@ -23,6 +23,7 @@ PREREQUISITES = (
     ("tests/kubernetes/*", os.environ.get("RAFTKV_KUBERNETES"), "needs Kubernetes' programs: make test-kubernetes"),
     ("tests/surface/*", os.environ.get("RAFTKV_RELEASED"), "needs the git history: make test-released"),
     ("tests/installed/*", os.environ.get("RAFTKV_INSTALLED"), "needs an installed wheel: make test-wheel"),
+    ("test_installed_client.py", os.environ.get("RAFTKV_CLIENT_INSTALLED"), "needs raftkv-client: make test-client"),
 )
 """The end of a module's path, whether it can run, and otherwise the reason."""
 

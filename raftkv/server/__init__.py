@@ -1,1 +1,5 @@
 """Everything that runs in a node, in the order in which a request passes it; ARCHITECTURE.md has the map."""
+
+from raftkv import require
+
+require("rocksdict", "the server")

@@ -8,6 +8,11 @@
 torch's own server is a single process whose death ends the job, and its clients cannot reconnect. So an endpoint runs on every
 machine beside the workers, and a failure in the cluster, such as a change of the leader, only delays their requests.
 """
+# ruff: noqa: E402 (the check comes before the imports that would fail)
+
+from raftkv import require
+
+require("structlog", "the store of torchrun")
 
 from raftkv.tcpstore.endpoint import Endpoint, serve
 from raftkv.tcpstore.keyspace import Namespace

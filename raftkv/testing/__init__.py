@@ -11,6 +11,8 @@ pytest imports this package at every start, so its names are loaded on first use
 from importlib import import_module
 from typing import TYPE_CHECKING
 
+from raftkv import require
+
 if TYPE_CHECKING:
     from raftkv.testing.cluster import Cluster
     from raftkv.testing.link import Link
@@ -28,6 +30,7 @@ else:
     def __getattr__(name: str) -> object:
         if name not in _MODULES:
             raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+        require("rocksdict", __name__)
         return getattr(import_module(f"{__name__}.{_MODULES[name]}"), name)
 
 

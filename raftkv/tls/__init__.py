@@ -1,4 +1,9 @@
 """TLS of a node, for its listeners and outgoing connections: settings, contexts that reload changed files, self-signed certificates."""
+# ruff: noqa: E402 (the check comes before the imports that would fail)
+
+from raftkv import require
+
+require("cryptography", "raftkv.tls, which the server and raftkv.jax use,")
 
 from raftkv.tls.contexts import ClientTLS, ServerTLS
 from raftkv.tls.listener import PendingConnection, TLSListener

@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from functools import cache
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple
 
+from raftkv import require
 from raftkv.client import forked
 from raftkv.client.transport.credentials import TLSConfig
 from raftkv.client.transport.endpoint import ServerAddress
@@ -55,6 +56,7 @@ def parse_transport(transport: Transport | None, tls: TLSConfig | None) -> Grpci
         raise ConfigError(f"{'transport' if transport else 'RAFTKV_TRANSPORT'} {chosen!r}: write builtin or grpcio")
     if tls is not None and not tls.verify:
         raise ConfigError("grpcio always verifies certificates: name their authority, or use the transport builtin")
+    require("grpc", "the transport grpcio")
     _disable_fork_handlers()
     return options
 
