@@ -7,11 +7,14 @@ raised, unless another exception is already propagating. Fencing (`held.txn`, `h
 """
 
 import asyncio
+import sys
 import threading
 import time
 from collections.abc import AsyncGenerator, Callable, Coroutine, Iterator
 from contextlib import contextmanager
+from contextvars import ContextVar
 from functools import partial, wraps
+from inspect import CO_GENERATOR
 from types import TracebackType
 from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar, overload
 
@@ -120,7 +123,7 @@ class BlockingHeld(BlockingRecipe[Held]):
 
 class BlockingAcquirable(BlockingRecipe[Acquirable[AnyHeld]], Generic[AnyHeld, Twin]):
     """A lock, or something that is used like one: `with lock:`, or `lock.acquire()` and `lock.release()`. The owner is the
-    thread.
+    thread, or the request that a thread of a web framework's pool works for.
 
     `waiting_for` may be set to a function, which is called with the key of the client that this one waits for.
     """
@@ -173,11 +176,11 @@ class BlockingAcquirable(BlockingRecipe[Acquirable[AnyHeld]], Generic[AnyHeld, T
 
     def __enter__(self) -> Twin:
         held = self.acquire()
-        self._blocks.enter(threading.get_ident(), held)
+        self._blocks.enter(_block_owner(), held)
         return held
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
-        held = self._blocks.leave(threading.get_ident())
+        held = self._blocks.leave(_block_owner())
         try:
             if kind is None and held.lost.is_set():  # the check costs two switches of threads
                 held.check_lost()
@@ -185,9 +188,30 @@ class BlockingAcquirable(BlockingRecipe[Acquirable[AnyHeld]], Generic[AnyHeld, T
             held.release()
 
 
+_WORK: ContextVar[tuple[int, object] | None] = ContextVar("raftkv_work", default=None)
+"""A thread, and an object that stands for its work in this context."""
+
+
 def _thread() -> object:
-    """Identifies the calling thread as an owner."""
-    return "thread", threading.get_ident()
+    """Identifies the caller as an owner, which must not wait for itself.
+
+    A thread of a pool may enter a block for one request and then serve the next, which may wait: another thread leaves the block.
+    anyio (FastAPI) and `asyncio.to_thread` run each piece of work in a copy of its context, which distinguishes the requests. The
+    main thread is in no pool, and the tasks of an event loop do wait for each other, whatever their contexts.
+    """
+    thread, work = threading.get_ident(), _WORK.get()
+    if work is not None and work[0] == thread:
+        return work
+    if thread == threading.main_thread().ident or asyncio._get_running_loop() is not None:
+        return thread, None
+    _WORK.set(work := (thread, object()))
+    return work
+
+
+def _block_owner() -> object:
+    """For `__enter__` and `__exit__`: the generator that contains the `with`, because it may change threads; otherwise the thread."""
+    frame = sys._getframe(1).f_back  # None: called by C code, such as atexit
+    return frame if frame is not None and frame.f_code.co_flags & CO_GENERATOR else threading.get_ident()
 
 
 class BlockingStream(BlockingRecipe[AsyncGenerator[Element, None]], Generic[Element]):
@@ -316,11 +340,11 @@ class BlockingDoubleBarrier(BlockingRecipe[DoubleBarrier]):
 
     def __enter__(self) -> BlockingHeld:
         held = self._run(self._inner.enter(), Held.release)
-        self._blocks.enter(threading.get_ident(), held)
+        self._blocks.enter(_block_owner(), held)
         return BlockingHeld(held)
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
-        self._run(self._inner.leave(self._blocks.leave(threading.get_ident())))
+        self._run(self._inner.leave(self._blocks.leave(_block_owner())))
 
 
 class BlockingQueue(BlockingRecipe[Queue]):
