@@ -1,6 +1,8 @@
 """The events of `raftkv watch`: prints them, and runs the program for each."""
 
+import logging
 from collections.abc import Sequence
+from functools import cache
 from typing import TYPE_CHECKING
 
 import click
@@ -16,11 +18,22 @@ if TYPE_CHECKING:
 
 async def follow(cli: CliContext, stream: "Watch", program: Sequence[str]) -> None:
     """Prints the events of a watch and runs the program for each, until the watch is cancelled. Raises the watch's errors."""
+    _report_connection()
     async for batch in stream:
         _show(cli, batch)
         if program:
             for event in batch.events:
                 await _run(program, event, batch.header.revision)
+
+
+@cache
+def _report_connection() -> None:
+    """Prints to stderr why the client is disconnected, and when it is connected again. A silent watch would look like one without
+    events.
+    """
+    logger = logging.getLogger("raftkv.client.connection")
+    logger.setLevel(logging.INFO)
+    logger.addHandler(logging.StreamHandler())
 
 
 def _show(cli: CliContext, batch: "WatchBatch") -> None:

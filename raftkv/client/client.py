@@ -21,10 +21,10 @@ from raftkv.client.lease import LeaseMethods
 from raftkv.client.recipe_methods import RecipeMethods, RendezvousMethods, TimeLimitedKV, WaitingKV
 from raftkv.client.transport.channel import Channel, Metadata
 from raftkv.client.transport.connection_status import ConnectionListener, ConnectionState, ConnectionStatus, ConnectionTracker
-from raftkv.client.transport.credentials import Credentials, TLSConfig
+from raftkv.client.transport.credentials import Credentials, ReloadingTLS, TLSConfig
 from raftkv.client.transport.dispatcher import CallDispatcher
 from raftkv.client.transport.endpoint import ServerAddress, parse_endpoint, parse_endpoints
-from raftkv.client.transport.http2 import Http2Channel
+from raftkv.client.transport.http2 import Http2Channel, resolve
 from raftkv.client.transport.method import ALARM, LEASE_REVOKE, MEMBER_LIST, STATUS, Method, Response
 from raftkv.client.transport.options import DialOptions, Transport, parse_transport
 from raftkv.client.transport.ping import ConnectionOptions
@@ -116,12 +116,13 @@ class Client(
         self._client_id = client_id
         self._wait_for_ready = wait_for_ready
         self._rng = rng if rng is not None else SystemRandom()
+        files = None if tls is None else ReloadingTLS(tls)
         self._dial_options = DialOptions(
             timeout=ttl("dial_timeout", dial_timeout),
-            tls=None if tls is None else tls.context(),
+            tls=files,
             server_name=None if tls is None else tls.server_name,
             grpcio=parse_transport(transport, tls),
-            tls_files=tls,
+            tls_files=None if files is None else files.config,
             connection=ConnectionOptions(
                 max_message_bytes=whole("max_message_bytes", max_message_bytes, least=1),
                 keepalive_after=ttl("keepalive_after", keepalive_after),
@@ -318,6 +319,7 @@ class Client(
             rng=self._rng,
             wait_for_ready=wait_for_ready,
             credentials=None if self._user is None else Credentials(self._user, self._password),
+            resolve=partial(resolve, self._dial_options) if self._open_channel == self._open_http2_channel else None,
         )
 
     async def _end_with_loop(self) -> None:

@@ -15,6 +15,8 @@ from raftkv.recipes.log import ClientLogger
 from raftkv.recipes.signal import call_back
 
 _LOG = ClientLogger("connection")
+MAX_LOGGED_REASONS = 100
+"""For one period without a connection."""
 
 
 class ConnectionState(Enum):
@@ -48,25 +50,43 @@ class ConnectionTracker:
         self.endpoint: ServerAddress | None = None
         """None unless it is connected."""
         self._listeners = listeners
+        self._last: ServerAddress | None = None
+        """The endpoint of `status`."""
+        self._logged: set[tuple[ServerAddress, str]] = set()
+        """The failures since the last response."""
 
     def connected(self, endpoint: ServerAddress) -> None:
         """Called when an endpoint has responded."""
         if endpoint == self.endpoint or self.status.state is ConnectionState.CLOSED:
             return
         self.endpoint = endpoint
-        if self.status.endpoint in {"", str(endpoint)}:
+        self._logged.clear()
+        if self._last in {None, endpoint}:
             _LOG.log(logging.INFO if self.status.endpoint else logging.DEBUG, "connected to %s", endpoint)
         else:
-            _LOG.info("endpoint changed from %s to %s", self.status.endpoint, endpoint)
-        self._report(ConnectionStatus(ConnectionState.CONNECTED, str(endpoint)))
+            _LOG.info("endpoint changed from %s to %s", self._last, endpoint)
+        self._last = endpoint
+        self._report(ConnectionStatus(ConnectionState.CONNECTED, endpoint.authority))
 
-    def failed(self, endpoint: ServerAddress, reason: str) -> None:
-        """Called when the client leaves an endpoint."""
+    def failed(self, endpoint: ServerAddress, reason: str, *, connecting: bool = False) -> None:
+        """Called when the client leaves an endpoint. `connecting`: it got no connection there.
+
+        The first failure rarely shows why a client stays disconnected, so each further reason is logged, too, once.
+        """
+        reason = reason.removeprefix(f"{endpoint}: ")
         if endpoint == self.endpoint or self.status.state is ConnectionState.IDLE:
-            self.endpoint = None
-            reason = reason.removeprefix(f"{endpoint}: ")
+            self.endpoint, self._last = None, endpoint
+            self._logged.add((endpoint, reason))
             _LOG.warning("disconnected from %s: %s", endpoint, reason)
-            self._report(ConnectionStatus(ConnectionState.DISCONNECTED, str(endpoint), reason))
+            self._report(ConnectionStatus(ConnectionState.DISCONNECTED, endpoint.authority, reason))
+        elif (
+            connecting
+            and self.endpoint is None
+            and (endpoint, reason) not in self._logged
+            and len(self._logged) < MAX_LOGGED_REASONS
+        ):
+            self._logged.add((endpoint, reason))
+            _LOG.warning("cannot connect to %s: %s", endpoint, reason)
 
     def closed(self) -> None:
         """Called when the program closes the client."""

@@ -10,12 +10,13 @@ get them at the same time, only one authenticates. A cluster without authenticat
 """
 
 import asyncio
+import os
 import ssl
 from collections.abc import Awaitable, Callable, Iterator, Sequence
-from contextlib import contextmanager
-from dataclasses import dataclass
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass, replace
 from os import PathLike
-from typing import NoReturn
+from typing import Any, NoReturn
 
 from raftkv.client.transport.channel import CallResult, Metadata, StreamCall, error_of
 from raftkv.errors import (
@@ -28,6 +29,7 @@ from raftkv.errors import (
     RequestError,
     UserEmptyError,
 )
+from raftkv.recipes.log import ClientLogger
 
 TOKEN_HEADER = b"token"
 MAX_RENEWALS = 5
@@ -194,11 +196,15 @@ async def _send_until_rejected(stream: StreamCall, body: bytes) -> None:
 
 UNKNOWN_AUTHORITY = {18, 19, 20, 21}
 """OpenSSL's X509_V_ERR codes for a certificate whose issuer is not trusted."""
+_LOG = ClientLogger("connection")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TLSConfig:
-    """The files for TLS connections. Without `ca_file`, the system's certificate authorities are trusted."""
+    """The files for TLS connections. Without `ca_file`, the system's certificate authorities are trusted.
+
+    A client reads the files again when they have changed, so new connections use a renewed certificate.
+    """
 
     ca_file: str | PathLike[str] | None = None
     """PEM file with the trusted certificate authorities; None: the system's."""
@@ -237,6 +243,44 @@ class TLSConfig:
             context.verify_mode = ssl.CERT_NONE
         context.set_alpn_protocols(["h2"])
         return context
+
+
+class ReloadingTLS:
+    """The SSL context for the current content of a TLSConfig's files. Any thread may use it.
+
+    Invalid files leave the last valid context in use, so a certificate and its key can be replaced in any order. `raftkv.tls` does
+    the same for servers; it is too slow to import for a client.
+    """
+
+    def __init__(self, config: TLSConfig) -> None:
+        """Raises ConfigError if a file is invalid."""
+        files = {"ca_file": config.ca_file, "cert_file": config.cert_file, "key_file": config.key_file}
+        self._files: dict[str, Any] = {name: os.path.abspath(file) for name, file in files.items() if file}  # noqa: PTH100   # pathlib loads slowly
+        self.config = replace(config, **self._files)
+        """With absolute paths, because the program may change its directory."""
+        self._marks = self._file_marks()
+        self._context = config.context()
+
+    def context(self) -> ssl.SSLContext:
+        """The context for the next connection. Costs one stat() for each file."""
+        if (marks := self._file_marks()) != self._marks:
+            try:
+                self._context = self.config.context()
+            except ConfigError as error:
+                _LOG.warning("changed TLS files are invalid, keeping the old ones: %s", error)
+            else:
+                _LOG.info("TLS files reloaded")
+            self._marks = marks
+        return self._context
+
+    def _file_marks(self) -> dict[str, tuple[int, int, int]]:
+        """A value that changes whenever a file changes."""
+        marks = {}
+        for name, file in self._files.items():
+            with suppress(OSError):
+                found = os.stat(file)  # noqa: PTH116   # as above
+                marks[name] = found.st_ino, found.st_ctime_ns, found.st_size
+        return marks
 
 
 @contextmanager

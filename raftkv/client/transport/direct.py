@@ -226,7 +226,7 @@ class DirectConnection:
 
 
 def _connect(endpoint: ServerAddress, options: DialOptions) -> socket.socket:
-    connected = socket.create_connection((endpoint.host, endpoint.port), options.timeout)
+    connected = socket.create_connection((endpoint.address or endpoint.host, endpoint.port), options.timeout)
     connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     tls = options.context(endpoint)
     if tls is None:

@@ -1,6 +1,6 @@
 """Dispatches the calls of a client: chooses the endpoint, authenticates, retries, and opens streams.
 
-Calls use one endpoint as long as it responds. After a failure the dispatcher switches to the next. `retry` decides which calls
+Calls use one endpoint as long as it responds. After a failure the dispatcher switches to the next (`resolver`). `retry` decides which calls
 are retried, and explains why that is safe.
 
 The metadata `raftkv-version` in a response shows that the server is raftkv. If there has been no response yet when a write is in
@@ -26,6 +26,7 @@ from raftkv.client.transport.endpoint import ServerAddress
 from raftkv.client.transport.lease_keepalive import KeepaliveStream
 from raftkv.client.transport.method import AUTHENTICATE, STATUS, Method, Repeat, Response
 from raftkv.client.transport.reconnecting_stream import BackgroundTasks, StreamContext
+from raftkv.client.transport.resolver import Endpoints, Resolve
 from raftkv.client.transport.retry import (
     MAX_OVERLOAD_BACKOFF_S,
     FailedAttempts,
@@ -56,6 +57,8 @@ OVERLOADED_ATTEMPTS = 4
 """Attempts at an endpoint that responds "too many requests", before the next one is used. A new connection costs the cluster more
 than a repeated request, and if thousands of clients start at once, each would connect to every node.
 """
+KEPT_FORMER_ADDRESSES = 8
+"""Bounds the channels of a client whose members get a new address at each restart."""
 STREAM_AUTHENTICATION_S = 5.0
 """Timeout for getting the token of a stream. After that, opening the stream is retried."""
 
@@ -113,13 +116,12 @@ class CallDispatcher:
         rng: Random,
         wait_for_ready: bool,
         credentials: Credentials | None = None,
+        resolve: Resolve | None = None,
     ) -> None:
         self.loop = asyncio.get_running_loop()
         self.kind = ServerKind.UNKNOWN
         self.connection = ConnectionTracker({})
         self._generation = forked.generation()
-        self._endpoints = list(endpoints)
-        self._current = rng.randrange(len(endpoints))
         self._open_channel = open_channel
         self._channels: dict[ServerAddress, Channel] = {}
         self._ids = RequestIds(client_id)
@@ -132,6 +134,7 @@ class CallDispatcher:
         self._loop_end: AsyncGenerator[None, None] | None = None
         self._credentials = credentials
         self.background = BackgroundTasks(self.loop)
+        self._endpoints = Endpoints(endpoints, resolve, rng, self.background)
         context = StreamContext(
             self.stream, self.switch_from, self._responded, self.renew_token, self.background, rng, self.loop, wait_for_ready
         )
@@ -186,13 +189,11 @@ class CallDispatcher:
     @property
     def endpoints(self) -> tuple[ServerAddress, ...]:
         """The endpoints for new calls."""
-        return tuple(self._endpoints)
+        return self._endpoints.all
 
     def use_endpoints(self, endpoints: Sequence[ServerAddress]) -> None:
         """Replaces the endpoints, but keeps the current one if it is among the new."""
-        current = self._endpoints[self._current]
-        self._endpoints = list(endpoints)
-        self._current = endpoints.index(current) if current in endpoints else self.rng.randrange(len(endpoints))
+        self._endpoints.replace(endpoints)
 
     async def call(
         self,
@@ -244,7 +245,7 @@ class CallDispatcher:
         if self._closed or self.inherited or self.kind is ServerKind.UNKNOWN or self.connection.endpoint is None:
             return None
         identity: Metadata | None = () if self._credentials is None else self._credentials.cached_metadata
-        return None if identity is None else (self._endpoints[self._current], identity)
+        return None if identity is None else (self._endpoints.current, identity)
 
     async def stream(self, path: str, metadata: Metadata = ()) -> tuple[StreamCall, ServerAddress]:
         """Opens a stream at the current endpoint, or at the next reachable one. The caller sets the timeout and reconnects.
@@ -253,10 +254,11 @@ class CallDispatcher:
         ClientClosedError.
         """
         failures: dict[str, str] = {}
-        for _ in self._endpoints:
+        await self._endpoints.wait_resolved()
+        for _ in self._endpoints.all:
             if self._closed:
                 raise ClientClosedError
-            channel = self._channel(self._endpoints[self._current])
+            channel = self._channel(self._endpoints.current)
             try:
                 return await self._open_stream(channel, path, metadata), channel.endpoint
             except ConnectionBrokenError as error:
@@ -286,13 +288,13 @@ class CallDispatcher:
     def switch_from(self, endpoint: ServerAddress, failure: RaftKVError | None = None) -> None:
         """Switches to the next endpoint, unless another call has already done so. Without `failure`, it was silent."""
         if not self._closed:
-            self.connection.failed(endpoint, "no response in time" if failure is None else str(failure))
-        if self._endpoints[self._current] == endpoint:
-            self._current = (self._current + 1) % len(self._endpoints)
+            connecting = isinstance(failure, ConnectionBrokenError) and not failure.sent
+            self.connection.failed(endpoint, "no response in time" if failure is None else str(failure), connecting=connecting)
+        self._endpoints.leave(endpoint)
 
     def _responded(self, endpoint: ServerAddress) -> None:
         """A stream may stay at an earlier endpoint; the status names the one for new calls."""
-        if self.connection.endpoint is None or endpoint == self._endpoints[self._current]:
+        if self.connection.endpoint is None or endpoint == self._endpoints.current:
             self.connection.connected(endpoint)
 
     async def close(self) -> None:
@@ -333,9 +335,11 @@ class CallDispatcher:
     async def _attempts(self, call: _PendingCall) -> CallResult:
         """Makes attempts until one succeeds or fails for good."""
         while True:
+            if self._endpoints.awaited and call.channel is None:
+                await self._endpoints.wait_resolved()
             if self._closed:
                 raise ClientClosedError
-            channel = call.channel or self._channel(self._endpoints[self._current])
+            channel = call.channel or self._channel(self._endpoints.current)
             outcome = await self._attempt(call, channel)
             if isinstance(outcome, CallResult):
                 return outcome
@@ -406,7 +410,7 @@ class CallDispatcher:
             return await credentials.metadata(lambda: self._authenticate(self.loop.time() + STREAM_AUTHENTICATION_S))
         except TimeoutError:
             reason = f"{credentials.user} was not authenticated within {STREAM_AUTHENTICATION_S:g} s"
-            raise ConnectError({str(self._endpoints[self._current]): reason}) from None
+            raise ConnectError({str(self._endpoints.current): reason}) from None
 
     async def _applies_once(self, call: _PendingCall) -> bool:
         """Whether the cluster applies each request id only once. If that is unknown, makes a Status call."""
@@ -421,7 +425,7 @@ class CallDispatcher:
 
     async def _pause(self, call: _PendingCall, failure: RaftKVError) -> None:
         """Waits before the next attempt, but first tries every endpoint if this one is unreachable."""
-        endpoints = 1 if call.channel is not None else len(self._endpoints)
+        endpoints = 1 if call.channel is not None else len(self._endpoints.all)
         if not self.waits_for_ready and (unreachable := call.failures.unreachable(endpoints)):
             raise unreachable from failure
         rounds, position = divmod(call.failures.count, endpoints)
@@ -436,7 +440,14 @@ class CallDispatcher:
         channel = self._channels.get(endpoint)
         if channel is None:
             channel = self._channels[endpoint] = self._open_channel(endpoint)
+            self._close_former_addresses()
         return channel
+
+    def _close_former_addresses(self) -> None:
+        """Closes the channels of addresses that their name no longer has, except the newest, which may still carry streams."""
+        former = [endpoint for endpoint in self._channels if endpoint.address and endpoint not in self._endpoints.all]
+        for endpoint in former[:-KEPT_FORMER_ADDRESSES]:
+            self.background.start(self._channels.pop(endpoint).close(), f"close {endpoint}")
 
     def _detect_server_kind(self, result: CallResult) -> None:
         """Detects from a response whether the server is raftkv. An error without the header may come from a proxy in between."""

@@ -11,7 +11,7 @@ commas, semicolons, blanks or line breaks between endpoints, quotes and brackets
 
 import re
 import socket
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any, NoReturn
 
@@ -42,10 +42,31 @@ class ServerAddress:
     tls: bool = False
     others: "tuple[ServerAddress, ...]" = field(default=(), compare=False, repr=False)
     """The client's other endpoints, which are tried if this one is slow to connect."""
+    address: str = field(default="", repr=False)
+    """One of several IP addresses of `host`, to which connections go (`resolver`). TLS still verifies `host`."""
+
+    @property
+    def authority(self) -> str:
+        """`host:port`, as in a URL."""
+        return _host_and_port(self.host, self.port)
+
+    @property
+    def target(self) -> str:
+        """As `authority`, with `address` in place of the name if there is one."""
+        return _host_and_port(self.address or self.host, self.port)
 
     def __str__(self) -> str:
-        host = f"[{self.host}]" if ":" in self.host else self.host
-        return f"{host}:{self.port}"
+        return f"{self.authority} ({self.address})" if self.address else self.authority
+
+
+def _host_and_port(host: str, port: int) -> str:
+    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+
+
+def with_others(endpoints: Sequence[ServerAddress]) -> tuple[ServerAddress, ...]:
+    """The endpoints, each with the rest as its `others`."""
+    bare = [replace(endpoint, others=()) for endpoint in endpoints]
+    return tuple(replace(one, others=tuple(other for other in bare if other != one)) for one in bare)
 
 
 def parse_endpoints(endpoints: str | Iterable[str], *, tls: bool = False) -> tuple[ServerAddress, ...]:
@@ -56,7 +77,7 @@ def parse_endpoints(endpoints: str | Iterable[str], *, tls: bool = False) -> tup
     parsed = tuple(dict.fromkeys(parse_endpoint(text, tls=tls) for text in split_endpoints(endpoints)))
     if not parsed:
         raise ConfigError("no endpoint given: write HOST:PORT, several with commas")
-    return tuple(replace(one, others=tuple(other for other in parsed if other != one)) for one in parsed)
+    return with_others(parsed)
 
 
 def split_endpoints(endpoints: str | Iterable[str]) -> list[str]:

@@ -176,7 +176,7 @@ def preface(*, stream_window: int, connection_window: int) -> bytes:
 
 def request_headers(stream: int, endpoint: ServerAddress, path: str, metadata: Metadata, timeout: float | None) -> bytes:
     """The frames that open a call."""
-    block = _method_headers(path, str(endpoint), tls=endpoint.tls)
+    block = _method_headers(path, endpoint.authority, tls=endpoint.tls)
     if timeout is not None:
         block += _literal(b"grpc-timeout", b"%dm" % min(max(1, round(timeout * 1000)), MAX_TIMEOUT_MS))
     for name, value in metadata:

@@ -58,7 +58,11 @@ def _dial_reason(endpoint: ServerAddress, details: str) -> str:
         return "connection refused"
     if endpoint.tls:
         return f"TLS: {reason}" if re.search(r"(?i)handshake|certificate|verif", reason) else reason
-    return f"{reason}: if the server speaks TLS, write https://{endpoint}" if re.search("closed|reset", reason) else reason
+    return (
+        f"{reason}: if the server speaks TLS, write https://{endpoint.authority}"
+        if re.search("closed|reset", reason)
+        else reason
+    )
 
 
 def _open_channel(endpoint: ServerAddress, options: DialOptions) -> grpc.aio.Channel:
@@ -75,8 +79,12 @@ def _open_channel(endpoint: ServerAddress, options: DialOptions) -> grpc.aio.Cha
     settings: dict[str, Any] = {name: int(min(number, MAX_OPTION)) for name, number in numbers.items()}
     if options.server_name:
         settings["grpc.ssl_target_name_override"] = options.server_name
+    elif endpoint.address:
+        settings["grpc.default_authority"] = endpoint.authority  # also the name that TLS verifies
+    if endpoint.address:
+        settings["grpc.enable_http_proxy"] = 0  # the name needs none (`http2.resolve`), but no_proxy may not list its addresses
     settings.update(given.options)
-    target, interceptors = f"dns:///{endpoint}", list(given.interceptors) or None
+    target, interceptors = f"dns:///{endpoint.target.replace('%', '%25')}", list(given.interceptors) or None
     if given.credentials is None and not endpoint.tls:
         return grpc.aio.insecure_channel(target, list(settings.items()), interceptors=interceptors)
     credentials = given.credentials or _credentials(options.tls_files or TLSConfig())

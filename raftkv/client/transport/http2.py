@@ -33,6 +33,7 @@ from raftkv.client.transport.channel import CallResult, Metadata, StreamCall, Un
 from raftkv.client.transport.credentials import TLSConfig, reason_of
 from raftkv.client.transport.endpoint import DEFAULT_PORT, ServerAddress, address_family
 from raftkv.client.transport.options import DialOptions
+from raftkv.client.transport.resolver import Addresses, servers_of
 from raftkv.errors import ConnectionBrokenError
 
 if TYPE_CHECKING:
@@ -60,12 +61,12 @@ async def dial(endpoint: ServerAddress, options: DialOptions) -> "AnyConnection"
             if grpcio is not None:
                 connection: GrpcioConnection = await grpcio.dial(endpoint, options)
                 return connection
-            raw_socket = await _connect_socket(endpoint)
-            try:
-                return await _open(endpoint, raw_socket, options)
-            except (OSError, ConnectionBrokenError) as error:
-                reason = _reason(error) if _is_settled(endpoint, error) else await _detect_protocol(endpoint, options, error)
-                raise _broken(endpoint, reason) from error
+            addresses = await _addresses(endpoint)
+            if len(servers := servers_of(endpoint, addresses)) == 1:
+                return await _dial_server(endpoint, options, addresses)
+            # The kernel of a stopped server accepts connections, so the race includes the server's first frame.
+            attempts = [partial(_dial_server, server, options) for server in servers]
+            return await race(attempts, HEAD_START_S, lambda slower: slower.abort("another address was faster"))
     except TimeoutError:
         raise _broken(endpoint, f"no connection within {options.timeout:g} s") from None
     except UnicodeError as error:  # a label of a name in another script is too long
@@ -74,6 +75,24 @@ async def dial(endpoint: ServerAddress, options: DialOptions) -> "AnyConnection"
         raise _broken(endpoint, f"the name does not resolve: {error.strerror}") from error
     except OSError as error:
         raise _broken(endpoint, _reason(error)) from error
+
+
+async def _dial_server(endpoint: ServerAddress, options: DialOptions, addresses: Addresses = ()) -> "Connection":
+    """Raises OSError if there is no TCP connection, and ConnectionBrokenError after that."""
+    raw_socket = await _connect_socket(endpoint, addresses)
+    try:
+        return await _open(endpoint, raw_socket, options)
+    except (OSError, ConnectionBrokenError) as error:
+        reason = _reason(error) if _is_settled(endpoint, error) else await _detect_protocol(endpoint, options, error)
+        raise _broken(endpoint, reason) from error
+
+
+async def resolve(options: DialOptions, endpoint: ServerAddress) -> list[ServerAddress]:
+    """A `resolver.Resolve` with the system's resolver. A name that grpcio passes to an HTTP proxy stays as it is."""
+    _connection_class()
+    if options.grpcio is not None and options.grpcio.uses_proxy(endpoint.host):
+        return [endpoint]
+    return servers_of(endpoint, await _addresses(endpoint))
 
 
 def _connection_class() -> "type[Connection]":
@@ -113,8 +132,8 @@ def _discard(ended: asyncio.Task[T], discard: Callable[[T], None]) -> None:
         discard(ended.result())
 
 
-async def _connect_socket(endpoint: ServerAddress) -> socket.socket:
-    """Returns a socket that is connected to the first reachable address.
+async def _connect_socket(endpoint: ServerAddress, addresses: Addresses = ()) -> socket.socket:
+    """Returns a socket that is connected to the first reachable of `addresses`; without them, of those of the endpoint.
 
     The socket is created here and not by asyncio, because a forked child must be able to close it (`forked`).
     """
@@ -123,7 +142,7 @@ async def _connect_socket(endpoint: ServerAddress) -> socket.socket:
     def attempt(family: int, address: Any) -> Callable[[], Coroutine[Any, Any, socket.socket]]:
         return lambda: _connect_address(family, address, loop)
 
-    addresses = await _addresses(endpoint, loop)
+    addresses = addresses or await _addresses(endpoint)
     if len(addresses) == 1:
         return await _connect_address(*addresses[0], loop)
     return await race([attempt(*address) for address in addresses], HEAD_START_S, socket.socket.close)
@@ -141,12 +160,13 @@ async def _connect_address(family: int, address: Any, loop: asyncio.AbstractEven
     return raw_socket
 
 
-async def _addresses(endpoint: ServerAddress, loop: asyncio.AbstractEventLoop) -> list[tuple[int, Any]]:
+async def _addresses(endpoint: ServerAddress) -> Addresses:
     """The addresses of an endpoint, at least one. An IP address needs no resolver, which would run in a thread."""
-    family = address_family(endpoint.host)
+    host = endpoint.address or endpoint.host
+    family = address_family(host)
     if family is not None:
-        return [(family, (endpoint.host, endpoint.port))]
-    found = await loop.getaddrinfo(endpoint.host, endpoint.port, type=socket.SOCK_STREAM)
+        return [(family, (host, endpoint.port))]
+    found = await asyncio.get_running_loop().getaddrinfo(host, endpoint.port, type=socket.SOCK_STREAM)
     return [(family, sockaddr) for family, _, _, _, sockaddr in found]
 
 
@@ -214,7 +234,11 @@ async def _detect_protocol(endpoint: ServerAddress, options: DialOptions, error:
         async with asyncio.timeout(options.timeout / 2):
             is_other_protocol = await (_uses_plain_text(endpoint, options) if endpoint.tls else _uses_tls(endpoint))
             if is_other_protocol:
-                advice = f"http://{endpoint} and leave the TLS options out" if endpoint.tls else f"https://{endpoint}"
+                advice = (
+                    f"http://{endpoint.authority} and leave the TLS options out"
+                    if endpoint.tls
+                    else f"https://{endpoint.authority}"
+                )
                 return f"the server speaks {'plain text' if endpoint.tls else 'TLS'}: write {advice}"
             if is_other_protocol is not None:
                 return (

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Literal, NamedTuple
 
 from raftkv import require
 from raftkv.client import forked
-from raftkv.client.transport.credentials import TLSConfig
+from raftkv.client.transport.credentials import ReloadingTLS, TLSConfig
 from raftkv.client.transport.endpoint import ServerAddress
 from raftkv.client.transport.ping import ConnectionOptions
 from raftkv.errors import ConfigError
@@ -38,6 +38,13 @@ class GrpcioOptions:
                     f"{type(interceptor).__name__} is not an interceptor of grpc.aio: derive it from "
                     "grpc.aio.UnaryUnaryClientInterceptor or grpc.aio.StreamStreamClientInterceptor"
                 )
+
+    def uses_proxy(self, host: str) -> bool:
+        """Whether grpcio connects to a name through an HTTP proxy (gRPC's doc/core/default_http_proxy_mapper.md)."""
+        given, variables = dict(self.options), os.environ
+        proxy = given.get("grpc.http_proxy") or any(map(variables.get, ("grpc_proxy", "https_proxy", "http_proxy")))
+        exempt = [name.strip().lower() for name in variables.get("no_grpc_proxy", variables.get("no_proxy", "")).split(",")]
+        return bool(proxy and given.get("grpc.enable_http_proxy", 1)) and not host.endswith(tuple(filter(None, exempt)))
 
 
 Transport = Literal["builtin", "grpcio"] | GrpcioOptions
@@ -84,7 +91,7 @@ class DialOptions(NamedTuple):
 
     timeout: float
     """Seconds for the whole attempt: name resolution, TCP, TLS and the server's first HTTP/2 frame."""
-    tls: ssl.SSLContext | None
+    tls: ReloadingTLS | ssl.SSLContext | None
     """None: endpoints with https:// use the system's certificate authorities."""
     server_name: str | None
     connection: ConnectionOptions
@@ -103,8 +110,10 @@ class DialOptions(NamedTuple):
                 )
 
     def context(self, endpoint: ServerAddress) -> ssl.SSLContext | None:
-        """The SSL context for connections to an endpoint; None: plain text."""
-        return (self.tls or _system_context()) if endpoint.tls else None
+        """The SSL context for the next connection to an endpoint; None: plain text."""
+        if not endpoint.tls:
+            return None
+        return self.tls.context() if isinstance(self.tls, ReloadingTLS) else self.tls or _system_context()
 
 
 @cache
