@@ -1,4 +1,4 @@
-"""Checks the GPUs with nvidia-smi: their number, temperature, and uncorrectable memory errors."""
+"""Checks the GPUs with nvidia-smi: their number, temperature, uncorrectable memory errors, and the recovery that their driver asks for."""
 
 import csv
 import subprocess
@@ -11,6 +11,15 @@ ERRORS = "ecc.errors.uncorrected.volatile.total"
 FIELDS = ("index", "name", "temperature.gpu", ERRORS)
 """Supported by all drivers."""
 NEWER_FIELDS = ("retired_pages.pending", "remapped_rows.pending", "remapped_rows.failure")
+RECOVERY = "gpu_recovery_action"
+"""`None`, or the remedy after a fault: `Reset`, `Reboot`, `Drain P2P`, `Drain and Reset`.
+
+NVIDIA, "GPU Memory Error Management", Error Recovery and Response Flags.
+"""
+QUERIES = ((*FIELDS, *NEWER_FIELDS, RECOVERY), (*FIELDS, *NEWER_FIELDS), FIELDS)
+"""From the newest drivers to the oldest."""
+NOT_REPORTED = frozenset({"n/a", "not supported", "insufficient permissions", "deprecated"})
+"""What nvidia-smi prints, mostly in brackets, for a value that a healthy GPU lacks or withholds."""
 UNKNOWN_FIELD = "is not a valid field"
 """nvidia-smi prints this if the driver is older than a field."""
 FLAGGED = {
@@ -37,9 +46,10 @@ class GpuCheck:
 
     def run(self) -> CheckResult:
         """Runs nvidia-smi."""
-        found = self._query((*FIELDS, *NEWER_FIELDS))
-        if isinstance(found, CheckResult) and UNKNOWN_FIELD in found.text:
-            found = self._query(FIELDS)
+        for fields in QUERIES:
+            found = self._query(fields)
+            if not (isinstance(found, CheckResult) and UNKNOWN_FIELD in found.text):
+                break
         return found if isinstance(found, CheckResult) else self._check_rows(found, "no GPU")
 
     look = run  # its name in the first release
@@ -72,6 +82,11 @@ class GpuCheck:
 
     def _problems(self, gpu: dict[str, str]) -> Iterator[str]:
         """Yields the problems of one GPU. Ignores `[N/A]`, which cards without ECC report."""
+        if unreadable := [field for field, value in gpu.items() if _is_error(field, value)]:
+            yield f"nvidia-smi prints {gpu[unreadable[0]]} for {unreadable[0]}"
+        action = gpu.get(RECOVERY, "None")
+        if action != "None" and RECOVERY not in unreadable and not _is_not_reported(action):
+            yield f"the driver asks for the recovery action {action}"
         if gpu[ERRORS].isdecimal() and int(gpu[ERRORS]):
             yield f"{gpu[ERRORS]} uncorrected memory errors"
         for field, words in FLAGGED.items():
@@ -83,3 +98,16 @@ class GpuCheck:
 
     def _failed(self, text: str) -> CheckResult:
         return CheckResult(self.name, passed=False, text=text)
+
+
+def _is_not_reported(value: str) -> bool:
+    return value.strip("[] ").lower() in NOT_REPORTED
+
+
+def _is_error(field: str, value: str) -> bool:
+    """Whether the driver has answered with an error in place of a value: `[GPU requires reset]`, `[Unknown Error]`, `ERR!`."""
+    if _is_not_reported(value):
+        return False
+    if field in {"name", RECOVERY}:
+        return value.startswith("[") or value == "ERR!"
+    return not value.isdecimal() and value not in {"Yes", "No"}

@@ -22,7 +22,7 @@ from raftkv.preflight import (
     run_checks,
 )
 
-GOOD = "0, NVIDIA H100 80GB HBM3, 41, 0, [N/A], No, 0\n"
+GOOD = "0, NVIDIA H100 80GB HBM3, 41, 0, [N/A], No, 0, None\n"
 
 
 def nvidia_smi(folder: Path, output: str, status: int = 0) -> GpuCheck:
@@ -49,6 +49,11 @@ def test_healthy_gpus_pass(tmp_path: Path) -> None:
             "GPU 0: bad memory rows wait for a reset; GPU 0: bad memory rows could not be remapped",
         ),
         (GOOD.replace("41", "97"), 0, "GPU 0: 97 °C"),
+        (GOOD.replace("41", "[GPU requires reset]"), 0, "GPU 0: nvidia-smi prints [GPU requires reset] for temperature.gpu"),
+        (GOOD.replace("No,", "ERR!,"), 0, "GPU 0: nvidia-smi prints ERR! for remapped_rows.pending"),
+        (GOOD.replace("NVIDIA H100 80GB HBM3", "[Unknown Error]"), 0, "GPU 0: nvidia-smi prints [Unknown Error] for name"),
+        (GOOD.replace("None", "[GPU is lost]"), 0, "GPU 0: nvidia-smi prints [GPU is lost] for gpu_recovery_action"),
+        (GOOD.replace("None", "Drain and Reset"), 0, "GPU 0: the driver asks for the recovery action Drain and Reset"),
         (
             "Unable to determine the device handle: GPU is lost\n",
             15,
@@ -60,6 +65,22 @@ def test_healthy_gpus_pass(tmp_path: Path) -> None:
 def test_gpus_with_errors_fail_with_the_reason(tmp_path: Path, output: str, status: int, text: str) -> None:
     found = nvidia_smi(tmp_path, output, status).run()
     assert (found.passed, found.text) == (False, text)
+
+
+@pytest.mark.parametrize("absent", ["[N/A]", "N/A", "[Not Supported]", "[Insufficient Permissions]"])
+def test_values_that_a_healthy_gpu_lacks_pass(tmp_path: Path, absent: str) -> None:
+    assert nvidia_smi(tmp_path, "0, NVIDIA GeForce RTX 4090" + f", {absent}" * 6 + "\n").run().passed
+
+
+def test_driver_without_a_recovery_action_is_still_asked_for_remapped_rows(tmp_path: Path) -> None:
+    check = nvidia_smi(tmp_path, "")
+    (tmp_path / "nvidia-smi").write_text(
+        """#!/bin/sh
+        case "$1" in *recovery*) echo 'Field "gpu_recovery_action" is not a valid field to query.'; exit 2;; esac
+        echo '0, NVIDIA A100, 41, 0, [N/A], Yes, 0'
+        """
+    )
+    assert check.run().text == "GPU 0: bad memory rows wait for a reset"
 
 
 def test_older_drivers_are_queried_for_fewer_fields(tmp_path: Path) -> None:
