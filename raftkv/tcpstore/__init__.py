@@ -1,6 +1,7 @@
 """Serves PyTorch's TCPStore protocol to unchanged workers, with the keys stored in the cluster.
 
     endpoint      the port on which TCPStore's clients connect
+    process       an endpoint in a child process
     protocol      bytes <-> requests
     connection    one client: executes its requests in order
     keyspace      the keys of one round of a job; batcher and key_watches combine its requests to the cluster

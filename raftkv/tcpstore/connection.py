@@ -145,7 +145,7 @@ class ClientConnection(asyncio.BufferedProtocol):
     # --- execution
 
     async def run(self) -> None:
-        """Executes requests until the client has disconnected."""
+        """Executes requests until the client has disconnected, and its writes are committed."""
         try:
             while self._inbox or await self._receive():
                 request = self._next()
@@ -153,6 +153,8 @@ class ClientConnection(asyncio.BufferedProtocol):
                     await self._handlers[request.query](request)
                 if not self._room.is_set():
                     await self._room.wait()
+            self._put_back()
+            await self._settle()
         except RaftKVError as error:
             self._refuse(error)
         finally:
@@ -296,8 +298,8 @@ class ClientConnection(asyncio.BufferedProtocol):
         self._send(b"".join([protocol.encode_bytes(held.value or b"") for held in found]))
 
     async def _check(self, request: Request) -> None:
-        found = await self._read_own(request.keys) or await self._space.read(request.keys)
-        self._send(protocol.READY if all(held.is_there for held in found) else protocol.NOT_READY)
+        exist = bool(await self._read_own(request.keys)) or await self._space.check(request.keys)
+        self._send(protocol.READY if exist else protocol.NOT_READY)
 
     async def _read_own(self, names: tuple[bytes, ...]) -> list[Found] | None:
         """Waits until all writes of this client are committed. Returns the keys if that has also read them."""

@@ -22,6 +22,8 @@ class Endpoint:
         """Access to the same keys without the protocol."""
         self.host = ""
         self.port = 0
+        self.deserted = asyncio.Event()
+        """Set when the last client has disconnected and its writes are committed, until another connects."""
         self._tasks = tasks
         self._running: set[asyncio.Task[None]] = set()
 
@@ -41,7 +43,13 @@ class Endpoint:
     def _start(self, connection: ClientConnection) -> None:
         task = self._tasks.create_task(connection.run())
         self._running.add(task)
-        task.add_done_callback(self._running.discard)
+        self.deserted.clear()
+        task.add_done_callback(self._ended)
+
+    def _ended(self, task: "asyncio.Task[None]") -> None:
+        self._running.discard(task)
+        if not self._running:
+            self.deserted.set()
 
 
 @asynccontextmanager

@@ -8,10 +8,14 @@ non-ASCII bytes are quoted.
 
 All keys are attached to one lease, which every endpoint of the round renews. So the keys expire when the last endpoint has been
 closed for the TTL, and an endpoint that ends does not delete the keys of the others.
+
+Everything is linearizable but `check` of the keys in POLLED, which NCCL's monitor calls every second on every rank. While such a key
+does not exist, a watch stands in for the reads: an idle job sends no request, and learns of the key when the watch reports it.
 """
 
 import asyncio
 import hashlib
+import re
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
@@ -41,6 +45,10 @@ MAX_READ_BATCHES = 4
 MAX_MERGED_AMOUNT = 2**24
 """Adds up to this amount are merged. The sum of a batch then has far less than 64 bits."""
 BATCH_BYTES = 1024 * 1024
+POLLED = re.compile(rb"/(exception_dump|remote_error(:[^/]*)?)\Z")
+"""The ends of the keys with which a rank signals an error to the others (ProcessGroupNCCL: kStoreDumpKey, kStoreErrorSignalKey)."""
+MAX_POLLED = 8
+"""Watches of such keys at one endpoint. Further ones are read."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -133,6 +141,8 @@ class Space:
             self._read, max_items=READS, max_bytes=BATCH_BYTES, max_in_flight=MAX_READ_BATCHES, expected=self.expected
         )
         self._key_watches = KeyWatches(client, self._read_first, tasks, self._prefix)
+        self._absent: dict[bytes, asyncio.Future[KeyValue]] = {}
+        """The polled keys that do not exist as far as their watches know, with the wait for their first put."""
 
     # --- writes, in the order in which they are submitted
 
@@ -195,6 +205,20 @@ class Space:
             with suppress(CompactedError):
                 await self._read_earlier(names, found, changed)
                 return found
+
+    async def check(self, names: Sequence[bytes]) -> bool:
+        """Whether all keys exist. Linearizable, except for a single key in POLLED."""
+        if len(names) != 1 or not POLLED.search(names[0]):
+            return all(found.is_there for found in await self.read(names))
+        (name,) = names
+        if name in self._absent:
+            return False
+        (found,) = await self.read(names)
+        if not found.is_there and name not in self._absent and len(self._absent) < MAX_POLLED:
+            key = self._key(name)  # with a condition the wait has a watch of its key, and never keeps that of the round open
+            put = self._absent[name] = self._key_watches.wait_for_put(key, key + _AFTER, found.revision, lambda _: True)
+            put.add_done_callback(lambda _: self._absent.pop(name))
+        return found.is_there
 
     async def _read_earlier(self, names: Sequence[bytes], found: list[Found], indexes: list[int]) -> None:
         """Replaces some results by those at the revision of the earliest one. Raises CompactedError."""
@@ -312,9 +336,13 @@ class Space:
 
     async def run(self) -> None:
         """Sends submitted requests until it is cancelled."""
-        async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(self._writes.run())
-            tasks.create_task(self._reads.run())
+        try:
+            async with asyncio.TaskGroup() as tasks:
+                tasks.create_task(self._writes.run())
+                tasks.create_task(self._reads.run())
+        finally:
+            for put in self._absent.values():
+                put.cancel()
 
     async def hold_lease(self, granted: "asyncio.Future[None]") -> None:
         """Renews the lease until it is cancelled. Raises LeaseLostError when the cluster reports that the lease has ended.

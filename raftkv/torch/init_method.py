@@ -2,6 +2,8 @@
 
 Rank and world size come from the address, from init_process_group's arguments, or from the environment. Each run gets new keys, unless
 `round` names them. User, password and TLS files come from the environment (`client.environment`), and the endpoints do if the address has none.
+
+The group gets torch's own TCPStore client, at an endpoint in a child process, so NCCL's threads never need the interpreter's lock.
 """
 
 import os
@@ -14,12 +16,14 @@ from difflib import get_close_matches
 from typing import Any
 from urllib.parse import parse_qs, unquote, urlsplit
 
+import torch.distributed as dist
 from torch.distributed.rendezvous import register_rendezvous_handler
 
-from raftkv.client.environment import access_from
+from raftkv.client.environment import Access, access_from
 from raftkv.client.transport.endpoint import parse_endpoints
-from raftkv.errors import ConfigError
+from raftkv.errors import ConfigError, RaftKVError
 from raftkv.tcpstore import Namespace
+from raftkv.tcpstore.process import EndpointProcess
 from raftkv.torch.store import Store
 
 SCHEME = "raftkv"
@@ -30,13 +34,29 @@ RUNS = "runs"
 """The round whose keys the ranks use to agree on the round of their run."""
 
 
+class GroupStore(dist.TCPStore):
+    """The store of a process group. Its endpoint ends when torch has dropped the store and its clones, or with this process."""
+
+    def __init__(self, access: Access, namespace: Namespace, timeout: timedelta) -> None:
+        try:
+            endpoint = EndpointProcess(access, namespace, timeout.total_seconds())
+        except RaftKVError as error:
+            raise dist.DistNetworkError(str(error)) from None
+        super().__init__(endpoint.host, endpoint.port, is_master=False, timeout=timeout)
+        self._endpoint = endpoint
+
+    def close(self) -> None:
+        """Lets the endpoint end, although the store is still referenced."""
+        self._endpoint.close()
+
+
 def register() -> None:
     """Registers the scheme with torch. Idempotent."""
     with suppress(RuntimeError):  # already registered
         register_rendezvous_handler(SCHEME, rendezvous)
 
 
-def rendezvous(url: str, timeout: timedelta = timedelta(minutes=30), **_options: Any) -> Iterator[tuple[Store, int, int]]:
+def rendezvous(url: str, timeout: timedelta = timedelta(minutes=30), **_options: Any) -> Iterator[tuple[GroupStore, int, int]]:
     """Torch's interface for schemes: yields a store, the rank and the world size.
 
     Raises ConfigError, DistNetworkError if the cluster does not respond within `timeout`, and DistStoreError if a rank does not.
@@ -61,9 +81,7 @@ def rendezvous(url: str, timeout: timedelta = timedelta(minutes=30), **_options:
         with closing(Store(access, Namespace(job, RUNS), timeout=timeout)) as runs:
             runs.set_timeout(timeout)
             round_name = _join_run(runs, rank, world_size) if rank else _open_run(runs, world_size)
-    store = Store(access, Namespace(job, round_name), timeout=timeout)
-    store.set_timeout(timeout)
-    yield store, rank, world_size
+    yield GroupStore(access, Namespace(job, round_name), timeout), rank, world_size
     raise RuntimeError("a raftkv:// address initializes one process group: call init_process_group again for the next one")
 
 

@@ -1,7 +1,7 @@
 """A torch.distributed.Store over the keys of a round, without TCPStore's protocol: for agents and single processes.
 
 C++ code calls it, through PrefixStore, by the names of its methods: `deleteKey` and `getNumKeys` in that spelling, all others with
-underscores. Each such call takes the interpreter's lock, so for workers StoreServer with TCPStore's own client is faster.
+underscores. Each such call takes the interpreter's lock, so workers use TCPStore's own client and an endpoint in another process.
 """
 
 import asyncio
@@ -94,7 +94,7 @@ class Store(dist.Store):
         self._wait(keys, timeout)
 
     def check(self, keys: Sequence[str]) -> bool:
-        return all(found.is_there for found in self._run(self._space.read([_name(key) for key in keys])))
+        return self._run(self._space.check([_name(key) for key in keys]))
 
     def multi_get(self, keys: Sequence[str]) -> list[bytes]:
         found = self._wait(keys, None)

@@ -11,7 +11,7 @@ from raftkv.pb.rpc import RequestOp, TxnResponse
 from raftkv.pb.update import Change, UpdateResponse
 from raftkv.tcpstore import Endpoint, Namespace, key_watches, protocol, serve
 from raftkv.tcpstore.key_watches import EVENT_BYTES, EVENTS_PER_WAIT, MANY_KEYS
-from raftkv.tcpstore.keyspace import BATCH_BYTES, CHANGES, READS, Found, Space
+from raftkv.tcpstore.keyspace import BATCH_BYTES, CHANGES, MAX_POLLED, READS, Found, Space
 from raftkv.tcpstore.protocol import Query
 from tests.tcpstore.wire_client import WireClient
 
@@ -93,6 +93,30 @@ async def test_callers_share_the_read_of_a_key(recorded: Recorded, space: Space,
     found = await asyncio.gather(*(space.read([b"/a", b"/b"]) for _ in range(64)))
     assert [values(each) for each in found] == [[b"1", None]] * 64
     assert recorded.reads == [2]
+
+
+@pytest.mark.parametrize("key", [b"/exception_dump", b"/default_pg/0//cuda//remote_error:0"])
+async def test_polls_of_nccls_monitor_cost_one_read_and_one_watch_until_the_key_exists(recorded, one, other, key):
+    assert not any([await one.check(key) for _ in range(100)])
+    assert (recorded.reads, len(recorded.watches)) == ([1], 1)
+    await commit(other, {key: b"rank"})
+    assert await one.get(key) == b"rank"
+    while not await one.check(key):
+        pass
+    await other.delete(key)
+    assert not await one.check(key)
+
+
+async def test_checks_of_other_keys_are_reads(recorded, one):
+    for keys in [(b"/my_exception_dump",), (b"/exception_dump/1",), (b"/exception_dump", b"/other")] * 2:
+        assert not await one.check(*keys)
+    assert (len(recorded.reads), recorded.watches) == (6, [])
+
+
+async def test_watches_of_polled_keys_are_bounded(recorded, one):
+    for group in range(2 * MAX_POLLED):
+        assert not await one.check(b"/remote_error:%d" % group)
+    assert len(recorded.watches) == MAX_POLLED
 
 
 async def test_a_read_in_flight_is_not_shared(recorded: Recorded, space: Space, other: WireClient) -> None:

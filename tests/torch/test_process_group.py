@@ -1,5 +1,9 @@
 """Process groups of gloo over endpoints and over our Store."""
 
+import ctypes
+import os
+import socket
+import struct
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
@@ -11,10 +15,11 @@ import pytest
 import torch
 import torch.distributed as dist
 
-from raftkv.tcpstore import Namespace
+from raftkv.tcpstore import Namespace, protocol
 from raftkv.torch import Store, StoreServer
 from raftkv.torch.background import Access
 from raftkv.torch.init_method import rendezvous
+from tests.torch.agents import CLOCK, PATIENCE_S, descendants
 
 WORKER = Path(__file__).with_name("worker_of_group.py")
 
@@ -78,3 +83,31 @@ def test_run_that_some_ranks_never_joined_does_not_disturb_the_next(endpoints, s
     with pytest.raises(dist.DistError):
         exchange(url, started, 3, b"first", timeout_s=0.5)
     assert exchange(url, [2, 1, 0], 3, b"second") == {b"second"}
+
+
+def test_store_of_an_address_answers_while_the_interpreters_lock_is_held(endpoints):
+    """NCCL needs a GPU, so the C library sends the request of its monitor."""
+    store, _, _ = next(rendezvous(f"raftkv://{endpoints}/locked?rank=0&world_size=1"))
+    assert isinstance(store, dist.TCPStore)
+    key = b"/exception_dump"
+    request = struct.pack("<BI", 0, protocol.MAGIC) + struct.pack("<BQQ", protocol.Query.CHECK, 1, len(key)) + key
+    libc, response = ctypes.PyDLL(None), ctypes.create_string_buffer(1)  # calls of a PyDLL keep the lock
+    with socket.socket() as monitor:
+        monitor.connect((store.host, store.port))
+        monitor.setsockopt(socket.SOL_SOCKET, socket.SO_RCVTIMEO, struct.pack("ll", 30, 0))
+        libc.write(monitor.fileno(), request, len(request))
+        assert (libc.read(monitor.fileno(), response, 1), response.raw) == (1, protocol.NOT_READY)
+
+
+def test_endpoint_of_an_address_commits_the_last_write_and_ends_with_its_store(endpoints):
+    before = set(descendants(os.getpid()))
+    store, _, _ = next(rendezvous(f"raftkv://{endpoints}/dropped?rank=0&world_size=1&round=1"))
+    (child,) = set(descendants(os.getpid())) - before
+    store.set("last", "words")
+    del store
+    deadline = CLOCK.now() + PATIENCE_S
+    with closing(Store(Access(endpoints), Namespace("dropped", "1"))) as other:
+        while child in descendants(os.getpid()):
+            assert CLOCK.now() < deadline
+            other.check(["last"])
+        assert other.check(["last"])
