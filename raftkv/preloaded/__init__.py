@@ -8,5 +8,15 @@ A proxy sends its arguments, environment and output to the server, forwards sign
 signal. Without a server, it runs the program itself. The guide is docs/torch.md.
 """
 
+import os
+import signal
+
 ADDRESS = "RAFTKV_PRELOADED"
 """The environment variable with the path of the server's socket."""
+
+
+def passed_signals() -> set[signal.Signals]:
+    """The signals that torchrun can send to its workers, with those of a notice. The agent has checked the variable."""
+    chosen = os.environ.get("RAFTKV_NOTICE_SIGNALS", "").split(",")
+    usual = {signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT, signal.SIGUSR1, signal.SIGUSR2}
+    return usual | {each for each in signal.Signals if each.name in chosen}

@@ -15,10 +15,9 @@ import socket
 import struct
 import sys
 
-from raftkv.preloaded import ADDRESS
+from raftkv.preloaded import ADDRESS, passed_signals
 
-FORWARDED = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT, signal.SIGUSR1, signal.SIGUSR2)
-"""The signals that torchrun can be told to send to its workers."""
+FORWARDED = passed_signals()
 
 
 def main() -> None:
@@ -40,6 +39,7 @@ def _forked(server: socket.socket, arguments: list[str]) -> int:
             "arguments": arguments,
             "environment": dict(os.environ),
             "directory": os.getcwd(),  # noqa: PTH109  # importing pathlib would take longer than the rest
+            "proxy": os.getpid(),
             "cpus": list(os.sched_getaffinity(0)),
         }
         socket.send_fds(server, [b"\0"], [0, 1, 2])

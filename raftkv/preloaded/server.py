@@ -2,10 +2,10 @@
 
 import contextlib
 import gc
-import importlib
 import json
 import os
 import runpy
+import shutil
 import signal
 import socket
 import struct
@@ -17,7 +17,8 @@ from pathlib import Path
 from select import select
 from typing import NamedTuple
 
-from raftkv.preloaded import ADDRESS
+from raftkv.preloaded import ADDRESS, passed_signals
+from raftkv.preloaded.imports import Imports
 
 REQUEST_TIMEOUT_S = 10.0
 
@@ -48,11 +49,21 @@ class PreloadedServer:
         self._process.communicate()
 
 
+def worker_behind(pid: int) -> int:
+    """For the agent: the process id of the worker if `pid` is a proxy, otherwise `pid`. A proxy forwards signals to a whole group."""
+    try:
+        return int(str((Path(os.environ[ADDRESS]).parent / str(pid)).readlink()))
+    except (KeyError, OSError):
+        return pid
+
+
 class ForkedProcess(NamedTuple):
     """A forked process."""
 
     pid: int
     proxy: socket.socket
+    link: Path
+    """For `worker_behind`."""
 
 
 class Program(NamedTuple):
@@ -61,32 +72,29 @@ class Program(NamedTuple):
     arguments: list[str]
     environment: dict[str, str]
     directory: str
+    proxy: int
+    """Its process id."""
     cpus: list[int]
 
-    def run(self) -> None:
-        """Runs it as `python` would."""
-        os.environ.clear()
-        os.environ.update(self.environment)
+    def run(self, imports: Imports, path_entry: str) -> None:
+        """Runs it as `python` would. `path_entry`: what Python has put first in sys.path for the server."""
         os.chdir(self.directory)
         os.sched_setaffinity(0, self.cpus)
-        if _cuda_is_initialized():
-            os.execv(sys.executable, [sys.executable, "-u", *self.arguments])  # noqa: S606  # as above
-        if (numpy := sys.modules.get("numpy")) is not None:
-            numpy.random.seed()  # otherwise all workers draw the same numbers; the fork reseeds only Python's generator
+        if obstacle := imports.obstacle(self.environment):
+            sys.stderr.write(
+                f"raftkv: this worker starts without preloaded modules, because they {obstacle} when they are imported\n"
+            )
+            os.execve(sys.executable, [sys.executable, "-u", *self.arguments], self.environment)  # noqa: S606  # as the proxy would
+        imports.renew(self.environment)
         is_module = self.arguments[0] == "-m"
         sys.argv = self.arguments[is_module:]
         if not sys.flags.safe_path:
-            sys.path[0] = self.directory if is_module else str(Path(sys.argv[0]).resolve().parent)
+            own = self.directory if is_module else str(Path(sys.argv[0]).resolve().parent)
+            sys.path[:] = [own if entry is path_entry else entry for entry in sys.path]
         if is_module:
             runpy.run_module(sys.argv[0], run_name="__main__", alter_sys=True)
         else:
             runpy.run_path(sys.argv[0], run_name="__main__")
-
-
-def _cuda_is_initialized() -> bool:
-    """Whether an imported module has used CUDA, which does not work in forked processes."""
-    torch = sys.modules.get("torch")
-    return torch is not None and torch.cuda._is_in_bad_fork()  # noqa: SLF001  # torch has no other way to know
 
 
 class Server:
@@ -133,6 +141,7 @@ class Server:
         if not ended:
             return
         self._workers.remove(worker)
+        worker.link.unlink(missing_ok=True)
         code = os.waitstatus_to_exitcode(status)
         with contextlib.suppress(OSError), worker.proxy:
             worker.proxy.sendall(struct.pack("i", code))
@@ -151,9 +160,12 @@ class Server:
         if pid:
             for descriptor in output:
                 os.close(descriptor)
+            link = Path(self._listener.getsockname()).with_name(str(program.proxy))
+            with contextlib.suppress(OSError):
+                link.symlink_to(str(pid))
             with contextlib.suppress(OSError):  # the proxy was killed; its connection is readable, which ends the worker
                 proxy.sendall(struct.pack("i", pid))
-            self._workers.append(ForkedProcess(pid, proxy))
+            self._workers.append(ForkedProcess(pid, proxy, link))
             self._proxies[proxy] = pid
             return None
         for number, descriptor in enumerate(output):
@@ -182,21 +194,19 @@ def main() -> None:
     descriptor, *modules = sys.argv[1:]
     listener = socket.socket(fileno=int(descriptor))
     address = Path(listener.getsockname())
-    program = None
+    program, path_entry = None, sys.path[0]
     # A scheduler may signal every process of the job, and the workers need time to save.
-    mask = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTERM, signal.SIGUSR1})
+    mask = signal.pthread_sigmask(signal.SIG_BLOCK, passed_signals())
     try:
-        for module in modules:
-            importlib.import_module(module)
+        imports = Imports(modules)
         gc.freeze()  # garbage collection in the workers would otherwise copy the memory that they share
         program = Server(listener).serve()
     finally:
         if program is None:
-            address.unlink()
-            address.parent.rmdir()
+            shutil.rmtree(address.parent)
     if program is not None:
         signal.pthread_sigmask(signal.SIG_SETMASK, mask)
-        program.run()
+        program.run(imports, path_entry)
 
 
 if __name__ == "__main__":

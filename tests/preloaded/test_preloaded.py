@@ -5,13 +5,14 @@ import signal
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from pathlib import Path
+from typing import NamedTuple
 
 import pytest
 
 from raftkv.preloaded import ADDRESS
-from raftkv.preloaded.server import PreloadedServer
+from raftkv.preloaded.server import PreloadedServer, worker_behind
 
 PRELOADED = "ftplib"
 """A module that no program here imports."""
@@ -120,3 +121,66 @@ def test_without_a_server_it_is_python(start: Start, module: str, capfd: pytest.
     if server is not None:
         server.close()
         assert "No module named 'nosuchmodule'" in capfd.readouterr().err
+
+
+@pytest.fixture
+def preload(start, tmp_path, monkeypatch):
+    """Runs a statement in two workers for which `beside`, with this source, is preloaded. Returns what each has printed."""
+    monkeypatch.setenv("PYTHONPATH", str(tmp_path), prepend=os.pathsep)
+
+    def preload(source, statement):
+        (tmp_path / "beside.py").write_text(source)
+        with closing(PreloadedServer([PRELOADED, "beside"])):
+            workers = [start("-m", "raftkv.preloaded", "program.py", statement) for _ in range(2)]
+            outputs = [worker.communicate("") for worker in workers]
+        return [
+            Printed(output.splitlines()[0].endswith("true]"), output.splitlines()[-1], errors) for output, errors in outputs
+        ]
+
+    return preload
+
+
+class Printed(NamedTuple):
+    preloaded: bool
+    line: str
+    errors: str
+
+
+def test_generators_without_a_seed_differ_between_workers_and_those_with_one_do_not(preload):
+    source = "import random; free, fixed = random.Random(), random.Random(1)"
+    one, other = preload(source, "print(beside.free.random(), beside.random.random(), beside.fixed.random())")
+    assert one.preloaded
+    assert [mine == its for mine, its in zip(one.line.split(), other.line.split(), strict=True)] == [False, False, True]
+
+
+def test_changes_of_the_environment_and_the_path_reach_the_workers(preload):
+    source = "import os, sys; os.environ['SET_AT_IMPORT'] = 'yes'; sys.path.insert(0, '/mine')"
+    assert preload(source, "print(os.environ['SET_AT_IMPORT'], sys.path[0])")[0] == (True, "yes /mine", "")
+
+
+@pytest.mark.parametrize(
+    ("source", "printed", "reason"),
+    [
+        ("import os; value = os.getenv('RANK', '0')", "5", "read the variable RANK"),
+        ("import random; random.seed(1); value = random.randrange(100)", "17", "call random.seed"),
+        (
+            "import threading as t; w = t.Thread(target=t.Event().wait, daemon=True); w.start(); value = 1",
+            "1",
+            "start the thread",
+        ),
+        ("data = open(__file__); value = 1", "1", "beside.py open"),
+    ],
+)
+def test_modules_with_state_that_a_fork_would_share_are_imported_by_each_worker(preload, source, printed, reason):
+    for worker in preload(source, "print(beside.value)"):
+        assert (worker.preloaded, worker.line) == (False, printed)
+        assert reason in worker.errors
+
+
+@pytest.mark.usefixtures("server")
+def test_agent_can_signal_a_worker_without_its_group(start):
+    proxy = waiting(start)
+    worker = worker_behind(proxy.pid)
+    assert (worker != proxy.pid, worker_behind(worker)) == (True, worker)
+    os.kill(worker, signal.SIGTERM)
+    assert proxy.wait() == 7

@@ -7,13 +7,16 @@ import sys
 imported = "torch" in sys.modules
 
 import numpy as np
+import torch
 import torch.distributed as dist
 
 from raftkv.client import BlockingClient
 
 restarts = int(os.environ["TORCHELASTIC_RESTART_COUNT"])
 dist.init_process_group("gloo")
-print(f"world {restarts} preloaded {imported} drew {np.random.random()}", flush=True)  # noqa: NPY002  # the generator that processes share
+of_numpy = np.random.random()  # noqa: NPY002  # the generator that processes share
+of_torch = torch.rand(1, dtype=torch.float64).item()
+print(f"world {restarts} preloaded {imported} drew {of_numpy:.15f} and {of_torch:.15f}", flush=True)
 if dist.get_rank() == 0:
     with BlockingClient(os.environ["RAFTKV_ENDPOINTS"]) as client:
         client.job().announce(restarts, "none")
