@@ -4,8 +4,8 @@
     all workers exit with 0     waits at a barrier, and succeeds        the cluster decides: finished, or on to the next round
     a worker fails              SIGTERM to the others, which is a       the round ends first
                                 notice to them
-    SIGTERM, SIGUSR1            signals the workers' process groups,    a notice through the cluster, if the workers answer notices
-                                which kills their DataLoaders
+    a signal of signals.py      signals the workers' process groups,    a notice through the cluster, if the workers answer notices;
+                                which kills their DataLoaders           while the cluster is away, a signal to each worker alone
     SIGKILL                     the workers live on                     the kernel kills them
 
 Only this module reports the success of an agent's node, and only after it has seen every worker exit with 0.
@@ -21,6 +21,7 @@ import signal
 import socket
 import sys
 import threading
+import time
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from typing import Any
@@ -33,20 +34,32 @@ from raftkv.client.loop_thread import run_on_loop
 from raftkv.clock import SystemClock, unix_time
 from raftkv.errors import RaftKVError
 from raftkv.pb import rendezvous as pb
+from raftkv.preloaded.server import worker_behind
 from raftkv.torch.launcher import POLL_S, WorkerFailure, first_failure
-from raftkv.torch.loaders import NOTICES
+from raftkv.torch.signals import NoticeSignals
 
 REPORT_S = 30
 """How long an agent tries to report an event. If it ends after that, its lease expires."""
 SHUTDOWN_TIMEOUT_S = 30
 """torch's default, which only its newer versions can change."""
+CONFIRM_S = 1.0
+"""How long the cluster has to record a notice before the workers get the signal itself."""
+REPEAT_S = 5.0
+"""The interval of that signal. Workers that have saved without the cluster wait for it, and the next signal ends them."""
 CLOCK = SystemClock()
 
 
 class AgentHooks:
     """The replaced methods of one agent."""
 
-    def __init__(self, agent: Any, host: str, after_signal: Callable[[], None], shutdown_timeout_s: float | None) -> None:
+    def __init__(
+        self,
+        agent: Any,
+        host: str,
+        signals: NoticeSignals,
+        after_signal: Callable[[signal.Signals], None],
+        shutdown_timeout_s: float | None,
+    ) -> None:
         """`after_signal` is called when a signal ends the agent and its workers have ended.
 
         `shutdown_timeout_s`: how long the workers have after such a signal; None: as torch decides.
@@ -55,8 +68,11 @@ class AgentHooks:
             shutdown_timeout_s = getattr(agent, "_shutdown_timeout", SHUTDOWN_TIMEOUT_S)
         self._shutdown_timeout_s: float = shutdown_timeout_s
         self._signalled = False
+        self._signalled_workers = False
+        """Whether the workers have got a notice as a signal. It may end them, which is no failure."""
         self._agent = agent
         self._host = host
+        self._signals = signals
         self._after_signal = after_signal
         self._node: NodeAgent | None = None
         """Set while workers run."""
@@ -72,8 +88,7 @@ class AgentHooks:
         self._monitor, agent._monitor_workers = agent._monitor_workers, self._monitor_workers
         self._stop, agent._shutdown = agent._shutdown, self._shutdown
         agent._exit_barrier = lambda: None
-        if threading.current_thread() is threading.main_thread() and signal.getsignal(signal.SIGUSR1) is signal.SIG_DFL:
-            signal.signal(signal.SIGUSR1, _terminate_process_handler)
+        signals.catch()
 
     def catch_sigterm(self) -> None:
         """Handles SIGTERM before the first workers start, which torch does not."""
@@ -104,7 +119,7 @@ class AgentHooks:
         return pids
 
     def _report_failure(self, failure: WorkerFailure) -> None:
-        if self.failure is not None or self._node is None:
+        if self.failure is not None or self._node is None or self._signalled_workers:
             return
         self.failure = failure
         participant = self._node.participant
@@ -130,36 +145,53 @@ class AgentHooks:
 
     def _shutdown(self, death_sig: signal.Signals = signal.SIGTERM, *args: Any, **options: Any) -> None:
         signalled = self._signalled = isinstance(sys.exception(), SignalException)
-        status = self._round_status()
-        if signalled and death_sig in NOTICES and status is not None and status.stoppable and self._started:
-            death_sig = self._stop_with_notice(death_sig, self._shutdown_timeout_s)
+        status, received = self._round_status(), death_sig
+        if signalled and received in self._signals.all and status is not None and status.stoppable and self._started:
+            death_sig = self._stop_with_notice(received)
         self.interrupted = status is not None
         self._node, self._started = None, False
         self._stop(death_sig, *args, **options)
         while self._lifelines:
             self._lifelines.pop().release()
         if signalled:
-            self._after_signal()
+            self._after_signal(received)
 
-    def _stop_with_notice(self, received: signal.Signals, timeout_s: float) -> signal.Signals:
+    def _stop_with_notice(self, received: signal.Signals) -> signal.Signals:
         """Waits until the workers have saved and ended. Returns the signal for those that have not."""
         assert self._node is not None
-        participant, deadline = self._node.participant, CLOCK.now() + timeout_s
-        for number in NOTICES:  # schedulers repeat their signal, or follow SIGUSR1 with SIGTERM
-            signal.signal(number, lambda *_: None)
+        participant, workers, timeout_s = self._node.participant, self._agent._pcontext, self._shutdown_timeout_s
+        deadline, signal_at = CLOCK.now() + timeout_s, CLOCK.now() + CONFIRM_S
+        self._signals.ignore()
         sys.stderr.write(f"raftkv: {received.name}: the workers have {timeout_s:g} s to finish their step and save\n")
-        _report(participant.preempt(received.name), timeout_s)
-        while (result := self._agent._pcontext.wait(POLL_S, POLL_S / 2)) is None:
-            if self._round_status() is None:
-                return signal.SIGTERM
+        notice = participant.preempt(received.name)
+        threading.Thread(target=_report, args=(notice, timeout_s), name="raftkv notice", daemon=True).start()
+        while (status := self._round_status()) is not None:
+            recorded = status.HasField("preemption")
+            # torch's poll stops all workers if one has ended by a signal, and the others may still be saving.
+            may_poll = not _running(workers) if self._signalled_workers else recorded
+            if may_poll and (result := workers.wait(0)) is not None:
+                if recorded and not result.is_failed():
+                    _report(participant.succeed())  # counts only if the program has finished meanwhile
+                break
             if CLOCK.now() > deadline:
                 sys.stderr.write(
                     f"raftkv: the workers have not stopped within {timeout_s:g} s: raise --rdzv-conf shutdown_timeout\n"
                 )
                 return signal.SIGKILL
-        if not result.is_failed():
-            _report(participant.succeed())  # counts only if the program has finished meanwhile
+            if not recorded and CLOCK.now() > signal_at:
+                self._signal_workers(received)
+                signal_at = CLOCK.now() + REPEAT_S
+            time.sleep(POLL_S / 2)
         return signal.SIGTERM
+
+    def _signal_workers(self, received: signal.Signals) -> None:
+        """Signals each worker alone: its group has the processes of its DataLoaders."""
+        if not self._signalled_workers:
+            sys.stderr.write("raftkv: the cluster has not confirmed the notice, so the workers get the signal itself\n")
+        self._signalled_workers = True
+        for pid in _running(self._agent._pcontext):
+            with suppress(ProcessLookupError):
+                os.kill(worker_behind(pid), received)
 
     def _round_status(self) -> pb.Standing | None:
         """The job's status while the round of the running workers lasts."""
@@ -167,6 +199,13 @@ class AgentHooks:
             return None
         status, world = self._node.participant.status, self._node.participant.round
         return status if status is not None and world is not None and status.token == world.token else None
+
+
+def _running(workers: Any) -> list[int]:
+    """The ids of the processes of torch's PContext that have not ended."""
+    if hasattr(workers, "subprocess_handlers"):
+        return [each.proc.pid for each in workers.subprocess_handlers.values() if each.proc.poll() is None]
+    return [each.pid for each in workers._pc.processes if each.is_alive()]
 
 
 def _report(call: Coroutine[Any, Any, None], timeout_s: float = REPORT_S) -> None:

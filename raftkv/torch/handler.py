@@ -14,6 +14,7 @@ flow-control windows, so neither a slow watch nor a long response delays a heart
 
 import asyncio
 import os
+import signal
 import socket
 import sys
 from collections.abc import AsyncIterator, Callable, Iterator
@@ -61,6 +62,7 @@ from raftkv.torch.background import Resident, connected
 from raftkv.torch.launcher import WorkerFailure, calling_agent, program_of, under_torchrun
 from raftkv.torch.rdzv_conf import RdzvConf, check_names, label
 from raftkv.torch.server import StoreServer
+from raftkv.torch.signals import NoticeSignals
 
 BACKEND = "raftkv"
 JOIN_TIMEOUT_S = 600
@@ -122,6 +124,7 @@ class RaftkvRendezvous(RendezvousHandler):
         self._modules = options.modules("preload")
         self._requeue_code = settings.requeue_exit_code(parameters.config, label)
         self._shutdown_timeout_s = options.seconds("shutdown_timeout", 0) if options.text("shutdown_timeout") else None
+        self._signals = NoticeSignals(options.text("notice_signals"))
         self._hooks: AgentHooks | None = None
         self._program = ""
         self._max_hangs = 0
@@ -143,6 +146,7 @@ class RaftkvRendezvous(RendezvousHandler):
     def next_rendezvous(self) -> RendezvousInfo:
         if self._resident is None:
             self._outer_error = sys.exception()
+            os.environ.update(self._signals.environment())
         self._close_store()
         if self._modules and self._preloaded is None:
             self._preloaded = PreloadedServer(self._modules)  # imports them while this node waits for the others
@@ -199,7 +203,7 @@ class RaftkvRendezvous(RendezvousHandler):
 
     def _hook_agent(self) -> None:
         if self._hooks is None and (agent := calling_agent()) is not None:
-            self._hooks = AgentHooks(agent, self._host, self._after_signal, self._shutdown_timeout_s)
+            self._hooks = AgentHooks(agent, self._host, self._signals, self._after_signal, self._shutdown_timeout_s)
             self._program, self._max_hangs = program_of(agent), agent.get_worker_group().spec.max_restarts
             if self._requeue_code and under_torchrun():
                 self._hooks.catch_sigterm()
@@ -222,8 +226,9 @@ class RaftkvRendezvous(RendezvousHandler):
             sys.stderr.write(f"{error}\n")
             raise SystemExit(self._requeue_code) from None
 
-    def _after_signal(self) -> None:
+    def _after_signal(self, received: signal.Signals) -> None:
         self._leave()
+        self._signals.pass_on(received)
         if self._requeue_code and under_torchrun():
             raise SystemExit(self._requeue_code)
 

@@ -22,6 +22,7 @@ KNOWN = frozenset(
         "machine",
         "master_addr",
         "node",
+        "notice_signals",
         "password",
         "preload",
         "requeue_exit_code",

@@ -1,0 +1,61 @@
+"""The signals that are a notice to an agent: SIGTERM, and SIGUSR1 or those that the user has chosen."""
+
+import os
+import signal
+import threading
+from collections.abc import Callable
+from types import FrameType
+
+from torch.distributed.elastic.multiprocessing.api import _terminate_process_handler
+
+from raftkv.client.jobs.signals import NOTICE_SIGNALS, parse_signals
+from raftkv.torch.rdzv_conf import label
+
+SIGNALS_TO_HANDLE = "TORCHELASTIC_SIGNALS_TO_HANDLE"
+"""Has the value of --signals-to-handle, in the versions of torch that have this flag."""
+HANDLED_BY_DEFAULT = frozenset({"SIGTERM", "SIGINT", "SIGHUP", "SIGQUIT"})
+"""The default of that flag, so these are no choice of the user."""
+
+
+class NoticeSignals:
+    """Combines `notice_signals` of --rdzv-conf, or else the variable, with --signals-to-handle. Raises ConfigError."""
+
+    def __init__(self, option: str) -> None:
+        variable = os.environ.get(NOTICE_SIGNALS, "")
+        named = parse_signals(option, label("notice_signals")) if option else parse_signals(variable, NOTICE_SIGNALS)
+        handled = {name.strip() for name in os.environ.get(SIGNALS_TO_HANDLE, "").split(",")} - HANDLED_BY_DEFAULT
+        self._chosen = named | {each for each in signal.Signals if each.name in handled}
+        self.all = self._chosen | {signal.SIGTERM} | (set() if named else {signal.SIGUSR1})
+        self._earlier: dict[int, Callable[[int, FrameType | None], object]] = {}
+
+    def environment(self) -> dict[str, str]:
+        """For the workers, which a scheduler may signal, too."""
+        return {NOTICE_SIGNALS: ",".join(sorted(each.name for each in self.all))} if self._chosen else {}
+
+    def catch(self) -> None:
+        """Makes the signals raise torch's SignalException. torch itself does so for SIGTERM, when it starts workers."""
+        if threading.current_thread() is not threading.main_thread():
+            return
+        for number in self.all - {signal.SIGTERM}:
+            earlier = signal.getsignal(number)
+            if number in self._chosen or earlier is signal.SIG_DFL:
+                signal.signal(number, _terminate_process_handler)
+                if callable(earlier) and earlier not in {_terminate_process_handler, _ignore}:
+                    self._earlier[number] = earlier
+
+    def ignore(self) -> None:
+        """While the workers save: schedulers repeat their signal, or follow SIGUSR1 with SIGTERM."""
+        for number in self.all:
+            signal.signal(number, _ignore)
+
+    def pass_on(self, received: signal.Signals) -> None:
+        """Puts back the program's own handlers, and calls that of this signal. submitit requeues its job there."""
+        earlier, self._earlier = self._earlier, {}
+        for number, handler in earlier.items():
+            signal.signal(number, handler)
+        if received in earlier:
+            earlier[received](received, None)
+
+
+def _ignore(_number: int, _frame: FrameType | None) -> None:
+    """Unlike SIG_IGN, programs that this process starts later do not inherit it."""

@@ -1,0 +1,88 @@
+"""Which signals are a notice to an agent, and how long its workers have then."""
+
+import os
+import signal
+from pathlib import Path
+
+import pytest
+
+from raftkv.client import BlockingClient
+from raftkv.errors import ConfigError
+from raftkv.pb import rendezvous as pb
+from raftkv.torch.signals import NoticeSignals
+from tests.harness.raftkv import RaftkvCluster
+from tests.torch.agents import Agent, agents, descendants, wait_until
+
+LIGHT = str(Path(__file__).with_name("light.py"))
+TRAPS = """
+import os, signal, subprocess, sys, time
+from raftkv.client import BlockingClient
+loader = subprocess.Popen(["cat"], stdin=subprocess.PIPE)
+with BlockingClient().job().preemption():
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(print(f"signalled, loader {loader.poll()}.")))
+    print("trains")
+    time.sleep(600)
+"""
+
+
+def torchrun(endpoints, job, folder, conf, *program):
+    arguments = ["--rdzv-backend=raftkv", f"--rdzv-endpoint={endpoints}", f"--rdzv-id={job}", f"--rdzv-conf={conf}", *program]
+    return Agent(job, arguments, folder=folder, environment={})
+
+
+@pytest.mark.parametrize(
+    ("option", "variables", "exported"),
+    [
+        ("", {}, None),
+        ("", {"TORCHELASTIC_SIGNALS_TO_HANDLE": "SIGTERM,SIGINT,SIGHUP,SIGQUIT"}, None),
+        ("usr2;SIGXCPU", {"RAFTKV_NOTICE_SIGNALS": "SIGHUP"}, "SIGTERM,SIGUSR2,SIGXCPU"),
+        ("", {"RAFTKV_NOTICE_SIGNALS": "hup"}, "SIGHUP,SIGTERM"),
+        ("", {"TORCHELASTIC_SIGNALS_TO_HANDLE": "SIGTERM,SIGINT, SIGUSR2,SIGNOTHING"}, "SIGTERM,SIGUSR1,SIGUSR2"),
+    ],
+)
+def test_workers_learn_the_signals_that_the_user_has_chosen(option, variables, exported):
+    os.environ.update(variables)
+    assert NoticeSignals(option).environment().get("RAFTKV_NOTICE_SIGNALS") == exported
+
+
+def test_unknown_signal_is_refused_with_the_option():
+    with pytest.raises(ConfigError, match="--rdzv-conf notice_signals=USR3: write names of signals"):
+        NoticeSignals("USR3")
+
+
+def test_chosen_signal_to_the_agent_and_a_preloaded_worker_is_a_notice(endpoints, tmp_path):
+    conf = "notice_signals=SIGXCPU,requeue_exit_code=75,preload=json"
+    agent = torchrun(endpoints, "chosen", tmp_path, conf, "-m", "raftkv.preloaded", LIGHT)
+    with agents(agent), BlockingClient(endpoints, timeout=20) as client:
+        job = client.rendezvous("chosen")
+        wait_until(lambda: agent.said("begins") and job.status().stoppable, agent)
+        worker = int(agent.said(r"pid (\d+) begins")[0])
+        server = next(pid for pid in descendants(agent.process.pid) if worker in descendants(pid))
+        for pid in (server, worker, agent.process.pid):
+            os.kill(pid, signal.SIGXCPU)
+        assert agent.wait() == 75
+        assert agent.said(r"saved (\d+)\.") == [str(job.latest().step)]
+        assert job.status().phase != pb.CLOSED
+
+
+def test_plain_script_has_the_time_for_saving_and_no_more(endpoints, tmp_path):
+    script = "trap '' TERM; echo trains; sleep 600"
+    agent = torchrun(endpoints, "deaf", tmp_path, "shutdown_timeout=500ms", "--no-python", "sh", "-c", script)
+    with agents(agent):
+        wait_until(lambda: agent.said("trains"), agent)
+        agent.process.terminate()
+        assert agent.process.wait(25) == 1, "torch alone waits for 30 s"
+        assert agent.said("forcefully exiting")
+
+
+def test_sigterm_while_the_cluster_is_away_reaches_the_worker_but_not_its_loader(tmp_path):
+    (tmp_path / "traps.py").write_text(TRAPS)
+    with RaftkvCluster(tmp_path / "cluster", size=1) as cluster:
+        (endpoint,), conf = cluster.endpoints, "requeue_exit_code=75,ttl=3,preload=json"
+        agent = torchrun(endpoint, "away", tmp_path, conf, "-m", "raftkv.preloaded", "traps.py")
+        with agents(agent), BlockingClient(endpoint, timeout=20) as client:
+            wait_until(lambda: agent.said("trains") and client.rendezvous("away").status().stoppable, agent)
+            cluster.leader().kill()
+            agent.process.terminate()
+            assert agent.wait() == 75
+            assert agent.said(r"signalled, loader (\w+)\.") == ["None"]
