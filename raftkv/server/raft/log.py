@@ -153,9 +153,9 @@ class Log:
         del entries[limit_bytes(entries, max_bytes) :]
         return entries
 
-    def unapplied(self) -> list[Entry]:
-        """Returns the entries after `applied`."""
-        return self._cache[self.applied + 1 - self._cached :]
+    def unapplied(self, after: int = 0) -> list[Entry]:
+        """Returns the entries after `applied` and `after`."""
+        return self._cache[max(self.applied, after) + 1 - self._cached :]
 
     # --- writing ---------------------------------------------------------------------------------------------------
 

@@ -190,9 +190,9 @@ class Raft:
         if isinstance(self._role, Leader):
             self._role.persisted()
 
-    def committed_after(self, index: int, max_bytes: int) -> list[Entry]:
-        """Returns some committed entries after `index`, which must be at least the applied index."""
-        return self._log.slice(index + 1, self._log.commit + 1, max_bytes) if index < self._log.commit else []
+    def unapplied_after(self, index: int) -> list[Entry]:
+        """Returns all entries after `index`, which must be at least the applied index. They are in memory."""
+        return self._log.unapplied(index)
 
     def applied_to(self, index: int) -> None:
         """The state machine has applied everything up to `index`."""

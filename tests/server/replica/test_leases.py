@@ -437,17 +437,17 @@ def test_an_expiry_that_nobody_answered_is_proposed_again() -> None:
         leases = Leases(cluster)
         node = await cluster.leader()
         await leases.grant(node, 7, 2)
-        propose = node.replica.propose_internal
+        propose = node.replica.append_internal
         lost: list[Any] = []
 
         def swallow(body: bytes) -> Any:
             reply: Reply[Any] = Reply()
             lost.append(reply)
             asyncio.get_running_loop().call_later(0.2, lambda: reply.set_exception(RequestTimeoutError()))
-            node.replica.propose_internal = propose  # type: ignore[method-assign] # only the first is lost
+            node.replica.append_internal = propose  # type: ignore[method-assign] # only the first is lost
             return reply
 
-        node.replica.propose_internal = swallow  # type: ignore[method-assign] # a fault
+        node.replica.append_internal = swallow  # type: ignore[method-assign] # a fault
         await until(lambda: lost)
         await leases.expiry(7, [node])
 

@@ -164,6 +164,7 @@ class LeaseExpiryQueue:
 
     def grant(self, lease: Lease, now: float) -> None:
         """Adds a new lease."""
+        assert lease.id not in self._timed, f"lease {lease.id} has the timer of an earlier grant"
         self._add(lease, now + lease.ttl_s, now)
 
     def forget(self, lease_id: int) -> None:
@@ -252,17 +253,16 @@ class LeaseExpiryQueue:
         return due
 
     def still_ending(self, lease_ids: Iterable[int]) -> list[int]:
-        """The leases that are not revoked yet."""
-        return [lease_id for lease_id in lease_ids if lease_id in self._timed]
+        """The leases that are not revoked yet. A later grant with the same id is another lease."""
+        return [lease_id for lease_id in lease_ids if (timed := self._timed.get(lease_id)) is not None and timed.ending]
 
     def extend(self, lease_ids: Iterable[int], until: float) -> None:
         """These leases were certainly not revoked: they run until then, unless they are renewed."""
-        for lease_id in lease_ids:
-            timed = self._timed.get(lease_id)
-            if timed is not None:
-                timed.ending = False
-                timed.deadline = timed.row = until
-                heappush(self._heap, (until, lease_id))
+        for lease_id in self.still_ending(lease_ids):
+            timed = self._timed[lease_id]
+            timed.ending = False
+            timed.deadline = timed.row = until
+            heappush(self._heap, (until, lease_id))
 
     # --- checkpoints ----------------------------------------------------------------------------------------------
 

@@ -9,6 +9,8 @@ A renewal promises that the lease lives for another TTL. These rules keep that p
     - it is answered only after a quorum has confirmed this leader: a leader of a later term, which does not know the renewal,
       gives every lease its TTL from its own election on
     - a lease whose expiry was proposed is not renewed; the renewal waits until the lease is revoked
+    - an expiry or a checkpoint belongs to one grant. Its entry names only the id, so it is appended directly behind the entries
+      that the leader has checked, and not while these may end the lease and grant its id again
     - the leader's entries about time count in its own term only, however late they are applied
       (raftkv.server.state.lease.applier)
     - if a checkpoint has less time than the promise, the log is updated first
@@ -33,7 +35,6 @@ from raftkv.reply import Reply
 from raftkv.server.peer.rpc import PeerMethod
 from raftkv.server.replica.leader.leader_task import LeaderTask
 from raftkv.server.replica.leader.lease_expiry_queue import LeaseExpiryQueue
-from raftkv.server.replica.leader.unapplied_revocations import UnappliedRevocations
 from raftkv.server.replica.metrics import TTL_BOUNDS_S, Histogram
 from raftkv.server.replica.replica import Replica
 from raftkv.server.state.command import CHECKPOINT_LEASES, EXPIRE_LEASES, body
@@ -133,7 +134,7 @@ class PrimaryLessor:
         self._allowed_at = 0.0
         """The time at which it was computed."""
         self._ending: list[int] = []
-        """The leases whose revocation was proposed, without a known result."""
+        """The leases that were due, and may not be revoked yet."""
         self._proposed = False
         """Whether a revocation is being committed. At most one at a time."""
         self._blocked: deque[tuple[Sequence[int], _Sender, Reply[bytes]]] = deque()
@@ -142,7 +143,7 @@ class PrimaryLessor:
         """The confirmations of this leader that renewals wait for, the oldest first, with their times of arrival and their leases."""
         self._unconfirmed_reports: dict[Reply[None], list[tuple[int, int]]] = {}
         """The same for reports of closed connections."""
-        self._revocations = UnappliedRevocations(replica)
+        self._unapplied = replica.unapplied
         self.renewed = 0
         """Leases renewed since the start of the process."""
         self.ttl_s = Histogram(TTL_BOUNDS_S)
@@ -208,17 +209,27 @@ class PrimaryLessor:
     def _expire(self, now: float) -> None:
         """Proposes to revoke expired leases. First those again whose revocation was proposed without a known result."""
         doomed = self._times.still_ending(self._ending)
-        if not doomed:
-            doomed = self._times.due(now, int(self._allowance))
-            self._allowance -= len(doomed)
+        if not self._not_replaced(doomed):
+            due = self._times.due(now, int(self._allowance))
+            self._allowance -= len(due)
+            doomed += due
         self._ending = doomed
-        if not doomed:
+        expired = self._not_replaced(doomed)
+        if not expired:
+            self._unblock()  # a client may have revoked what they wait for
             return
+        assert all(map(self._lessor.exists, expired)), "only leases that exist have timers"
         term = self._task.term
-        message = ExpireLeases(term=term, ids=doomed)
+        message = ExpireLeases(term=term, ids=expired)
         self._proposed = True
-        reply = self._replica.propose_internal(body(EXPIRE_LEASES, message.SerializeToString()))
+        reply = self._replica.append_internal(body(EXPIRE_LEASES, message.SerializeToString()))
         reply.add_done_callback(lambda outcome: self._expired(term, outcome.exception()))
+
+    def _not_replaced(self, lease_ids: list[int]) -> list[int]:
+        """The ids that cannot belong to a later grant when the next entry is applied."""
+        if lease_ids:
+            self._unapplied.update()
+        return [lease_id for lease_id in lease_ids if not self._unapplied.may_replace(lease_id)]
 
     def _expired(self, term: int, error: BaseException | None) -> None:
         if term != self._task.term:
@@ -227,6 +238,9 @@ class PrimaryLessor:
         if error is not None and not isinstance(error, UnavailableError):
             self._times.extend(self._ending, self._task.now() + RETRY_EXPIRY_S)
             self._ending = []
+        self._unblock()
+
+    def _unblock(self) -> None:
         blocked, self._blocked = self._blocked, deque()
         for lease_ids, sender, reply in blocked:
             self._renew_now(lease_ids, sender, reply)
@@ -235,13 +249,13 @@ class PrimaryLessor:
 
     def _checkpoint(self, now: float) -> None:
         """Writes the remaining time of long leases to the log, for the next leader."""
-        due = self._times.checkpoints_due(now, MAX_CHECKPOINTS)
-        if due:
-            self._propose_checkpoint([lease_id for lease_id, _ in due], [remaining_s for _, remaining_s in due])
+        due = dict(self._times.checkpoints_due(now, MAX_CHECKPOINTS))
+        if lease_ids := self._not_replaced(list(due)):
+            self._replica.append_internal(self._checkpoint_body(lease_ids, [due[lease_id] for lease_id in lease_ids]))
 
-    def _propose_checkpoint(self, lease_ids: Sequence[int], remaining_s: Sequence[int]) -> Reply[object]:
+    def _checkpoint_body(self, lease_ids: Sequence[int], remaining_s: Sequence[int]) -> bytes:
         message = CheckpointLeases(term=self._task.term, ids=lease_ids, remaining_s=remaining_s)
-        return self._replica.propose_internal(body(CHECKPOINT_LEASES, message.SerializeToString()))
+        return body(CHECKPOINT_LEASES, message.SerializeToString())
 
     # --- renewal -----------------------------------------------------------------------------------------------------
 
@@ -260,12 +274,12 @@ class PrimaryLessor:
 
     def _overtake_entries(self) -> None:
         """Continues the renewals that a quorum has confirmed, and that only wait for entries which do not concern their leases."""
-        self._revocations.update()
+        self._unapplied.update()
         concerned = {lease_id for graces in self._unconfirmed_reports.values() for lease_id, _ in graces}
-        concerned.update(self._revocations.leases)
-        for read in self._replica.read_index_waiters.confirmed_until(self._revocations.known_until):
+        for read in self._replica.read_index_waiters.confirmed_until(self._unapplied.last_index):
             _, lease_ids = self._unconfirmed.get(read, (0.0, ()))
-            if lease_ids and concerned.isdisjoint(lease_ids) and all(map(self._lessor.exists, lease_ids)):
+            may_end = not concerned.isdisjoint(lease_ids) or any(map(self._unapplied.may_end, lease_ids))
+            if lease_ids and not may_end and all(map(self._lessor.exists, lease_ids)):
                 read.set_result(None)
 
     def _sender(self, node_id: int) -> _Sender:
@@ -315,7 +329,9 @@ class PrimaryLessor:
                 self._answer_renewal(ttls, reply)
 
         try:
-            self._propose_checkpoint(lease_ids, [0] * len(lease_ids)).add_done_callback(on_proposed)
+            self._replica.propose_internal(self._checkpoint_body(lease_ids, [0] * len(lease_ids))).add_done_callback(
+                on_proposed
+            )
         except RequestError as error:
             _refuse(reply, error)
 
