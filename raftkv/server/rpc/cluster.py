@@ -1,10 +1,10 @@
 """etcdserverpb.Cluster: the member list and its changes.
 
-Handlers check what needs no state. The leader validates the rest (replica/leader/conf_change_queue.py), whichever node gets the
-request.
+Handlers check what needs no state. The leader authorizes the caller and validates the rest (replica/leader/conf_change_queue.py),
+whichever node gets the request.
 """
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import Any
 
 from raftkv.config import parse_url
@@ -14,6 +14,7 @@ from raftkv.pb.command import ChangeMember
 from raftkv.reply import Reply
 from raftkv.server.replica.replica import Replica
 from raftkv.server.rpc.method import Call, Kind, RpcMethod
+from raftkv.server.state.auth.store import ANONYMOUS
 from raftkv.server.state.command import CHANGE_MEMBER, body
 from raftkv.tls.names import is_host
 
@@ -36,33 +37,40 @@ class ClusterService:
             RpcMethod(PREFIX + "Remove", Kind.UNARY, rpc.MemberRemoveRequest, rpc.MemberRemoveResponse, self.member_remove),
         ]
 
+    def checks(self) -> dict[str, Callable[[Any], None]]:
+        """Maps methods to the checks that need neither a user nor a quorum."""
+        return {PREFIX + "Add": self._check_addition}
+
+    def _check_addition(self, request: rpc.MemberAddRequest) -> None:
+        check_urls(request.peerURLs)
+        if self._replica.settings.strict_reconfig and not self._replica.leader:
+            raise UnhealthyClusterError
+
     def member_list(self, request: rpc.MemberListRequest, call: Call) -> Reply[Any]:  # noqa: ARG002 (the signature of handlers)
         """Returns all members: linearizable if the request is, else from local state."""
         read = self._replica.read if request.linearizable else self._replica.read_local
         return read(self._list)
 
-    def member_add(self, request: rpc.MemberAddRequest, call: Call) -> Reply[Any]:  # noqa: ARG002 (the signature of handlers)
+    def member_add(self, request: rpc.MemberAddRequest, call: Call) -> Reply[Any]:
         """Adds a member as voter or learner. Its process is started afterwards."""
         urls = check_urls(request.peerURLs)
-        if self._replica.settings.strict_reconfig and not self._replica.leader:
-            raise UnhealthyClusterError
         member = rpc.Member(ID=self._replica.rng.getrandbits(64) | 1, peerURLs=urls, isLearner=request.isLearner)
-        return self._change(ChangeMember.ADD, member)
+        return self._change(ChangeMember.ADD, member, call)
 
-    def member_promote(self, request: rpc.MemberPromoteRequest, call: Call) -> Reply[Any]:  # noqa: ARG002 (as above)
+    def member_promote(self, request: rpc.MemberPromoteRequest, call: Call) -> Reply[Any]:
         """Makes a learner a voter if its log is in sync with the leader's."""
-        return self._change(ChangeMember.PROMOTE, rpc.Member(ID=request.ID))
+        return self._change(ChangeMember.PROMOTE, rpc.Member(ID=request.ID), call)
 
-    def member_update(self, request: rpc.MemberUpdateRequest, call: Call) -> Reply[Any]:  # noqa: ARG002 (as above)
+    def member_update(self, request: rpc.MemberUpdateRequest, call: Call) -> Reply[Any]:
         """Changes the peer URLs of a member."""
-        return self._change(ChangeMember.UPDATE, rpc.Member(ID=request.ID, peerURLs=check_urls(request.peerURLs)))
+        return self._change(ChangeMember.UPDATE, rpc.Member(ID=request.ID, peerURLs=check_urls(request.peerURLs)), call)
 
-    def member_remove(self, request: rpc.MemberRemoveRequest, call: Call) -> Reply[Any]:  # noqa: ARG002 (as above)
+    def member_remove(self, request: rpc.MemberRemoveRequest, call: Call) -> Reply[Any]:
         """Removes a member. Its id is never used again."""
-        return self._change(ChangeMember.REMOVE, rpc.Member(ID=request.ID))
+        return self._change(ChangeMember.REMOVE, rpc.Member(ID=request.ID), call)
 
-    def _change(self, action: ChangeMember.Action, member: rpc.Member) -> Reply[Any]:
-        change = ChangeMember(action=action, member=member)
+    def _change(self, action: ChangeMember.Action, member: rpc.Member, call: Call) -> Reply[Any]:
+        change = ChangeMember(action=action, member=member, user=(call.auth_info or ANONYMOUS).user)
         return self._replica.propose_conf_change(body(CHANGE_MEMBER, change.SerializeToString()))
 
     def _list(self) -> rpc.MemberListResponse:

@@ -19,6 +19,7 @@ from raftkv.pb import rpc
 from raftkv.pb.command import SetDowngrade
 from raftkv.server.replica.replica import Replica
 from raftkv.server.rpc.method import Call
+from raftkv.server.state.auth.store import ANONYMOUS
 from raftkv.server.state.command import SET_DOWNGRADE, body
 
 API_VERSION = "3.6.14"
@@ -35,17 +36,17 @@ class Downgrades:
     def __init__(self, replica: Replica) -> None:
         self._replica = replica
 
-    async def handle(self, request: rpc.DowngradeRequest, call: Call) -> rpc.DowngradeResponse:  # noqa: ARG002 (the signature of handlers)
+    async def handle(self, request: rpc.DowngradeRequest, call: Call) -> rpc.DowngradeResponse:
         """Validates, starts or cancels a downgrade. Returns the present cluster version."""
         match request.action:
             case rpc.DowngradeRequest.VALIDATE:
                 await self._replica.read(lambda: self._validate(request.version))
             case rpc.DowngradeRequest.ENABLE:
                 target: str = await self._replica.read(lambda: self._validate(request.version))
-                await self._set(target)
+                await self._set(target, call)
             case rpc.DowngradeRequest.CANCEL:
                 await self._replica.read(self._check_in_progress)
-                await self._set("")
+                await self._set("", call)
             case _:
                 raise RequestError("etcdserver: unknown method", code=Code.UNKNOWN)
         response = rpc.DowngradeResponse(version=self._cluster_version)
@@ -73,5 +74,6 @@ class Downgrades:
         if not self._replica.machine.downgrade_target:
             raise NoDowngradeError
 
-    async def _set(self, target: str) -> None:
-        await self._replica.propose(body(SET_DOWNGRADE, SetDowngrade(target_version=target).SerializeToString()))
+    async def _set(self, target: str, call: Call) -> None:
+        entry = body(SET_DOWNGRADE, SetDowngrade(target_version=target).SerializeToString())
+        await self._replica.propose(entry, auth_info=call.auth_info or ANONYMOUS)

@@ -1,16 +1,20 @@
 """Checks before every handler: rejects requests that require a leader if there is none, limits what learners serve, and
 authenticates the caller.
+
+A new member knows no users before its first snapshot, so it serves only the methods that need none. Unary calls wait a moment for
+the snapshot, because most arrive right after the start.
 """
 
+from asyncio import timeout
 from collections.abc import AsyncIterator, Callable
-from contextlib import aclosing, nullcontext
+from contextlib import aclosing, nullcontext, suppress
 from dataclasses import replace
 from typing import Any
 
-from raftkv.errors import LearnerError, NoLeaderError, NotAllowedError, PermissionDeniedError, UserEmptyError
-from raftkv.pb.rpc import RangeRequest
+from raftkv.errors import LearnerError, NoLeaderError, NoStateError, NotAllowedError, PermissionDeniedError, UserEmptyError
+from raftkv.pb.rpc import MemberListRequest, RangeRequest
 from raftkv.server.replica.replica import Replica
-from raftkv.server.rpc.access_rules import ACCESS_RULES, AccessRule
+from raftkv.server.rpc.access_rules import ACCESS_RULES, AFTER_CATCHING_UP, AccessRule
 from raftkv.server.rpc.authorizer import Authorizer
 from raftkv.server.rpc.metadata import needs_leader
 from raftkv.server.rpc.method import Call, Kind, RpcMethod
@@ -28,6 +32,9 @@ LEARNER_METHODS = frozenset(
     }
 )
 """Methods that a learner serves in addition to serializable ranges."""
+
+STATE_WAIT_S = 2.0
+"""How long a call waits for the first snapshot. After that its client should try another member."""
 
 Check = Callable[[Any], None]
 """Raises an error if the request is invalid for every user."""
@@ -59,9 +66,15 @@ class AuthInterceptor:
             raise
         return self._handler(request, call)
 
+    def call_later(self, request: Any, call: Call) -> Any:
+        """As `call`, with the users and roles of the cluster instead of those that this node has applied so far."""
+        if self._check is not None:
+            self._check(request)
+        return self._stream_later(request, call) if self._streams else self._respond_later(request, call)
+
     def _authenticate(self, call: Call) -> None:
         """Sets `call.auth_info`. Raises NotAllowedError."""
-        if self._access is AccessRule.KEYS_OF_EACH_REQUEST:
+        if self._access is AccessRule.KEYS_OF_EACH_REQUEST or not self._auth.enabled:
             return
         call.auth_info = auth_info = self._authorizer.auth_info(call)
         if auth_info is None:
@@ -87,7 +100,7 @@ class AuthInterceptor:
                 yield response
 
     async def _catch_up(self) -> None:
-        """Waits until this node has applied the entry that issued the token, as another node has."""
+        """Waits until this node has applied everything that another node may have applied."""
         await self._replica.read(lambda: None)
 
 
@@ -98,15 +111,31 @@ def with_interceptors(method: RpcMethod, replica: Replica, authorizer: Authorize
     handler = method.handler
     auth = replica.machine.auth
     for_learners = method.path in LEARNER_METHODS
-    authenticated = AuthInterceptor(method, replica, authorizer, check).call
+    is_open = ACCESS_RULES.get(method.path) is AccessRule.OPEN
+    catches_up = method.path in AFTER_CATCHING_UP
+    interceptor = AuthInterceptor(method, replica, authorizer, check)
+
+    async def when_loaded(request: Any, call: Call) -> Any:
+        with suppress(TimeoutError):
+            async with timeout(STATE_WAIT_S):
+                await replica.read(lambda: None)
+        if not replica.has_state:
+            raise NoStateError
+        return await checked(request, call)
 
     def checked(request: Any, call: Call) -> Any:
         if needs_leader(call.metadata) and not replica.leader:
             raise NoLeaderError
         if replica.is_learner and not for_learners and not (type(request) is RangeRequest and request.serializable):
             raise LearnerError
+        if not replica.has_state and not is_open:
+            if method.kind is not Kind.UNARY:
+                raise NoStateError
+            return when_loaded(request, call)
+        if catches_up or (type(request) is MemberListRequest and request.linearizable):
+            return interceptor.call_later(request, call)
         if auth.enabled:
-            return authenticated(request, call)
+            return interceptor.call(request, call)
         return handler(request, call)
 
     return replace(method, handler=checked)

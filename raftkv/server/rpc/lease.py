@@ -124,8 +124,7 @@ class LeaseService:
             else:
                 self.renewals.release(stream)
 
-        if not self.replica.machine.auth.enabled:
-            self.renewals.disconnected(stream)
+        if not stream.leases:
             return
         try:
             self.replica.read(authorize).add_done_callback(on_authorized)

@@ -21,6 +21,7 @@ from raftkv.server.rpc.authorizer import Authorizer
 from raftkv.server.rpc.downgrades import API_VERSION, STORAGE_VERSION, Downgrades
 from raftkv.server.rpc.metadata import snapshot_format
 from raftkv.server.rpc.method import Call, Kind, RpcMethod
+from raftkv.server.state.auth.store import ANONYMOUS
 from raftkv.server.state.command import ALARM, body
 from raftkv.server.state.mvcc.hashing import KeyValueHash
 from raftkv.server.state.mvcc.sliced_work import SlicedWork
@@ -56,7 +57,7 @@ class MaintenanceService:
 
     def alarm(self, request: rpc.AlarmRequest, call: Call) -> Reply[Any]:  # noqa: ARG002 (the signature of handlers)
         """Returns, activates or deactivates alarms."""
-        return self._replica.propose(body(ALARM, call.body), auth_info=call.auth_info)
+        return self._replica.propose(body(ALARM, call.body), auth_info=call.auth_info or ANONYMOUS)
 
     async def defragment(self, request: rpc.DefragmentRequest, call: Call) -> rpc.DefragmentResponse:  # noqa: ARG002 (as above)
         """Compacts the database files, so that the space of deleted rows is free again. Requests are served meanwhile."""

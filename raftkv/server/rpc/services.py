@@ -47,6 +47,7 @@ def services(
     keys = KVService(replica, quota, limits, authorizer)
     range_streams = RangeStreamService(replica, keys, authorizer)
     watches = WatchService(replica, watch, lambda request, call: authorizer.check_stream(call, request), quota_limiter)
+    cluster = ClusterService(replica)
     by_path: dict[str, RpcMethod] = {}
     loopback = LoopbackClient(replica, authorizer, by_path)
 
@@ -70,12 +71,12 @@ def services(
         *JobStepsService(replica, authorizer).methods(),
         *LighthouseService(lighthouse, authorizer).methods(),
         *QuotasService(replica, quota_limiter, authorizer).methods(),
-        *ClusterService(replica).methods(),
+        *cluster.methods(),
         *MaintenanceService(replica, quota, authorizer).methods(),
         *health.methods(),
     ]
     methods += reflection_services(methods)
-    checks = {**keys.checks(), **range_streams.checks(), UPDATE_PATH: check_update}
+    checks = {**keys.checks(), **range_streams.checks(), **cluster.checks(), UPDATE_PATH: check_update}
     served = [
         with_interceptors(with_quota_limits(method, quota_limiter), replica, authorizer, checks.get(method.path))
         for method in methods

@@ -4,10 +4,11 @@ replicas the same answer. Each command's row in raftkv.server.state.command has 
 
 from typing import Any
 
+from raftkv.errors import UserEmptyError
 from raftkv.pb.rendezvous import JobChange, Rejoin
 from raftkv.pb.rpc import AlarmRequest, DeleteRangeRequest, PutRequest
 from raftkv.recipes.requests import prefix_end
-from raftkv.server.state.auth.store import NODE, AuthInfo, AuthStore
+from raftkv.server.state.auth.store import ANONYMOUS, NODE, AuthInfo, AuthStore
 from raftkv.server.state.command import CommandPermission
 from raftkv.server.state.jobs.keys import job_prefix
 
@@ -27,6 +28,8 @@ def authorize_command(auth: AuthStore, permission: CommandPermission, request: A
             if auth_info != NODE:
                 auth.check_root(auth_info)
         case CommandPermission.INTERNAL:
+            if auth_info.user == ANONYMOUS.user:
+                raise UserEmptyError
             if auth_info.user and not _lists_alarms(request):
                 auth.check_root(auth_info)
 

@@ -39,7 +39,7 @@ class CommandPermission(Enum):
     NODE = "node"
     """Nodes of the cluster, and users with the role root."""
     INTERNAL = "internal"
-    """As NODE; the proposer needs no user. Any user may list alarms."""
+    """As NODE; a command without a user is the node's own, so one for a client needs a user or ANONYMOUS. Any user may list alarms."""
 
 
 @dataclass(frozen=True, slots=True)

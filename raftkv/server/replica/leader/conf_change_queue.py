@@ -8,7 +8,8 @@ A member that is added as a voter starts as a learner, and the leader promotes i
 
 The leader checks a change when everything before it is applied here, which is the state in which the change itself will be
 applied. So the state machine never has to reject an entry that changes Raft's membership. That also allows only one change at a
-time, as Raft requires (raft/membership.py).
+time, as Raft requires (raft/membership.py). For the same reason the leader authorizes the caller, when no change of users or roles
+is unapplied.
 
 A change is bound to a term like any proposal (raftkv.server.replica.proposals): a leader appends it in that term or never. So
 it is sent to a new leader only when the old one can no longer commit it, and no change is made twice.
@@ -20,6 +21,7 @@ import structlog
 
 from raftkv.errors import (
     LearnerNotReadyError,
+    NotAllowedError,
     NotEnoughStartedError,
     ProposalDroppedError,
     RequestError,
@@ -32,7 +34,11 @@ from raftkv.server.raft.status import Status
 from raftkv.server.replica.components import ReplicaComponents, ReplicaSettings
 from raftkv.server.replica.leader.forwarded_proposals import is_valid_conf_change
 from raftkv.server.replica.leader.pending_voters import PendingVoters
+from raftkv.server.replica.leader.unapplied_entries import UnappliedEntries
 from raftkv.server.replica.proposals import Proposal, Proposals
+from raftkv.server.state.auth.store import AuthInfo
+from raftkv.server.state.authorization import authorize_command
+from raftkv.server.state.command import CHANGE_MEMBER
 from raftkv.server.state.member_changes import check_member_change, raft_change, refusal_code, voters
 
 log = structlog.get_logger(__name__)
@@ -68,10 +74,13 @@ class _Waiting:
 class ConfChangeQueue:
     """The membership changes that this node has proposed and, on the leader, those that it must make."""
 
-    def __init__(self, components: ReplicaComponents, proposals: Proposals, settings: ReplicaSettings) -> None:
+    def __init__(
+        self, components: ReplicaComponents, proposals: Proposals, unapplied: UnappliedEntries, settings: ReplicaSettings
+    ) -> None:
         self._raft = components.raft
         self._machine = components.machine
         self._proposals = proposals
+        self._unapplied = unapplied
         self._clock = components.clock
         self._node_id = settings.node_id
         self._strict = settings.strict_reconfig
@@ -161,8 +170,13 @@ class ConfChangeQueue:
 
     def _make(self, waiting: _Waiting, now: float) -> bool:
         """Appends the change or its rejection. Returns False if it must wait."""
-        if not self._may_append():
+        self._unapplied.update()
+        if not self._may_append() or self._unapplied.may_change_users:
             return False
+        if not self._is_allowed(waiting.change):
+            # With the user the state machine finds the reason itself. Earlier versions know no refusal for it.
+            denial = Command(user=waiting.change.user, refusal=refusal_code(UnhealthyClusterError()))
+            return self._append(EntryKind.NORMAL, waiting.data + denial.SerializeToString())
         status = self._raft.status()
         waiting.log_end = waiting.log_end or status.last_index
         if self._may_improve(waiting, status) and now - waiting.since < self._health_s:
@@ -177,11 +191,21 @@ class ConfChangeQueue:
             return self._append(EntryKind.NORMAL, waiting.data)
         return self._append(EntryKind.MEMBERSHIP, encode_change(change))
 
+    def _is_allowed(self, change: ChangeMember) -> bool:
+        try:
+            if self._machine.auth.enabled:
+                authorize_command(self._machine.auth, CHANGE_MEMBER.permission, change, AuthInfo(change.user, 0))
+        except NotAllowedError:
+            return False
+        return True
+
     def _may_append(self) -> bool:
         """Whether everything before is applied here, so that the change is checked in the state in which it will be applied."""
         return self._machine.applied_term == self._raft.term and self._machine.applied_index >= self._last_index
 
     def _append(self, kind: EntryKind, data: bytes) -> bool:
+        assert self._leads(), "a follower would forward an entry that only the leader may write"
+        assert self._may_append(), "changes are made one at a time"
         try:
             self._raft.propose([(kind, data)])
         except ProposalDroppedError:

@@ -55,6 +55,10 @@ class AuthInfo(NamedTuple):
 
 NODE: Final = AuthInfo("", 2**64 - 1)
 """The identity of requests that a node makes itself. No client has it, because users have names."""
+ANONYMOUS: Final = AuthInfo("\0anonymous", 0)
+"""The identity of a client without a user, in commands that nodes propose without one. It has a name, so that members of earlier
+versions reject it, too.
+"""
 
 
 class TokenStore(Protocol):

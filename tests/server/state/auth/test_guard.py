@@ -18,7 +18,7 @@ from tests.server.state.auth.making import ROOT, cluster_of_three_users
 def call_unknown_method(user: str) -> Any:
     """The response to a call of a method without a rule."""
     machine = cluster_of_three_users()
-    replica = cast("Replica", SimpleNamespace(machine=machine.machine, leader=1, is_learner=False))
+    replica = cast("Replica", SimpleNamespace(machine=machine.machine, leader=1, is_learner=False, has_state=True))
     authorizer = cast("Authorizer", SimpleNamespace(auth_info=lambda _: machine.as_(user)))
     method = RpcMethod("/new.Service/Method", Kind.UNARY, rpc.RangeRequest, rpc.RangeResponse, lambda *_: Reply())
     return with_interceptors(method, replica, authorizer).handler(rpc.RangeRequest(), Call(""))
