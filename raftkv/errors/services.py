@@ -70,6 +70,12 @@ class TooStaleError(UnavailableError):
     text = "raftkv: local state is staler than requested"
 
 
+class NoStateError(UnavailableError):
+    """A new member has not received its first snapshot."""
+
+    text = "raftkv: this member is new and has not received the cluster's state yet"
+
+
 class PeerUnreachableError(UnavailableError):
     """The request needs another node, which cannot be reached now."""
 

@@ -113,7 +113,7 @@ class SetMember(_message.Message):
     def __init__(self, member: _Optional[_Union[_rpc_pb2.Member, _Mapping]] = ...) -> None: ...
 
 class ChangeMember(_message.Message):
-    __slots__ = ("action", "member")
+    __slots__ = ("action", "member", "user")
     class Action(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
         __slots__ = ()
         ADD: _ClassVar[ChangeMember.Action]
@@ -126,9 +126,11 @@ class ChangeMember(_message.Message):
     REMOVE: ChangeMember.Action
     ACTION_FIELD_NUMBER: _ClassVar[int]
     MEMBER_FIELD_NUMBER: _ClassVar[int]
+    USER_FIELD_NUMBER: _ClassVar[int]
     action: ChangeMember.Action
     member: _rpc_pb2.Member
-    def __init__(self, action: _Optional[_Union[ChangeMember.Action, str]] = ..., member: _Optional[_Union[_rpc_pb2.Member, _Mapping]] = ...) -> None: ...
+    user: str
+    def __init__(self, action: _Optional[_Union[ChangeMember.Action, str]] = ..., member: _Optional[_Union[_rpc_pb2.Member, _Mapping]] = ..., user: _Optional[str] = ...) -> None: ...
 
 class SetClusterVersion(_message.Message):
     __slots__ = ("version",)

@@ -186,6 +186,15 @@ class Proposals:
             taken.append(proposal)
         return taken
 
+    def take_newest(self) -> Proposal:
+        """The proposal that was added last, to offer it before the others."""
+        return self._queue.pop()
+
+    def reject(self, proposal: Proposal, error: RequestError) -> None:
+        """Fails a proposal that was taken, and that no leader took."""
+        self._forget(proposal.identifier)
+        _fail(proposal, error)
+
     def put_back(self, proposals: list[Proposal]) -> None:
         """Puts proposals that no leader took back to the front of the queue."""
         self._queue.extendleft(reversed(proposals))

@@ -34,7 +34,7 @@ from raftkv.reply import Reply
 from raftkv.server.encoding.tags import HEADER, HEADER_REVISION, HEADER_TERM
 from raftkv.server.peer.rpc import PeerRequest, PeerResponse, PeerRpc
 from raftkv.server.peer.transport import PeerTransport
-from raftkv.server.raft.messages import NO_NODE, Entry, EntryKind, InstallSnapshot, Message, Propose
+from raftkv.server.raft.messages import NO_NODE, EntryKind, InstallSnapshot, Message, Propose
 from raftkv.server.raft.ready import Persist, Ready
 from raftkv.server.replica.applier import Applier
 from raftkv.server.replica.components import ReplicaComponents, ReplicaSettings
@@ -42,6 +42,7 @@ from raftkv.server.replica.disk_maintenance import DiskMaintenance
 from raftkv.server.replica.known_commands import KnownCommands
 from raftkv.server.replica.leader.conf_change_queue import ConfChangeQueue
 from raftkv.server.replica.leader.forwarded_proposals import drop_invalid_proposals
+from raftkv.server.replica.leader.unapplied_entries import UnappliedEntries
 from raftkv.server.replica.leader_client import LeaderClient
 from raftkv.server.replica.leader_tracker import LeaderTracker
 from raftkv.server.replica.membership_notifier import MembershipNotifier
@@ -84,8 +85,7 @@ class Replica:
         """Called when the responses of a turn are complete: at its end, and before events are sent to many watchers."""
         self.rng = components.rng
         """A random source that differs at every start."""
-        self._raft = components.raft
-        self._clock = components.clock
+        self._raft, self._clock = components.raft, components.clock
         self._loop = loop
         self._peers: PeerTransport
         self._stopped = self._turn_due = False
@@ -109,7 +109,9 @@ class Replica:
         """RPC between nodes."""
         self.known_commands = KnownCommands(components.machine, self.peer_rpc)
         self._leader_client = LeaderClient(self.peer_rpc, components.clock, lambda: self.leader, timeout_s=settings.timeout_s)
-        self._conf_changes = ConfChangeQueue(components, self._proposals, settings)
+        self.unapplied = UnappliedEntries(components.raft, components.machine)
+        """For decisions of the leader."""
+        self._conf_changes = ConfChangeQueue(components, self._proposals, self.unapplied, settings)
         self._changing_members = False
         """Whether membership changes were in progress at the last turn."""
         self._history_scheduler = ReadScheduler(loop, components.clock, failed=self.fail)
@@ -229,6 +231,11 @@ class Replica:
         return self._raft.leader == self.settings.node_id
 
     @property
+    def has_state(self) -> bool:
+        """False on a new member until its first snapshot is loaded: it knows neither keys nor users."""
+        return self.machine.applied_index > 0
+
+    @property
     def is_learner(self) -> bool:
         """Whether this node was added as a learner. A member that is to vote serves clients while it catches up
         (`pending_voters`).
@@ -280,10 +287,6 @@ class Replica:
     def log_entries(self) -> int:
         """The number of committed entries that are not compacted."""
         return self._raft.commit - self._compacted_at
-
-    def committed_after(self, index: int, max_bytes: int) -> list[Entry]:
-        """Some committed entries after `index`, which must be at least the applied index."""
-        return self._raft.committed_after(index, max_bytes)
 
     def match_indexes(self) -> dict[int, int]:
         """On the leader: the match index of each other member. Not for the hot path."""
@@ -344,6 +347,19 @@ class Replica:
             raise StoppedError
         reply = self._proposals.add(body, self._clock.now(), internal=True)
         self.wake()
+        return reply
+
+    def append_internal(self, body: bytes) -> Reply[Any]:
+        """As `propose_internal`, on the leader, for a decision that depends on all earlier entries (`unapplied`): the command becomes
+        the next entry of the log, or the reply fails at once.
+        """
+        assert self.is_leader, "a follower does not know the end of the log"
+        reply = self.propose_internal(body)
+        proposal = self._proposals.take_newest()
+        try:
+            self._proposals.bind([proposal], self._raft.propose([(EntryKind.NORMAL, proposal.data)]), self._clock.now())
+        except ProposalDroppedError as error:
+            self._proposals.reject(proposal, UnavailableError(f"raftkv: {error}"))
         return reply
 
     def call_leader(self, kind: int, body: bytes) -> Reply[bytes]:
@@ -588,6 +604,7 @@ class Replica:
         self._work = self._new_work()
         self._work.version_gc.wake()
         self.watches.resume()
+        self._reads.applied(persist.snapshot.index)
         self._membership_notifier.notify()
         self._synced(persist)
 

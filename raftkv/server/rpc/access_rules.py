@@ -78,3 +78,15 @@ def _paths(methods: Iterable[tuple[str, str]]) -> Iterator[str]:
 
 ACCESS_RULES: Final[Mapping[str, AccessRule]] = {path: access for access, methods in _RULES.items() for path in _paths(methods)}
 """Maps the path of a method to its rule."""
+
+_OF_ONE_NODE = ((_MAINTENANCE, "Defragment Hash HashKV Snapshot"),)
+"""They use only the state that authorizes them, and must work without a quorum."""
+_FROM_THE_LEADER = ((_LEASE, "LeaseTimeToLive"), ("raftkv.v1.Owners", "Find"), (_RENDEZVOUS, "Steps WatchSteps"))
+"""Their responses are newer than this node's state."""
+
+AFTER_CATCHING_UP: Final = frozenset(
+    _paths([*_RULES[AccessRule.ROOT], (_MAINTENANCE, "Alarm"), *_FROM_THE_LEADER])
+) - frozenset(_paths(_OF_ONE_NODE))
+"""Methods whose callers are authenticated after a linearizable read. A node that lags may not know that authentication is enabled,
+or that a token is revoked.
+"""

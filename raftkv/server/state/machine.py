@@ -211,11 +211,11 @@ class StateMachine(StateParts):
     def _execute(self, command: Command) -> Result | SlicedWork[Result]:
         name = command.WhichOneof("body")
         assert name is not None, "the log has a command that this version does not know"
-        if command.refusal:
-            raise REFUSALS[command.refusal]
         kind, request = COMMANDS[name], getattr(command, name)
         if self.auth.enabled:
             authorize_command(self.auth, kind.permission, request, AuthInfo(command.user, command.auth_revision))
+        if command.refusal:
+            raise REFUSALS[command.refusal]
         if self._alarms.raised:
             self._check_alarms(kind, request)
         if self.quotas.counting:

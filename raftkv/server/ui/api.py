@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from aiohttp.web import BaseRequest, Response
 
-from raftkv.errors import InvalidArgumentError, NotAllowedError, RequestError, UserEmptyError
+from raftkv.errors import InvalidArgumentError, NoStateError, NotAllowedError, RequestError, UserEmptyError
 from raftkv.pb.rpc import RangeRequest
 from raftkv.recipes.requests import prefix_end
 from raftkv.server.gateway.headers import check_origin, metadata
@@ -79,8 +79,11 @@ class QueryAuthorizer:
 
         Raises:
             NotAllowedError: the user is unknown, or a page of another site sent the request.
+            NoStateError: this member knows no users yet.
         """
         check_origin(request.headers)
+        if not self._replica.has_state:
+            raise NoStateError
         call = Call(request.path, metadata(request.headers))
         try:
             self.recheck(call)
