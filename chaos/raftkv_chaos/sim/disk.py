@@ -86,6 +86,11 @@ class _CountedView(MemoryView):
     ) -> Iterator[tuple[bytes, bytes]]:
         return map(self._count, super().scan(table, first, end, reverse=reverse))
 
+    def get_many(self, table: Table, keys: list[bytes], *, reverse: bool = False) -> Iterator[bytes]:
+        for value in super().get_many(table, keys, reverse=reverse):
+            self.on_row()
+            yield value
+
     def _count(self, row: tuple[bytes, bytes]) -> tuple[bytes, bytes]:
         self.on_row()
         return row

@@ -49,6 +49,7 @@ def replica_settings(config: ServerConfig, identity: Identity) -> ReplicaSetting
         snapshot_count=config.snapshot_count,
         catch_up_entries=config.snapshot_catchup_entries,
         timeout_s=REQUEST_TIMEOUT_S + 2 * config.election_timeout / 1000,
+        max_response_bytes=config.max_response_bytes,
         strict_reconfig=config.strict_reconfig_check,
         max_learners=config.max_learners,
         slow_request_s=config.seconds("warning_unary_request_duration"),

@@ -54,6 +54,7 @@ class Applier:
         self._proposals = proposals
         self._clock = components.clock
         self._node_id = settings.node_id
+        self._max_response_bytes = settings.max_response_bytes
         self._answer = answer
         self._changed = changed
         self._metrics = metrics
@@ -117,13 +118,17 @@ class Applier:
     def _apply(self, entry: Entry) -> bool:
         """Applies one entry. Returns False for a long one, which is only started."""
         self._proposals.term_applied(entry.term)
-        outcome = self._machine.apply(entry)
+        outcome = self._machine.apply(entry, self._response_limit)
         if isinstance(outcome, ApplyResult):
             self._finish(outcome)
             return True
         self._long = (entry, outcome)
         self._long_since = self._clock.now()
         return False
+
+    def _response_limit(self, proposer: int, proposal: int) -> int:
+        """No client waits for the entries of other members, for those of an earlier life, or after its timeout."""
+        return self._max_response_bytes if proposer == self._node_id and self._proposals.is_awaited(proposal) else 0
 
     def _continue_long(self) -> None:
         assert self._long is not None

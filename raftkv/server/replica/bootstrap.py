@@ -12,7 +12,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from raftkv.errors import ConfigError
 from raftkv.pb.rpc import Member
 from raftkv.server.raft.messages import Membership
-from raftkv.server.state.machine import StateMachine
+from raftkv.server.state.machine import StateMachine, no_response
 from raftkv.server.state.member_changes import membership_of
 from raftkv.server.state.mvcc.sliced_work import finish
 from raftkv.server.storage.engine import Batch, Engine, Table
@@ -123,7 +123,7 @@ def _replay(log: LogStore, machine: StateMachine) -> None:
     """Applies the rest of the log. The changes stay in memory until all of them are written at once."""
     while machine.applied_index < log.last_index():
         for entry in log.entries(machine.applied_index + 1, log.last_index() + 1, REPLAY_BYTES):
-            finish(machine.apply(entry))
+            finish(machine.apply(entry, no_response))
 
 
 def _all_urls(urls: Iterable[Iterable[str]]) -> set[str]:

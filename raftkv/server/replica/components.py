@@ -36,6 +36,8 @@ class ReplicaSettings:
     """The number of writes that may wait at once, and that of reads."""
     max_apply_gap: int = 5_000
     """The number of committed and unapplied entries above which writes are rejected."""
+    max_response_bytes: int = 256 * 1024 * 1024
+    """The keys and values in the response to a transaction, a delete or an update."""
     strict_reconfig: bool = True
     """Reject membership changes that would leave the cluster without a quorum."""
     max_learners: int = 1

@@ -228,6 +228,11 @@ class Proposals:
             self._forget(proposal.identifier)
             _fail(proposal, LeaderFailureTimeoutError())
 
+    def is_awaited(self, identifier: int) -> bool:
+        """Whether the reply of a proposal still waits."""
+        proposal = self._pending.get(identifier)
+        return proposal is not None and not proposal.reply.done()
+
     def applied(self, identifier: int) -> Proposal | None:
         """Removes an applied proposal. Returns it if its reply still waits."""
         proposal = self._forget(identifier)

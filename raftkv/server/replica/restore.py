@@ -30,7 +30,7 @@ from raftkv.server.replica.bootstrap import cluster_id, first_members, member_id
 from raftkv.server.replica.etcd_import import EtcdImport
 from raftkv.server.replica.etcd_snapshot import REVISION, TOMBSTONE
 from raftkv.server.replica.etcd_wal import read_wal
-from raftkv.server.state.machine import StateMachine
+from raftkv.server.state.machine import StateMachine, no_response
 from raftkv.server.state.member_changes import membership_of
 from raftkv.server.state.mvcc.layout import METADATA_ROW, REVISION_BYTES, StoreMetadata, decode_key
 from raftkv.server.state.mvcc.sliced_work import finish
@@ -245,7 +245,7 @@ def _initialize(engine: Engine, new: RestoredMember, wal: Path | None) -> Identi
     finish(machine.load())
     if wal is not None:
         for entry in read_wal(wal, machine.applied_index):
-            finish(machine.apply(entry))
+            finish(machine.apply(entry, no_response))
     members = first_members(new.members, new.token)
     machine.bootstrap(membership_of(members), list(members.values()), index=machine.applied_index, term=machine.applied_term)
     machine.store.bump_revision(new.bump_revision)

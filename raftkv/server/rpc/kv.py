@@ -116,9 +116,11 @@ class KVService:
         return self._write(TXN, call)
 
     def _read_txn(self, request: rpc.TxnRequest, call: Call) -> Reply[Any]:
-        store = self._replica.store
+        store, limit = self._replica.store, self._replica.settings.max_response_bytes
         rows = sum([store.estimate_rows(operation.request_range) for operation in [*request.success, *request.failure]])
-        return self._read(lambda _: store.read_txn(request), request, call, rows, serializable=is_serializable(request))
+        return self._read(
+            lambda pieces: store.read_txn(request, pieces, limit), request, call, rows, serializable=is_serializable(request)
+        )
 
     def _is_plain_txn(self, encoded: bytes) -> bool:
         txn = read_plain_txn(encoded, 0) if len(encoded) <= MAX_VALUE_BYTES else None
@@ -152,7 +154,7 @@ class KVService:
             response = read(pieces)
             if isinstance(response, Generator):
                 return self._filled_later(response, revision, pieces)
-            return self.filled(response, revision)
+            return self._encoded(response, revision, pieces)
 
         return self.consistent(work, call, serializable=serializable, rows=rows)
 
@@ -192,5 +194,8 @@ class KVService:
     def _filled_later(
         self, steps: Generator[None, None, Any], revision: int, pieces: list[bytes]
     ) -> Generator[None, None, Any]:
-        response = self.filled((yield from steps), revision)
+        return self._encoded((yield from steps), revision, pieces)
+
+    def _encoded(self, response: Any, revision: int, pieces: list[bytes]) -> Any:
+        response = self.filled(response, revision)
         return [*pieces, response.SerializeToString()] if pieces else response

@@ -60,7 +60,7 @@ class UpdatesService:
         growing = sum(change.kind not in _DELETING for change in request.changes)
         if growing:
             self._quota.check(len(call.body) + growing * (KEY_OVERHEAD_BYTES + len(request.prefix)))
-        reply = self._replica.propose(body(UPDATE, call.body), request_id(call.metadata), call.auth_info)
+        reply = self._replica.propose(body(UPDATE, call.body), request_id(call.metadata), call.auth_info, encoded=True)
         if appended:
             self._append_limiter.proposed(appended, reply)
         return reply

@@ -5,12 +5,15 @@
                      -> stopped by an alarm?     -> error
                      -> handler of the command   -> response, events
 
+The response is the exception to what follows: only the member whose client waits for it builds it (`ResponseLimit`). The others, and a
+replay, read no more than what is recorded for a retry, and nothing for a command without a request id.
+
 All replicas apply the same entries to the same state and get the same result. So nothing here depends on a clock, on randomness, on
 the size of the disk, on hash order or on the identity of the node. A RequestError is a result like any other. Any other exception is
 a bug: the node must stop, because half of an entry may be applied.
 """
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from struct import Struct
 from struct import error as StructError  # noqa: N812 (a name of its own, beside Struct)
 from typing import Any, NamedTuple
@@ -18,7 +21,16 @@ from typing import Any, NamedTuple
 import structlog
 from google.protobuf.message import DecodeError, Message
 
-from raftkv.errors import CorruptClusterError, NoSpaceError, NotAllowedError, PermissionDeniedError, RequestError, StorageError
+from raftkv.errors import (
+    AppliedResponseTooLargeError,
+    CorruptClusterError,
+    NoSpaceError,
+    NotAllowedError,
+    PermissionDeniedError,
+    RequestError,
+    ResponseTooLargeError,
+    StorageError,
+)
 from raftkv.pb.command import Command
 from raftkv.pb.raft import MembershipChange
 from raftkv.pb.rpc import Member, PutResponse, TxnResponse
@@ -30,8 +42,9 @@ from raftkv.server.state.command import COMMANDS, CommandType
 from raftkv.server.state.member_changes import REFUSALS
 from raftkv.server.state.members import MEMBERSHIP_ROW, decode_membership
 from raftkv.server.state.mvcc import Event, MvccStore, SlicedWork
+from raftkv.server.state.mvcc.response_data import UNLIMITED, ResponseData
 from raftkv.server.state.parts import Result, StateParts
-from raftkv.server.state.request_ids import RecordedResponse, RequestTable
+from raftkv.server.state.request_ids import RecordedResponse, RequestTable, max_recorded_bytes
 from raftkv.server.storage.engine import Reader, Table
 from raftkv.server.storage.overlay import Overlay
 
@@ -40,6 +53,19 @@ log = structlog.get_logger(__name__)
 APPLIED_ROW = b"applied"
 """Row of STATE: index and term of the last applied entry."""
 _applied = Struct(">QQ")
+
+ResponseLimit = Callable[[int, int], int]
+"""The bytes of keys and values that the response to a command may have, by proposer and proposal; 0: no client waits for it here."""
+
+
+def whole_response(_proposer: int, _proposal: int) -> int:
+    """The ResponseLimit of a caller that wants every response."""
+    return UNLIMITED
+
+
+def no_response(_proposer: int, _proposal: int) -> int:
+    """The ResponseLimit of a replay."""
+    return 0
 
 
 class ApplyResult(NamedTuple):
@@ -62,9 +88,13 @@ class ApplyResult(NamedTuple):
     """The encoded fields after the header in the response of a plain transaction; None for a put, which has no others."""
     trace: bytes = b""
     """Trace context of the request, where it is recorded (raftkv.tracing)."""
+    pieces: Sequence[bytes] = ()
+    """The encoded fields of a large response that `response` lacks."""
 
     def build_response(self) -> Message | None:
         """The response message."""
+        if self.pieces and self.response is not None:
+            return type(self.response).FromString(b"".join([*self.pieces, self.response.SerializeToString()]))
         if not self.plain_revision:
             return self.response
         response = PutResponse() if self.txn_fields is None else TxnResponse.FromString(self.txn_fields)
@@ -109,6 +139,7 @@ class StateMachine(StateParts):
             raise StorageError(f"the stored state is damaged: {error}") from error
 
     def _load(self) -> SlicedWork[None]:
+        self.response_data = None  # a snapshot may have ended an entry halfway
         yield from self._load_parts()
         yield from self._requests.load()
         # Last, because it covers everything above: loading takes several turns of the event loop.
@@ -139,7 +170,7 @@ class StateMachine(StateParts):
 
     # --- applying -----------------------------------------------------------------------------------------------------
 
-    def apply(self, entry: Entry) -> ApplyResult | SlicedWork[ApplyResult]:
+    def apply(self, entry: Entry, limit: ResponseLimit = whole_response) -> ApplyResult | SlicedWork[ApplyResult]:
         """Applies the next entry. Long work is returned as slices; finish them before the next entry and before `record_progress`."""
         assert entry.index == self.applied_index + 1, f"entry {entry.index} follows {self.applied_index}"
         data = entry.data
@@ -160,7 +191,7 @@ class StateMachine(StateParts):
             log.error("skipped a malformed log entry", index=entry.index)  # noqa: TRY400 - a traceback adds nothing
             self.applied_index, self.applied_term = entry.index, entry.term
             return NO_RESULT
-        return self._apply_command(entry, command)
+        return self._apply_command(entry, command, limit)
 
     def _apply_plain(self, entry: Entry, data: bytes) -> ApplyResult | None:
         """Applies a plain put or transaction. None: it is another command, a retry, or it must be answered with an error."""
@@ -190,7 +221,9 @@ class StateMachine(StateParts):
         self.applied_index, self.applied_term = entry.index, entry.term
         return ApplyResult(None, None, events, head.proposer, head.proposal, revision, fields)
 
-    def _apply_command(self, entry: Entry, command: Command) -> ApplyResult | SlicedWork[ApplyResult]:
+    def _apply_command(
+        self, entry: Entry, command: Command, limit: ResponseLimit = whole_response
+    ) -> ApplyResult | SlicedWork[ApplyResult]:
         if command.HasField("request_id"):
             request_id = command.request_id
             known = self._requests.find(request_id.client, request_id.sequence)
@@ -200,6 +233,8 @@ class StateMachine(StateParts):
                     return ApplyResult(None, PermissionDeniedError(), (), command.proposer, command.proposal)
                 return ApplyResult(known.response, known.error, (), command.proposer, command.proposal)
         self.entry_term = entry.term
+        recorded = max_recorded_bytes(command)
+        self.response_data = ResponseData(max(limit(command.proposer, command.proposal), recorded), min_keep=recorded)
         try:
             result = self._execute(command)
         except RequestError as error:
@@ -239,13 +274,27 @@ class StateMachine(StateParts):
     ) -> ApplyResult:
         if error is not None:
             error.with_traceback(None)  # its frames refer to the entries and to the result
+        data, self.response_data = self.response_data, None
+        assert data is not None, "an entry is finished twice"
+        too_large = error is None and data.exceeded
+        pieces = data.pieces if error is None and data.pieces else []
         if command.HasField("request_id") and not isinstance(error, NotAllowedError):
-            request_id = command.request_id
-            self._requests.record(
-                request_id.client, request_id.sequence, entry.index, RecordedResponse(response, error, command.user)
-            )
+            client, sequence = command.request_id.client, command.request_id.sequence
+            if too_large or pieces:
+                self._requests.record_too_large(client, sequence, entry.index)
+            else:
+                self._requests.record(client, sequence, entry.index, RecordedResponse(response, error, command.user))
+        if too_large:
+            response, error = None, self._too_large(response, changed=bool(events))
         self.applied_index, self.applied_term = entry.index, entry.term
-        return ApplyResult(response, error, events, command.proposer, command.proposal, trace=command.trace)
+        return ApplyResult(response, error, events, command.proposer, command.proposal, trace=command.trace, pieces=pieces)
+
+    def _too_large(self, response: Message | None, *, changed: bool) -> RequestError:
+        if not changed:
+            return ResponseTooLargeError()
+        return AppliedResponseTooLargeError.at(
+            self.store.revision, response.succeeded if isinstance(response, TxnResponse) else None
+        )
 
     def _check_alarms(self, kind: CommandType, request: Any) -> None:
         if self._alarms.corrupt and kind.writes:

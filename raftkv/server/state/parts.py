@@ -15,6 +15,7 @@ from raftkv.server.state.lease import LeaseApplier, Lessor
 from raftkv.server.state.lighthouse import LighthouseQuorums
 from raftkv.server.state.members import Members
 from raftkv.server.state.mvcc import Event, MvccStore, SlicedWork
+from raftkv.server.state.mvcc.response_data import ResponseData
 from raftkv.server.state.mvcc.sliced_work import begin
 from raftkv.server.state.quotas import TenantQuotas
 from raftkv.server.state.updates import UpdateApplier
@@ -43,6 +44,8 @@ class StateParts:
         self.applied_term = 0
         self.entry_term: int = 0
         """Term of the entry that is being applied."""
+        self.response_data: ResponseData | None = None
+        """Limits the response to the entry that is being applied; None between entries."""
         self.cluster_version = ""
         """Set by SetClusterVersion; empty before the first one."""
         self.downgrade_target = ""

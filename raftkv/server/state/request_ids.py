@@ -25,6 +25,7 @@ from google.protobuf.message import Message
 from google.protobuf.unknown_fields import UnknownFieldSet
 
 from raftkv.errors import AnswerNotKeptError, Code, RequestError, RequestIdExpiredError
+from raftkv.pb.command import Command
 from raftkv.pb.rpc import PutResponse, TxnResponse
 from raftkv.pb.update import UpdateResponse
 from raftkv.server.encoding.tags import HEADER, HEADER_REVISION
@@ -72,6 +73,13 @@ class RecordedResponse(NamedTuple):
     error: RequestError | None = None
     user: str = ""
     """The only user that may get the response. Empty: authentication was off, or an earlier version wrote the row."""
+
+
+def max_recorded_bytes(command: Command) -> int:
+    """The size up to which the response to a command is recorded; 0 without a request id."""
+    if not command.HasField("request_id"):
+        return 0
+    return MAX_UPDATE_RESPONSE_BYTES if command.HasField("update") else MAX_RESPONSE_BYTES
 
 
 class _Client:
@@ -138,6 +146,10 @@ class RequestTable:
     def record(self, client: bytes, sequence: int, index: int, result: RecordedResponse) -> None:
         """Records the result of a request for which `find` returned None."""
         self._record(client, sequence, index, _encode(result))
+
+    def record_too_large(self, client: bytes, sequence: int, index: int) -> None:
+        """As `record`, for a response above `max_recorded_bytes`, which need not be built for that."""
+        self._record(client, sequence, index, _TOO_LARGE)
 
     def record_plain(self, client: bytes, sequence: int, index: int, revision: int, txn_fields: bytes | None) -> None:
         """As `record`, for a plain put, or for a plain transaction with these encoded fields after the header."""

@@ -11,17 +11,21 @@ key and its queue, and nothing else if keys contain no bytes below "!".
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 
-from raftkv.pb.kv import KeyValue
-from raftkv.pb.rpc import RangeRequest, TxnRequest
+from raftkv.pb.rpc import TxnRequest
 from raftkv.pb.update import Change, ChangeResult, UpdateRequest, UpdateResponse
+from raftkv.server.encoding.tags import tag
 from raftkv.server.state.mvcc import Event, MvccStore, SlicedWork
-from raftkv.server.state.mvcc.sliced_work import finish
+from raftkv.server.state.mvcc.response_data import ResponseData
+from raftkv.server.state.mvcc.sliced_work import SLICE_BYTES, begin
 from raftkv.server.state.mvcc.store import WriteResult
 
 ITEM, ITEM_END = b" ", b"!"
 """The separator between a queue's key and an item's number, and the end of the range of items."""
 _LIMIT = 2**63
 """Counters are in [-_LIMIT, _LIMIT)."""
+_RESULTS, _VALUE = tag(UpdateResponse, "results"), tag(ChangeResult, "value")
+_KEY_BYTES = 64
+"""The work for a key of a queue, in bytes."""
 
 Updated = tuple[UpdateResponse, Sequence[Event]]
 
@@ -37,42 +41,55 @@ class UpdateApplier:
     def __init__(self, store: MvccStore) -> None:
         self._store = store
 
-    def apply(self, request: UpdateRequest) -> Updated | SlicedWork[Updated]:
-        """Makes the changes. Raises LeaseNotFoundError if a key would be attached to a lease that does not exist."""
-        draft = _Draft(self._store, request)
-        response = UpdateResponse()
+    def apply(self, request: UpdateRequest, data: ResponseData | None = None) -> Updated | SlicedWork[Updated]:
+        """Makes the changes. `data` limits the values in the response, and has no effect on the changes. Raises LeaseNotFoundError
+        if a key would be attached to a lease that does not exist.
+        """
+        return begin(self._apply(request, data or ResponseData()))
+
+    def _apply(self, request: UpdateRequest, data: ResponseData) -> SlicedWork[Updated]:
+        draft, response = yield from self._draft(request, data)
+        if data.only_measured:
+            data.restart()
+            draft, response = yield from self._draft(request, data)
+            response.ClearField("results")
+        events: Sequence[Event] | None = self._store.put_many(draft.puts(), request.lease)
+        if events is None:
+            transaction, events = draft.transaction(request.lease), ()
+            if transaction.success:
+                written = self._store.txn(transaction)
+                events = (written if isinstance(written, WriteResult) else (yield from written)).events
+        response.header.revision = self._store.revision
+        return response, events
+
+    def _draft(self, request: UpdateRequest, data: ResponseData) -> SlicedWork[tuple["_Draft", UpdateResponse]]:
+        """Computes the changes. The live keys stay as they are between its slices, because no other entry is applied."""
+        draft, response, prefix = _Draft(self._store, request, data), UpdateResponse(), request.prefix
         for change in request.changes:
-            _CHANGES[change.kind](draft, request.prefix + change.key, change, response.results.add())
-        events = self._store.put_many(draft.puts(), request.lease)
-        if events is not None:
-            response.header.revision = self._store.revision
-            return response, events
-        transaction = draft.transaction(request.lease)
-        if not transaction.success:
-            response.header.revision = self._store.revision
-            return response, ()
-        written = self._store.txn(transaction)
-        return _respond(response, written) if isinstance(written, WriteResult) else _finish(response, written)
-
-
-def _finish(response: UpdateResponse, work: SlicedWork[WriteResult]) -> SlicedWork[Updated]:
-    return _respond(response, (yield from work))
-
-
-def _respond(response: UpdateResponse, written: WriteResult) -> Updated:
-    response.header.revision = written.response.header.revision
-    return response, written.events
+            result = response.results.add()
+            mark = None if data.pieces is None else data.open()
+            _CHANGES[change.kind](draft, prefix + change.key, change, result)
+            if mark is not None:
+                data.close(mark, result, _RESULTS)
+            if draft.work_bytes >= SLICE_BYTES:
+                draft.work_bytes = 0
+                yield
+        return draft, response
 
 
 class _Draft:
     """The keys with the changes so far."""
 
-    def __init__(self, store: MvccStore, request: UpdateRequest) -> None:
+    def __init__(self, store: MvccStore, request: UpdateRequest, data: ResponseData) -> None:
         self._store = store
+        self._data = data
+        self.work_bytes = 0
+        """Bytes that were read or copied in this slice."""
         self._pops = sum(change.kind == Change.POP for change in request.changes)
-        self._values: dict[bytes, bytes | None] = {}
-        self._written: dict[bytes, None] = {}
-        """The changed keys, in the order of their first change."""
+        self._written: dict[bytes, bytes | None] = {}
+        """The changed keys with their values, in the order of their first change. Values that were only read are not kept."""
+        self._appended: dict[bytes, list[bytes]] = {}
+        """What follows the value in `_written`. Joining at each append would copy the value each time."""
         self._queues: dict[bytes, deque[bytes]] = {}
         """The keys of a queue's items. Some of them may have been popped or deleted."""
         self._items: dict[bytes, list[bytes]] = {}
@@ -81,18 +98,36 @@ class _Draft:
 
     def get(self, key: bytes) -> bytes | None:
         """The value of a key; None if it does not exist."""
-        if key not in self._values:
-            self._values[key] = self._stored(key)
-        return self._values[key]
+        if key not in self._written:
+            value = self._store.value(key)
+        elif key in self._appended:
+            value = self._written[key] = b"".join([self._written[key] or b"", *self._appended.pop(key)])
+        else:
+            return self._written[key]
+        self.work_bytes += len(value or b"")
+        return value
 
-    def _stored(self, key: bytes) -> bytes | None:
-        found = finish(self._store.range(RangeRequest(key=key))).kvs
-        return found[0].value if found else None
+    def exists(self, key: bytes) -> bool:
+        """Whether a key exists. Reads no value."""
+        return self._written[key] is not None if key in self._written else self._store.exists(key)
 
     def set(self, key: bytes, value: bytes | None) -> None:
         """Sets a value; None deletes the key."""
-        self._values[key] = value
-        self._written[key] = None
+        self._written[key] = value
+        if key in self._appended:
+            del self._appended[key]
+
+    def append(self, key: bytes, value: bytes) -> None:
+        """Appends to the value of a key, which need not exist."""
+        if key not in self._appended:
+            self._written[key] = self.get(key) or b""
+            self._appended[key] = []
+        self._appended[key].append(value)
+
+    def respond(self, result: ChangeResult, value: bytes) -> None:
+        """Sets the value of a result, if the response has room for it."""
+        self._data.add(result, _VALUE, [value])
+        self.work_bytes += len(value)
 
     def set_item(self, key: bytes, value: bytes) -> None:
         """Sets a key that may be an item of a queue."""
@@ -111,47 +146,45 @@ class _Draft:
         if key in self._queues:
             self._queues[key].append(item)
 
-    def pop(self, key: bytes) -> tuple[bytes, bytes] | None:
-        """Removes the first item. Returns its key and value, or None if the queue is empty."""
+    def pop(self, key: bytes, result: ChangeResult) -> None:
+        """Moves the first item into the result, unless the queue is empty."""
         queue = self._queues.get(key)
         if queue is None:
             queue = self._queues[key] = self._load_queue(key)
         while queue:
             item = queue.popleft()
-            value = self.get(item)
-            if value is not None:
+            if self.exists(item):
+                result.item, result.number = item, 1
+                if not self._data.exceeded:
+                    self.respond(result, self.get(item) or b"")
                 self.set(item, None)
-                return item, value
-        return None
+                return
 
     def puts(self) -> list[tuple[bytes, bytes]]:
         """The changed keys and their values; nothing if a key is deleted."""
-        puts = [(key, value) for key in self._written if (value := self._values[key]) is not None]
+        for key in list(self._appended):
+            self.get(key)
+        puts = [(key, value) for key, value in self._written.items() if value is not None]
         return puts if len(puts) == len(self._written) else []
 
     def transaction(self, lease: int) -> TxnRequest:
         """The transaction that makes the changes. Keys that were created and deleted in this request are left out."""
         transaction = TxnRequest()
-        for key in self._written:
-            value = self._values[key]
+        assert not self._appended, "`puts` has joined the appends"
+        for key, value in self._written.items():
             if value is not None:
                 put = transaction.success.add().request_put
                 put.key, put.value, put.lease = key, value, lease
-            elif self._stored(key) is not None:
+            elif self._store.exists(key):
                 transaction.success.add().request_delete_range.key = key
         return transaction
 
     def _load_queue(self, key: bytes) -> deque[bytes]:
         """Loads enough items for all pops of this request, including those that it has deleted."""
         first, end = queue_range(key)
-        request = RangeRequest(key=first, range_end=end, limit=self._pops + len(self._written))
-        stored = finish(self._store.range(request)).kvs
-        self._cache(stored)
-        return deque(sorted({*[kv.key for kv in stored], *self._items.get(key, ())}))
-
-    def _cache(self, stored: Sequence[KeyValue]) -> None:
-        for kv in stored:
-            self._values.setdefault(kv.key, kv.value)
+        stored = self._store.first_keys(first, end, self._pops + len(self._written))
+        self.work_bytes += _KEY_BYTES * len(stored)
+        return deque(sorted({*stored, *self._items.get(key, ())}))
 
 
 # --- the kinds of changes: each fills the result ----------------------------------------------------------------------
@@ -182,17 +215,17 @@ def _compare_set(draft: _Draft, key: bytes, change: Change, result: ChangeResult
     value = draft.get(key)
     if (value or b"") == change.expected and (value is not None or not change.expected):
         draft.set(key, change.value)
-        result.value = change.value
+        draft.respond(result, change.value)
     else:
-        result.value = change.expected if value is None else value
+        draft.respond(result, change.expected if value is None else value)
 
 
 def _append(draft: _Draft, key: bytes, change: Change, _result: ChangeResult) -> None:
-    draft.set(key, (draft.get(key) or b"") + change.value)
+    draft.append(key, change.value)
 
 
 def _delete(draft: _Draft, key: bytes, _change: Change, result: ChangeResult) -> None:
-    if draft.get(key) is not None:
+    if draft.exists(key):
         draft.set(key, None)
         result.number = 1
 
@@ -202,10 +235,7 @@ def _push(draft: _Draft, key: bytes, change: Change, _result: ChangeResult) -> N
 
 
 def _pop(draft: _Draft, key: bytes, _change: Change, result: ChangeResult) -> None:
-    popped = draft.pop(key)
-    if popped is not None:
-        result.item, result.value = popped
-        result.number = 1
+    draft.pop(key, result)
 
 
 _CHANGES: Mapping[int, Callable[[_Draft, bytes, Change, ChangeResult], None]] = {

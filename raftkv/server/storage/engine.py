@@ -88,6 +88,13 @@ class Reader(Protocol):
         """The rows in [first, end) in key order, as of this call; `end` None: to the end of the table. Lazy."""
         ...
 
+    def get_many(self, table: Table, keys: list[bytes], *, reverse: bool = False) -> Iterator[bytes]:
+        """The values of keys that all exist, given in key order. Lazy: read them before the next write.
+
+        Adjacent keys cost as little as in a scan. Unlike a scan, it does not pay for the deleted rows between them.
+        """
+        ...
+
 
 class View(Reader, Protocol):
     """A consistent view of the whole engine that later writes do not change. Release it, because it keeps old data on disk."""

@@ -18,7 +18,7 @@ from itertools import islice
 from sortedcontainers import SortedDict
 
 from raftkv.errors import StorageError
-from raftkv.server.storage.engine import Batch, Rows, Table
+from raftkv.server.storage.engine import Batch, Reader, Rows, Table
 
 _SCAN_CHUNK_ROWS = 64
 
@@ -89,6 +89,9 @@ class MemoryEngine:
         if len(head) < _SCAN_CHUNK_ROWS:
             return iter(head)
         return self.view().scan(table, first, end, reverse=reverse)
+
+    def get_many(self, table: Table, keys: list[bytes], *, reverse: bool = False) -> Iterator[bytes]:
+        return _get_each(self, table, keys, reverse=reverse)
 
     def write(self, batch: Batch, *, sync: bool) -> None:
         self._check_open()
@@ -255,6 +258,9 @@ class MemoryView:
             return iter(())
         return self._chunks(table, first, end, reverse=reverse)
 
+    def get_many(self, table: Table, keys: list[bytes], *, reverse: bool = False) -> Iterator[bytes]:
+        return _get_each(self, table, keys, reverse=reverse)
+
     def release(self) -> None:
         self._tables = {}
         self._kept = {}
@@ -290,3 +296,11 @@ class MemoryView:
     def _check_held(self) -> None:
         if not self._tables:
             raise StorageError("this view was released")
+
+
+def _get_each(reader: Reader, table: Table, keys: list[bytes], *, reverse: bool) -> Iterator[bytes]:
+    assert keys == sorted(keys, reverse=reverse), "the keys are not in order"
+    for key in keys:
+        value = reader.get(table, key)
+        assert value is not None, f"{table.name} has no row {key!r}"
+        yield value

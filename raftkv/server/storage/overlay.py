@@ -47,6 +47,7 @@ class _Layered:
     """Reads through layers of rows over a reader."""
 
     def __init__(self, base: Reader, stacks: dict[Table, list[Rows]]) -> None:
+        self._below = base
         self._base_get = base.get
         self._base_scan = base.scan
         self._stacks = stacks
@@ -74,6 +75,10 @@ class _Layered:
         if not changes:
             return below
         return _merged(below, [(key, changes[key]) for key in sorted(changes, reverse=reverse)], reverse=reverse)
+
+    def get_many(self, table: Table, keys: list[bytes], *, reverse: bool = False) -> Iterator[bytes]:
+        """The values of keys that all exist, given in key order."""
+        return get_many_through(self._stacks[table], self._below, table, keys, reverse=reverse)
 
 
 class Keys(Protocol):
@@ -230,6 +235,25 @@ class OverlayView(_Layered):
         """Ends reading, so that the engine need not keep this state."""
         if self._frozen is not None:
             self._frozen.release()
+
+
+def get_many_through(layers: list[Rows], base: Reader, table: Table, keys: list[bytes], *, reverse: bool) -> Iterator[bytes]:
+    """`Reader.get_many` through layers of changed rows, the newest first."""
+    changes: Rows = {}
+    for rows in reversed(layers):
+        if rows:
+            for key in rows.keys() & keys:
+                changes[key] = rows[key]
+    if not changes:
+        return base.get_many(table, keys, reverse=reverse)
+    return _with_changes(keys, changes, base.get_many(table, [key for key in keys if key not in changes], reverse=reverse))
+
+
+def _with_changes(keys: list[bytes], changes: Rows, others: Iterator[bytes]) -> Iterator[bytes]:
+    for key in keys:
+        value = changes[key] if key in changes else next(others)
+        assert value is not None, f"the row {key!r} is deleted"
+        yield value
 
 
 def _keys_between(rows: Rows, order: list[bytes], first: bytes, end: bytes | None) -> list[bytes]:

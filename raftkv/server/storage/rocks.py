@@ -58,6 +58,12 @@ CLOSE_S = 10.0
 _UNSYNCED_BYTES = 4 * 1024 * 1024
 """The size at which unsynced writes are synced, so that no later sync takes long."""
 
+MAX_SKIPPED = 32
+"""Tombstones and overwritten rows that `get_many` steps over between two keys. For more, a seek is cheaper."""
+
+_SKIP_FEW = ReadOptions()
+_SKIP_FEW.set_max_skippable_internal_keys(MAX_SKIPPED)
+
 _open_here: set[Path] = set()
 """Data directories that engines of this process have open. A POSIX lock cannot detect these: it never conflicts within a
 process, and is lost when the process closes any descriptor of the file (fcntl(2)).
@@ -132,6 +138,13 @@ class RocksEngine:
         self._check_open()
         return _scan(self._families.tables[table], first, end, reverse=reverse)
 
+    def get_many(self, table: Table, keys: list[bytes], *, reverse: bool = False) -> Iterator[bytes]:
+        self._check_open()
+        try:
+            return _get_many(self._families.tables[table].iter(_SKIP_FEW), keys, reverse=reverse)
+        except Exception as error:
+            raise _storage_error("read", error) from error
+
     def write(self, batch: Batch, *, sync: bool) -> None:
         self._check_open()
         self.write_encoded(lambda: self._encode(batch, self._families.handles), sync=sync)
@@ -147,11 +160,12 @@ class RocksEngine:
                     before = self._database.latest_sequence_number()
                     snapshots = {table: family.snapshot() for table, family in self._families.tables.items()}
                     iterators = {table: family.iter() for table, family in self._families.tables.items()}
+                    live = self._families.tables[Table.LIVE].iter(_SKIP_FEW)
                     if self._database.latest_sequence_number() == before:
                         break
             except Exception as error:
                 raise _storage_error("freeze", error) from error
-        view = RocksView(snapshots, iterators)
+        view = RocksView(snapshots, iterators, live)
         self._views.add(view)
         return view
 
@@ -398,8 +412,10 @@ class RocksStaging:
 class RocksView:
     """A RocksDB snapshot (for single rows) and an iterator (for scans) of each table, all of the same state."""
 
-    def __init__(self, snapshots: dict[Table, Snapshot], iterators: dict[Table, RdictIter]) -> None:
+    def __init__(self, snapshots: dict[Table, Snapshot], iterators: dict[Table, RdictIter], live: RdictIter) -> None:
+        """`live`: a further iterator of LIVE, for `get_many`."""
         self._snapshots = snapshots
+        self._skipping = {Table.LIVE: live}
         self._cursors = {table: _Cursor(iterator) for table, iterator in iterators.items()}
 
     def get(self, table: Table, key: bytes) -> bytes | None:
@@ -419,8 +435,14 @@ class RocksView:
         cursor = self._cursors[table]
         return cursor.backward(first, end) if reverse else cursor.forward(first, end)
 
+    def get_many(self, table: Table, keys: list[bytes], *, reverse: bool = False) -> Iterator[bytes]:
+        """Only for LIVE."""
+        self._check_held()
+        return _get_many(self._skipping[table], keys, reverse=reverse)
+
     def release(self) -> None:
         self._snapshots.clear()
+        self._skipping.clear()
         self._cursors.clear()
 
     def _check_held(self) -> None:
@@ -612,6 +634,29 @@ def _backward(rows: RdictIter, bounds: ReadOptions, first: bytes) -> Iterator[tu
         rows.status()
     except Exception as error:
         raise _storage_error("scan", error) from error
+
+
+def _get_many(rows: RdictIter, keys: list[bytes], *, reverse: bool) -> Iterator[bytes]:
+    """Steps from key to key. After MAX_SKIPPED tombstones the iterator gives up and has no key, and a seek passes the rest."""
+    key_here, value, step = rows.key, rows.value, rows.prev if reverse else rows.next
+    positioned = False
+    try:
+        for key in keys:
+            if positioned:
+                step()
+            if not positioned or key_here() != key:
+                _seek_row(rows, key)
+                positioned = True
+            yield value()
+    except Exception as error:
+        raise _storage_error("read", error) from error
+
+
+def _seek_row(rows: RdictIter, key: bytes) -> None:
+    rows.seek(key)
+    if rows.key() != key:
+        rows.status()
+        raise LookupError(f"the row {key!r} is missing")
 
 
 def _storage_error(act: str, error: Exception) -> StorageError:

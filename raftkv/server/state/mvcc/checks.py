@@ -102,10 +102,12 @@ def check_txn(request: TxnRequest, max_operations: int = MAX_TXN_OPS) -> None:
 
 
 def is_read_only(request: TxnRequest) -> bool:
-    """Whether a transaction has only ranges, so that it needs no log entry. A nested transaction does not count as a range."""
+    """Whether a transaction has only ranges, on all its levels, so that it needs no log entry."""
     for branch in (request.success, request.failure):
         for operation in branch:
-            if not operation.HasField("request_range"):
+            if operation.HasField("request_range"):
+                continue
+            if not operation.HasField("request_txn") or not is_read_only(operation.request_txn):
                 return False
     return True
 
@@ -113,7 +115,8 @@ def is_read_only(request: TxnRequest) -> bool:
 def is_serializable(request: TxnRequest) -> bool:
     """Whether a read-only transaction may be answered from local state: all its ranges are serializable.
 
-    A transaction that only compares is linearizable here. etcd answers it from local state.
+    A transaction that only compares is linearizable here. etcd answers it from local state. One with a nested transaction is
+    linearizable in both.
     """
     operations = [*request.success, *request.failure]
     return bool(operations) and all(operation.request_range.serializable for operation in operations)

@@ -63,6 +63,10 @@ class LiveKeyIndex:
 
     def extend(self, keys: list[bytes], stamps: list[int]) -> None:
         """Appends sorted keys that are greater than all present ones. Used for loading."""
+        if self._chunks and len(self._chunks[-1]) + len(keys) <= CHUNK:  # large rows are loaded a few at a time
+            for key, stamp in zip(keys, stamps, strict=True):
+                self.add(key, stamp)
+            return
         for start in range(0, len(keys), CHUNK):
             chunk = keys[start : start + CHUNK]
             self._chunks.append(chunk)
@@ -148,6 +152,27 @@ class LiveKeyIndex:
             chunk = self._chunks[number]
             part = chunk[low_at if number == low else 0 : high_at if number == high else len(chunk)]
             yield from reversed(part) if reverse else part
+
+    def take(self, first: bytes, end: bytes | None, count: int, *, reverse: bool = False) -> list[bytes]:
+        """The first `count` of `keys`."""
+        low, low_at = self._position(first)
+        high, high_at = self._position(end)
+        last = min(high, len(self._chunks) - 1)
+        number = last if reverse else low
+        taken: list[bytes] = []
+        while low <= number <= last and len(taken) < count:
+            chunk, left = self._chunks[number], count - len(taken)
+            start, stop = low_at if number == low else 0, high_at if number == high else len(chunk)
+            taken += chunk[max(start, stop - left) : stop][::-1] if reverse else chunk[start : min(stop, start + left)]
+            number += -1 if reverse else 1
+        return taken
+
+    def create_revision(self, key: bytes) -> int:
+        """The create revision of a key of the index; 0 if its stamp lacks it."""
+        assert self._stamps is not None, "a copy has no stamps"
+        at, place = self._position(key)
+        stamp: int = self._stamps[at][place]
+        return stamp >> VERSION_BITS
 
     def copy(self) -> "LiveKeyIndex":
         """A copy-on-write copy."""

@@ -10,9 +10,8 @@ from typing import Protocol
 
 from raftkv.pb.kv import KeyValue
 from raftkv.server.encoding.tags import tag_byte
-from raftkv.server.state.mvcc.read_view import ReadView, read_batches
+from raftkv.server.state.mvcc.read_view import ReadView, live_batches
 from raftkv.server.state.mvcc.sliced_work import SlicedWork
-from raftkv.server.storage.engine import Table
 from raftkv.wire import read_varint
 
 _VALUE = tag_byte(KeyValue, "value")
@@ -62,10 +61,10 @@ def content_bytes(key: bytes, encoded: bytes | None) -> int:
 def measure(read_view: ReadView, first: bytes, end: bytes | None) -> SlicedWork[tuple[int, int]]:
     """The bytes and the number of the live keys in [first, end), for a new quota. The caller releases the view."""
     size = count = 0
-    for rows in read_batches(read_view, Table.LIVE, first, end):
-        for key, encoded in rows:
+    for keys, values in live_batches(read_view, first, end):
+        for key, encoded in zip(keys, values, strict=True):
             size += content_bytes(key, encoded)
-        count += len(rows)
+        count += len(keys)
         if read_view.slice_exhausted:
             yield from read_view.pause()
     return size, count

@@ -16,19 +16,22 @@ from dataclasses import dataclass
 from heapq import merge
 from itertools import islice
 from operator import attrgetter, itemgetter
-from typing import Any
+from typing import Any, TypeAlias
 
 from raftkv.pb.kv import KeyValue
 from raftkv.pb.rpc import RangeRequest, RangeResponse
+from raftkv.server.encoding.tags import tag
 from raftkv.server.state.mvcc.create_revision_index import MAX_LOADED, MIN_KEYS, CreateRevisionIndex
-from raftkv.server.state.mvcc.layout import CREATE, DELETE, bounds, version_prefix
-from raftkv.server.state.mvcc.read_view import ReadView, get_at_revision, range_at_revision, read_batches
-from raftkv.server.state.mvcc.sliced_work import SLICE_ROWS, SlicedWork
+from raftkv.server.state.mvcc.layout import bounds, version_prefix
+from raftkv.server.state.mvcc.old_revision import Changes, read_changes, rows_before_changes, rows_from_history
+from raftkv.server.state.mvcc.read_view import ReadView, get_at_revision, live_batches
+from raftkv.server.state.mvcc.response_data import ResponseData
+from raftkv.server.state.mvcc.sliced_work import SLICE_BYTES, SLICE_ROWS, SlicedWork
 from raftkv.server.storage.engine import Table
 from raftkv.server.threshold import Threshold
 
-POINT_READS: Threshold = 4
-"""Up to this number, rows are read one by one: a scan costs as much before its first row."""
+MAX_SORTED_ROW_BYTES: Threshold = 1024
+"""Of a larger row only the key waits for the sort. The row is read again if it is in the result."""
 
 MAX_STAGED: Threshold = 16
 """A transaction with more staged changes sorts the range instead of using the index by create revision."""
@@ -40,9 +43,12 @@ NO_REVISION = 2**63 - 1
 NO_LIMIT = 2**31
 """A limit of this size or more is no limit: no response has as many rows."""
 
-_LIVE = Table.LIVE
+_KVS = tag(RangeResponse, "kvs")
 
 Filter = Callable[[KeyValue], bool]
+
+_Sorted: TypeAlias = tuple[Any, bytes, bool]
+"""The sort key, the KeyValue or only its key, and whether it is the KeyValue."""
 
 _SORT_VALUES: dict[int, Callable[[KeyValue], Any]] = {
     RangeRequest.VERSION: attrgetter("version"),
@@ -54,11 +60,9 @@ _SORT_VALUES: dict[int, Callable[[KeyValue], Any]] = {
 _first = itemgetter(0)
 
 
-def read_key(read_view: ReadView, request: RangeRequest, response: RangeResponse) -> None:
+def read_key(read_view: ReadView, request: RangeRequest, response: RangeResponse, data: ResponseData) -> None:
     """Executes a range of a single key, by far the most common one. Sorting and limits have no effect on it."""
-    at = read_view.resolve(request.revision)
-    key, reader = request.key, read_view.reader()
-    found = reader.get(_LIVE, key) if at == read_view.revision else get_at_revision(reader, version_prefix(key), at)
+    found = _get(read_view, request.key, read_view.resolve(request.revision))
     response.header.revision = read_view.revision
     if found is None:
         return
@@ -66,48 +70,47 @@ def read_key(read_view: ReadView, request: RangeRequest, response: RangeResponse
     if not request.count_only:
         passes = _filter(request)
         if passes is None or passes(KeyValue.FromString(found)):
-            _append_kv(response, found, keys_only=request.keys_only)
+            data.add(response, _KVS, [_without_value(found) if request.keys_only else found])
 
 
-def read_range(read_view: ReadView, request: RangeRequest, response: RangeResponse) -> SlicedWork[None]:
-    """Executes any range. The caller releases the view."""
+def _get(read_view: ReadView, key: bytes, at: int) -> bytes | None:
+    reader = read_view.reader()
+    found = read_view.get(key) if at == read_view.revision else get_at_revision(reader, version_prefix(key), at)
+    read_view.charge(1, len(found or b""))
+    return found
+
+
+def read_range(read_view: ReadView, request: RangeRequest, response: RangeResponse, data: ResponseData) -> SlicedWork[None]:
+    """Executes any range. It ends early when `data` is exceeded. The caller releases the view."""
     selection = _select(read_view, request)
     response.header.revision = read_view.revision
-    # An unlimited read of an old revision visits every row, so it counts them on the way.
-    counts_rows = selection.at != read_view.revision and not selection.limit and not request.count_only
-    if not counts_rows:
-        response.count = yield from count_at(read_view, selection.first, selection.end, selection.at)
-    if not request.count_only and not _take_first_by_create_revision(read_view, selection, request, response):
-        collect = _collect_in_key_order if selection.value_of is None else _collect_sorted
-        passed = yield from collect(read_view, selection, response)
-        if counts_rows:
-            response.count = passed
+    count = yield from _count(read_view, selection, count_only=request.count_only)
+    response.count = count or 0
+    if request.count_only or count == 0:
+        return
+    if count is not None and selection.passes is None:
+        data.expect(min(count, selection.limit or count))
+    if data.exceeded or _take_first_by_create_revision(read_view, selection, request, response, data):
+        return
+    collect = _collect_in_key_order if selection.value_of is None else _collect_sorted
+    read = yield from collect(read_view, selection, response, data)
+    if count is None:
+        response.count = read
 
 
-def count_at(read_view: ReadView, first: bytes, end: bytes | None, revision: int) -> SlicedWork[int]:
-    """The number of keys of [first, end) that existed at a revision."""
-    if revision == read_view.revision:
+def _count(read_view: ReadView, selection: "_Selection", *, count_only: bool) -> SlicedWork[int | None]:
+    """The number of keys in the range. None: the request reads all of them anyway, and counts them on the way."""
+    first, end = selection.first, selection.end
+    if selection.at == read_view.revision:
         return read_view.count(first, end)
-    now = read_view.index.count(first, end)
-    if read_view.base_revision - revision <= 2 * now + SLICE_ROWS:
-        return (yield from _count_back(read_view, first, end, revision, now))
+    selection.changes = yield from read_changes(read_view, first, end, selection.at)
+    if selection.changes is not None:
+        return selection.changes.keys
+    if not selection.max_rows and not count_only:
+        return None
     count = 0
-    for found in range_at_revision(read_view, first, end, revision, reverse=False):
+    for found in rows_from_history(read_view, first, end, selection.at, reverse=False):
         count += len(found)
-        if read_view.slice_exhausted:
-            yield from read_view.pause()
-    return count
-
-
-def _count_back(read_view: ReadView, first: bytes, end: bytes | None, revision: int, now: int) -> SlicedWork[int]:
-    """Starts with the current count and undoes every change since the revision."""
-    count = now
-    oldest, newest = [(number + 1).to_bytes(8, "big") for number in (revision, read_view.base_revision)]
-    for batch in read_batches(read_view, Table.REVISIONS, oldest, newest):
-        for _, change in batch:
-            kind, key = change[:1], change[1:]
-            if key >= first and (end is None or key < end):
-                count += (kind == DELETE) - (kind == CREATE)
         if read_view.slice_exhausted:
             yield from read_view.pause()
     return count
@@ -130,6 +133,8 @@ class _Selection:
     keys_only: bool
     max_rows: int
     """Rows after which only the count can change; 0: all rows matter. One more than the limit, to set `more`."""
+    changes: Changes | None = None
+    """For an old revision: the changes of the range since then, if they are few."""
 
     @property
     def wanted(self) -> int:
@@ -175,56 +180,85 @@ def _filter(request: RangeRequest) -> Filter | None:
     return passes
 
 
-def _collect_in_key_order(read_view: ReadView, selection: _Selection, response: RangeResponse) -> SlicedWork[int]:
+def _collect_in_key_order(
+    read_view: ReadView, selection: _Selection, response: RangeResponse, data: ResponseData
+) -> SlicedWork[int]:
     """Fills `kvs` and `more`. Returns the number of rows read."""
-    passes, limit, max_rows = selection.passes, selection.limit, selection.max_rows
+    passes, limit = selection.passes, selection.limit
     read = selected = 0
     for batch in _rows(read_view, selection, reverse=selection.reverse):
+        read += len(batch)
+        rows = batch if passes is None else [encoded for encoded in batch if passes(KeyValue.FromString(encoded))]
+        if limit and selected + len(rows) > limit:
+            response.more = True
+            rows = rows[: limit - selected]
+        selected += len(rows)
+        data.add(response, _KVS, [_without_value(encoded) for encoded in rows] if selection.keys_only else rows)
+        if response.more or data.exceeded:
+            break
         if read_view.slice_exhausted:
             yield from read_view.pause()
-        for encoded in batch:
-            read += 1
-            if passes is not None and not passes(KeyValue.FromString(encoded)):
-                continue
-            if max_rows and selected == limit:
-                response.more = True
-                return read
-            _append_kv(response, encoded, keys_only=selection.keys_only)
-            selected += 1
     return read
 
 
-def _collect_sorted(read_view: ReadView, selection: _Selection, response: RangeResponse) -> SlicedWork[int]:
+def _collect_sorted(read_view: ReadView, selection: _Selection, response: RangeResponse, data: ResponseData) -> SlicedWork[int]:
     """As `_collect_in_key_order`, for other sort targets: sorts the rows of each slice, then merges the slices."""
-    passes, value_of, reverse = selection.passes, selection.value_of, selection.reverse
-    assert value_of is not None
     limit, max_rows = selection.limit, selection.max_rows
-    runs: list[list[tuple[Any, bytes]]] = []
+    runs: list[list[_Sorted]] = []
     read = matching = 0
     for batch in _rows(read_view, selection, reverse=False):
-        if read_view.slice_exhausted:
-            yield from read_view.pause()
         part = batch[: max_rows - read] if max_rows else batch
         read += len(part)
-        parsed = [(KeyValue.FromString(encoded), encoded) for encoded in part]
-        run = [(value_of(kv), encoded) for kv, encoded in parsed if passes is None or passes(kv)]
+        run = _sortable(part, selection)
         matching += len(run)
-        run.sort(key=_first, reverse=reverse)
+        if runs and 0 < limit <= SLICE_ROWS:  # one run holds all rows that can still be in the result
+            run = runs.pop() + run
+        run.sort(key=_first, reverse=selection.reverse)
         runs.append(run[:limit] if limit else run)
-        if max_rows and read == max_rows:
+        data.expect(min(matching, limit or matching))
+        if data.exceeded or (max_rows and read == max_rows):
             break
+        if read_view.slice_exhausted:
+            yield from read_view.pause()
     response.more = 0 < limit < matching
-    in_order = merge(*map(_drain, runs), key=_first, reverse=reverse)
-    for _, encoded in islice(in_order, limit or None):
-        _append_kv(response, encoded, keys_only=selection.keys_only)
-        read_view.charge(1, len(encoded))
+    in_order = islice(merge(*map(_drain, runs), key=_first, reverse=selection.reverse), limit or None)
+    while not data.exceeded and (rows := _next_sorted(read_view, selection, in_order)):
+        data.add(response, _KVS, rows)
         if read_view.slice_exhausted:
             yield from read_view.pause()
     return read
+
+
+def _sortable(rows: list[bytes], selection: _Selection) -> list[_Sorted]:
+    """The rows that pass the filter."""
+    passes, value_of = selection.passes, selection.value_of
+    assert value_of is not None
+    run: list[_Sorted] = []
+    for encoded in rows:
+        kv = KeyValue.FromString(encoded)
+        if passes is None or passes(kv):
+            is_small = len(encoded) <= MAX_SORTED_ROW_BYTES
+            run.append((value_of(kv), encoded if is_small else kv.key, is_small))
+    return run
+
+
+def _next_sorted(read_view: ReadView, selection: _Selection, in_order: Iterator[_Sorted]) -> list[bytes]:
+    """The next KeyValues of the response, a slice of work at most."""
+    rows: list[bytes] = []
+    length = 0
+    for _, held, is_whole in in_order:
+        encoded = held if is_whole else _get(read_view, held, selection.at)
+        assert encoded is not None, "a key has vanished from a view"
+        rows.append(_without_value(encoded) if selection.keys_only else encoded)
+        length += len(encoded)
+        if len(rows) >= SLICE_ROWS or length >= SLICE_BYTES:
+            break
+    read_view.charge(len(rows), length)
+    return rows
 
 
 def _take_first_by_create_revision(
-    read_view: ReadView, selection: _Selection, request: RangeRequest, response: RangeResponse
+    read_view: ReadView, selection: _Selection, request: RangeRequest, response: RangeResponse, data: ResponseData
 ) -> bool:
     """Answers a request for the oldest or newest keys from an index. Returns False if the range must be sorted instead.
 
@@ -251,8 +285,10 @@ def _take_first_by_create_revision(
     for _, key in sorted(candidates, key=_newest_first if selection.reverse else None)[: selection.limit]:
         encoded = read_view.get(key)
         assert encoded is not None, f"key {key!r} is in the index, but not in the table"
-        _append_kv(response, encoded, keys_only=selection.keys_only)
+        data.add(response, _KVS, [_without_value(encoded) if selection.keys_only else encoded])
         read_view.charge(1, len(encoded))
+        if data.exceeded:
+            break
     response.more = matching > selection.limit
     return True
 
@@ -276,8 +312,9 @@ def _create_revision_index(read_view: ReadView, first: bytes, end: bytes | None)
     index = indexes.find(first, end)
     if index is None and MIN_KEYS <= read_view.index.count(first, end) <= MAX_LOADED:
         index = CreateRevisionIndex(first, end)
-        for key, encoded in read_view.base_rows(first, end):
-            index.update(key, create_revision_of(encoded))
+        for key in read_view.index.keys(first, end):
+            stamped = read_view.index.create_revision(key)
+            index.update(key, stamped or create_revision_of(read_view.reader().get(Table.LIVE, key)))
         indexes.add(index)
         read_view.charge(len(index.created))
     return index
@@ -292,7 +329,7 @@ def _newest_first(one: tuple[int, bytes]) -> tuple[int, bytes]:
     return -one[0], one[1]
 
 
-def _drain(run: list[tuple[Any, bytes]]) -> Iterator[tuple[Any, bytes]]:
+def _drain(run: list[_Sorted]) -> Iterator[_Sorted]:
     """Yields the rows in order and frees each: freeing a million rows at once would block for a tenth of a second."""
     run.reverse()
     while run:
@@ -301,36 +338,20 @@ def _drain(run: list[tuple[Any, bytes]]) -> Iterator[tuple[Any, bytes]]:
 
 def _rows(read_view: ReadView, selection: _Selection, *, reverse: bool) -> Iterator[list[bytes]]:
     """The KeyValues of the range in key order, in lists."""
-    first, end, wanted = selection.first, selection.end, selection.wanted
-    if selection.at != read_view.revision:
-        return range_at_revision(read_view, first, end, selection.at, reverse=reverse)
-    index = read_view.index_if_current()
-    if index is not None:
-        keys = list(islice(index.keys(first, end, reverse=reverse), wanted or POINT_READS + 1))
-        if len(keys) <= POINT_READS:
-            return iter([[_present(read_view, key) for key in keys]])
-        if wanted:
-            # Narrow bounds, because the overlay sorts all pending rows between them.
-            first, end = (keys[-1], keys[0] + b"\0") if reverse else (keys[0], keys[-1] + b"\0")
-    return _values(read_batches(read_view, _LIVE, first, end, reverse=reverse))
+    first, end, at, wanted = selection.first, selection.end, selection.at, selection.wanted
+    if at == read_view.revision:
+        return _values(live_batches(read_view, first, end, reverse=reverse, wanted=wanted))
+    if selection.changes is None:
+        return rows_from_history(read_view, first, end, at, reverse=reverse)
+    return rows_before_changes(read_view, first, end, at, selection.changes, reverse=reverse, wanted=wanted)
 
 
-def _values(lists: Iterator[list[tuple[bytes, bytes]]]) -> Iterator[list[bytes]]:
-    for rows in lists:
-        yield [value for _, value in rows]
+def _values(batches: Iterator[tuple[list[bytes], list[bytes]]]) -> Iterator[list[bytes]]:
+    for _, values in batches:
+        yield values
 
 
-def _present(read_view: ReadView, key: bytes) -> bytes:
-    encoded = read_view.reader().get(_LIVE, key)
-    assert encoded is not None, f"key {key!r} is in the index, but not in the table"
-    return encoded
-
-
-def _append_kv(response: RangeResponse, encoded: bytes, *, keys_only: bool) -> None:
-    """Adds a KeyValue to the response. An unrequested value is removed before it reaches the response's memory."""
-    if keys_only:
-        kv = KeyValue.FromString(encoded)
-        kv.value = b""
-        response.kvs.append(kv)
-    else:
-        response.kvs.add().MergeFromString(encoded)
+def _without_value(encoded: bytes) -> bytes:
+    kv = KeyValue.FromString(encoded)
+    kv.value = b""
+    return kv.SerializeToString()

@@ -7,12 +7,10 @@ is about to pause freezes the tables, so it reads the same state after the pause
 """
 
 from collections.abc import Iterator
-from itertools import islice
 from typing import Protocol
 
 from raftkv.errors import CompactedError, FutureRevisionError
 from raftkv.server.state.mvcc.index import LiveKeyIndex
-from raftkv.server.state.mvcc.layout import REVISION_BYTES, escape
 from raftkv.server.state.mvcc.sliced_work import SLICE_BYTES, SLICE_ROWS, SlicedWork
 from raftkv.server.storage.engine import Reader, Rows, Table, View
 from raftkv.server.threshold import Threshold
@@ -20,7 +18,10 @@ from raftkv.server.threshold import Threshold
 Row = tuple[bytes, bytes]
 
 FIRST_BATCH: Threshold = 16
-"""Rows of the first batch, whose size is not known yet: 24 MiB in the worst case."""
+"""Rows of the first batch. Later ones grow, so a request that ends early has read little in vain."""
+
+POINT_READS: Threshold = 4
+"""Up to this number, rows are read one by one: an iterator costs as much before its first row."""
 
 
 class Viewable(Reader, Protocol):
@@ -51,12 +52,16 @@ class ReadView:
         return self.base_revision
 
     def reader(self) -> Reader:
-        """The tables. Pausing may replace the reader, so do not keep it."""
+        """The tables at `base_revision`. Pausing may replace the reader, so do not keep it."""
         return self._reader
+
+    def live_keys(self) -> LiveKeyIndex:
+        """The keys that are live at `revision`. Pausing may replace the index, so do not keep it."""
+        return self.index
 
     def count(self, first: bytes, end: bytes | None) -> int:
         """The number of keys of [first, end) that are live at `revision`."""
-        return self.index.count(first, end)
+        return self.live_keys().count(first, end)
 
     def get(self, key: bytes) -> bytes | None:
         """The KeyValue of a key at `revision`."""
@@ -67,13 +72,9 @@ class ReadView:
         """Rows of LIVE that differ from those of `index`: the changes of a transaction."""
         return {}
 
-    def base_rows(self, first: bytes, end: bytes | None) -> Iterator[Row]:
-        """The live rows at `base_revision`, one for each key in `index`."""
-        return self._reader.scan(Table.LIVE, first, end)
-
-    def index_if_current(self) -> LiveKeyIndex | None:
-        """The index, unless staged changes have made it differ from the keys that are live at `revision`."""
-        return self.index
+    def get_many(self, keys: list[bytes], *, reverse: bool) -> Iterator[bytes]:
+        """The KeyValues of keys that are live at `revision`, given in key order."""
+        return self._reader.get_many(Table.LIVE, keys, reverse=reverse)
 
     def resolve(self, revision: int) -> int:
         """The revision to read at. 0 and negative values mean the newest."""
@@ -124,17 +125,68 @@ def read_batches(
         if reader is not read_view.reader():
             reader = read_view.reader()
             rows = reader.scan(table, first, end, reverse=reverse)
-        batch = list(islice(rows, size))
+        batch, length = take_rows(rows, size)
         if not batch:
             return
-        length = sum(len(value) for _, value in batch)
         read_view.charge(len(batch), length)
         yield batch
-        if len(batch) < size:
+        if len(batch) < size and length < SLICE_BYTES:
             return
-        last = batch[-1][0]
-        first, end = (first, last) if reverse else (last + b"\0", end)
-        size = max(1, min(SLICE_ROWS, SLICE_BYTES * size // (length + 1), size * 8))
+        first, end = after(batch[-1][0], first, end, reverse=reverse)
+        size = min(SLICE_ROWS, size * 8)
+
+
+def take_rows(rows: Iterator[Row], count: int) -> tuple[list[Row], int]:
+    """The next `count` rows and their size. Fewer at the end of the rows, and when the size reaches SLICE_BYTES."""
+    batch: list[Row] = []
+    length, max_length = 0, SLICE_BYTES
+    for row in rows:
+        batch.append(row)
+        length += len(row[0]) + len(row[1])
+        count -= 1
+        if not count or length >= max_length:
+            break
+    return batch, length
+
+
+def live_batches(
+    read_view: ReadView, first: bytes, end: bytes | None, *, reverse: bool = False, wanted: int = 0
+) -> Iterator[tuple[list[bytes], list[bytes]]]:
+    """The live keys of [first, end) and their KeyValues, in lists of at most one slice of work. The caller may pause between two.
+    `wanted`: the number of keys that the caller expects to need; 0: unknown.
+
+    The keys come from the index. A scan of LIVE would step over every tombstone in the range, and neither count nor pause for them.
+    """
+    while True:
+        size = min(wanted or SLICE_ROWS, SLICE_ROWS)
+        keys = read_view.live_keys().take(first, end, size, reverse=reverse)
+        if not keys:
+            return
+        values: list[bytes] = []
+        length, max_length = 0, SLICE_BYTES
+        for value in read_view.get_many(keys, reverse=reverse) if len(keys) > POINT_READS else _get_each(read_view, keys):
+            values.append(value)
+            length += len(value)
+            if length >= max_length:
+                break
+        read_view.charge(len(values), length)
+        yield keys[: len(values)], values
+        if len(values) == len(keys) < size:
+            return
+        first, end = after(keys[len(values) - 1], first, end, reverse=reverse)
+        wanted = max(0, wanted - len(values))
+
+
+def _get_each(read_view: ReadView, keys: list[bytes]) -> Iterator[bytes]:
+    for key in keys:
+        encoded = read_view.get(key)
+        assert encoded is not None, f"key {key!r} is in the index, but not in the table"
+        yield encoded
+
+
+def after(key: bytes, first: bytes, end: bytes | None, *, reverse: bool) -> tuple[bytes, bytes | None]:
+    """The part of [first, end) that remains when a read has reached `key`."""
+    return (first, key) if reverse else (key + b"\0", end)
 
 
 def get_at_revision(reader: Reader, versions: bytes, revision: int) -> bytes | None:
@@ -142,47 +194,3 @@ def get_at_revision(reader: Reader, versions: bytes, revision: int) -> bytes | N
     newest_first = reader.scan(Table.HISTORY, versions, versions + (revision + 1).to_bytes(8, "big"), reverse=True)
     row = next(newest_first, None)
     return None if row is None else row[1] or None
-
-
-def range_at_revision(
-    read_view: ReadView, first: bytes, end: bytes | None, revision: int, *, reverse: bool
-) -> Iterator[list[bytes]]:
-    """The KeyValues of a range at an old revision, in key order, in lists. A list may be empty."""
-    low, high = escape(first), None if end is None else escape(end)
-    rows = read_batches(read_view, Table.HISTORY, low, high, reverse=reverse)
-    bound = (revision + 1).to_bytes(8, "big")
-    return _descending(rows, bound) if reverse else _ascending(rows, bound)
-
-
-def _ascending(rows: Iterator[list[Row]], bound: bytes) -> Iterator[list[bytes]]:
-    """Yields the last version below `bound` of each key, from versions in ascending order."""
-    current, chosen = b"", b""
-    for batch in rows:
-        found = []
-        for row, value in batch:
-            versions = row[:-REVISION_BYTES]
-            if versions != current:
-                if chosen:
-                    found.append(chosen)
-                current, chosen = versions, b""
-            if row[-REVISION_BYTES:] < bound:
-                chosen = value
-        yield found
-    if chosen:
-        yield [chosen]
-
-
-def _descending(rows: Iterator[list[Row]], bound: bytes) -> Iterator[list[bytes]]:
-    """Yields the first version below `bound` of each key, from versions in descending order."""
-    base_revision = b""
-    for batch in rows:
-        found = []
-        for row, value in batch:
-            if row[-REVISION_BYTES:] >= bound:
-                continue
-            versions = row[:-REVISION_BYTES]
-            if versions != base_revision:
-                base_revision = versions
-                if value:
-                    found.append(value)
-        yield found

@@ -13,10 +13,9 @@ The header of every response has the revision; the caller fills the other fields
 """
 
 from collections.abc import Generator, Sequence
-from itertools import islice
 from typing import NamedTuple, TypeVar
 
-from raftkv.errors import CompactedError, FutureRevisionError, LeaseNotFoundError
+from raftkv.errors import CompactedError, FutureRevisionError, LeaseNotFoundError, ResponseTooLargeError
 from raftkv.pb.kv import KeyValue
 from raftkv.pb.rpc import (
     CompactionRequest,
@@ -61,7 +60,8 @@ from raftkv.server.state.mvcc.layout import (
 from raftkv.server.state.mvcc.operation_counts import OperationCounts
 from raftkv.server.state.mvcc.quota_accounting import QuotaAccounting, measure
 from raftkv.server.state.mvcc.ranges import read_key, read_range
-from raftkv.server.state.mvcc.read_view import ReadView
+from raftkv.server.state.mvcc.read_view import ReadView, take_rows
+from raftkv.server.state.mvcc.response_data import UNLIMITED, ResponseData
 from raftkv.server.state.mvcc.sliced_work import SLICE_BYTES, SLICE_ROWS, SlicedWork, begin
 from raftkv.server.state.mvcc.txn import run_txn, simple_branch
 from raftkv.server.state.mvcc.write_txn import LeaseAttachments, LeaseExists, NoLeaseAttachments, WriteTxn, next_version
@@ -108,7 +108,7 @@ class MvccStore:
         self.quota_accounting: QuotaAccounting | None = None
         """Counts the usage of the live keys; None if there are no quotas."""
         self.needs_previous = True
-        """False: the events of plain puts may lack the previous KeyValue, which saves reading it."""
+        """False: events may lack the previous KeyValue, which saves reading it."""
         self.operations = OperationCounts()
         self._index = LiveKeyIndex()
         self._restore(StoreMetadata())
@@ -128,7 +128,7 @@ class MvccStore:
     def load(self) -> SlicedWork[None]:
         """Reads the index from the tables in slices, then replaces it and the counters at once."""
         index, rows = LiveKeyIndex(), self._state.scan(_LIVE)
-        while batch := list(islice(rows, 2 * SLICE_ROWS)):
+        while batch := take_rows(rows, 2 * SLICE_ROWS)[0]:
             index.extend([key for key, _ in batch], [_stamp(key, encoded) for key, encoded in batch])
             yield
         row = self._state.get(_STATE, METADATA_ROW)
@@ -156,15 +156,15 @@ class MvccStore:
     def range(self, request: RangeRequest, pieces: list[bytes] | None = None) -> RangeResponse | SlicedWork[RangeResponse]:
         """Executes a Range request on the current state.
 
-        If `pieces` is given, the keys of each slice of a long response are encoded and appended to it. The result has the remaining
-        keys and all other fields. The pieces followed by the encoded result are the encoded response.
+        If `pieces` is given, the keys of a long response are encoded and appended to it, slice by slice. The result has
+        all other fields. The pieces followed by the encoded result are the encoded response.
         """
         self.operations.ranges += 1
         read_view = self.read_view()
         if request.range_end:
             return begin(_range(read_view, request, pieces))
         response = RangeResponse()
-        read_key(read_view, request, response)
+        read_key(read_view, request, response, ResponseData())
         return response
 
     def estimate_rows(self, request: RangeRequest) -> int:
@@ -180,9 +180,22 @@ class MvccStore:
         self.operations.ranges += 1
         return plain_get_response(self._state.get(_LIVE, key))
 
+    def value(self, key: bytes) -> bytes | None:
+        """The value of a live key; None if the key does not exist."""
+        encoded = self._state.get(_LIVE, key)
+        return None if encoded is None else KeyValue.FromString(encoded).value
+
     def value_bytes(self, key: bytes) -> int:
         """The length of a live key's value; 0 if the key does not exist."""
-        return len(KeyValue.FromString(self._state.get(_LIVE, key) or b"").value)
+        return len(self.value(key) or b"")
+
+    def exists(self, key: bytes) -> bool:
+        """Whether a key is live. Reads no row."""
+        return key in self._index
+
+    def first_keys(self, first: bytes, end: bytes | None, count: int) -> list[bytes]:
+        """The first `count` live keys of [first, end). Reads no row."""
+        return self._index.take(first, end, count)
 
     def hash(self, revision: int) -> KeyValueHash | SlicedWork[KeyValueHash]:
         """A checksum of all retained versions up to a revision (0: of all). It is the same on every replica."""
@@ -212,9 +225,14 @@ class MvccStore:
         """The store at the current revision, for reads that no request expresses. Use it at once, or pin it, and release it in the end."""
         return ReadView(self._state, self._index, self.revision, self.compact_revision)
 
-    def read_txn(self, request: TxnRequest) -> TxnResponse | SlicedWork[TxnResponse]:
-        """Executes a Txn request whose operations are all ranges. It does not go through the log."""
-        return begin(self._read_txn(request))
+    def read_txn(
+        self, request: TxnRequest, pieces: list[bytes] | None = None, limit: int = UNLIMITED
+    ) -> TxnResponse | SlicedWork[TxnResponse]:
+        """Executes a Txn request whose operations are all ranges. It does not go through the log.
+
+        Raises ResponseTooLargeError if it reads more than `limit` bytes. With a limit it needs `pieces`, as for `range`.
+        """
+        return begin(self._read_txn(request, pieces, ResponseData(limit)))
 
     def changes(
         self, first: int, last: int, *, previous: bool = False, selector: EventSelector | None = None
@@ -240,16 +258,31 @@ class MvccStore:
         finally:
             read_view.release()
 
-    def _read_txn(self, request: TxnRequest) -> SlicedWork[TxnResponse]:
+    def _read_txn(self, request: TxnRequest, pieces: list[bytes] | None, data: ResponseData) -> SlicedWork[TxnResponse]:
         transaction = self._transaction()
         response = TxnResponse()
         try:
-            yield from run_txn(transaction, request, response, self._lease_exists)
+            yield from run_txn(transaction, request, response, data, self._lease_exists)
+            if data.only_measured:
+                data.restart()
+                response = TxnResponse()
+                yield from run_txn(transaction, request, response, data, self._lease_exists)
         finally:
             transaction.release()
         assert not transaction.events, "a read-only transaction has changes"
-        self.operations.count_txn(response)
+        if data.exceeded:
+            raise ResponseTooLargeError
+        self._complete(response, data)
+        if data.pieces:
+            assert pieces is not None, "a limited response needs a place for its pieces"
+            pieces += data.pieces
         return response
+
+    def _complete(self, response: TxnResponse, data: ResponseData) -> None:
+        """Counts the operations, and leaves in the message what the pieces lack."""
+        self.operations.count_txn(response)
+        if data.pieces:
+            response.ClearField("responses")
 
     # --- changes, in the log's order ----------------------------------------------------------------------------------
 
@@ -311,19 +344,25 @@ class MvccStore:
         self.revision = main
         self.operations.puts += 1
 
-    def delete_range(self, request: DeleteRangeRequest) -> WriteResult | SlicedWork[WriteResult]:
-        """Executes a DeleteRange request."""
+    def delete_range(
+        self, request: DeleteRangeRequest, data: ResponseData | None = None
+    ) -> WriteResult | SlicedWork[WriteResult]:
+        """Executes a DeleteRange request. `data`: as for `txn`."""
         if request.range_end or self.quota_accounting is not None:
-            return begin(self._delete_range(request))
+            return begin(self._delete_range(request, data or ResponseData()))
         response = DeleteRangeResponse()
         return WriteResult(response, self._delete(request, response))
 
     def delete_groups(self, groups: Sequence[Sequence[bytes]]) -> SlicedWork[list[Event]]:
         """Deletes groups of live keys, each in a revision of its own, all at once. No key is in two groups."""
+        return self._delete_groups(groups, keeps_previous=False)
+
+    def _delete_groups(self, groups: Sequence[Sequence[bytes]], *, keeps_previous: bool) -> SlicedWork[list[Event]]:
         transactions: list[WriteTxn] = []
         try:
             for number, group in enumerate([group for group in groups if group]):
                 transaction = self._transaction(self.revision + number)
+                transaction.keeps_previous |= keeps_previous
                 transactions.append(transaction)
                 yield from transaction.delete_keys(group)
                 if number % GROUPS_PER_SLICE == GROUPS_PER_SLICE - 1:
@@ -331,6 +370,8 @@ class MvccStore:
         finally:
             for transaction in transactions:
                 transaction.release()
+        if self.needs_previous and not all(transaction.keeps_previous for transaction in transactions):
+            return (yield from self._delete_groups(groups, keeps_previous=True))
         for transaction in transactions:
             self._commit(transaction)
         return [event for transaction in transactions for event in transaction.events]
@@ -360,8 +401,8 @@ class MvccStore:
             self.operations.ranges += 1
         return plain_txn_fields(self.revision, operation, found, succeeded=succeeded), () if event is None else (event,)
 
-    def txn(self, request: TxnRequest) -> WriteResult | SlicedWork[WriteResult]:
-        """Executes a Txn request."""
+    def txn(self, request: TxnRequest, data: ResponseData | None = None) -> WriteResult | SlicedWork[WriteResult]:
+        """Executes a Txn request. `data` limits what it reads for its response, and has no effect on its changes."""
         branch = simple_branch(request, self._state)
         if branch is not None:
             succeeded, operations = branch
@@ -370,7 +411,7 @@ class MvccStore:
             )
             if result is not None:
                 return result
-        return begin(self._txn(request))
+        return begin(self._txn(request, data or ResponseData()))
 
     def _txn_of_one(self, operation: RequestOp, *, succeeded: bool) -> WriteResult | None:
         """Runs a single put, or the deletion of a single key. None: the operation needs staging."""
@@ -502,32 +543,48 @@ class MvccStore:
             self.record_metadata()
             yield
 
-    def _delete_range(self, request: DeleteRangeRequest) -> SlicedWork[WriteResult]:
-        transaction = self._transaction()
-        response = DeleteRangeResponse()
-        try:
-            yield from transaction.delete_range(request, response)
-        finally:
-            transaction.release()
+    def _delete_range(self, request: DeleteRangeRequest, data: ResponseData) -> SlicedWork[WriteResult]:
+        transaction: WriteTxn | None = self._transaction()
+        while transaction is not None:
+            staged, response = transaction, DeleteRangeResponse()
+            try:
+                yield from transaction.delete_range(request, response, data)
+            finally:
+                transaction.release()
+            transaction = self._next_pass(transaction, data)
         self.operations.deletes += 1
-        self._commit(transaction)
-        return WriteResult(response, transaction.events)
+        self._commit(staged)
+        return WriteResult(response, staged.events)
 
-    def _txn(self, request: TxnRequest) -> SlicedWork[WriteResult]:
+    def _txn(self, request: TxnRequest, data: ResponseData) -> SlicedWork[WriteResult]:
+        transaction: WriteTxn | None = self._transaction()
+        while transaction is not None:
+            staged, response = transaction, TxnResponse()
+            try:
+                yield from run_txn(transaction, request, response, data, self._lease_exists)
+            finally:
+                transaction.release()
+            transaction = self._next_pass(transaction, data)
+        self._complete(response, data)
+        self._commit(staged)
+        return WriteResult(response, staged.events)
+
+    def _next_pass(self, staged: WriteTxn, data: ResponseData) -> WriteTxn | None:
+        """A new transaction if the request must be staged again: its response was only measured, or a watcher that needs previous
+        KeyValues has arrived between two slices. Each of the two happens once at most.
+        """
+        if not data.only_measured and (staged.keeps_previous or not self.needs_previous):
+            return None
+        data.restart()
         transaction = self._transaction()
-        response = TxnResponse()
-        try:
-            yield from run_txn(transaction, request, response, self._lease_exists)
-        finally:
-            transaction.release()
-        self.operations.count_txn(response)
-        self._commit(transaction)
-        return WriteResult(response, transaction.events)
+        transaction.keeps_previous |= staged.keeps_previous
+        return transaction
 
     def _transaction(self, base_revision: int | None = None) -> WriteTxn:
         """A transaction on top of `base_revision`: the newest revision, or a later one if other transactions commit before."""
         base_revision = self.revision if base_revision is None else base_revision
         transaction = WriteTxn(self._state, self._index, base_revision, self.compact_revision, self._lease_by_key)
+        transaction.keeps_previous = self.needs_previous
         if self.quota_accounting is not None:
             transaction.txn_usage = self.quota_accounting.txn_usage()
         return transaction
@@ -559,15 +616,14 @@ def _released(read_view: ReadView, work: SlicedWork[T]) -> SlicedWork[T]:
 
 def _range(read_view: ReadView, request: RangeRequest, pieces: list[bytes] | None) -> SlicedWork[RangeResponse]:
     response = RangeResponse()
+    paused = False
     try:
-        for _ in read_range(read_view, request, response):
-            if pieces is not None and response.kvs:
-                rest = RangeResponse(header=response.header, count=response.count, more=response.more)
-                for field in ("header", "count", "more"):
-                    response.ClearField(field)
-                pieces.append(response.SerializeToString())
-                response.CopyFrom(rest)
+        for _ in read_range(read_view, request, response, ResponseData(pieces=pieces)):
+            paused = True
             yield
     finally:
         read_view.release()
+    if pieces and not paused:
+        response.MergeFromString(b"".join(pieces))
+        pieces.clear()
     return response

@@ -12,14 +12,17 @@ from typing import NamedTuple
 
 from raftkv.errors import CompactedError, FutureRevisionError, KeyNotFoundError, LeaseNotFoundError
 from raftkv.pb.kv import KeyValue
-from raftkv.pb.rpc import Compare, PutRequest, RangeRequest, RequestOp, TxnRequest, TxnResponse
+from raftkv.pb.rpc import Compare, PutRequest, RangeRequest, RequestOp, ResponseOp, TxnRequest, TxnResponse
+from raftkv.server.encoding.tags import tag
 from raftkv.server.state.mvcc.layout import bounds
-from raftkv.server.state.mvcc.read_view import read_batches
-from raftkv.server.state.mvcc.sliced_work import SlicedWork
+from raftkv.server.state.mvcc.read_view import live_batches
+from raftkv.server.state.mvcc.response_data import Mark, ResponseData
+from raftkv.server.state.mvcc.sliced_work import SLICE_BYTES, SlicedWork
 from raftkv.server.state.mvcc.write_txn import LeaseExists, WriteTxn
 from raftkv.server.storage.engine import Reader, Table
 
 _EMPTY = KeyValue()
+_RESPONSES = tag(TxnResponse, "responses")
 
 
 class _Path(NamedTuple):
@@ -30,12 +33,14 @@ class _Path(NamedTuple):
     nested: list["_Path"]
 
 
-def run_txn(transaction: WriteTxn, request: TxnRequest, response: TxnResponse, lease_exists: LeaseExists) -> SlicedWork[None]:
+def run_txn(
+    transaction: WriteTxn, request: TxnRequest, response: TxnResponse, data: ResponseData, lease_exists: LeaseExists
+) -> SlicedWork[None]:
     """Stages the changes of the request. After a RequestError the transaction must not be committed."""
     path = yield from _choose_path(transaction, request)
     _check_puts(transaction, path, lease_exists)
     _check_ranges(transaction, path)
-    yield from _execute(transaction, path, response)
+    yield from _execute(transaction, path, response, data)
     response.header.revision = transaction.revision
 
 
@@ -46,20 +51,24 @@ def simple_branch(request: TxnRequest, state: Reader) -> tuple[bool, Sequence[Re
     """
     if request.compare and (len(request.success) > 1 or len(request.failure) > 1):
         return None
-    succeeded = True
+    succeeded, length = True, 0
     for compare in request.compare:
-        if compare.range_end:
+        if compare.range_end or length >= SLICE_BYTES:
             return None
-        if succeeded and not _holds_for_key(compare, state.get(Table.LIVE, compare.key)):
-            succeeded = False
+        if succeeded:
+            encoded = state.get(Table.LIVE, compare.key)
+            succeeded = _holds_for_key(compare, encoded)
+            length += len(encoded or b"")
     return succeeded, request.success if succeeded else request.failure
 
 
 def _choose_path(transaction: WriteTxn, request: TxnRequest) -> SlicedWork[_Path]:
     succeeded = True
     for compare in request.compare:
-        if not (yield from _holds(transaction, compare)):
-            succeeded = False
+        succeeded = yield from _holds(transaction, compare)
+        if transaction.slice_exhausted:
+            yield from transaction.pause()
+        if not succeeded:
             break
     operations = request.success if succeeded else request.failure
     requests = [operation.request_txn for operation in operations if operation.HasField("request_txn")]
@@ -75,12 +84,15 @@ def _holds(transaction: WriteTxn, compare: Compare) -> SlicedWork[bool]:
     value is always false.
     """
     if not compare.range_end:
-        return _holds_for_key(compare, transaction.get(compare.key))
+        found = transaction.get(compare.key)
+        transaction.charge(1, len(found or b""))
+        return _holds_for_key(compare, found)
     first, end = bounds(compare.key, compare.range_end)
+    transaction.charge(1)
     if not transaction.count(first, end):
         return _holds_missing(compare)
-    for batch in read_batches(transaction, Table.LIVE, first, end):
-        if not all(_holds_for(compare, KeyValue.FromString(encoded)) for _, encoded in batch):
+    for _, values in live_batches(transaction, first, end, wanted=1):  # the first key often decides
+        if not all(_holds_for(compare, KeyValue.FromString(encoded)) for encoded in values):
             return False
         if transaction.slice_exhausted:
             yield from transaction.pause()
@@ -138,7 +150,7 @@ def _check_puts(transaction: WriteTxn, path: _Path, lease_exists: LeaseExists) -
 
 
 def _check_put(transaction: WriteTxn, put: PutRequest, lease_exists: LeaseExists) -> None:
-    if (put.ignore_value or put.ignore_lease) and transaction.get(put.key) is None:
+    if (put.ignore_value or put.ignore_lease) and put.key not in transaction.index:
         raise KeyNotFoundError
     if put.lease and not lease_exists(put.lease):
         raise LeaseNotFoundError
@@ -161,21 +173,34 @@ def _check_range(transaction: WriteTxn, request: RangeRequest) -> None:
         raise CompactedError
 
 
-def _execute(transaction: WriteTxn, path: _Path, response: TxnResponse) -> SlicedWork[None]:
+def _execute(transaction: WriteTxn, path: _Path, response: TxnResponse, data: ResponseData) -> SlicedWork[None]:
     response.succeeded = path.succeeded
     nested = iter(path.nested)
     for operation in path.operations:
         result = response.responses.add()
+        mark = None if data.pieces is None else data.open()
         match operation.WhichOneof("request"):
             case "request_put":
-                transaction.put(operation.request_put, result.response_put)
+                transaction.put(operation.request_put, result.response_put, data)
             case "request_range":
-                yield from transaction.range(operation.request_range, result.response_range)
+                yield from transaction.range(operation.request_range, result.response_range, data)
             case "request_delete_range":
-                yield from transaction.delete_range(operation.request_delete_range, result.response_delete_range)
+                yield from transaction.delete_range(operation.request_delete_range, result.response_delete_range, data)
             case "request_txn":
                 result.response_txn.header.SetInParent()
-                yield from _execute(transaction, next(nested), result.response_txn)
+                yield from _execute(transaction, next(nested), result.response_txn, data)
+        if mark is not None:
+            _close(data, mark, result)
         transaction.charge(1)
         if transaction.slice_exhausted:
             yield from transaction.pause()
+
+
+def _close(data: ResponseData, mark: Mark, result: ResponseOp) -> None:
+    """Encodes the fields of an operation's response that are not among the pieces yet."""
+    kind = result.WhichOneof("response")
+    assert kind is not None, "an operation has no response"
+    rest = getattr(result, kind)
+    if kind == "response_txn":
+        rest = TxnResponse(header=rest.header, succeeded=rest.succeeded)
+    data.close(mark, rest, tag(ResponseOp, kind), _RESPONSES)

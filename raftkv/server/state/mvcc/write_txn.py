@@ -6,7 +6,7 @@ All changes have one main revision and are numbered by `sub`. An operation sees 
 in etcd (server/storage/mvcc/kvstore_txn.go).
 """
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Protocol
 
 from raftkv.errors import KeyNotFoundError
@@ -19,6 +19,7 @@ from raftkv.pb.rpc import (
     RangeRequest,
     RangeResponse,
 )
+from raftkv.server.encoding.tags import tag
 from raftkv.server.state.mvcc.create_revision_index import CreateRevisionIndexes
 from raftkv.server.state.mvcc.index import LiveKeyIndex
 from raftkv.server.state.mvcc.layout import (
@@ -33,12 +34,16 @@ from raftkv.server.state.mvcc.layout import (
 )
 from raftkv.server.state.mvcc.quota_accounting import TxnUsage
 from raftkv.server.state.mvcc.ranges import create_revision_of, read_key, read_range
-from raftkv.server.state.mvcc.read_view import ReadView, Viewable, read_batches
-from raftkv.server.state.mvcc.sliced_work import SlicedWork
-from raftkv.server.storage.engine import Reader, Rows, Table
-from raftkv.server.storage.overlay import Overlay
+from raftkv.server.state.mvcc.read_view import ReadView, Viewable, live_batches
+from raftkv.server.state.mvcc.response_data import ResponseData
+from raftkv.server.state.mvcc.sliced_work import SLICE_ROWS, SlicedWork
+from raftkv.server.storage.engine import Rows, Table
+from raftkv.server.storage.overlay import get_many_through
 
 _LIVE = Table.LIVE
+_PREV_KV, _PREV_KVS = tag(PutResponse, "prev_kv"), tag(DeleteRangeResponse, "prev_kvs")
+_UNREAD = b""
+"""Stands for the KeyValue of a live key that nothing needs."""
 
 LeaseExists = Callable[[int], bool]
 
@@ -97,9 +102,11 @@ class WriteTxn(ReadView):
         "_attachments",
         "_index_changes",
         "_live",
-        "_staged_over",
+        "_staged_index",
+        "_staged_index_changes",
         "events",
         "history",
+        "keeps_previous",
         "leases",
         "revisions",
         "size",
@@ -124,8 +131,11 @@ class WriteTxn(ReadView):
         self.revisions: Rows = {}
         self._index_changes: list[tuple[bytes, bytes | None, bool]] = []
         """In order: (key, _, True) adds the key, (first, end, False) removes the range."""
-        self._staged_over: tuple[int, Reader, Reader] | None = None
-        """Cache of `reader`: the number of events and the base reader that it was built for, and the result."""
+        self._staged_index: LiveKeyIndex | None = None
+        """A copy of `index` with the first `_staged_index_changes` of `_index_changes`, if an operation has needed one."""
+        self._staged_index_changes = 0
+        self.keeps_previous = True
+        """False: the events lack the previous KeyValues, so the values of a deleted range need not fit into memory."""
 
     @property
     def revision(self) -> int:
@@ -137,37 +147,28 @@ class WriteTxn(ReadView):
         """All staged rows."""
         return {_LIVE: self._live, Table.HISTORY: self.history, Table.REVISIONS: self.revisions}
 
-    def reader(self) -> Reader:
-        """The tables with the staged rows of LIVE. The staged rows of the other tables are never read."""
-        if not self.events:
-            return self._reader
-        if self._staged_over is None or self._staged_over[:2] != (len(self.events), self._reader):
-            overlay = Overlay(self._reader)
-            overlay.merge({_LIVE: self._live})
-            self._staged_over = (len(self.events), self._reader, overlay)
-        return self._staged_over[2]
-
     def get(self, key: bytes) -> bytes | None:
         """The KeyValue of a key, with the staged changes."""
         if key in self._live:
             return self._live[key]
         return self._reader.get(_LIVE, key)
 
-    def index_if_current(self) -> LiveKeyIndex | None:
-        """None after keys were created or deleted."""
-        return None if self._index_changes else self.index
+    def get_many(self, keys: list[bytes], *, reverse: bool) -> Iterator[bytes]:
+        return get_many_through([self._live], self._reader, _LIVE, keys, reverse=reverse)
 
-    def count(self, first: bytes, end: bytes | None) -> int:
-        """The number of live keys in [first, end), with the staged changes."""
+    def live_keys(self) -> LiveKeyIndex:
+        """The live keys, with the staged changes."""
         if not self._index_changes:
-            return self.index.count(first, end)
-        index = self.index.copy()
-        self.update_index(index)
-        return index.count(first, end)
+            return self.index
+        if self._staged_index is None:
+            self._staged_index = self.index.copy()
+        self.update_index(self._staged_index, self._staged_index_changes)
+        self._staged_index_changes = len(self._index_changes)
+        return self._staged_index
 
-    def update_index(self, index: LiveKeyIndex) -> None:
-        """Applies the staged changes to an index."""
-        for first, end, added in self._index_changes:
+    def update_index(self, index: LiveKeyIndex, start: int = 0) -> None:
+        """Applies the staged changes to an index that has those before `start`."""
+        for first, end, added in self._index_changes[start:]:
             if added:
                 index.add(first)
             else:
@@ -183,14 +184,16 @@ class WriteTxn(ReadView):
     def staged(self) -> Rows:
         return self._live
 
-    def range(self, request: RangeRequest, response: RangeResponse) -> SlicedWork[None]:
+    def range(self, request: RangeRequest, response: RangeResponse, data: ResponseData) -> SlicedWork[None]:
         """Reads, with the staged changes."""
-        if request.range_end:
-            yield from read_range(self, request, response)
+        if data.exceeded:
+            response.SetInParent()
+        elif request.range_end:
+            yield from read_range(self, request, response, data)
         else:
-            read_key(self, request, response)
+            read_key(self, request, response, data)
 
-    def put(self, request: PutRequest, response: PutResponse) -> None:
+    def put(self, request: PutRequest, response: PutResponse, data: ResponseData) -> None:
         """Stages a put."""
         key = request.key
         if (request.lease or key in self._attachments or key in self.leases) and not request.ignore_lease:
@@ -201,47 +204,71 @@ class WriteTxn(ReadView):
             self._index_changes.append((key, None, True))
         self._stage(key, encoded, previous)
         response.header.revision = self.base_revision + 1
+        self.charge(0, len(encoded) + len(previous or b""))
         if previous is not None and request.prev_kv:
-            response.prev_kv.MergeFromString(previous)
+            data.add(response, _PREV_KV, [previous])
 
-    def delete_range(self, request: DeleteRangeRequest, response: DeleteRangeResponse) -> SlicedWork[None]:
-        """Stages the deletion of all keys of a range."""
-        deleted = yield from self._live_rows(request)
-        response.deleted = len(deleted)
-        if deleted:
-            first, end = bounds(request.key, request.range_end)
-            self._index_changes.append((first, end, False))
-        for key, previous in deleted:
-            self._stage(key, None, previous)
-            if request.prev_kv:
-                response.prev_kvs.add().MergeFromString(previous)
-            self.charge(1, len(previous) if request.prev_kv else 0)
+    def delete_range(self, request: DeleteRangeRequest, response: DeleteRangeResponse, data: ResponseData) -> SlicedWork[None]:
+        """Stages the deletion of all keys of a range. It reads their values only if something needs them."""
+        first, end = bounds(request.key, request.range_end)
+        count = self.count(first, end) if request.range_end else int(self._exists(first))
+        response.deleted = count
+        if request.prev_kv:
+            data.expect(count)
+        rest = first
+        while count:
+            keys, values = self._next_to_delete(
+                rest, end, single=not request.range_end, read=request.prev_kv and not data.exceeded
+            )
+            deleted = zip(keys, values, strict=True)
+            for key, previous in deleted:
+                self._stage(key, None, previous)
+            if request.prev_kv and not data.exceeded:
+                data.add(response, _PREV_KVS, values)
+            count -= len(keys)
+            rest = keys[-1] + b"\0"
+            self.charge(2 * len(keys), sum(map(len, keys)))
             if self.slice_exhausted:
                 yield from self.pause()
+        if response.deleted:
+            self._index_changes.append((first, end, False))
         response.header.revision = self.revision
+
+    def _next_to_delete(self, first: bytes, end: bytes | None, *, single: bool, read: bool) -> tuple[list[bytes], list[bytes]]:
+        """The first keys of a range that has some, and their KeyValues."""
+        if single:
+            return [first], [self._previous(first, read=read)]
+        size = max(1, SLICE_ROWS // 2)
+        if read or self._reads_previous:
+            return next(live_batches(self, first, end, wanted=size))
+        keys = self.live_keys().take(first, end, size)
+        return keys, [_UNREAD] * len(keys)
 
     def delete_keys(self, keys: Sequence[bytes]) -> SlicedWork[None]:
         """Stages the deletion of single keys, in this order."""
         for key in keys:
-            previous = self.get(key)
-            assert previous is not None, "a key that is attached to a lease does not exist"
+            assert self._exists(key), "a key that is attached to a lease does not exist"
             self._index_changes.append((key, key + b"\0", False))
-            self._stage(key, None, previous)
-            self.charge(1)
+            self._stage(key, None, self._previous(key, read=False))
+            self.charge(1, len(key))
             if self.slice_exhausted:
                 yield from self.pause()
 
-    def _live_rows(self, request: DeleteRangeRequest) -> SlicedWork[list[tuple[bytes, bytes]]]:
-        if not request.range_end:
-            encoded = self.get(request.key)
-            return [] if encoded is None else [(request.key, encoded)]
-        first, end = bounds(request.key, request.range_end)
-        rows: list[tuple[bytes, bytes]] = []
-        for batch in read_batches(self, _LIVE, first, end):
-            rows += batch
-            if self.slice_exhausted:
-                yield from self.pause()
-        return rows
+    def _exists(self, key: bytes) -> bool:
+        return self._live[key] is not None if key in self._live else key in self.index
+
+    @property
+    def _reads_previous(self) -> bool:
+        return self.keeps_previous or self.txn_usage is not None
+
+    def _previous(self, key: bytes, *, read: bool) -> bytes:
+        """The KeyValue of a live key that is about to be deleted."""
+        if not read and not self._reads_previous:
+            return _UNREAD
+        previous = self.get(key)
+        assert previous is not None, f"key {key!r} is in the index, but not in the table"
+        self.charge(0, len(previous))
+        return previous
 
     def _stage(self, key: bytes, encoded: bytes | None, previous: bytes | None) -> None:
         if encoded is None and (key in self._attachments or key in self.leases):
@@ -257,4 +284,4 @@ class WriteTxn(ReadView):
         self.history[version_prefix(key) + row] = encoded or b""
         self.revisions[row] = kind + key
         self.size += len(key) + len(encoded or b"") + VERSION_OVERHEAD
-        self.events.append(Event(key, main, encoded, before))
+        self.events.append(Event(key, main, encoded, before if self.keeps_previous else None))

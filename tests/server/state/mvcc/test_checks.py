@@ -158,7 +158,8 @@ def test_changes_of_different_keys_are_no_duplicates(request_: rpc.TxnRequest) -
 def test_read_only_is_ranges_at_the_top_level() -> None:
     assert is_read_only(txn(get(b"a"), failure=[get(b"b")]))
     assert is_read_only(txn())
-    assert not is_read_only(txn(txn(get(b"a"))))
+    assert is_read_only(txn(txn(get(b"a"))))
+    assert not is_read_only(txn(get(b"a"), txn(failure=[delete(b"b")])))
     assert not is_read_only(txn(failure=[delete(b"b")]))
 
 

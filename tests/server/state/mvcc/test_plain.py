@@ -26,6 +26,7 @@ from raftkv.server.state.lease import Lessor
 from raftkv.server.state.mvcc import MvccStore, finish
 from raftkv.server.state.mvcc.checks import check_txn
 from raftkv.server.state.mvcc.index import MAX_CREATE_REVISION, MAX_VERSION
+from raftkv.server.state.mvcc.response_data import ResponseData
 from raftkv.server.state.mvcc.store import WriteResult
 from raftkv.server.state.mvcc.write_txn import next_version
 from raftkv.server.storage.engine import Table
@@ -357,7 +358,8 @@ def test_simple_transactions_have_the_same_result_as_general_ones(seed: int) -> 
     for _ in range(200):
         request = random_txn(dice)
         check_txn(request)
-        assert fast.outcome(lambda: fast.store.txn(request)) == general.outcome(lambda: general.store._txn(request))  # noqa: B023
+        expected = general.outcome(lambda: general.store._txn(request, ResponseData()))  # noqa: B023
+        assert fast.outcome(lambda: fast.store.txn(request)) == expected  # noqa: B023
 
 
 def random_plain_txn(dice: Random) -> TxnRequest:
@@ -393,7 +395,7 @@ def test_plain_transactions_have_the_same_result_as_general_ones(seed: int) -> N
     fast, general = Twin(), Twin()
     for _ in range(300):
         request = random_plain_txn(dice)
-        outcome = general.outcome(lambda: general.store._txn(request))  # noqa: B023
+        outcome = general.outcome(lambda: general.store._txn(request, ResponseData()))  # noqa: B023
         assert fast.outcome(lambda: run_plain_txn(fast.store, request)) == outcome  # noqa: B023
 
 
@@ -407,7 +409,7 @@ def test_a_deletion_of_one_key_is_one_like_any_other() -> None:
             assert fast.outcome(lambda: fast.store.put(request)) == general.outcome(lambda: general.store.put(request))  # noqa: B023
         else:
             doomed = delete(key, prev_kv=dice.random() < 0.5)
-            outcome = general.outcome(lambda: general.store._delete_range(doomed))  # noqa: B023
+            outcome = general.outcome(lambda: general.store._delete_range(doomed, ResponseData()))  # noqa: B023
             assert fast.outcome(lambda: fast.store.delete_range(doomed)) == outcome  # noqa: B023
 
 

@@ -10,7 +10,7 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, ru
 
 from raftkv.errors import RequestError
 from raftkv.pb import rpc
-from raftkv.server.state.mvcc import MvccStore, finish, ranges, read_view, sliced_work
+from raftkv.server.state.mvcc import MvccStore, finish, read_view, sliced_work
 from raftkv.server.storage.engine import Batch
 from raftkv.server.storage.memory import MemoryEngine
 from raftkv.server.storage.overlay import Overlay
@@ -206,7 +206,7 @@ def _answer(response: rpc.ResponseOp) -> Any:
 def slice_rows(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(read_view, "SLICE_ROWS", request.param)
     monkeypatch.setattr(read_view, "FIRST_BATCH", min(16, request.param))
-    monkeypatch.setattr(ranges, "POINT_READS", min(4, request.param // 2))
+    monkeypatch.setattr(read_view, "POINT_READS", min(4, request.param // 2))
     monkeypatch.setattr(sliced_work, "SLICE_ROWS", request.param)
 
 
