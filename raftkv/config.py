@@ -185,6 +185,10 @@ class ServerConfig:
         1536 * 1024,
         "Maximum size of a client request in bytes. A value is limited to 32 MiB and a request to 60 MiB in any case.",
     )
+    max_response_bytes: int = _option(
+        256 * 1024 * 1024,
+        "Maximum size of the keys and values that a transaction, a delete or an update returns. A plain range has no limit.",
+    )
     max_txn_ops: int = _option(128, "Maximum number of operations in a transaction.")
     max_jobs: int = _option(10_000, "Maximum number of training jobs that the cluster keeps; the same on all members.")
     auto_compaction_mode: str = _option("periodic", "`periodic` or `revision`.")
@@ -323,6 +327,7 @@ class ServerConfig:
         "self_signed_cert_validity": "y",
         "quota_backend_bytes": "B",
         "max_request_bytes": "B",
+        "max_response_bytes": "B",
     }
     """Times and sizes that are whole numbers, with their units. As text they may have other units."""
 
@@ -331,6 +336,7 @@ class ServerConfig:
         "snapshot_catchup_entries",
         "auth_token_ttl",
         "max_request_bytes",
+        "max_response_bytes",
         "max_txn_ops",
         "max_jobs",
         "max_learners",
@@ -373,6 +379,8 @@ class ServerConfig:
             yield f"--quota-backend-bytes: {size} means {size} bytes; did you mean {size}{'GiB' if size < 100 else 'MiB'}?"
         if (size := self.max_request_bytes) < 100:
             yield f"--max-request-bytes: {size} means {size} bytes; did you mean {size}MiB?"
+        if (size := self.max_response_bytes) <= 2048:
+            yield f"--max-response-bytes: {size} means {size} bytes; did you mean {size}MiB?"
         if (timeout := self.election_timeout) < 50:
             yield f"--election-timeout: {timeout} means {timeout} milliseconds; did you mean {timeout}s?"
         if self.auto_compaction_mode == "periodic" and (kept := self.auto_compaction_retention).isdigit() and int(kept) >= 1000:

@@ -51,6 +51,38 @@ class AnswerNotKeptError(RequestError):
     text = "raftkv: request was already applied, its answer was too large to be kept"
 
 
+class ResponseTooLargeError(RequestError):
+    """The response would be larger than --max-response-bytes. The request has changed nothing."""
+
+    code = Code.RESOURCE_EXHAUSTED
+    text = "raftkv: response is too large, nothing was changed: read fewer keys at a time, or raise --max-response-bytes"
+
+
+class AppliedResponseTooLargeError(AnswerNotKeptError):
+    """The write was applied, but its response would be larger than --max-response-bytes. Do not send it again: read the keys at
+    `revision`, or their previous values at the revision before.
+    """
+
+    text = ""
+    START: ClassVar[str] = "raftkv: request was applied, but its response is larger than --max-response-bytes: "
+
+    @classmethod
+    def at(cls, revision: int, succeeded: bool | None) -> "AppliedResponseTooLargeError":  # noqa: FBT001 (a value, no option)
+        """The error for a write that has made this revision."""
+        branch = "" if succeeded is None else f", succeeded {str(succeeded).lower()}"
+        return cls(f"{cls.START}revision {revision}{branch}")
+
+    @property
+    def revision(self) -> int:
+        """The revision of the write."""
+        return int(str(self).removeprefix(f"{self.START}revision ").partition(",")[0])
+
+    @property
+    def succeeded(self) -> bool:
+        """False if the request was a transaction that ran its failure branch."""
+        return not str(self).endswith("succeeded false")
+
+
 class CallCancelledError(RequestError):
     """The call ended before its response, and its client did not cancel it."""
 
@@ -352,5 +384,7 @@ def error_of_status(code: int, text: str) -> RequestError:
     known = _CODES.get(code, Code.UNKNOWN)
     if text.startswith(QuotaExceededError.START):
         return QuotaExceededError(text, code=known)
+    if text.startswith(AppliedResponseTooLargeError.START):
+        return AppliedResponseTooLargeError(text, code=known)
     error = BY_TEXT.get(text) or BY_CODE.get(known, RequestError)
     return error(text or f"the server returned {known.name} without a text", code=known)

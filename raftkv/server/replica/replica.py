@@ -666,6 +666,10 @@ class Replica:
             reply.set_exception(outcome.error)
         elif outcome.plain_revision and waiting.encoded:
             reply.set_result(self.encoded_header(outcome.plain_revision) + (outcome.txn_fields or b""))
+        elif outcome.pieces and waiting.encoded:
+            rest: Any = outcome.response
+            self.fill_header(rest.header)
+            reply.set_result([*outcome.pieces, rest.SerializeToString()])
         else:
             response: Any = outcome.build_response()
             if response is not None:

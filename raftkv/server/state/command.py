@@ -100,14 +100,14 @@ PUT = _command(
 DELETE_RANGE = _command(
     "delete_range",
     KEYS,
-    lambda state, request: state.store.delete_range(request),
+    lambda state, request: state.store.delete_range(request, state.response_data),
     (4, rpc.DeleteRangeResponse),
     writes=True,
 )
 TXN = _command(
     "txn",
     KEYS,
-    lambda state, request: state.store.txn(request),
+    lambda state, request: state.store.txn(request, state.response_data),
     (5, rpc.TxnResponse),
     writes=True,
     needs_space=contains_put,
@@ -116,7 +116,7 @@ TXN = _command(
 UPDATE = _command(
     "update",
     KEYS,
-    lambda state, request: state.updates.apply(request),
+    lambda state, request: state.updates.apply(request, state.response_data),
     (43, UpdateResponse),
     writes=True,
     needs_space=_always,

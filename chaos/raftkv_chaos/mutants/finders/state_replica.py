@@ -6,7 +6,7 @@ from typing import Any
 
 from raftkv.server.raft.messages import Entry
 from raftkv.server.state.machine import StateMachine
-from raftkv.server.state.mvcc import finish, ranges, read_view, sliced_work
+from raftkv.server.state.mvcc import finish, read_view, sliced_work
 from raftkv.server.storage.engine import Batch
 from raftkv.server.storage.memory import MemoryEngine
 from raftkv.server.storage.overlay import Overlay
@@ -17,7 +17,7 @@ def small_slices(*, tiny: bool) -> None:
     rows = 2 if tiny else 500
     read_view.SLICE_ROWS = sliced_work.SLICE_ROWS = rows  # type: ignore[attr-defined] # each module has its own copy
     read_view.FIRST_BATCH = min(16, rows)
-    ranges.POINT_READS = min(4, rows // 2)
+    read_view.POINT_READS = min(4, rows // 2)
 
 
 class StateReplica:
