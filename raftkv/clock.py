@@ -1,9 +1,16 @@
-"""Clocks, which are passed to all other modules. No other module reads the time, so the simulator can run a node in virtual
-time.
+"""Clocks, which are passed to the modules that need the time. The other source of time is the event loop; the simulator replaces
+both, and so runs a node in virtual time.
 """
 
+import sys
 import time
-from typing import Protocol
+from typing import Final, Protocol
+
+_BOOT_CLOCK_NAME: Final = "CLOCK_MONOTONIC" if sys.platform == "darwin" else "CLOCK_BOOTTIME"
+"""The system's clock that counts suspensions. On macOS, time.monotonic() reads another clock than CLOCK_MONOTONIC."""
+_BOOT_CLOCK_ID: Final[int | None] = getattr(time, _BOOT_CLOCK_NAME, None)
+MIN_SUSPENSION_S: Final = 0.05
+"""A smaller difference between two clocks is the time between reading them."""
 
 
 class Clock(Protocol):
@@ -20,10 +27,44 @@ def unix_time() -> float:
 
 
 class SystemClock:
-    """The machine's monotonic clock."""
+    """The machine's monotonic clock, which stands still while the machine is suspended."""
 
     def now(self) -> float:
         return time.monotonic()
+
+
+def _boot_time() -> float:
+    return time.monotonic() if _BOOT_CLOCK_ID is None else time.clock_gettime(_BOOT_CLOCK_ID)
+
+
+class BootClock:
+    """`SystemClock` plus the time for which the machine was suspended since this clock was created.
+
+    Other machines keep running meanwhile, so this is the clock for promises to them: that a lease is valid, that a read is recent.
+    """
+
+    def __init__(self) -> None:
+        # In this order, a delay between the two readings can only make the difference too small.
+        self._offset_s = max([_boot_time() - time.monotonic() for _ in range(3)])
+        self._suspended_s = 0.0
+
+    def now(self) -> float:
+        return _boot_time() - self._offset_s
+
+    def suspended_s(self) -> float:
+        """The seconds by which this clock is ahead of `SystemClock` and of event loops. Constant between suspensions."""
+        ahead_s = self.now() - time.monotonic()
+        if ahead_s > self._suspended_s + MIN_SUSPENSION_S:
+            self._suspended_s = ahead_s
+        return self._suspended_s
+
+
+_BOOT_CLOCK: Final = BootClock()
+
+
+def suspended_s() -> float:
+    """The seconds for which the machine was suspended while this program ran. Any thread may call this."""
+    return _BOOT_CLOCK.suspended_s()
 
 
 class ManualClock:

@@ -26,6 +26,7 @@ from raftkv.client.transport.method import (
 )
 from raftkv.client.transport.reconnecting_stream import NEEDS_LEADER
 from raftkv.client.transport.retry import backoff
+from raftkv.clock import suspended_s
 from raftkv.errors import (
     ClientClosedError,
     ConnectError,
@@ -134,7 +135,7 @@ class HeldLease:
         if self._state is not LeaseState.NEW:
             raise RuntimeError("a lease can be opened only once")
         dispatcher = self._dispatcher = self._make_dispatcher()
-        sent_at = dispatcher.loop.time()
+        sent_at = dispatcher.loop.time() + suspended_s()
         response: rpc.LeaseKeepAliveResponse | rpc.LeaseGrantResponse
         if self._adopt:
             response = await self._calls.renew(self.id)
@@ -142,6 +143,7 @@ class HeldLease:
                 raise LeaseLostError(self.id, "there is no such lease")
         else:
             response = await self._calls.grant(self.ttl, self.id)
+        sent_at -= suspended_s()  # the machine may have been suspended during the call
         self.id, self.ttl = response.ID, response.TTL
         self._renewer = LeaseRenewer(self.id, self.ttl, dispatcher.keepalives(), dispatcher.loop)
         try:

@@ -7,9 +7,15 @@ The server restarts the TTL when it handles a keepalive, so the lease lives at l
 keepalive was *sent*. Without a response until then, the holder treats the lease as lost, whatever the reason.
 
 A lease that has not been renewed for two thirds of its TTL is at risk: the holder should finish or save what the lease protects.
+
+The monotonic clock stands still while the machine is suspended, but the cluster's clocks do not. So a suspension moves all these
+times back by its length.
 """
 
+from collections.abc import Callable
 from enum import Enum
+
+from raftkv.clock import suspended_s
 
 MIN_RESPONSE_S = 0.5
 
@@ -30,13 +36,19 @@ class LeaseState(Enum):
 class LeaseTerm:
     """The time from the last renewal of a lease to its end."""
 
-    __slots__ = ("_begun", "_renewal_sent_at", "ttl")
+    __slots__ = ("_renewal_sent_at", "_sent_at", "_suspended_s", "ttl")
 
-    def __init__(self, *, sent_at: float, ttl: int) -> None:
+    def __init__(self, *, sent_at: float, ttl: int, suspended_s: Callable[[], float] = suspended_s) -> None:
         self.ttl = ttl
         """Seconds."""
-        self._begun = sent_at
+        self._suspended_s = suspended_s
+        # Both include the suspensions before them.
+        self._sent_at = sent_at + suspended_s()
         self._renewal_sent_at: float | None = None  # when the pending renewal was sent
+
+    @property
+    def _begun(self) -> float:
+        return self._sent_at - self._suspended_s()
 
     @property
     def ends_at(self) -> float:
@@ -50,12 +62,12 @@ class LeaseTerm:
 
     def renewal_sent(self, now: float) -> None:
         """Called when a renewal is sent."""
-        self._renewal_sent_at = now
+        self._renewal_sent_at = now + self._suspended_s()
 
     def renewed(self, ttl: int) -> None:
         """Called when the pending renewal has succeeded."""
         if self._renewal_sent_at is not None:
-            self._begun = self._renewal_sent_at
+            self._sent_at = self._renewal_sent_at
             self.ttl = ttl
             self._renewal_sent_at = None
 

@@ -17,6 +17,7 @@ from functools import partial
 from math import ceil, inf, isinf
 from typing import Any, NamedTuple, TypeVar
 
+from raftkv.clock import suspended_s
 from raftkv.errors import ClientClosedError, ConnectError, DeadlineExceededError, LostError, OutcomeUnknownError, RaftKVError
 from raftkv.recipes.contenders import Owners
 from raftkv.recipes.lease_keeper import LeaseKeeper
@@ -244,13 +245,13 @@ async def open_session(store: SessionKV, calls: UnaryKV, limit: float, options: 
         DeadlineExceededError: No lease was granted within `limit` seconds.
     """
     delay = ceil(options.delay)
-    sent = asyncio.get_running_loop().time()
+    sent = asyncio.get_running_loop().time() + suspended_s()
     try:
         async with asyncio.timeout(None if isinf(limit) else limit + GRANT_MARGIN_S):
             granted = await store.grant(ceil(options.ttl) + delay)
     except TimeoutError:
         raise DeadlineExceededError(f"the cluster has granted no lease within {limit:g} s") from None
-    session = Session(store, calls, limit, granted.ID, max(1, granted.TTL - delay), sent, delay)
+    session = Session(store, calls, limit, granted.ID, max(1, granted.TTL - delay), sent - suspended_s(), delay)
     if options.disconnect_grace is not None:
         store.end_with_connection(granted.ID, options.disconnect_grace + delay, session.expired)
     return session

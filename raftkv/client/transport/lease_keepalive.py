@@ -2,11 +2,12 @@
 
 import asyncio
 from collections.abc import Callable
-from math import ceil
+from math import ceil, inf
 from typing import Protocol
 
 from raftkv.client.transport.method import LEASE_KEEP_ALIVE_PATH
 from raftkv.client.transport.reconnecting_stream import ReconnectingStream, StreamContext
+from raftkv.clock import suspended_s
 from raftkv.errors import ClientClosedError, RaftKVError
 from raftkv.pb import rpc
 from raftkv.recipes.lease_term import response_timeout_s
@@ -62,7 +63,8 @@ class KeepaliveStream:
         self.raft_term = 0
         """That of the last response."""
         self._grace_timer: asyncio.TimerHandle | None = None
-        self.grace_passed = Signal(lambda: (timer := self._grace_timer) is not None and self._loop.time() >= timer.when())
+        self._grace_ends_at = inf
+        self.grace_passed = Signal(lambda: self._loop.time() + suspended_s() >= self._grace_ends_at)
         """Set while the stream has been interrupted for longer than `disconnect_grace`, so that its leases may have ended."""
 
     def add(self, lease: KeepaliveUser) -> None:
@@ -137,11 +139,12 @@ class KeepaliveStream:
         self.last_failure = error
         if self._grace_s is not None and self._grace_timer is None and self._leases:
             self._grace_timer = self._loop.call_later(self._grace_s, self.grace_passed.set)
+            self._grace_ends_at = self._grace_timer.when() + suspended_s()
 
     def _reset_grace(self) -> None:
         if self._grace_timer is not None:
             self._grace_timer.cancel()
-            self._grace_timer = None
+            self._grace_timer, self._grace_ends_at = None, inf
             self.grace_passed.clear()
 
     def failed(self, error: RaftKVError) -> None:

@@ -19,7 +19,7 @@ from typing import Any
 import structlog
 import uvloop
 
-from raftkv.clock import SystemClock, unix_time
+from raftkv.clock import BootClock, unix_time
 from raftkv.config import ServerConfig, parse_words
 from raftkv.errors import RaftKVError, RemovedMemberError
 from raftkv.server.node import systemd
@@ -110,7 +110,7 @@ class _Process:
         identity = identity_task.result()
         raft_rng = random.Random(self._rng.getrandbits(64))  # noqa: S311 (election jitter)
         components = load_components(
-            engine, storage, SystemClock(), raft_config(config, identity.node_id), raft_rng=raft_rng, rng=self._rng
+            engine, storage, BootClock(), raft_config(config, identity.node_id), raft_rng=raft_rng, rng=self._rng
         )
         self._recorder = open_recorder(
             config.collector,
