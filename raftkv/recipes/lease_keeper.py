@@ -13,6 +13,7 @@ from typing import Protocol
 
 from raftkv.errors import RaftKVError
 from raftkv.recipes.lease_term import LeaseState, LeaseTerm
+from raftkv.recipes.suspension import on_resume
 
 RETRIES_PER_TTL = 20
 """After a failed renewal, the next one follows after a twentieth of the TTL."""
@@ -54,6 +55,7 @@ class LeaseKeeper:
         self._loop = asyncio.get_running_loop()
         self._timer: asyncio.TimerHandle | None = None
         self._stopped = False
+        self._stop_resume_reports = on_resume(self._report)
 
     @property
     def state(self) -> LeaseState:
@@ -93,6 +95,7 @@ class LeaseKeeper:
     def stop(self) -> None:
         """Stops the reports to the owner."""
         self._stopped = True
+        self._stop_resume_reports()
         if self._timer is not None:
             self._timer.cancel()
 
