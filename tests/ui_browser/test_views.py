@@ -5,6 +5,7 @@ import re
 import pytest
 from playwright.sync_api import Page, expect
 
+from raftkv.client import BlockingClient
 from tests.harness.lighthouse import ask
 from tests.harness.raftkv import RaftkvCluster
 from tests.ui_browser.conftest import PICTURES, OpenPage
@@ -111,3 +112,12 @@ def test_what_happens_is_shown_as_it_happens(open_page: OpenPage, furnished: Raf
     expect(page.get_by_role("rowheader", name="mine/only")).to_be_visible()
     gateway.post("/v3/lease/revoke", {"ID": lease})
     expect(page.get_by_text("This lease has ended")).to_be_visible()
+
+
+def test_remaining_time_of_a_lease_stays_on_one_line(furnished: RaftkvCluster, open_page: OpenPage) -> None:
+    with BlockingClient(furnished.endpoints) as client, client.lock("a-long-name-" * 30, ttl=600):
+        page = open_page(furnished.endpoints[0], "leases")
+        cell = page.locator("td:has(> .meter)").first
+        lines = "cell => { const text = new Range(); text.selectNode(cell.lastChild); return text.getClientRects().length }"
+        assert cell.evaluate(lines) == 1
+        page.screenshot(path=PICTURES / "leases-with-long-keys.png")

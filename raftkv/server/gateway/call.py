@@ -206,7 +206,7 @@ class GatewayCall:
         """Sends the next line of a stream, after the headers if it is the first."""
         response = self._response
         if response is None:
-            response = self._response = stream_response()
+            response = self._response = stream_response(self._request)
             response.set_status(status)
             await prepare(self._request, response)
         await within_send_timeout(self._request, response.write(line.encode()))
@@ -214,7 +214,7 @@ class GatewayCall:
     async def _finish(self) -> StreamResponse:
         response = self._response
         if response is None:
-            response = self._response = stream_response()
+            response = self._response = stream_response(self._request)
             await prepare(self._request, response)
         await within_send_timeout(self._request, response.write_eof())
         return response

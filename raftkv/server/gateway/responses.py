@@ -6,6 +6,7 @@ from contextvars import ContextVar
 from http import HTTPStatus
 from typing import Final
 
+from aiohttp import HttpVersion11
 from aiohttp.web import BaseRequest, Response, StreamResponse
 
 SEND_SECONDS: Final = 30.0
@@ -16,6 +17,8 @@ JSON: Final = "application/json"
 TEXT: Final = "text/plain; charset=utf-8"
 
 _HEADERS: Final = {"Server": "raftkv", "X-Content-Type-Options": "nosniff"}
+_UNBUFFERED: Final = {"X-Accel-Buffering": "no"}
+"""Otherwise nginx holds back the messages of a stream until its buffer is full."""
 
 
 class SlowClientError(ConnectionError):
@@ -42,10 +45,13 @@ def not_allowed(allowed: str | None = None) -> Response:
     return text_response("Method Not Allowed\n", HTTPStatus.METHOD_NOT_ALLOWED, headers=headers)
 
 
-def stream_response() -> StreamResponse:
-    """Returns the response for a stream of JSON lines."""
-    response = StreamResponse(headers={**_HEADERS, "Content-Type": JSON})
-    response.enable_chunked_encoding()
+def stream_response(request: BaseRequest, headers: Mapping[str, str] | None = None) -> StreamResponse:
+    """Returns the response for a stream, by default of JSON lines."""
+    response = StreamResponse(headers={**_HEADERS, **_UNBUFFERED, "Content-Type": JSON, **(headers or {})})
+    if request.version >= HttpVersion11:
+        response.enable_chunked_encoding()
+    else:
+        response.force_close()  # HTTP/1.0, nginx's default, has no chunks: the end of the connection ends the body
     return response
 
 

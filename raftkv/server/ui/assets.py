@@ -60,7 +60,8 @@ class Asset:
 
 
 async def _redirect_to_index(request: BaseRequest) -> Response:  # noqa: ARG001 (the signature of pages)
-    return Response(status=HTTPStatus.PERMANENT_REDIRECT, headers={**SAFE_HEADERS, "Location": f"{ROOT}/"})
+    """The target is relative, because a proxy may serve the node below a path of its own."""
+    return Response(status=HTTPStatus.PERMANENT_REDIRECT, headers={**SAFE_HEADERS, "Location": f".{ROOT}/"})
 
 
 def asset_pages() -> Mapping[str, Page]:

@@ -15,7 +15,7 @@ from typing import Final
 from aiohttp.web import BaseRequest, StreamResponse
 
 from raftkv.errors import InvalidArgumentError, RequestError, TooManyRequestsError
-from raftkv.server.gateway.responses import SlowClientError, within_send_timeout
+from raftkv.server.gateway.responses import SlowClientError, stream_response, within_send_timeout
 from raftkv.server.rpc.method import Call
 from raftkv.server.ui.api import RESPONSE_HEADERS, Json, QueryAuthorizer, QueryHandler, QueryParameters, error_response, to_json
 
@@ -62,8 +62,7 @@ class EventStreams:
             self._streams -= 1
 
     async def _stream(self, request: BaseRequest, call: Call, query: QueryHandler) -> StreamResponse:
-        response = StreamResponse(headers={**RESPONSE_HEADERS, "Content-Type": "text/event-stream"})
-        response.enable_chunked_encoding()
+        response = stream_response(request, {**RESPONSE_HEADERS, "Content-Type": "text/event-stream"})
         await response.prepare(request)
         topic, parameters = request.query["topic"], QueryParameters(request.query)
         sent = b""

@@ -101,7 +101,7 @@ def test_the_page_and_its_files_have_strict_security_headers(cluster: ServerClus
 
 def test_ui_redirects_to_the_page_and_browsers_cache_its_files(cluster: ServerCluster) -> None:
     moved = get(cluster, "/ui")
-    assert (moved.status, moved.headers["Location"]) == (308, "/ui/")
+    assert (moved.status, moved.headers["Location"]) == (308, "./ui/")
     known = get(cluster, "/ui/main.js").headers["ETag"]
     assert get(cluster, "/ui/main.js", If_None_Match=known).status == 304
     assert get(cluster, "/ui/main.js", "POST").status == 405

@@ -42,7 +42,8 @@ async function checked(response) {
   try {
     data = await response.json();
   } catch {
-    // no JSON: the response is that of a proxy
+    // No JSON: the response is that of a proxy. With 5xx it has not reached the node, so the caller tries again.
+    if (response.status >= 500) throw new Error(`${response.status} ${response.statusText}`);
   }
   const error = new ApiError(data.code ?? 2, data.message ?? `${response.status} ${response.statusText}`);
   if (error.needsLogin) loginRequired(error);
@@ -60,9 +61,15 @@ export async function query(name, parameters = {}) {
   return response.json();
 }
 
+/** `path`: such as "/v3/kv/range". The URL is relative to the page, because a proxy may serve the node below a path of its own. */
+async function post(path, request, more, signal) {
+  const all = headers({ "Content-Type": "application/json", "X-Requested-With": "raftkv-dashboard", ...more });
+  return checked(await fetch(`..${path}`, { method: "POST", headers: all, body: JSON.stringify(request), signal }));
+}
+
 /** Calls a method of the JSON gateway. */
 export async function call(path, request, more = {}) {
-  const response = await checked(await fetch(path, { method: "POST", headers: headers({ "Content-Type": "application/json", ...more }), body: JSON.stringify(request) }));
+  const response = await post(path, request, more);
   return response.json();
 }
 
@@ -106,7 +113,7 @@ async function* pieces(response, separator) {
 
 /** Calls a streaming method of the gateway. Yields an object for each line until `signal` is aborted. */
 export async function* stream(path, request, signal) {
-  const response = await checked(await fetch(path, { method: "POST", headers: headers({ "Content-Type": "application/json" }), body: JSON.stringify(request), signal }));
+  const response = await post(path, request, {}, signal);
   for await (const line of pieces(response, "\n")) {
     const data = JSON.parse(line);
     if (data.error) throw new ApiError(data.error.grpc_code, data.error.message);

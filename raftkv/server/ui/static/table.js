@@ -8,7 +8,8 @@ import { count } from "./format.js";
  *
  * columns: { title, hint: tooltip of the title, kind: "number" | "wrap" | "", head: whether it names the row,
  *   cell(row) -> text or node, sign(row) -> text: a cell with a node is replaced only when this changes }
- * key(row): identifies a row. faded(row), chosen(row): the style of a row. empty: the element that is shown without rows.
+ * key(row): identifies a row. faded(row), chosen(row): the style of a row. empty: the element that is shown after an update
+ *   without rows. Before the first update nothing is known, so nothing is shown.
  */
 export function table({ caption, columns, key, empty, faded = () => false, chosen = () => false }) {
   const body = h("tbody");
@@ -65,7 +66,8 @@ export function table({ caption, columns, key, empty, faded = () => false, chose
     return line;
   }
 
-  update([]);
+  scroll.hidden = true;
+  if (empty) empty.hidden = true;
   return { element, update };
 }
 

@@ -147,6 +147,7 @@ function changes(prefix) {
   const note = h("span", { class: "note" });
   const button = h("button", { class: "button", type: "button", "aria-pressed": "false", onclick: turn }, "Watch live");
   const problem = h("div", { role: "alert" });
+  list.update([]);
   const element = card("Changes", { note, right: button }, problem, h("div", { class: "log", role: "log", "aria-live": "off" }, list.element));
 
   function turn() {
