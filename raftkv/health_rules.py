@@ -4,7 +4,7 @@ Each function takes values that both have, and yields a finding if they are out 
 those of etcd's hardware guide, because Raft waits for the same things here.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from enum import Enum
 from typing import Final
@@ -49,7 +49,15 @@ CRL_WARNING_S: Final = 3 * DAY_S
 """Revocation lists often last only a week."""
 MAX_SYNC_S: Final = 0.016
 MAX_LOOP_LAG_S: Final = 0.128
-"""These two bound the 99th percentile. They are bounds of histogram buckets."""
+MAX_COMMIT_S: Final = 0.032
+MAX_ROUND_TRIP_S: Final = 0.1024
+"""These four bound the 99th percentile. They are bounds of histogram buckets."""
+MIN_SAMPLES: Final = 20
+"""Minimum number of samples for a meaningful quantile."""
+MAX_DESCRIPTOR_SHARE: Final = 0.8
+MAX_CHANGES_PER_HOUR: Final = 4.0
+MIN_CHANGES: Final = 4
+"""Leader changes while a cluster starts are normal."""
 
 
 def not_started(subject: str, member_id: int) -> Finding:
@@ -104,6 +112,59 @@ def no_leader(problem: str) -> Finding:
         problem=problem,
         advice="Check again in a few seconds. If it lasts, members cannot reach each other at their peer URLs.",
     )
+
+
+def check_leader_changes(subject: str, changes: float, uptime_s: float) -> Iterator[Finding]:
+    """Slow disks and networks cause frequent changes of the leader."""
+    hours = max(uptime_s / 3600, 1.0)
+    if changes > MIN_CHANGES and changes / hours > MAX_CHANGES_PER_HOUR:
+        yield Finding(
+            severity=Severity.WARNING,
+            check="leader-changes",
+            subject=subject,
+            problem=f"it has seen {changes:.0f} leaders in {hours:.1f} hours",
+            advice="Look for slow disks, CPU starvation and packet loss; raise --election-timeout on slow networks.",
+        )
+
+
+def check_versions(by_member: Mapping[str, str]) -> Iterator[Finding]:
+    """`by_member`: the versions that are known, all of raftkv or all of the API."""
+    versions: dict[str, list[str]] = {}
+    for name, version in by_member.items():
+        versions.setdefault(version, []).append(name)
+    if len(versions) > 1:
+        yield Finding(
+            severity=Severity.WARNING,
+            check="versions",
+            subject="cluster",
+            problem="; ".join(f"{version} on {', '.join(names)}" for version, names in sorted(versions.items())),
+            advice="Finish the upgrade: restart the members with the newest version, one after the other, the leader last.",
+        )
+
+
+def check_jobs(kept: float, limit: float) -> Iterator[Finding]:
+    """`kept`: the jobs with nodes or checkpoints. `limit`: --max-jobs; 0: unknown."""
+    if limit and kept >= MAX_QUOTA_SHARE * limit:
+        yield Finding(
+            severity=Severity.WARNING,
+            check="many-jobs",
+            subject="cluster",
+            problem=f"{kept:.0f} of {limit:.0f} jobs have nodes or checkpoints; at the limit closed jobs lose their checkpoints, "
+            "then new jobs are rejected",
+            advice="Remove old ones with `raftkv job remove NAME`, or raise --max-jobs on all members.",
+        )
+
+
+def check_descriptors(subject: str, used: float, limit: float) -> Iterator[Finding]:
+    """`limit`: the soft limit of open files; 0 or less: unknown or none."""
+    if 0 < MAX_DESCRIPTOR_SHARE * limit < used:
+        yield Finding(
+            severity=Severity.WARNING,
+            check="descriptors",
+            subject=subject,
+            problem="more than four fifths of its file descriptors are open",
+            advice="Raise LimitNOFILE (systemd) or ulimit -n; see which clients open so many connections.",
+        )
 
 
 def check_lag(subject: str, entries: int) -> Iterator[Finding]:
@@ -230,6 +291,31 @@ def check_loop(subject: str, lag_p99_s: float) -> Iterator[Finding]:
             bound_s=MAX_LOOP_LAG_S,
             advice="Check whether the process gets enough CPU (throttling, swapping), and whether requests are very large.",
         )
+
+
+def check_commits(subject: str, commit_p99_s: float) -> Iterator[Finding]:
+    """The 99th percentile of writes of the state."""
+    if commit_p99_s > MAX_COMMIT_S:
+        advice = "Check the disk, and what else writes to it."
+        yield slow(subject, "slow-commit", "writes of the state", commit_p99_s, bound_s=MAX_COMMIT_S, advice=advice)
+
+
+def check_network(subject: str, round_trip_p99_s: float) -> Iterator[Finding]:
+    """The 99th percentile of the round trips to all other members."""
+    if round_trip_p99_s > MAX_ROUND_TRIP_S:
+        what = "round trips to the other members"
+        advice = "Reduce the network distance, or raise --heartbeat-interval and --election-timeout."
+        yield slow(subject, "slow-network", what, round_trip_p99_s, bound_s=MAX_ROUND_TRIP_S, advice=advice)
+
+
+def bucket_p99(bounds: Sequence[float], counts: Sequence[int]) -> float:
+    """Returns the upper bound of the bucket with the 99th percentile; 0 with too few samples. The last count has no bound."""
+    total, passed = sum(counts), 0
+    for bound, count in zip(bounds, counts, strict=False):
+        passed += count
+        if passed >= 0.99 * total:
+            return bound if total >= MIN_SAMPLES else 0.0
+    return float("inf") if total >= MIN_SAMPLES else 0.0
 
 
 def slow(subject: str, check: str, what: str, p99_s: float, *, bound_s: float, advice: str) -> Finding:

@@ -9,9 +9,6 @@ from raftkv.health_rules import Finding, Severity
 from raftkv.pb import rpc
 from raftkv_cli.inspection.facts import ClusterFacts, MemberFacts
 
-MAX_CHANGES_PER_HOUR = 4.0
-MIN_CHANGES = 4
-"""Leader changes while a cluster starts are normal."""
 EXPIRED_CRL = 'A member whose revocation list (--client-crl-file) has expired rejects all clients, and logs "CRL has expired": replace that file.'
 TLS_ADVICE = (
     (
@@ -118,15 +115,7 @@ def check_leader_changes(cluster: ClusterFacts) -> Iterator[Finding]:
             continue
         changes = member.metrics.value("etcd_server_leader_changes_seen_total")
         started = member.metrics.value("process_start_time_seconds", default=cluster.now_s)
-        hours = max((cluster.now_s - started) / 3600, 1.0)
-        if changes > MIN_CHANGES and changes / hours > MAX_CHANGES_PER_HOUR:
-            yield Finding(
-                severity=Severity.WARNING,
-                check="leader-changes",
-                subject=member.name,
-                problem=f"it has seen {changes:.0f} leaders in {hours:.1f} hours",
-                advice="Look for slow disks, CPU starvation and packet loss; raise --election-timeout on slow networks.",
-            )
+        yield from health_rules.check_leader_changes(member.name, changes, cluster.now_s - started)
 
 
 def check_lag(cluster: ClusterFacts) -> Iterator[Finding]:
@@ -158,16 +147,7 @@ def check_jobs(cluster: ClusterFacts) -> Iterator[Finding]:
     """Checks how close the training jobs are to --max-jobs."""
     if cluster.leader is None or (metrics := cluster.leader.metrics) is None:
         return
-    kept, limit = metrics.value("raftkv_jobs_kept"), metrics.value("raftkv_jobs_limit")
-    if limit and kept >= health_rules.MAX_QUOTA_SHARE * limit:
-        yield Finding(
-            severity=Severity.WARNING,
-            check="many-jobs",
-            subject="cluster",
-            problem=f"{kept:.0f} of {limit:.0f} jobs have nodes or checkpoints; at the limit closed jobs lose their checkpoints, "
-            "then new jobs are rejected",
-            advice="Remove old ones with `raftkv job remove NAME`, or raise --max-jobs on all members.",
-        )
+    yield from health_rules.check_jobs(metrics.value("raftkv_jobs_kept"), metrics.value("raftkv_jobs_limit"))
 
 
 def check_hashes(cluster: ClusterFacts) -> Iterator[Finding]:

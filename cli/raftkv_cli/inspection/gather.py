@@ -2,6 +2,8 @@
 
     endpoints of the command line -> member list -> each member, at the endpoint given for it or else at its client URLs
 
+If a given endpoint may be a proxy, the member's own client URL is preferred, provided that the member responds there.
+
 The timeouts of the command line limit how long a missing member delays the result. If a member responds but some of its facts cannot
 be read, `unread` has the reasons, so that unchecked parts do not count as healthy.
 """
@@ -39,8 +41,15 @@ async def inspect_cluster(cli: CliContext, *, hashes: bool = True) -> ClusterFac
     by_id = {facts.id: facts for facts in given if facts.status is not None}
     known = [replace(by_id[member.ID], member=member, name=_name(member)) for member in members if member.ID in by_id]
     missing = [member for member in members if member.ID not in by_id]
-    elsewhere = {url: member for member in missing for url in list(member.clientURLs)[:1]}
-    found = known + [_within(cluster_id, facts) for facts in await _query_each(cli, elsewhere)]
+    shared = [
+        facts.member for facts in known if facts.member is not None and _may_be_shared(facts, others_missing=bool(missing))
+    ]
+    elsewhere = {url: member for member in (*shared, *missing) for url in list(member.clientURLs)[:1]}
+    direct = [_within(cluster_id, facts) for facts in await _query_each(cli, elsewhere)]
+    reached = {
+        facts.status.header.member_id: facts for facts in direct if facts.status and facts.status.header.member_id == facts.id
+    }
+    found = [reached.get(facts.id, facts) for facts in known] + [facts for facts in direct if facts.id not in by_id]
     reported = {0, *(facts.other_cluster for facts in found)}
     found += [facts for facts in given if facts.other_cluster not in reported]
     found += [_unstarted_member(member) for member in missing if not member.clientURLs]
@@ -51,6 +60,13 @@ async def inspect_cluster(cli: CliContext, *, hashes: bool = True) -> ClusterFac
         found = await _with_hashes(cli, found)
     answered = any(facts.status is not None for facts in found)
     return ClusterFacts(members=found, alarms=alarms, unread=unread | silent if answered else {}, now_s=unix_time())
+
+
+def _may_be_shared(facts: MemberFacts, *, others_missing: bool) -> bool:
+    """Whether the given endpoint may be a proxy, or a name of several members, where each request can reach another member."""
+    assert facts.member is not None
+    advertised = {url.partition("://")[2] for url in facts.member.clientURLs}
+    return facts.endpoint.rpartition("://")[2] not in advertised and (others_missing or bool(facts.unread))
 
 
 async def _main_cluster(cli: CliContext, given: Sequence[MemberFacts]) -> int:
@@ -130,7 +146,9 @@ async def _with_hashes(cli: CliContext, members: list[MemberFacts]) -> list[Memb
             async with cli.client(facts.endpoint) as client:
                 await client.status(facts.endpoint)  # connects and authenticates within the usual timeout
                 response = await client.hash_kv(facts.endpoint, revision=revision, timeout=cli.settings.work_timeout)
-                return replace(facts, hashed=response)
+            if response.header.member_id != facts.id:
+                return _without(facts, "the checksum of its data", _another_member(facts))
+            return replace(facts, hashed=response)
         except RaftKVError as error:
             return _without(facts, "the checksum of its data", error)
 
@@ -143,6 +161,10 @@ def _without(facts: MemberFacts, what: str, error: Exception) -> MemberFacts:
     return replace(facts, unread={**facts.unread, what: str(error) or type(error).__name__})
 
 
+def _another_member(facts: MemberFacts) -> OSError:
+    return OSError(f"{facts.endpoint} leads to several members; name each member in --endpoints")
+
+
 def _with_metrics(cli: CliContext, facts: MemberFacts) -> MemberFacts:
     """Adds the metrics, and the clock difference from the `Date` header."""
     began = unix_time()
@@ -150,7 +172,13 @@ def _with_metrics(cli: CliContext, facts: MemberFacts) -> MemberFacts:
         page = http_get(cli, facts.endpoint, "/metrics", timeout=min(cli.settings.command_timeout, METRICS_TIMEOUT_S))
     except OSError as error:
         return _without(facts, "its metrics", error)
-    return replace(facts, metrics=Scrape.parse(page.text), clock_ahead_s=_clock_ahead(page.date, began, unix_time()))
+    metrics = Scrape.parse(page.text)
+    if not metrics.samples:
+        return _without(facts, "its metrics", OSError(f"{facts.endpoint}/metrics is another page"))
+    assert facts.status is not None
+    if metrics.label("etcd_server_id", "server_id") not in {"", f"{facts.status.header.member_id:x}"}:
+        return _without(facts, "its metrics", _another_member(facts))
+    return replace(facts, metrics=metrics, clock_ahead_s=_clock_ahead(page.date, began, unix_time()))
 
 
 def _clock_ahead(date: str | None, began: float, ended: float) -> float | None:

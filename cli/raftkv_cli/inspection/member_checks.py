@@ -4,73 +4,34 @@ The thresholds for disks and networks are those of etcd's guidance and alerts, b
 """
 
 from collections.abc import Iterator
-from math import inf, isfinite
-from typing import NamedTuple
+from math import isfinite
 
 from raftkv import health_rules
 from raftkv.health_rules import Finding, Severity
 from raftkv_cli.inspection.facts import ClusterFacts
 from raftkv_cli.inspection.scrape import Scrape
 
-MIN_SAMPLES = 20
-"""Minimum number of samples for a meaningful quantile."""
 MAX_FRAGMENTATION = 3.0
 MIN_FRAGMENTED_BYTES = 256 * 1024 * 1024
 FRAGMENTED_DIRECTORY = (
     "raftkv defrag frees the space of deleted data. The files also hold current values twice, and the Raft log: with large values, "
     "lower --snapshot-count and --snapshot-catchup-entries."
 )
-DESCRIPTOR_SHARE = 0.8
 BUSY_CORE_SHARE = 0.25
 """From this average CPU time on, the compiled build is worth its installation."""
 MIN_UPTIME_S = 600.0
 """A younger member counts as being this old, because a start alone needs seconds of CPU time."""
 
 
-class _LatencyLimit(NamedTuple):
-    """A histogram whose 99th percentile must not exceed a limit."""
-
-    metric: str
-    bound_s: float
-    check: str
-    what: str
-    advice: str
-
-
-LATENCY_LIMITS = (
-    _LatencyLimit(
-        "etcd_disk_backend_commit_duration_seconds",
-        0.032,
-        "slow-commit",
-        "writes of the state",
-        "Check the disk, and what else writes to it.",
-    ),
-    _LatencyLimit(
-        "etcd_network_peer_round_trip_time_seconds",
-        0.1024,
-        "slow-network",
-        "round trips to the other members",
-        "Reduce the network distance, or raise --heartbeat-interval and --election-timeout.",
-    ),
-)
-"""Bounds are upper limits of buckets, because a quantile is only known up to its bucket."""
-
-
 def check_versions(cluster: ClusterFacts) -> Iterator[Finding]:
-    """Finds members with different versions."""
-    versions: dict[str, list[str]] = {}
-    for member in cluster.responding:
-        assert member.status is not None
-        own = member.metrics.label("raftkv_version", "version") if member.metrics is not None else ""
-        versions.setdefault(own or member.status.version, []).append(member.name)
-    if len(versions) > 1:
-        yield Finding(
-            severity=Severity.WARNING,
-            check="versions",
-            subject="cluster",
-            problem="; ".join(f"{version} on {', '.join(names)}" for version, names in sorted(versions.items())),
-            advice="Finish the upgrade: restart the members with the newest version, one after the other, the leader last.",
-        )
+    """Finds members with different versions. Only the metrics have raftkv's version; the status has that of the API."""
+    own = {
+        member.name: version
+        for member in cluster.responding
+        if member.metrics is not None and (version := member.metrics.label("raftkv_version", "version"))
+    }
+    api = {member.name: member.status.version for member in cluster.members if member.status is not None}
+    yield from health_rules.check_versions(own if len(set(own.values())) > 1 else api)
 
 
 def check_clocks(cluster: ClusterFacts) -> Iterator[Finding]:
@@ -94,15 +55,13 @@ def check_latencies(cluster: ClusterFacts) -> Iterator[Finding]:
             continue
         yield from health_rules.check_disk(member.name, _p99(metrics, "etcd_disk_wal_fsync_duration_seconds"))
         yield from health_rules.check_loop(member.name, _p99(metrics, "raftkv_loop_lag_seconds"))
-        for metric, bound_s, check, what, advice in LATENCY_LIMITS:
-            found = _p99(metrics, metric)
-            if found > bound_s:
-                yield health_rules.slow(member.name, check, what, found, bound_s=bound_s, advice=advice)
+        yield from health_rules.check_commits(member.name, _p99(metrics, "etcd_disk_backend_commit_duration_seconds"))
+        yield from health_rules.check_network(member.name, _p99(metrics, "etcd_network_peer_round_trip_time_seconds"))
 
 
 def _p99(metrics: Scrape, metric: str) -> float:
     """The 99th percentile of a histogram, or 0 if there are too few samples."""
-    return metrics.quantile(metric, 0.99) if metrics.count(metric) >= MIN_SAMPLES else 0.0
+    return metrics.quantile(metric, 0.99) if metrics.count(metric) >= health_rules.MIN_SAMPLES else 0.0
 
 
 def check_certificates(cluster: ClusterFacts) -> Iterator[Finding]:
@@ -138,16 +97,9 @@ def check_space(cluster: ClusterFacts) -> Iterator[Finding]:
                 problem=f"{on_disk / 2**20:.0f} MiB on disk hold {status.dbSizeInUse / 2**20:.0f} MiB",
                 advice=FRAGMENTED_DIRECTORY if directory_bytes else "raftkv defrag frees the rest.",
             )
-        if metrics is not None and metrics.value("process_open_fds") > DESCRIPTOR_SHARE * metrics.value(
-            "process_max_fds", default=inf
-        ):
-            yield Finding(
-                severity=Severity.WARNING,
-                check="descriptors",
-                subject=member.name,
-                problem="more than four fifths of its file descriptors are open",
-                advice="Raise LimitNOFILE (systemd) or ulimit -n; see which clients open so many connections.",
-            )
+        if metrics is not None:
+            used, most = metrics.value("process_open_fds"), metrics.value("process_max_fds")
+            yield from health_rules.check_descriptors(member.name, used, most)
 
 
 def check_build(cluster: ClusterFacts) -> Iterator[Finding]:

@@ -37,6 +37,13 @@ class Certificates:
                 family.add_metric([use], expiry)
             yield family
 
+    def seconds_left(self, now_s: float) -> dict[str, dict[str, float]]:
+        """Returns the time until the expiry of the `certificates` and of the `revocation_lists`, each by use."""
+        kinds = {"certificates": self._certificates, "revocation_lists": self._revocation_lists}
+        return {
+            kind: {use: expiry - now_s for use, _, expiry in files.expiries() if expiry < inf} for kind, files in kinds.items()
+        }
+
     def findings(self, now_s: float) -> Iterator[Finding]:
         """Yields what has expired or expires soon, with the file as its subject."""
         for use, file, expiry in self._certificates.expiries():

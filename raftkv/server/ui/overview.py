@@ -6,10 +6,13 @@ start of the member. raftkv.server.ui.rates computes recent rates from them.
 
 import json
 import os
+import resource
 from pathlib import Path
 from typing import Final
 
+from raftkv.clock import unix_time
 from raftkv.errors import MalformedRequestError
+from raftkv.health_rules import bucket_p99
 from raftkv.reply import Reply
 from raftkv.server.metrics.sources import Sources
 from raftkv.server.replica.metrics import Histogram
@@ -23,7 +26,7 @@ MAX_BYTES: Final = 64 * 1024
 
 def overview(sources: Sources, uptime_s: float) -> Json:
     """Returns the overview of this member."""
-    return {**_raft(sources), **_state(sources), **_process(sources, uptime_s)}
+    return {**_raft(sources), **_state(sources), **_process(sources, uptime_s), **_health(sources)}
 
 
 def _raft(sources: Sources) -> Json:
@@ -74,6 +77,31 @@ def _process(sources: Sources, uptime_s: float) -> Json:
         "sync": _histogram(sources.replica.metrics.sync_s),
         "lag": _histogram(sources.lag.seconds),
     }
+
+
+def _health(sources: Sources) -> Json:
+    """Returns the values that only the findings need. `raftkv doctor` reads the same ones from the metrics."""
+    metrics, jobs = sources.replica.metrics, sources.replica.machine.rendezvous
+    round_trips = [sources.probes.round_trip_s.get(member) for member in sources.others]
+    return {
+        "p99_s": {
+            "sync": _p99(metrics.sync_s),
+            "lag": _p99(sources.lag.seconds),
+            "commit": _p99(metrics.commit_s),
+            "round_trip": _p99(*(histogram for histogram in round_trips if histogram is not None)),
+        },
+        "max_files": resource.getrlimit(resource.RLIMIT_NOFILE)[0],
+        "jobs_kept": sum(bool(job.members or job.checkpoints) for job in jobs.jobs.values()),
+        "max_jobs": jobs.rules.max_jobs,
+        **sources.certificates.seconds_left(unix_time()),
+    }
+
+
+def _p99(*histograms: Histogram) -> float | None:
+    """Of histograms with the same bounds together. None: above the highest bound, because JSON has no infinity."""
+    counts = [sum(bucket) for bucket in zip(*(histogram.counts for histogram in histograms), strict=True)]
+    found = bucket_p99(histograms[0].bounds if histograms else (), counts)
+    return found if found < float("inf") else None
 
 
 def _histogram(histogram: Histogram) -> Json:

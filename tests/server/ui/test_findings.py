@@ -72,6 +72,13 @@ def test_a_learner_does_not_count_for_the_quorum() -> None:
         ({"disk_free": 80}, "disk-space"),
         ({"now": {"sync_p99_ms": 250.0}}, "slow-disk"),
         ({"now": {"lag_p99_ms": 400.0}}, "busy-loop"),
+        ({"p99_s": {"sync": 0.032}, "now": {"writes_per_s": 0.0}}, "slow-disk"),
+        ({"p99_s": {"commit": None}}, "slow-commit"),
+        ({"p99_s": {"round_trip": 0.2048}}, "slow-network"),
+        ({"leader_changes": 9, "uptime_s": 60.0}, "leader-changes"),
+        ({"files": 900, "max_files": 1024}, "descriptors"),
+        ({"certificates": {"peer": 10 * 86400.0}}, "certificate"),
+        ({"revocation_lists": {"client": 3600.0}}, "revocation-list"),
         ({"clocks": {"b": -2.0}}, "clock-skew"),
         ({"started": False, "responds": False}, "not-started"),
         ({"learner": True, "votes": False}, "learner"),
@@ -82,7 +89,7 @@ def test_each_problem_of_a_member_has_its_rule(changed: dict[str, Any], check: s
     assert ("warn", "a", check) in found_in(member("a", **changed), *others)
 
 
-def test_only_recent_disk_latency_counts() -> None:
+def test_recent_latency_counts_only_if_it_was_measured() -> None:
     assert found_in(member("a", now={"writes_per_s": 0.0, "sync_p99_ms": 500.0})) == []
     assert found_in(member("a", now={"writes_per_s": None, "lag_p99_ms": 500.0})) == []
 

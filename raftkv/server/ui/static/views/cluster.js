@@ -13,9 +13,12 @@ function role(member, snapshot) {
 }
 
 function verdict(findings) {
-  if (!findings.length) return h("div", { class: "notice good" }, icon("good"), h("div", { class: "grow" }, h("b", {}, "No problems found.")));
+  if (!findings.length) return h("div", { class: "notice good" }, icon("good"), h("div", { class: "grow" }, h("b", {}, "No problems found."), h("div", { class: "muted" }, "raftkv doctor also compares the data of the members.")));
   const worst = findings[0].severity;
-  const lines = findings.map((one) => h("li", {}, h("b", { class: "name" }, one.subject), `: ${one.text}`, h("div", { class: "muted" }, one.advice)));
+  const byAdvice = new Map();
+  for (const one of findings) byAdvice.set(one.advice, [...(byAdvice.get(one.advice) ?? []), one]);
+  const problem = (one) => h("div", {}, h("b", { class: "name" }, one.subject), `: ${one.text}`);
+  const lines = [...byAdvice].map(([advice, same]) => h("li", {}, same.map(problem), h("div", { class: "muted" }, advice)));
   return h("div", { class: `notice ${worst}` }, icon(worst), h("ul", { class: "grow findings" }, lines));
 }
 
