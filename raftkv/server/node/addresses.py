@@ -19,17 +19,33 @@ from raftkv.errors import ConfigError
 
 log = structlog.get_logger(__name__)
 
+ANY_IPV4, ANY_IPV6 = "0.0.0.0", "::"  # noqa: S104 (configured by the user)
 ROUTES = Path("/proc/net/route")
 SIOCGIFADDR = 0x8915
 """netdevice(7)"""
 
 
 def listening_urls(text: str, flag: str) -> list[Url]:
-    """Returns the URLs of a flag. `[::]` includes IPv4, as in Go, unless another URL has the same port."""
+    """Returns the URLs of a flag. As in Go, either wildcard includes the other, unless another URL has the same port."""
     urls = parse_urls(text, flag)
     ports = [url.port for url in urls]
-    both = [url._replace(host="0.0.0.0") for url in urls if url.host == "::" and ports.count(url.port) == 1]  # noqa: S104 (configured by the user)
-    return [*urls, *both]
+    alone = [url for url in urls if ports.count(url.port) == 1]
+    ipv4 = [url._replace(host=ANY_IPV4) for url in alone if url.host == ANY_IPV6]
+    ipv6 = [url._replace(host=ANY_IPV6) for url in alone if url.host == ANY_IPV4 and _can_listen_on_ipv6(url.port)]
+    return [*urls, *ipv4, *ipv6]
+
+
+def _can_listen_on_ipv6(port: int) -> bool:
+    """False on a machine without IPv6, where 0.0.0.0 must still work."""
+    try:
+        with socket.socket(socket.AF_INET6) as probe:
+            probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            probe.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
+            probe.bind((ANY_IPV6, port))
+    except OSError as error:
+        log.info("listening on IPv4 only", port=port, reason=error.strerror)
+        return False
+    return True
 
 
 def with_reachable_urls(config: ServerConfig) -> ServerConfig:
