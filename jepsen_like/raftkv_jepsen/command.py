@@ -12,12 +12,14 @@ from pathlib import Path
 import click
 
 from raftkv.clock import SystemClock
+from raftkv_cli.formats.terminal import echo
 from raftkv_cli.main import exit_on_signals_as_process_1
 from raftkv_cli.parameter_types import Seconds
 from raftkv_jepsen import formats, page
 from raftkv_jepsen.benchmark import HEADING, measure
 from raftkv_jepsen.checkers import CHECKERS, CheckRequest
 from raftkv_jepsen.errors import HistoryError, JepsenError
+from raftkv_jepsen.history import History
 from raftkv_jepsen.linearizability.budget import Budget
 from raftkv_jepsen.verdict import Validity, Verdict
 from raftkv_jepsen.workers import worker_pool
@@ -75,7 +77,7 @@ def check(  # noqa: PLR0917  (click passes them by name)
     begun = clock.now()
     history = formats.read(file)
     if not history.operations and not history.events:
-        raise HistoryError(f"{file}: no operations")
+        raise HistoryError("; skipped ".join([f"{file}: no operations", *history.skipped[:1]]))
     processes = jobs or os.cpu_count() or 1
     parallel = processes > 1 and len(history.operations) >= MIN_PARALLEL_OPERATIONS
     with worker_pool(processes) if parallel else nullcontext() as executor:
@@ -83,7 +85,7 @@ def check(  # noqa: PLR0917  (click passes them by name)
         verdict = CHECKERS[model](request)
     if html is not None:
         html.write_text(page.render(file.name, history, verdict), encoding="utf-8")
-    _show(verdict, history.format, clock.now() - begun)
+    _show(verdict, history, clock.now() - begun)
     sys.exit(verdict.validity.exit_code)
 
 
@@ -107,17 +109,21 @@ def bench(seed: int, timeout: float, jobs: int | None) -> None:
             click.echo(str(figure))
 
 
-def _show(verdict: Verdict, format_name: str, seconds: float) -> None:
+def _show(verdict: Verdict, history: History, seconds: float) -> None:
     click.echo(verdict.validity.value)
     for finding in verdict.findings[:MAX_SHOWN]:
-        click.echo(f"  {finding}")
+        echo(f"  {finding}")
     if len(verdict.findings) > MAX_SHOWN:
         click.echo(f"  and {len(verdict.findings) - MAX_SHOWN} more")
     if verdict.validity is Validity.UNKNOWN:
         click.echo("  the search reached its limit: try a higher --timeout or --max-steps")
     if verdict.impossible is not None:
         click.echo(f"longest linearizable prefix: {len(verdict.prefix)} operations")
-    click.echo(f"format: {format_name}")
+    for part in history.skipped[:MAX_SHOWN]:
+        echo(f"skipped: {part}")
+    if len(history.skipped) > MAX_SHOWN:
+        click.echo(f"skipped: {len(history.skipped) - MAX_SHOWN} more")
+    click.echo(f"format: {history.format}")
     for name, count in verdict.counts.items():
         click.echo(f"{name}: {count}")
     for name, rate in verdict.rates.items():
@@ -138,7 +144,7 @@ def _exit_code(act: Callable[[], object]) -> int:
         error.show()
         return NO_RESULT
     except (JepsenError, OSError) as error:
-        click.echo(f"Error: {error}", err=True)
+        echo(f"Error: {error}", err=True)
         return NO_RESULT
     except SystemExit as ended:
         return ended.code if isinstance(ended.code, int) else NO_RESULT

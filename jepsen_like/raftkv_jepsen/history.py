@@ -12,18 +12,23 @@ each event is one line of JSON. Files are only appended to, with one write per l
 which readers ignore and writers remove.
 """
 
+import codecs
 import json
 import os
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, Literal, Self
+from typing import Any, Literal, Self, TypeVar
 
 from raftkv_jepsen.errors import HistoryError
 
 EventType = Literal["invoke", "ok", "fail", "info", "receive", "fault"]
 EVENT_TYPES = frozenset({"invoke", "ok", "fail", "info", "receive", "fault"})
 Process = int | str
+T = TypeVar("T")
+MAX_DEPTH = 100
+"""Of the values in a file. Comparing and hashing values recurses."""
+TOO_DEEP = f"is nested deeper than the limit of {MAX_DEPTH} levels"
 
 
 class Unknown:
@@ -93,6 +98,8 @@ class History:
     faults: list[FaultPeriod] = field(default_factory=list)
     events: list[Event] = field(default_factory=list)
     format: str = "raftkv"
+    skipped: list[str] = field(default_factory=list)
+    """The parts of the files that were not checked, each with the reason."""
 
 
 def freeze(value: Any) -> Any:
@@ -149,29 +156,66 @@ def _fields(event: Event) -> dict[str, Any]:
     return fields
 
 
-def read_events(text: str) -> list[Event]:
-    """Returns the events of a file in raftkv's format. An incomplete last line is ignored.
+def read_text(path: Path) -> str:
+    """Returns the text of a file in UTF-8, or with a byte order mark. Raises HistoryError."""
+    try:
+        data = path.read_bytes()
+        text = data.decode("utf-16" if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) else "utf-8")
+    except OSError as error:
+        raise HistoryError(f"{path}: {error.strerror or error}") from error
+    except UnicodeDecodeError as error:
+        raise HistoryError(f"{path}: not UTF-8 text") from error
+    return text.lstrip("\ufeff").replace("\r\n", "\n").replace("\r", "\n")
+
+
+def read_events(text: str, skipped: list[str] | None = None) -> list[Event]:
+    """Returns the events of a file in raftkv's format. Raises HistoryError. `skipped`: see `read_json_lines`."""
+    return read_json_lines(text, _event, [] if skipped is None else skipped)
+
+
+def read_json_lines(text: str, convert: Callable[[Any, int], T], skipped: list[str]) -> list[T]:
+    """Converts the value of each line, with the line's number.
+
+    A crash of the writer can leave a last line that has no line feed and is not JSON. It is reported in `skipped`.
 
     Raises:
-        HistoryError: another line is not an event.
+        HistoryError: another line is not JSON, a line exceeds MAX_DEPTH, or `convert` rejects one.
     """
     lines = text.split("\n")
-    torn = lines.pop()  # empty if the file is complete
-    events = [_event(line, number) for number, line in enumerate(lines, 1) if line.strip()]
-    if torn.strip():
+    converted = []
+    for number, line in enumerate(lines, 1):
+        if not line.strip():
+            continue
         try:
-            events.append(_event(torn, len(lines) + 1))
-        except HistoryError:
-            return events
-    return events
+            value = json.loads(line)
+        except RecursionError:
+            raise HistoryError(f"line {number} {TOO_DEEP}") from None
+        except ValueError as error:
+            if number < len(lines):
+                raise HistoryError(f"line {number} is not JSON") from error
+            skipped.append(f"line {number}: the last line is incomplete, or not JSON")
+            continue
+        if line.count("[") + line.count("{") > MAX_DEPTH and _is_too_deep(value):
+            raise HistoryError(f"line {number} {TOO_DEEP}")
+        converted.append(convert(value, number))
+    return converted
 
 
-def _event(line: str, number: int) -> Event:
-    try:
-        fields = json.loads(line)
-    except ValueError as error:
-        raise HistoryError(f"line {number} is not JSON") from error
-    if not isinstance(fields, dict) or fields.get("type") not in EVENT_TYPES or "process" not in fields or "f" not in fields:
+def _is_too_deep(value: Any) -> bool:
+    level = [value] if isinstance(value, dict | list) else []
+    for _ in range(MAX_DEPTH):
+        inner = (each for outer in level for each in (outer.values() if isinstance(outer, dict) else outer))
+        level = [each for each in inner if isinstance(each, dict | list)]
+    return bool(level)
+
+
+def _event(fields: Any, number: int) -> Event:
+    if (
+        not isinstance(fields, dict)
+        or str(fields.get("type")) not in EVENT_TYPES
+        or "process" not in fields
+        or "f" not in fields
+    ):
         raise HistoryError(f"line {number} is not an event with type, process and f")
     if not isinstance(fields["process"], (int, str)) or not isinstance(fields["f"], str):
         raise HistoryError(f"line {number}: process must be a number or a string, f a string")

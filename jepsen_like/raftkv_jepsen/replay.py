@@ -4,7 +4,6 @@ A log is a file of JSON lines, `{"f": "put", "value": {"key": "a", "value": "1"}
 `lease_expire` is the entry that the cluster proposes when a lease expires. An incomplete last line is ignored.
 """
 
-import json
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable
 from dataclasses import dataclass
@@ -12,6 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from raftkv_jepsen.errors import HistoryError
+from raftkv_jepsen.history import read_json_lines, read_text
 from raftkv_jepsen.store import (
     EMPTY,
     Compact,
@@ -59,33 +59,30 @@ class Compaction:
     compacted: int
 
 
-def read_log(path: Path) -> list[CommittedRequest]:
-    """Reads a log.
+def read_log(path: Path, skipped: list[str] | None = None) -> list[CommittedRequest]:
+    """Reads a log. An incomplete last line is reported in `skipped`.
 
     Raises:
-        HistoryError: the file cannot be read, or a line other than the last is invalid.
+        HistoryError: the file cannot be read, or another line is invalid.
     """
+    text = read_text(path)
+    cut: list[str] = []
     try:
-        lines = path.read_text(encoding="utf-8").split("\n")
-    except (OSError, UnicodeDecodeError) as error:
+        entries = read_json_lines(text, _entry, cut)
+    except HistoryError as error:
         raise HistoryError(f"{path}: {error}") from error
-    torn = lines.pop()
-    entries = [_entry(line, f"{path}: line {number}") for number, line in enumerate(lines, 1) if line.strip()]
-    if torn.strip():
-        try:
-            entries.append(_entry(torn, str(path)))
-        except HistoryError:
-            return entries
+    if skipped is not None:
+        skipped.extend(f"{path}, {line}" for line in cut)
     return entries
 
 
-def _entry(line: str, where: str) -> CommittedRequest:
+def _entry(fields: Any, number: int) -> CommittedRequest:
     try:
-        return committed_request(json.loads(line))
+        return committed_request(fields)
     except HistoryError as error:
-        raise HistoryError(f"{where}: {error}") from error
+        raise HistoryError(f"line {number}: {error}") from error
     except (ValueError, KeyError, TypeError) as error:
-        raise HistoryError(f"{where} is not a request with f and value") from error
+        raise HistoryError(f"line {number} is not a request with f and value") from error
 
 
 def committed_request(line: dict[str, Any]) -> CommittedRequest:

@@ -158,5 +158,7 @@ def test_all_kinds_of_edn_values_are_read() -> None:
     assert Keyword("ok") != "ok"
 
 
-def test_deep_nesting_is_read_without_recursion() -> None:
-    assert len(list(edn.read_all("[" * 50_000 + "]" * 50_000))) == 1
+def test_deep_nesting_is_rejected_with_the_limit() -> None:
+    assert len(list(edn.read_all("[" * 100 + "]" * 100))) == 1
+    with pytest.raises(HistoryError, match="line 1 is nested deeper than the limit of 100 levels"):
+        list(edn.read_all("[" * 5000 + "]" * 5000))

@@ -1,10 +1,11 @@
 """Reads histories. The format is detected from the content."""
 
+from dataclasses import replace
 from pathlib import Path
 
 from raftkv_jepsen.errors import HistoryError
 from raftkv_jepsen.formats import jepsen
-from raftkv_jepsen.history import History, pair, read_events
+from raftkv_jepsen.history import History, pair, read_events, read_text
 
 __all__ = ["parse", "read"]
 
@@ -15,14 +16,9 @@ def read(path: Path) -> History:
     Raises:
         HistoryError: the file cannot be read or is not a history.
     """
+    text = read_text(path)
     try:
-        data = path.read_bytes()
-    except OSError as error:
-        raise HistoryError(f"{path}: {error.strerror or error}") from error
-    try:
-        return parse(data.decode())
-    except UnicodeDecodeError as error:
-        raise HistoryError(f"{path}: not UTF-8 text") from error
+        return parse(text)
     except HistoryError as error:
         raise HistoryError(f"{path}: {error}") from error
 
@@ -36,7 +32,8 @@ def parse(text: str) -> History:
     if not text.strip():
         raise HistoryError("the file is empty")
     if _is_json_lines(text):
-        return pair(read_events(text))
+        skipped: list[str] = []
+        return replace(pair(read_events(text, skipped)), skipped=skipped)
     if jepsen.is_console_log(text):
         return jepsen.read_console_log(text)
     if jepsen.is_edn(text):

@@ -5,8 +5,7 @@ r"""A reader for EDN, the data notation of Clojure (github.com/edn-format/edn), 
     #inst "2026-01-01"  #some.Record{:a 1}                                    tagged: the tag is dropped, the value kept
     ; comment      #_ form (ignored)
 
-Keywords become `Keyword`, a subclass of str, so that :ok and "ok" differ. The reader does not recurse, so any nesting depth
-works.
+Keywords become `Keyword`, a subclass of str, so that :ok and "ok" differ.
 """
 
 import re
@@ -14,6 +13,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from raftkv_jepsen.errors import HistoryError
+from raftkv_jepsen.history import MAX_DEPTH, TOO_DEEP
 
 
 class Keyword(str):
@@ -96,12 +96,15 @@ def read_all(text: str) -> Iterator[Any]:
 
 
 def _tokens(text: str) -> Iterator[tuple[str, str, int]]:
-    place = 0
+    place = depth = 0
     for match in TOKEN.finditer(text):
         if match.start() != place:
             break
         place = match.end()
         kind = match.lastgroup
+        depth += (kind == "open") - (kind == "close")
+        if depth > MAX_DEPTH:
+            raise HistoryError(f"line {_line(text, place)} {TOO_DEEP}")
         if kind is not None and kind not in {"tag", "meta"}:
             yield kind, match.group(), match.start()
     if place != len(text):

@@ -18,6 +18,8 @@ from raftkv_jepsen.history import Event, EventType, History, Operation, Process,
 
 LOG_LINE = re.compile(r"\bjepsen\.\S+.*?[-:]\s+(\S+)\s+:(invoke|ok|fail|info)\s+:(\S+)(?:[ \t]+(.*))?$")
 """`INFO  jepsen.util - 3<TAB>:invoke<TAB>:cas<TAB>[0 3]`. Later releases have a time before the level and a thread after it."""
+LIKE_LOG_LINE = re.compile(r"\bjepsen\.\S+.*?[-:]\s+\d+\s+:|\s:(?:invoke|ok|fail)\s+:")
+"""What is left of such a line after a typing error."""
 EDN_EVENT = re.compile(r"[\[(]?\s*(?:#\S*\s*)?\{[^{}]*:(?:type|process)\b")
 NANOSECONDS = 1e9
 TYPES: dict[str, EventType] = {"invoke": "invoke", "ok": "ok", "fail": "fail", "info": "info"}
@@ -30,21 +32,29 @@ def is_console_log(text: str) -> bool:
 
 def read_console_log(text: str) -> History:
     """Reads a console log. Of the other lines, only those about faults are kept."""
-    return _history("console log of Jepsen", _log_events(text))
+    skipped: list[str] = []
+    return _history("console log of Jepsen", _log_events(text, skipped), skipped)
 
 
-def _log_events(text: str) -> Iterator[Event]:
-    for line in text.splitlines():
+def _log_events(text: str, skipped: list[str]) -> Iterator[tuple[str, Event]]:
+    """Yields each event with its place in the file."""
+    lines = text.split("\n")
+    for number, line in enumerate(lines, 1):
         match = LOG_LINE.search(line)
         if match is None:
+            if LIKE_LOG_LINE.search(line) or (number == len(lines) and line.strip()):
+                skipped.append(f"line {number}: it is not an operation with process, type and function")
             continue
         process, kind, f, rest = match.groups()
-        forms = list(edn.read_all(rest or ""))
+        try:
+            forms = list(edn.read_all(rest or ""))
+        except HistoryError as error:
+            raise HistoryError(str(error).replace("line 1", f"line {number}", 1)) from error
         value = forms[0] if forms else None
         if process.isdigit():
-            yield _console_event(Event(TYPES[kind], int(process), f, _plain(value)))
+            yield f"line {number}", _console_event(Event(TYPES[kind], int(process), f, _plain(value)))
         else:
-            yield _fault(f, value, None)
+            yield f"line {number}", _fault(f, value, None)
 
 
 def _console_event(event: Event) -> Event:
@@ -75,7 +85,7 @@ def read_edn(text: str) -> History:
     whole = len(forms) == 1 and isinstance(forms[0], tuple)
     maps: Iterable[Any] = forms[0] if whole else forms
     name = "EDN vector" if whole else "EDN lines"
-    return _history(name, _edn_events(maps))
+    return _history(name, ((f"form {number}", event) for number, event in enumerate(_edn_events(maps), 1)), [])
 
 
 def _edn_events(maps: Iterable[Any]) -> Iterator[Event]:
@@ -116,21 +126,22 @@ def _plain(value: Any) -> Any:
     return value
 
 
-def _history(name: str, events: Iterable[Event]) -> History:
+def _history(name: str, events: Iterable[tuple[str, Event]], skipped: list[str]) -> History:
     console = name.startswith("console")
-    history = pair(_with_invocations(events))
-    history.format = name
+    history = pair(_with_invocations(events, skipped))
+    history.format, history.skipped = name, skipped
     history.operations = [kept for operation in history.operations for kept in _normalize(operation, console=console)]
     return history
 
 
-def _with_invocations(events: Iterable[Event]) -> Iterator[Event]:
+def _with_invocations(events: Iterable[tuple[str, Event]], skipped: list[str]) -> Iterator[Event]:
     """Drops completions without an invocation, because excerpts may begin in the middle."""
     running: set[Process] = set()
-    for event in events:
+    for place, event in events:
         if event.type == "invoke":
             running.add(event.process)
         elif event.type in TYPES and event.process not in running:
+            skipped.append(f"{place}: process {event.process} completes {event.f} without an invocation")
             continue
         elif event.type in TYPES:
             running.discard(event.process)
