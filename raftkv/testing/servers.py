@@ -4,12 +4,15 @@ Both take etcd's flags, so a subclass only defines the program and its options. 
 serves a linearizable read and the member list has its client URLs.
 """
 
+import asyncio
+import logging
 import shutil
 import sys
 import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from inspect import iscoroutine
+from inspect import isawaitable, iscoroutine
+from math import inf
 from pathlib import Path
 from types import TracebackType
 from typing import ClassVar, Generic, Self, TypeVar
@@ -28,6 +31,11 @@ RAFTKV = (sys.executable, "-P", "-m", "raftkv_cli.main", "serve")
 """With -P, a folder `raftkv` in the current one does not hide the installed package."""
 READY_TIMEOUT_S = 60.0
 POLL_S = 0.02
+HINT_AFTER_S = 5.0
+BLOCKS_THE_LOOP = (
+    "This wait blocks the event loop, so the async clients of the test stand still. "
+    "If the condition depends on them, use `await cluster.wait_until_async(...)`.\n"
+)
 CLOCK = SystemClock()
 
 
@@ -147,18 +155,40 @@ class Servers(Generic[AnyNode]):
         watched: AnyNode | None = None,
         timeout_s: float = READY_TIMEOUT_S,
     ) -> None:
-        """Polls a condition until it is true; raises NotReadyError after the timeout. Fails at once if the node `watched` exits."""
-        if not callable(reached):
-            raise ArgumentError(f"reached must be a function, not {reached!r}")
+        """Polls a condition until it is true; raises NotReadyError after the timeout. Fails at once if the node `watched` exits.
+
+        It blocks the event loop of an async test, which needs `wait_until_async`.
+        """
+        _check_callable(reached)
+        hint, hint_at = BLOCKS_THE_LOOP if _in_event_loop() else "", CLOCK.now() + HINT_AFTER_S
         node = watched or next((node for node in self.nodes if node.process.running), None)
         deadline = CLOCK.now() + timeout_s
         while not _holds(reached):
             if CLOCK.now() > deadline:
-                raise NotReadyError(f"{self.target}: timed out after {timeout_s} s: {what}\n{self.logs_with_stacks()}")
+                raise NotReadyError(f"{self.target}: timed out after {timeout_s} s: {what}\n{hint}{self.logs_with_stacks()}")
+            if hint and CLOCK.now() > hint_at:
+                hint_at = inf
+                logging.getLogger("raftkv.testing").warning("still waiting: %s. %s", what, hint.strip())
             if node is None:
                 time.sleep(POLL_S)
             elif node.process.ended_within(POLL_S):
                 node.process.check_running()
+
+    async def wait_until_async(
+        self, reached: Callable[[], object], what: str = "the condition", *, timeout_s: float = READY_TIMEOUT_S
+    ) -> None:
+        """As `wait_until`, but the event loop runs meanwhile. `reached` may be an async function, and is cancelled at the timeout."""
+        _check_callable(reached)
+        timeout = asyncio.timeout(timeout_s)
+        try:
+            async with timeout:
+                while not (await result if isawaitable(result := reached()) else result):  # noqa: ASYNC110 (any condition)
+                    await asyncio.sleep(POLL_S)
+        except TimeoutError:
+            if not timeout.expired():
+                raise
+            logs = await asyncio.to_thread(self.logs_with_stacks)
+            raise NotReadyError(f"{self.target}: timed out after {timeout_s} s: {what}\n{logs}") from None
 
     def leader(self, *, timeout_s: float = READY_TIMEOUT_S) -> AnyNode:
         """Waits for a leader."""
@@ -208,12 +238,25 @@ class Servers(Generic[AnyNode]):
         return [*self.program, *(f"--{name}={value}" for name, value in options.items())]
 
 
+def _check_callable(reached: object) -> None:
+    if not callable(reached):
+        raise ArgumentError(f"reached must be a function, not {reached!r}")
+
+
+def _in_event_loop() -> bool:
+    try:
+        asyncio.get_running_loop()
+    except RuntimeError:
+        return False
+    return True
+
+
 def _holds(reached: Callable[[], object]) -> bool:
     result = reached()
     if iscoroutine(result):  # it would count as true
         result.close()
         raise ArgumentError(
-            "reached must not return a coroutine, because wait_until blocks: use the client of cluster.client()"
+            "reached must not return a coroutine, because wait_until blocks: use wait_until_async, or cluster.client()"
         )
     return bool(result)
 
