@@ -82,11 +82,13 @@ class Schedule:
         Raises:
             ValueError: `text` is not a schedule.
         """
-        fields: dict[str, Any] = json.loads(text)
         try:
+            fields: dict[str, Any] = json.loads(text)
             return cls(tuple(from_json(fault) for fault in fields["faults"]), float(fields["duration_s"]))
         except KeyError as error:
             raise ValueError(f"the schedule has no field {error}") from error
+        except (TypeError, RecursionError) as error:
+            raise ValueError(f"not a schedule: {error}") from error
 
 
 def draw_schedule(

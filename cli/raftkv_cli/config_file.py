@@ -6,14 +6,18 @@ Keys are flags. etcd groups some of them: `client-transport-security: {cert-file
 import re
 import tomllib
 from collections.abc import Iterator, Mapping
+from itertools import chain
 from pathlib import Path
 from typing import Any
 
 import yaml
 
 from raftkv.errors import ConfigError
-from raftkv_cli.files import read_text
+from raftkv_cli.files import read_text, too_long
 
+MAX_BYTES = 256 * 1024
+"""Of a file, also after its aliases are expanded. A file with all flags and their descriptions has a tenth of that."""
+MAX_DEPTH = 32
 SECTIONS = {
     "client-transport-security": "",
     "peer-transport-security": "peer-",
@@ -33,24 +37,49 @@ def read_config_file(path: Path) -> list[tuple[str, str]]:
     """Returns the flags in a file with their values, without empty ones. Lists become comma-separated strings.
 
     Raises:
-        ConfigError: the file cannot be read, is empty, or is neither TOML nor YAML.
+        ConfigError: the file cannot be read, is empty, exceeds MAX_BYTES or MAX_DEPTH, or is neither TOML nor YAML.
     """
-    text = read_text(path).replace("\N{NO-BREAK SPACE}", " ")
+    text = read_text(path, MAX_BYTES).replace("\N{NO-BREAK SPACE}", " ")
     if not text.strip():
         raise ConfigError(f"{path} is empty")
     is_toml = path.suffix == ".toml" or (path.suffix not in {".yaml", ".yml", ".json"} and not _YAML_KEY.search(text))
-    return list(_settings(_toml(path, text) if is_toml else _yaml(path, text), path))
+    document = _toml(path, text) if is_toml else _yaml(path, text)
+    _check_depth(path, document)
+    return list(_settings(document, path))
 
 
 _YAML_KEY = re.compile(r"^[\w-]+[ \t]*:(\s|$)", re.MULTILINE)
 """Matches keys of YAML, with which no line of TOML starts."""
+_LONG_TOML_KEY = re.compile(
+    rf"""(?m)(?:^|[\[{{,])(?:[ \t]*+(?:[\w-]++|"(?:[^"\\\n]|\\.)*+"|'[^'\n]*+')[ \t]*+\.){{{MAX_DEPTH}}}"""
+)
+"""Matches `a.b.c...` beyond the limit, for which tomllib needs time and memory in the square of its length."""
+
+
+def _too_deep(path: Path) -> ConfigError:
+    return ConfigError(f"{path} is nested deeper than the limit of {MAX_DEPTH} levels")
+
+
+def _check_depth(path: Path, document: Any) -> None:
+    level = [document]
+    for _ in range(MAX_DEPTH + 1):
+        collections = [each.values() if isinstance(each, dict) else each for each in level if isinstance(each, dict | list)]
+        level = [value for collection in collections for value in collection]
+    if level:
+        raise _too_deep(path)
 
 
 def _toml(path: Path, text: str) -> Any:
+    if _LONG_TOML_KEY.search(text):
+        raise _too_deep(path)
     try:
         return tomllib.loads(text)
+    except RecursionError:
+        raise _too_deep(path) from None
     except tomllib.TOMLDecodeError as error:
         raise ConfigError(f"cannot read {path} as TOML: {error}{_toml_advice(text, str(error))}") from error
+    except ValueError as error:
+        raise ConfigError(f"cannot read {path} as TOML: a number has too many digits") from error
 
 
 def _toml_advice(text: str, error: str) -> str:
@@ -67,7 +96,7 @@ def _toml_advice(text: str, error: str) -> str:
 
 def _yaml(path: Path, text: str) -> Any:
     try:
-        return yaml.load(text, _TextLoader)  # noqa: S506 (it creates only strings, lists and dicts)
+        return _TextLoader(path, text).get_single_data()
     except yaml.MarkedYAMLError as error:
         line = f"line {error.problem_mark.line + 1}: " if error.problem_mark else ""
         raise ConfigError(f"cannot read {path} as YAML: {line}{error.problem}") from error
@@ -78,13 +107,39 @@ def _yaml(path: Path, text: str) -> Any:
 class _TextLoader(yaml.BaseLoader):
     """Returns scalars as strings, because `no` can be a name, and `010` is not 8."""
 
+    def __init__(self, path: Path, text: str) -> None:
+        super().__init__(text)
+        self._path = path
+        self._depth = 0
+        self._sizes: dict[yaml.Node, int] = {}
+        """The characters of each node with its aliases expanded. Nine lines of aliases can stand for a billion values."""
+
+    def compose_node(self, parent: yaml.Node | None, index: int) -> yaml.Node | None:
+        """Enforces the limits while the text is read."""
+        self._depth += 1
+        if self._depth > MAX_DEPTH + 1:
+            raise _too_deep(self._path)
+        node = super().compose_node(parent, index)
+        self._depth -= 1
+        if node is not None and node not in self._sizes:
+            self._sizes[node] = self._size(node)
+            if self._sizes[node] > MAX_BYTES:
+                raise too_long(f"{self._path}, with its aliases expanded,", MAX_BYTES)
+        return node
+
+    def _size(self, node: yaml.Node) -> int:
+        if isinstance(node, yaml.ScalarNode):
+            return len(node.value) or 1
+        children = chain.from_iterable(node.value) if isinstance(node, yaml.MappingNode) else node.value
+        return 1 + sum(self._sizes.get(child, 0) for child in children)
+
     def construct_mapping(self, node: yaml.MappingNode, deep: bool = False) -> dict[Any, Any]:  # noqa: FBT001, FBT002 (yaml's signature)
         """Rejects duplicate keys, as etcd does."""
-        keys = [key.value for key, _ in node.value]
-        for index, key in enumerate(keys):
-            if key in keys[:index]:
-                mark = node.value[index][0].start_mark
-                raise yaml.constructor.ConstructorError(None, None, f"{key} is set twice", mark)
+        seen: set[str] = set()
+        for key in (key for key, _ in node.value if isinstance(key, yaml.ScalarNode)):
+            if key.value in seen:
+                raise yaml.constructor.ConstructorError(None, None, f"{key.value} is set twice", key.start_mark)
+            seen.add(key.value)
         return super().construct_mapping(node, deep=deep)
 
 

@@ -5,7 +5,7 @@ import os
 import shutil
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from pathlib import Path
 from tempfile import NamedTemporaryFile
 from typing import BinaryIO
@@ -17,6 +17,11 @@ from raftkv.errors import ConfigError, RaftKVError
 STDIO = Path("-")
 SYNCED_BYTES = 4 * 1024 * 1024
 """A large file is synced in pieces of this size."""
+MAX_TEXT_BYTES = 16 * 1024 * 1024
+MAX_VALUE_BYTES = 32 * 1024 * 1024
+"""No server accepts a longer value, whatever its --max-request-bytes."""
+MAX_TYPED_BYTES = 64 * 1024 * 1024
+"""Of requests as text on stdin. No server accepts a longer request."""
 BYTE_ORDER_MARKS = {
     codecs.BOM_UTF32_LE: "UTF-32",  # begins with the mark of UTF-16
     codecs.BOM_UTF32_BE: "UTF-32",
@@ -66,16 +71,35 @@ def as_regular_file(path: Path) -> Iterator[Path]:
             raise type(error)(str(error).replace(copy.name, str(path))) from error
 
 
-def read_text(path: Path) -> str:
+def too_long(what: object, limit: int) -> ConfigError:
+    """Returns the error for input above a limit in bytes."""
+    size = f"{limit >> 20} MiB" if limit >> 20 else f"{limit >> 10} KiB"
+    return ConfigError(f"{what} is longer than the limit of {size}")
+
+
+def stdin_lines(what: str) -> Iterator[bytes]:
+    """Yields lines as they arrive. Raises ConfigError when all of them together exceed MAX_TYPED_BYTES."""
+    left = MAX_TYPED_BYTES
+    while line := sys.stdin.buffer.readline(left + 1):
+        left -= len(line)
+        if left < 0:
+            raise too_long(what, MAX_TYPED_BYTES)
+        yield line
+
+
+def read_text(path: Path, limit: int = MAX_TEXT_BYTES) -> str:
     """Returns the text of a file in UTF-8, or with a byte order mark. All line ends become line feeds.
 
     Raises:
-        ConfigError: the file cannot be read, or has another encoding. The error has none of its text.
+        ConfigError: the file cannot be read, has more than `limit` bytes, or has another encoding. The error has none of its text.
     """
     try:
-        data = sys.stdin.buffer.read() if path == STDIO else path.read_bytes()
+        with nullcontext(sys.stdin.buffer) if path == STDIO else path.open("rb") as file:
+            data = file.read(limit + 1)
     except OSError as error:
         raise ConfigError(f"cannot read {path}: {error.strerror}") from error
+    if len(data) > limit:
+        raise too_long(path, limit)
     encoding = next((name for mark, name in BYTE_ORDER_MARKS.items() if data.startswith(mark)), "UTF-8")
     try:
         text = data.decode(encoding)

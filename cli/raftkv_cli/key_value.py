@@ -8,6 +8,7 @@ import click
 from raftkv.pb import rpc
 from raftkv_cli.cli_context import CliContext, with_cli_context
 from raftkv_cli.command import Command
+from raftkv_cli.files import MAX_VALUE_BYTES, too_long
 from raftkv_cli.parameter_types import BYTES, DURATION, LEASE, REVISION
 from raftkv_cli.request_arguments import ORDERS, SORT_TARGETS, RangeArguments, delete_arguments, put_arguments, range_arguments
 
@@ -189,7 +190,9 @@ async def _streamed(client: "Client", arguments: RangeArguments, max_staleness: 
 
 def _value_from_stdin() -> bytes:
     stdin = sys.stdin.buffer
-    value = b"" if stdin.isatty() else stdin.read()
+    value = b"" if stdin.isatty() else stdin.read(MAX_VALUE_BYTES + 1)
+    if len(value) > MAX_VALUE_BYTES:
+        raise too_long("the value on stdin", MAX_VALUE_BYTES)
     if not value:
         raise click.UsageError("put needs a value, as an argument or on stdin")
     return value

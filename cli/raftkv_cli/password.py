@@ -8,6 +8,7 @@ from typing import NamedTuple
 import click
 
 from raftkv.setting_text import clean_text
+from raftkv_cli.files import MAX_TEXT_BYTES, read_text, too_long
 from raftkv_cli.parameter_types import is_unicode
 from raftkv_cli.signals import keyboard_interrupts
 
@@ -38,7 +39,9 @@ def prompt_new_password(user: str) -> str:
 
 def read_stdin_line() -> str:
     """Reads one line of stdin, without a byte order mark and the line end."""
-    line = sys.stdin.readline()
+    line = sys.stdin.readline(MAX_TEXT_BYTES + 1)
+    if len(line) > MAX_TEXT_BYTES:
+        raise too_long("the password on standard input", MAX_TEXT_BYTES)
     if not line:
         raise click.UsageError("standard input has no password")
     if not is_unicode(line) or "\0" in line:
@@ -55,8 +58,6 @@ class PasswordLine(NamedTuple):
 
 def read_passwords(file: Path) -> dict[str, PasswordLine]:
     """Reads lines of NAME:PASSWORD; skips empty lines and comments. Errors name a line by its number, never by its text."""
-    from raftkv_cli.files import read_text
-
     found: dict[str, PasswordLine] = {}
     for number, line in enumerate(read_text(file).split("\n"), 1):
         name, colon, password = line.partition(":")

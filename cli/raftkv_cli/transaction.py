@@ -10,6 +10,7 @@ from raftkv.pb import rpc
 from raftkv_cli import key_value
 from raftkv_cli.cli_context import CliContext, with_cli_context
 from raftkv_cli.command import Command, GoFlagCommand
+from raftkv_cli.files import stdin_lines
 from raftkv_cli.global_options import GlobalOption
 from raftkv_cli.request_arguments import delete_arguments, put_arguments, range_arguments
 from raftkv_cli.transaction_text import TransactionText, TransactionTextError, read_transaction
@@ -40,8 +41,7 @@ def txn(cli: CliContext, /, *, interactive: bool) -> None:
     Reads three parts from stdin, each terminated by an empty line: compares (value, version, create, mod or lease of a key;
     = != < >), requests if all compares succeed, and requests otherwise. Requests are get, put and del with their options.
     """
-    stdin = sys.stdin.buffer
-    parts = read_transaction(iter(stdin.readline, b""), _announce if interactive else _discard)
+    parts = read_transaction(stdin_lines("the transaction on stdin"), _announce if interactive else _discard)
     success, failure = operations(parts)
     cli.show(cli.call(lambda client: client.txn(parts.compares, success, failure)))
 

@@ -12,6 +12,7 @@ import click
 
 from raftkv.errors import RequestError
 from raftkv_cli.cli_context import CliContext
+from raftkv_cli.files import too_long
 from raftkv_cli.program_command import split_program
 from raftkv_cli.transaction_text import TransactionTextError, split_words
 from raftkv_cli.watch_events import follow
@@ -20,6 +21,7 @@ if TYPE_CHECKING:
     from raftkv.client import Client, Watch
 
 CHUNK_BYTES = 64 * 1024
+MAX_LINE_BYTES = 4 * 1024 * 1024
 LINES = 256
 """Maximum number of lines that are read in advance."""
 
@@ -29,14 +31,14 @@ LineParser = Callable[[Sequence[bytes]], dict[str, Any]]
 
 async def watch_interactively(cli: CliContext, parse: LineParser) -> None:
     """Handles lines until Ctrl-C. The end of the input is an error, as in etcdctl."""
-    lines: asyncio.Queue[bytes | None] = asyncio.Queue(LINES)
+    lines: asyncio.Queue[bytes | Exception] = asyncio.Queue(LINES)
     threading.Thread(target=_read_lines, args=(asyncio.get_running_loop(), lines), daemon=True).start()
     try:
         async with cli.client() as client, asyncio.TaskGroup() as tasks:
             watches = _InteractiveWatches(cli, client, tasks, parse)
-            while (line := await lines.get()) is not None:
+            while isinstance(line := await lines.get(), bytes):
                 await watches.handle(line)
-            raise click.ClickException("error reading watch request line: EOF")
+            raise line
     except BaseExceptionGroup as group:
         raise group.exceptions[0] from None  # the first task that failed has cancelled the others
 
@@ -92,13 +94,17 @@ def _print_error(text: str) -> None:
     sys.stderr.flush()
 
 
-def _read_lines(loop: asyncio.AbstractEventLoop, lines: "asyncio.Queue[bytes | None]") -> None:
+def _read_lines(loop: asyncio.AbstractEventLoop, lines: "asyncio.Queue[bytes | Exception]") -> None:
     """Runs in a thread that may still be blocked in a read when the program ends, so it must hold no lock."""
     descriptor = sys.stdin.fileno()
     rest = b""
+    end: Exception = click.ClickException("error reading watch request line: EOF")
     with suppress(RuntimeError):  # the event loop is closed: the program ends
         while chunk := os.read(descriptor, CHUNK_BYTES):
             *whole, rest = (rest + chunk).split(b"\n")
             for line in whole:
                 asyncio.run_coroutine_threadsafe(lines.put(line), loop).result()
-        asyncio.run_coroutine_threadsafe(lines.put(None), loop).result()
+            if len(rest) > MAX_LINE_BYTES:
+                end = too_long("a line on stdin", MAX_LINE_BYTES)
+                break
+        asyncio.run_coroutine_threadsafe(lines.put(end), loop).result()

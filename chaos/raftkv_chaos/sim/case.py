@@ -93,5 +93,5 @@ class Case:
                 None if clients is None else frozenset(clients),
                 workload,
             )
-        except (KeyError, TypeError) as error:
+        except (KeyError, TypeError, RecursionError) as error:
             raise ValueError(f"not a case: {error}") from error

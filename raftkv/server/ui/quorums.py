@@ -85,7 +85,7 @@ def _published_quorum(view: bytes, formed: FormedQuorum) -> Json:
     """Returns what the key contains about this quorum."""
     try:
         found: Any = json.loads(view) if len(view) <= MAX_VIEW_BYTES else None
-    except ValueError:
+    except (ValueError, RecursionError):
         found = None
     if not isinstance(found, dict) or found.get("quorum_id") != formed.quorum_id:
         return {}
