@@ -12,6 +12,7 @@ from raftkv.pb import rendezvous as pb
 from raftkv_cli.cli_context import CliContext, with_cli_context
 from raftkv_cli.command import Group
 from raftkv_cli.formats.job import BarrierList
+from raftkv_cli.formats.terminal import echo
 from raftkv_cli.parameter_types import DURATION
 
 if TYPE_CHECKING:
@@ -61,7 +62,7 @@ async def _report_missing(rendezvous: "Rendezvous", name: str) -> None:
             states = [state for state in await rendezvous.barriers() if state.name == name]
             missing = [missed for state in states for missed in state.missing]
             if missing and missing != reported:
-                click.echo(f"{name}: waiting for {', '.join(missing)}", err=True)
+                echo(f"{name}: waiting for {', '.join(missing)}", err=True)
                 reported = missing
 
 

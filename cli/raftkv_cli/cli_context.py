@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, BinaryIO, Concatenate, ParamSpec, TypeVar
 import click
 
 from raftkv_cli.formats import OutputStyle, PrintableResponse, render
+from raftkv_cli.formats.terminal import visible_bytes
 from raftkv_cli.global_options import GlobalSettings, global_settings
 from raftkv_cli.password import prompt_password
 from raftkv_cli.progress import spinner
@@ -78,8 +79,8 @@ class CliContext:
         self.write(render(self.settings.write_out, response, style))
 
     def write(self, output: bytes) -> None:
-        """Writes bytes to stdout."""
-        write_all(sys.stdout.buffer, output)
+        """Writes bytes to stdout. A terminal gets escapes in place of control characters."""
+        write_all(sys.stdout.buffer, visible_bytes(output, keep="\n\t") if sys.stdout.isatty() else output)
         sys.stdout.buffer.flush()
 
 

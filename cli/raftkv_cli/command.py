@@ -2,6 +2,7 @@
 
 import os
 import re
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 from difflib import get_close_matches
 from importlib import import_module
@@ -48,11 +49,15 @@ class _GlobalOptionsCommand(GoFlagCommand):
 
     def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         options = [parameter for parameter in self.get_params(ctx) if isinstance(parameter, click.Option)]
-        for title, is_global in (("Options", False), ("Global options", True)):
+        sections = [("Options", False), ("Global options", True)] if ctx.parent is None else [("Options", False)]
+        for title, is_global in sections:
             records = [option.get_help_record(ctx) for option in options if isinstance(option, GlobalOption) == is_global]
             if shown := [record for record in records if record is not None]:
                 with formatter.section(title):
                     formatter.write_dl(shown)
+        if ctx.parent is not None:  # in full they would push the command's own options off the screen
+            formatter.write_paragraph()
+            formatter.write_text("Global options, such as --endpoints, --user and -w: see `raftkv --help`.")
 
     def format_epilog(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         super().format_epilog(ctx, formatter)
@@ -116,9 +121,13 @@ class LazyCommand:
 class LazyGroup(Group):
     """The root group: imports its commands on use, and reads the global options from the environment."""
 
-    def __init__(self, *args: Any, table: dict[str, LazyCommand], **kwargs: Any) -> None:
+    def __init__(
+        self, *args: Any, table: dict[str, LazyCommand], sections: Mapping[str, Collection[str]], **kwargs: Any
+    ) -> None:
         super().__init__(*args, **kwargs)
         self.table = table
+        self.sections = sections
+        """The names of the commands under each heading of the help."""
         self.params = [option for option in self.params if not isinstance(option, GlobalOption)]
         self.params.extend(global_options(from_environment=True))
 
@@ -140,8 +149,12 @@ class LazyGroup(Group):
         return super().resolve_command(ctx, args)
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        with formatter.section("Commands"):
-            formatter.write_dl([(name, self.table[name].summary) for name in self.list_commands(ctx)])
+        width = max(map(len, self.list_commands(ctx)))
+        for title, names in self.sections.items():
+            with formatter.section(title):
+                formatter.write_dl(
+                    [(name.ljust(width), self.table[name].summary) for name in names if not self.table[name].hidden]
+                )
 
 
 def _check_value(ctx: click.Context, parameter: click.Parameter) -> None:

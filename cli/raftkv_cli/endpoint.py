@@ -15,6 +15,7 @@ from raftkv_cli.cli_context import CliContext, with_cli_context
 from raftkv_cli.command import Command, Group
 from raftkv_cli.formats import EndpointHealth, EndpointStatus, HealthList, StatusList, simple
 from raftkv_cli.formats.snapshot import HashList
+from raftkv_cli.formats.terminal import echo
 from raftkv_cli.parameter_types import REVISION
 from raftkv_cli.signals import run_interruptible
 
@@ -55,7 +56,7 @@ def status(cli: CliContext, /, *, cluster: bool) -> None:
     statuses = [response for response in results if isinstance(response, EndpointStatus)]
     for failure in results:
         if isinstance(failure, EndpointHealth):
-            click.echo(f"Error: failed to get the status of endpoint {failure.endpoint}: {failure.error}", err=True)
+            echo(f"Error: failed to get the status of endpoint {failure.endpoint}: {failure.error}", err=True)
     cli.show(StatusList(statuses))
     if len(statuses) < len(results):
         raise click.exceptions.Exit(1)
@@ -84,7 +85,7 @@ def health(cli: CliContext, /, *, cluster: bool) -> None:
     unhealthy = [item for item in healths if item.error]
     if cli.settings.write_out == "simple":
         for item in unhealthy:
-            click.echo(simple.unhealthy_line(item), err=True)
+            echo(simple.unhealthy_line(item), err=True)
     if unhealthy:
         raise click.ClickException("unhealthy cluster")
 
@@ -118,7 +119,7 @@ def hashkv(cli: CliContext, /, *, cluster: bool, rev: int) -> None:
         results = run_interruptible(query_each(cli, hash_of, cluster=cluster))
     failures = [failure for failure in results if isinstance(failure, EndpointHealth)]
     for failure in failures:
-        click.echo(f"Failed to get the hash of endpoint {failure.endpoint} ({failure.error})", err=True)
+        echo(f"Failed to get the hash of endpoint {failure.endpoint} ({failure.error})", err=True)
     cli.show(HashList([response for response in results if not isinstance(response, EndpointHealth)]))
     if failures:
         raise click.exceptions.Exit(1)

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, TypeVar
 
 import click
 
+from raftkv_cli.formats.terminal import echo
 from raftkv_cli.main import KILLED_BY
 from raftkv_cli.signals import SignalQueue
 from raftkv_cli.supervisor import TERMINATE, KeepLock, Program, SupervisedProgram
@@ -120,4 +121,4 @@ def _warn(held: "Held") -> None:
 
 
 def _report(line: str) -> None:
-    click.echo(line, err=True)
+    echo(line, err=True)

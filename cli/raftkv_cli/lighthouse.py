@@ -9,6 +9,7 @@ import click
 
 from raftkv_cli.cli_context import CliContext, with_cli_context
 from raftkv_cli.command import Group
+from raftkv_cli.formats.terminal import echo
 from raftkv_cli.parameter_types import Number, WholeDuration, parse_listen_address
 from raftkv_cli.signals import STOP_SIGNALS, SignalQueue, run_interruptible
 
@@ -52,7 +53,7 @@ async def _serve(cli: CliContext, job: str, host: str, port: int) -> None:
 async def _until_signal(endpoint: "Endpoint") -> None:
     ended = asyncio.Event()
     with SignalQueue(STOP_SIGNALS) as signals, signals.handled_by(lambda _: ended.set()):
-        click.echo(endpoint.address)
+        echo(endpoint.address)
         await ended.wait()
 
 
@@ -82,7 +83,7 @@ def set_options(
         "heartbeat_timeout_ms": heartbeat_timeout_ms,
     }
     changed = {name: value for name, value in given.items() if value is not None}
-    click.echo(cli.call(lambda client: _changed_options(client, job, changed)))
+    echo(cli.call(lambda client: _changed_options(client, job, changed)))
 
 
 async def _changed_options(client: "Client", job: str, changed: dict[str, int]) -> str:
@@ -110,9 +111,9 @@ def show(cli: CliContext, /, *, job: str | None) -> None:
     if job is not None and not quorums:
         raise click.ClickException(f"job {job} has had no quorum")
     for name, quorum in quorums.items():
-        click.echo(f"{name}: quorum {quorum['quorum_id']}, formed {quorum['created']}")
+        echo(f"{name}: quorum {quorum['quorum_id']}, formed {quorum['created']}")
         for member in quorum["participants"]:
-            click.echo(f"  {member['replica_id']}  {member['address']}  step {member['step']}")
+            echo(f"  {member['replica_id']}  {member['address']}  step {member['step']}")
 
 
 async def _quorums(client: "Client", job: str | None) -> dict[str, Any]:

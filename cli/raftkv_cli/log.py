@@ -9,6 +9,7 @@ import click
 
 from raftkv.errors import ConfigError
 from raftkv_cli.command import Group
+from raftkv_cli.formats.terminal import echo
 from raftkv_cli.parameter_types import Number, PathType
 
 if TYPE_CHECKING:
@@ -50,7 +51,7 @@ def dump(context: click.Context, *, directory: Path, first: int | None, limit: i
     engine = RocksEngine(directory)
     try:
         for row in rows(engine, first, limit):
-            click.echo(json.dumps(row) if style == "json" else _line(row))
+            echo(json.dumps(row) if style == "json" else _line(row))
     finally:
         engine.close()
 

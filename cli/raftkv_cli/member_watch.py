@@ -4,9 +4,8 @@ import asyncio
 from collections.abc import Iterator
 from datetime import UTC, datetime
 
-import click
-
 from raftkv_cli.cli_context import CliContext
+from raftkv_cli.formats.terminal import echo
 from raftkv_cli.inspection.facts import ClusterFacts, MemberFacts
 from raftkv_cli.inspection.gather import inspect_cluster
 
@@ -57,4 +56,4 @@ def _without_status(member: MemberFacts) -> MemberFacts:
 
 def _print_line(cluster: ClusterFacts, line: str) -> None:
     time = datetime.fromtimestamp(cluster.now_s, UTC).strftime("%H:%M:%S")
-    click.echo(f"{time} {line}")
+    echo(f"{time} {line}")

@@ -13,6 +13,7 @@ import click
 from raftkv.errors import Code, CompactedError, ConfigError, NotAllowedError, RaftKVError, RequestError
 from raftkv_cli.cli_context import CliContext, with_cli_context
 from raftkv_cli.command import Command
+from raftkv_cli.formats.terminal import echo
 from raftkv_cli.parameter_types import PathType, expand_home
 from raftkv_cli.password import PasswordLine, read_passwords
 from raftkv_cli.progress import ProgressBar
@@ -56,10 +57,10 @@ def migrate(cli: CliContext, /, *, users: bool, passwords: Path | None, cut_over
     compares both clusters, and reports that the new one can be used. If it is interrupted earlier, run it again: it continues.
     """
     if passwords and not users:
-        click.echo("Warning: --passwords has no effect with --no-users", err=True)
+        echo("Warning: --passwords has no effect with --no-users", err=True)
     given = read_passwords(passwords) if passwords else {}
     outcome = run_interruptible(_migrate(cli, _source_context(cli, old), users=users, passwords=given, cut_over=cut_over))
-    click.echo(
+    echo(
         f"Cut over: {outcome.keys} keys and {outcome.leases} leases of revision {outcome.source_revision} there "
         f"are at revision {outcome.target_revision} here, and nothing differs"
     )
@@ -83,7 +84,7 @@ async def _migrate(
         else:
             signals = handlers.enter_context(SignalQueue((signal.SIGINT, signal.SIGTERM)))
             handlers.enter_context(signals.handled_by(request_cut_over))
-        click.echo(f"Copied {keys} keys. Following the old cluster: stop its writers, then press Ctrl-C to cut over")
+        echo(f"Copied {keys} keys. Following the old cluster: stop its writers, then press Ctrl-C to cut over")
 
     with _about_old_cluster():
         source = old.client()
@@ -128,19 +129,17 @@ async def _copy_users(source: "Client", target: "Client", passwords: dict[str, P
     known = set((await source.users()).users)
     for name, line in passwords.items():
         if name not in known:
-            click.echo(f"Warning: line {line.number} of --passwords names no user of the old cluster", err=True)
+            echo(f"Warning: line {line.number} of --passwords names no user of the old cluster", err=True)
     if without := await copy_users_and_roles(source, target, {name: line.password for name, line in passwords.items()}):
-        click.echo(f"Users without a password yet: {', '.join(without)}. Set them with: raftkv user passwd NAME")
+        echo(f"Users without a password yet: {', '.join(without)}. Set them with: raftkv user passwd NAME")
     try:
         if (await source.auth_status()).enabled:
-            click.echo("Authentication is on at the old cluster. After the cut-over: raftkv auth enable")
+            echo("Authentication is on at the old cluster. After the cut-over: raftkv auth enable")
     except RequestError as error:
         if error.code != Code.UNIMPLEMENTED:
             raise
         if "root" in known:  # without this user it cannot be on
-            click.echo(
-                "etcd 3.4 does not report whether authentication is on. If it is, after the cut-over: raftkv auth enable"
-            )
+            echo("etcd 3.4 does not report whether authentication is on. If it is, after the cut-over: raftkv auth enable")
 
 
 def _source_context(cli: CliContext, options: dict[str, str]) -> CliContext:

@@ -4,7 +4,6 @@ An error is printed as one line on stderr, with a traceback only if `--debug` is
 """
 
 import os
-import sys
 import traceback
 
 import click
@@ -19,55 +18,76 @@ FAILED = 1
 USAGE = 2
 COMPLETION_VARIABLE = "_RAFTKV_COMPLETE"
 
-COMMANDS = {
-    "get": LazyCommand("raftkv_cli.key_value:get", "Read a key or a range of keys."),
-    "put": LazyCommand("raftkv_cli.key_value:put", "Write a key."),
-    "del": LazyCommand("raftkv_cli.key_value:delete", "Remove a key or a range of keys."),
-    "txn": LazyCommand("raftkv_cli.transaction:txn", "Execute several operations as one transaction."),
-    "compact": LazyCommand("raftkv_cli.key_value:compact", "Discard the history before a revision."),
-    "compaction": LazyCommand("raftkv_cli.key_value:compact", "Discard the history before a revision.", hidden=True),
-    "watch": LazyCommand("raftkv_cli.watch:watch", "Print changes of keys, until Ctrl-C."),
-    "lease": LazyCommand("raftkv_cli.lease:lease", "Grant, show, renew and revoke leases."),
-    "lock": LazyCommand("raftkv_cli.lock:lock", "Acquire a lock, and hold it while a program runs or until Ctrl-C."),
-    "elect": LazyCommand("raftkv_cli.lock:elect", "Campaign for leadership, and lead while a program runs or until Ctrl-C."),
-    "job": LazyCommand("raftkv_cli.job:job", "Show and close training jobs, and exclude nodes."),
-    "barrier": LazyCommand("raftkv_cli.barrier:barrier", "Wait until all nodes of a job are at the same point."),
-    "checkpoint": LazyCommand("raftkv_cli.checkpoint:checkpoint", "List and discard the checkpoints of a job."),
-    "status": LazyCommand("raftkv_cli.endpoint:status", "Show the state of each endpoint."),
-    "endpoint": LazyCommand("raftkv_cli.endpoint:endpoint", "Show status and health of single endpoints."),
-    "doctor": LazyCommand("raftkv_cli.doctor:doctor", "Check the cluster for problems, and advise what to do."),
-    "top": LazyCommand("raftkv_cli.top:top", "Show leader, request rates and lag of the cluster live, until Ctrl-C."),
-    "member": LazyCommand("raftkv_cli.member:member", "List and change the members of the cluster."),
-    "snapshot": LazyCommand(
-        "raftkv_cli.snapshot:snapshot", "Save the data to a file, check it, or create a new cluster from it."
-    ),
-    "defrag": LazyCommand("raftkv_cli.maintenance:defrag", "Free the disk space of deleted data."),
-    "move-leader": LazyCommand("raftkv_cli.maintenance:move_leader", "Transfer leadership to another member."),
-    "downgrade": LazyCommand("raftkv_cli.maintenance:downgrade", "Downgrade the cluster to an earlier version."),
-    "alarm": LazyCommand("raftkv_cli.maintenance:alarm", "List and clear alarms."),
-    "cert": LazyCommand("raftkv_cli.cert:cert", "Create and renew certificates for members and clients."),
-    "auth": LazyCommand("raftkv_cli.auth:auth", "Enable and disable authentication."),
-    "user": LazyCommand("raftkv_cli.user:user", "Manage users and their roles."),
-    "role": LazyCommand("raftkv_cli.role:role", "Manage roles and their permissions."),
-    "quota": LazyCommand("raftkv_cli.quota:quota", "Limit the size, watches and request rate of prefixes."),
-    "check": LazyCommand("raftkv_cli.check:check", "Test the performance of the cluster by writing to it."),
-    "store": LazyCommand("raftkv_cli.store:store", "Serve TCPStore, PyTorch's key-value store, from the cluster."),
-    "lighthouse": LazyCommand("raftkv_cli.lighthouse:lighthouse", "Serve torchft's lighthouse from the cluster."),
-    "migrate": LazyCommand(
-        "raftkv_cli.migrate:migrate", "Copy a live etcd cluster to this one, and follow its changes until the cut-over."
-    ),
-    "log": LazyCommand("raftkv_cli.log:log", "Print the Raft log of a stopped node."),
-    "serve": LazyCommand("raftkv_cli.serve:serve", "Run one node of a cluster."),
-    "dev": LazyCommand("raftkv_cli.dev:dev", "Run a small cluster on this machine."),
-    "completion": LazyCommand("raftkv_cli.completion:completion", "Print a completion script for a shell."),
-    "version": LazyCommand("raftkv_cli.version:version", "Print the version."),
+SECTIONS = {
+    "Keys": {
+        "get": LazyCommand("raftkv_cli.key_value:get", "Read a key or a range of keys."),
+        "put": LazyCommand("raftkv_cli.key_value:put", "Write a key."),
+        "del": LazyCommand("raftkv_cli.key_value:delete", "Remove a key or a range of keys."),
+        "txn": LazyCommand("raftkv_cli.transaction:txn", "Execute several operations as one transaction."),
+        "watch": LazyCommand("raftkv_cli.watch:watch", "Print changes of keys, until Ctrl-C."),
+        "lease": LazyCommand("raftkv_cli.lease:lease", "Grant, show, renew and revoke leases."),
+        "compact": LazyCommand("raftkv_cli.key_value:compact", "Discard the history before a revision."),
+        "compaction": LazyCommand("raftkv_cli.key_value:compact", "Discard the history before a revision.", hidden=True),
+    },
+    "Locks and elections": {
+        "lock": LazyCommand("raftkv_cli.lock:lock", "Acquire a lock, and hold it while a program runs or until Ctrl-C."),
+        "elect": LazyCommand(
+            "raftkv_cli.lock:elect", "Campaign for leadership, and lead while a program runs or until Ctrl-C."
+        ),
+        "locks": LazyCommand("raftkv_cli.locks:locks", "List the locks, elections, semaphores and queues that are in use."),
+    },
+    "Training jobs": {
+        "job": LazyCommand("raftkv_cli.job:job", "Show and close training jobs, and exclude nodes."),
+        "barrier": LazyCommand("raftkv_cli.barrier:barrier", "Wait until all nodes of a job are at the same point."),
+        "checkpoint": LazyCommand("raftkv_cli.checkpoint:checkpoint", "List and discard the checkpoints of a job."),
+        "store": LazyCommand("raftkv_cli.store:store", "Serve TCPStore, PyTorch's key-value store, from the cluster."),
+        "lighthouse": LazyCommand("raftkv_cli.lighthouse:lighthouse", "Serve torchft's lighthouse from the cluster."),
+    },
+    "Running nodes": {
+        "dev": LazyCommand("raftkv_cli.dev:dev", "Run a small cluster on this machine."),
+        "serve": LazyCommand("raftkv_cli.serve:serve", "Run one node of a cluster."),
+        "cert": LazyCommand("raftkv_cli.cert:cert", "Create and renew certificates for members and clients."),
+    },
+    "Inspecting a cluster": {
+        "status": LazyCommand("raftkv_cli.endpoint:status", "Show the state of each endpoint."),
+        "endpoint": LazyCommand("raftkv_cli.endpoint:endpoint", "Show status and health of single endpoints."),
+        "doctor": LazyCommand("raftkv_cli.doctor:doctor", "Check the cluster for problems, and advise what to do."),
+        "top": LazyCommand("raftkv_cli.top:top", "Show leader, request rates and lag of the cluster live, until q or Ctrl-C."),
+        "check": LazyCommand("raftkv_cli.check:check", "Test the performance of the cluster by writing to it."),
+        "log": LazyCommand("raftkv_cli.log:log", "Print the Raft log of a stopped node."),
+    },
+    "Maintaining a cluster": {
+        "member": LazyCommand("raftkv_cli.member:member", "List and change the members of the cluster."),
+        "move-leader": LazyCommand("raftkv_cli.maintenance:move_leader", "Transfer leadership to another member."),
+        "snapshot": LazyCommand(
+            "raftkv_cli.snapshot:snapshot", "Save the data to a file, check it, or create a new cluster from it."
+        ),
+        "defrag": LazyCommand("raftkv_cli.maintenance:defrag", "Free the disk space of deleted data."),
+        "alarm": LazyCommand("raftkv_cli.maintenance:alarm", "List and clear alarms."),
+        "migrate": LazyCommand(
+            "raftkv_cli.migrate:migrate", "Copy a live etcd cluster to this one, and follow its changes until the cut-over."
+        ),
+        "downgrade": LazyCommand("raftkv_cli.maintenance:downgrade", "Downgrade the cluster to an earlier version."),
+    },
+    "Users and limits": {
+        "auth": LazyCommand("raftkv_cli.auth:auth", "Enable and disable authentication."),
+        "user": LazyCommand("raftkv_cli.user:user", "Manage users and their roles."),
+        "role": LazyCommand("raftkv_cli.role:role", "Manage roles and their permissions."),
+        "quota": LazyCommand("raftkv_cli.quota:quota", "Limit the size, watches and request rate of prefixes."),
+    },
+    "Other commands": {
+        "completion": LazyCommand("raftkv_cli.completion:completion", "Print a completion script for a shell."),
+        "version": LazyCommand("raftkv_cli.version:version", "Print the version."),
+    },
 }
 """In the order of `--help`. Each summary equals the first line of the command's own help, which a test checks."""
+COMMANDS = {name: command for section in SECTIONS.values() for name, command in section.items()}
 
 
 @click.group(
     cls=LazyGroup,
     table=COMMANDS,
+    sections=SECTIONS,
     context_settings={"max_content_width": 100, "help_option_names": ["-h", "--help"]},
     examples="""
     raftkv put /jobs/7/state running
@@ -99,7 +119,9 @@ def invoke(arguments: list[str]) -> int:
         if debug:
             traceback.print_exception(error)
         text, code = _describe_error(error)
-        print(f"Error: {' '.join(text.split())}", file=sys.stderr)  # noqa: T201 - click.echo would look up colours
+        from raftkv_cli.formats.terminal import echo
+
+        echo(f"Error: {' '.join(text.split())}", err=True)
         return code
 
 

@@ -4,7 +4,13 @@ At a terminal it refreshes in place; otherwise, or with --once, it prints one ov
 """
 
 import asyncio
+import os
+import signal
 import sys
+import termios
+import tty
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING
 
 import click
@@ -13,10 +19,12 @@ from raftkv_cli.cli_context import CliContext, with_cli_context
 from raftkv_cli.command import Command
 from raftkv_cli.formats import go
 from raftkv_cli.formats.narrow import fitting
+from raftkv_cli.formats.terminal import visible
 from raftkv_cli.inspection.facts import ClusterFacts, MemberFacts
 from raftkv_cli.inspection.gather import inspect_cluster
+from raftkv_cli.main import KILLED_BY
 from raftkv_cli.parameter_types import DURATION
-from raftkv_cli.signals import run_interruptible
+from raftkv_cli.signals import SignalQueue, run_interruptible
 
 if TYPE_CHECKING:
     from rich.console import Group
@@ -25,6 +33,7 @@ if TYPE_CHECKING:
 
 COLUMNS = ("member", "role", "term", "applied", "lag", "writes/s", "reads/s", "sync p99", "watches", "files", "size", "memory")
 PLAIN_WIDTH = 160
+ROLE_STYLES = {"leader": "bold green", "denied": "yellow", "unreachable": "red"}
 
 
 class CounterRates:
@@ -60,7 +69,7 @@ class CounterRates:
 @click.option("--once", is_flag=True, help="Print one overview, with rates over one interval, and exit.")
 @with_cli_context
 def top(cli: CliContext, /, *, interval: float, once: bool) -> None:
-    """Show leader, request rates and lag of the cluster live, until Ctrl-C."""
+    """Show leader, request rates and lag of the cluster live, until q or Ctrl-C."""
     if cli.settings.write_out != "simple":
         raise click.UsageError("top supports the format simple only")
     cli.client()  # invalid options fail the command once
@@ -79,16 +88,62 @@ async def _once(cli: CliContext, interval: float) -> None:
 
 
 async def _live(cli: CliContext, interval: float) -> None:
+    """Refreshes until q or a signal, and then restores the terminal."""
+    received: list[int] = []
+    async with asyncio.TaskGroup() as tasks:
+        refreshing = tasks.create_task(_refresh(cli, interval))
+
+        def stop(number: int) -> None:
+            received.append(number)
+            refreshing.cancel()
+
+        with SignalQueue((signal.SIGTERM, signal.SIGHUP)) as signals, signals.handled_by(stop), _on_q(refreshing.cancel):
+            await asyncio.wait([refreshing])
+    if received:
+        raise click.exceptions.Exit(KILLED_BY + received[0])
+
+
+async def _refresh(cli: CliContext, interval: float) -> None:
     from rich.console import Console
     from rich.live import Live
 
     console: Console = Console(highlight=False)
     rates = CounterRates(await inspect_cluster(cli, hashes=False))
-    with Live(overview(rates, console.width), console=console, screen=True, auto_refresh=False) as live:
+    with Live(console=console, screen=True, auto_refresh=False) as live:
         while True:
+            live.update(overview(rates, console.width), refresh=True)
             await asyncio.sleep(interval)
             rates.update(await inspect_cluster(cli, hashes=False))
-            live.update(overview(rates, console.width), refresh=True)
+
+
+@contextmanager
+def _on_q(leave: Callable[[], object]) -> Iterator[None]:
+    """Reads single keys, if stdin is the terminal and this process is in its foreground."""
+    try:
+        keyboard = sys.stdin.fileno()
+        before = termios.tcgetattr(keyboard) if os.tcgetpgrp(keyboard) == os.getpgrp() else None
+    except (OSError, termios.error):
+        before = None
+    if before is None:
+        yield
+        return
+
+    def read() -> None:
+        keys = b""
+        with suppress(OSError):
+            keys = os.read(keyboard, 1024)
+        if not keys or b"q" in keys.lower():  # no keys: the terminal was closed
+            leave()
+
+    loop = asyncio.get_running_loop()
+    tty.setcbreak(keyboard, termios.TCSANOW)
+    loop.add_reader(keyboard, read)
+    try:
+        yield
+    finally:
+        loop.remove_reader(keyboard)
+        with suppress(termios.error):
+            termios.tcsetattr(keyboard, termios.TCSANOW, before)
 
 
 def overview(rates: CounterRates, width: int = PLAIN_WIDTH) -> "Group":
@@ -98,9 +153,16 @@ def overview(rates: CounterRates, width: int = PLAIN_WIDTH) -> "Group":
     return Group(_headline(rates.now), _table(rates, width), *_alarms(rates.now), *_unread(rates.now))
 
 
-def _headline(cluster: ClusterFacts) -> str:
+def _text(text: str, style: str = "") -> "Text":
+    """Rich would read markup and emoji codes in a str, and names may look like them: `gpu[a]`, `[fd00::1]:2379`."""
+    from rich.text import Text
+
+    return Text.assemble((visible(text), style))
+
+
+def _headline(cluster: ClusterFacts) -> "Text":
     if cluster.members and all(member.denied for member in cluster.members):
-        return "[yellow]access denied[/]"
+        return _text("access denied", "yellow")
     leader = cluster.leader
     newest = leader or max(
         cluster.responding, key=lambda member: member.status.header.revision if member.status else 0, default=None
@@ -112,31 +174,30 @@ def _headline(cluster: ClusterFacts) -> str:
         if newest.metrics is not None:
             keys = int(newest.metrics.value("etcd_debugging_mvcc_keys_total"))
             jobs = newest.metrics.value("raftkv_jobs", phase="GATHERING") + newest.metrics.value("raftkv_jobs", phase="FORMED")
-    known = f"leader {leader.name}" if leader is not None else "[bold red]no leader[/]"
+    known = _text(f"leader {leader.name}") if leader is not None else _text("no leader", "bold red")
     members = f"{len(cluster.responding)}/{len(cluster.members)} members"
-    return f"{known}   {members}   revision {revision}   {keys} keys   {jobs:.0f} jobs"
+    return known + f"   {members}   revision {revision}   {keys} keys   {jobs:.0f} jobs"
 
 
 def _table(rates: CounterRates, width: int) -> "Table":
     from rich.table import Table
-    from rich.text import Text
 
-    rows = [_row(rates, member) for member in rates.now.members]
-    widths = [max(Text.from_markup(cell).cell_len for cell in column) + 3 for column in zip(COLUMNS, *rows, strict=True)]
+    rows = [[visible(cell) for cell in _row(rates, member)] for member in rates.now.members]
+    widths = [max(_text(cell).cell_len for cell in column) + 3 for column in zip(COLUMNS, *rows, strict=True)]
     kept = fitting(COLUMNS, rows, widths, width - 1)
     table = Table(expand=False)
     for at in kept:
         table.add_column(COLUMNS[at], justify="left" if COLUMNS[at] in {"member", "role"} else "right", no_wrap=True)
     for row in rows:
-        table.add_row(*(row[at] for at in kept))
+        table.add_row(*(_text(row[at], ROLE_STYLES.get(row[at], "") if COLUMNS[at] == "role" else "") for at in kept))
     return table
 
 
 def _row(rates: CounterRates, member: MemberFacts) -> list[str]:
     status, metrics = member.status, member.metrics
     if status is None:
-        return [member.name, "[yellow]denied[/]" if member.denied else "[red]unreachable[/]", *[""] * (len(COLUMNS) - 2)]
-    role = "[bold green]leader[/]" if member.leads else "learner" if member.is_learner else "follower"
+        return [member.name, "denied" if member.denied else "unreachable", *[""] * (len(COLUMNS) - 2)]
+    role = "leader" if member.leads else "learner" if member.is_learner else "follower"
     leader = rates.now.leader
     lag = leader.status.raftIndex - status.raftAppliedIndex if leader is not None and leader.status is not None else 0
     cells = [member.name, role, str(status.raftTerm), str(status.raftAppliedIndex), str(max(lag, 0))]
@@ -160,17 +221,20 @@ def _milliseconds(seconds: float) -> str:
 
 def _unread(cluster: ClusterFacts) -> list["Text"]:
     """Returns the reasons for missing values."""
-    from rich.text import Text
-
-    denied = [Text(f"{member.name}: {member.error}; see --user", style="yellow") for member in cluster.members if member.denied]
+    denied = [
+        _text(f"{member.name}: {member.error}; see --user", style="yellow") for member in cluster.members if member.denied
+    ]
     return denied + [
-        Text(f"{subject}: {what} could not be read: {why}", style="yellow")
+        _text(f"{subject}: {what} could not be read: {why}", style="yellow")
         for subject, unread in [("cluster", cluster.unread), *((member.name, member.unread) for member in cluster.responding)]
         for what, why in unread.items()
     ]
 
 
-def _alarms(cluster: ClusterFacts) -> list[str]:
+def _alarms(cluster: ClusterFacts) -> list["Text"]:
     from raftkv.pb.rpc import AlarmType
 
-    return [f"[bold red]ALARM {AlarmType.Name(one.alarm)}[/] at {cluster.name_of(one.memberID)}" for one in cluster.alarms]
+    return [
+        _text(f"ALARM {AlarmType.Name(one.alarm)}", "bold red") + _text(f" at {cluster.name_of(one.memberID)}")
+        for one in cluster.alarms
+    ]

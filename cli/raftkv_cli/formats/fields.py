@@ -15,6 +15,7 @@ from raftkv_cli.formats.printable import (
     StatusList,
     header_fields,
 )
+from raftkv_cli.formats.terminal import visible
 
 _END: Field = ("", "")
 """Printed as an empty line."""
@@ -22,8 +23,8 @@ _END: Field = ("", "")
 
 def render(response: PrintableResponse, style: OutputStyle) -> bytes:
     """Formats a response. An empty line follows each element of a list of members, alarms or endpoints."""
-    lines = (f'"{name}" : {value}\n' if name else "\n" for name, value in _fields(response))
-    return "".join(lines).encode("utf-8", "surrogateescape")
+    lines = (f'"{name}" : {value}' if name else "" for name, value in _fields(response))
+    return "".join(f"{visible(line) if style.at_terminal else line}\n" for line in lines).encode("utf-8", "surrogateescape")
 
 
 def _fields(response: PrintableResponse) -> Iterator[Field]:

@@ -123,10 +123,12 @@ class JobDetails(Tabular):
         if self.world is not None and self.message.world_size:
             yield b""
             if self.steps is not None and self.steps.workers:
-                yield from columns([["RANK", "NODE", "ADDRESS", *WORKER_COLUMNS], *self._workers(self.world, self.steps)])
+                yield from columns(
+                    style.cells([["RANK", "NODE", "ADDRESS", *WORKER_COLUMNS], *self._workers(self.world, self.steps)])
+                )
             else:
                 ranks = [[str(rank), node.node, node.address, _done(node)] for rank, node in enumerate(self.world.nodes)]
-                yield from columns([["RANK", "NODE", "ADDRESS", "NOTE"], *ranks])
+                yield from columns(style.cells([["RANK", "NODE", "ADDRESS", "NOTE"], *ranks]))
 
     def _workers(self, world: pb.WorldResponse, steps: pb.JobSteps) -> Iterator[list[str]]:
         """Yields rows by rank. If the list of workers is complete, nodes without heartbeats get a row, too."""

@@ -14,6 +14,7 @@ from google.protobuf.message import Message
 from raftkv.pb import rpc
 from raftkv.pb.pool import is_repeated
 from raftkv_cli.formats.narrow import dropped_note, fitting
+from raftkv_cli.formats.terminal import visible
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,6 +62,15 @@ class OutputStyle:
     width: int = sys.maxsize
     """Columns of the terminal; unlimited for pipes and files."""
 
+    @property
+    def at_terminal(self) -> bool:
+        """Whether a person reads the output, and not a script."""
+        return self.width != sys.maxsize
+
+    def cells(self, rows: list[list[str]]) -> list[list[str]]:
+        """Returns the cells as they are printed, so that they can be measured."""
+        return [[visible(cell) for cell in row] for row in rows] if self.at_terminal else rows
+
 
 class Printable(ABC):
     """A result with its own formatting, for results that only one command has."""
@@ -94,6 +104,7 @@ class Tabular(Printable):
 
     def lines(self, style: OutputStyle) -> Iterator[bytes]:
         names, rows = self.table()
+        rows = style.cells(rows)
         widths = [max(map(len, column)) + 2 for column in zip(names, *rows, strict=True)]
         kept = fitting(names, rows, widths, style.width + 2)
         yield from columns([[row[at] for at in kept] for row in (names, *rows)])

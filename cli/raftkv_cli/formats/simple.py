@@ -14,11 +14,13 @@ from raftkv_cli.formats.printable import (
     member_row,
     status_row,
 )
+from raftkv_cli.formats.terminal import visible_bytes
 
 
 def render(response: PrintableResponse, style: OutputStyle) -> bytes:
     """Formats a response as lines."""
-    return b"".join(line + b"\n" for line in _lines(response, style))
+    lines = _lines(response, style)
+    return b"".join((visible_bytes(line, keep="\t") if style.at_terminal else line) + b"\n" for line in lines)
 
 
 def unhealthy_line(item: EndpointHealth) -> str:
@@ -75,11 +77,12 @@ def _transaction(response: rpc.TxnResponse, style: OutputStyle) -> Iterator[byte
 
 
 def pair_lines(pairs: Iterable[kv.KeyValue], style: OutputStyle) -> Iterator[bytes]:
-    """Yields keys and values, on a line each."""
+    """Yields keys and values, on a line each. A value may have several lines."""
     for pair in pairs:
         if not style.values_only:
             yield go.hex_escaped(pair.key) if style.hex else pair.key
-        yield go.hex_escaped(pair.value) if style.hex else pair.value
+        value = go.hex_escaped(pair.value) if style.hex else pair.value
+        yield from value.replace(b"\r\n", b"\n").split(b"\n") if style.at_terminal else [value]
 
 
 def _alarm(alarm: rpc.AlarmMember) -> str:

@@ -45,17 +45,17 @@ def render(response: PrintableResponse, style: OutputStyle) -> bytes:
     """The response as a table."""
     match response:
         case rpc.MemberListResponse():
-            return _table(MEMBER_COLUMNS, [member_row(member) for member in response.members], style.width)
+            return _table(MEMBER_COLUMNS, [member_row(member) for member in response.members], style)
         case StatusList():
-            return _table(*_statuses(response.items), style.width)
+            return _table(*_statuses(response.items), style)
         case HealthList():
             rows = [
                 [item.endpoint, "false" if item.error else "true", go.duration(item.seconds), item.error]
                 for item in response.items
             ]
-            return _table(HEALTH_COLUMNS, rows, style.width)
+            return _table(HEALTH_COLUMNS, rows, style)
         case Tabular():
-            return _table(*response.table(), style.width)
+            return _table(*response.table(), style)
         case _:
             raise click.UsageError("table not supported as output format")
 
@@ -86,13 +86,14 @@ def _statuses(items: Sequence[EndpointStatus]) -> tuple[Sequence[str], list[list
     return columns, wide
 
 
-def _table(columns: Sequence[str], rows: list[list[str]], room: int) -> bytes:
+def _table(columns: Sequence[str], rows: list[list[str]], style: OutputStyle) -> bytes:
+    rows = style.cells(rows)
     broken = [[_broken(cell) for cell in row] for row in rows]
     widths = [
         max([len(columns[i]), *(_width(row[i], cells[i]) for row, cells in zip(rows, broken, strict=True))])
         for i in range(len(columns))
     ]
-    kept = fitting(columns, rows, [width + 3 for width in widths], room - 1)
+    kept = fitting(columns, rows, [width + 3 for width in widths], style.width - 1)
     widths = [widths[at] for at in kept]
     frame = "+" + "+".join("-" * (width + 2) for width in widths) + "+"
     head = _line([_centred(columns[at], width) for at, width in zip(kept, widths, strict=True)])

@@ -1,23 +1,19 @@
-r"""Locks, elections and semaphores: owners, fencing tokens and waiting clients.
+"""Locks, elections, semaphores and queues: owners, fencing tokens and waiting clients.
 
-A lock is only a set of keys (raftkv.recipes.waiters), so there is no list of locks. They are recognized by their names, which end
-with the lease of the key:
-
-    NAME/694d81                       a lock; with a value, an election (or a party, which looks the same)
-    NAME/read/694d81  NAME/write/...  a read-write lock
-    NAME/held/694d81  NAME/line/...   a semaphore; only NAME/line/: a queue, or a semaphore without owners
-
-Locks of etcd's clients have the same names. All keys with leases are searched in slices, at most once a second for all pages. The
-queues are read only for the rows of a page.
+They are recognized by their keys (raftkv.recipes.key_names). All keys with leases are searched in slices, at most once a second for
+all pages. The items of queues have no leases, so finding them takes all keys, which are searched less often if there are many. The
+entries are read only for the rows of a page.
 """
 
 from base64 import b64decode
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
+from itertools import islice
 from typing import Final, NamedTuple
 
 from raftkv.pb.kv import KeyValue
 from raftkv.pb.owners import FindOwnersRequest, KeyOwners
 from raftkv.pb.rpc import RangeRequest
+from raftkv.recipes.key_names import ELECTION, LOCK, QUEUE, READ_WRITE, SEMAPHORE, owner_keys, queue_of, queue_part_of
 from raftkv.recipes.requests import prefix_end
 from raftkv.server.peer.rpc import PeerMethod
 from raftkv.server.replica.replica import Replica
@@ -27,6 +23,8 @@ from raftkv.server.ui.api import Json, QueryAuthorizer, QueryParameters, encoded
 from raftkv.server.ui.leases import RESPONSE_TIMEOUT_S, LeasesView, settle
 
 SEARCH_INTERVAL_S: Final = 1.0
+SEARCHED_KEYS_PER_S: Final = 100_000
+"""Limits the search for queues to a few percent of a core."""
 MAX_ENTRIES: Final = 100
 """Entries of a queue in a response."""
 MAX_READ: Final = 10_000
@@ -34,9 +32,6 @@ MAX_READ: Final = 10_000
 MAX_TIMES: Final = 10
 """Entries whose remaining TTLs are requested."""
 PREVIEW_BYTES: Final = 256
-
-LOCK, ELECTION, READ_WRITE, SEMAPHORE, QUEUE = "lock", "election", "read-write lock", "semaphore", "queue"
-_KIND_OF_PART: Final = {b"read": READ_WRITE, b"write": READ_WRITE, b"held": SEMAPHORE, b"line": SEMAPHORE}
 
 
 class LockQueue(NamedTuple):
@@ -59,6 +54,8 @@ class LocksView:
         self._now = now
         self._found: list[LockQueue] = []
         self._found_at = float("-inf")
+        self._work_queues: set[bytes] = set()
+        self._work_queues_at = float("-inf")
 
     async def page(self, call: Call, parameters: QueryParameters) -> Json:
         """Returns `limit` locks from `offset` on, by name; with `find`, only names that contain it."""
@@ -77,7 +74,7 @@ class LocksView:
         if queue is None:
             return {"lock": None}
         kind = self._exact_kind(queue)
-        key_values = self._oldest(name, MAX_ENTRIES)
+        key_values = self._oldest(name + b"line/" if kind == QUEUE else name, MAX_ENTRIES)
         holders = owner_keys(kind, name, key_values)
         left = await self._leases.times_left([found.lease for found in key_values[:MAX_TIMES]])
         entries = [{**_entry(found), "holds": found.key in holders, "left": left.get(found.lease)} for found in key_values]
@@ -87,6 +84,9 @@ class LocksView:
     # --- search ---------------------------------------------------------------------------------------------------------
 
     async def _queues(self) -> list[LockQueue]:
+        if self._now() - self._work_queues_at > max(SEARCH_INTERVAL_S, self._replica.store.key_count / SEARCHED_KEYS_PER_S):
+            self._work_queues = await self._replica.read_local(self._search_work_queues)
+            self._work_queues_at = self._now()
         if self._now() - self._found_at > SEARCH_INTERVAL_S:
             self._found = await self._replica.read_local(self._search)
             self._found_at = self._now()
@@ -104,7 +104,18 @@ class LocksView:
                 name, kind = belongs
                 kinds[name] = kind
                 sizes[name] = sizes.get(name, 0) + 1
-        return [LockQueue(name, kinds[name], sizes[name]) for name in sorted(sizes)]
+        kinds.update(dict.fromkeys(self._work_queues, QUEUE))
+        return [LockQueue(name, kinds[name], sizes.get(name, 0)) for name in sorted(kinds)]
+
+    def _search_work_queues(self) -> SlicedWork[set[bytes]]:
+        """Returns the prefixes of the queues that have items or dead letters."""
+        found: set[bytes] = set()
+        position = b""
+        while keys := list(islice(self._replica.store.read_view().index.keys(position, None), SLICE_ROWS)):
+            found.update(belongs[0] for key in keys if (belongs := queue_part_of(key)))
+            position = keys[-1] + b"\0"
+            yield
+        return found
 
     def _readable(self, call: Call, queues: list[LockQueue]) -> SlicedWork[list[LockQueue]]:
         """Returns the locks that the user may read."""
@@ -133,14 +144,15 @@ class LocksView:
                     entry["age"] = owner.age_ms // 1000
 
     def _row(self, queue: LockQueue) -> Json:
-        oldest = self._oldest(queue.name, 1)
+        oldest = [] if queue.kind == QUEUE else self._oldest(queue.name, 1)
         kind = self._exact_kind(queue, oldest)
         row: Json = {"name": encoded(queue.name), "kind": kind, "size": queue.size, "holder": None, "held": 1}
         if kind == SEMAPHORE:
             row["held"] = self._count(queue.name + b"held/")
             oldest = self._oldest(queue.name + b"held/", 1)
         elif kind == QUEUE:
-            row["held"], oldest = 0, []
+            counts = {part: self._count(queue.name + part.encode() + b"/") for part in ("items", "claims", "dead")}
+            return {**row, **counts, "held": 0, "waiting": queue.size}
         elif kind == READ_WRITE:
             row["held"] = self._count_readers(queue.name)
         if oldest:
@@ -148,8 +160,6 @@ class LocksView:
         return {**row, "waiting": max(0, queue.size - row["held"])}
 
     def _exact_kind(self, queue: LockQueue, oldest: "list[KeyValue] | None" = None) -> str:
-        if queue.kind == SEMAPHORE and not self._count(queue.name + b"held/") and self._count(queue.name + b"items/"):
-            return QUEUE
         if queue.kind == LOCK:
             first = oldest if oldest is not None else self._oldest(queue.name, 1)
             return ELECTION if first and first[0].value else LOCK
@@ -184,35 +194,10 @@ class LocksView:
             read *= 10
 
 
-def queue_of(key: bytes, lease: int) -> tuple[bytes, str] | None:
-    """Returns the prefix and the apparent kind of the lock to which a key with this lease belongs."""
-    prefix, slash, place = key.rpartition(b"/")
-    own = b"%x" % lease
-    if not slash or not (place == own or place.startswith(own + b"-")):
-        return None
-    name, _, part = prefix.rpartition(b"/")
-    if name and part in _KIND_OF_PART:
-        return name + b"/", _KIND_OF_PART[part]
-    return prefix + b"/", LOCK
-
-
 def _is_entry_of(found: KeyValue, prefix: bytes) -> bool:
     """Returns whether a key is an entry of the queue `prefix`, or of one part of it (`NAME/read/`)."""
     queue = queue_of(found.key, found.lease)
     return queue is not None and (queue[0] == prefix or found.key.rpartition(b"/")[0] + b"/" == prefix)
-
-
-def owner_keys(kind: str, name: bytes, entries: Iterable[KeyValue]) -> set[bytes]:
-    """Returns the keys of the owners. `entries` must be in the order of creation."""
-    keys = [found.key for found in entries]
-    if kind == SEMAPHORE:
-        return {key for key in keys if key.startswith(name + b"held/")}
-    if kind == QUEUE:
-        return set()
-    if kind == READ_WRITE and keys and keys[0].startswith(name + b"read/"):
-        writer = next((place for place, key in enumerate(keys) if not key.startswith(name + b"read/")), len(keys))
-        return set(keys[:writer])
-    return set(keys[:1])
 
 
 def _entry(found: KeyValue) -> Json:

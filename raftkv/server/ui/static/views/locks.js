@@ -28,7 +28,7 @@ function ageOf(entry) {
 export const locks = list({
   name: "locks",
   title: "Locks",
-  heading: "Locks and elections",
+  heading: "Locks, elections and queues",
   search: "Find a name",
   tableOptions: () => ({
     caption: "Locks and elections by name",
@@ -37,7 +37,7 @@ export const locks = list({
     columns: [
       { title: "Name", head: true, kind: "wrap", sign: (one) => one.name, cell: (one) => h("a", { class: "mono name", dir: "auto", href: `#/lock?${new URLSearchParams({ name: toUrl(fromBase64(one.name)) })}` }, title(one.name)) },
       { title: "Kind", sign: (one) => one.kind, cell: (one) => h("span", { class: "tag plain" }, one.kind) },
-      { title: "Held by", kind: "wrap", sign: (one) => JSON.stringify([{ ...one.holder, age: 0 }, one.held]), cell: holder },
+      { title: "Held by", kind: "wrap", sign: (one) => JSON.stringify([{ ...one.holder, age: 0 }, one.held, one.items, one.claims, one.dead]), cell: holder },
       { title: "Process", kind: "wrap", sign: (one) => JSON.stringify(one.holder?.process ?? null), cell: (one) => processOf(one.holder) },
       { title: "Held for", kind: "number", cell: (one) => ageOf(one.holder) },
       { title: "Fencing token", kind: "number", cell: (one) => count(one.holder?.token) },
@@ -50,6 +50,7 @@ export const locks = list({
 });
 
 function holder(one) {
+  if (one.kind === "queue") return `${plural(one.items, "item")}, ${count(one.claims)} claimed${one.dead ? `, ${plural(one.dead, "dead letter")}` : ""}`;
   if (!one.holder) return h("span", { class: "muted" }, "none");
   const more = one.held > 1 ? h("span", { class: "muted" }, ` and ${count(one.held - 1)} more`) : null;
   return one.kind === "election" ? [valueOf(one.holder), more] : [h("span", { class: "mono" }, title(one.holder.key).split("/").at(-1)), more];
@@ -66,7 +67,7 @@ export const lock = {
     const rows = table({
       caption: "Queue, in the order of arrival",
       key: (entry) => entry.key,
-      empty: empty("locks", "The queue is empty", "The next client gets it at once."),
+      empty: empty("locks", "No client waits", "Clients appear here in the order of their arrival."),
       columns: [
         { title: "Place", kind: "number", cell: (entry) => count(entry.at) },
         { title: "State", sign: (entry) => String(entry.holds), cell: (entry) => (entry.holds ? tag("holds", "good") : tag("waits")) },
@@ -79,7 +80,7 @@ export const lock = {
         { title: "Lease expires in", kind: "number", cell: (entry) => (entry.left === null ? NOTHING : span(Math.max(0, entry.left))) },
       ],
     });
-    content.append(about, card("Queue", { note }, rows.element));
+    content.append(about, card("Clients", { note }, rows.element));
 
     return {
       parameters: { name: parameters.name },
@@ -90,7 +91,9 @@ export const lock = {
           about.replaceChildren(h("p", { class: "notice info" }, "It is free, and no client waits."));
           return;
         }
-        const shown = figures([["Kind", found.kind], ["Held by", plural(found.held, "client")], ["Fencing token", count(found.holder?.token)], ["Waiting", count(found.waiting)]]);
+        const ofQueue = [["Items", count(found.items)], ["Claimed", count(found.claims)], ["Dead letters", count(found.dead)]];
+        const ofLock = [["Held by", plural(found.held, "client")], ["Fencing token", count(found.holder?.token)]];
+        const shown = figures([["Kind", found.kind], ...(found.kind === "queue" ? ofQueue : ofLock), ["Waiting", count(found.waiting)]]);
         about.replaceChildren(shown);
         setText(note, found.size > entries.length ? `the first ${count(entries.length)} of ${count(found.size)}` : plural(found.size, "client"));
       },

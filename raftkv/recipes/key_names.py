@@ -1,0 +1,51 @@
+"""Recognizes locks, elections, semaphores and queues by their keys, for `raftkv locks` and the dashboard.
+
+A lock is only a set of keys (raftkv.recipes.waiters), so there is no list of locks. The names of these keys end with their lease:
+
+    NAME/694d81                       a lock; with a value, an election (or a party, which looks the same)
+    NAME/read/694d81  NAME/write/...  a read-write lock
+    NAME/held/694d81  NAME/line/...   a semaphore; only NAME/line/: the workers of a queue, or a semaphore without owners
+
+Locks of etcd's clients have the same names. The items of a queue have no lease, but names of a fixed form (raftkv.recipes.queue).
+"""
+
+import re
+from collections.abc import Iterable
+from typing import Final
+
+from raftkv.pb.kv import KeyValue
+
+LOCK, ELECTION, READ_WRITE, SEMAPHORE, QUEUE = "lock", "election", "read-write lock", "semaphore", "queue"
+_KIND_OF_PART: Final = {b"read": READ_WRITE, b"write": READ_WRITE, b"held": SEMAPHORE, b"line": SEMAPHORE}
+_QUEUE_KEY: Final = re.compile(rb"/(items|claims|dead)/[0-9a-f]{24}-[^/]+\Z")
+
+
+def queue_of(key: bytes, lease: int) -> tuple[bytes, str] | None:
+    """Returns the prefix and the apparent kind of the lock to which a key with this lease belongs."""
+    prefix, slash, place = key.rpartition(b"/")
+    own = b"%x" % lease
+    if not slash or not (place == own or place.startswith(own + b"-")):
+        return None
+    name, _, part = prefix.rpartition(b"/")
+    if name and part in _KIND_OF_PART:
+        return name + b"/", _KIND_OF_PART[part]
+    return prefix + b"/", LOCK
+
+
+def queue_part_of(key: bytes) -> tuple[bytes, bytes] | None:
+    """Returns the prefix of the work queue to which a key belongs, and its part: `items`, `claims` or `dead`."""
+    found = _QUEUE_KEY.search(key)
+    return None if found is None else (key[: found.start() + 1], found[1])
+
+
+def owner_keys(kind: str, name: bytes, entries: Iterable[KeyValue]) -> set[bytes]:
+    """Returns the keys of the owners. `entries` must be in the order of creation."""
+    keys = [found.key for found in entries]
+    if kind == SEMAPHORE:
+        return {key for key in keys if key.startswith(name + b"held/")}
+    if kind == QUEUE:
+        return set()
+    if kind == READ_WRITE and keys and keys[0].startswith(name + b"read/"):
+        writer = next((place for place, key in enumerate(keys) if not key.startswith(name + b"read/")), len(keys))
+        return set(keys[:writer])
+    return set(keys[:1])
