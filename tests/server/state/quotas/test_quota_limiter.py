@@ -76,7 +76,9 @@ def test_requests_have_a_burst_and_a_rate() -> None:
 def test_the_error_has_prefix_limit_and_usage() -> None:
     node = Node()
     node.limit(b"/a/", requests_per_second=0)
-    said = 'raftkv: quota of prefix "/a/" exceeded: 0 of 0 requests per second of this node are used, and 1 more would be'
+    said = (
+        'raftkv: quota of prefix "/a/" exceeded: 0 of 0 requests per second of this node are used, and the request needs 1 more'
+    )
     assert node.ask(rpc.RangeRequest(key=b"/a/1")) == said
 
 
@@ -148,7 +150,7 @@ def test_watches_are_counted_while_they_are_open() -> None:
     for key in (b"/a/1", b"/a/1", b"/b/1"):
         assert not node.quota_limiter.watch_rejection(watch(key), call)
         census.began(watch(key))
-    said = 'raftkv: quota of prefix "/a/" exceeded: 2 of 2 watches of this node are used, and 1 more would be'
+    said = 'raftkv: quota of prefix "/a/" exceeded: 2 of 2 watches of this node are used, and the request needs 1 more'
     assert node.quota_limiter.watch_rejection(watch(b"/a/2"), call) == said
     census.ended(watch(b"/a/1"))
     assert not node.quota_limiter.watch_rejection(watch(b"/a/2"), call)

@@ -24,7 +24,7 @@ from tests.harness.raftkv import RaftkvCluster
 
 GUIDE = Path(__file__).parents[4] / "docs" / "quotas.md"
 BLOCK = re.compile(r"^```(console|python)\n(.*?)^```", re.DOTALL | re.MULTILINE)
-PYTHON_PRINTS = 'raftkv: quota of prefix "/jobs/" exceeded: 2 of 2 keys are used, and 1 more would be\n3\n'
+PYTHON_PRINTS = 'raftkv: quota of prefix "/jobs/" exceeded: 2 of 2 keys are used, and the request needs 1 more\n3\n'
 
 
 def run(*command: str, endpoint: str, path: str) -> str:

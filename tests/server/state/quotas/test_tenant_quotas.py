@@ -50,7 +50,7 @@ def test_a_put_above_max_bytes_is_rejected_without_effect() -> None:
     assert machine.apply(**put(b"/a/1", b"123456")).error is None
     before = machine.rows()
     error = machine.apply(**put(b"/a/2", b"")).error
-    assert str(error) == 'raftkv: quota of prefix "/a/" exceeded: 10 of 10 bytes are used, and 4 more would be'
+    assert str(error) == 'raftkv: quota of prefix "/a/" exceeded: 10 of 10 bytes are used, and the request needs 4 more'
     assert isinstance(error, QuotaExceededError)
     assert (error.prefix, error.what, error.limit, error.used, error.more) == (b"/a/", "bytes", 10, 10, 4)
     after = machine.rows()
@@ -63,7 +63,7 @@ def test_a_new_key_above_max_keys_is_rejected_and_existing_keys_can_be_put() -> 
     assert machine.apply(**put(b"/a/1", b"1")).error is None
     assert machine.apply(**put(b"/a/1", b"22222")).error is None
     error = machine.apply(**put(b"/a/2")).error
-    assert "exceeded: 1 of 1 keys are used, and 1 more would be" in str(error)
+    assert "exceeded: 1 of 1 keys are used, and the request needs 1 more" in str(error)
     assert machine.apply(**put(b"/b/2")).error is None
 
 
