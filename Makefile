@@ -232,9 +232,9 @@ $(VENV)/.run: $(BIN)/uv pyproject.toml
 	@$(call install,$(VENV),-e .)
 	@touch $@
 
-# Clients of etcd that tests run unchanged and whose dependencies go with nothing else, and Debian's etcdctl, etcd and promtool.
+# Clients of etcd that tests run unchanged and whose dependencies go with nothing else, and Debian's etcdctl, etcd, promtool and nginx.
 CLIENTS_PYTHON ?= $(BIN)/python# their grpcio has wheels up to Python 3.12
-DOWNLOAD = apt-get download -qq etcd-client etcd-server && { apt-get download -qq promtool 2>/dev/null || apt-get download -qq prometheus; }
+DOWNLOAD = apt-get download -qq etcd-client etcd-server nginx && { apt-get download -qq promtool 2>/dev/null || apt-get download -qq prometheus; }
 $(VENV)/clients/.done: $(BIN)/uv tests/clients/requirements.txt Makefile
 	$(CLIENTS_PYTHON) -m venv --without-pip $(VENV)/clients
 	$(call install,$(VENV)/clients,-r tests/clients/requirements.txt)

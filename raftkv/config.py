@@ -25,6 +25,7 @@ MILLION = 1_000_000
 DEFAULT_COLLECTOR = "localhost:4317"
 DEFAULT_QUOTA_BYTES = 2 * 1024 * 1024 * 1024
 _AFTER_URL = re.compile(r"(?i)(https?://[^\s,;]+)[\s;]+")
+_BARE_IPV6 = re.compile(r"(?i)(?P<scheme>https?://)?(?P<host>(?:[0-9a-f]*:){2,}?[0-9a-f]*?)(?::(?P<port>[0-9]{4,5}))?/?")
 
 
 class Url(NamedTuple):
@@ -54,6 +55,9 @@ def parse_url(text: str, flag: str) -> Url:
     Raises:
         ConfigError: the text is not an http or https URL with a host and a port.
     """
+    if bare := _BARE_IPV6.fullmatch(text.strip()):
+        example = f"{bare['scheme'] or 'http://'}[{bare['host']}]:{bare['port']}" if bare["port"] else "http://[fd00::1]:2379"
+        raise ConfigError(f"--{flag}: {text!r}: an IPv6 address stands in brackets, before the port, as in {example}")
     try:
         parts = urlsplit(text.strip())
         port = parts.port

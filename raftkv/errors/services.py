@@ -153,7 +153,8 @@ class QuotaExceededError(RequestError):
         name = prefix.decode(errors="backslashreplace")
         bound = f", for role {role}," if role else ""
         super().__init__(
-            f'{self.START}"{name}"{bound} exceeded: {used} of {limit} {what} are used, and {more} more would be', code=code
+            f'{self.START}"{name}"{bound} exceeded: {used} of {limit} {what} are used, and the request needs {more} more',
+            code=code,
         )
         self.prefix, self.role, self.what = prefix, role, what
         self.limit, self.used, self.more = limit, used, more
