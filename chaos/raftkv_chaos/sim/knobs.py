@@ -128,6 +128,11 @@ class TrainingTraffic:
     """The initial quota of each tenant."""
 
     @property
+    def node_multiple(self) -> int:
+        """2 if the sizes allow it."""
+        return 2 if self.min_nodes % 2 == self.max_nodes % 2 == 0 else 0
+
+    @property
     def clients(self) -> int:
         """The number of clients, which are numbered from 1."""
         return self.trainers + self.groups + self.tenants

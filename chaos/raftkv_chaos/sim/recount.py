@@ -13,7 +13,7 @@ from copy import deepcopy
 from typing import Any
 
 from raftkv.pb import rpc
-from raftkv.pb.rendezvous import Phase
+from raftkv.pb.rendezvous import Outcome, Phase
 from raftkv.recipes.requests import prefix_end
 from raftkv.server.state.jobs import Job, barrier_states
 from raftkv.server.state.machine import StateMachine
@@ -90,7 +90,8 @@ class Recount:
         if closed_at < index and closed != end:
             raise ViolationError("job closed", f"{job.name} was closed as {closed}, but is now {end}")
         if job.phase == Phase.CLOSED:
-            self._closed[job.name] = min(closed_at, index), end
+            if job.outcome == Outcome.SUCCEEDED:  # others can be reopened
+                self._closed[job.name] = min(closed_at, index), end
             return
         _check_members(job, machine)
         if job.world is not None:
@@ -112,6 +113,10 @@ class Recount:
         if job.token and not job.settings.min_nodes <= len(nodes) <= job.settings.max_nodes:
             text = f"{job.name}: a world of {len(nodes)} nodes, of {job.settings.min_nodes} to {job.settings.max_nodes}"
             raise ViolationError("job size", text)
+        multiple = job.settings.node_multiple
+        under_current_rules = all(node in job.members and job.members[node].since for node in nodes)
+        if job.token and multiple and len(nodes) % multiple and under_current_rules:
+            raise ViolationError("job size", f"{job.name}: a world of {len(nodes)} nodes, which is no multiple of {multiple}")
         known = self._worlds.setdefault((job.name, world.token), (world.round, nodes))
         if known != (world.round, nodes):
             raise ViolationError("job world", f"{job.name}: token {world.token} belongs to {known} and to {world.round, nodes}")
@@ -196,5 +201,5 @@ def _job_state(job: Job) -> dict[str, Any]:
         "being written": deepcopy(job.being_written),
         "stop": deepcopy((job.interrupted, job.preempted, job.stopped)),
         "goodput": job.goodput.SerializeToString(),
-        "legacy": job.legacy,
+        "rules": job.rules,
     }

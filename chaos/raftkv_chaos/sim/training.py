@@ -72,11 +72,8 @@ async def drill(clients: Sequence[SimClient], training_traffic: TrainingTraffic,
     try:
         async with asyncio.timeout(DRILL_S):
             if len(trainers) >= training_traffic.min_nodes and any(not trainer.stopped_in_drill for trainer in trainers):
-                await _until(
-                    lambda: (
-                        sum(trainer.stopped_in_drill for trainer in trainers) >= min(training_traffic.max_nodes, len(trainers))
-                    )
-                )
+                size = min(training_traffic.max_nodes, len(trainers) - len(trainers) % (training_traffic.node_multiple or 1))
+                await _until(lambda: sum(trainer.stopped_in_drill for trainer in trainers) >= size)
             if len(groups) >= training_traffic.min_replicas:
                 await _until(lambda: all(group.last_quorum == wanted for group in groups))
     except TimeoutError:

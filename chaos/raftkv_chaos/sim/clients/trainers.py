@@ -5,7 +5,7 @@
      '-- a new incarnation <-- dies, pauses until its lease has expired, or is requeued on another machine after a notice
 
 Some nodes start late, and some have a new name in each incarnation. Some worlds hang before their first step, or go back to an
-older checkpoint.
+older checkpoint. A job that has failed is reopened.
 
 Collectives takes the place of NCCL: a step ends when all workers have begun it. Otherwise nodes communicate only through the
 cluster. Each worker follows the client library's rules for stopping (raftkv.client.jobs.preemption.StopAgreement).
@@ -244,6 +244,9 @@ class Trainer(SimClient):
                 standing = await self.job_status()
             elif standing.role == pb.MEMBER and standing.token != before:
                 break
+            elif standing.outcome == pb.FAILED and standing.rules >= 2:
+                await self.change("Reopen", pb.ReopenRequest(job=job, only_failed=True))
+                standing = await self._repeat_join()
             elif standing.phase == pb.CLOSED:
                 if standing.outcome == pb.SUCCEEDED:
                     self._note(TrainingWorld(standing), None, "succeeded", 0)
@@ -269,7 +272,12 @@ class Trainer(SimClient):
             lease=self.lease,
             after_token=after_token,
             settings=self._settings(),
-            more_settings=pb.JobSettings(startup_timeout_ms=HANG_TIMEOUT_MS, stop_timeout_ms=8000, grow_interval_ms=1000),
+            more_settings=pb.JobSettings(
+                startup_timeout_ms=HANG_TIMEOUT_MS,
+                stop_timeout_ms=8000,
+                grow_interval_ms=1000,
+                node_multiple=self.training_traffic.node_multiple,
+            ),
             machine=f"host-{self.number // 4}-{self.requeues}",
             temporary_name=self._has_temporary_name,
             address=f"{self.name}.example",
@@ -377,7 +385,12 @@ class Trainer(SimClient):
         raise DeadError
 
     async def _fail(self, world: TrainingWorld) -> None:
-        await self._report(world, pb.ReportRequest.FAILURE, failed_at_ms=self.rng.randrange(3))
+        failed_at_ms = self.rng.randrange(3)
+        await self._report(world, pb.ReportRequest.FAILURE, failed_at_ms=failed_at_ms)
+        if failed_at_ms == 2 and world.rules >= 2:  # like a launcher without restarts
+            with suppress(RoundOverError):
+                fatal = pb.ReportRequest(job=world.job, node=self.name, token=world.token, kind=pb.ReportRequest.FATAL)
+                await self.change("Report", fatal)
 
     async def _rejoin(self, world: TrainingWorld) -> None:
         """Joins again, which ends the current world."""

@@ -4,7 +4,7 @@ from dataclasses import dataclass, field
 
 from hypothesis import settings as hypothesis_settings
 from hypothesis import strategies as st
-from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
+from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
 from raftkv.pb import rendezvous as pb
 from tests.campaigns import campaign
@@ -12,15 +12,18 @@ from tests.server.state.commands import Machine
 from tests.server.state.jobs.jobs import JOB, Jobs, settings
 
 NODES = st.sampled_from(["a", "b", "c", "d", "e", "f"])
-LOW, HIGH, MAX_RESTARTS = 2, 3, 6
+LOW, MAX_RESTARTS = 2, 6
 
 
 @dataclass
 class Model:
     """A job without leases, keys and timers: only the role of each node."""
 
+    high: int
+    multiple: int
     phase: str = "NO_JOB"
     round: int = 1
+    formed_round: int = 0
     world: list[str] = field(default_factory=list)
     """By rank, the last."""
     at_work: set[str] = field(default_factory=set)
@@ -37,6 +40,14 @@ class Model:
     def members(self) -> set[str]:
         return self.at_work | set(self.ready) | self.awaited
 
+    def size_with(self, nodes: int) -> int:
+        return max(size for size in range(0, self.high + 1, self.multiple) if size <= nodes)
+
+    def reopen(self) -> None:
+        if len(self.done) < max(1, len(self.world)):
+            self.phase, self.round, self.restarts, self.cause = "GATHERING", self.formed_round + 1, 0, None
+            self.at_work, self.returned, self.done = set(), set(), set()
+
     def join(self, node: str, *, again: bool, failure: bool = False) -> None:
         """`again`: with the token of the last world; `failure`: because a worker failed."""
         if self.phase == "NO_JOB":
@@ -46,7 +57,7 @@ class Model:
         if node in self.at_work:
             if not again or node in self.done:
                 return
-            newcomers = self.ready and len(self.world) < HIGH
+            newcomers = self.size_with(len(self.world) + len(self.ready)) > len(self.world)
             self.open((2, node) if failure and not newcomers else None)
         elif failure and again and self.cause is not None and node in self.awaited:
             self.cause = min(self.cause, (2, node))
@@ -112,14 +123,14 @@ class Model:
         if self.phase != "GATHERING":
             return
         enough = len(self.ready) >= LOW
-        if enough and not self.awaited and (len(self.ready) >= HIGH or self.returned):
+        if enough and not self.awaited and (len(self.ready) >= self.high or self.returned):
             self.form()
         else:
             self.calling = enough
 
     def form(self) -> None:
         by_rank = [node for node in self.world if node in self.returned]
-        chosen = (by_rank + [node for node in self.ready if node not in self.returned])[:HIGH]
+        chosen = (by_rank + [node for node in self.ready if node not in self.returned])[: self.size_with(len(self.ready))]
         size = len(chosen)
         kept = {node: self.world.index(node) for node in chosen if node in self.world and self.world.index(node) < size}
         moved = [node for node in self.world if node in chosen and node not in kept]
@@ -127,16 +138,26 @@ class Model:
         holes = [rank for rank in range(size) if rank not in kept.values()]
         kept.update(zip([*moved, *new], holes, strict=True))
         self.world = sorted(chosen, key=kept.__getitem__)
-        self.at_work, self.done = set(chosen), set()
+        self.at_work, self.done, self.formed_round = set(chosen), set(), self.round
         self.ready = [node for node in self.ready if node not in chosen]
         self.awaited, self.returned, self.phase, self.calling, self.cause = set(), set(), "FORMED", False, None
 
 
 class Lives(RuleBasedStateMachine):
-    def __init__(self) -> None:
-        super().__init__()
-        self.jobs = Jobs(settings(LOW, HIGH, max_restarts=MAX_RESTARTS))
-        self.model = Model()
+    @initialize(multiple=st.sampled_from([0, 2]))
+    def begin(self, multiple: int) -> None:
+        self.model = Model(high=4 if multiple else 3, multiple=multiple or 1)
+        self.jobs = Jobs(settings(LOW, self.model.high, max_restarts=MAX_RESTARTS, node_multiple=multiple))
+
+    @rule(close=st.booleans())
+    @precondition(lambda self: self.model.phase != "NO_JOB")
+    def reopen(self, close: bool) -> None:  # noqa: FBT001 - hypothesis calls it
+        if close:
+            self.jobs.change(close=pb.CloseRequest(job=JOB, outcome=pb.FAILED))
+            self.model.close()
+        self.jobs.change(reopen=pb.ReopenRequest(job=JOB))
+        if self.model.phase == "CLOSED":
+            self.model.reopen()
 
     @rule(node=NODES, again=st.booleans(), failure=st.sampled_from(["", "exit code 1"]), shared=st.booleans())
     def join(self, node: str, again: bool, failure: str, shared: bool) -> None:  # noqa: FBT001 - hypothesis calls it
@@ -201,6 +222,8 @@ class Lives(RuleBasedStateMachine):
 
     def teardown(self) -> None:
         """Replicas that never started anew have the same rows, in the same order of changes."""
+        if not hasattr(self, "jobs"):  # hypothesis has dropped the example before its first step
+            return
         steady = Machine()
         for entry in self.jobs.log.fed:
             steady.apply_entry(entry)
