@@ -33,6 +33,7 @@ NOT_LOADED = frozenset(
         *("MvccStore.operations", "TenantQuotas.refused"),  # metrics
         *("LeaseApplier.granted", "LeaseApplier.revoked", "LeaseApplier.expired"),  # metrics
         *("StateMachine.entry_term", "TenantQuotas._requester"),  # set anew by each entry
+        "MvccStore._building_bytes",  # set by reads
         "MvccStore.needs_previous",  # set by watchers
         *("AuthStore._identities", "AuthStore._loaded"),  # what this process has seen since the last load
         *("AuthStore._permissions", "AuthStore.tokens"),  # checked by `_cached`

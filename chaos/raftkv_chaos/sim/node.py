@@ -31,6 +31,7 @@ from raftkv.server.replica.corruption import CorruptionChecker
 from raftkv.server.replica.leader.job_timers import JobTimers
 from raftkv.server.replica.leader.primary_lessor import LeaseSettings, PrimaryLessor
 from raftkv.server.replica.leader.quorum_coordinator import QuorumCoordinator
+from raftkv.server.replica.leader.recorded_responses import limit_recorded_responses
 from raftkv.server.replica.peer_prober import PeerProber
 from raftkv.server.replica.pending_quorum_calls import PendingQuorumCalls
 from raftkv.server.replica.publish import publish
@@ -204,6 +205,7 @@ class NodeInstance:
         """Those of a real node (raftkv.server.node.process)."""
         replica, knobs = self.replica, self.knobs
         yield publish(replica, f"n{self.number}", [f"http://n{self.number}:2379"])
+        yield limit_recorded_responses(replica)
         checker = CorruptionChecker(replica)
         yield checker.initial_check()
         yield checker.periodic_check(2 * knobs.corrupt_check_s, knobs.corrupt_check_s)

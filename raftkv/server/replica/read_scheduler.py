@@ -5,6 +5,9 @@
 
 The queues take turns, one slice each, until the time for one turn of the event loop is used up. So a list of a thousand keys does not wait
 for five hundred lists of a million.
+
+The estimate counts rows, and a few rows can be slow: large values, or a cold disk. So short reads have a time for each turn, too. When it is
+used up, the remaining ones wait in a queue of their own, and the event loop gets to the heartbeats.
 """
 
 from asyncio import AbstractEventLoop
@@ -19,12 +22,19 @@ from raftkv.server.threshold import Threshold
 
 TURN_SHARE_S = 0.003
 """Time for long reads in one turn of the event loop."""
+SHORT_SHARE_S = 0.02
+"""Time for slow short reads in one turn of the event loop."""
+SLOW_S = 0.0002
+"""A short read that takes longer is slow. The others are bounded by their number."""
 SHORT_ROWS: Threshold = 64
 """Reads of at most so many rows run at once."""
 MAX_IN_PROGRESS: Threshold = 16
 """Reads of one queue in progress, each of which holds a view of the database and a part of its response. Waiting reads hold nothing."""
 MAX_WAITING = 10_000
 """Reads that may wait in one queue. More are rejected."""
+
+_SHORT = -1
+"""The queue of the short reads that a turn had no time for."""
 
 Steps = Generator[None, None, Any]
 
@@ -48,6 +58,8 @@ class ReadScheduler:
         self._queues: dict[int, _Queue] = {}
         """By size, in the order of their next slices."""
         self._turn_due = False
+        self._slow_s = 0.0
+        """The time that slow short reads have taken since the last turn."""
         self._rejection: Callable[[], RequestError] | None = None
 
     @property
@@ -64,8 +76,15 @@ class ReadScheduler:
             reply.set_exception(self._rejection())
         elif rows > SHORT_ROWS:
             self._postpone(work, reply, rows.bit_length() // 2)
+        elif self._slow_s > SHORT_SHARE_S:
+            self._postpone(work, reply, _SHORT)
         else:
+            began = self._clock.now()
             self._begin(work, reply, 0)
+            took = self._clock.now() - began
+            if took > SLOW_S:
+                self._slow_s += took
+                self._schedule_turn()
 
     def stop(self, rejection: Callable[[], RequestError] = StoppedError) -> None:
         """Fails all present and future reads."""
@@ -78,10 +97,13 @@ class ReadScheduler:
             for _, reply in queue.waiting:
                 self._fail(reply, rejection())
 
-    def _queue(self, size: int) -> _Queue:
+    def _schedule_turn(self) -> None:
         if not self._turn_due:
             self._turn_due = True
             self._loop.call_soon(self._turn)
+
+    def _queue(self, size: int) -> _Queue:
+        self._schedule_turn()
         if size not in self._queues:
             self._queues[size] = _Queue()
         return self._queues[size]
@@ -110,6 +132,7 @@ class ReadScheduler:
             self._postpone(work, reply, size)
 
     def _turn(self) -> None:
+        self._slow_s = 0.0
         end = self._clock.now() + TURN_SHARE_S
         try:
             while self._queues:
@@ -130,7 +153,7 @@ class ReadScheduler:
         if queue.waiting and len(queue.in_progress) < MAX_IN_PROGRESS:
             work, reply = queue.waiting.popleft()
             if not reply.done():
-                self._begin(work, reply, size)
+                self._begin(work, reply, max(size, 0))
             return
         steps, reply = queue.in_progress.popleft()
         if reply.done():

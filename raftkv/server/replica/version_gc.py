@@ -22,6 +22,8 @@ MAX_PAUSE_S = 0.1
 """The longest pause, also after the whole process was suspended."""
 MAX_PENDING_ROWS: Threshold = 20_000
 """The number of rows waiting for the disk above which deletion pauses."""
+MAX_PENDING_BYTES: Threshold = 16 * 1024 * 1024
+"""The same for their size, because a key may be large."""
 
 
 class VersionGC:
@@ -88,7 +90,7 @@ class VersionGC:
 
     def _step(self) -> None:
         self._timer = None
-        if self._overlay.pending_rows < MAX_PENDING_ROWS:
+        if self._overlay.pending_rows < MAX_PENDING_ROWS and self._overlay.pending_bytes < MAX_PENDING_BYTES:
             try:
                 self._advance()
             except BaseException as error:  # noqa: BLE001 (a broken disk or a bug: the node must stop)

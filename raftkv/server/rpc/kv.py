@@ -10,7 +10,7 @@ from typing import Any
 
 from google.protobuf.message import Message
 
-from raftkv.errors import RequestTooLargeError, TooStaleError
+from raftkv.errors import RequestTooLargeError, StoppedError, StorageError, TooStaleError
 from raftkv.pb import rpc
 from raftkv.reply import Reply
 from raftkv.server.encoding.kv import is_plain_get
@@ -22,9 +22,11 @@ from raftkv.server.rpc.metadata import max_staleness_s, request_id
 from raftkv.server.rpc.method import Call, Kind, RpcMethod
 from raftkv.server.state.command import COMPACT, DELETE_RANGE, PUT, TXN, CommandType, body
 from raftkv.server.state.mvcc.checks import (
+    MAX_REWRITTEN_BYTES,
     MAX_VALUE_BYTES,
     check_compaction,
     check_delete_range,
+    check_kept_values,
     check_put,
     check_range,
     check_txn,
@@ -112,8 +114,16 @@ class KVService:
             check_txn(request, self._limits.max_txn_ops)
             if is_read_only(request):
                 return self._read_txn(request, call)
+            self._check_kept_values(request)
         self._quota.check_txn(request, len(call.body))
         return self._write(TXN, call)
+
+    def _check_kept_values(self, request: rpc.TxnRequest) -> None:
+        try:
+            check_kept_values(request, self._replica.store.value_bytes, MAX_REWRITTEN_BYTES)
+        except StorageError as error:
+            self._replica.fail(error)
+            raise StoppedError from error
 
     def _read_txn(self, request: rpc.TxnRequest, call: Call) -> Reply[Any]:
         store, limit = self._replica.store, self._replica.settings.max_response_bytes

@@ -21,7 +21,7 @@ from raftkv.server.rpc.metadata import request_id
 from raftkv.server.rpc.method import Call, Kind, RpcMethod
 from raftkv.server.state.command import UPDATE, body
 from raftkv.server.state.mvcc import MvccStore
-from raftkv.server.state.mvcc.checks import MAX_VALUE_BYTES
+from raftkv.server.state.mvcc.checks import MAX_REWRITTEN_BYTES, MAX_VALUE_BYTES, check_rewritten
 
 PATH = "/raftkv.v1.Updates/Update"
 MAX_CHANGES = 1024
@@ -83,13 +83,15 @@ class _AppendLimiter:
         """Returns how many bytes are appended to which keys.
 
         Raises:
-            InvalidArgumentError: a value would be longer than MAX_VALUE_BYTES.
+            InvalidArgumentError: a value would be longer than MAX_VALUE_BYTES, or all together longer than MAX_REWRITTEN_BYTES.
         """
         if not any(change.kind == Change.APPEND for change in request.changes):
             return {}
         self._remove_finished()
         sizes: dict[bytes, int] = {}
+        compared: dict[bytes, int] = {}  # what a key may have been set to; its stored value is read only if an append follows
         appended: Counter[bytes] = Counter()
+        left = MAX_REWRITTEN_BYTES
         for change in request.changes:
             key, size = request.prefix + change.key, len(change.value)
             match change.kind:
@@ -98,9 +100,13 @@ class _AppendLimiter:
                 case Change.DELETE:
                     sizes[key] = 0
                 case Change.COMPARE_SET:
-                    sizes[key] = max(self._size(key, sizes), size)
+                    compared[key] = max(compared.get(key, 0), size)
                 case Change.APPEND:
-                    sizes[key] = self._size(key, sizes) + size
+                    before = self._size(key, sizes)
+                    if key not in sizes:
+                        left -= before
+                        check_rewritten(left)
+                    sizes[key] = max(before, compared.pop(key, 0)) + size
                     appended[key] += size
                     if sizes[key] > MAX_VALUE_BYTES:
                         raise InvalidArgumentError(f"raftkv: a value may have at most {MAX_VALUE_BYTES} bytes: {key!r} is full")
@@ -130,10 +136,11 @@ def check_update(request: UpdateRequest) -> None:
         EmptyKeyError: a change has no key.
         TooManyOperationsError: there are too many changes.
         RequestTooLargeError: a value is too large to be stored.
-        InvalidArgumentError: the kind of a change is unknown.
+        InvalidArgumentError: the kind of a change is unknown, or the keys are too large together.
     """
     if len(request.changes) > MAX_CHANGES:
         raise TooManyOperationsError
+    check_rewritten(MAX_REWRITTEN_BYTES - len(request.prefix) * len(request.changes))
     for change in request.changes:
         if not change.key and not request.prefix:
             raise EmptyKeyError

@@ -31,7 +31,7 @@ from raftkv.errors import (
     ResponseTooLargeError,
     StorageError,
 )
-from raftkv.pb.command import Command
+from raftkv.pb.command import Command, LimitRecordedResponses
 from raftkv.pb.raft import MembershipChange
 from raftkv.pb.rpc import Member, PutResponse, TxnResponse
 from raftkv.server.encoding.command import parse_plain_put, parse_plain_txn
@@ -43,6 +43,7 @@ from raftkv.server.state.member_changes import REFUSALS
 from raftkv.server.state.members import MEMBERSHIP_ROW, decode_membership
 from raftkv.server.state.mvcc import Event, MvccStore, SlicedWork
 from raftkv.server.state.mvcc.response_data import UNLIMITED, ResponseData
+from raftkv.server.state.mvcc.sliced_work import begin
 from raftkv.server.state.parts import Result, StateParts
 from raftkv.server.state.request_ids import RecordedResponse, RequestTable, max_recorded_bytes
 from raftkv.server.storage.engine import Reader, Table
@@ -125,7 +126,7 @@ class StateMachine(StateParts):
 
     def __init__(self, state: Overlay, store: MvccStore | None = None) -> None:
         super().__init__(state, store)
-        self._requests = RequestTable(state)
+        self.requests: RequestTable = RequestTable(state)
 
     def load(self) -> SlicedWork[None]:
         """Loads everything from the tables.
@@ -141,7 +142,7 @@ class StateMachine(StateParts):
     def _load(self) -> SlicedWork[None]:
         self.response_data = None  # a snapshot may have ended an entry halfway
         yield from self._load_parts()
-        yield from self._requests.load()
+        yield from self.requests.load()
         # Last, because it covers everything above: loading takes several turns of the event loop.
         self.applied_index, self.applied_term = decode_applied(self._state.get(Table.STATE, APPLIED_ROW))
 
@@ -203,7 +204,7 @@ class StateMachine(StateParts):
             head = txn[0]
         else:
             return None
-        if head.client and self._requests.find(head.client, head.sequence) is not None:
+        if head.client and self.requests.find(head.client, head.sequence) is not None:
             return None
         events: Sequence[Event]
         fields: bytes | None = None
@@ -217,7 +218,7 @@ class StateMachine(StateParts):
             fields, events = result
         revision = self.store.revision
         if head.client:
-            self._requests.record_plain(head.client, head.sequence, entry.index, revision, fields)
+            self.requests.record_plain(head.client, head.sequence, entry.index, revision, fields)
         self.applied_index, self.applied_term = entry.index, entry.term
         return ApplyResult(None, None, events, head.proposer, head.proposal, revision, fields)
 
@@ -226,7 +227,7 @@ class StateMachine(StateParts):
     ) -> ApplyResult | SlicedWork[ApplyResult]:
         if command.HasField("request_id"):
             request_id = command.request_id
-            known = self._requests.find(request_id.client, request_id.sequence)
+            known = self.requests.find(request_id.client, request_id.sequence)
             if known is not None:
                 self.applied_index, self.applied_term = entry.index, entry.term
                 if self.auth.enabled and known.user and known.user != command.user:
@@ -281,9 +282,9 @@ class StateMachine(StateParts):
         if command.HasField("request_id") and not isinstance(error, NotAllowedError):
             client, sequence = command.request_id.client, command.request_id.sequence
             if too_large or pieces:
-                self._requests.record_too_large(client, sequence, entry.index)
+                self.requests.record_too_large(client, sequence, entry.index)
             else:
-                self._requests.record(client, sequence, entry.index, RecordedResponse(response, error, command.user))
+                self.requests.record(client, sequence, entry.index, RecordedResponse(response, error, command.user))
         if too_large:
             response, error = None, self._too_large(response, changed=bool(events))
         self.applied_index, self.applied_term = entry.index, entry.term
@@ -295,6 +296,13 @@ class StateMachine(StateParts):
         return AppliedResponseTooLargeError.at(
             self.store.revision, response.succeeded if isinstance(response, TxnResponse) else None
         )
+
+    def limit_recorded_responses(self, request: LimitRecordedResponses) -> Result | SlicedWork[Result]:
+        return begin(self._limit_recorded_responses(request.max_bytes))
+
+    def _limit_recorded_responses(self, max_bytes: int) -> SlicedWork[Result]:
+        yield from self.requests.set_limit(max_bytes)
+        return None, ()
 
     def _check_alarms(self, kind: CommandType, request: Any) -> None:
         if self._alarms.corrupt and kind.writes:

@@ -4,7 +4,15 @@ from collections.abc import Collection, Sequence
 
 from google.protobuf.message import Message
 
-from raftkv.pb.command import ChangeMember, ExpireLeases, IssueToken, SetClusterVersion, SetDowngrade, SetMember
+from raftkv.pb.command import (
+    ChangeMember,
+    ExpireLeases,
+    IssueToken,
+    LimitRecordedResponses,
+    SetClusterVersion,
+    SetDowngrade,
+    SetMember,
+)
 from raftkv.pb.quota import SetQuotaRequest
 from raftkv.pb.rpc import AlarmRequest, LeaseRevokeRequest, Member
 from raftkv.server.raft.messages import Membership
@@ -108,6 +116,10 @@ class StateParts:
         self.downgrade_target = request.target_version
         self._state.put(Table.STATE, _DOWNGRADE_ROW, request.target_version.encode())
         return None, ()
+
+    def limit_recorded_responses(self, request: LimitRecordedResponses) -> Result | SlicedWork[Result]:
+        """StateMachine has the recorded responses, because their types are those of all commands."""
+        raise NotImplementedError
 
     def issue_token(self, request: IssueToken) -> Result:
         response = self.auth.issue_token(request, self.applied_index + 1)

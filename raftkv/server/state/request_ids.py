@@ -15,6 +15,9 @@ versions can read the row and ignore the user.
 In memory a client is its highest sequence and 128 bits, one for each recorded sequence of the window. The responses stay in the table
 and are read only for a retry. The table keeps the 65,536 clients that wrote last. Their order is that of the log; `load` restores it
 from the log indexes in the rows.
+
+Small responses are bounded by their number. Large ones have a limit in bytes, which an entry of the log sets. Above it, the oldest are
+replaced by a row that says only that the request was applied, so a retry is still not applied again.
 """
 
 from collections import OrderedDict
@@ -30,8 +33,8 @@ from raftkv.pb.rpc import PutResponse, TxnResponse
 from raftkv.pb.update import UpdateResponse
 from raftkv.server.encoding.tags import HEADER, HEADER_REVISION
 from raftkv.server.state.command import RECORDED_RESPONSES
-from raftkv.server.state.mvcc.sliced_work import SLICE_ROWS, SlicedWork
-from raftkv.server.storage.engine import Table
+from raftkv.server.state.mvcc.sliced_work import SLICE_BYTES, SLICE_ROWS, SlicedWork
+from raftkv.server.storage.engine import Rows, Table
 from raftkv.server.storage.overlay import Overlay
 from raftkv.wire import varint
 
@@ -46,6 +49,11 @@ MAX_RESPONSE_BYTES = 4096
 MAX_UPDATE_RESPONSE_BYTES = 4 * 1024 * 1024
 """The same for updates. One request carries the changes of many callers, and each of them needs its result."""
 
+MAX_SMALL_BYTES = 256
+"""A larger row is a large response. All members must agree on this number."""
+
+_LIMIT_ROW = b"max_recorded_bytes"
+"""Row of STATE: the limit of the large responses, u64."""
 _USER_FIELD = 1000
 _USER_TAG = varint(_USER_FIELD << 3 | 2)
 _SEQUENCE_BYTES = 8
@@ -82,6 +90,13 @@ def max_recorded_bytes(command: Command) -> int:
     return MAX_UPDATE_RESPONSE_BYTES if command.HasField("update") else MAX_RESPONSE_BYTES
 
 
+class _Large(NamedTuple):
+    """A row with a large response."""
+
+    log_index: int
+    size: int
+
+
 class _Client:
     """Invariant: bit i of `recorded` stands for sequence `highest - i`; bit 0 is set."""
 
@@ -110,6 +125,12 @@ class RequestTable:
         self._max_clients = max_clients
         self._clients: OrderedDict[bytes, _Client] = OrderedDict()
         """The client that wrote last is the last one."""
+        self._large: OrderedDict[bytes, _Large] = OrderedDict()
+        """The rows with large responses, in the order of the log."""
+        self.large_bytes = 0
+        """Their size."""
+        self.max_large_bytes = 0
+        """Its limit; 0: none."""
 
     def __len__(self) -> int:
         return len(self._clients)
@@ -118,16 +139,42 @@ class RequestTable:
         """Loads the clients from the table."""
         clients: dict[bytes, _Client] = {}
         latest: dict[bytes, int] = {}
-        for number, (row, value) in enumerate(self._state.scan(_REQUESTS), start=1):
+        large: list[tuple[_Large, bytes]] = []
+        work = 0
+        for row, value in self._state.scan(_REQUESTS):
             client, sequence = row[:-_SEQUENCE_BYTES], int.from_bytes(row[-_SEQUENCE_BYTES:], "big")
             if client in clients:  # the rows of a client are in the order of its sequences
                 clients[client].advance(sequence)
             else:
                 clients[client] = _Client(sequence)
-            latest[client] = max(latest.get(client, 0), int.from_bytes(value[:8], "big"))
-            if number % SLICE_ROWS == 0:
+            index = int.from_bytes(value[:8], "big")
+            latest[client] = max(latest.get(client, 0), index)
+            if _is_large(value):
+                large.append((_Large(index, len(value)), row))
+            work += 1 + len(value) * SLICE_ROWS // SLICE_BYTES
+            if work >= SLICE_ROWS:
+                work = 0
                 yield
+        self._large = OrderedDict([(row, one) for one, row in sorted(large)])
+        self.large_bytes = sum([one.size for one, _ in large])
+        self.max_large_bytes = int.from_bytes(self._state.get(Table.STATE, _LIMIT_ROW) or b"", "big")
         self._clients = OrderedDict((client, clients[client]) for client in sorted(latest, key=latest.__getitem__))
+
+    def set_limit(self, max_bytes: int) -> SlicedWork[None]:
+        """Limits the large responses from now on, and drops those above the limit. The rows change at once, in the last slice."""
+        dropped: Rows = {}
+        size = self.large_bytes
+        for row, large in self._large.items():
+            if not 0 < max_bytes < size:
+                break
+            dropped[row] = _dropped(large)
+            size -= large.size
+            if len(dropped) % SLICE_ROWS == 0:
+                yield
+        for row in dropped:
+            del self._large[row]
+        self._state.merge({_REQUESTS: dropped, Table.STATE: {_LIMIT_ROW: max_bytes.to_bytes(8, "big")}})
+        self.large_bytes, self.max_large_bytes = size, max_bytes
 
     def find(self, client: bytes, sequence: int) -> RecordedResponse | None:
         """The recorded result of a request. None: the request is new and must be applied."""
@@ -171,18 +218,42 @@ class RequestTable:
             highest = entry.highest
             self._delete(client, highest, entry.advance(sequence))
         self._clients.move_to_end(client)
-        self._state.put(_REQUESTS, _row(client, sequence), index.to_bytes(8, "big") + result)
+        value = index.to_bytes(8, "big") + result
+        self._state.put(_REQUESTS, _row(client, sequence), value)
+        if len(value) > MAX_SMALL_BYTES and _is_large(value):  # the first test saves a put the call
+            self._add_large(_row(client, sequence), _Large(index, len(value)))
+
+    def _add_large(self, row: bytes, large: _Large) -> None:
+        assert row not in self._large, "a request is recorded twice"
+        self._large[row] = large
+        self.large_bytes += large.size
+        while 0 < self.max_large_bytes < self.large_bytes:
+            oldest_row, oldest = self._large.popitem(last=False)
+            self.large_bytes -= oldest.size
+            self._state.put(_REQUESTS, oldest_row, _dropped(oldest))
 
     def _delete(self, client: bytes, highest: int, bits: int) -> None:
         """Deletes the rows of these sequences; the bits mean what they mean in `_Client.recorded`."""
         while bits:
             age = bits.bit_length() - 1
-            self._state.delete(_REQUESTS, _row(client, highest - age))
+            row = _row(client, highest - age)
+            self._state.delete(_REQUESTS, row)
+            if row in self._large:
+                self.large_bytes -= self._large.pop(row).size
             bits ^= 1 << age
 
 
 def _row(client: bytes, sequence: int) -> bytes:
     return client + sequence.to_bytes(_SEQUENCE_BYTES, "big")
+
+
+def _is_large(value: bytes) -> bool:
+    """An error is never dropped, because the row that replaces a response says that the request was applied."""
+    return len(value) > MAX_SMALL_BYTES and value[8] != _Kind.ERROR
+
+
+def _dropped(large: _Large) -> bytes:
+    return large.log_index.to_bytes(8, "big") + _TOO_LARGE
 
 
 def _encode(result: RecordedResponse) -> bytes:

@@ -58,7 +58,9 @@ class UpdateApplier:
             transaction, events = draft.transaction(request.lease), ()
             if transaction.success:
                 written = self._store.txn(transaction)
-                events = (written if isinstance(written, WriteResult) else (yield from written)).events
+                if not isinstance(written, WriteResult):
+                    written = yield from written
+                events = written.events
         response.header.revision = self._store.revision
         return response, events
 

@@ -10,6 +10,7 @@ from raftkv.pb import rpc
 from raftkv.pb.command import RequestId
 from raftkv.pb.update import Change, UpdateRequest
 from raftkv.server.replica.backend_quota import BackendQuota
+from raftkv.server.rpc import kv, updates
 from raftkv.server.rpc.kv import KVService, Limits
 from raftkv.server.rpc.method import Call
 from raftkv.server.state.command import DELETE_RANGE, TXN, UPDATE, body
@@ -194,3 +195,40 @@ def test_the_error_names_the_branch_and_differs_if_the_branch_wrote_nothing():
             await propose(node, txn(put(b"new"), compare=false, failure=[EVERYTHING]))
 
     simulate(scenario, count=1, max_response_bytes=1_000_000)
+
+
+def test_concurrent_reads_build_no_more_at_once_than_the_limit_of_one(monkeypatch):
+    monkeypatch.setattr(response_data, "MAX_UNMEASURED_BYTES", 200_000)
+
+    async def scenario(cluster):
+        node, _ = await filled(cluster)
+        reads = [node.replica.store.read_txn(txn(EVERYTHING, EVERYTHING), [], 3 * STORED) for _ in range(8)]
+        tracemalloc.start()
+        try:
+            while reads:
+                reads = [read for read in reads if next(read, "done") != "done"]
+            assert tracemalloc.get_traced_memory()[1] < 5 * STORED
+        finally:
+            tracemalloc.stop()
+
+    simulate(scenario, count=1)
+
+
+def test_a_small_request_may_not_write_many_stored_values_again(monkeypatch):
+    monkeypatch.setattr(kv, "MAX_REWRITTEN_BYTES", 10 * len(VALUE))
+    monkeypatch.setattr(updates, "MAX_REWRITTEN_BYTES", 10 * len(VALUE))
+    keys = [b"k %02d" % number for number in range(11)]
+
+    async def scenario(cluster):
+        node, _ = await filled(cluster)
+        touches = [put(key, ignore_value=True) for key in keys]
+        await call(node, txn(*touches[:10], failure=touches[:10]))
+        with pytest.raises(errors.InvalidArgumentError, match="does not carry"):
+            await call(node, txn(*touches[:5], txn(failure=touches[5:])))
+        service = updates.UpdatesService(node.replica, BackendQuota(None, lambda: 0, lambda: None), Limits())
+        appends = UpdateRequest(changes=[Change(kind=Change.APPEND, key=key, value=b"x") for key in keys])
+        for request in (appends, UpdateRequest(prefix=bytes(1000), changes=[Change()] * 1024)):
+            with pytest.raises(errors.InvalidArgumentError, match="does not carry"):
+                service.update(request, Call("", body=request.SerializeToString()))
+
+    simulate(scenario, count=1)

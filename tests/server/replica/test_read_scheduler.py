@@ -140,3 +140,16 @@ async def test_disk_that_cannot_be_read_ends_the_node_in_whatever_slice() -> Non
     with pytest.raises(StoppedError):
         await reply
     assert [str(error) for error in failures] == ["checksum mismatch"]
+
+
+async def test_short_reads_that_are_slow_leave_the_event_loop_its_turn() -> None:
+    clock = ManualClock()
+    scheduler = ReadScheduler(asyncio.get_running_loop(), clock, failed=pytest.fail)
+    replies = [Reply[Any]() for _ in range(100)]
+    for reply in replies:
+        scheduler.answer(lambda: clock.advance(0.01), reply)
+    assert sum(reply.done() for reply in replies) <= 3
+    await asyncio.gather(*replies)
+    later: Reply[Any] = Reply()
+    scheduler.answer(lambda: 42, later)
+    assert later.result() == 42

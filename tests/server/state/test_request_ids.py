@@ -24,7 +24,7 @@ def put_as(machine: Machine, sequence: int, key: bytes = b"a", client: bytes = C
 
 
 def table(machine: Machine) -> RequestTable:
-    return machine.machine._requests
+    return machine.machine.requests
 
 
 def rows(machine: Machine) -> list[tuple[bytes, int]]:

@@ -18,7 +18,6 @@ had to keep them.
 """
 
 from collections.abc import Iterator
-from itertools import islice
 
 from raftkv.server.state.mvcc.layout import (
     CREATE,
@@ -30,8 +29,8 @@ from raftkv.server.state.mvcc.layout import (
     encode_revision,
     version_prefix,
 )
-from raftkv.server.state.mvcc.read_view import ReadView, read_batches
-from raftkv.server.state.mvcc.sliced_work import SlicedWork
+from raftkv.server.state.mvcc.read_view import ReadView, read_batches, take_rows
+from raftkv.server.state.mvcc.sliced_work import SLICE_BYTES, SlicedWork
 from raftkv.server.storage.engine import Table
 from raftkv.server.storage.overlay import Overlay
 from raftkv.server.threshold import Threshold
@@ -58,21 +57,29 @@ def gc_step(state: Overlay, cursor: tuple[int, int], target: int) -> tuple[tuple
     visited = _next_changes(state, encode_revision(*cursor), encode_revision(target + 1, 0))
     # All lookups come before the first deletion, which would make the overlay sort its pending rows again for each lookup. The lookups
     # are independent, because no two changes of a key have the same previous version.
-    versions = [version for row, change in visited for version in _deletable_versions(state, row, change, target)]
+    versions: list[tuple[bytes, int]] = []
+    last, length = b"", 0
+    for last, change in visited:
+        for version in _deletable_versions(state, last, change, target):
+            versions.append(version)
+            length += version[1]
+        if length >= SLICE_BYTES:  # a lookup reads the value
+            break
     freed = sum([_delete_version(state, row, size) for row, size in versions])
     if not visited:
         return None, 0
-    main, sub = decode_revision(visited[-1][0])
+    main, sub = decode_revision(last)
     return (main, sub + 1), freed
 
 
 def _next_changes(state: Overlay, first: bytes, end: bytes) -> list[tuple[bytes, bytes]]:
     visited = []
-    lookups = 0
-    for row, change in islice(state.scan(_REVISIONS, first, end), STEP_CHANGES):
+    lookups = length = 0
+    for row, change in state.scan(_REVISIONS, first, end):
         visited.append((row, change))
         lookups += change[:1] != CREATE
-        if lookups == STEP_LOOKUPS:
+        length += len(change)
+        if lookups == STEP_LOOKUPS or len(visited) == STEP_CHANGES or length >= SLICE_BYTES:
             break
     return visited
 
@@ -94,15 +101,15 @@ def is_sweep_cheaper(state: Overlay, cursor: tuple[int, int], target: int, sweep
     """Whether reading the whole history, `sweep_cost` rows, costs less than the lookups of a walk up to `target`."""
     lookups, limit = 0, max(MIN_SWEEP_LOOKUPS, sweep_cost // LOOKUP_COST)
     first, end = encode_revision(*cursor), encode_revision(target + 1, 0)
-    while changes := list(islice(state.scan(_REVISIONS, first, end), STEP_CHANGES)):
+    while True:
+        changes, length = take_rows(state.scan(_REVISIONS, first, end), STEP_CHANGES)
         lookups += sum([change[:1] != CREATE for _, change in changes])
         if lookups > limit:
             return True
-        if len(changes) < STEP_CHANGES:
-            break
+        if len(changes) < STEP_CHANGES and length < SLICE_BYTES:
+            return False
         first = changes[-1][0] + b"\0"
         yield
-    return False
 
 
 def sweep(state: Overlay, read_view: ReadView, target: int) -> Iterator[int]:

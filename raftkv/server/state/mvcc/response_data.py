@@ -36,15 +36,15 @@ class Mark(NamedTuple):
 class ResponseData:
     """Receives the data of one response."""
 
-    __slots__ = ("_encoded_bytes", "_keep", "_limit", "_size", "pieces")
+    __slots__ = ("_encoded_bytes", "_keep", "limit", "pieces", "size")
 
     def __init__(self, limit: int = UNLIMITED, *, min_keep: int = 0, pieces: list[bytes] | None = None) -> None:
         """`min_keep`: data up to this size is always added to the message, and so is all data without a limit. `pieces`: encode
         into this list from the start. A limit of 0 is exceeded before the first read.
         """
-        self._limit = limit
+        self.limit = limit
         self._keep = limit if limit == UNLIMITED else min(limit, max(min_keep, MAX_UNMEASURED_BYTES))
-        self._size = 0 if limit else 1
+        self.size = 0 if limit else 1
         self._encoded_bytes = 0
         self.pieces = pieces
         """If not None: these encoded fields, followed by the encoded message, are the response."""
@@ -52,29 +52,29 @@ class ResponseData:
     @property
     def exceeded(self) -> bool:
         """Whether the response is too large. It is incomplete then, and must not be sent."""
-        return self._size > self._limit
+        return self.size > self.limit
 
     @property
     def only_measured(self) -> bool:
         """Whether the data is within the limit, but was not kept: call `restart`, and run the request again."""
-        return self.pieces is None and self._keep < self._size <= self._limit
+        return self.pieces is None and self._keep < self.size <= self.limit
 
     def restart(self) -> None:
         """Prepares another pass of the request on the same state."""
         if self.only_measured or self.pieces is not None:
             self.pieces = []
         if not self.exceeded:
-            self._size = 0
+            self.size = 0
 
     def expect(self, count: int) -> None:
         """At least `count` KeyValues will follow. Sets `exceeded` now if they cannot fit, which saves reading them."""
-        if self._size + count * MIN_KEY_VALUE_BYTES > self._limit:
-            self._size = self._limit + 1
+        if self.size + count * MIN_KEY_VALUE_BYTES > self.limit:
+            self.size = self.limit + 1
 
     def add(self, message: Message, tag: bytes, values: list[bytes]) -> None:
         """Adds encoded values to the field of `message` that has this tag."""
-        self._size += sum(map(len, values))
-        if not values or (self.pieces is None and self._size > self._keep):
+        self.size += sum(map(len, values))
+        if not values or (self.pieces is None and self.size > self._keep):
             return
         parts: list[bytes] = []
         for value in values:

@@ -110,6 +110,8 @@ class MvccStore:
         self.needs_previous = True
         """False: events may lack the previous KeyValue, which saves reading it."""
         self.operations = OperationCounts()
+        self._building_bytes = 0
+        """The measured size of the large responses that read-only transactions are building."""
         self._index = LiveKeyIndex()
         self._restore(StoreMetadata())
 
@@ -264,9 +266,7 @@ class MvccStore:
         try:
             yield from run_txn(transaction, request, response, data, self._lease_exists)
             if data.only_measured:
-                data.restart()
-                response = TxnResponse()
-                yield from run_txn(transaction, request, response, data, self._lease_exists)
+                response = yield from self._build_measured(transaction, request, data)
         finally:
             transaction.release()
         assert not transaction.events, "a read-only transaction has changes"
@@ -276,6 +276,20 @@ class MvccStore:
         if data.pieces:
             assert pieces is not None, "a limited response needs a place for its pieces"
             pieces += data.pieces
+        return response
+
+    def _build_measured(self, transaction: WriteTxn, request: TxnRequest, data: ResponseData) -> SlicedWork[TxnResponse]:
+        """The second pass of a read. It waits for others, so that all together stay within the limit of one response."""
+        size, response = data.size, TxnResponse()
+        while self._building_bytes and self._building_bytes + size > data.limit:
+            yield from transaction.pause()
+        data.restart()
+        self._building_bytes += size
+        try:
+            yield from run_txn(transaction, request, response, data, self._lease_exists)
+        finally:
+            self._building_bytes -= size
+        assert data.size == size, "two passes over one view differ"
         return response
 
     def _complete(self, response: TxnResponse, data: ResponseData) -> None:

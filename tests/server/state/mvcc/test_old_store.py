@@ -4,7 +4,7 @@ import random
 
 import pytest
 
-from raftkv.pb.rpc import Compare, RangeRequest
+from raftkv.pb.rpc import CompactionRequest, Compare, RangeRequest
 from raftkv.server.state.mvcc import finish, old_revision, read_view
 from raftkv.server.storage.engine import Batch
 from raftkv.server.storage.overlay import Overlay
@@ -139,3 +139,15 @@ def test_both_ways_to_an_old_revision_return_what_was_live_then(slice_rows, monk
         response = run(store, get(first, end, revision=revision, limit=limit, sort_order=order))
         assert list(response.kvs) == expected[: limit or None], keys(response)
         assert (response.count, response.more) == (len(expected), 0 < limit < len(expected))
+
+
+def test_a_step_of_the_garbage_collection_reads_about_a_megabyte():
+    old = Store()
+    for _ in range(2):
+        old.put(range(40), bytes(300_000))
+    run(old.store, CompactionRequest(revision=old.store.revision))
+    work = old.measure()
+    for _ in old.store.collect_garbage():
+        assert work.bytes < 2_000_000
+        work = old.measure()
+    assert old.store.size_in_use < 41 * 300_000
