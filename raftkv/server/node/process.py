@@ -32,6 +32,7 @@ from raftkv.server.node.signals import handle_signals
 from raftkv.server.replica.auto_compaction import PeriodicCompactor, RevisionCompactor, run_auto_compaction
 from raftkv.server.replica.components import load_components
 from raftkv.server.replica.corruption import CorruptionChecker
+from raftkv.server.replica.leader.recorded_responses import limit_recorded_responses
 from raftkv.server.replica.publish import publish
 from raftkv.server.replica.replica import Replica
 from raftkv.server.storage.rocks import RocksEngine
@@ -179,6 +180,7 @@ def background_tasks(node: Node, config: ServerConfig) -> Iterator[Coroutine[Any
     replica = node.replica
     yield node.probes.run()
     yield publish(replica, config.name, [str(url) for url in config.client_urls])
+    yield limit_recorded_responses(replica)
     check = CorruptionChecker(replica)
     if config.experimental_initial_corrupt_check:
         yield check.initial_check()

@@ -162,6 +162,9 @@ ALARM = _command("alarm", INTERNAL, lambda state, request: state.apply_alarm(req
 SET_MEMBER = _command("set_member", INTERNAL, lambda state, request: state.publish_member(request))
 CHANGE_MEMBER = _command("change_member", INTERNAL, lambda state, request: state.change_member(request))
 SET_CLUSTER_VERSION = _command("set_cluster_version", INTERNAL, lambda state, request: state.set_cluster_version(request))
+LIMIT_RECORDED_RESPONSES = _command(
+    "limit_recorded_responses", INTERNAL, lambda state, request: state.limit_recorded_responses(request)
+)
 SET_DOWNGRADE = _command("set_downgrade", INTERNAL, lambda state, request: state.set_downgrade(request))
 
 # --- users, roles and quotas ------------------------------------------------------------------------------------------
