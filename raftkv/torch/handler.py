@@ -74,7 +74,6 @@ TORCHRUNS_DEFAULT = "none"
 MASTERS = frozenset({"LOCAL", "RANK0"})
 """Values of master_addr: MASTER_ADDR and MASTER_PORT name the node's own endpoint, or that of rank 0 for all nodes."""
 CLOCK = SystemClock()
-ANOTHER_RUN = "A job that has ended stays ended: use another --rdzv-id for another run."
 
 
 def create_handler(parameters: RendezvousParameters) -> "RaftkvRendezvous":
@@ -302,6 +301,7 @@ def _participation(parameters: RendezvousParameters, address: str, data: str) ->
     slot, ttl = options.number("slot", 0), options.number("ttl", TTL_S)
     grace = options.seconds("disconnect_grace", DISCONNECT_GRACE_S)
     checks, cool_down = options.text("health_check"), options.seconds("health_check_cool_down", CHECK_COOL_DOWN_S)
+    reopen = settings.reopens(parameters.config, label)
 
     def take_part(program: str, client: Client) -> Participant:
         job = client.rendezvous(parameters.run_id)
@@ -319,6 +319,7 @@ def _participation(parameters: RendezvousParameters, address: str, data: str) ->
             disconnect_grace=grace,
             checks=checks,
             check_cool_down=cool_down,
+            reopen=reopen,
         )
 
     return take_part
@@ -348,12 +349,13 @@ def _translated() -> Iterator[None]:
     try:
         yield
     except JobClosedError as error:
+        text = f"{error}. {settings.after_close(error, label('reopen=true'), '--rdzv-id')}"
         if error.outcome == "SUCCEEDED" and under_torchrun():
-            sys.stderr.write(f"{error}. {ANOTHER_RUN}\n")
+            sys.stderr.write(f"{text}\n")
             raise SystemExit(
                 0
             ) from error  # after a RendezvousGracefulExitError the launcher fails, because the agent returns no result
-        raise RendezvousClosedError(f"{error}. {ANOTHER_RUN}") from None
+        raise RendezvousClosedError(text) from None
     except errors.RendezvousTimeoutError as error:
         raise RendezvousTimeoutError(str(error)) from None
     except (NodeExcludedError, NodeReplacedError, NodeUnfitError) as error:

@@ -25,6 +25,7 @@ KNOWN = frozenset(
         "notice_signals",
         "password",
         "preload",
+        "reopen",
         "requeue_exit_code",
         "segments",
         "shutdown_timeout",

@@ -144,7 +144,7 @@ def test_agent_that_comes_when_its_job_has_ended_gets_the_outcome(endpoints: str
     closed = agent(endpoints, "stopped")
     closed.next_rendezvous()
     closed.set_closed()
-    with pytest.raises(RendezvousClosedError, match=r"closed by an agent\. A job that has ended stays ended"):
+    with pytest.raises(RendezvousClosedError, match=r"closed by an agent\. To go on .* `raftkv job reopen stopped`"):
         closed.next_rendezvous()
     assert closed.shutdown()
 

@@ -8,6 +8,7 @@ import pytest
 from torch.distributed.elastic.agent.server.api import RunResult, WorkerState
 from torch.distributed.elastic.agent.server.local_elastic_agent import LocalElasticAgent
 from torch.distributed.elastic.multiprocessing.errors import ChildFailedError
+from torch.distributed.elastic.rendezvous import RendezvousClosedError
 from torch.distributed.launcher.api import LaunchConfig, elastic_launch
 
 from raftkv.client import BlockingClient
@@ -26,9 +27,13 @@ def job(endpoints, request):
 @pytest.fixture
 def launch(endpoints, job):
     """Runs an agent in this process, without its signal handlers."""
-    config = LaunchConfig(1, 1, 1, run_id=job.job, rdzv_backend="raftkv", rdzv_endpoint=endpoints, max_restarts=0)
+
+    def launch(program, *arguments, **options):
+        where = {"run_id": job.job, "rdzv_backend": "raftkv", "rdzv_endpoint": endpoints}
+        elastic_launch(LaunchConfig(1, 1, 1, rdzv_configs=options, max_restarts=0, **where), program)(*arguments)
+
     with patch("signal.signal"):
-        yield lambda program, *arguments: elastic_launch(config, program)(*arguments)
+        yield launch
 
 
 def test_sigterm_to_the_agent_of_a_plain_script_leaves_the_job_open_for_the_requeue(endpoints, job, tmp_path):
@@ -51,6 +56,15 @@ def test_failed_worker_without_restarts_fails_the_job(job, launch):
         launch("false")
     assert job.status().outcome == pb.FAILED
     assert "exit code 1" in job.status().reason
+
+
+def test_failed_job_names_the_option_that_reopens_it(job, launch):
+    with pytest.raises(ChildFailedError):
+        launch("false")
+    with pytest.raises(RendezvousClosedError, match=f"`raftkv job reopen {job.job}` .* --rdzv-conf reopen=true"):
+        launch("true")
+    launch("true", reopen="true")
+    assert job.status().outcome == pb.SUCCEEDED
 
 
 def test_program_that_cannot_start_fails_the_job(job, launch):
@@ -79,9 +93,9 @@ def test_torch_loads_the_plugin_without_the_rest_of_raftkv():
     program = """
 import sys, torch.distributed.checkpoint
 from torch.distributed.elastic.rendezvous import RendezvousParameters, rendezvous_handler_registry as registry
-print(sorted(name for name in sys.modules if name.startswith("raftkv")))
+print([name for name in sys.modules if name.startswith("raftkv.") and not name.startswith("raftkv._")])
 print(registry.create_handler(RendezvousParameters("raftkv", "127.0.0.1:1", "job", 1, 1)).get_backend())
 """
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True)
-    assert done.stdout.splitlines() == ["['raftkv', 'raftkv._torchrun']", "raftkv"]
+    assert done.stdout.splitlines() == ["[]", "raftkv"]
     assert "Traceback" not in done.stderr
