@@ -24,7 +24,7 @@ spec:
     spec:
       restartPolicy: Never
       enableServiceLinks: false
-      # Longer than --shutdown-timeout, which must cover a step and a checkpoint.
+      # Longer than shutdown_timeout, which must cover a step and a checkpoint.
       terminationGracePeriodSeconds: 330
       containers:
         - name: torchrun
@@ -49,12 +49,11 @@ spec:
             - --nnodes=2:4
             - --nproc-per-node=gpu
             - --max-restarts=100
-            - --shutdown-timeout=300
             - --local-addr=$(ADDRESS)
             - --rdzv-backend=raftkv
             - --rdzv-endpoint=raftkv-0.raftkv-peers:2379,raftkv-1.raftkv-peers:2379,raftkv-2.raftkv-peers:2379
             - --rdzv-id=$(RUN)
-            - --rdzv-conf=node=$(RUN)-$(INDEX),machine=$(MACHINE),requeue_exit_code=75
+            - --rdzv-conf=node=$(RUN)-$(INDEX),machine=$(MACHINE),requeue_exit_code=75,shutdown_timeout=300,max_node_failures=2,cool_down=10m
             - train.py
             - /checkpoints/$(RUN)
           resources:

@@ -24,6 +24,9 @@ client_port=${RAFTKV_CLIENT_PORT:-2379}
 peer_port=${RAFTKV_PEER_PORT:-2380}
 scratch=${RAFTKV_SCRATCH:-/tmp} # a local disk, not a network file system
 requeue_code=75
+conf=requeue_exit_code=$requeue_code,max_node_failures=2,cool_down=10m
+# The time for saving, within that of --signal above, unless torchrun gets its own flag for it.
+if [[ " $*" != *" --shutdown"[-_]timeout* ]]; then conf+=,shutdown_timeout=${TORCH_ELASTIC_SHUTDOWN_TIMEOUT:-300}; fi
 members=()
 
 # Runs on a node, with new data in each allocation: that of an earlier one belongs to a cluster of other nodes.
@@ -98,10 +101,10 @@ done
 
 status=$requeue_code
 if [[ -z $signal ]]; then
-    srun --overlap --kill-on-bad-exit=0 --wait=0 env TORCH_ELASTIC_SHUTDOWN_TIMEOUT="${TORCH_ELASTIC_SHUTDOWN_TIMEOUT:-300}" \
+    srun --overlap --kill-on-bad-exit=0 --wait=0 \
         torchrun --nnodes="1:$SLURM_NNODES" --nproc-per-node=gpu --max-restarts=100 \
         --rdzv-backend raftkv --rdzv-endpoint "$RAFTKV_ENDPOINTS" --rdzv-id "$run" \
-        --rdzv-conf "requeue_exit_code=$requeue_code${TRAINING_RDZV_CONF:+,$TRAINING_RDZV_CONF}" "$@" &
+        --rdzv-conf "$conf${TRAINING_RDZV_CONF:+,$TRAINING_RDZV_CONF}" "$@" &
     training=$! saved_at=$SECONDS
     while kill -0 $training 2>/dev/null; do
         sleep 1 || true
