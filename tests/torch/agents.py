@@ -25,14 +25,22 @@ DECIMAL = r"(\d+\.\d+)"
 
 
 class Agent:
-    """A torchrun; `name` names its log."""
+    """A torchrun, or the `launcher` that these arguments of Python start; `name` names its log."""
 
-    def __init__(self, name: str, arguments: Sequence[str], *, folder: Path, environment: Mapping[str, str]) -> None:
+    def __init__(
+        self,
+        name: str,
+        arguments: Sequence[str],
+        *,
+        folder: Path,
+        environment: Mapping[str, str],
+        launcher: Sequence[str] = TORCHRUN[1:],
+    ) -> None:
         self.log = folder / f"{name}.log"
         environment = {**os.environ, **environment, "OMP_NUM_THREADS": "1", "PYTHONUNBUFFERED": "1"}
         with self.log.open("w") as log:
             self.process = subprocess.Popen(
-                [*TORCHRUN, *arguments],
+                [sys.executable, *launcher, *arguments],
                 stdout=log,
                 stderr=subprocess.STDOUT,
                 cwd=folder,

@@ -1,0 +1,29 @@
+"""The recipe for accelerate in docs/schedulers.md."""
+
+from raftkv.client import BlockingClient
+from raftkv.pb import rendezvous as pb
+from tests.torch.agents import Agent, agents, wait_until
+from tests.torch.recipes import recipe, words, write_stoppable_program
+
+ACCELERATE = ("-m", "accelerate.commands.launch")
+
+
+def test_two_machines_save_on_sigterm_and_the_job_stays_open(endpoints, tmp_path):
+    write_stoppable_program(tmp_path)
+    export, _, command = recipe("schedulers", "accelerate launch", endpoints).replace("job7", "accelerate").partition("\n")
+    variables = dict(word.split("=") for word in words(export)[1:])
+    command = command.replace("--num_processes 16", "--num_processes 2")
+    commands = [words(command.replace("--machine_rank 0", f"--machine_rank {rank}"))[2:] for rank in range(2)]
+    made = [
+        Agent(str(rank), each, folder=tmp_path, environment=variables, launcher=ACCELERATE)
+        for rank, each in enumerate(commands)
+    ]
+    with agents(*made), BlockingClient(endpoints, timeout=20) as client:
+        job = client.rendezvous("accelerate")
+        wait_until(lambda: job.status().stoppable and all(each.said("begins") for each in made), made[0])
+        for each in made:
+            each.process.terminate()
+        for each in made:
+            each.wait()
+        assert [each.said(r"saved step (\d+)") for each in made] == [[str(job.latest().step)]] * 2
+        assert job.status().phase != pb.CLOSED
