@@ -7,6 +7,15 @@ The modules `checkpoint`, `lightning` and `transformers` connect training framew
 raftkv.tcpstore implements the endpoint, and does not need torch.
 """
 
+import sys as _sys
+
+import torch as _torch  # noqa: F401  # _problem reads its version
+
+from raftkv._torch_version import problem as _problem
+
+if _problem():
+    _sys.stderr.write(f"{_problem()}\n")
+
 from raftkv.torch.init_method import register as _register
 from raftkv.torch.loaders import ignore_notices
 from raftkv.torch.server import StoreServer
