@@ -30,6 +30,7 @@ LANGUAGES = {*RUN_LANGUAGES, "bash", "text"}
 OWN_PROGRAMS = {"raftkv": raftkv, "raftkv-chaos": raftkv_chaos, "raftkv-jepsen": raftkv_jepsen}
 OTHER_PROGRAMS = {
     "RAFTKV_NATIVE=1",
+    "accelerate",
     "curl",
     "docker",
     "etcdctl",
@@ -40,6 +41,7 @@ OTHER_PROGRAMS = {
     "pip",
     "python",
     "python3",
+    "sbatch",
     "source",
     "torchrun",
 }
@@ -58,7 +60,9 @@ RUN_BY = {
     "quotas": "server/state/quotas/test_quotas_served.py",
     "recipes": "client/test_recipe_guides.py",
     "rendezvous": "server/state/jobs/test_rendezvous_guide.py",
+    "schedulers": "torch/test_guides.py",
     "testing": "testing/test_cluster.py",
+    "torch": "torch/test_guides.py",
     "training": "server/state/jobs/test_rendezvous_guide.py",
     "tutorial": "docs/test_tutorial.py",
     "watches": "client/test_guide.py",
