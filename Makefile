@@ -68,7 +68,7 @@ compilable: $(VENV)/.dev  ## whether mypyc takes the hot path; `make native` com
 
 test-all: lint types contracts  ## the same with every campaign in its full length, then each environment and every planted bug (hours)
 	RAFTKV_CAMPAIGNS=full $(MAKE) unit PYTEST_ADDOPTS=--timeout=1800
-	$(MAKE) test-released test-client test-grpcio test-wheel test-lowest test-torch test-torchft test-frameworks test-jax test-ui applications mutants
+	$(MAKE) test-released test-client test-grpcio test-wheel test-lowest test-torch test-oldest-torch test-torchft test-frameworks test-jax test-ui applications mutants
 
 docs: $(VENV)/.dev  ## the tables of settings and of etcd's flags, then the site, in build/site; while writing: .venv/bin/mkdocs serve
 	$(BIN)/python docs/generate.py
@@ -94,8 +94,19 @@ test-torchft: $(TORCH_VENV)/.done  ## torchft's own client and Manager
 	$(TORCH_VENV)/bin/python -m pytest tests/torchft -n 2 --dist loadfile
 
 test-frameworks: $(TORCH_VENV)/.done  ## Hugging Face's Trainer, Lightning and torch.distributed.checkpoint through a job's faults; as root with Debian's slurmctld and slurmd, also the Slurm script
-	$(TORCH_VENV)/bin/python -m pip install --quiet --disable-pip-version-check --no-compile transformers==5.27.1 accelerate==1.16.0 lightning==2.6.6
-	$(TORCH_VENV)/bin/python -m pytest -o faulthandler_timeout=0 tests/frameworks
+	$(TORCH_VENV)/bin/python -m pip install --quiet --disable-pip-version-check --no-compile transformers==5.27.1 accelerate==1.16.0 lightning==2.6.6 submitit==1.5.4
+	$(TORCH_VENV)/bin/python -m pytest -o faulthandler_timeout=0 tests/frameworks tests/torch/test_accelerate.py tests/torch/test_submitit.py
+
+OLDEST_TORCH ?= .venv-oldest-torch
+test-oldest-torch: $(OLDEST_TORCH)/.done  ## the same tests on the oldest supported releases; needs micromamba, for conda-forge's small CPU build of torch
+	$(OLDEST_TORCH)/bin/python -m pytest tests/torch -n 2 --dist loadfile --no-loadscope-reorder
+
+$(OLDEST_TORCH)/.done: $(VENV)/.dev
+	rm -rf $(OLDEST_TORCH)
+	micromamba create --yes --quiet --prefix $(abspath $(OLDEST_TORCH)) --channel conda-forge 'pytorch=2.6.0=cpu_generic*' numpy \
+	  python=$$($(BIN)/python -c "import sysconfig; print(sysconfig.get_python_version())")
+	$(BIN)/python tests/torch/see.py $(OLDEST_TORCH)
+	touch $@
 
 # Debian's Chromium: playwright's own cannot be had everywhere.
 CHROMIUM ?= $(shell command -v chromium || echo /usr/bin/chromium)

@@ -18,6 +18,8 @@ PREREQUISITES = (
     ("test_*behind_nginx.py", NGINX, "needs nginx, which `make test` unpacks from Debian's package"),
     ("tests/tls/test_curl.py", shutil.which("curl"), "needs curl"),
     ("tests/torch/*", find_spec("torch"), "needs torch: make test-torch"),
+    ("tests/torch/test_accelerate.py", find_spec("accelerate"), "needs accelerate: make test-frameworks"),
+    ("tests/torch/test_submitit.py", find_spec("submitit"), "needs submitit: make test-frameworks"),
     ("tests/frameworks/*", find_spec("torch"), "needs torch and its frameworks: make test-frameworks"),
     ("tests/torchft/*", find_spec("torchft"), "needs torchft: make test-torchft"),
     ("tests/jax/test_processes.py", find_spec("jax"), "needs jax: make test-jax"),
