@@ -111,8 +111,15 @@ class _Layout:
     def _tree(self, elements: Iterable[tuple[int, bytes, bytes]]) -> Iterator[_TreePage]:
         """The pages of one tree; without elements, an empty leaf."""
         levels = [_TreePage(LEAF)]
+        leaf = levels[0]
         for element in elements:
-            yield from self._add(levels, 0, element)
+            size = leaf.size + _ELEMENT_BYTES + len(element[1]) + len(element[2])
+            if size <= PAGE_SIZE:  # most rows fit, and `_add` would cost more than reading them
+                leaf.elements.append(element)
+                leaf.size = size
+            else:
+                yield from self._add(levels, 0, element)
+                leaf = levels[0]
         level = 0
         while level < len(levels):
             page = self._place(levels[level])

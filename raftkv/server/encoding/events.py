@@ -21,10 +21,11 @@ def event_field(key: bytes, revision: int, kv: bytes | None, prev_kv: bytes | No
     """One of the `events`, from encoded KeyValues. Without `kv` it is a deletion."""
     if kv is None:
         kv = b"".join((_KEY, varint(len(key)), key, _MOD_REVISION, varint(revision)))
-        parts = [_TYPE_DELETE, _KV, varint(len(kv)), kv]
+        head = _TYPE_DELETE + _KV + varint(len(kv))
     else:
-        parts = [_KV, varint(len(kv)), kv]
-    if prev_kv is not None:
-        parts += (_PREV_KV, varint(len(prev_kv)), prev_kv)
-    body = b"".join(parts)
-    return b"%b%b%b" % (_EVENTS, varint(len(body)), body)
+        head = _KV + varint(len(kv))
+    size = len(head) + len(kv)
+    if prev_kv is None:
+        return b"".join((_EVENTS, varint(size), head, kv))
+    prev_head = _PREV_KV + varint(len(prev_kv))
+    return b"".join((_EVENTS, varint(size + len(prev_head) + len(prev_kv)), head, kv, prev_head, prev_kv))

@@ -42,9 +42,9 @@ def snapshot_messages(
     checksum = _head_checksum(snapshot)
     for table in Table:
         if table.replicated and table is not omitted:
-            for rows in _chunks(view, table, chunk_bytes):
-                checksum = _rows_checksum(checksum, rows)
-                yield rows
+            for keys, values in _chunks(view, table, chunk_bytes):
+                checksum = _rows_checksum(checksum, table, keys, values)
+                yield pb.SnapshotRows(table=table, keys=keys, values=values)
     yield pb.SnapshotRows(crc32=checksum)
 
 
@@ -96,8 +96,9 @@ class SnapshotReceiver:
         table = self._tables.get(rows.table)
         if table is None or len(rows.keys) != len(rows.values):
             raise PeerError(f"the snapshot has invalid rows: table {rows.table}")
-        self._checksum = _rows_checksum(self._checksum, rows)
-        self._staging.add(table, zip(rows.keys, rows.values, strict=True))
+        keys, values = list(rows.keys), list(rows.values)  # protobuf copies a field each time that it is read
+        self._checksum = _rows_checksum(self._checksum, table, keys, values)
+        self._staging.add(table, zip(keys, values, strict=True))
 
 
 def _head(snapshot: SnapshotMetadata, about_bytes: int) -> pb.SnapshotHead:
@@ -105,19 +106,19 @@ def _head(snapshot: SnapshotMetadata, about_bytes: int) -> pb.SnapshotHead:
     return pb.SnapshotHead(index=snapshot.index, term=snapshot.term, membership=membership, about_bytes=about_bytes)
 
 
-def _chunks(view: Reader, table: Table, chunk_bytes: int) -> Iterator[pb.SnapshotRows]:
+def _chunks(view: Reader, table: Table, chunk_bytes: int) -> Iterator[tuple[list[bytes], list[bytes]]]:
     keys: list[bytes] = []
     values: list[bytes] = []
     size = 0
     for key, value in view.scan(table):
         size += len(key) + len(value)
         if size > chunk_bytes and keys:
-            yield pb.SnapshotRows(table=table, keys=keys, values=values)
+            yield keys, values
             keys, values, size = [], [], len(key) + len(value)
         keys.append(key)
         values.append(value)
     if keys:
-        yield pb.SnapshotRows(table=table, keys=keys, values=values)
+        yield keys, values
 
 
 def _head_checksum(snapshot: SnapshotMetadata) -> int:
@@ -126,10 +127,10 @@ def _head_checksum(snapshot: SnapshotMetadata) -> int:
     return zlib.crc32(struct.pack(f">{len(numbers)}Q", *numbers))
 
 
-def _rows_checksum(checksum: int, rows: pb.SnapshotRows) -> int:
-    lengths = _lengths(rows.keys) + _lengths(rows.values)
-    checksum = zlib.crc32(struct.pack(">II", rows.table, len(rows.keys)) + lengths, checksum)
-    return zlib.crc32(b"".join(rows.values), zlib.crc32(b"".join(rows.keys), checksum))
+def _rows_checksum(checksum: int, table: Table, keys: list[bytes], values: list[bytes]) -> int:
+    lengths = _lengths(keys) + _lengths(values)
+    checksum = zlib.crc32(struct.pack(">II", table, len(keys)) + lengths, checksum)
+    return zlib.crc32(b"".join(values), zlib.crc32(b"".join(keys), checksum))
 
 
 def _lengths(parts: Sequence[bytes]) -> bytes:

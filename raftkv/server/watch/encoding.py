@@ -52,7 +52,7 @@ def bodies(head: bytes, pieces: Sequence[bytes], fragment_bytes: int) -> Iterato
     """One body with all pieces; or several fragments if `fragment_bytes` is not 0 and the body would reach that size."""
     size = len(head) + MAX_TAIL_BYTES + sum(map(len, pieces))
     if not fragment_bytes or size < fragment_bytes or len(pieces) < 2:
-        yield head + b"".join(pieces)
+        yield b"".join([head, *pieces])
         return
     overhead = len(head) + len(FRAGMENT) + MAX_TAIL_BYTES
     part: list[bytes] = []
@@ -63,7 +63,7 @@ def bodies(head: bytes, pieces: Sequence[bytes], fragment_bytes: int) -> Iterato
             part, size = [], overhead
         part.append(piece)
         size += len(piece)
-    yield head + b"".join(part)
+    yield b"".join([head, *part])
 
 
 def created(head: bytes, watch_id: int) -> bytes:

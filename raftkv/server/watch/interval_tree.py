@@ -76,16 +76,7 @@ class IntervalTree(Generic[T]):
 
     def find(self, key: bytes, found: list[T]) -> None:
         """Appends the values of all ranges that contain the key to `found`."""
-        todo = [self._root]
-        while todo:
-            node = todo.pop()
-            if node is None or (node.reach is not None and node.reach <= key):
-                continue
-            todo.append(node.left)
-            if node.first <= key:
-                if node.end is None or key < node.end:
-                    found += node.values
-                todo.append(node.right)
+        _find(self._root, key, found)
 
     def _node(self, first: bytes, end: bytes | None) -> _Node[T] | None:
         node, place = self._root, (first, end)
@@ -95,6 +86,16 @@ class IntervalTree(Generic[T]):
                 return node
             node = node.left if _before(place, here) else node.right
         return None
+
+
+def _find(node: _Node[T] | None, key: bytes, found: list[T]) -> None:
+    while node is not None and (node.reach is None or key < node.reach):
+        if node.first <= key:
+            if node.end is None or key < node.end:
+                found += node.values
+            if node.right is not None:
+                _find(node.right, key, found)
+        node = node.left
 
 
 def _before(one: KeyInterval, other: KeyInterval) -> bool:
