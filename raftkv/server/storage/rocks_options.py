@@ -27,6 +27,10 @@ from raftkv.server.storage.engine import Table
 
 _KIB = 1024
 _MIB = 1024 * _KIB
+_TOMBSTONE_WINDOW = 10_000
+"""A table file is compacted at once if nine tenths of so many adjacent rows are tombstones. Tombstones are too small to cause a
+compaction by their size, and an iterator passes all of them in one step, in which it holds the interpreter's lock.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -107,6 +111,8 @@ class Tuning:
         options.set_level_zero_file_num_compaction_trigger(4)
         options.set_level_zero_slowdown_writes_trigger(24)
         options.set_level_zero_stop_writes_trigger(48)
+        if table is not None and table.replicated:
+            options.add_compact_on_deletion_collector_factory(_TOMBSTONE_WINDOW, _TOMBSTONE_WINDOW * 9 // 10, 0.0)
         return options
 
     def _blocks(self, *, filtered: bool) -> BlockBasedOptions:
