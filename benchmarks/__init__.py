@@ -3,7 +3,7 @@
     __main__          chooses and runs the parts
       load            etcdload (Go): runs one workload on a cluster and returns its statistics
       rounds          the workloads, on new clusters of all targets alternately
-      single_client   one Go client: at the leader, at a follower, beside many lists
+      single_client   one Go client beside many lists
       python_clients  puts and locks of Python processes (python_client), beside kazoo on zookeeper
       failover        time from the loss of the leader to the next acknowledged write
       old_store       CPU time and memory of requests on large values, many versions and after churn (aged_store)

@@ -21,7 +21,7 @@ from benchmarks.report import tables
 from benchmarks.rounds import run_rounds, workloads
 from benchmarks.saturation import LatencyAtRate, run_saturation
 from benchmarks.section import write_section
-from benchmarks.single_client import run_polite_client, run_single_client
+from benchmarks.single_client import run_polite_client
 from raftkv.testing.processes import ProcessEndedError
 from raftkv_chaos.rigs.etcd import EtcdCluster
 from raftkv_chaos.rigs.raftkv import RaftkvCluster
@@ -33,7 +33,7 @@ DOCUMENT = ROOT / "docs" / "benchmarks.md"
 CHART = ROOT / "docs" / "latency.svg"
 TARGETS: dict[str, type[ServerCluster]] = {"etcd": EtcdCluster, "raftkv": RaftkvCluster, "interpreted": InterpretedCluster}
 OPERATIONS = ("put", "range", "srange", "txn", "mixed", "scan", "count", "page", "keepalive", "renew")
-PARTS = ("rounds", "single", "python", "polite", "watches", "locks", "storm", "failover", "store", "old", "offered")
+PARTS = ("rounds", "python", "polite", "watches", "locks", "storm", "failover", "store", "old", "offered")
 
 EXAMPLES = """\
 examples:
@@ -164,7 +164,6 @@ def _measure(bench: Bench, size: RunSize, part: str, operations: Sequence[str]) 
     rounds, seconds = size.rounds, size.seconds
     parts: dict[str, Callable[[], dict[str, list[LatencyAtRate]] | None]] = {
         "rounds": lambda: run_rounds(bench, workloads(operations, size.clients), rounds=rounds, seconds=seconds),
-        "single": lambda: run_single_client(bench, rounds=rounds, seconds=seconds),
         "python": lambda: run_python_clients(bench, rounds=rounds, seconds=seconds),
         "polite": lambda: run_polite_client(bench, rounds=rounds),
         "watches": lambda: run_watches(bench, rounds=rounds, seconds=seconds),

@@ -121,7 +121,7 @@ class AgedStore:
 
     def backup(self, file_format: str) -> int:
         """Reads a backup. etcd ignores the format."""
-        call = self._channel.unary_stream("/etcdserverpb.Maintenance/Snapshot", None, rpc.SnapshotResponse.FromString)
+        call: Any = self._channel.unary_stream("/etcdserverpb.Maintenance/Snapshot", None, rpc.SnapshotResponse.FromString)
         responses = call(b"", timeout=TIMEOUT_S, metadata=(("raftkv-snapshot-format", file_format),))
         size = sum(len(response.blob) for response in responses)
         if size < len(self._keys) * self._shape.versions * self._shape.value_bytes:
@@ -188,8 +188,8 @@ class AgedStore:
     @contextmanager
     def _watch_stream(self, start_revision: int) -> Iterator[Iterable[rpc.WatchResponse]]:
         create = rpc.WatchCreateRequest(key=PREFIX, range_end=PREFIX_END, start_revision=start_revision)
-        call = self._channel.stream_stream("/etcdserverpb.Watch/Watch", None, rpc.WatchResponse.FromString)
-        responses: Any = call(iter([rpc.WatchRequest(create_request=create).SerializeToString()]), timeout=TIMEOUT_S)
+        call: Any = self._channel.stream_stream("/etcdserverpb.Watch/Watch", None, rpc.WatchResponse.FromString)
+        responses = call(iter([rpc.WatchRequest(create_request=create).SerializeToString()]), timeout=TIMEOUT_S)
         try:
             yield responses
         finally:

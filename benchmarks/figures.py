@@ -1,7 +1,7 @@
 """Computes medians, ranges and ratios from the samples of both targets.
 
-A row is one quantity, such as puts per second of 100 clients. Each round adds one sample for each target. The ratio is computed
-within a round, in which both targets ran under the same conditions, and then over all rounds. Above 1 the target is better than
+A row is one quantity, such as puts per second of 100 clients. Each round adds one sample for each target. The ratio is that of
+their medians, and its range that of the ratios within a round, in which both ran under the same conditions. Above 1 the target is better than
 the reference, for all quantities.
 """
 
@@ -90,4 +90,7 @@ class Figures:
         reference, target = samples.get(self.peer(row.quantity), {}), samples.get(TARGET, {})
         both = sorted(reference.keys() & target.keys())
         ratios = [advantage(row.quantity, reference[number], target[number]) for number in both]
-        return spread(ratios) if ratios else None
+        if not ratios:
+            return None
+        medians = [median(samples[number] for number in both) for samples in (reference, target)]
+        return Spread(min(ratios), advantage(row.quantity, *medians), max(ratios))

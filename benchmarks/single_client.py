@@ -1,4 +1,4 @@
-"""Measures what one client gets: puts at the leader and at a follower, and its latency while others list many keys."""
+"""Measures the latency of one client while others list many keys."""
 
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
@@ -6,28 +6,14 @@ from contextlib import suppress
 from benchmarks.bench import Bench, leader_first
 from benchmarks.figures import Quantity, Row
 from benchmarks.load import LoadFailedError
-from benchmarks.rounds import SMALL_STORE_KEYS, warm_up
+from benchmarks.rounds import SMALL_STORE_KEYS
 from raftkv_chaos.rigs.server_cluster import ServerCluster
 
 LISTS = 500
 LISTING_S = 5.0
 POLITE_PER_SECOND = 100
 
-PUTS = Quantity("Puts of one Go client", "1/s", more_is_better=True)
 POLITE = Quantity(f"Latency beside {LISTS} lists of {SMALL_STORE_KEYS:,} keys, 99th percentile", "ms", more_is_better=False)
-
-
-def run_single_client(bench: Bench, *, rounds: int, seconds: float) -> None:
-    """Measures puts one after the other, through one member."""
-
-    def measure(cluster: ServerCluster, number: int) -> None:
-        warm_up(cluster, bench.load)
-        leader, follower, *_ = leader_first(cluster)
-        for label, endpoint in (("at the leader", leader), ("at a follower", follower)):
-            stats = bench.load.run("put", [endpoint], clients=1, seconds=seconds)
-            bench.figures.add(Row(PUTS, label), cluster.target, stats.per_second, round_number=number)
-
-    bench.repeat("single", rounds, measure)
 
 
 def run_polite_client(bench: Bench, *, rounds: int) -> None:

@@ -30,7 +30,15 @@ def test_advantage_above_one_is_better_for_every_quantity() -> None:
     assert math.isinf(advantage(LATENCY, reference=1.0, target=0.0))
 
 
-def test_ratio_is_taken_within_a_round() -> None:
+def test_ratio_agrees_with_the_medians_beside_it() -> None:
+    made, row = Figures(), Row(THROUGHPUT, "put")
+    for number, (etcd, raftkv) in enumerate(((100.0, 90.0), (200.0, 300.0), (400.0, 360.0))):
+        made.add(row, "etcd", etcd, round_number=number)
+        made.add(row, "raftkv", raftkv, round_number=number)
+    assert made.advantage(row) == Spread(0.9, 1.5, 1.5)
+
+
+def test_range_of_the_ratio_is_taken_within_rounds() -> None:
     assert figures().advantage(Row(THROUGHPUT, "put")) == Spread(0.5, 1.5, 3.0)
 
 
