@@ -216,7 +216,7 @@ MUTANT_JOBS ?= 4
 mutants: $(VENV)/.dev  ## every planted bug of the catalogue, and what found it (an hour on 4 cores): build/mutants.md
 	RAFTKV_CAMPAIGNS=full $(BIN)/raftkv-chaos mutants --budget 5000 --seconds 85 --jobs $(MUTANT_JOBS) --write docs/mutants.md
 
-bench: native  ## both builds beside etcd and ZooKeeper on this machine; some parts: make bench BENCH="--parts python single"
+bench: native  ## both builds beside etcd and ZooKeeper on this machine; some parts: make bench BENCH="--parts python old"
 	$(call install,$(VENV),kazoo)
 	PYTHONPATH=$(CURDIR)/.native $(BIN)/python -m benchmarks $(BENCH)
 

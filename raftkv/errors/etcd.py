@@ -71,6 +71,17 @@ class WatchCompactedError(CompactedError):
         self.compact_revision = compact_revision
 
 
+class HistoryReplacedError(WatchCompactedError):
+    """The cluster has another history than the one that the watch has followed, for example after a restore from a backup.
+
+    Changes may be missing. Read the keys again, and watch from the revision of that read, as after a compaction.
+    """
+
+    def __init__(self, difference: str) -> None:
+        super().__init__(compact_revision=1)
+        self.args = (f"the history of the cluster was replaced: {difference}; read the state again and watch from there",)
+
+
 class FutureRevisionError(RequestError):
     """The requested revision does not exist yet."""
 

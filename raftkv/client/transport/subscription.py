@@ -15,19 +15,9 @@ from collections.abc import Awaitable, Callable
 from enum import Enum
 from typing import NamedTuple
 
-from raftkv.errors import RaftKVError, WatchCompactedError
+from raftkv.errors import HistoryReplacedError as HistoryReplacedError  # noqa: PLC0414 (programs import it from here, too)
+from raftkv.errors import RaftKVError
 from raftkv.pb import kv, rpc
-
-
-class HistoryReplacedError(WatchCompactedError):
-    """The cluster has another history than the one that the watch has followed, for example after a restore from a backup.
-
-    Changes may be missing. Read the keys again, and watch from the revision of that read, as after a compaction.
-    """
-
-    def __init__(self, difference: str) -> None:
-        super().__init__(compact_revision=1)
-        self.args = (f"the history of the cluster was replaced: {difference}; read the state again and watch from there",)
 
 
 class Bookmark(NamedTuple):
