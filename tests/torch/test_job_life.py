@@ -1,7 +1,6 @@
 """Real agents of torchrun through notices, pauses, growth, hangs and their own death."""
 
 import os
-import select
 import signal
 import socket
 from contextlib import ExitStack
@@ -14,7 +13,7 @@ from torch.distributed.elastic.rendezvous import RendezvousParameters
 from raftkv.client import BlockingClient
 from raftkv.pb import rendezvous as pb
 from raftkv.torch import handler
-from tests.torch.agents import CLOCK, EXAMPLES, PATIENCE_S, Agent, agents, descendants, wait_until
+from tests.torch.agents import CLOCK, EXAMPLES, Agent, agents, descendants, wait_until
 
 PROGRAM = str(Path(__file__).with_name("light.py"))
 BEGINS, SAVED = r"begins after (\d+)\.", r"saved (\d+)\."
@@ -46,6 +45,14 @@ def runs(job, agent, workers):
     wait_until(lambda: len(agent.said(BEGINS)) == workers and job.status().stoppable, agent)
 
 
+def has_ended(pid):
+    """Also if no process has reaped it. conda-forge's Python lacks `pidfd_open`."""
+    try:
+        return "State:\tZ" in Path(f"/proc/{pid}/status").read_text()
+    except (FileNotFoundError, ProcessLookupError):
+        return True
+
+
 def test_growth_a_notice_and_a_pause_lose_no_step_and_need_no_restart(job, start, tmp_path):
     conf = "last_call_timeout=0,requeue_exit_code=75"
     first = start("a", "--nnodes=1:2", conf=conf)
@@ -75,12 +82,9 @@ def test_spare_outwaits_its_timeout_and_replaces_a_killed_agent_whose_workers_en
     started = descendants(active.process.pid)
     assert len(started) == 2
     os.kill(started[0], signal.SIGSTOP)  # or the end of its round would end it
-    ends = [os.pidfd_open(pid) for pid in started]
     active.process.kill()
     active.wait()
-    for end in ends:
-        assert select.select([end], [], [], PATIENCE_S)[0]
-        os.close(end)
+    wait_until(lambda: all(map(has_ended, started)), spare)
     runs(job, spare, 1)
     spare.process.terminate()
     assert spare.wait() == 1
