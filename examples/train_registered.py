@@ -1,7 +1,7 @@
 """train.py with its checkpoints in the cluster's registry. It takes a folder in place of a file:
 
     torchrun --nnodes 1:4 --nproc-per-node 2 --max-restarts 10 --rdzv-backend raftkv --rdzv-endpoint 127.0.0.1:2379 \
-        --rdzv-id demo2 --rdzv-conf last_call_timeout=1 examples/train_registered.py checkpoints
+        --rdzv-id demo2 --rdzv-conf last_call_timeout=1,max_node_failures=3,cool_down=10m examples/train_registered.py checkpoints
     raftkv checkpoint list demo2
 
 Each node writes its own shard and announces the location. A checkpoint is complete when all nodes of the world have announced

@@ -11,6 +11,7 @@ from raftkv.pb import rendezvous as pb
 from raftkv_cli.cli_context import CliContext, with_cli_context
 from raftkv_cli.command import Group
 from raftkv_cli.formats.job import JobDetails, JobHistory, JobList, WorkerSteps
+from raftkv_cli.formats.terminal import echo
 from raftkv_cli.job_check import check
 from raftkv_cli.job_config import config
 from raftkv_cli.parameter_types import DURATION, Number
@@ -39,7 +40,7 @@ async def _existing(client: "Client", name: str) -> pb.Standing:
 def _show(cli: CliContext, details: JobDetails) -> None:
     cli.show(details)
     if details.message.warning:
-        click.echo(f"Warning: {details.message.warning}", err=True)
+        echo(f"Warning: {details.message.warning}", err=True)
 
 
 @click.group("job", cls=Group)
@@ -80,7 +81,7 @@ def show(cli: CliContext, /, *, name: str) -> None:
     details = cli.call(fetch)
     _show(cli, details)
     if details.message.outcome == pb.FAILED and cli.settings.write_out == "simple":
-        click.echo(f"To go on from its checkpoints, run `raftkv job reopen {shlex.quote(name)}` and start it again.", err=True)
+        echo(f"To go on from its checkpoints, run `raftkv job reopen {shlex.quote(name)}` and start it again.", err=True)
 
 
 @job.command("history", tabular=True, examples="raftkv job history mnist")
@@ -211,7 +212,7 @@ def preempt(cli: CliContext, /, *, name: str, node: str, reason: str) -> None:
     status = cli.call(give_notice)
     _show(cli, JobDetails(status))
     if status.rules and not status.stoppable:
-        click.echo(NOT_STOPPABLE.format(name), err=True)
+        echo(NOT_STOPPABLE.format(name), err=True)
 
 
 @job.command("exclude", tabular=True, examples="raftkv job exclude mnist node-7 --reason 'ECC errors' --cool-down 1h")

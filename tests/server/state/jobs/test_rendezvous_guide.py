@@ -1,11 +1,14 @@
 """The examples of the guides to rendezvous and to training loops."""
 
+import subprocess
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
 from tests.client.test_guide import DOCS, run
+from tests.docs.pages import blocks
 from tests.harness.raftkv import RaftkvCluster
 
 
@@ -18,3 +21,13 @@ def endpoint(tmp_path: Path) -> Iterator[str]:
 def test_examples_of_the_guides_work(endpoint: str) -> None:
     run(DOCS / "rendezvous.md", endpoint)
     run(DOCS / "training.md", endpoint)
+
+
+@pytest.mark.parametrize(
+    ("guide", "last_line"), [("rendezvous", "all nodes succeeded"), ("training", "finished: export the model")]
+)
+def test_the_first_program_of_a_guide_runs_when_pasted_into_a_file(endpoint, tmp_path, guide, last_line):
+    program = tmp_path / "first.py"
+    program.write_text(blocks(DOCS / f"{guide}.md")[0].text.replace("127.0.0.1:2379", endpoint))
+    done = subprocess.run([sys.executable, program], capture_output=True, text=True, check=True)
+    assert (done.stdout.splitlines()[-1], done.stderr) == (last_line, "")
