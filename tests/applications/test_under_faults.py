@@ -1,4 +1,8 @@
-"""Three copies of each program in examples/applications, under its real server and under faults: `make applications`."""
+"""Three copies of each program in examples/applications, under its real server and under faults: `make applications`.
+
+Each runs twice: as a plain process with a list of addresses, and as process 1 of a container that knows the cluster by one name,
+with certificates that last 20 seconds.
+"""
 
 import json
 import os
@@ -6,11 +10,12 @@ import re
 import signal
 import subprocess
 import sys
+import threading
 import time
 from collections import defaultdict
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from datetime import datetime, timedelta
-from itertools import cycle, pairwise
+from itertools import count, cycle, pairwise
 from pathlib import Path
 from sysconfig import get_path
 from urllib.request import urlopen
@@ -22,6 +27,8 @@ from raftkv.clock import SystemClock
 from raftkv.testing import Cluster
 from raftkv.testing.ports import Ports
 from raftkv_chaos.live.committed_log import CommittedLog
+from tests.harness.named_cluster import NamedCluster
+from tests.harness.namespaces import AS_PROCESS_1, needs_namespaces
 
 SECONDS = float(os.environ.get("RAFTKV_APPLICATION_SECONDS", "0"))
 pytestmark = [pytest.mark.skipif(not SECONDS, reason="takes minutes: make applications"), pytest.mark.timeout(SECONDS + 400)]
@@ -40,25 +47,38 @@ COMMANDS = {
 QUIET_WRITES = 4
 """Between two faults."""
 CLOCK = SystemClock()
+CERTIFICATE_LIFE = timedelta(seconds=20)
 
 
 class Copy:
     """A server with its workers, in a session of its own."""
 
-    def __init__(self, command, port, log, endpoints):
+    def __init__(self, command, port, log, cluster):
         self.port, self.log = port, log
         self._command = [sys.executable, "-m", *command.format(port=port).split()]
-        self._environment = {**os.environ, "RAFTKV_ENDPOINTS": ",".join(endpoints), "CELERY_BROKER_URL": "memory://"}
+        self._cluster = cluster
         self.start()
 
     def start(self):
+        self._start(self._command, {"RAFTKV_ENDPOINTS": ",".join(self._cluster.endpoints)})
+
+    def _start(self, command, variables):
+        environment = {**os.environ, **variables, "CELERY_BROKER_URL": "memory://"}
         with self.log.open("ab") as log:
             self.process = subprocess.Popen(
-                self._command, cwd=EXAMPLES, env=self._environment, stdout=log, stderr=log, start_new_session=True
+                command, cwd=EXAMPLES, env=environment, stdout=log, stderr=log, start_new_session=True
             )
 
+    def pid_of(self, contender):
+        """The contender's process as this test knows it; None: it is not a process of this copy."""
+        with suppress(ProcessLookupError):
+            return contender.pid if contender.pid and os.getsid(contender.pid) == self.process.pid else None
+
+    def send_signal(self, number):
+        self.process.send_signal(number)
+
     def terminate(self):
-        self.process.terminate()
+        self.send_signal(signal.SIGTERM)
         assert self.process.wait(60) == 0
 
     def kill(self):
@@ -69,6 +89,51 @@ class Copy:
     def page(self):
         with urlopen(f"http://127.0.0.1:{self.port}/", timeout=60) as response:
             return json.load(response)
+
+
+class ContainedCopy(Copy):
+    """The server is process 1, and has a new host name at each start."""
+
+    _starts = count()
+
+    def start(self):
+        self._host = f"copy-{next(self._starts)}"
+        named = ("sh", "-c", 'echo "$0" > /proc/sys/kernel/hostname && exec "$@"', self._host)
+        self._start([*self._cluster.inside, *AS_PROCESS_1, "--uts", *named, *self._command], self._cluster.environment)
+
+    def pid_of(self, contender):
+        return self._outer_pid(contender.pid) if contender.host == self._host else None
+
+    def send_signal(self, number):
+        os.kill(self._outer_pid(1), number)
+
+    def _outer_pid(self, inner):
+        for status in Path("/proc").glob("[0-9]*/status"):
+            with suppress(OSError):
+                pids = [int(pid) for pid in re.search(r"NSpid:(.*)", status.read_text())[1].split()]
+                if pids[1:] == [inner] and os.getsid(pids[0]) == self.process.pid:
+                    return pids[0]
+        return None
+
+
+@contextmanager
+def renewing_certificates(cluster):
+    def renew():
+        for name in ("app", "member"):
+            cluster.renew(name, valid_for=CERTIFICATE_LIFE)
+
+    def repeat():
+        while not ended.wait(CERTIFICATE_LIFE.total_seconds() / 4):
+            renew()
+
+    ended, thread = threading.Event(), threading.Thread(target=repeat)
+    renew()
+    thread.start()
+    try:
+        yield
+    finally:
+        ended.set()
+        thread.join()
 
 
 class Run:
@@ -90,14 +155,15 @@ class Run:
 
     def candidates(self):
         """The pids in their order, if every worker is a candidate exactly once."""
-        pids = [each.pid for each in self.client.election(ELECTION).contenders()]
+        contenders = self.client.election(ELECTION).contenders()
+        pids = [max(copy.pid_of(each) or 0 for copy in self.copies) for each in contenders]
         return len(pids) == len(set(pids)) == len(self.copies) * (1 + self.is_web) and all(map(self.copy_of, pids)) and pids
 
-    def wait_for_writes(self, count):
+    def wait_for_writes(self, writes):
         def version():
             return getattr(self.client.get(REPORT), "version", 0)
 
-        goal = version() + count
+        goal = version() + writes
         self.until(lambda: version() >= goal, "a leader writes")
 
     def settle(self):
@@ -132,7 +198,7 @@ class Run:
         copy = self.copy_of(pid)
         old = [each for each in self.until(self.candidates, "all workers are candidates") if self.copy_of(each) is copy]
         if self.is_web:
-            copy.process.send_signal(signal.SIGHUP)
+            copy.send_signal(signal.SIGHUP)
         else:
             copy.terminate()
             copy.start()
@@ -176,9 +242,13 @@ def check_history(writes, folder):
 
 
 @pytest.mark.parametrize("recipe", COMMANDS)
-def test_one_copy_leads_under_kills_pauses_and_reloads(recipe, tmp_path):
-    with Cluster(nodes=3) as cluster, Ports() as ports, ExitStack() as cleanup:
-        copies = [Copy(COMMANDS[recipe], ports.take(), tmp_path / f"{number}.log", cluster.endpoints) for number in range(3)]
+@pytest.mark.parametrize("contained", [False, pytest.param(True, marks=needs_namespaces)], ids=["plain", "contained"])
+def test_one_copy_leads_under_kills_pauses_and_reloads(recipe, contained, tmp_path):
+    with (NamedCluster if contained else Cluster)(nodes=3) as cluster, Ports() as ports, ExitStack() as cleanup:
+        if contained:
+            cleanup.enter_context(renewing_certificates(cluster))
+        kind = ContainedCopy if contained else Copy
+        copies = [kind(COMMANDS[recipe], ports.take(), tmp_path / f"{number}.log", cluster) for number in range(3)]
         for copy in copies:
             cleanup.callback(copy.kill)
         run = Run(cluster, copies, is_web=recipe != "celery")

@@ -40,15 +40,15 @@ RAFTKV = (sys.executable, "-m", "raftkv_cli.main")
 
 
 @pytest.fixture(scope="module")
-def members(tmp_path_factory):
-    with NamedCluster(tmp_path_factory.mktemp("named")) as cluster:
+def members():
+    with NamedCluster() as cluster:
         yield cluster
 
 
 @pytest.fixture
 def named(members):
     members.name_has(*members.addresses)
-    members.renew_client()
+    members.renew()
     return members
 
 
@@ -138,7 +138,7 @@ def test_a_client_logs_why_it_cannot_connect_and_uses_the_renewed_certificate(na
         evaluate(f"(elector := client.elector('renewed {transport}')).start()")
         line = line_with(log, "cannot connect to")
         assert transport == "grpcio" or "TLS" in line  # grpcio reports only that the server has closed the connection
-        named.renew_client()
+        named.renew()
         line_with(log, "elected")
         assert evaluate("member(client) > 0") == "True"
 
@@ -155,7 +155,7 @@ def test_watch_prints_why_it_cannot_connect_and_continues_after_the_renewal(name
             node.start()
             assert line_with(watch.stderr, "certificate").startswith(f"cannot connect to {NAME}:{named.port}: ")
             client.put("watched", "after")
-            named.renew_client()
+            named.renew()
             line_with(watch.stdout, "after")
             line_with(watch.stderr, "connected to")
 

@@ -2,21 +2,24 @@
 
 from datetime import UTC, datetime, timedelta
 
+from raftkv.testing import Cluster
 from raftkv.tls.authority import Authority
 from tests.harness.namespaces import with_hosts
-from tests.harness.raftkv import RaftkvCluster
+from tests.harness.preloaded import PreloadedProcess
 
 NAME = "raftkv.test"
 """The only name in the members' certificate."""
 
 
-class NamedCluster(RaftkvCluster):
+class NamedCluster(Cluster):
     """Only programs that start with `inside` know the name. `endpoints` are further, plain ports for the test itself."""
 
-    def __init__(self, directory, *, size=3):
-        self.pki, self.hosts, self.port = directory / "pki", directory / "hosts", 0
-        self.addresses = [f"127.0.0.{11 + number}" for number in range(size)]
-        super().__init__(directory, size=size)
+    process_type = PreloadedProcess
+
+    def __init__(self, nodes=3):
+        self.addresses, self.port = [f"127.0.0.{11 + number}" for number in range(nodes)], 0
+        super().__init__(nodes)
+        self.hosts = self.directory / "hosts"
         authority = self._authority(timedelta(days=1))
         authority.create()
         authority.issue_member("member", [NAME])
@@ -31,12 +34,16 @@ class NamedCluster(RaftkvCluster):
             "no_proxy": NAME,
         }
 
+    @property
+    def pki(self):
+        return self.directory / "pki"
+
     def name_has(self, *addresses):
         self.hosts.write_text("127.0.0.1 localhost\n" + "".join(f"{address} {NAME}\n" for address in addresses))
 
-    def renew_client(self, *, valid_for=timedelta(hours=1)):
-        """What `raftkv cert renew app` does."""
-        self._authority(valid_for).renew("app")
+    def renew(self, name="app", *, valid_for=timedelta(hours=1)):
+        """What `raftkv cert renew` does."""
+        self._authority(valid_for).renew(name)
 
     def expire_client(self):
         Authority(self.pki, datetime.now(UTC) - timedelta(minutes=2), timedelta(minutes=1)).renew("app")
