@@ -12,10 +12,12 @@ import pytest
 from raftkv.client import BlockingClient, GrpcioOptions
 from raftkv.client.transport.endpoint import ServerAddress
 from raftkv.client.transport.resolver import servers_of
+from tests.campaigns import FULL
 from tests.harness.named_cluster import NAME, NamedCluster
 from tests.harness.namespaces import needs_namespaces
 
 pytestmark = needs_namespaces
+in_full = pytest.mark.skipif(not FULL, reason="takes seconds: make test-all")
 
 CONSOLE = """
     import logging, sys
@@ -96,7 +98,7 @@ def line_with(lines, text):
     return next(line for line in lines if text in line)
 
 
-@pytest.mark.parametrize("transport", ["builtin", "grpcio"])
+@pytest.mark.parametrize("transport", ["builtin", pytest.param("grpcio", marks=in_full)])
 def test_calls_and_a_leader_leave_a_stopped_member_for_addresses_that_the_name_has_by_then(named, transport):
     node, address, others = follower(named)
     named.name_has(address)
@@ -122,7 +124,7 @@ def test_clients_spread_over_the_addresses_and_verify_the_name(named):
         assert "not valid for 'other.test'" in evaluate(f"member(clients(1, {other}, wait_for_ready=False)[0])")
 
 
-@pytest.mark.parametrize("command", ["put a 1", "endpoint status"])
+@pytest.mark.parametrize("command", [pytest.param("put a 1", marks=in_full), "endpoint status"])
 def test_a_command_passes_a_stopped_member_at_the_first_address(named, command):
     node, address, others = follower(named)
     named.name_has(address, *others)
@@ -136,8 +138,7 @@ def test_a_client_logs_why_it_cannot_connect_and_uses_the_renewed_certificate(na
     with console(named, transport) as (evaluate, log):
         evaluate("(client := clients(1)[0])")
         evaluate(f"(elector := client.elector('renewed {transport}')).start()")
-        line = line_with(log, "cannot connect to")
-        assert transport == "grpcio" or "TLS" in line  # grpcio reports only that the server has closed the connection
+        assert "certificate" in line_with(log, "TLS")
         named.renew()
         line_with(log, "elected")
         assert evaluate("member(client) > 0") == "True"

@@ -56,8 +56,11 @@ def _dial_reason(endpoint: ServerAddress, details: str) -> str:
     reason = re.sub(r".*last error: \w+: (ipv[46]:\S+ )?", "", details)
     if "Connection refused" in reason:
         return "connection refused"
+    if endpoint.tls and re.search(r"(?i)handshake|certificate|verif", reason):
+        return f"TLS: {reason}"
     if endpoint.tls:
-        return f"TLS: {reason}" if re.search(r"(?i)handshake|certificate|verif", reason) else reason
+        advice = ": the server may want a TLS client certificate that it trusts and that has not expired (--cert, --key)"
+        return reason + advice if re.search("closed|reset|Broken pipe", reason) else reason
     return (
         f"{reason}: if the server speaks TLS, write https://{endpoint.authority}"
         if re.search("closed|reset", reason)
