@@ -272,7 +272,8 @@ def test_one_copy_leads_under_kills_pauses_and_reloads(recipe, contained, tmp_pa
     checked = check_history(writes, tmp_path)
     assert checked.returncode == 0, checked.stdout + checked.stderr
     if recipe == "celery":
-        runs = [datetime.fromisoformat(value) for key, value in log.writers if key == REPORT]
+        puts = [event.kv for events in log.changes.values() for event in events]
+        runs = [datetime.fromisoformat(put.value.decode()) for put in puts if put.key == REPORT.encode()]
         assert all(later - earlier >= timedelta(seconds=2) for earlier, later in pairwise(runs))
         assert 0 < output.count("Sending due task report") <= len(runs)
     terms = len({token for _, token in writes})
