@@ -14,11 +14,13 @@ WATCHES = DOCS / "watches.md"
 EXAMPLE = re.compile(r"^```python\n(.*?)^```", re.MULTILINE | re.DOTALL)
 
 
-def program(guide: Path, endpoint: str) -> str:
+def program(guide: Path, endpoint: str, *, at_etcd: bool = False) -> str:
     """The examples as one program, each on the lines where it stands in the guide."""
     text = guide.read_text().replace("127.0.0.1:2379", endpoint)
     lines: list[str] = []
     for example in EXAMPLE.finditer(text):
+        if at_etcd and "client.update(" in example[1]:
+            continue
         lines += [""] * (text[: example.start(1)].count("\n") - len(lines))
         lines += example[1].splitlines()
     return "\n".join(lines)
@@ -44,8 +46,8 @@ def run_program(text: str, *, name: str) -> None:
     assert (result.stderr, result.returncode) == ("", 0)
 
 
-def test_examples_of_the_guide_work(endpoint: str) -> None:
-    run(GUIDE, endpoint)
+def test_examples_of_the_guide_work(cluster, endpoint: str) -> None:
+    run_program(program(GUIDE, endpoint, at_etcd=cluster.target == "etcd"), name=str(GUIDE))
 
 
 def test_examples_of_the_guide_to_watches_work(endpoint: str) -> None:

@@ -7,17 +7,27 @@ from pathlib import Path
 import pytest
 
 from raftkv.client import BlockingClient
+from tests.client import programs
 from tests.client.targets import at_raftkv
-from tests.client.test_guide import DOCS, run
+from tests.client.test_guide import DOCS, EXAMPLE, run
 from tests.conftest import StartCluster
 from tests.harness.raftkv import RaftkvCluster
 
 EXAMPLES = Path(__file__).parents[2] / "examples"
 
 
-@pytest.mark.parametrize("guide", ["leader-election.md", "recipes.md"])
-def test_examples_of_the_guide_work(endpoint: str, guide: str) -> None:
-    run(DOCS / guide, endpoint)
+def test_examples_of_the_guide_work(endpoint: str) -> None:
+    run(DOCS / "recipes.md", endpoint)
+
+
+@at_raftkv
+@pytest.mark.parametrize("guide", ["containers.md", "leader-election.md", "leases.md"])
+def test_each_example_runs_when_pasted_into_a_file(endpoint: str, guide: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("RAFTKV_ENDPOINTS", endpoint)
+    examples = EXAMPLE.findall((DOCS / guide).read_text())
+    assert examples
+    for example in examples:
+        programs.run(example.replace("127.0.0.1:2379", endpoint))
 
 
 def start(example: str, *arguments: str) -> "subprocess.Popen[str]":
