@@ -65,6 +65,7 @@ nav:
       - Leader election: leader-election.md
       - Locks, queues and more: recipes.md
       - Fencing tokens: fencing.md
+      - Containers and proxies: containers.md
       - Testing: testing.md
       - Command line: cli.md
   - Operations:

@@ -45,17 +45,19 @@ OTHER_PROGRAMS = {
     "source",
     "torchrun",
 }
-RUN_HERE = ("chaos", "checking", "fencing", "grpc", "leases", "tracing")
+RUN_HERE = ("chaos", "checking", "fencing", "grpc", "tracing")
 RUN_BY = {
     "README": "docs/test_tutorial.py",
     "auth": "server/state/auth/test_guide.py",
     "cli": "cli/test_documentation.py",
     "client": "client/test_guide.py",
+    "containers": "client/test_recipe_guides.py",
     "gateway": "server/gateway/test_documentation.py",
     "troubleshooting": "deploy/test_documentation.py",
     "jax": "jax/test_processes.py",
     "kubernetes": "kubernetes/test_documentation.py",
     "leader-election": "client/test_recipe_guides.py",
+    "leases": "client/test_recipe_guides.py",
     "production": "deploy/test_production.py",
     "quotas": "server/state/quotas/test_quotas_served.py",
     "recipes": "client/test_recipe_guides.py",
