@@ -6,11 +6,13 @@
 At most once: requests or responses may be lost or late, so a failure leaves the outcome unknown. Send only what is safe to
 repeat; everything else goes through the log.
 
+Each method has room of its own, so that queries of clients never crowd out renewals of leases.
+
 Numbers of an earlier life of this process are never used again, so that a late response is not taken for that to another
 request.
 """
 
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Callable
 from dataclasses import dataclass
 from enum import IntEnum
@@ -30,9 +32,11 @@ from raftkv.errors import (
 from raftkv.reply import Reply
 
 MAX_OUTSTANDING = 10_000
-"""Pending requests of this node. More are rejected here."""
+"""Pending requests of this node, of each method. More are rejected here."""
 MAX_SERVED = 1_000
-"""Pending requests from one other node. More are rejected."""
+"""Pending requests from one other node, of each method. More are rejected."""
+MAX_PENDING_BYTES = 32 * 1024 * 1024
+"""The size of either, from which on more are rejected."""
 
 
 class PeerMethod(IntEnum):
@@ -88,13 +92,39 @@ middle of a turn, so it must be quick.
 """
 
 
+class PendingLoad:
+    """The number and the size of pending requests, by method."""
+
+    def __init__(self) -> None:
+        self._count: Counter[int] = Counter()
+        self._bytes: Counter[int] = Counter()
+
+    def admit(self, kind: int, size: int, *, limit: int) -> bool:
+        """Counts a request. Returns False instead if `limit` of its method are pending, or MAX_PENDING_BYTES."""
+        if self._count[kind] >= limit or self._bytes[kind] >= MAX_PENDING_BYTES:
+            return False
+        self._count[kind] += 1
+        self._bytes[kind] += size
+        return True
+
+    def release(self, kind: int, size: int) -> None:
+        """An admitted request has ended."""
+        self._count[kind] -= 1
+        self._bytes[kind] -= size
+        if not self._count[kind]:  # other nodes choose the numbers of methods
+            assert not self._bytes[kind], "each request is released once, with its size"
+            del self._count[kind], self._bytes[kind]
+
+
 class _Outstanding:
     """A request without a response yet."""
 
-    __slots__ = ("deadline", "reply", "target")
+    __slots__ = ("deadline", "kind", "reply", "size", "target")
 
-    def __init__(self, target: int, deadline: float, reply: Reply[bytes]) -> None:
-        self.target = target
+    def __init__(self, request: PeerRequest, deadline: float, reply: Reply[bytes]) -> None:
+        self.target = request.target
+        self.kind = request.kind
+        self.size = len(request.body)
         self.deadline = deadline
         self.reply = reply
 
@@ -111,7 +141,8 @@ class PeerRpc:
         self._members: frozenset[int] = frozenset()
         self._handlers: dict[int, Handler] = {}
         self._outstanding: dict[int, _Outstanding] = {}
-        self._served: Counter[int] = Counter()
+        self._outstanding_load = PendingLoad()
+        self._served: defaultdict[int, PendingLoad] = defaultdict(PendingLoad)
         self.lost_connections: Counter[int] = Counter()
         """How often the connection to each node was lost. Each time its process may have been replaced."""
         self._outgoing: list[PeerRequest | PeerResponse] = []
@@ -140,11 +171,12 @@ class PeerRpc:
             return self._handled(kind, body, node_id)
         elif node_id not in self._members:
             reply.set_exception(PeerUnreachableError())
-        elif len(self._outstanding) >= MAX_OUTSTANDING:
+        elif not self._outstanding_load.admit(kind, len(body), limit=MAX_OUTSTANDING):
             reply.set_exception(TooManyRequestsError())
         else:
-            self._outstanding[self._next] = _Outstanding(node_id, self._clock.now() + timeout_s, reply)
-            self._send(PeerRequest(self._node_id, node_id, self._next, kind, body))
+            request = PeerRequest(self._node_id, node_id, self._next, kind, body)
+            self._outstanding[self._next] = _Outstanding(request, self._clock.now() + timeout_s, reply)
+            self._send(request)
             self._next += 1
         return reply
 
@@ -209,14 +241,13 @@ class PeerRpc:
             return refused
 
     def _answer(self, call: PeerRequest) -> None:
-        if self._served[call.source] >= MAX_SERVED:
+        if not self._served[call.source].admit(call.kind, len(call.body), limit=MAX_SERVED):
             self._send(_refusal(call, TooManyRequestsError()))
             return
-        self._served[call.source] += 1
         self._handled(call.kind, call.body, call.source).add_done_callback(lambda reply: self._answered(call, reply))
 
     def _answered(self, call: PeerRequest, reply: Reply[bytes]) -> None:
-        self._served[call.source] -= 1
+        self._served[call.source].release(call.kind, len(call.body))
         if self._stopped:
             return
         error = reply.exception()
@@ -234,13 +265,19 @@ class PeerRpc:
         if answer.code != Code.OK:
             self._fail(answer.number, error_of_status(answer.code, answer.error))
             return
-        del self._outstanding[answer.number]
+        self._forget(answer.number)
         if not call.reply.done():
             call.reply.set_result(answer.body)
 
+    def _forget(self, number: int) -> _Outstanding | None:
+        call = self._outstanding.pop(number, None)
+        if call is not None:
+            self._outstanding_load.release(call.kind, call.size)
+        return call
+
     def _fail(self, number: int, error: RequestError) -> None:
         # Who is told may ask again or lose a peer, and so change what is outstanding.
-        call = self._outstanding.pop(number, None)
+        call = self._forget(number)
         if call is not None and not call.reply.done():
             call.reply.set_exception(error)
 

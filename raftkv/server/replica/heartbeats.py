@@ -27,6 +27,7 @@ def heartbeats(replica: Replica, loop: AbstractEventLoop) -> LeaderRequestBatche
             schedule=lambda flush: loop.call_later(BATCH_WINDOW_S, flush),
             max_batch=MAX_BATCH,
             max_waiting=MAX_WAITING,
+            size=HeartbeatRequest.ByteSize,  # it may have a stack trace
         ),
     )
 

@@ -20,7 +20,7 @@ from raftkv.errors import (
     TooManyRequestsError,
 )
 from raftkv.reply import Reply
-from raftkv.server.peer.rpc import MAX_OUTSTANDING, PeerRpc
+from raftkv.server.peer.rpc import MAX_OUTSTANDING, PeerRpc, PendingLoad
 from raftkv.server.raft.messages import NO_NODE
 
 _RETRYABLE = (NotLeaderError, NoLeaderError, PeerUnreachableError, RequestTimeoutError)
@@ -53,11 +53,12 @@ class LeaderClient:
         self._timeout_s = timeout_s
         self._requests: dict[_PendingRequest, None] = {}
         """In the order of their arrival. All have the same timeout, so also in that of their deadlines."""
+        self._load = PendingLoad()
 
     def call(self, kind: int, body: bytes) -> Reply[bytes]:
         """Sends a request. Handled locally if this node leads."""
         request = _PendingRequest(kind, body, self._clock.now() + self._timeout_s)
-        if len(self._requests) >= MAX_OUTSTANDING:
+        if not self._load.admit(kind, len(body), limit=MAX_OUTSTANDING):
             request.reply.set_exception(TooManyRequestsError())
             return request.reply
         self._requests[request] = None
@@ -121,4 +122,6 @@ class LeaderClient:
 
     def _end(self, request: _PendingRequest) -> None:
         self._give_up(request)
-        self._requests.pop(request, None)
+        if request in self._requests:
+            del self._requests[request]
+            self._load.release(request.kind, len(request.body))

@@ -14,9 +14,13 @@ from google.protobuf.message import DecodeError
 from raftkv.errors import RequestError, TooManyRequestsError, UnavailableError
 from raftkv.reply import Reply
 from raftkv.server.peer.rpc import PeerMethod
+from raftkv.server.threshold import Threshold
 
 Item = TypeVar("Item")
 Answer = TypeVar("Answer")
+
+MAX_BATCH_BYTES: Threshold = 1024 * 1024
+"""A batch ends with the item that reaches this size."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -34,6 +38,8 @@ class BatchSettings(Generic[Item, Answer]):
     """The limit of items in one RPC."""
     max_waiting: int
     """The limit of items without a response."""
+    size: Callable[[Item], int] | None = None
+    """The bytes of an item; None: all are small."""
 
 
 class LeaderRequestBatcher(Generic[Item, Answer]):
@@ -67,10 +73,23 @@ class LeaderRequestBatcher(Generic[Item, Answer]):
         return reply
 
     def _flush(self) -> None:
-        items, replies, size = self._items, self._replies, self._batching.max_batch
+        items, replies = self._items, self._replies
         self._items, self._replies = [], []
-        for first in range(0, len(items), size):
-            self._send_batch(items[first : first + size], replies[first : first + size])
+        first = 0
+        while first < len(items):
+            end = self._end_of_batch(items, first)
+            self._send_batch(items[first:end], replies[first:end])
+            first = end
+
+    def _end_of_batch(self, items: Sequence[Item], first: int) -> int:
+        end, size = min(first + self._batching.max_batch, len(items)), self._batching.size
+        if size is not None:
+            total = 0
+            for position in range(first, end):
+                total += size(items[position])
+                if total >= MAX_BATCH_BYTES:
+                    return position + 1
+        return end
 
     def _send_batch(self, items: Sequence[Item], replies: Sequence[Reply[Answer]]) -> None:
         response = self._call_leader(self._batching.kind, self._batching.pack(items))

@@ -39,7 +39,7 @@ from raftkv.server.replica.metrics import TTL_BOUNDS_S, Histogram
 from raftkv.server.replica.replica import Replica
 from raftkv.server.state.command import CHECKPOINT_LEASES, EXPIRE_LEASES, body
 from raftkv.server.state.lease import Lease
-from raftkv.server.state.mvcc.sliced_work import SlicedWork
+from raftkv.server.state.mvcc.sliced_work import SLICE_ROWS, SlicedWork, begin
 from raftkv.server.threshold import Threshold
 
 POLL_INTERVAL_S = 0.05
@@ -365,9 +365,12 @@ class PrimaryLessor:
         if len(data) != _question.size:
             raise InvalidArgumentError(f"raftkv: {len(data)} bytes are not a query of a lease")
         lease_id, keys = _question.unpack(data)
-        return self._replica.read(lambda: self._answer(lease_id, keys=keys))
+        if not keys:
+            return self._replica.read(lambda: self._answer(lease_id))
+        lease = self._lessor.leases.get(lease_id)
+        return self._replica.read(lambda: begin(self._answer_with_keys(lease_id)), 0 if lease is None else len(lease.keys))
 
-    def _answer(self, lease_id: int, *, keys: bool) -> bytes:
+    def _answer(self, lease_id: int) -> bytes:
         if not self._task.leads():
             raise NotLeaderError
         lease = self._lessor.leases.get(lease_id)
@@ -376,9 +379,16 @@ class PrimaryLessor:
         response = LeaseTimeToLiveResponse(
             ID=lease_id, TTL=self._times.remaining_s(lease_id, self._task.now()), grantedTTL=lease.ttl_s
         )
-        if keys:
-            response.keys.extend(self._lessor.keys(lease_id))
         return response.SerializeToString()
+
+    def _answer_with_keys(self, lease_id: int) -> SlicedWork[bytes]:
+        pieces = [self._answer(lease_id)]
+        keys = yield from self._lessor.sorted_keys(lease_id)
+        for first in range(0, len(keys), SLICE_ROWS):
+            if first:
+                yield
+            pieces.append(LeaseTimeToLiveResponse(keys=keys[first : first + SLICE_ROWS]).SerializeToString())
+        return b"".join(pieces)
 
 
 def _refuse(reply: Reply[bytes], error: RequestError) -> None:
