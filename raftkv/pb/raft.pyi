@@ -47,12 +47,14 @@ class Hello(_message.Message):
     def __init__(self, protocol: _Optional[int] = ..., cluster_id: _Optional[int] = ..., source: _Optional[int] = ..., target: _Optional[int] = ..., purpose: _Optional[_Union[Hello.Purpose, str]] = ..., version: _Optional[str] = ..., refusal: _Optional[str] = ..., removed: _Optional[bool] = ..., directory_ids: _Optional[_Mapping[int, int]] = ..., token_hash: _Optional[int] = ...) -> None: ...
 
 class Roster(_message.Message):
-    __slots__ = ("members", "removed")
+    __slots__ = ("members", "removed", "applied_index")
     MEMBERS_FIELD_NUMBER: _ClassVar[int]
     REMOVED_FIELD_NUMBER: _ClassVar[int]
+    APPLIED_INDEX_FIELD_NUMBER: _ClassVar[int]
     members: _containers.RepeatedScalarFieldContainer[bytes]
     removed: _containers.RepeatedScalarFieldContainer[int]
-    def __init__(self, members: _Optional[_Iterable[bytes]] = ..., removed: _Optional[_Iterable[int]] = ...) -> None: ...
+    applied_index: int
+    def __init__(self, members: _Optional[_Iterable[bytes]] = ..., removed: _Optional[_Iterable[int]] = ..., applied_index: _Optional[int] = ...) -> None: ...
 
 class Entries(_message.Message):
     __slots__ = ("first_index", "terms", "kinds", "data")

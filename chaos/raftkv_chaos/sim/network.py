@@ -19,6 +19,7 @@ from struct import Struct
 from typing import Any, Protocol
 
 from raftkv.errors import PeerError, RaftKVError, StorageError
+from raftkv.server.peer import transport
 from raftkv.server.peer.codec import PeerMessage, decode, encode
 from raftkv.server.peer.directory_ids import DirectoryIds
 from raftkv.server.peer.rpc import RPC_MESSAGES
@@ -341,6 +342,9 @@ class SimTransport:
             if not isinstance(message, RPC_MESSAGES):
                 node.on_send(message)
             self._network.post(message)
+
+    def room(self, node_id: int, drained: Callable[[], None]) -> int:  # noqa: ARG002 (nothing is buffered)
+        return transport.SEND_WINDOW_BYTES
 
     async def send_snapshot(self, message: InstallSnapshot, frames: AsyncIterator[bytes]) -> None:
         self._node.on_failpoint("raftBeforeSaveSnap")

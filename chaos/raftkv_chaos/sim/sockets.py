@@ -383,7 +383,10 @@ class SocketTransport:
 
     def __init__(self, member_id: int, node: ConnectedNode) -> None:
         self.tcp = TcpTransport(
-            LocalNode(node.replica.settings.cluster_id, member_id, __version__), node.tasks, directories=node.directories
+            LocalNode(node.replica.settings.cluster_id, member_id, __version__),
+            node.tasks,
+            directories=node.directories,
+            applied_index=lambda: node.replica.machine.applied_index,
         )
         self.tcp.receiver = node.replica
         self._node = node
@@ -395,6 +398,9 @@ class SocketTransport:
             if not isinstance(message, RPC_MESSAGES):
                 node.on_send(message)
         self.tcp.send(messages)
+
+    def room(self, node_id: int, drained: Callable[[], None]) -> int:
+        return self.tcp.room(node_id, drained)
 
     async def send_snapshot(self, message: InstallSnapshot, frames: AsyncIterator[bytes]) -> None:
         self._node.on_failpoint("raftBeforeSaveSnap")

@@ -43,7 +43,8 @@ class Node:
         self.clock = clock = components.clock
         self.rng = components.rng
         self.replica = replica = Replica(replica_settings(config, identity), components, loop, tasks)
-        self.peers = _peers(config, identity, load_directory_ids(identity.node_id, components, replica.fail), tasks)
+        directories = load_directory_ids(identity.node_id, components, replica.fail)
+        self.peers = _peers(config, identity, directories, lambda: replica.machine.applied_index, tasks)
         self.health = HealthService()
         self.authentication = authentication(replica, clock, auth_options(config))
         self.quota_limiter = QuotaLimiter(replica.machine.quotas, clock.now)
@@ -80,7 +81,13 @@ class Node:
         self.replica.stop()
 
 
-def _peers(config: ServerConfig, identity: Identity, directories: DirectoryIds, tasks: asyncio.TaskGroup) -> TcpTransport:
+def _peers(
+    config: ServerConfig,
+    identity: Identity,
+    directories: DirectoryIds,
+    applied_index: Callable[[], int],
+    tasks: asyncio.TaskGroup,
+) -> TcpTransport:
     tls = ensure_certificate(config.peer_tls, config)
     return TcpTransport(
         LocalNode(identity.cluster_id, identity.node_id, __version__, token_hash(config.initial_cluster_token)),
@@ -88,6 +95,7 @@ def _peers(config: ServerConfig, identity: Identity, directories: DirectoryIds, 
         server_tls=ServerTLS(tls) if tls else None,
         client_tls=ClientTLS(tls) if tls else None,
         directories=directories,
+        applied_index=applied_index,
     )
 
 

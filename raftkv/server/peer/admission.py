@@ -4,6 +4,10 @@ A node that lags does not know members that were added meanwhile, and one of the
 unknown node connects, it is rejected, and it requests the list of members from those that it knows. If one of them knows the node,
 its next attempt, within LAST_RETRY_S, is accepted, and this node connects to it, because it waits for responses.
 
+Nor does it know that a member has changed its peer URL. It requests the list, too, when a member's certificate is for another host, or
+when a member connects and cannot be reached. Only a list with a higher applied index changes a URL, so an earlier host never becomes
+valid again, and only until this node has applied that index itself.
+
 A node whose known members have all been replaced cannot check any node. It logs that, with the remedy.
 """
 
@@ -44,9 +48,10 @@ class Admission:
         *,
         directories: DirectoryIds,
         members: Callable[[], Iterable[Member]],
+        applied_index: Callable[[], int],
         found: Callable[[], None],
     ) -> None:
-        """`members` returns those that this node knows. `found` is called when they have named another one."""
+        """`members` returns those that this node knows as of `applied_index`. `found` is called when they have named another member or URL."""
         self.removed: frozenset[int] = frozenset()
         self._this = this
         self._server_tls = server_tls
@@ -55,9 +60,13 @@ class Admission:
         self._directories = directories
         self._log_throttle = LogThrottle(asyncio.get_running_loop().time)
         self._known = members
+        self._applied_index = applied_index
         self._found = found
         self._named: dict[int, Member] = {}
         """Members that this node knows only from other members."""
+        self._newest: dict[int, Member] = {}
+        """The newest list from another member."""
+        self._newest_index = 0
         self._next_request_at = 0.0
 
     def refusal(self, hello: pb.Hello, transport: asyncio.BaseTransport) -> str:
@@ -68,10 +77,11 @@ class Admission:
             return self._bad_certificate(transport, None)
         return self._mismatch(hello) or self._unknown(hello.source, transport) or self._other_history(hello)
 
-    def named(self, known: Mapping[int, str]) -> dict[int, str]:
-        """The peer URLs of members that other members know, and that are not in `known`."""
+    def addresses(self, known: Mapping[int, str]) -> dict[int, str]:
+        """The peer URLs to connect to: `known`, with the members and changes that only other members know."""
         self._named = {node: member for node, member in self._named.items() if node not in known and node not in self.removed}
-        return {node: member.peerURLs[0] for node, member in self._named.items()}
+        urls = {**{node: member.peerURLs[0] for node, member in self._named.items()}, **known}
+        return urls | {node: member.peerURLs[0] for node, member in self._newer().items() if node in urls}
 
     def _mismatch(self, hello: pb.Hello) -> str:
         this = self._this
@@ -88,7 +98,7 @@ class Admission:
     def _unknown(self, source: int, transport: asyncio.BaseTransport) -> str:
         member = {member.ID: member for member in self._members()}.get(source)
         if member is None:
-            self._request_members()
+            self.request_members()
             return f"{source:x} is not a member of the cluster, as far as member {self._this.node_id:x} knows"
         return self._bad_certificate(transport, member)
 
@@ -107,16 +117,22 @@ class Admission:
             return reason
         if member is None or any(valid_for(certificate, host) for host in _hosts(member.peerURLs)):
             return ""
+        self.request_members()
         names = ", ".join(certificate_hosts(certificate)) or "no host"
         return f"certificate for {names}, not for member {member.ID:x} at {', '.join(member.peerURLs)}"
 
-    # --- members that this node does not know ------------------------------------------------------------------------
+    # --- what only other members know --------------------------------------------------------------------------------
 
     def _members(self) -> Iterator[Member]:
-        yield from self._known()
-        yield from self._named.values()
+        newer = self._newer()
+        for member in (*self._named.values(), *self._known()):
+            yield newer.get(member.ID, member)
 
-    def _request_members(self) -> None:
+    def _newer(self) -> Mapping[int, Member]:
+        return self._newest if self._newest_index > self._applied_index() else {}
+
+    def request_members(self) -> None:
+        """Requests the members from those that this node knows, unless it has just done so."""
         now = asyncio.get_running_loop().time()
         if now < self._next_request_at:
             return
@@ -138,15 +154,18 @@ class Admission:
             return False
         try:
             async with asyncio.timeout(HELLO_TIMEOUT_S):
-                hello, members = await request_members(reader, writer)
+                hello, members, index = await request_members(reader, writer)
         except (PeerError, OSError, EOFError):  # TimeoutError is an OSError
             return False
         finally:
             writer.close()
         known = {member.ID for member in self._members()} | self.removed
         new = {member.ID: member for member in members if member.ID not in known and member.peerURLs}
-        if hello.cluster_id == self._this.cluster_id and new and not self._other_history(hello):
+        is_newer = index > max(self._newest_index, self._applied_index())
+        if hello.cluster_id == self._this.cluster_id and (new or is_newer) and not self._other_history(hello):
             self._named |= new
+            if is_newer:
+                self._newest, self._newest_index = {member.ID: member for member in members if member.peerURLs}, index
             self._found()
         return True
 

@@ -70,13 +70,14 @@ async def fetch_members(url: str, tls: Callable[[], ssl.SSLContext] | None) -> t
     context = tls() if tls is not None and address.secure else None
     reader, writer = await asyncio.open_connection(address.host, address.port, ssl=context)
     try:
-        return await request_members(reader, writer)
+        hello, members, _ = await request_members(reader, writer)
+        return hello, members
     finally:
         writer.close()
 
 
-async def request_members(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> tuple[pb.Hello, list[Member]]:
-    """As `fetch_members`, over a new connection to a member.
+async def request_members(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> tuple[pb.Hello, list[Member], int]:
+    """As `fetch_members`, over a new connection to a member, and with the index as of which it knows them.
 
     Raises:
         PeerError: the member rejects the request, or its response is malformed.
@@ -87,7 +88,8 @@ async def request_members(reader: asyncio.StreamReader, writer: asyncio.StreamWr
     answer = await read_welcome(reader)
     frame = await read_frame(reader, MAX_ANSWER_BYTES)
     try:
-        members = [Member.FromString(member) for member in pb.Roster.FromString(frame).members]
+        roster = pb.Roster.FromString(frame)
+        members = [Member.FromString(member) for member in roster.members]
     except DecodeError as error:
         raise PeerError(f"malformed response from a peer: {error}") from error
-    return answer, members
+    return answer, members, roster.applied_index

@@ -19,15 +19,17 @@ from raftkv.errors import PeerError
 from raftkv.pb import raft as pb
 from raftkv.server.peer.codec import MalformedFrameError
 from raftkv.server.peer.dialling import Dialler, PeerNotListeningError
-from raftkv.server.peer.framing import Deframer, pack
+from raftkv.server.peer.framing import MAX_FRAME_BYTES, Deframer, pack
 from raftkv.server.peer.greeting import HELLO_TIMEOUT_S, MAX_HELLO_BYTES
-from raftkv.server.peer.transport import TransportHandler
+from raftkv.server.peer.transport import SEND_WINDOW_BYTES, TransportHandler
 from raftkv.tls.log_throttle import LogThrottle
 
 log = structlog.get_logger(__name__)
 
-MAX_BUFFERED_BYTES = 32 * 1024 * 1024
-"""If a member leaves more data unread, its messages are dropped and the connection is opened again."""
+MAX_BUFFERED_BYTES = 2 * MAX_FRAME_BYTES
+"""If a member leaves more data unread, its messages are dropped and the connection is opened again. Senders stay below it: entries,
+proposals and RPC each have a window, which they exceed by at most one frame.
+"""
 MAX_SILENCE_S = 10.0
 """If a member responds to no RPC for this time, the connection is opened again. Members probe each other every second. TCP does
 not notice a proxy or a process that reads the data and drops it.
@@ -51,6 +53,8 @@ class LinkOwner(Protocol):
     disconnects: Counter[int]
 
     def hello(self, target: int, purpose: "pb.Hello.Purpose", refusal: str = "") -> bytes: ...
+    def receives_from(self, node_id: int) -> bool: ...
+    def unreachable_but_alive(self, node_id: int, url: str) -> None: ...
 
 
 class Link:
@@ -76,6 +80,19 @@ class Link:
         self._owner.sent_bytes[self._node_id] += len(data)
         transport.write(data)
         return True
+
+    @property
+    def buffered(self) -> int:
+        """The bytes that wait for the connection."""
+        transport = self._connection.transport
+        return 0 if transport is None or transport.is_closing() else transport.get_write_buffer_size()
+
+    def room(self, drained: Callable[[], None]) -> int:
+        """See PeerTransport."""
+        room = SEND_WINDOW_BYTES - self.buffered
+        if room <= 0:
+            self._connection.drained = drained
+        return room
 
     def expect_response(self) -> None:
         """Called for each RPC request. Ends a connection whose requests get no responses."""
@@ -109,6 +126,7 @@ class Link:
         delay = FIRST_RETRY_S
         while True:
             self._connection = _Outbound(self._lost)
+            was_alive = self._owner.receives_from(self._node_id)
             try:
                 await self._connect(self._connection)
             except PeerNotListeningError:  # it may be starting
@@ -119,8 +137,10 @@ class Link:
                 self._warn(f"unexpected error: {unexpected!r}")
             else:
                 await self._connection.ended.wait()
-                delay = FIRST_RETRY_S
+                delay, was_alive = FIRST_RETRY_S, False
             self._connection.abort()
+            if was_alive and self._owner.receives_from(self._node_id):
+                self._owner.unreachable_but_alive(self._node_id, self.url)
             await asyncio.sleep(delay)
             delay = min(delay * 2, LAST_RETRY_S)
 
@@ -156,6 +176,8 @@ class _Outbound(asyncio.Protocol):
         self.requested_at: float | None = None
         """The time of the last RPC request; None if a response has arrived since."""
         self.silent_s = 0.0
+        self.drained: Callable[[], None] | None = None
+        """Called once, when the buffered data is sent."""
         self.ended = asyncio.Event()
         self._lost = lost
         self._deframer = Deframer(MAX_HELLO_BYTES)
@@ -181,6 +203,11 @@ class _Outbound(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast("asyncio.Transport", transport)  # uvloop's transports do not inherit from it
+
+    def resume_writing(self) -> None:
+        drained, self.drained = self.drained, None
+        if drained is not None:
+            drained()
 
     def data_received(self, data: bytes) -> None:
         if self._answer.done():

@@ -1,12 +1,12 @@
 """An in-memory network between the nodes of one process, on one event loop. Every message passes the codec, as over TCP."""
 
 from asyncio import AbstractEventLoop
-from collections.abc import AsyncIterator, Collection, Iterable, Mapping
+from collections.abc import AsyncIterator, Callable, Collection, Iterable, Mapping
 
 from raftkv.errors import PeerError
 from raftkv.server.peer.codec import PeerMessage, decode, encode
 from raftkv.server.peer.rpc import RPC_MESSAGES
-from raftkv.server.peer.transport import TransportHandler
+from raftkv.server.peer.transport import SEND_WINDOW_BYTES, TransportHandler
 from raftkv.server.raft.messages import InstallSnapshot
 
 
@@ -95,6 +95,9 @@ class MemoryTransport:
         for message in messages:
             if not self._network.post(message):
                 self._network.unreachable(message)
+
+    def room(self, node_id: int, drained: Callable[[], None]) -> int:  # noqa: ARG002 (nothing is buffered)
+        return SEND_WINDOW_BYTES
 
     async def send_snapshot(self, message: InstallSnapshot, frames: AsyncIterator[bytes]) -> None:
         await self._network.stream(message, frames)

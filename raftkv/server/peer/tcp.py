@@ -15,7 +15,8 @@ Members must be trusted, because Raft does not tolerate members that send false 
 its own identity (admission.py). With TLS and a CA both sides prove their identity by certificates, which must be valid for the
 host in the member's peer URL. Without them any node can claim to be a member, so the peer port belongs on a private network.
 
-Limits: a link that cannot send holds at most MAX_BUFFERED_BYTES, then drops messages and reconnects; at most MAX_INBOUND
+Limits: a link that cannot send takes no proposals above SEND_WINDOW_BYTES and no large responses above MAX_RESPONSE_BACKLOG_BYTES,
+and above MAX_BUFFERED_BYTES it drops messages and reconnects; at most MAX_INBOUND
 connections are accepted, and one for each member's messages; both sides must complete the TLS handshake and send their Hello,
 of at most MAX_HELLO_BYTES, within HELLO_TIMEOUT_S each; frames have at most MAX_FRAME_BYTES, and incomplete ones at most
 MAX_HELD_BYTES together. TCP keepalive closes connections to dead machines within seconds.
@@ -23,29 +24,40 @@ MAX_HELD_BYTES together. TCP keepalive closes connections to dead machines withi
 
 import asyncio
 from collections import Counter
-from collections.abc import AsyncIterator, Collection, Iterable, Mapping
+from collections.abc import AsyncIterator, Callable, Collection, Iterable, Mapping
 from typing import Any
 
-from raftkv.errors import PeerError, RaftKVError
+import structlog
+
+from raftkv.errors import Code, PeerError, RaftKVError, TooManyRequestsError
 from raftkv.pb import raft as pb
 from raftkv.server.peer.admission import Admission
 from raftkv.server.peer.codec import PeerMessage, encode
 from raftkv.server.peer.dialling import Dialler
 from raftkv.server.peer.directory_ids import DirectoryIds
-from raftkv.server.peer.framing import pack
+from raftkv.server.peer.framing import MAX_FRAME_BYTES, pack
 from raftkv.server.peer.greeting import HELLO_TIMEOUT_S, PROTOCOL, LocalNode, allow_closed_window, read_welcome
 from raftkv.server.peer.inbound import InboundConnection
 from raftkv.server.peer.link import Link
-from raftkv.server.peer.rpc import PeerRequest
-from raftkv.server.peer.transport import TransportHandler
+from raftkv.server.peer.rpc import PeerRequest, PeerResponse
+from raftkv.server.peer.transport import SEND_WINDOW_BYTES, TransportHandler
 from raftkv.server.raft.messages import InstallSnapshot
 from raftkv.tls import ClientTLS, ServerTLS, TLSListener
 from raftkv.tls.log_throttle import LogThrottle
 
 __all__ = ["LocalNode", "TcpTransport"]
 
+log = structlog.get_logger(__name__)
+
 MAX_INBOUND = 256
 """Accepted connections in any state. A cluster needs one for each member, and one for a snapshot."""
+LARGE_RESPONSE_BYTES = 128 * 1024
+"""More than the response to a batch of renewals has."""
+MAX_RESPONSE_BACKLOG_BYTES = 32 * 1024 * 1024
+"""While more data waits for a member, it gets an error in place of a large response."""
+MAX_RESPONSE_BYTES = MAX_FRAME_BYTES - 1024
+WRONG_URL = "peer is connected to this node, but cannot be reached at its peer URL"
+WRONG_URL_REMEDY = "if its URL has changed, start a member that knows the new one; otherwise check the URL and the firewall"
 
 
 class TcpTransport:
@@ -59,7 +71,10 @@ class TcpTransport:
         server_tls: ServerTLS | None = None,
         client_tls: ClientTLS | None = None,
         directories: DirectoryIds | None = None,
+        applied_index: Callable[[], int] | None = None,
     ) -> None:
+        """`applied_index` returns the index as of which the receiver knows the members; None: it has no log."""
+        self._applied_index: Callable[[], int] = applied_index or (lambda: 0)
         self.this = this
         self.node_id = this.node_id
         self.tasks = tasks
@@ -73,6 +88,7 @@ class TcpTransport:
             tasks,
             directories=self._directories,
             members=lambda: self.receiver.roster()[0],
+            applied_index=self._applied_index,
             found=self._update_links,
         )
         self.held_bytes = 0
@@ -131,13 +147,32 @@ class TcpTransport:
     def send(self, messages: Iterable[PeerMessage]) -> None:
         frames: dict[int, list[bytes]] = {}
         for message in messages:
-            frames.setdefault(message.target, []).append(encode(message))
+            batch = frames.setdefault(message.target, [])
+            if type(message) is PeerResponse and len(message.body) > LARGE_RESPONSE_BYTES:
+                batch.append(encode(self._within_limits(message, batch)))
+            else:
+                batch.append(encode(message))
             if type(message) is PeerRequest and message.target in self._links:
                 self._links[message.target].expect_response()
         for target, batch in frames.items():
             if (link := self._links.get(target)) is None or not link.send(batch):
                 self.send_failures[target] += 1
                 self.receiver.peer_unreachable(target)
+
+    def _within_limits(self, response: PeerResponse, batch: list[bytes]) -> PeerResponse:
+        """The response, or an error in its place if it would end the connection. `batch`: the frames that are sent before it."""
+        link = self._links.get(response.target)
+        if len(response.body) > MAX_RESPONSE_BYTES:
+            code, text = Code.RESOURCE_EXHAUSTED, "raftkv: the response is too large to pass between members: call the leader"
+        elif link is not None and link.buffered + sum([len(frame) for frame in batch]) > MAX_RESPONSE_BACKLOG_BYTES:
+            code, text = TooManyRequestsError.code, TooManyRequestsError.text
+        else:
+            return response
+        return PeerResponse(response.source, response.target, response.number, b"", code, text)
+
+    def room(self, node_id: int, drained: Callable[[], None]) -> int:
+        link = self._links.get(node_id)
+        return SEND_WINDOW_BYTES if link is None else link.room(drained)
 
     async def send_snapshot(self, message: InstallSnapshot, frames: AsyncIterator[bytes]) -> None:
         link = self._links.get(message.target)
@@ -184,7 +219,7 @@ class TcpTransport:
         """Connects to all members that this node knows, or that other members have named."""
         if self._closed:  # a response that names members may arrive later
             return
-        wanted = {**self._admission.named(self._addresses), **self._addresses}
+        wanted = self._admission.addresses(self._addresses)
         wanted.pop(self.node_id, None)
         for node_id, link in list(self._links.items()):
             if wanted.get(node_id) != link.url:
@@ -229,7 +264,9 @@ class TcpTransport:
     def roster(self) -> bytes:
         """The encoded response to a node that wants to join."""
         members, removed = self.receiver.roster()
-        return pb.Roster(members=[member.SerializeToString() for member in members], removed=removed).SerializeToString()
+        return pb.Roster(
+            members=[member.SerializeToString() for member in members], removed=removed, applied_index=self._applied_index()
+        ).SerializeToString()
 
     def _welcome(self) -> InboundConnection | None:
         """The protocol of a connection that begins its TLS handshake; None if there are too many."""
@@ -253,6 +290,16 @@ class TcpTransport:
         if earlier is not None:
             earlier.abort()
         self._learn_directories()
+
+    def receives_from(self, node_id: int) -> bool:
+        """Whether a member has a connection to this node."""
+        return node_id in self._senders
+
+    def unreachable_but_alive(self, node_id: int, url: str) -> None:
+        """A member was connected to this node during a failed attempt to connect to it. Its peer URL may have changed."""
+        if self.log_throttle.allows(f"{WRONG_URL} {url}"):
+            log.warning(WRONG_URL, member=f"{node_id:x}", peer=url, remedy=WRONG_URL_REMEDY)
+        self._admission.request_members()
 
     def responded(self, node_id: int) -> None:
         """A member has responded to an RPC, so it receives what this node sends."""

@@ -4,13 +4,17 @@ Both are used on the event loop's thread. Messages may be lost, and only those o
 more.
 """
 
-from collections.abc import AsyncIterator, Collection, Iterable, Mapping
+from collections.abc import AsyncIterator, Callable, Collection, Iterable, Mapping
 from typing import Protocol
 
 from raftkv.pb.rpc import Member
 from raftkv.server.peer.codec import PeerMessage
 from raftkv.server.peer.rpc import PeerRequest, PeerResponse
 from raftkv.server.raft.messages import InstallSnapshot, Message
+from raftkv.server.threshold import Threshold
+
+SEND_WINDOW_BYTES: Threshold = 4 * 1024 * 1024
+"""Data that may wait for a connection before proposals are held back. Votes, acknowledgements and renewals queue behind it."""
 
 
 class TransportHandler(Protocol):
@@ -54,6 +58,10 @@ class PeerTransport(Protocol):
 
     def send(self, messages: Iterable[PeerMessage]) -> None:
         """Sends or drops each message; never blocks. All messages to one node are sent in one write."""
+        ...
+
+    def room(self, node_id: int, drained: Callable[[], None]) -> int:
+        """The bytes of proposals that may be sent to a node now. If there is no room, `drained` is called when the node has read."""
         ...
 
     async def send_snapshot(self, message: InstallSnapshot, frames: AsyncIterator[bytes]) -> None:
