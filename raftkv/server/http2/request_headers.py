@@ -13,6 +13,8 @@ from raftkv.server.http2.hpack import ENTRY_OVERHEAD, Decoder, Field
 
 VOLATILE: Final = frozenset({"grpc-timeout", "raftkv-request-id", "traceparent", "tracestate"})
 MAX_KNOWN_HEADS: Final = 64
+MAX_KNOWN_HEADS_BYTES: Final = 64 * 1024
+"""For each connection, as RFC 9113 counts header lists."""
 MAX_CACHED_BLOCK: Final = 1024
 
 _NAME = re.compile(r":?[!-9;-@\[-~]+")
@@ -46,7 +48,7 @@ class RequestHead:
 class HeadReader:
     """Reads the header blocks of one connection in their order, because each may change the HPACK table for the next."""
 
-    __slots__ = ("_blocks", "_decoder", "_heads", "_max_list_size")
+    __slots__ = ("_blocks", "_decoder", "_heads", "_heads_bytes", "_max_list_size")
 
     def __init__(self, max_list_size: int) -> None:
         self._decoder = Decoder()
@@ -54,6 +56,7 @@ class HeadReader:
         self._blocks: dict[bytes, tuple[RequestHead, tuple[Field, ...]]] = {}
         """Valid while the decoder's table does not change."""
         self._heads: dict[tuple[Field, ...], RequestHead] = {}
+        self._heads_bytes = 0
 
     def read(self, block: bytes) -> tuple[RequestHead, tuple[Field, ...]]:
         """Returns the request head and the volatile fields. Raises CompressionError, or StreamProtocolError for a malformed
@@ -98,13 +101,17 @@ class HeadReader:
         return volatile
 
     def _parse(self, fields: Sequence[Field], stable: tuple[Field, ...]) -> RequestHead:
-        if _size(fields) > self._max_list_size:
+        size = _size(fields)
+        if size > self._max_list_size:
             return _oversized(fields)
         pseudo, regular = _check_head(fields)
         regular_and_stable = tuple([field for field in regular if field[0] not in VOLATILE])
         head = RequestHead(pseudo, regular_and_stable, content_length=_content_length(regular))
-        if len(self._heads) >= MAX_KNOWN_HEADS:
+        if len(self._heads) >= MAX_KNOWN_HEADS or self._heads_bytes + size > MAX_KNOWN_HEADS_BYTES:
             self._heads.clear()
+            self._blocks.clear()  # they refer to the heads
+            self._heads_bytes = 0
+        self._heads_bytes += size
         self._heads[stable] = head
         return head
 

@@ -192,10 +192,20 @@ async def check_ports(config: ServerConfig) -> None:
 
 
 def _raise_no_space(replica: Replica) -> None:
-    """Proposes the NOSPACE alarm, without waiting for it."""
-    node_id = replica.settings.node_id
+    """Proposes the NOSPACE alarm, without waiting for it. It stops all members, so a node that may lag catches up first: the space
+    may have been freed while it was away.
+    """
+    node_id, size = replica.settings.node_id, replica.store.size_in_use
     if (node_id, NOSPACE) in replica.machine.alarms:
         return
-    request = AlarmRequest(action=AlarmRequest.ACTIVATE, memberID=node_id, alarm=NOSPACE)
+    alarm = body(ALARM, AlarmRequest(action=AlarmRequest.ACTIVATE, memberID=node_id, alarm=NOSPACE).SerializeToString())
+
+    def propose_if_still_full() -> None:
+        if replica.store.size_in_use >= size and not replica.store.gc_pending:  # otherwise the next rejection decides
+            replica.propose(alarm)
+
     with suppress(RequestError):
-        replica.propose(body(ALARM, request.SerializeToString()))
+        if replica.is_leader and replica.machine.applied_term == replica.term:
+            replica.propose(alarm)
+        else:
+            replica.read(propose_if_still_full)

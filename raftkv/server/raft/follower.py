@@ -73,6 +73,8 @@ class Follower:
             # entry 0, which every other node has, and gets a snapshot.
             hint_index, hint_term = log.find_conflict_by_term(prev_index, append.prev_term)
             node.send(AppendReply(node.node_id, append.source, node.term, prev_index, True, hint_index, hint_term))
+        elif entries and log.applies_too_slowly(node.config.max_uncommitted_bytes):
+            node.ignore("entries while too many are not applied")  # as if lost: the leader finds out with its next heartbeat
         elif self._is_well_formed(append) and self._append_new(prev_index, entries):
             last_matched = prev_index + len(entries)
             log.commit_to(min(append.commit, last_matched))

@@ -79,6 +79,8 @@ class Leader:
             self._transfer_elapsed += 1
             if self._transfer_elapsed >= config.election_ticks:
                 self._abort_transfer()
+        if self._deferred:  # they may have waited for the state machine
+            self.needs_flush = True
         self._heartbeat_elapsed += 1
         if self._heartbeat_elapsed >= config.heartbeat_ticks:
             self._heartbeat_elapsed = 0
@@ -166,6 +168,8 @@ class Leader:
             raise ProposalDroppedError("this leader is being removed")
         if self._uncommitted_bytes and self._uncommitted_bytes + size > node.config.max_uncommitted_bytes:
             raise ProposalDroppedError(f"{self._uncommitted_bytes} bytes are not committed yet")
+        if node.log.applies_too_slowly(node.config.max_uncommitted_bytes):
+            raise ProposalDroppedError("too many committed entries are not applied yet")
 
     def _check_changes(self, changes: list[bytes]) -> None:
         """Raises ProposalDroppedError unless there is no change, or one that is allowed now (thesis 4.1, and raft-dev, July

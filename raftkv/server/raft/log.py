@@ -157,6 +157,10 @@ class Log:
         """Returns the entries after `applied` and `after`."""
         return self._cache[max(self.applied, after) + 1 - self._cached :]
 
+    def applies_too_slowly(self, max_uncommitted_bytes: int) -> bool:
+        """Returns whether memory has more entries than the applied and the uncommitted ones account for. Applying alone ends that."""
+        return self._cache_bytes > max_uncommitted_bytes + 2 * self._max_cached_bytes and self.applied < self.commit
+
     # --- writing ---------------------------------------------------------------------------------------------------
 
     def append(self, entries: Sequence[Entry], size: int) -> None:

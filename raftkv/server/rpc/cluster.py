@@ -19,6 +19,8 @@ from raftkv.server.state.command import CHANGE_MEMBER, body
 from raftkv.tls.names import is_host
 
 PREFIX = "/etcdserverpb.Cluster/Member"
+MAX_PEER_URLS = 64
+"""Of one member. The list of all members must fit into one frame between nodes."""
 
 
 class ClusterService:
@@ -84,13 +86,13 @@ def check_urls(urls: Iterable[str]) -> list[str]:
     """Returns the peer URLs sorted.
 
     Raises:
-        BadMemberUrlsError: the list is empty, or a URL is not exactly scheme, host and port.
+        BadMemberUrlsError: the list is empty or too long, or a URL is not exactly scheme, host and port.
     """
     try:
         checked = [parse_url(url, "peer-urls") for url in urls]
     except ConfigError as error:
         raise BadMemberUrlsError from error
-    if not checked or any(url.strip().endswith("/") for url in urls):
+    if not 0 < len(checked) <= MAX_PEER_URLS or any(url.strip().endswith("/") for url in urls):
         raise BadMemberUrlsError
     if not all(url.port and is_host(url.host) for url in checked):
         raise BadMemberUrlsError
