@@ -21,6 +21,7 @@ class AccessChecker:
         self._models = [AccessModel()]
         self._put_at: dict[bytes, int] = {}
         self._expired_at_s: dict[int, float] = {}
+        self._granted_at_s: dict[int, float] = {}
 
     @property
     def committed(self) -> int:
@@ -33,9 +34,14 @@ class AccessChecker:
         return self._put_at.get(value, 0)
 
     def expiry_time_s(self, lease_id: int) -> float | None:
-        """The time at which the expiry of a lease was committed."""
+        """The time at which the expiry of a lease was committed, after the last grant of its id."""
         self._read_log()
         return self._expired_at_s.get(lease_id)
+
+    def lifetime_s(self, lease_id: int) -> float | None:
+        """The time from the last grant of an id to the next expiry of that id."""
+        expired_at_s = self.expiry_time_s(lease_id)
+        return None if expired_at_s is None else expired_at_s - self._granted_at_s[lease_id]
 
     def expect_decision(self, what: str, login: Login, needs: Sequence[Need], since: int, *, allowed: bool) -> None:
         """Checks that a request was accepted or denied rightly."""
@@ -57,6 +63,9 @@ class AccessChecker:
             command = Command.FromString(entry.data)
             self._models.append(self._models[-1].after(command, index))
             self._put_at.setdefault(command.put.value, index)
+            if command.HasField("lease_grant"):
+                self._granted_at_s[command.lease_grant.ID] = self._invariants.committed_at[index]
+                self._expired_at_s.pop(command.lease_grant.ID, None)
             if command.expire_leases.term == entry.term:
                 for lease_id in command.expire_leases.ids:
                     self._expired_at_s.setdefault(lease_id, self._invariants.committed_at[index])

@@ -35,7 +35,7 @@ from raftkv_chaos.sim.clients import (
 from raftkv_chaos.sim.clients.api import ApiClient, ApiTraffic
 from raftkv_chaos.sim.clients.load import LOAD_CLIENTS, WireClient
 from raftkv_chaos.sim.clients.requests import RequestMaker
-from raftkv_chaos.sim.clients.users import Administrator, SharedKnowledge, User
+from raftkv_chaos.sim.clients.users import Administrator, ClientWithUser, Operator, SharedKnowledge, Successor, User
 from raftkv_chaos.sim.cluster import SimCluster
 from raftkv_chaos.sim.convergence import (
     MAX_RECOVERY_ELECTION_TIMEOUTS,
@@ -260,8 +260,9 @@ class _Run:
 
     def _user_clients(self) -> Iterator[SimClient]:
         shared, traffic = SharedKnowledge(AccessChecker(self._cluster.invariants)), self._setup.traffic
-        for number in range(1, traffic.key_clients + 2):
-            client = (Administrator if number == 1 else User)(number, self._cluster, self._recorder, traffic, self._fork())
+        kinds: list[type[ClientWithUser]] = [Administrator, *[User] * traffic.key_clients, Operator, Successor]
+        for number, kind in enumerate(kinds, 1):
+            client = kind(number, self._cluster, self._recorder, traffic, self._fork())
             client.shared = shared
             yield client
 

@@ -7,7 +7,15 @@ from typing import Any, NamedTuple
 
 from google.protobuf.message import Message
 
-from raftkv.errors import AuthFailedError, NotAllowedError, PermissionDeniedError, RequestError, UserEmptyError
+from raftkv.errors import (
+    AuthFailedError,
+    LeaseExistsError,
+    MemberNotFoundError,
+    NotAllowedError,
+    PermissionDeniedError,
+    RequestError,
+    UserEmptyError,
+)
 from raftkv.pb import rpc
 from raftkv.pb.auth import Permission
 from raftkv.recipes.requests import prefix_end
@@ -21,6 +29,7 @@ USERS = ("u1", "u2")
 ROLES = ("r1", "r2")
 FOLDERS = (b"a/", b"b/")
 ONLY_ROOT: Sequence[Need] = [(WRITE, b"")]
+NO_MEMBER = 2**63
 LEASE_TTL_S = 4
 QUICK_TIMEOUT_S = 0.02
 CLOCK_ERROR = 0.5
@@ -64,8 +73,11 @@ class ClientWithUser(SimClient):
         """Returns the response or the error. `local`: a node may accept the request with the state that it has."""
         checker = self.shared.checker
         applied, committed = self.applied_index(), checker.committed
+        instance = self._node.instance
         result = await self._send(method, request)
-        if isinstance(result, Message):
+        if isinstance(result, Message | MemberNotFoundError):
+            if instance is not None and not instance.machine.applied_index:
+                raise ViolationError("access", f"{method} was accepted by a member that has no state")
             checker.expect_decision(method, self.login, needs, applied if local else committed, allowed=True)
         elif isinstance(result, PermissionDeniedError) or (isinstance(result, UserEmptyError) and not self.login.token):
             checker.expect_decision(method, self.login, needs, applied, allowed=False)
@@ -159,6 +171,60 @@ def _grant(role: str, folder: bytes, kind: Any) -> Message:
     return rpc.AuthRoleGrantPermissionRequest(
         name=role, perm=Permission(permType=kind, key=folder, range_end=prefix_end(folder))
     )
+
+
+class Operator(ClientWithUser):
+    """Sends requests about members and alarms, with any token, to any node. They change nothing, so all users may try them."""
+
+    kind = "operator"
+
+    async def act(self) -> None:
+        self.login = self.rng.choice([Login(), self.rng.choice(self.shared.logins[-12:])])
+        self.switch_node()
+        deactivation = rpc.AlarmRequest(action=rpc.AlarmRequest.DEACTIVATE, memberID=NO_MEMBER, alarm=rpc.NOSPACE)
+        requests: list[tuple[str, Message, Sequence[Need]]] = [
+            ("Cluster/MemberRemove", rpc.MemberRemoveRequest(ID=NO_MEMBER), ONLY_ROOT),
+            ("Cluster/MemberPromote", rpc.MemberPromoteRequest(ID=NO_MEMBER), ONLY_ROOT),
+            ("Cluster/MemberList", rpc.MemberListRequest(linearizable=True), []),
+            ("Maintenance/Alarm", deactivation, ONLY_ROOT),
+            ("Maintenance/Alarm", rpc.AlarmRequest(), []),
+        ]
+        await self.request(*self.rng.choice(requests))
+
+
+class Successor(ClientWithUser):
+    """Grants the id of a lease again at the moment when that expires, and sometimes revokes it just before."""
+
+    kind = "successor"
+    _lease_id = 0
+
+    async def act(self) -> None:
+        self._lease_id += 1
+        first = await self._grant()
+        if not isinstance(first, rpc.LeaseGrantResponse):
+            if isinstance(first, NotAllowedError):
+                await self.authenticate(ROOT)
+            return
+        await asyncio.sleep(first.TTL + self.rng.uniform(-0.02, 0.05))
+        if self.rng.random() < 0.5:
+            _, second = await asyncio.gather(
+                self._send("Lease/LeaseRevoke", rpc.LeaseRevokeRequest(ID=first.ID)), self._grant()
+            )
+        else:
+            second = await self._grant()
+        pause_s = 0.005
+        while isinstance(second, LeaseExistsError) and self.busy:
+            await asyncio.sleep(pause_s)
+            second, pause_s = await self._grant(), 1.2 * pause_s
+        if isinstance(second, rpc.LeaseGrantResponse):
+            await asyncio.sleep(0.3)
+            lifetime_s = self.shared.checker.lifetime_s(second.ID)
+            if lifetime_s is not None and lifetime_s < second.TTL * (1 - CLOCK_ERROR):
+                text = f"lease {second.ID} expired {lifetime_s:.3f} s after its id was granted again for {second.TTL} s"
+                raise ViolationError("lease: expired early", text)
+
+    async def _grant(self) -> Any:
+        return await self.request("Lease/LeaseGrant", rpc.LeaseGrantRequest(ID=self._lease_id, TTL=1), [])
 
 
 class User(ClientWithUser):
