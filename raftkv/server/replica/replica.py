@@ -544,7 +544,12 @@ class Replica:
             work()
 
     def _offer(self) -> None:
-        while self._proposals.queued:
+        """Offers the queued proposals. A follower forwards only as many as its connection to the leader takes."""
+        if not self._proposals.queued:
+            return
+        forwards = not self.is_leader
+        room = self._peers.room(self.leader, self.wake) if forwards else 1
+        while self._proposals.queued and room > 0:
             batch = self._proposals.take_queued(MAX_OFFER_BYTES)
             if not batch:
                 return
@@ -554,6 +559,9 @@ class Replica:
                 self._proposals.put_back(batch)  # the next tick retries it
                 return
             self._proposals.bind(batch, term, self._clock.now())
+            if forwards and self._proposals.queued:
+                room -= sum([len(proposal.data) for proposal in batch])
+                self.wake()  # the connection may take all of it at once
 
     def _begin_read(self) -> None:
         if not self._reads.waiting:

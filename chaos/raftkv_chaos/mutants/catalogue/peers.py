@@ -36,7 +36,7 @@ MUTANTS = (
         ADMISSION,
         "Admission._unknown",
         """
-        self._request_members()
+        self.request_members()
         return f"{source:x} is not a member of the cluster, as far as member {self._this.node_id:x} knows"
         """,
         'return "" and f"{source:x} is not a member of the cluster, as far as member {self._this.node_id:x} knows"',
