@@ -114,10 +114,10 @@ def test_what_happens_is_shown_as_it_happens(open_page: OpenPage, furnished: Raf
     expect(page.get_by_text("This lease has ended")).to_be_visible()
 
 
-def test_remaining_time_of_a_lease_stays_on_one_line(furnished: RaftkvCluster, open_page: OpenPage) -> None:
+def test_times_of_a_lease_stay_on_one_line(furnished: RaftkvCluster, open_page: OpenPage) -> None:
     with BlockingClient(furnished.endpoints) as client, client.lock("a-long-name-" * 30, ttl=600):
         page = open_page(furnished.endpoints[0], "leases")
-        cell = page.locator("td:has(> .meter)").first
+        cells = page.get_by_role("row").filter(has_text="a-long-name").get_by_role("cell")
         lines = "cell => { const text = new Range(); text.selectNode(cell.lastChild); return text.getClientRects().length }"
-        assert cell.evaluate(lines) == 1
+        assert [cells.nth(column).evaluate(lines) for column in (0, 1)] == [1, 1]
         page.screenshot(path=PICTURES / "leases-with-long-keys.png")
