@@ -87,11 +87,13 @@ async def _keys(client: "Client", prefix: bytes) -> AsyncIterator[KeyValue]:
 
 
 async def _summary(client: "Client", name: bytes, kind: str, entries: list[KeyValue]) -> "LockSummary":
-    from raftkv.recipes.key_names import ELECTION, LOCK, owner_keys
+    from raftkv.recipes.key_names import ELECTION, LOCK, QUEUE, owner_keys
     from raftkv_cli.formats.lock import LockSummary
 
     entries.sort(key=lambda entry: entry.create_revision)
     holders = len(owner_keys(kind, name, entries))
+    if not holders:  # only workers wait at something that no client holds
+        return LockSummary(name[:-1], QUEUE, 0, len(entries), items=0, dead=0)
     summary = LockSummary(name[:-1], kind, holders, len(entries) - holders)
     if kind == LOCK and (oldest := await client.get(entries[0].key)) is not None and oldest.value:
         return replace(summary, kind=ELECTION, leader=oldest.value)

@@ -4,7 +4,7 @@ A lock is only a set of keys (raftkv.recipes.waiters), so there is no list of lo
 
     NAME/694d81                       a lock; with a value, an election (or a party, which looks the same)
     NAME/read/694d81  NAME/write/...  a read-write lock
-    NAME/held/694d81  NAME/line/...   a semaphore; only NAME/line/: the workers of a queue, or a semaphore without owners
+    NAME/held/694d81  NAME/line/...   a semaphore; only NAME/line/: a queue, because a semaphore with waiting clients has holders
 
 Locks of etcd's clients have the same names. The items of a queue have no lease, but names of a fixed form (raftkv.recipes.queue).
 """

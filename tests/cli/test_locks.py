@@ -27,6 +27,7 @@ def endpoint(tmp_path_factory):
             client.queue("mail", ttl=600).take(),
         ):
             client.put(f"list/{waiter:x}", "", lease=waiter)
+            client.put(f"void/line/{waiter:x}", "", lease=waiter)
             yield cluster.endpoints[0]
 
 
@@ -40,6 +41,7 @@ def test_command_lists_each_kind(endpoint, capsys, monkeypatch):
         "jobs/scheduler  election   1        0        -      -     host-a",
         "list            lock       1        1        -      -     -",
         "mail            queue      1        0        3      0     -",
+        "void            queue      0        1        0      0     -",
     ]
 
 
@@ -57,4 +59,5 @@ def test_dashboard_shows_queues_without_waiting_workers(endpoint):
         (b"jobs/scheduler/", "election", None, None),
         (b"list/", "lock", None, None),
         (b"mail/", "queue", 3, 1),
+        (b"void/", "queue", 0, 0),
     ]

@@ -160,6 +160,8 @@ class LocksView:
         return {**row, "waiting": max(0, queue.size - row["held"])}
 
     def _exact_kind(self, queue: LockQueue, oldest: "list[KeyValue] | None" = None) -> str:
+        if queue.kind == SEMAPHORE and not self._count(queue.name + b"held/"):
+            return QUEUE
         if queue.kind == LOCK:
             first = oldest if oldest is not None else self._oldest(queue.name, 1)
             return ELECTION if first and first[0].value else LOCK
