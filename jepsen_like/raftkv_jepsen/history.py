@@ -210,13 +210,10 @@ def _is_too_deep(value: Any) -> bool:
 
 
 def _event(fields: Any, number: int) -> Event:
-    if (
-        not isinstance(fields, dict)
-        or str(fields.get("type")) not in EVENT_TYPES
-        or "process" not in fields
-        or "f" not in fields
-    ):
+    if not isinstance(fields, dict) or not fields.keys() >= {"type", "process", "f"}:
         raise HistoryError(f"line {number} is not an event with type, process and f")
+    if str(fields["type"]) not in EVENT_TYPES:
+        raise HistoryError(f"line {number} is not an event: its type must be one of {', '.join(sorted(EVENT_TYPES))}")
     if not isinstance(fields["process"], (int, str)) or not isinstance(fields["f"], str):
         raise HistoryError(f"line {number}: process must be a number or a string, f a string")
     time = fields.get("time")

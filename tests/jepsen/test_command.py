@@ -59,7 +59,7 @@ def test_search_that_hits_its_limit_is_unknown(tmp_path: Path, capsys: pytest.Ca
     ("content", "model", "complaint"),
     [
         (b"", "register", "empty"),
-        (b"\xff\xfe", "register", "not UTF-8 text"),
+        (b"\xff\xfd", "register", "not UTF-8 text"),
         (b"hello", "register", "neither JSON lines"),
         (b'{"type": "invoke", "process": 1, "f": "jump"}\n', "register", "does not support"),
         (b'{"type": "invoke", "process": 1, "f": "put", "value": 3}\n', "etcd", "invalid request"),

@@ -60,8 +60,8 @@ def test_cut_line_of_the_committed_log_is_named(check, tmp_path):
 @pytest.mark.parametrize(
     ("last", "reason"),
     [
-        (VIOLATION.replace("ok", "okk"), "is not an event with type, process and f"),
-        (VIOLATION.replace('"ok"', "[]"), "is not an event with type, process and f"),
+        (VIOLATION.replace("ok", "okk"), "is not an event: its type must be one of fail, fault, info, invoke, ok, receive"),
+        (VIOLATION.replace('"ok"', "[]"), "is not an event: its type must be one of fail, fault, info, invoke, ok, receive"),
         (VIOLATION.replace("2", "[" * 600 + "]" * 600), "is nested deeper than the limit of 100 levels"),
         ("[" * 100_000, "is nested deeper than the limit of 100 levels"),
     ],
