@@ -78,8 +78,10 @@ def test_fixtures_work_in_another_project_and_load_nothing_until_they_are_used(t
     (tmp_path / "test_app.py").write_text("""
 import sys, pytest
 
+LOADED = {name for name in sys.modules if "raftkv" in name}  # before the guide imports the client
+
 def test_unused():
-    assert {name for name in sys.modules if "raftkv" in name} == {"raftkv", "raftkv.testing", "raftkv.testing.fixtures"}
+    assert LOADED == {"raftkv", "raftkv.testing", "raftkv.testing.fixtures"}
 
 @pytest.mark.raftkv(options={"max_txn_ops": 1})
 def test_used(raftkv_client):
@@ -90,8 +92,8 @@ def test_used(raftkv_client):
         raftkv_client.txn([], [Put("a", ""), Put("b", "")], timeout=60)
     assert "grpc" not in sys.modules
 """)
-    (tmp_path / "test_guide.py").write_text(next(iter(blocks(ROOT / "docs" / "testing.md"))).text)
+    (tmp_path / "test_guide.py").write_text("\n".join(block.text for block in blocks(ROOT / "docs" / "testing.md")))
     command = [sys.executable, "-m", "pytest", "-p", "raftkv.testing.fixtures", "--strict-markers", "-W", "error"]
     environment = {**os.environ, "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "RAFTKV_TRANSPORT": "builtin"}
     done = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True, check=False, timeout=100)
-    assert "3 passed" in done.stdout, done.stdout + done.stderr
+    assert " 4 passed in" in done.stdout, done.stdout + done.stderr
