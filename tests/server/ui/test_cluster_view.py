@@ -5,6 +5,7 @@ from types import SimpleNamespace
 from typing import Any, cast
 
 from raftkv.reply import Reply
+from raftkv.server.metrics.certificates import Certificates
 from raftkv.server.metrics.sources import Sources
 from raftkv.server.peer.rpc import PeerMethod
 from raftkv.server.replica.metrics import Histogram
@@ -24,7 +25,9 @@ def open_view(node: ReplicaNode, probes=None) -> ClusterView:
         quota_bytes=None,
         size_on_disk=lambda: 1000,
         free_on_disk=lambda: 1 << 40,
-        probes=probes or SimpleNamespace(match_indexes={}, last={}),
+        probes=probes or SimpleNamespace(match_indexes={}, last={}, round_trip_s={}),
+        others=[],
+        certificates=Certificates({}),
         peers=SimpleNamespace(connected=[]),
         lag=SimpleNamespace(seconds=Histogram([1.0])),
     )
