@@ -125,7 +125,10 @@ class ServerConfig:
 
     name: str = _option("default", "Human-readable name of this member, unique in the cluster.")
     data_dir: Path | None = _option(None, "Data directory. Default: <name>.raftkv in the working directory.")
-    listen_client_urls: str = _option("http://127.0.0.1:2379", "Comma-separated URLs to serve clients on.")
+    listen_client_urls: str = _option(
+        "http://127.0.0.1:2379",
+        "Comma-separated URLs to serve clients on. 0.0.0.0 and [::] each mean all addresses, of IPv4 and of IPv6.",
+    )
     listen_client_http_urls: str = _option(
         "",
         "Comma-separated URLs to serve HTTP on: JSON, dashboard, health and metrics. --listen-client-urls then serve "
