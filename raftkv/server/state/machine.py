@@ -225,8 +225,9 @@ class StateMachine(StateParts):
     def _apply_command(
         self, entry: Entry, command: Command, limit: ResponseLimit = whole_response
     ) -> ApplyResult | SlicedWork[ApplyResult]:
+        recorded = 0
         if command.HasField("request_id"):
-            request_id = command.request_id
+            request_id, recorded = command.request_id, max_recorded_bytes(command)
             known = self.requests.find(request_id.client, request_id.sequence)
             if known is not None:
                 self.applied_index, self.applied_term = entry.index, entry.term
@@ -234,7 +235,6 @@ class StateMachine(StateParts):
                     return ApplyResult(None, PermissionDeniedError(), (), command.proposer, command.proposal)
                 return ApplyResult(known.response, known.error, (), command.proposer, command.proposal)
         self.entry_term = entry.term
-        recorded = max_recorded_bytes(command)
         self.response_data = ResponseData(max(limit(command.proposer, command.proposal), recorded), min_keep=recorded)
         try:
             result = self._execute(command)
@@ -280,7 +280,8 @@ class StateMachine(StateParts):
         too_large = error is None and data.exceeded
         pieces = data.pieces if error is None and data.pieces else []
         if command.HasField("request_id") and not isinstance(error, NotAllowedError):
-            client, sequence = command.request_id.client, command.request_id.sequence
+            request_id = command.request_id
+            client, sequence = request_id.client, request_id.sequence
             if too_large or pieces:
                 self.requests.record_too_large(client, sequence, entry.index)
             else:
@@ -288,7 +289,7 @@ class StateMachine(StateParts):
         if too_large:
             response, error = None, self._too_large(response, changed=bool(events))
         self.applied_index, self.applied_term = entry.index, entry.term
-        return ApplyResult(response, error, events, command.proposer, command.proposal, trace=command.trace, pieces=pieces)
+        return ApplyResult(response, error, events, command.proposer, command.proposal, 0, None, command.trace, pieces)
 
     def _too_large(self, response: Message | None, *, changed: bool) -> RequestError:
         if not changed:

@@ -84,9 +84,7 @@ class RecordedResponse(NamedTuple):
 
 
 def max_recorded_bytes(command: Command) -> int:
-    """The size up to which the response to a command is recorded; 0 without a request id."""
-    if not command.HasField("request_id"):
-        return 0
+    """The size up to which the response to a command with a request id is recorded."""
     return MAX_UPDATE_RESPONSE_BYTES if command.HasField("update") else MAX_RESPONSE_BYTES
 
 

@@ -48,10 +48,22 @@ class UpdateApplier:
         return begin(self._apply(request, data or ResponseData()))
 
     def _apply(self, request: UpdateRequest, data: ResponseData) -> SlicedWork[Updated]:
-        draft, response = yield from self._draft(request, data)
-        if data.only_measured:
+        """The live keys stay as they are between its slices, because no other entry is applied."""
+        while True:
+            draft, response, prefix = _Draft(self._store, request, data), UpdateResponse(), request.prefix
+            for change in request.changes:
+                result = response.results.add()
+                mark = None if data.pieces is None else data.open()
+                _CHANGES[change.kind](draft, prefix + change.key, change, result)
+                if mark is not None:
+                    data.close(mark, result, _RESULTS)
+                if draft.work_bytes >= SLICE_BYTES:
+                    draft.work_bytes = 0
+                    yield
+            if not data.only_measured:
+                break
             data.restart()
-            draft, response = yield from self._draft(request, data)
+        if data.pieces:
             response.ClearField("results")
         events: Sequence[Event] | None = self._store.put_many(draft.puts(), request.lease)
         if events is None:
@@ -64,20 +76,6 @@ class UpdateApplier:
         response.header.revision = self._store.revision
         return response, events
 
-    def _draft(self, request: UpdateRequest, data: ResponseData) -> SlicedWork[tuple["_Draft", UpdateResponse]]:
-        """Computes the changes. The live keys stay as they are between its slices, because no other entry is applied."""
-        draft, response, prefix = _Draft(self._store, request, data), UpdateResponse(), request.prefix
-        for change in request.changes:
-            result = response.results.add()
-            mark = None if data.pieces is None else data.open()
-            _CHANGES[change.kind](draft, prefix + change.key, change, result)
-            if mark is not None:
-                data.close(mark, result, _RESULTS)
-            if draft.work_bytes >= SLICE_BYTES:
-                draft.work_bytes = 0
-                yield
-        return draft, response
-
 
 class _Draft:
     """The keys with the changes so far."""
@@ -87,7 +85,8 @@ class _Draft:
         self._data = data
         self.work_bytes = 0
         """Bytes that were read or copied in this slice."""
-        self._pops = sum(change.kind == Change.POP for change in request.changes)
+        self._request = request
+        self._pops = 0
         self._written: dict[bytes, bytes | None] = {}
         """The changed keys with their values, in the order of their first change. Values that were only read are not kept."""
         self._appended: dict[bytes, list[bytes]] = {}
@@ -128,7 +127,10 @@ class _Draft:
 
     def respond(self, result: ChangeResult, value: bytes) -> None:
         """Sets the value of a result, if the response has room for it."""
-        self._data.add(result, _VALUE, [value])
+        if self._data.admits(value):
+            result.value = value
+        else:
+            self._data.add(result, _VALUE, [value])
         self.work_bytes += len(value)
 
     def set_item(self, key: bytes, value: bytes) -> None:
@@ -164,8 +166,8 @@ class _Draft:
 
     def puts(self) -> list[tuple[bytes, bytes]]:
         """The changed keys and their values; nothing if a key is deleted."""
-        for key in list(self._appended):
-            self.get(key)
+        while self._appended:
+            self.get(next(iter(self._appended)))
         puts = [(key, value) for key, value in self._written.items() if value is not None]
         return puts if len(puts) == len(self._written) else []
 
@@ -182,7 +184,10 @@ class _Draft:
         return transaction
 
     def _load_queue(self, key: bytes) -> deque[bytes]:
-        """Loads enough items for all pops of this request, including those that it has deleted."""
+        """Loads the keys of enough items for all pops of this request, including those that it has deleted so far. The number decides
+        what a pop finds after a later deletion, so it must stay the same in all versions.
+        """
+        self._pops = self._pops or sum([change.kind == Change.POP for change in self._request.changes])
         first, end = queue_range(key)
         stored = self._store.first_keys(first, end, self._pops + len(self._written))
         self.work_bytes += _KEY_BYTES * len(stored)

@@ -45,7 +45,7 @@ def random_command(rng, revision):
 def test_members_with_any_limit_have_the_same_rows_and_responses(seed, monkeypatch):
     monkeypatch.setattr(response_data, "MAX_UNMEASURED_BYTES", 100)
     monkeypatch.setattr(request_ids, "MAX_UPDATE_RESPONSE_BYTES", 2000)
-    monkeypatch.setattr(ranges, "MAX_SORTED_ROW_BYTES", 500)
+    monkeypatch.setattr(ranges, "SMALL_ROW_BYTES", 500)
     rng = random.Random(seed)
     whole, limited, silent = Machine(), Machine(), Machine()
     silent.machine.store.needs_previous = False

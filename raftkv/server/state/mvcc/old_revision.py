@@ -20,6 +20,8 @@ CHANGES_PER_KEY: Threshold = 4
 """Changes that are read for each key of the range, before HISTORY is the cheaper way."""
 LOOKUP_ROWS = 8
 """The work of a lookup in HISTORY, in rows of a scan."""
+MANY_LOOKUPS: Threshold = 32
+"""From so many lookups on, a frozen view pays: its lookups share one iterator."""
 MANY_VERSIONS: Threshold = 16
 """From so many versions of a key on, a lookup and a new scan cost less than reading them."""
 PROBE_ROWS: Threshold = 4
@@ -70,6 +72,8 @@ def rows_before_changes(
 ) -> Iterator[list[bytes]]:
     """The KeyValues of a range at a revision, in key order, in lists that may be empty. `wanted`: as for `live_batches`."""
     existed = changes.existed
+    if min(len(existed), wanted or len(existed)) >= MANY_LOOKUPS:
+        read_view.pin()
     size = min(wanted or SLICE_ROWS, SLICE_ROWS)
     while keys := _next_keys(read_view, changes.deleted, first, end, size, reverse=reverse):
         reader = read_view.reader()

@@ -23,15 +23,15 @@ from raftkv.pb.rpc import RangeRequest, RangeResponse
 from raftkv.server.encoding.tags import tag
 from raftkv.server.state.mvcc.create_revision_index import MAX_LOADED, MIN_KEYS, CreateRevisionIndex
 from raftkv.server.state.mvcc.layout import bounds, version_prefix
-from raftkv.server.state.mvcc.old_revision import Changes, read_changes, rows_before_changes, rows_from_history
-from raftkv.server.state.mvcc.read_view import ReadView, get_at_revision, live_batches
+from raftkv.server.state.mvcc.old_revision import LOOKUP_ROWS, Changes, read_changes, rows_before_changes, rows_from_history
+from raftkv.server.state.mvcc.read_view import POINT_READS, ReadView, get_at_revision, live_batches
 from raftkv.server.state.mvcc.response_data import ResponseData
 from raftkv.server.state.mvcc.sliced_work import SLICE_BYTES, SLICE_ROWS, SlicedWork
 from raftkv.server.storage.engine import Table
 from raftkv.server.threshold import Threshold
 
-MAX_SORTED_ROW_BYTES: Threshold = 1024
-"""Of a larger row only the key waits for the sort. The row is read again if it is in the result."""
+SMALL_ROW_BYTES: Threshold = 1024
+"""A larger row counts by its size. Only its key waits for a sort, and the row is read again if it is in the result."""
 
 MAX_STAGED: Threshold = 16
 """A transaction with more staged changes sorts the range instead of using the index by create revision."""
@@ -70,14 +70,48 @@ def read_key(read_view: ReadView, request: RangeRequest, response: RangeResponse
     if not request.count_only:
         passes = _filter(request)
         if passes is None or passes(KeyValue.FromString(found)):
-            data.add(response, _KVS, [_without_value(found) if request.keys_only else found])
+            _add_one(found, response, data, keys_only=request.keys_only)
 
 
 def _get(read_view: ReadView, key: bytes, at: int) -> bytes | None:
-    reader = read_view.reader()
-    found = read_view.get(key) if at == read_view.revision else get_at_revision(reader, version_prefix(key), at)
-    read_view.charge(1, len(found or b""))
+    if at == read_view.revision:
+        found = read_view.get(key)
+    else:
+        found = get_at_revision(read_view.reader(), version_prefix(key), at)
+        read_view.charge(LOOKUP_ROWS)
+    if found is not None and len(found) > SMALL_ROW_BYTES:
+        read_view.charge(0, len(found))
     return found
+
+
+def _add_one(encoded: bytes, response: RangeResponse, data: ResponseData, *, keys_only: bool) -> None:
+    if keys_only:
+        encoded = _without_value(encoded)
+    if data.admits(encoded):
+        response.kvs.add().MergeFromString(encoded)
+    else:
+        data.add(response, _KVS, [encoded])
+
+
+def read_few(read_view: ReadView, request: RangeRequest, response: RangeResponse, data: ResponseData) -> bool:
+    """Executes a range that returns the first few live keys, as TCPStore's reads do. False: it is another, and nothing was done."""
+    limit = request.limit
+    if not 0 < limit <= POINT_READS or request.revision > 0 or request.sort_order or request.sort_target:
+        return False
+    if request.count_only or _filter(request) is not None:
+        return False
+    first, end = bounds(request.key, request.range_end)
+    index, revision = read_view.live_keys(), read_view.revision
+    response.header.revision = revision
+    response.count = count = index.count(first, end)
+    if count > limit:
+        response.more = True
+    if count:
+        for key in index.take(first, end, limit):
+            found = _get(read_view, key, revision)
+            assert found is not None, f"key {key!r} is in the index, but not in the table"
+            _add_one(found, response, data, keys_only=request.keys_only)
+    return True
 
 
 def read_range(read_view: ReadView, request: RangeRequest, response: RangeResponse, data: ResponseData) -> SlicedWork[None]:
@@ -90,6 +124,8 @@ def read_range(read_view: ReadView, request: RangeRequest, response: RangeRespon
         return
     if count is not None and selection.passes is None:
         data.expect(min(count, selection.limit or count))
+        if selection.value_of is None and 0 < selection.limit < count:
+            response.more, selection.max_rows = True, selection.limit  # the count has shown it, so no further row is read
     if data.exceeded or _take_first_by_create_revision(read_view, selection, request, response, data):
         return
     collect = _collect_in_key_order if selection.value_of is None else _collect_sorted
@@ -132,7 +168,7 @@ class _Selection:
     reverse: bool
     keys_only: bool
     max_rows: int
-    """Rows after which only the count can change; 0: all rows matter. One more than the limit, to set `more`."""
+    """Rows after which only the count can change; 0: all rows matter. One more than the limit, if that must set `more`."""
     changes: Changes | None = None
     """For an old revision: the changes of the range since then, if they are few."""
 
@@ -194,7 +230,7 @@ def _collect_in_key_order(
             rows = rows[: limit - selected]
         selected += len(rows)
         data.add(response, _KVS, [_without_value(encoded) for encoded in rows] if selection.keys_only else rows)
-        if response.more or data.exceeded:
+        if data.exceeded or (response.more and selected == limit):
             break
         if read_view.slice_exhausted:
             yield from read_view.pause()
@@ -237,7 +273,7 @@ def _sortable(rows: list[bytes], selection: _Selection) -> list[_Sorted]:
     for encoded in rows:
         kv = KeyValue.FromString(encoded)
         if passes is None or passes(kv):
-            is_small = len(encoded) <= MAX_SORTED_ROW_BYTES
+            is_small = len(encoded) <= SMALL_ROW_BYTES
             run.append((value_of(kv), encoded if is_small else kv.key, is_small))
     return run
 
@@ -285,7 +321,7 @@ def _take_first_by_create_revision(
     for _, key in sorted(candidates, key=_newest_first if selection.reverse else None)[: selection.limit]:
         encoded = read_view.get(key)
         assert encoded is not None, f"key {key!r} is in the index, but not in the table"
-        data.add(response, _KVS, [_without_value(encoded) if selection.keys_only else encoded])
+        _add_one(encoded, response, data, keys_only=selection.keys_only)
         read_view.charge(1, len(encoded))
         if data.exceeded:
             break

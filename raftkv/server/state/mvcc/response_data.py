@@ -43,7 +43,8 @@ class ResponseData:
         into this list from the start. A limit of 0 is exceeded before the first read.
         """
         self.limit = limit
-        self._keep = limit if limit == UNLIMITED else min(limit, max(min_keep, MAX_UNMEASURED_BYTES))
+        keep = min_keep if min_keep > MAX_UNMEASURED_BYTES else MAX_UNMEASURED_BYTES  # noqa: FURB136 (`max` costs every entry a call)
+        self._keep = keep if keep < limit < UNLIMITED else limit
         self.size = 0 if limit else 1
         self._encoded_bytes = 0
         self.pieces = pieces
@@ -84,6 +85,14 @@ class ResponseData:
             message.MergeFromString(piece)
         else:
             self._append(piece)
+
+    def admits(self, value: bytes) -> bool:
+        """Counts one value if the caller may add it to the message itself, which is faster. Otherwise the caller must use `add`."""
+        size = self.size + len(value)
+        if size > self._keep or self.pieces is not None:
+            return False
+        self.size = size
+        return True
 
     def open(self) -> Mark:
         """Begins a nested message. Only for pieces."""

@@ -59,7 +59,7 @@ from raftkv.server.state.mvcc.layout import (
 )
 from raftkv.server.state.mvcc.operation_counts import OperationCounts
 from raftkv.server.state.mvcc.quota_accounting import QuotaAccounting, measure
-from raftkv.server.state.mvcc.ranges import read_key, read_range
+from raftkv.server.state.mvcc.ranges import read_few, read_key, read_range
 from raftkv.server.state.mvcc.read_view import ReadView, take_rows
 from raftkv.server.state.mvcc.response_data import UNLIMITED, ResponseData
 from raftkv.server.state.mvcc.sliced_work import SLICE_BYTES, SLICE_ROWS, SlicedWork, begin
@@ -163,10 +163,11 @@ class MvccStore:
         """
         self.operations.ranges += 1
         read_view = self.read_view()
-        if request.range_end:
+        response, data = RangeResponse(), ResponseData()
+        if not request.range_end:
+            read_key(read_view, request, response, data)
+        elif not read_few(read_view, request, response, data):
             return begin(_range(read_view, request, pieces))
-        response = RangeResponse()
-        read_key(read_view, request, response, ResponseData())
         return response
 
     def estimate_rows(self, request: RangeRequest) -> int:

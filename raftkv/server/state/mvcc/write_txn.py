@@ -33,7 +33,7 @@ from raftkv.server.state.mvcc.layout import (
     version_prefix,
 )
 from raftkv.server.state.mvcc.quota_accounting import TxnUsage
-from raftkv.server.state.mvcc.ranges import create_revision_of, read_key, read_range
+from raftkv.server.state.mvcc.ranges import create_revision_of, read_few, read_key, read_range
 from raftkv.server.state.mvcc.read_view import ReadView, Viewable, live_batches
 from raftkv.server.state.mvcc.response_data import ResponseData
 from raftkv.server.state.mvcc.sliced_work import SLICE_ROWS, SlicedWork
@@ -188,10 +188,10 @@ class WriteTxn(ReadView):
         """Reads, with the staged changes."""
         if data.exceeded:
             response.SetInParent()
-        elif request.range_end:
-            yield from read_range(self, request, response, data)
-        else:
+        elif not request.range_end:
             read_key(self, request, response, data)
+        elif not read_few(self, request, response, data):
+            yield from read_range(self, request, response, data)
 
     def put(self, request: PutRequest, response: PutResponse, data: ResponseData) -> None:
         """Stages a put."""
