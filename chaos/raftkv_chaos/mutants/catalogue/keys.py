@@ -295,8 +295,8 @@ ANSWERS = (
         "an old version is read at the revision before",
         RANGES,
         "_get",
-        "get_at_revision(reader, version_prefix(key), at)",
-        "get_at_revision(reader, version_prefix(key), at - 1)",
+        "get_at_revision(read_view.reader(), version_prefix(key), at)",
+        "get_at_revision(read_view.reader(), version_prefix(key), at - 1)",
     ),
     _one(
         "K20",
