@@ -22,6 +22,8 @@ from raftkv.torch.background import Resident, with_client
 R = TypeVar("R")
 Data = str | bytes
 
+_QUEUE_EMPTY = getattr(dist, "QueueEmptyError", dist.DistStoreError)
+"""Older versions of torch have no queues, and only the base class."""
 _KEPT: list["Store"] = []
 """Open stores. A PrefixStore does not keep a Python object alive, so this does."""
 
@@ -164,7 +166,7 @@ class Store(dist.Store):
             if popped is not None:
                 return popped.value
             if not block:
-                raise dist.QueueEmptyError("queue is empty")
+                raise _QUEUE_EMPTY("queue is empty")
             await self._space.wait([_name(key)])
 
     def _wait(self, keys: Sequence[str], timeout: timedelta | None) -> list[Found]:

@@ -34,6 +34,10 @@ from tests.tcpstore.wire_client import connected
 TIMEOUT = timedelta(seconds=20)
 SHORT = timedelta(milliseconds=50)
 NUMBERS = count()
+LISTS_KEYS = hasattr(dist.TCPStore, "list_keys")
+SCOPE = "module" if LISTS_KEYS else "function"
+"""The stores of an older torch cannot be emptied, so each test gets new ones."""
+needs_clone = pytest.mark.skipif(not hasattr(dist.TCPStore, "clone"), reason="this torch cannot clone a store")
 
 STEPS: list[tuple[Any, ...]] = [
     ("set", "a", "1"),
@@ -96,12 +100,12 @@ STEPS: list[tuple[Any, ...]] = [
 ]
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture(scope=SCOPE)
 def reference() -> dist.Store:
     return dist.TCPStore("127.0.0.1", 0, is_master=True, timeout=TIMEOUT, wait_for_workers=False)
 
 
-@pytest.fixture(scope="module", params=["endpoint", "store"])
+@pytest.fixture(scope=SCOPE, params=["endpoint", "store"])
 def ours(request: pytest.FixtureRequest, cluster: ServerCluster) -> Iterator[dist.Store]:
     endpoints = ",".join(cluster.endpoints)
     namespace = Namespace("same", str(next(NUMBERS)))
@@ -115,7 +119,7 @@ def ours(request: pytest.FixtureRequest, cluster: ServerCluster) -> Iterator[dis
 
 
 def emptied(*stores: dist.Store) -> None:
-    for store in stores:
+    for store in stores if LISTS_KEYS else ():
         for key in store.list_keys():
             store.delete_key(key)
         while store.queue_len("q"):
@@ -133,7 +137,12 @@ def outcome(store: dist.Store, name: str, *args: Any) -> Any:
 
 def compare(reference: dist.Store, ours: dist.Store, steps: list[tuple[Any, ...]]) -> None:
     emptied(reference, ours)
+    has_queues = hasattr(reference, "queue_push")
     for drawn in steps:
+        if not hasattr(reference, drawn[0]) or (not has_queues and drawn[1:] in (("q",), (["q"],))):
+            continue
+        if drawn == ("get", "few") and not hasattr(reference, "barrier"):
+            continue
         # Nobody is hurried where the keys are there: the machine may be busy.
         step = ("wait", drawn[1]) if drawn[0] == "wait" and reference.check(drawn[1]) else drawn
         expected = outcome(reference, *step)
@@ -166,6 +175,7 @@ def test_random_operations(reference: dist.Store, ours: dist.Store, seed: int) -
     compare(reference, ours, [rng.choice(makers)() for _ in range(120)])
 
 
+@needs_clone
 def test_multi_get_returns_no_value_from_before_its_wait(ours: dist.Store) -> None:
     emptied(ours)
     writer = ours.clone()
@@ -215,11 +225,19 @@ def test_store_and_endpoint_show_the_same_keys(endpoints: str) -> None:
     store.close()
 
 
+@needs_clone
 def test_store_outlives_whoever_made_it(endpoints: str) -> None:
     prefixed = dist.PrefixStore("p", Store(Access(endpoints), Namespace("same", str(next(NUMBERS)))))
     clone = prefixed.clone()
     clone.set("a", "1")
     assert prefixed.get("a") == b"1"
+
+
+def test_empty_queue_is_a_store_error_in_every_version(endpoints: str) -> None:
+    store = Store(Access(endpoints), Namespace("same", str(next(NUMBERS))))
+    with pytest.raises(dist.DistStoreError, match="queue is empty"):
+        store.queue_pop("q", block=False)
+    store.close()
 
 
 def test_store_keeps_the_timeout_that_a_prefix_store_sets(endpoints: str) -> None:
@@ -229,6 +247,7 @@ def test_store_keeps_the_timeout_that_a_prefix_store_sets(endpoints: str) -> Non
         prefixed.get("never")
 
 
+@pytest.mark.skipif(not LISTS_KEYS, reason="this torch cannot list keys")
 def test_list_of_keys_has_no_keys_that_other_programs_set(endpoints: str) -> None:
     namespace = Namespace("same", str(next(NUMBERS)))
     store = Store(Access(endpoints), namespace)

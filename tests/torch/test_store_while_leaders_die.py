@@ -4,6 +4,7 @@ import itertools
 import threading
 from datetime import timedelta
 
+import pytest
 import torch.distributed as dist
 
 from raftkv_chaos.rigs.server_cluster import ServerCluster
@@ -27,6 +28,7 @@ def work(port: int, number: int, sums: list[int], under_way: threading.Barrier) 
     store.set(f"done/{number}", "")
 
 
+@pytest.mark.skipif(not hasattr(dist.TCPStore, "queue_push"), reason="this torch has no queues")
 def test_every_operation_is_applied_once(cluster: ServerCluster, endpoints: str) -> None:
     with endpoint(endpoints, "killed") as one, endpoint(endpoints, "killed") as other:
         sums: list[list[int]] = [[] for _ in range(CLIENTS)]
