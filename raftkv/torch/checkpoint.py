@@ -8,23 +8,47 @@
 
 import os
 import shutil
-from collections.abc import Iterator
-from contextlib import suppress
-from pathlib import Path
-from typing import Any
+from collections.abc import Generator, Iterable, Iterator
+from contextlib import AbstractContextManager, nullcontext
+from functools import partial
+from typing import Any, Self, TypeVar
 
 import torch.distributed.checkpoint as dcp
 from torch.distributed.checkpoint.state_dict import get_state_dict, set_state_dict
 from torch.nn import Module
 from torch.optim import Optimizer
+from torch.utils.data import DataLoader
 
-from raftkv.client import BlockingClient
 from raftkv.client.jobs.worker import place_from
 from raftkv.errors import ConfigError
-from raftkv.torch.training import absolute, connect, in_job, latest, training_run
+from raftkv.torch.sampler import ElasticSampler, world_rank, world_size
+from raftkv.torch.training import (
+    ALONE,
+    TrainingRun,
+    absolute,
+    find_checkpoint,
+    first_batching,
+    in_job,
+    log,
+    log_choice,
+    read_record,
+    record_checkpoint,
+    this_program,
+    training_run,
+)
+from raftkv.training import manifest
+from raftkv.training.batches import Batching, Position
+from raftkv.training.manifest import Manifest, Progress
+from raftkv.training.resume import Training, free_location, last_serial
+
+__all__ = ["ElasticSampler", "Folder", "Loop", "Position", "State", "load", "save", "state_of", "steps"]
 
 State = dict[str, Any]
 Folder = str | os.PathLike[str]
+Batch = TypeVar("Batch")
+_PATTERNS = ("step-*-world-*/.metadata",)
+_BY_HAND = -1
+"""The place in the program of a training that uses `load` and `save`, which is unknown."""
 
 
 class _ModelAndOptimizer:
@@ -47,27 +71,57 @@ def state_of(model: Module, optimizer: Optimizer, **others: Any) -> State:
 
 
 def save(state: State, folder: Folder, step: int, **options: Any) -> str:
-    """Saves a checkpoint below `folder`, announces it if this is a job, and returns its location. `options` go to torch's `save`."""
-    location = _write(state, folder, step, **options)
+    """Saves a checkpoint below `folder`, records it if this is a job, and returns its location. `options` go to torch's `save`."""
+    location = _write(state, folder, step, "1", **options)
     if in_job():
-        with connect() as client:
-            client.job().announce(step, location, by_worker=True)
+        writes, job, folder = world_rank() == 0, place_from().job, absolute(folder)
+        serial = last_serial(folder) + 1 if writes else 0
+        saved = Manifest(location, step, job, folder, "1", _BY_HAND, serial, step, progress=Progress(workers=world_size()))
+        together = not options.get("no_dist") and options.get("process_group") is None
+        record_checkpoint(this_program().client, saved, writes=writes, together=together)
     return location
 
 
-def load(state: State, **options: Any) -> int:
-    """Loads the job's latest checkpoint into `state`, and returns its step; 0 without one. `options` go to torch's `load`."""
+def load(state: State, *, folder: Folder | None = None, resume_from: str | None = None, **options: Any) -> int:
+    """Loads the latest intact checkpoint into `state`, and returns its step; 0 without one.
+
+    Args:
+        state: As for `save`.
+        folder: That of `save`. It selects one of several trainings, and finds checkpoints that the cluster has no record of.
+            None: the training of the job's latest checkpoint.
+        resume_from: As for `steps`.
+        options: For torch's `load`.
+    """
     if not in_job():
         return 0
-    with connect() as client:
-        saved = latest(client)
-    if saved is None:
+    training = Training(place_from().job, "" if folder is None else absolute(folder), "1", 0)
+    group = ALONE if options.get("no_dist") else options.get("process_group")
+    program = this_program()
+    program.loads += folder is None
+    program.client.job().flush()
+    choice, _ = find_checkpoint(
+        training, partial(read_record, program.client), resume_from=resume_from, patterns=_PATTERNS, group=group
+    )
+    log_choice(choice, training.job)
+    if not choice.usable:
         return 0
-    dcp.load(state, checkpoint_id=saved.readable(), **options)
-    return saved.step
+    if folder is None and program.loads > 1:
+        log("WARNING: this is the job's latest checkpoint. If the program has begun another training, pass its folder= to load")
+    dcp.load(state, checkpoint_id=choice.usable[0].location, **options)
+    return choice.usable[0].step
 
 
-def steps(state: State, folder: Folder, *, total: int, every: int, keep: int | None = None) -> Iterator[int]:
+def steps(  # keywords
+    state: State,
+    folder: Folder,
+    *,
+    total: int,
+    every: int,
+    keep: int | None = None,
+    loader: DataLoader | None = None,
+    name: str | None = None,
+    resume_from: str | None = None,
+) -> "Loop":
     """Loads the latest checkpoint, and yields the rest of `range(total)`. Outside a job it is just that range.
 
     Args:
@@ -75,48 +129,178 @@ def steps(state: State, folder: Folder, *, total: int, every: int, keep: int | N
         folder: A folder that all nodes share.
         total: The number of steps.
         every: Saves after each multiple of this many steps, after the last step, and at a planned stop.
-        keep: Deletes all but this many complete checkpoints from a folder that is no URL; None: keeps all.
+        keep: Deletes all but this many of the training's checkpoints from a folder that is no URL; None: keeps all.
+        loader: A DataLoader whose `batch_sampler` is an `ElasticSampler`, for `Loop.batches`.
+        name: Distinguishes trainings that share a folder; None: their order in the program does.
+        resume_from: A job whose checkpoints count while this one has none; None: the variable RAFTKV_RESUME_FROM.
 
     Raises:
         SystemExit: With status 0, after the checkpoint of a planned stop.
     """
     if every < 1 or (keep is not None and keep < 1):
         raise ConfigError(f"every={every}, keep={keep}: write at least 1")
-    if not in_job():
-        yield from range(total)
-        return
-    with training_run() as run, suppress(GeneratorExit):  # `break` ends the loop normally
-        with run.steps.restoring():
-            first = load(state)
-        run.begin_loop()
+    if loader is not None and not isinstance(loader.batch_sampler, ElasticSampler):
+        raise ConfigError("loader: write DataLoader(data, batch_sampler=ElasticSampler(data, global_batch=...))")
+    training = _Training(state, folder, keep, loader)
+    return Loop(training, training.in_job(total, every, name, resume_from) if in_job() else training.alone(total))
+
+
+class _Training:
+    """The generator of a `Loop` must not refer to that: a `break` then frees it at once, which ends the training."""
+
+    def __init__(self, state: State, folder: Folder, keep: int | None, loader: DataLoader | None) -> None:
+        self._state, self._folder, self._keep, self._loader = state, folder, keep, loader
+        self.sampler: ElasticSampler | None = None if loader is None else loader.batch_sampler
+        self.run: TrainingRun | None = None
+        self.step = 0
+        self.batches: list[tuple[Any, float]] = []
+
+    def alone(self, total: int, first: int = 0) -> Generator[int, None, None]:
+        reading = None if self.sampler is None else self.sampler.read(self._loader, first)
         for step in range(first, total):
+            self.step, self.batches = step, [] if reading is None else next(reading)
             yield step
-            done = step + 1
-            stop = run.stop_after(done, last=done == total)
-            if stop or done == total or done % every == 0:
-                with run.steps.saving():
-                    run.announce(done, _write(state, folder, done))
-                    if keep is not None and os.environ.get("RANK", "0") == "0":
-                        _delete_old(run.client, folder, keep)
-            if stop:
-                run.stop()
+
+    def in_job(self, total: int, every: int, name: str | None, resume_from: str | None) -> Generator[int, None, None]:
+        with training_run(name, resume_from) as run:
+            if (saved := run.resume(self._folder, patterns=_PATTERNS)) is not None:
+                self._check(saved.progress)
+                dcp.load(self._state, checkpoint_id=saved.location)
+            if self.sampler is not None and self.sampler.split.placeholders:
+                log(self.sampler.split.describe())
+            run.section(None)
+            run.begin_loop(0 if saved is None else saved.step)
+            self.run = run
+            try:
+                for step in self.alone(total, run.step):
+                    yield step
+                    run.step_done(step + 1)
+                    if run.step < total and run.should_stop():
+                        self.save_and_stop(run)
+                    if run.step == total or run.step % every == 0:
+                        self._save(run)
+                run.finish()
+            except GeneratorExit:  # `break` ends the loop normally
+                pass
+            finally:
+                self.run = None
+
+    def _check(self, resumed: Progress) -> None:
+        if self.sampler is None:
+            if resumed.workers not in {0, world_size()}:
+                log(
+                    f"WARNING: the number of workers has changed from {resumed.workers} to {world_size()}. If the samples of a step"
+                    " depend on it, some are now repeated or skipped: pass a loader with an ElasticSampler to checkpoint.steps"
+                )
+        elif resumed.batching is not None:
+            first_batching(resumed.batching, resumed, self.sampler.split.global_batch)
+            if resumed.order != self.sampler.fingerprint:
+                raise ConfigError(f"cannot resume with {self.sampler.fingerprint}: the checkpoint has {resumed.order}")
+
+    def save_and_stop(self, run: TrainingRun) -> None:
+        self._save(run)
+        run.stop()
+
+    def _save(self, run: TrainingRun) -> None:
+        progress = Progress(world_size())
+        if (sampler := self.sampler) is not None:
+            batching, steps = Batching(1, sampler.split.global_batch, 1), sampler.steps_per_epoch
+            progress = Progress(world_size(), batching, run.step // steps, run.step % steps, steps, sampler.fingerprint)
+        with run.steps.saving():
+            run.saved(_write(self._state, self._folder, run.step, run.training.name), progress)
+            if self._keep is not None:
+                old, run.checkpoints[self._keep :] = run.checkpoints[self._keep :], []
+                if run.writes:
+                    _delete(old, run)
 
 
-def _location(folder: Folder, step: int, token: int) -> str:
-    """Each world has its own names, so one that repeats a step does not overwrite a complete checkpoint."""
-    return f"{absolute(folder).rstrip('/')}/step-{step:08}-world-{token}"
+class Loop:
+    """The iterator that `steps` returns. As a context manager, it also ends the training after a `break`."""
+
+    def __init__(self, training: _Training, remaining: Generator[int, None, None]) -> None:
+        """For `steps`."""
+        self._training = training
+        self._remaining = remaining
+
+    def __iter__(self) -> Self:
+        return self
+
+    def __next__(self) -> int:
+        return next(self._remaining)
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def close(self) -> None:
+        """Ends the training without a checkpoint."""
+        self._remaining.close()
+
+    @property
+    def batches(self) -> list[tuple[Any, float]]:
+        """This worker's batches of the current step, each with the factor for its mean loss. Needs `loader`."""
+        self._sampler()
+        return self._training.batches
+
+    @property
+    def position(self) -> Position:
+        """The epoch, and its samples that were trained before the current step. Needs `loader`."""
+        return self._sampler().position(self._training.step)
+
+    def paused(self) -> AbstractContextManager[None]:
+        """For long work that is no step: only `hang_timeout` applies."""
+        return nullcontext() if self._training.run is None else self._training.run.steps.paused()
+
+    def saving(self) -> AbstractContextManager[None]:
+        """For saving something yourself: `save_timeout` applies."""
+        return nullcontext() if self._training.run is None else self._training.run.steps.saving()
+
+    def restoring(self) -> AbstractContextManager[None]:
+        """For loading something yourself: `restore_timeout` applies."""
+        return nullcontext() if self._training.run is None else self._training.run.steps.restoring()
+
+    def evaluating(self, batches: Iterable[Batch]) -> Iterator[Batch]:
+        """Yields the batches of an evaluation in a pause that a notice interrupts. All workers call it, at the end of a step.
+
+        Raises:
+            SystemExit: With status 0, after a checkpoint in which the current step counts as finished.
+        """
+        if (run := self._training.run) is None:
+            yield from batches
+            return
+        run.step_done(self._training.step + 1)
+        with run.steps.paused():
+            for batch in batches:
+                if run.should_interrupt():
+                    self._training.save_and_stop(run)
+                yield batch
+            if run.should_interrupt_at_end():
+                self._training.save_and_stop(run)
+
+    def _sampler(self) -> ElasticSampler:
+        if self._training.sampler is None:
+            raise ConfigError("pass loader= to checkpoint.steps")
+        return self._training.sampler
 
 
-def _write(state: State, folder: Folder, step: int, **options: Any) -> str:
-    location = _location(folder, step, place_from().token if in_job() else 0)
+def _write(state: State, folder: Folder, step: int, training: str, **options: Any) -> str:
+    """Each world has its own names, so one that repeats a step does not overwrite a complete checkpoint.
+
+    Tokens begin anew on another cluster, and a folder may have several trainings, so a name can be taken.
+    """
+    location = f"{absolute(folder).rstrip('/')}/step-{step:08}-world-{place_from().token if in_job() else 0}"
+    if in_job():
+        location = free_location(location, place_from().job, training, marker=".metadata")
     dcp.save(state, checkpoint_id=location, **options)
     return location
 
 
-def _delete_old(client: BlockingClient, folder: Folder, keep: int) -> None:
-    job = client.job()
-    for old in client.rendezvous(job.place.job).checkpoints()[keep:]:
-        path = Path(_location(folder, old.step, old.token))
-        if path.is_dir():
-            job.discard(old.step)
-            shutil.rmtree(path, ignore_errors=True)
+def _delete(old: list[Manifest], run: TrainingRun) -> None:
+    old = [each for each in old if each.job == run.training.job and each.location.startswith(f"{run.training.folder}/")]
+    old = [each for each in old if not manifest.is_url(each.location)]
+    for each in old:
+        shutil.rmtree(each.location, ignore_errors=True)
+    for step in sorted({each.job_step for each in old} - {each.job_step for each in run.checkpoints}):
+        run.client.job().discard(step, wait=0)

@@ -1,12 +1,21 @@
-"""Lightning's Trainer in a job: `raftkv.torch.lightning.attach(trainer)`. The guide is docs/frameworks.md."""
+"""Lightning's Trainer in a job: `raftkv.torch.lightning.attach(trainer)`. The guide is docs/frameworks.md.
 
-import inspect
+Lightning counts the batches of one worker, and what it does after a restart depends on the hook that saved the checkpoint. So a
+resumed training enters its epoch as a new one, and then moves to the step that the manifest has:
+
+    begin the epoch -> skip its trained steps -> the validation, if it was due -> the remaining steps -> end the epoch
+"""
+# ruff: noqa: SLF001 (Lightning has no public access to its loaders and to the position in an epoch)
+
 import os
+import posixpath
 import signal
-from functools import wraps
-from typing import Any
+from contextlib import ExitStack
+from dataclasses import replace
+from functools import partial, wraps
+from typing import Any, NoReturn
 
-from lightning.fabric.utilities.data import _set_sampler_epoch
+import lightning
 from lightning.pytorch import Callback, Trainer
 from lightning.pytorch.plugins.environments import TorchElasticEnvironment
 from lightning.pytorch.plugins.io import AsyncCheckpointIO
@@ -14,42 +23,66 @@ from lightning.pytorch.strategies import ParallelStrategy
 
 from raftkv.client.jobs.worker import place_from
 from raftkv.errors import ConfigError
-from raftkv.torch.training import TrainingRun, in_job, latest, training_run
+from raftkv.torch.lightning_data import TrainingData, finished_steps
+from raftkv.torch.training import (
+    TrainingRun,
+    absolute,
+    in_job,
+    log,
+    manifest_of,
+    replaced,
+    require_version,
+    training_run,
+)
+from raftkv.training import manifest
+from raftkv.training.manifest import Progress
+from raftkv.training.resume import free_location
+
+OLDEST = "2.5"
+_PATTERNS = ("*.ckpt", "*/checkpoints/*.ckpt")
+_METRICS = "raftkv_callback_metrics"
+"""A key of checkpoints. The end of an epoch may need metrics from before the restart."""
 
 
-def attach(trainer: Trainer, *, skip_batches: bool = True) -> Trainer:
-    """Makes `trainer.fit()` use the nodes of this world, resume from the job's latest checkpoint, and run with a `RaftkvCallback`.
+def attach(
+    trainer: Trainer,
+    *,
+    skip_batches: bool = True,
+    global_batch: int | None = None,
+    name: str | None = None,
+    resume_from: str | None = None,
+) -> Trainer:
+    """Makes `trainer.fit()` use the nodes of this world, resume from its latest checkpoint, and run with a `RaftkvCallback`.
 
     Does nothing outside a job. A callback alone cannot resume, because the Trainer chooses its checkpoint before it calls one.
 
     Args:
-        trainer: Its `num_nodes` is replaced.
-        skip_batches: When resuming within an epoch, reads and drops the batches that were trained. Lightning would repeat them.
+        trainer: Its `num_nodes` is replaced, and its accumulation follows the size of the world.
+        skip_batches: When resuming within an epoch, skips the samples that were trained. Lightning would repeat them.
+        global_batch: The samples of a step, on all workers together; None: what the program gives in the first world.
+        name: Distinguishes trainings that share a folder; None: their order in the program does.
+        resume_from: A job whose checkpoints count while this one has none; None: the variable RAFTKV_RESUME_FROM.
     """
     if not in_job():
         return trainer
+    require_version("lightning", lightning.__version__, OLDEST)
     if not isinstance(trainer, Trainer):
         raise ConfigError(f"attach needs a Trainer of lightning.pytorch, not of {type(trainer).__module__}")
     if isinstance(trainer.strategy.checkpoint_io, AsyncCheckpointIO):
         raise ConfigError("AsyncCheckpointIO does not report when a checkpoint is complete: remove this plugin")
     _use_world(trainer.strategy)
-    fit, save_checkpoint = trainer.fit, trainer.save_checkpoint
+    fit = trainer.fit
 
     @wraps(fit)
     def fit_in_job(*args: Any, **options: Any) -> None:
-        call = inspect.signature(fit).bind(*args, **options)
-        with training_run() as run:
-            if (saved := latest(run.client)) is not None:
-                call.arguments["ckpt_path"] = saved.readable()
-                run.section(run.steps.restoring())
-            callback = RaftkvCallback(trainer, run, skip_batches=skip_batches)
-            trainer.callbacks.append(callback)
-            trainer.save_checkpoint = callback.save_checkpoint  # no hook runs after a checkpoint is written
-            try:
-                fit(*call.args, **call.kwargs)
-            finally:
-                trainer.save_checkpoint = save_checkpoint
-                trainer.callbacks.remove(callback)
+        if any(getattr(each, "_early_exit", False) for each in trainer.callbacks):  # a Tuner's trial is no training
+            fit(*args, **options)
+            return
+        with training_run(name, resume_from) as run, ExitStack() as changes:
+            callback = RaftkvCallback(trainer, run, skip_batches=skip_batches, global_batch=global_batch)
+            callback.connect(changes)
+            fit(*args, **options)
+            run.finish(early=trainer.should_stop)
 
     trainer.fit = fit_in_job
     return trainer
@@ -71,86 +104,234 @@ def _use_world(strategy: Any) -> None:
     environment = RaftkvEnvironment()
     if isinstance(strategy, ParallelStrategy):
         strategy.cluster_environment, strategy.num_nodes = environment, environment.num_nodes()
-        strategy._configure_launcher()  # noqa: SLF001  # the launcher has copies of both
+        strategy._configure_launcher()  # the launcher has copies of both
     elif environment.world_size() > 1:
         raise ConfigError(f'each of the {environment.world_size()} workers would train alone: write Trainer(strategy="ddp")')
 
 
 class RaftkvCallback(Callback):
-    """Reports steps, announces the Trainer's checkpoints, and saves one at a planned stop. `attach` adds it."""
+    """Reports steps, records the Trainer's checkpoints, and saves one at a planned stop. `attach` adds it."""
 
-    def __init__(self, trainer: Trainer, run: TrainingRun, *, skip_batches: bool) -> None:
+    def __init__(self, trainer: Trainer, run: TrainingRun, *, skip_batches: bool, global_batch: int | None = None) -> None:
         self._trainer = trainer
         self._save = trainer.save_checkpoint
         self._run = run
-        self._skip_batches = skip_batches
+        self._data = TrainingData(trainer, global_batch, skip_batches=skip_batches)
         self._sigterm = signal.getsignal(signal.SIGTERM)
-        self._step = 0
+        self._changes = ExitStack()
+        self._metrics: dict[str, Any] = {}
+        self._max_steps = trainer.max_steps
+        self._entering: Progress | None = None
+        """Set from the restart until the epoch has reached this place."""
+        self._named: Any = None
+        """The checkpoint to load."""
+        self._chosen = self._started = self._stepped = self._validation_due = False
 
-    def save_checkpoint(self, filepath: Any, weights_only: bool | None = None, storage_options: Any = None) -> None:  # noqa: FBT001  # the Trainer's signature
-        """As the Trainer's method; announces checkpoints from which a training can resume."""
-        with self._run.steps.saving():
-            self._save(filepath, weights_only, storage_options)
-            if not weights_only:
-                self._run.announce(self._trainer.global_step, filepath)
+    def connect(self, changes: ExitStack) -> None:
+        """Connects to the Trainer until `changes` ends."""
+        trainer, loop, self._changes = self._trainer, self._trainer.fit_loop, changes
+        settings = ("accumulate_grad_batches", "limit_train_batches", "val_check_interval")
+        changes.enter_context(replaced(trainer, **{name: getattr(trainer, name) for name in settings}))
+        changes.enter_context(
+            replaced(trainer, save_checkpoint=self.save_checkpoint)
+        )  # no hook runs after a checkpoint is written
+        for owner, name, method in (
+            (trainer._checkpoint_connector, "_select_ckpt_path", self._note_named),
+            (trainer._checkpoint_connector, "_restore_modules_and_callbacks", self._restore),
+            (loop, "setup_data", self._setup_data),
+            (loop, "run", self._run_loop),
+            (loop.epoch_loop, "on_run_start", self._begin_epoch),
+            (loop.epoch_loop, "advance", self._advance),
+        ):
+            changes.enter_context(replaced(owner, **{name: partial(method, getattr(owner, name))}))
+        trainer.callbacks.insert(0, self)  # before ModelCheckpoint
+        changes.callback(lambda: self in trainer.callbacks and trainer.callbacks.remove(self))
+
+    # --- resuming
+
+    def _note_named(self, select: Any, *args: Any, **options: Any) -> Any:
+        self._named = select(*args, **options)
+        return self._named
+
+    def _choose(self) -> None:
+        """Needs the process group and the folders. Some strategies set up the data before they restore, and others after."""
+        if self._chosen:
+            return
+        trainer, self._chosen = self._trainer, True
+        folders = [each.dirpath for each in trainer.checkpoint_callbacks if getattr(each, "dirpath", None)]
+        folder, named = _training_folder(trainer, folders), self._named is not None
+        saved = self._run.resume(folder, patterns=_PATTERNS, other_folders=folders, named=named)
+        if saved is not None:
+            self._named, self._data.resumed = saved.location, saved.progress
+        elif named:
+            saved = manifest_of(self._named)
+            self._data.resumed = Progress() if saved is None else saved.progress
+
+    def _restore(self, restore: Any, _named: Any = None, *args: Any, **options: Any) -> None:
+        self._choose()
+        restore(self._named, *args, **options)
+
+    def _setup_data(self, setup_data: Any) -> None:
+        self._choose()
+        self._data.setup_data(setup_data)
+
+    def on_save_checkpoint(self, trainer: Trainer, _module: Any, checkpoint: dict[str, Any]) -> None:
+        checkpoint[_METRICS] = dict(trainer._logger_connector._callback_metrics)
+
+    def on_load_checkpoint(self, _trainer: Trainer, _module: Any, checkpoint: dict[str, Any]) -> None:
+        self._metrics = checkpoint.get(_METRICS, {})
+
+    def _run_loop(self, run_loop: Any) -> None:
+        trainer, loop, resumed = self._trainer, self._trainer.fit_loop, self._data.resumed
+        if self not in trainer.callbacks:  # a LearningRateFinder runs the loop with callbacks of its own
+            run_loop()
+            return
+        signal.signal(signal.SIGTERM, self._sigterm)
+        if resumed is not None:
+            loop.setup_data()
+            self._leave_restart(resumed)
+        self._data.check_schedulers()
+        self._run.begin_loop(trainer.global_step)
+        self._started = True
+        if not (self._run.checkpoints and self._run.checkpoints[0].ended == "early"):
+            run_loop()
+        else:
+            trainer.should_stop = True
+
+    def _leave_restart(self, resumed: Progress) -> None:
+        """Sets Lightning's counters to the start of the checkpoint's epoch."""
+        trainer, loop = self._trainer, self._trainer.fit_loop
+        epochs, epoch = loop.epoch_progress, loop.epoch_progress.current.processed
+        if resumed.batching is None:  # no manifest
+            step = finished_steps(trainer, self._data.accumulation) if epochs.current.started > epoch else 0
+            resumed = replace(resumed, epoch=epoch, epoch_step=step)
+        device = trainer.strategy.root_device
+        trainer._logger_connector._callback_metrics.update({name: value.to(device) for name, value in self._metrics.items()})
+        if self._metrics and epochs.current.completed < epoch:  # saved at the end of an epoch, before these schedulers step
+            loop.epoch_loop.update_lr_schedulers("epoch", update_plateau_schedulers=True)
+        for counts in (epochs.total, epochs.current):
+            counts.ready = counts.started = counts.processed = counts.completed = epoch
+        loop._restarting = loop._loaded_from_state_dict = loop._resuming_from_checkpoint = False
+        loop.epoch_loop.restarting = False
+        self._entering = resumed
+        if resumed.evaluation_due and trainer.global_step == self._max_steps and not self._has_ended():
+            loop.epoch_loop.max_steps += 1  # until the loop has entered the epoch, for its last validation
+
+    def _has_ended(self) -> bool:
+        return bool(self._run.checkpoints and self._run.checkpoints[0].ended)
+
+    def _begin_epoch(self, on_run_start: Any, fetcher: Any) -> None:
+        (resumed, self._entering), loop = (self._entering, None), self._trainer.fit_loop.epoch_loop
+        if resumed is None:
+            on_run_start(fetcher)
+            return
+        trainer, progress, loop.max_steps = self._trainer, loop.batch_progress, self._max_steps
+        batches = self._data.move_to(resumed, fetcher)
+        progress.current.increment_by(batches)
+        progress.is_last_batch = batches >= trainer.num_training_batches or (batches > 0 and fetcher.done)
+        if resumed.workers not in {0, trainer.world_size} or trainer.accumulate_grad_batches != self._data.accumulation:
+            progress.total.increment_by(trainer.global_step * trainer.accumulate_grad_batches - progress.total.processed)
+        progress.total.ready = progress.total.started = progress.total.completed = progress.total.processed
+        with replaced(loop, _restarting=True):  # or it would start the loaders again
+            on_run_start(fetcher)
+        if trainer.lightning_module.automatic_optimization:  # the step of loggers
+            loop._batches_that_stepped = trainer.global_step - resumed.evaluation_due
+        if resumed.evaluation_due:
+            self._validation_due = True
+            loop.on_advance_end(fetcher)
+        if loop.done:
+            self._excuse_epoch_end(trainer.lightning_module)
+
+    def _excuse_epoch_end(self, module: Any) -> None:
+        """The epoch ends without a batch in this process. A hook that averages what its batches have collected would fail each time."""
+        hook, once = module.on_train_epoch_end, self._changes.enter_context(ExitStack())
+
+        def excused() -> None:
+            once.close()
+            try:
+                hook()
+            except Exception as error:  # noqa: BLE001  # see above
+                log(
+                    f"WARNING: on_train_epoch_end has failed for the epoch whose batches were trained before the restart: {error!r}"
+                )
+
+        once.enter_context(replaced(module, on_train_epoch_end=excused))
+
+    # --- steps
 
     def on_sanity_check_start(self, *_: Any) -> None:
-        self._restore_sigterm()
+        """Lightning's handler starts a broadcast in which the other nodes take no part, and saves nothing."""
+        signal.signal(signal.SIGTERM, self._sigterm)
 
-    def on_train_start(self, trainer: Trainer, *_: Any) -> None:
-        self._restore_sigterm()
-        self._step = trainer.global_step
-        _resume_at_next_epoch(trainer.fit_loop)
-        if self._skip_batches and self._step:
-            _skip_trained_batches(trainer)
-        self._run.begin_loop()
+    def _advance(self, advance: Any, fetcher: Any) -> None:
+        """Before each batch: the validation and the hooks of the last step have finished."""
+        stepped, self._stepped, self._validation_due = self._stepped, False, False
+        if stepped and self._run.should_stop():
+            self._save_and_stop()
+        advance(fetcher)
 
     def on_train_batch_start(self, *_: Any) -> None:
         self._run.section(None)
 
+    def on_before_backward(self, trainer: Trainer, _module: Any, loss: Any) -> None:
+        if (weight := self._data.weight(trainer.fit_loop.epoch_loop.batch_idx)) != 1 and loss.requires_grad:
+            loss.register_hook(lambda gradient: gradient * weight)
+
     def on_train_batch_end(self, trainer: Trainer, *_: Any) -> None:
-        if trainer.global_step == self._step:  # gradients accumulate, which no checkpoint holds
-            return
-        self._step = step = trainer.global_step
-        last = step == trainer.max_steps or (trainer.is_last_batch and trainer.current_epoch + 1 == trainer.max_epochs)
-        if self._run.stop_after(step, last=last):
-            if self._run.announced != step:
-                folder = getattr(trainer.checkpoint_callback, "dirpath", None) or trainer.default_root_dir
-                self.save_checkpoint(f"{folder}/stop-step={step}-world={place_from().token}.ckpt", weights_only=False)
-            self._run.stop()
+        if trainer.global_step != self._run.step:  # otherwise gradients accumulate, which no checkpoint holds
+            self._run.step_done(trainer.global_step)
+            self._stepped = self._validation_due = True
 
     def on_validation_start(self, *_: Any) -> None:
         self._run.section(self._run.steps.paused())
 
-    on_train_epoch_end = on_validation_start
+    def on_validation_batch_start(self, *_: Any, **__: Any) -> None:
+        if self._run.should_interrupt():
+            self._save_and_stop()
+
+    def on_validation_epoch_end(self, *_: Any) -> None:
+        if self._run.should_interrupt_at_end():
+            self._save_and_stop()
+
+    def on_validation_end(self, *_: Any) -> None:
+        self._validation_due = False
+
+    def on_train_epoch_end(self, *_: Any) -> None:
+        self._validation_due = False
+        self._run.section(self._run.steps.paused())
 
     def on_train_end(self, *_: Any) -> None:
         self._run.end_loop()
 
-    def _restore_sigterm(self) -> None:
-        """Lightning's handler starts a broadcast in which the other nodes take no part, and saves nothing."""
-        signal.signal(signal.SIGTERM, self._sigterm)
+    # --- saving
+
+    def save_checkpoint(self, filepath: Any, weights_only: bool | None = None, storage_options: Any = None) -> None:  # noqa: FBT001  # the Trainer's signature
+        """As the Trainer's method; records checkpoints from which a training can resume."""
+        with self._run.steps.saving():
+            self._save(filepath, weights_only, storage_options)
+            if self._started and not weights_only and self in self._trainer.callbacks and self._entering is None:
+                if self._trainer.global_step != self._run.step:
+                    self._run.step_done(self._trainer.global_step)
+                self._run.saved(filepath, replace(self._data.progress(), evaluation_due=self._validation_due))
+                if self._run.writes:
+                    manifest.remove_orphans(posixpath.dirname(absolute(filepath)))
+
+    def _save_and_stop(self) -> NoReturn:
+        if not self._run.is_saved():
+            folder = getattr(self._trainer.checkpoint_callback, "dirpath", None) or self._trainer.default_root_dir
+            name = f"{absolute(folder)}/stop-step={self._run.step}-world={place_from().token}"
+            training = self._run.training
+            self.save_checkpoint(free_location(name, training.job, training.name, ".ckpt"), weights_only=False)
+        self._run.stop()
 
 
-def _resume_at_next_epoch(loop: Any) -> None:
-    """Corrects Lightning's counters after a checkpoint from the end of an epoch."""
-    if loop.restarted_on_epoch_end:  # with max_steps, it would end that epoch again, and skip the next one's number
-        loop.on_iteration_done()
-        loop.epoch_loop.on_iteration_done()
-        loop.epoch_progress.increment_completed()
-    elif loop.restarted_mid_epoch and loop.epoch_progress.total.processed == loop.epoch_progress.total.started:
-        loop.reset_restart_stage()  # the next epoch would not count as started, and every later restart would begin it anew
-
-
-def _skip_trained_batches(trainer: Trainer) -> None:
-    """Also begins the epoch again, because Lightning starts the loaders before it gives their samplers the restored epoch."""
-    loop = trainer.fit_loop
-    fetcher = loop._data_fetcher  # noqa: SLF001  # Lightning has no public access to the position in an epoch
-    loaders = fetcher.combined_loader.flattened
-    if not fetcher.length or any(hasattr(loader, "load_state_dict") for loader in loaders):
-        return
-    for loader in loaders:
-        _set_sampler_epoch(loader, trainer.current_epoch)
-    iter(fetcher)
-    for _ in range(min(loop.epoch_loop.batch_progress.current.processed, fetcher.length) % fetcher.length):
-        next(fetcher.iterator)
+def _training_folder(trainer: Trainer, folders: list[str]) -> str:
+    """The folder of the first ModelCheckpoint. With a logger and no `dirpath`, each start has another: FOLDER/VERSION/checkpoints."""
+    if not folders:
+        return str(trainer.default_root_dir)
+    folder = absolute(folders[0])
+    if trainer.loggers:
+        version = trainer.loggers[0].version
+        for name in (version, f"version_{version}"):
+            folder = folder.removesuffix(f"/{name}/checkpoints")
+    return folder

@@ -1,17 +1,44 @@
-"""What the integrations of frameworks share: a training run that reports its steps, stops at the agreed one, and resumes."""
+"""What the integrations of frameworks share: a training that resumes, reports its steps, records its checkpoints, and stops.
 
+    resume -> begin_loop -> (step_done -> evaluation, saved -> should_stop)* -> finish
+                                                               `-> saved -> stop
+
+Only the first `resume` of a process waits for the cluster. After it the workers agree through their process group, and manifests
+record the checkpoints, so the trainings go on while raftkv is away.
+"""
+
+import atexit
 import math
 import os
+import posixpath
+import re
 import sys
-from collections.abc import Iterator
-from contextlib import AbstractContextManager, ExitStack, contextmanager
+from collections import Counter
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
+from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import NamedTuple, NoReturn
+from typing import Any, NoReturn, TypeVar
+
+import torch
+import torch.distributed as dist
 
 from raftkv.client import BlockingClient
 from raftkv.client.jobs.blocking import BlockingPreemption
-from raftkv.client.jobs.worker import JOB, TOKEN
-from raftkv.errors import ConfigError
+from raftkv.client.jobs.worker import JOB, TOKEN, Place, place_from
+from raftkv.errors import ConfigError, JobNotFoundError, RaftKVError
+from raftkv.torch.sampler import world_rank, world_size
+from raftkv.training import manifest
+from raftkv.training.batches import Batching
+from raftkv.training.manifest import Manifest, Progress
+from raftkv.training.resume import RESUME_FROM, Choice, Record, Training, choose, warning_about
+
+Result = TypeVar("Result")
+HAS_MANIFEST = "manifest of training "
+"""The `data` of an announcement, before the name of the training."""
+ANNOUNCE_WAIT_S = 1.0
+EXIT_WAIT_S = 30.0
+"""For announcements that are outstanding when the process ends. Their checkpoints are found without them."""
 
 
 def in_job() -> bool:
@@ -27,44 +54,278 @@ def connect() -> BlockingClient:
 def absolute(location: str | os.PathLike[str]) -> str:
     """A path that does not depend on the working directory; URLs stay as they are."""
     text = os.fspath(location)
-    return text if "://" in text else str(Path(text).absolute())
+    return text.rstrip("/") if manifest.is_url(text) else os.path.abspath(text)  # noqa: PTH100  # also removes ".."
 
 
-class Saved(NamedTuple):
-    """A complete checkpoint with one location for all workers."""
-
-    step: int
-    location: str
-
-    def readable(self) -> str:
-        """Returns the location. Raises ConfigError if it is missing: with an older checkpoint, this worker could differ from the others."""
-        if "://" not in self.location and not Path(self.location).exists():
-            raise ConfigError(
-                f"the checkpoint of step {self.step} is not at {self.location}: all nodes need the same file system."
-                f" If it was deleted, run `raftkv checkpoint discard {os.environ[JOB]} {self.step}`"
-            )
-        return self.location
+def log(text: str) -> None:
+    """Writes a line, on the first worker only."""
+    if world_rank() == 0:
+        sys.stderr.write(f"raftkv: {text}\n")
 
 
-def latest(client: BlockingClient) -> Saved | None:
-    """The checkpoint to resume from; the same for all workers of a world until they announce another."""
-    found = client.job().latest(rank=0)
-    return None if found is None else Saved(found.step, found.shards[0].location)
+def require_version(package: str, found: str, oldest: str) -> None:
+    """Raises ConfigError for a framework that is too old."""
+    if [*map(int, re.findall(r"\d+", found)[:2])] < [*map(int, oldest.split("."))]:
+        raise ConfigError(f"raftkv needs {package} {oldest} or later, and this is {found}: pip install '{package}>={oldest}'")
+
+
+@contextmanager
+def replaced(owner: Any, **values: Any) -> Iterator[None]:
+    """Replaces attributes of one object for a block, where a framework has no hook."""
+    before = {name: vars(owner)[name] for name in values if name in vars(owner)}
+    vars(owner).update(values)
+    try:
+        yield
+    finally:
+        for name in values:
+            vars(owner).pop(name, None)
+        vars(owner).update(before)
+
+
+def first_batching(current: Batching, resumed: Progress | None, global_batch: int | None) -> Batching:
+    """The batching that defines a training's steps. Raises ConfigError if `global_batch` contradicts the checkpoint."""
+    if global_batch is not None and global_batch < 1:
+        raise ConfigError(f"global_batch={global_batch}: write at least 1")
+    if resumed is None:
+        return current if global_batch is None else Batching(1, global_batch, 1)
+    first = resumed.batching or current._replace(workers=resumed.workers or current.workers)
+    if global_batch not in {None, first.global_batch}:
+        raise ConfigError(
+            f"cannot resume with global_batch={global_batch}: the checkpoint counts steps of {first.global_batch} samples."
+            " Use that value, or load only the weights into a new training"
+        )
+    return first
+
+
+# --- agreement among the workers
+
+
+def any_worker(*flags: bool) -> list[bool]:
+    """For each flag, whether it is set on any worker. A collective call, if there is a process group."""
+    if not dist.is_initialized() or dist.get_world_size() == 1:
+        return list(flags)
+    device = "cpu" if "cpu:" in dist.get_backend_config() else torch.accelerator.current_accelerator()
+    values = torch.tensor(flags, dtype=torch.int32, device=device)
+    dist.all_reduce(values, dist.ReduceOp.MAX)
+    return [bool(value) for value in values.tolist()]
+
+
+def _from_first_worker(decide: Callable[[], Result], group: Any) -> Result:
+    """Returns the first worker's result on all, or raises its ConfigError on all."""
+    if not dist.is_initialized() or group is ALONE:
+        return decide()
+    outcome: list[Any] = [None]
+    if dist.get_rank(group) == 0:
+        try:
+            outcome[0] = decide()
+        except ConfigError as error:
+            outcome[0] = str(error)
+    dist.broadcast_object_list(outcome, src=0 if group is None else dist.get_global_rank(group, 0), group=group)
+    if isinstance(outcome[0], str):
+        raise ConfigError(outcome[0])
+    result: Result = outcome[0]
+    return result
+
+
+ALONE = object()
+"""In place of a process group: the worker decides for itself."""
+
+
+# --- the choice of a checkpoint
+
+
+@dataclass(slots=True)
+class Program:
+    """What the trainings of one process share."""
+
+    place: Place
+    client: BlockingClient
+    """It outlives a training, because announcements may follow later."""
+    trainings: Counter[str] = field(default_factory=Counter)
+    """How many have begun, by folder."""
+    steps: int = 0
+    """Of those that have ended. The cluster gets the sum, because the steps of a job must increase."""
+    loads: int = 0
+    """Calls of `checkpoint.load` without a folder."""
+    records: dict[str, Record] = field(default_factory=dict)
+    """By job, as of the first training."""
+
+    def close(self) -> None:
+        """Sends what is outstanding, and disconnects."""
+        with suppress(RaftKVError), self.client:
+            self.client.job(self.place).flush(EXIT_WAIT_S)
+
+
+_PROGRAM: list[Program] = []
+"""At most one: that of the current round."""
+
+
+def this_program() -> Program:
+    """The state of this process."""
+    if not _PROGRAM or _PROGRAM[0].place != place_from():
+        _end_program()
+        _PROGRAM.append(Program(place_from(), connect()))
+        atexit.register(_end_program)  # after the client's own handler, so that it runs before it
+    return _PROGRAM[0]
+
+
+def _end_program() -> None:
+    while _PROGRAM:
+        _PROGRAM.pop().close()
+
+
+os.register_at_fork(after_in_child=_PROGRAM.clear)
+
+
+def read_record(client: BlockingClient, job: str) -> Record:
+    """Waits for the cluster."""
+    rendezvous = client.rendezvous(job)
+    try:
+        latest = rendezvous.latest(rank=0)
+    except JobNotFoundError:
+        latest = None
+    if latest is None:
+        return Record()
+    if (shard := latest.shards[0]).data.startswith(HAS_MANIFEST):
+        steps = frozenset(each.step for each in rendezvous.checkpoints())
+        return Record(steps, shard.location, latest_training=shard.data.removeprefix(HAS_MANIFEST))
+    recorded = rendezvous.checkpoints(shards=True)
+    plain = [
+        Manifest(each.shards[0].location, each.step, job, job_step=each.step, progress=Progress(workers=len(each.shards)))
+        for each in recorded
+        if not each.shards[0].data.startswith(HAS_MANIFEST)
+    ]
+    return Record(frozenset(each.step for each in recorded), without_manifest=plain)
+
+
+def find_checkpoint(
+    training: Training,
+    record_of: Callable[[str], Record],
+    *,
+    resume_from: str | None,
+    patterns: Sequence[str] = (),
+    group: Any = None,
+) -> tuple[Choice, bool]:
+    """Returns the same choice on all workers, and whether the folder has checkpoints of others.
+
+    Args:
+        training: Whose checkpoint.
+        record_of: Returns the record of a job.
+        resume_from: The job whose checkpoints count while this one has none; None: read the variable.
+        patterns: Match the framework's checkpoints in the folder, for a warning about those that have no manifest.
+        group: The process group of the workers.
+    """
+    earlier = resume_from or os.environ.get(RESUME_FROM, "").strip()
+
+    def decide() -> tuple[Choice, bool]:
+        choice = choose(training, record_of(training.job))
+        if not choice.usable and earlier and earlier != training.job:
+            theirs = choose(replace(training, job=earlier), record_of(earlier))
+            if not theirs.usable and training.number == 0:
+                raise ConfigError(
+                    f"cannot resume from job {earlier}: it has no checkpoint in {training.folder or 'the cluster'}"
+                )
+            choice = theirs if theirs.usable else choice
+        if choice.usable or not training.folder:
+            return choice, False
+        known = [each.location for each in choice.others]
+        unknown = [path for each in patterns for path in manifest.matches(training.folder, each) if not _is_below(path, known)]
+        choice.messages += filter(None, [warning_about(training, choice.others, unknown)])
+        return choice, bool(known or unknown)
+
+    choice, shared = _from_first_worker(decide, group)
+    if choice.usable and not manifest.exists((saved := choice.usable[0]).location):
+        raise ConfigError(
+            f"the checkpoint of step {saved.step} is not at {saved.location}: all nodes need the same file system"
+        )
+    return choice, shared
+
+
+def _is_below(path: str, locations: Sequence[str]) -> bool:
+    return any(f"{path}/".startswith(f"{location}/") for location in locations)
+
+
+def log_choice(choice: Choice, job: str) -> None:
+    """Says where a training begins."""
+    for message in choice.messages:
+        log(message)
+    if choice.usable:
+        saved = choice.usable[0]
+        log(
+            f"{'this training has finished before: loading' if saved.ended else 'resuming after'} step {saved.step} from {saved.location}"
+        )
+        if saved.job != job:
+            log(f"continuing job {saved.job}: a limit on the number of checkpoints may delete its checkpoints too")
+
+
+def record_checkpoint(client: BlockingClient, saved: Manifest, *, writes: bool, together: bool = True) -> Manifest:
+    """Writes the manifest of a checkpoint that all workers have saved, and announces it.
+
+    `writes`: whether this worker writes the manifest. `together`: whether all workers make this call, which is then collective.
+    """
+    if writes:
+        saved = replace(saved, files=manifest.summarize(saved.location))
+        saved.write()
+    recorded = client.job().announce(
+        saved.job_step, saved.location, HAS_MANIFEST + saved.training, by_worker=True, wait=ANNOUNCE_WAIT_S
+    )
+    saved = replace(saved, announced=together and not any_worker(not recorded)[0])
+    if writes and saved.announced:
+        saved.write()
+    return saved
 
 
 class TrainingRun:
-    """The blocks of a worker's training loop, for frameworks that call hooks. Steps are counted from 1."""
+    """One training of a worker, for frameworks that call hooks. Steps are counted from 1. All workers make the same calls."""
 
-    def __init__(self, client: BlockingClient, blocks: ExitStack) -> None:
+    def __init__(
+        self, client: BlockingClient, blocks: ExitStack, name: str | None = None, resume_from: str | None = None
+    ) -> None:
         """For `training_run`."""
         self.client = client
         self._job = client.job()
+        self._program = this_program()
+        self._name, self._resume_from = name, resume_from
+        self._first_job_step = self._program.steps
         self.steps = blocks.enter_context(self._job.steps())
         self._section = blocks.enter_context(ExitStack())
         self._loop = blocks.enter_context(ExitStack())
         self._notice: BlockingPreemption | None = None
-        self.announced: int | None = None
-        """The step of this worker's last checkpoint."""
+        self._serial = self._serial_at_start = 0
+        self._evaluating = self._any_evaluating = False
+        self.training = Training(self._job.place.job, "", "", 0)
+        self.writes = world_rank() == 0
+        """Whether this worker writes manifests."""
+        self.step = 0
+        """The last finished step."""
+        self.checkpoints: list[Manifest] = []
+        """Those that a restart could use, the latest first. The framework may have deleted some."""
+        self.shares_folder = False
+        """Whether the training starts from nothing beside the checkpoints of others."""
+
+    def resume(
+        self, folder: str | os.PathLike[str], *, patterns: Sequence[str], other_folders: Sequence[str] = (), named: bool = False
+    ) -> Manifest | None:
+        """Returns the checkpoint to load. `named`: whether the program names one, which counts if there is no other."""
+        folder, begun = absolute(folder), self._program.trainings
+        name = self._name or str(begun[folder] + 1)
+        self.training = Training(self.training.job, folder, name, begun.total(), [absolute(each) for each in other_folders])
+        begun[folder] += 1
+        choice, self.shares_folder = find_checkpoint(
+            self.training, self._record_of, resume_from=self._resume_from, patterns=patterns
+        )
+        if choice.usable or not named:
+            log_choice(choice, self.training.job)
+        self._serial = self._serial_at_start = choice.serial
+        self.checkpoints = choice.usable
+        if choice.usable or named:
+            self.section(self.steps.restoring())
+        return choice.usable[0] if choice.usable else None
+
+    def _record_of(self, job: str) -> Record:
+        if job not in self._program.records:
+            self._program.records[job] = read_record(self.client, job)
+        return self._program.records[job]
 
     def section(self, section: AbstractContextManager[None] | None) -> None:
         """Ends the current section of `steps`, and begins this one."""
@@ -72,37 +333,130 @@ class TrainingRun:
         if section is not None:
             self._section.enter_context(section)
 
-    def begin_loop(self) -> None:
-        """From now on signals are notices. Before, there is nothing to save."""
+    def begin_loop(self, step: int = 0) -> None:
+        """The training goes on after this step. From now on signals are notices; before, there is nothing to save."""
         self._loop.close()
-        self._notice = self._loop.enter_context(self._job.preemption())
+        self._advance(step)
+        self._notice = self._loop.enter_context(self._job.preemption(vote=self._vote if self._can_vote else None))
 
     def end_loop(self) -> None:
         """Restores the signal handlers."""
+        self._notice = None
         self._loop.close()
 
-    def stop_after(self, step: int, *, last: bool) -> bool:
-        """Reports a step, and returns whether to save and `stop`. After the `last` step the program finishes instead."""
-        assert self._notice is not None, "begin_loop comes first"
-        self.steps.done(step)
-        return not last and self._notice.stop_at(step)
+    def step_done(self, step: int) -> None:
+        """Reports a step."""
+        self._advance(step)
+        self.steps.done(self._program.steps)
 
-    def announce(self, step: int, location: str | os.PathLike[str]) -> None:
-        """Reports that this worker has saved its part. Of several copies of a step, the first counts."""
-        if step != self.announced:
-            self._job.announce(step, absolute(location), by_worker=True)
-            self.announced = step
+    def _advance(self, step: int) -> None:
+        self.step, self._program.steps = step, self._first_job_step + step
+
+    # --- planned stops
+
+    def should_stop(self) -> bool:
+        """Whether to save and `stop` instead of beginning another step."""
+        return self._notice is not None and self.step > 0 and self._notice.stop_at(self._program.steps)
+
+    def should_interrupt(self) -> bool:
+        """As `should_stop`, for each batch of an evaluation."""
+        self._evaluating = True
+        try:
+            return self._can_vote and self.should_stop()
+        finally:
+            self._evaluating = False
+
+    def should_interrupt_at_end(self) -> bool:
+        """As `should_stop`, after an evaluation's batches. Takes part in the votes of workers that have more of them."""
+        self._any_evaluating = self._can_vote
+        while self._any_evaluating:
+            self._any_evaluating = False
+            if self.should_stop():
+                return True
+        return False
+
+    @property
+    def _can_vote(self) -> bool:
+        return dist.is_initialized() or world_size() == 1
+
+    def _vote(self, mine: bool) -> bool:  # noqa: FBT001  # the signature of a vote
+        stop, self._any_evaluating = any_worker(mine, self._evaluating)
+        return stop
 
     def stop(self) -> NoReturn:
         """Ends the process, so that the code after the training does not take the model for finished."""
-        self.end_loop()
+        saved = self.checkpoints[0]
+        if saved.serial <= self._serial_at_start:  # the cluster expects a checkpoint of this world
+            data = HAS_MANIFEST + saved.training if saved.serial else ""
+            self._job.announce(self._program.steps, saved.location, data, by_worker=True)
         if self._job.place.worker == 0:
-            sys.stderr.write(f"raftkv: stopped after step {self.announced}, which is saved\n")
+            sys.stderr.write(f"raftkv: stopped after step {saved.step}, which is saved\n")
+        self.end_loop()
+        self._job.flush(EXIT_WAIT_S)
         raise SystemExit(0)
+
+    # --- checkpoints
+
+    def is_saved(self) -> bool:
+        """Whether the last step has a checkpoint. A collective call."""
+        if not self.checkpoints or self.checkpoints[0].step != self.step:
+            return False
+        return not any_worker(self.writes and not manifest.exists(self.checkpoints[0].location))[0]
+
+    def saved(self, location: str | os.PathLike[str], progress: Progress) -> None:
+        """Records a checkpoint of the last step, once all workers have written their parts. A collective call."""
+        self._serial += 1
+        training, location = self.training, absolute(location)
+        saved = Manifest(
+            location,
+            self.step,
+            training.job,
+            training.folder,
+            training.name,
+            training.number,
+            self._serial,
+            self._program.steps,
+            progress=progress,
+        )
+        older = [each for each in self.checkpoints if each.location != location]
+        self.checkpoints = [record_checkpoint(self.client, saved, writes=self.writes), *older]
+
+    def amend(self, **changes: Any) -> None:
+        """Changes the manifest of the latest checkpoint, if this job has written it."""
+        saved = self.checkpoints[0]
+        self.checkpoints[0] = changed = replace(saved, **changes)
+        if (
+            self.writes
+            and changed != saved
+            and saved.serial
+            and saved.job == self.training.job
+            and manifest.exists(saved.location)
+        ):
+            changed.write()
+
+    def finish(self, *, early: bool = False) -> None:
+        """The training has ended by itself; `early`: before its limit, where a restart must not take it further."""
+        if self.checkpoints:
+            self.amend(ended="early" if early and self.checkpoints[0].step == self.step else "finished")
+
+    def own_subfolder(self) -> str:
+        """A folder in which this training neither overwrites nor rotates the checkpoints of others."""
+        name = re.sub(r"[^\w.-]", "_", f"job-{self.training.job}-{self.training.name}")
+        return posixpath.join(self.training.folder, name)
+
+
+def manifest_of(location: str | os.PathLike[str]) -> Manifest | None:
+    """The manifest of a checkpoint that a program names."""
+    try:
+        return manifest.read(absolute(location))
+    except ValueError as error:
+        raise ConfigError(
+            f"the manifest of {Path(location)} is damaged ({error}): delete it, or name another checkpoint"
+        ) from None
 
 
 @contextmanager
-def training_run() -> Iterator[TrainingRun]:
+def training_run(name: str | None = None, resume_from: str | None = None) -> Iterator[TrainingRun]:
     """Connects this worker to its job."""
-    with connect() as client, ExitStack() as blocks:
-        yield TrainingRun(client, blocks)
+    with ExitStack() as blocks:
+        yield TrainingRun(this_program().client, blocks, name, resume_from)

@@ -1,90 +1,371 @@
-"""Hugging Face's Trainer in a job: `raftkv.torch.transformers.attach(trainer)`. The guide is docs/frameworks.md."""
+"""Hugging Face's Trainer in a job: `raftkv.torch.transformers.attach(trainer)`. The guide is docs/frameworks.md.
 
-from functools import wraps
+The Trainer derives its position in the data and its learning rate from the number of the step. That stays right in a world of
+another size, because each step keeps its samples (raftkv.training.batches).
+"""
+# ruff: noqa: SLF001 (the Trainer has no hooks for its loader, its saves and the time between two steps)
+
+import posixpath
+from collections.abc import Iterator
+from contextlib import ExitStack
+from dataclasses import replace
+from functools import partial, wraps
 from pathlib import Path
-from typing import Any
+from typing import Any, NoReturn
 
+import transformers
+from accelerate.data_loader import BatchSamplerShard, DataLoaderDispatcher, DataLoaderShard
+from torch.utils.data import BatchSampler, IterableDataset
 from transformers import Trainer, TrainerCallback, TrainerControl, TrainerState, TrainingArguments
 from transformers.trainer import TRAINER_STATE_NAME
-from transformers.trainer_utils import PREFIX_CHECKPOINT_DIR
+from transformers.trainer_utils import PREFIX_CHECKPOINT_DIR, get_last_checkpoint, has_length
 
 from raftkv.errors import ConfigError
-from raftkv.torch.training import Saved, TrainingRun, in_job, latest, training_run
+from raftkv.torch.sampler import EpochOrder, SplitBatches, with_batches
+from raftkv.torch.training import (
+    TrainingRun,
+    any_worker,
+    first_batching,
+    in_job,
+    log,
+    manifest_of,
+    replaced,
+    require_version,
+    training_run,
+)
+from raftkv.training.batches import Batching, Split, ceil_div
+from raftkv.training.manifest import Manifest, Progress
+
+OLDEST = "4.57"
+_PATTERNS = (f"{PREFIX_CHECKPOINT_DIR}-*/{TRAINER_STATE_NAME}",)
+_OPT_OUT = "Resume with the earlier size and data, or set ignore_data_skip=True to begin the epoch anew"
 
 
-def attach(trainer: Trainer) -> Trainer:
-    """Makes `trainer.train()` resume from the job's latest checkpoint and run with a `RaftkvCallback`. Does nothing outside a job.
+def attach(
+    trainer: Trainer, *, global_batch: int | None = None, name: str | None = None, resume_from: str | None = None
+) -> Trainer:
+    """Makes `trainer.train()` resume from its latest checkpoint and run with a `RaftkvCallback`. Does nothing outside a job.
 
     A callback alone cannot resume, because the Trainer chooses its checkpoint before it calls one.
+
+    Args:
+        trainer: Its batch size is the limit for a worker, and its accumulation follows the size of the world.
+        global_batch: The samples of a step, on all workers together; None: what the arguments give in the first world.
+        name: Distinguishes trainings that share an `output_dir`; None: their order in the program does.
+        resume_from: A job whose checkpoints count while this one has none; None: the variable RAFTKV_RESUME_FROM.
     """
     if not in_job():
         return trainer
+    require_version("transformers", transformers.__version__, OLDEST)
     if trainer.args.save_only_model:
         raise ConfigError("save_only_model=True: a job cannot resume without the state of the optimizer")
     train = trainer.train
 
     @wraps(train)
     def train_in_job(resume_from_checkpoint: str | bool | None = None, *args: Any, **options: Any) -> Any:  # noqa: FBT001  # the Trainer's signature
-        with training_run() as run:
-            if (saved := latest(run.client)) is not None:
-                resume_from_checkpoint = _unless_rotated(saved).readable()
-                run.section(run.steps.restoring())
-            callback = RaftkvCallback(trainer, run)
-            trainer.add_callback(callback)
-            try:
-                return train(resume_from_checkpoint, *args, **options)
-            finally:
-                trainer.remove_callback(callback)
+        with training_run(name, resume_from) as run, ExitStack() as changes:
+            run.writes = trainer.args.should_save
+            callback = RaftkvCallback(trainer, run, global_batch)
+            location = callback.resume(resume_from_checkpoint, options.get("trial"), changes)
+            result = train(location, *args, **options)
+            run.finish(early=trainer.state.global_step < trainer.state.max_steps)
+            return result
 
     trainer.train = train_in_job
     return trainer
 
 
-def _unless_rotated(saved: Saved) -> Saved:
-    """`save_total_limit` deletes a checkpoint when the next one is written, which is before that one is announced."""
-    path = Path(saved.location)
-    if (path / TRAINER_STATE_NAME).exists():
-        return saved
-    written = [state.parent for state in path.parent.glob(f"{PREFIX_CHECKPOINT_DIR}-*/{TRAINER_STATE_NAME}")]
-    found = [Saved(int(step), str(folder)) for folder in written if (step := folder.name.rpartition("-")[2]).isdigit()]
-    return min((later for later in found if later.step > saved.step), default=saved)
+class _Data:
+    """Gives each step the samples that it has in the training's first world."""
+
+    def __init__(self, trainer: Trainer, resumed: Manifest | None, global_batch: int | None) -> None:
+        self._trainer = trainer
+        self._resumed = resumed
+        self._global_batch = global_batch
+        self._accumulation = trainer.args.gradient_accumulation_steps
+        """As the program has set it."""
+        self._order: EpochOrder | None = None
+        self._split: Split | None = None
+        self._epoch_step = 0
+        self._weights: list[float] = []
+        """Of the remaining batches of this step."""
+        self.progress = Progress()
+
+    def loader(self, get_train_dataloader: Any) -> Any:
+        """Replaces the Trainer's method."""
+        trainer, args = self._trainer, self._trainer.args
+        args.gradient_accumulation_steps = self._accumulation  # the order of group_by_length depends on it
+        loader, size = get_train_dataloader(), trainer._train_batch_size
+        workers = trainer.get_total_train_batch_size(args) // (size * self._accumulation)
+        current = Batching(1 if trainer.accelerator.split_batches else workers, size, self._accumulation)
+        resumed = None if self._resumed is None else self._resumed.progress
+        first = first_batching(current, resumed, self._global_batch)
+        if first != current and trainer.is_deepspeed_enabled:
+            raise ConfigError(f"DeepSpeed cannot change its batching from {first} to {current}: give the job a fixed size")
+        self._order = self._split = None
+        if (batches := _plain_batches(loader, current.workers)) is not None:
+            self._cut(loader, batches, first, current)
+        elif first != current:
+            self._accumulate(loader, first, current)
+        steps = ceil_div(len(loader), args.gradient_accumulation_steps) if has_length(loader) else 0
+        self.progress = Progress(current.workers, first, epoch_steps=steps)
+        if resumed is not None and not args.ignore_data_skip:
+            self._check(loader, resumed)
+        return loader
+
+    def _cut(self, loader: Any, batches: BatchSampler, first: Batching, current: Batching) -> None:
+        args, length = self._trainer.args, len(batches.sampler)
+        resumed = None if self._resumed is None or args.ignore_data_skip else self._resumed.progress
+        seed = args.seed if args.data_seed is None else args.data_seed
+        self._order = batches.sampler = EpochOrder(batches.sampler, seed, lambda: self.progress.epoch, resumed)
+        if first == current:
+            return
+        samples = length - length % (first.workers * first.batch_size) if batches.drop_last else length
+        rank = getattr(loader.batch_sampler, "process_index", 0)
+        self._split = split = Split(samples, first.global_batch, current.batch_size, current.workers, rank)
+        loader.base_dataloader = with_batches(loader.base_dataloader, SplitBatches(self._order, split))
+        args.gradient_accumulation_steps = split.accumulation
+        log(split.describe())
+
+    def _accumulate(self, loader: Any, first: Batching, current: Batching) -> None:
+        accumulation, rest = divmod(first.global_batch, current.workers * current.batch_size)
+        if rest:
+            raise ConfigError(
+                f"cannot keep the global batch of {first.global_batch} with {current.workers} workers and batches of"
+                f" {current.batch_size}: the batches of {_kind(loader)} cannot be cut anew. Use a number of workers that divides it"
+            )
+        self._trainer.args.gradient_accumulation_steps = accumulation
+        log(f"the global batch stays {first.global_batch}: workers={current.workers}, accumulation={accumulation}")
+
+    def _check(self, loader: Any, resumed: Progress) -> None:
+        assert self._resumed is not None
+        now, step = self.progress, self._resumed.step
+        if resumed.epoch_steps not in {0, now.epoch_steps}:
+            raise ConfigError(
+                f"cannot resume: an epoch had {resumed.epoch_steps} steps, and now has {now.epoch_steps}. {_OPT_OUT}"
+            )
+        if not now.epoch_steps and resumed.epoch:
+            raise ConfigError(f"cannot resume: the Trainer finds its place only in the first pass over a stream. {_OPT_OUT}")
+        within_epoch = not now.epoch_steps or step % now.epoch_steps
+        if within_epoch and resumed.workers not in {0, now.workers} and self._order is None and not _is_one_stream(loader):
+            raise ConfigError(
+                f"cannot resume within an epoch on {now.workers} workers instead of {resumed.workers}: it is unknown which samples"
+                f" {_kind(loader)} has given to each. {_OPT_OUT}"
+            )
+
+    def begin(self, step: int) -> None:
+        """The training begins after this step."""
+        epoch, epoch_step = divmod(step, self.progress.epoch_steps) if self.progress.epoch_steps else (0, 0)
+        self.progress = replace(self.progress, epoch=epoch)
+        self._epoch_step = 0 if self._trainer.args.ignore_data_skip else epoch_step
+
+    def end_epoch(self) -> None:
+        """The next iteration of the loader is of the next epoch."""
+        self.progress, self._epoch_step = replace(self.progress, epoch=self.progress.epoch + 1), 0
+
+    def at(self, step: int) -> Progress:
+        """The progress after a step."""
+        if not self.progress.epoch_steps:
+            return self.progress
+        epoch, epoch_step = divmod(step, self.progress.epoch_steps)
+        order = self._order.fingerprint if self._order is not None and epoch_step else ""
+        return replace(self.progress, epoch=epoch, epoch_step=epoch_step, order=order)
+
+    def weigh(self, *, by_items: bool) -> None:
+        """Sets the factors for the losses of the next step; `by_items`: whether the Trainer divides them by the step's tokens."""
+        if (split := self._split) is None:
+            return
+        weights, samples = split.weights(self._epoch_step), split.samples_of(self._epoch_step)
+        self._epoch_step += 1
+        if by_items:  # only the tokens of placeholders have to be taken out
+            self._weights = [max(1, len(weights) * split.workers / samples) if weight else 0 for weight in weights]
+        else:
+            self._weights = [weight * len(weights) for weight in weights]
+
+    def backward(self, backward: Any, loss: Any, **options: Any) -> None:
+        """Replaces the Accelerator's method."""
+        backward(loss * self._weights[0] if self._weights else loss, **options)
+
+    def training_step(self, training_step: Any, *args: Any, **options: Any) -> Any:
+        """Replaces the Trainer's method."""
+        loss = training_step(*args, **options)
+        return loss * self._weights.pop(0) if self._weights else loss
+
+
+def _plain_batches(loader: Any, workers: int) -> BatchSampler | None:
+    """The loader's batch sampler, if it cuts one order of all samples, whose batches accelerate deals to the workers in turn."""
+    if not isinstance(loader, DataLoaderShard) or isinstance(loader.dataset, IterableDataset) or loader.use_stateful_dataloader:
+        return None
+    batches = loader.batch_sampler
+    if isinstance(batches, BatchSamplerShard):
+        if batches.split_batches or batches.num_processes != workers:
+            return None
+        batches = batches.batch_sampler
+    elif workers > 1:
+        return None
+    return batches if type(batches) is BatchSampler and has_length(batches.sampler) else None
+
+
+def _is_one_stream(loader: Any) -> bool:
+    """Whether the workers take their batches in turn from one sequence, which does not depend on their number."""
+    return isinstance(loader, DataLoaderDispatcher) or bool(
+        getattr(getattr(loader, "batch_sampler", None), "split_batches", False)
+    )
+
+
+def _kind(loader: Any) -> str:
+    return "an iterable dataset" if isinstance(getattr(loader, "dataset", None), IterableDataset) else "this loader"
+
+
+class _InterruptedEvaluation(BaseException):
+    """Unwinds an evaluation, also through a program's `except Exception`."""
 
 
 class RaftkvCallback(TrainerCallback):
-    """Reports steps, announces the Trainer's checkpoints, and saves one at a planned stop. `attach` adds it."""
+    """Reports steps, records the Trainer's checkpoints, and saves one at a planned stop. `attach` adds it."""
 
-    def __init__(self, trainer: Trainer, run: TrainingRun) -> None:
+    def __init__(self, trainer: Trainer, run: TrainingRun, global_batch: int | None = None) -> None:
         self._trainer = trainer
         self._run = run
-        self._stopping = False
+        self._global_batch = global_batch
+        self._data = _Data(trainer, None, global_batch)
+        self._resumed: Manifest | None = None
+        self._folder = ""
+        self._stepped = self._interruptible = self._evaluation_due = self._evaluated_since_save = False
+
+    def resume(self, named: str | bool | None, trial: Any, changes: ExitStack) -> str | bool | None:  # noqa: FBT001  # the Trainer's argument
+        """Connects to the Trainer until `changes` ends, and returns its `resume_from_checkpoint`."""
+        trainer, run = self._trainer, self._run
+        self._resumed = run.resume(trainer._get_output_dir(trial), patterns=_PATTERNS, named=bool(named))
+        self._folder = run.training.folder
+        if self._resumed is not None:
+            named = self._resumed.location
+            if named.startswith(f"{self._folder}/"):
+                self._folder = posixpath.dirname(named)
+        elif named:
+            self._resumed = _named_checkpoint(get_last_checkpoint(self._folder) if named is True else named)
+        elif run.shares_folder:
+            self._folder = run.own_subfolder()
+            log(f"the checkpoints of this training go to {self._folder}")
+        data = self._data = _Data(trainer, self._resumed, self._global_batch)
+        methods = {
+            "get_train_dataloader": partial(data.loader, trainer.get_train_dataloader),
+            "training_step": partial(data.training_step, trainer.training_step),
+            "get_batch_samples": partial(self._get_batch_samples, trainer.get_batch_samples),
+            "_maybe_log_save_evaluate": partial(self._interruptibly, trainer._maybe_log_save_evaluate),
+            "_save_checkpoint": partial(self._save_checkpoint, trainer._save_checkpoint),
+            "_get_output_dir": lambda *_, **__: self._folder,
+        }
+        changes.enter_context(replaced(trainer, **methods))
+        changes.enter_context(replaced(trainer.accelerator, backward=partial(data.backward, trainer.accelerator.backward)))
+        changes.enter_context(replaced(trainer.args, gradient_accumulation_steps=trainer.args.gradient_accumulation_steps))
+        trainer.add_callback(self)
+        changes.callback(trainer.remove_callback, self)
+        return named
 
     def on_train_begin(self, _args: TrainingArguments, state: TrainerState, control: TrainerControl, **_: Any) -> None:
-        self._run.begin_loop()
-        if state.global_step >= state.max_steps:  # the Trainer checks this only after another step
-            self._trainer.get_batch_samples = lambda *_: ([], None)
-            control.should_training_stop = True
+        self._data.begin(state.global_step)
+        self._run.begin_loop(state.global_step)
+        if self._resumed is not None and self._resumed.progress.evaluation_due and self._run.checkpoints:
+            self._run.section(self._run.steps.paused())
+            self._interruptibly(self._repeat_evaluation)
+        ended_early = bool(self._run.checkpoints) and self._run.checkpoints[0].ended == "early"
+        control.should_training_stop |= ended_early or state.global_step >= state.max_steps
 
     def on_step_begin(self, *_args: Any, **_: Any) -> None:
         self._run.section(None)
 
     def on_step_end(self, _args: TrainingArguments, state: TrainerState, control: TrainerControl, **_: Any) -> None:
-        self._stopping = self._run.stop_after(state.global_step, last=control.should_training_stop)
-        if self._stopping:
-            control.should_save, control.should_evaluate = True, False
-        if control.should_evaluate or control.should_save:
-            self._between_steps(control)
+        self._run.step_done(state.global_step)
+        self._stepped = True
+        if control.should_evaluate:
+            self._run.section(self._run.steps.paused())
 
     def on_epoch_end(self, _args: TrainingArguments, _state: TrainerState, control: TrainerControl, **_: Any) -> None:
-        self._between_steps(control)
+        if not self._stepped:  # the training had finished before: do not overwrite its last checkpoint
+            control.should_save = control.should_evaluate = False
+        self._run.section(self._run.steps.paused())
 
-    on_evaluate = on_epoch_end
+    def on_evaluate(self, *_args: Any, **_: Any) -> None:
+        self._evaluated_since_save = True
 
-    def on_save(self, args: TrainingArguments, state: TrainerState, control: TrainerControl, **_: Any) -> None:
-        self._run.announce(state.global_step, Path(args.output_dir) / f"{PREFIX_CHECKPOINT_DIR}-{state.global_step}")
-        if self._stopping:
-            self._run.stop()
-        self._between_steps(control)
+    def on_prediction_step(self, *_args: Any, **_: Any) -> None:
+        if self._interruptible and self._run.should_interrupt():  # all workers have equally many batches, which they gather
+            raise _InterruptedEvaluation
 
-    def _between_steps(self, control: TrainerControl) -> None:
-        steps = self._run.steps
-        self._run.section(steps.saving() if control.should_save and not control.should_evaluate else steps.paused())
+    def on_epoch_begin(self, *_args: Any, **_: Any) -> None:
+        if self._stepped:
+            self._data.end_epoch()
+
+    def on_save(self, *_args: Any, **_: Any) -> None:
+        self._run.section(self._run.steps.paused())
+
+    def _get_batch_samples(self, get_batch_samples: Any, batches: Iterator[Any], *args: Any) -> Any:
+        """The first thing of a step, after the evaluation and the checkpoint of the last one."""
+        trainer = self._trainer
+        if trainer.control.should_training_stop:  # the Trainer checks this only after another step
+            return [], None
+        if self._stepped and self._run.should_stop():
+            self._save_and_stop()
+        samples, items = get_batch_samples(batches, *args)
+        scales = items is not None and (trainer.model_accepts_loss_kwargs or trainer.compute_loss_func is not None)
+        scaled = getattr(trainer, "loss_is_scaled_for_ga", None)
+        self._data.weigh(by_items=scales if scaled is None else scaled)
+        return samples, items
+
+    def _interruptibly(self, evaluate: Any, *args: Any, **options: Any) -> None:
+        self._interruptible = True
+        try:
+            evaluate(*args, **options)
+        except _InterruptedEvaluation:
+            self._evaluation_due = True
+        self._interruptible = False
+        if self._evaluation_due:
+            self._trainer.control.should_evaluate = False
+            self._save_and_stop()
+
+    def _repeat_evaluation(self) -> None:
+        trainer, saved = self._trainer, self._run.checkpoints[0]
+        if trainer._determine_best_metric(metrics=trainer._evaluate(None, None), trial=None):
+            trainer.state.best_model_checkpoint = saved.location
+
+    def _save_and_stop(self) -> NoReturn:
+        trainer, run = self._trainer, self._run
+        if run.is_saved() and (self._evaluation_due or not self._evaluated_since_save):
+            run.amend(progress=replace(run.checkpoints[0].progress, evaluation_due=self._evaluation_due))
+        else:
+            trainer._save_checkpoint(trainer.model_wrapped, None)
+            trainer.control = trainer.callback_handler.on_save(trainer.args, trainer.state, trainer.control)
+        run.stop()
+
+    def _save_checkpoint(self, save: Any, *args: Any, **options: Any) -> None:
+        """Rotates only after the manifest is written, so that a complete checkpoint exists at all times."""
+        trainer, step = self._trainer, self._trainer.state.global_step
+        self._run.section(self._run.steps.saving())
+        with replaced(trainer.args, save_total_limit=None):
+            save(*args, **options)
+        any_worker(False)  # waits until all have written
+        progress = replace(self._data.at(step), evaluation_due=self._evaluation_due)
+        self._run.saved(f"{self._folder}/{PREFIX_CHECKPOINT_DIR}-{step}", progress)
+        self._evaluated_since_save = False
+        if trainer.args.should_save:
+            _rotate(trainer, self._folder)
+
+
+def _rotate(trainer: Trainer, folder: str) -> None:
+    if hasattr(trainer, "_rotate_checkpoints"):  # before transformers 5
+        trainer._rotate_checkpoints(use_mtime=True, output_dir=folder)
+    else:
+        limit, best = trainer.args.save_total_limit, trainer.state.best_model_checkpoint
+        transformers.trainer_utils.rotate_checkpoints(folder, limit, best, use_mtime=True)
+
+
+def _named_checkpoint(location: str | None) -> Manifest | None:
+    """Describes the checkpoint that a program names. Each worker has saved its random state, which shows their number."""
+    if location is None or not (path := Path(location) / TRAINER_STATE_NAME).exists():
+        return None  # the Trainer reports it
+    log(f"resuming from {location}, which the program names; save_total_limit also counts the checkpoints that output_dir has")
+    workers = len(list(Path(location).glob("rng_state*.pth")))
+    return manifest_of(location) or Manifest(
+        location, TrainerState.load_from_json(path).global_step, progress=Progress(workers)
+    )

@@ -1,7 +1,10 @@
 """Each program goes through a notice, a pause, a requeue, and the loss of a node and of a member, and ends as if undisturbed."""
 
+import json
+import os
 import re
 import signal
+from collections import Counter
 from contextlib import ExitStack
 from pathlib import Path
 
@@ -13,21 +16,23 @@ from tests.torch import agents as torchrun
 from tests.torch.agents import Agent, agents, kill_leader, wait_until
 
 REQUEUE = 75
+PATHS = [*filter(None, [os.environ.get("PYTHONPATH")]), str(Path(__file__).parents[2])]
+ENVIRONMENT = {"HF_HUB_OFFLINE": "1", "PYTHONPATH": os.pathsep.join(PATHS)}
 
 
 class Job(ExitStack):
     """Agents that run one program under one id."""
 
-    def __init__(self, endpoints, program, folder, nodes="2"):
+    def __init__(self, endpoints, program, folder, nodes="2", command=None):
         super().__init__()
         folder.mkdir()
         self.folder, self.name, self.started = folder, f"{program}-{folder.name}", []
         self.arguments = ["--nnodes", nodes, "--max-restarts", "1", "--rdzv-backend", "raftkv", "--rdzv-endpoint", endpoints]
         self.arguments += ["--rdzv-id", self.name, "--rdzv-conf", f"requeue_exit_code={REQUEUE},last_call_timeout=1,ttl=30"]
-        self.arguments += [str(Path(__file__).with_name(f"with_{program}.py"))]
+        self.arguments += command or [str(Path(__file__).with_name(f"with_{program}.py"))]
 
     def start(self):
-        agent = Agent(str(len(self.started)), self.arguments, folder=self.folder, environment={"HF_HUB_OFFLINE": "1"})
+        agent = Agent(str(len(self.started)), self.arguments, folder=self.folder, environment=ENVIRONMENT)
         self.enter_context(agents(agent))
         self.started.append(agent)
         return agent
@@ -89,14 +94,23 @@ def test_final_weights_equal_those_of_an_undisturbed_run(cluster, endpoints, tmp
         assert job.finish(job.start(), job.start()) == weights
 
 
-@pytest.mark.timeout(600)
-def test_lightning_follows_a_changing_number_of_nodes(endpoints, tmp_path):
-    pytest.importorskip("lightning", reason="make test-frameworks")
-    with Job(endpoints, "lightning", tmp_path / "elastic", nodes="1:2") as job:
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize("program", ["loop", "transformers", "lightning"])
+def test_each_sample_is_trained_once_in_each_epoch_while_nodes_come_and_go(endpoints, tmp_path, program):
+    for package in ("transformers", "lightning"):
+        pytest.importorskip(package, reason="make test-frameworks")
+    options = {"samples": 320, "batch": 2, "accumulation": 1, "epochs": 4, "save_every": 100}
+    command = ["--module", "tests.frameworks.programs", program, json.dumps(options)]
+    with Job(endpoints, program, tmp_path / "elastic", nodes="1:2", command=command) as job:
         (job.folder / "brake").touch()
         first = trains(job.start())
         late = trains(job.start())
         first.process.send_signal(signal.SIGUSR1)
         assert first.wait() == REQUEUE
-        job.finish(late)
-        assert [step for steps in job.rounds() for step in steps] == list(range(1, 151))
+        (job.folder / "brake").unlink()
+        assert late.wait() == 0
+        assert [step for steps in job.rounds() for step in steps] == list(range(1, 641))
+        assert len(job.rounds()) == 3
+    events = [json.loads(line) for line in (job.folder / "events").read_text().splitlines()]
+    assert Counter(sample for kind, batch in events if kind == "samples" for sample in batch) == dict.fromkeys(range(320), 4)
+    assert [rate for kind, rate in events if kind == "rate"] == pytest.approx([0.1 * (1 - step / 640) for step in range(640)])

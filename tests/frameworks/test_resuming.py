@@ -113,7 +113,7 @@ def test_weights_equal_those_of_a_run_outside_a_job(endpoints, tmp_path, program
     with BlockingClient(endpoints, timeout=20) as client:
         while len(finished) < 2:  # the second time, as after a crash while the model is exported
             rounds += 1
-            assert rounds <= STEPS + 1
+            assert rounds <= STEPS + 2, "one for each step, for an interrupted last validation, and for the second time"
             with client.rendezvous(f"{program}-{event}").participant("a", pb.JobSettings(min_nodes=1, max_nodes=1)) as node:
                 node.next_round(timeout=20)
                 variables = node.worker().place.environment() | {"RAFTKV_ENDPOINTS": endpoints, "WORLD_SIZE": "1"}

@@ -1,0 +1,203 @@
+"""Lightning's training data in a world of any size: its batches, its accumulation, and the place in an epoch."""
+# ruff: noqa: SLF001 (Lightning has no public access to its loaders and to the position in an epoch)
+
+import copy
+import os
+from functools import partial
+from typing import Any
+
+from lightning.fabric.utilities.data import _set_sampler_epoch
+from lightning.fabric.utilities.distributed import DistributedSamplerWrapper
+from lightning.pytorch import Trainer
+from lightning.pytorch.callbacks import GradientAccumulationScheduler
+from torch.utils.data import BatchSampler, DataLoader, DistributedSampler, IterableDataset
+
+from raftkv.errors import ConfigError
+from raftkv.torch.sampler import EpochOrder, Skipping, SplitBatches, with_batches
+from raftkv.torch.training import (
+    first_batching,
+    log,
+    replaced,
+)
+from raftkv.training.batches import Batching, Split, ceil_div
+from raftkv.training.manifest import Progress
+
+
+class TrainingData:
+    """Gives each step the samples that it has in the training's first world."""
+
+    def __init__(self, trainer: Trainer, global_batch: int | None, *, skip_batches: bool) -> None:
+        self._trainer = trainer
+        self._global_batch = global_batch
+        self._skip_batches = skip_batches
+        self.resumed: Progress | None = None
+        self.accumulation = trainer.accumulate_grad_batches
+        """As the program has set it, like the next two."""
+        self._limit, self._val_interval = trainer.limit_train_batches, trainer.val_check_interval
+        self._first: Batching | None = None
+        self._workers = 1
+        self._order: EpochOrder | None = None
+        self._skipping: Skipping | None = None
+        self._split: Split | None = None
+
+    def setup_data(self, setup_data: Any) -> None:
+        """Replaces the fit loop's method, which loads the data anew in some epochs."""
+        loop = self._trainer.fit_loop
+        if loop._combined_loader is not None and not loop._should_reload_train_dl:
+            return
+        source = loop._data_source
+        with replaced(source, dataloader=partial(self._request, source.dataloader)):
+            setup_data()
+
+    def _request(self, request: Any) -> Any:
+        """Returns the program's loader with Lightning's DistributedSampler, cut for this world."""
+        trainer, loader = self._trainer, request()
+        if isinstance(loader, DataLoader):
+            loader = trainer._data_connector._prepare_dataloader(loader, shuffle=True, mode=trainer.state.stage)
+        replicas = trainer.distributed_sampler_kwargs or {}
+        self._workers, size = replicas.get("num_replicas", 1), getattr(loader, "batch_size", None)
+        whole = _whole_order(loader, self._workers, distributed=bool(replicas))
+        size = loader.batch_sampler.batch_size if whole is not None else size
+        if size is None and self._global_batch is not None:
+            raise ConfigError("global_batch needs a single DataLoader with a batch_size")
+        current = Batching(self._workers, size or 1, self.accumulation)
+        first = self._first = self._first or first_batching(current, self.resumed, self._global_batch)
+        if self.resumed is None and self._global_batch is None:  # the program may change its batch size between epochs
+            first = self._first = current
+        self._order = self._skipping = self._split = None
+        if whole is not None:
+            return self._cut(loader, whole, first, current, replicas.get("rank", 0))
+        if first != current:
+            accumulation, rest = divmod(first.global_batch, current.workers * current.batch_size)
+            if rest:
+                raise ConfigError(
+                    f"cannot keep the global batch of {first} with {current.workers} workers: only the batches of a single"
+                    " DataLoader with indices and a plain sampler can be cut anew. Use a number of workers that divides it"
+                )
+            self._accumulate(accumulation)
+            if isinstance(self._limit, int):
+                trainer.limit_train_batches = self._rescaled(self._limit)
+            log(f"the global batch stays the same: workers={current.workers}, accumulation={accumulation}")
+        return loader
+
+    def _cut(self, loader: DataLoader, whole: Any, first: Batching, current: Batching, rank: int) -> DataLoader:
+        loop, drop_last = self._trainer.fit_loop, loader.batch_sampler.drop_last
+        seed, resumed = int(os.environ.get("PL_GLOBAL_SEED", "0")), self.resumed if self._skip_batches else None
+        self._order = order = EpochOrder(whole, seed, lambda: loop.epoch_progress.current.processed, resumed)
+        even = isinstance(loader.sampler, DistributedSampler) and loader.sampler.drop_last
+        if first == current:
+            mine = DistributedSamplerWrapper(order, current.workers, rank, shuffle=False, drop_last=even)
+            batches = BatchSampler(mine, current.batch_size, drop_last)
+        else:
+            samples = self._samples(len(order), first, even=even, drop_last=drop_last)
+            self._split = split = Split(samples, first.global_batch, current.batch_size, current.workers, rank)
+            batches, self._trainer.limit_train_batches = SplitBatches(order, split), 1.0
+            self._accumulate(split.accumulation)
+            log(split.describe())
+        self._skipping = Skipping(batches)
+        return with_batches(loader, self._skipping)
+
+    def _samples(self, length: int, first: Batching, *, even: bool, drop_last: bool) -> int:
+        """The samples of an epoch in the first world, without its padding."""
+        each = length // first.workers if even else ceil_div(length, first.workers)
+        batches = each // first.batch_size if drop_last else ceil_div(each, first.batch_size)
+        if isinstance(self._limit, float):
+            batches = int(batches * self._limit)
+        samples = min(length, each * first.workers, batches * first.batch_size * first.workers)
+        return min(samples, self._limit * first.global_batch // self.accumulation) if isinstance(self._limit, int) else samples
+
+    def _accumulate(self, accumulation: int) -> None:
+        trainer = self._trainer
+        obstacles = {
+            "the strategy": trainer.strategy.handles_gradient_accumulation,
+            "GradientAccumulationScheduler": any(isinstance(each, GradientAccumulationScheduler) for each in trainer.callbacks),
+            "manual optimization": not trainer.lightning_module.automatic_optimization and accumulation != self.accumulation,
+        }
+        for name, present in obstacles.items():
+            if present:
+                raise ConfigError(
+                    f"cannot keep the global batch of {self._first}: {name} fixes the accumulation. Resume with that size"
+                )
+        trainer.accumulate_grad_batches = accumulation
+        if isinstance(self._val_interval, int):
+            trainer.val_check_interval = self._rescaled(self._val_interval)
+            if self._split is not None and trainer.check_val_every_n_epoch is not None:
+                trainer.val_check_interval = min(trainer.val_check_interval, len(self._split))
+
+    def _rescaled(self, batches: int) -> int:
+        """A number of batches that the program has set, as many steps in this world."""
+        return int(max(1, batches * self._trainer.accumulate_grad_batches // self.accumulation))
+
+    def check_schedulers(self) -> None:
+        """Raises ConfigError for a scheduler that counts batches instead of steps, if their ratio has changed."""
+        counts_batches = any(each.interval == "step" and each.frequency > 1 for each in self._trainer.lr_scheduler_configs)
+        if counts_batches and self._first is not None and self._accumulates_anew:
+            raise ConfigError(f"a scheduler with a `frequency` counts batches: it needs the accumulation of {self._first}")
+
+    @property
+    def _accumulates_anew(self) -> bool:
+        return self._split is not None and self._split.accumulation != self.accumulation
+
+    def weight(self, batch: int) -> float:
+        """The factor for the loss of a batch of this epoch, which Lightning divides by the accumulation."""
+        if (split := self._split) is None:
+            return 1.0
+        step, index = divmod(batch, split.accumulation)
+        return split.weights(step)[index] * split.accumulation
+
+    def progress(self) -> Progress:
+        """Where the training stands. The gradients of an unfinished step are in no checkpoint, so its batches do not count."""
+        trainer, epochs = self._trainer, self._trainer.fit_loop.epoch_progress.current
+        step = finished_steps(trainer, trainer.accumulate_grad_batches) if epochs.started > epochs.processed else 0
+        order = "" if self._order is None else self._order.fingerprint
+        return Progress(self._workers, self._first, epochs.processed, step, order=order)
+
+    def move_to(self, resumed: Progress, fetcher: Any) -> int:
+        """Starts the loaders after the trained steps of the epoch, and returns the number of their batches."""
+        trainer, loaders = self._trainer, fetcher.combined_loader.flattened
+        batches = int(min(resumed.epoch_step * trainer.accumulate_grad_batches, trainer.num_training_batches))
+        skip = batches if self._skip_batches and batches < trainer.num_training_batches else 0
+        if skip and self._skipping is None and resumed.workers not in {0, self._workers}:
+            raise ConfigError(
+                f"cannot resume within an epoch on {self._workers} workers instead of {resumed.workers}: it is unknown which samples"
+                " this loader has given to each. Resume with that size, or pass skip_batches=False if the loader finds its own place"
+            )
+        if any(hasattr(loader, "load_state_dict") for loader in loaders):
+            if states := trainer.fit_loop._combined_loader_states_to_load:  # the loaders were set up before they were restored
+                fetcher.combined_loader._load_state_dicts(states)
+                trainer.fit_loop._combined_loader_states_to_load = []
+                iter(fetcher)
+            return batches
+        for loader in loaders:
+            _set_sampler_epoch(loader, resumed.epoch)
+        if self._skipping is not None:
+            with replaced(self._skipping, skip=skip):
+                iter(fetcher)
+        else:
+            iter(fetcher)
+            for _ in range(skip):
+                next(fetcher)
+            fetcher.fetched -= skip
+        return batches
+
+
+def _whole_order(loader: Any, workers: int, *, distributed: bool) -> Any:
+    """A sampler of the loader's samples on all workers together; None: the loader does not show them."""
+    if not isinstance(loader, DataLoader) or isinstance(loader.dataset, IterableDataset) or hasattr(loader, "load_state_dict"):
+        return None
+    if type(loader.batch_sampler) is not BatchSampler or not hasattr(sampler := loader.batch_sampler.sampler, "__len__"):
+        return None
+    if type(sampler) in {DistributedSampler, DistributedSamplerWrapper} and sampler.num_replicas == workers:
+        whole = copy.copy(sampler)
+        whole.num_replicas, whole.rank = 1, 0
+        whole.num_samples = whole.total_size = len(sampler.dataset)
+        whole.generator = getattr(getattr(sampler.dataset, "_sampler", None), "generator", None)  # for EpochOrder to seed
+        return whole
+    return None if distributed else sampler
+
+
+def finished_steps(trainer: Trainer, accumulation: int) -> int:
+    """Of the current epoch, whose last step may have fewer batches."""
+    batches = trainer.fit_loop.epoch_loop.batch_progress
+    done: int = batches.current.processed
+    return ceil_div(done, accumulation) if batches.is_last_batch and done == batches.current.ready else done // accumulation

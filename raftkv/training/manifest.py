@@ -1,0 +1,254 @@
+"""The manifest of a checkpoint: a small JSON file that is written when the checkpoint is complete.
+
+    checkpoint-100/raftkv.json       of a checkpoint that is a folder, so that it is moved and deleted with it
+    last.ckpt.raftkv.json            of one that is a file
+
+It names the job and the training, so the folder is enough when the cluster has no record. It also has the size and a checksum of
+each file. The checksum covers the ends of a file only, because reading a whole checkpoint again would double the time of a save.
+
+Locations are paths or URLs. URLs need fsspec, which torch brings.
+"""
+
+import glob
+import json
+import os
+import posixpath
+import uuid
+import zlib
+from contextlib import suppress
+from dataclasses import asdict, dataclass, field, fields
+from pathlib import Path
+from typing import IO, Any
+
+from raftkv.errors import ConfigError
+from raftkv.training.batches import Batching
+
+NAME = "raftkv.json"
+FORMAT = 1
+CHECKED_BYTES = 256 * 1024
+"""At each end of a file."""
+_PATTERNS = (f"*.{NAME}", f"*/{NAME}", f"*/*/{NAME}", f"*/checkpoints/*.{NAME}")
+"""The last two: a training's own subfolder, and the versions of Lightning's loggers."""
+_ZIP_START, _ZIP_END, _ZIP_END_BYTES = b"PK\x03\x04", b"PK\x05\x06", 22
+
+
+@dataclass(frozen=True, slots=True)
+class Progress:
+    """Where a training stands in its data."""
+
+    workers: int = 0
+    """That have saved the checkpoint; 0: unknown."""
+    batching: Batching | None = None
+    """Of the training's first world."""
+    epoch: int = 0
+    epoch_step: int = 0
+    """The finished steps of that epoch."""
+    epoch_steps: int = 0
+    """All steps of an epoch; 0: unknown."""
+    order: str = ""
+    """The fingerprint of the order of that epoch's samples; empty: unknown."""
+    evaluation_due: bool = False
+    """Whether the evaluation after this step has not finished."""
+
+
+@dataclass(frozen=True, slots=True)
+class Manifest:
+    """Describes a complete checkpoint."""
+
+    location: str
+    """Not stored: checkpoints may be moved."""
+    step: int
+    job: str = ""
+    folder: str = ""
+    """The training's folder. It is stored relative to the checkpoint."""
+    training: str = ""
+    """The name of the training, or its number among those of its folder."""
+    number: int = 0
+    """Of the training in its program, from 0."""
+    serial: int = 0
+    """Orders the checkpoints of a training, whose steps go back after a fallback. 0: the checkpoint has no manifest."""
+    job_step: int = 0
+    """The step in the cluster's record, which counts the steps of earlier trainings too."""
+    announced: bool = False
+    """Whether the cluster has recorded it."""
+    ended: str = ""
+    """On a training's last checkpoint: "finished", or "early" if it has stopped at this step before its limit."""
+    progress: Progress = Progress()
+    files: dict[str, str] = field(default_factory=dict)
+    """The size and checksum of each file."""
+
+    def write(self) -> None:
+        """Writes the manifest atomically."""
+        content = {"format": FORMAT, **asdict(self), "folder": posixpath.relpath(self.folder, posixpath.dirname(self.location))}
+        del content["location"]
+        path, data = _path_of(self.location), json.dumps(content, indent=1).encode()
+        if is_url(path):
+            _remote(path).pipe_file(path, data)
+            return
+        temporary = Path(f"{path}.{uuid.uuid4().hex}.tmp")
+        with temporary.open("wb") as file:
+            file.write(data)
+            file.flush()
+            os.fsync(file.fileno())
+        temporary.replace(path)
+
+    def is_in(self, folder: str) -> bool:
+        """Whether that is the folder of its training."""
+        return os.path.realpath(self.folder) == os.path.realpath(folder)
+
+    def damage(self) -> str:
+        """What is wrong with the checkpoint's files; empty: nothing."""
+        if not exists(self.location):
+            return "it does not exist"
+        for name in self.files or _names(self.location):
+            path = posixpath.join(self.location, name) if name else self.location
+            try:
+                found = _compare(_summary(path), self.files[name]) if self.files else _truncation(path)
+            except FileNotFoundError:
+                found = "is missing"
+            if found:
+                return f"{name or 'the file'} {found}"
+        return ""
+
+
+def read(location: str) -> Manifest | None:
+    """The manifest of a checkpoint; None: it has none.
+
+    Raises:
+        ValueError: The manifest is damaged.
+        ConfigError: It has a later format.
+    """
+    try:
+        with _open(_path_of(location)) as file:
+            content = json.load(file)
+    except FileNotFoundError:
+        return None
+    try:
+        if content["format"] > FORMAT:
+            raise ConfigError(f"a later version of raftkv has written {_path_of(location)}: upgrade raftkv")
+        progress = _known(Progress, content["progress"])
+        progress["batching"] = progress["batching"] and Batching(*progress["batching"])
+        folder = _resolve(posixpath.dirname(location), content["folder"])
+        return Manifest(
+            **_known(Manifest, content) | {"location": location, "folder": folder, "progress": Progress(**progress)}
+        )
+    except (KeyError, TypeError, AttributeError) as error:
+        raise ValueError(f"not a manifest: {error!r}") from None
+
+
+def locations_in(folder: str) -> list[str]:
+    """The checkpoints below a folder that have a manifest."""
+    manifests = [path for pattern in _PATTERNS for path in matches(folder, pattern)]
+    return [location for path in manifests if exists(location := path[: -len(NAME) - 1])]
+
+
+def remove_orphans(folder: str) -> None:
+    """Deletes the manifests of files that a framework has deleted."""
+    for path in matches(folder, f"*.{NAME}"):
+        if not exists(path[: -len(NAME) - 1]):
+            with suppress(OSError):
+                _remote(path).rm_file(path) if is_url(path) else Path(path).unlink()
+
+
+def summarize(location: str) -> dict[str, str]:
+    """The value of `Manifest.files`."""
+    return {name: _summary(posixpath.join(location, name) if name else location) for name in _names(location)}
+
+
+def _known(kind: type, content: dict[str, Any]) -> dict[str, Any]:
+    """Drops the fields of later versions, and checks the types of the others."""
+    known = {each.name: content[each.name] for each in fields(kind) if each.name in content}
+    for each in fields(kind):
+        if each.type in {int, str, bool} and each.name in known and type(known[each.name]) is not each.type:
+            raise TypeError(each.name)
+    return known
+
+
+# --- damage
+
+
+def _summary(path: str) -> str:
+    with _open(path) as file:
+        checksum = zlib.crc32(file.read(CHECKED_BYTES))
+        size = file.seek(0, os.SEEK_END)
+        file.seek(max(0, size - CHECKED_BYTES))
+        return f"{size} {zlib.crc32(file.read(), checksum):08x}"
+
+
+def _compare(found: str, saved: str) -> str:
+    if found == saved:
+        return ""
+    size, saved_size = found.partition(" ")[0], saved.partition(" ")[0]
+    return "has changed" if size == saved_size else f"has {size} of {saved_size} bytes"
+
+
+def _truncation(path: str) -> str:
+    """For checkpoints without a manifest: torch.save writes zip files, and safetensors begin with the offsets of their tensors."""
+    with _open(path) as file:
+        start, size = file.read(8), file.seek(0, os.SEEK_END)
+        if start.startswith(_ZIP_START):
+            file.seek(max(0, size - _ZIP_END_BYTES))
+            return "" if file.read().startswith(_ZIP_END) else "is truncated"
+        if path.endswith(".safetensors"):
+            file.seek(len(start))
+            try:
+                header = json.loads(file.read(min(size, int.from_bytes(start, "little"))))
+            except ValueError:
+                return "is truncated"
+            end = max((tensor["data_offsets"][1] for name, tensor in header.items() if name != "__metadata__"), default=0)
+            return "" if file.tell() + end <= size else "is truncated"
+    return "is empty" if not size and path.endswith((".ckpt", ".pt", ".pth", ".bin", ".json", ".metadata")) else ""
+
+
+# --- paths and URLs
+
+
+def is_url(location: str) -> bool:
+    """Whether a location is no path."""
+    return "://" in location
+
+
+def exists(location: str) -> bool:
+    """Whether there is a file or folder."""
+    return bool(_remote(location).exists(location)) if is_url(location) else Path(location).exists()
+
+
+def matches(folder: str, pattern: str) -> list[str]:
+    """The locations below a folder that match a glob pattern."""
+    if not is_url(folder):
+        return sorted(map(str, Path(folder).glob(pattern)))
+    remote = _remote(folder)
+    root = remote._strip_protocol(folder)  # noqa: SLF001  # fsspec returns paths in this form
+    return sorted(folder + path[len(root) :] for path in remote.glob(f"{glob.escape(root)}/{pattern}"))
+
+
+def _is_folder(location: str) -> bool:
+    return bool(_remote(location).isdir(location)) if is_url(location) else Path(location).is_dir()
+
+
+def _path_of(location: str) -> str:
+    return f"{location}/{NAME}" if _is_folder(location) else f"{location}.{NAME}"
+
+
+def _names(location: str) -> list[str]:
+    """The files of a checkpoint; the empty name stands for a checkpoint that is one file."""
+    if not _is_folder(location):
+        return [""]
+    names = [path[len(location) + 1 :] for path in matches(location, "**/*") if not _is_folder(path)]
+    return [name for name in names if not name.startswith(NAME)]
+
+
+def _resolve(folder: str, relative: str) -> str:
+    scheme, separator, path = folder.rpartition("://")
+    return scheme + separator + posixpath.normpath(posixpath.join(path, relative))
+
+
+def _open(path: str) -> IO[bytes]:
+    file: IO[bytes] = _remote(path).open(path, "rb") if is_url(path) else Path(path).open("rb")  # noqa: SIM115  # the caller closes it
+    return file
+
+
+def _remote(url: str) -> Any:
+    from fsspec.core import url_to_fs  # noqa: PLC0415  # only URLs need it
+
+    return url_to_fs(url)[0]

@@ -1,0 +1,171 @@
+"""Chooses the checkpoint from which a training resumes. One worker does this for all.
+
+A training is identified by its job, its folder, and its name or its number in that folder. Its candidates are, the latest first:
+
+    1. the checkpoints whose manifests name it, except those that were discarded from the cluster's record
+    2. otherwise, those beside the record's latest checkpoint, if that is of an unfinished training at the same place in the
+       program: the name of a folder may contain the time of the start
+    3. for a program's first training, recorded checkpoints without a manifest, which earlier versions and `job.announce` leave
+
+The first candidate without damage is chosen. If there are candidates and all are damaged, the training does not start.
+"""
+
+import posixpath
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from itertools import chain, count
+
+from raftkv.errors import ConfigError
+from raftkv.training import manifest
+from raftkv.training.manifest import Manifest
+
+RESUME_FROM = "RAFTKV_RESUME_FROM"
+"""The variable that names a job whose checkpoints a new job continues."""
+
+
+@dataclass(frozen=True, slots=True)
+class Training:
+    """Identifies one of the trainings that a job runs in turn."""
+
+    job: str
+    folder: str
+    """Empty: any training of the job."""
+    name: str
+    number: int
+    """Its place in the program, from 0."""
+    other_folders: Sequence[str] = ()
+    """Where the program also saves checkpoints."""
+
+
+@dataclass(frozen=True, slots=True)
+class Record:
+    """What the cluster has about the checkpoints of a job."""
+
+    steps: frozenset[int] = frozenset()
+    latest: str = ""
+    """The location of the latest checkpoint, if it was saved with a manifest."""
+    without_manifest: Sequence[Manifest] = ()
+    """The latest first."""
+    latest_training: str = "1"
+    """The name of the training that has saved `latest`."""
+
+    def has_discarded(self, saved: Manifest) -> bool:
+        """A record also lacks the checkpoints from before it was created, and the oldest ones."""
+        return saved.announced and saved.job_step not in self.steps and saved.job_step > min(self.steps, default=saved.job_step)
+
+
+@dataclass(slots=True)
+class Choice:
+    """The result of `choose`."""
+
+    usable: list[Manifest] = field(default_factory=list)
+    """The chosen checkpoint, then the older ones; empty: the training starts from nothing."""
+    serial: int = 0
+    """The highest of the training."""
+    others: list[Manifest] = field(default_factory=list)
+    """The checkpoints of other jobs and trainings in the folder."""
+    messages: list[str] = field(default_factory=list)
+
+
+def choose(training: Training, record: Record) -> Choice:
+    """Raises ConfigError if the training has checkpoints and none is intact."""
+    folders = [training.folder, *training.other_folders] if training.folder else []
+    nearby, unreadable = _read_all(folders, record.latest)
+    own = _own(training, nearby, record)
+    choice = Choice(serial=max((each.serial for each in own), default=0))
+    choice.others = [each for each in nearby if each not in own and each.is_in(training.folder)]
+    candidates = sorted((each for each in own if not record.has_discarded(each)), key=lambda each: -each.serial)
+    if training.number == 0 or not training.folder:
+        newer = [] if record.latest else record.without_manifest
+        candidates = sorted([*candidates, *newer], key=lambda each: -each.step) if newer else candidates
+    lost = [location for location in unreadable if _may_be_own(training, location, record, alone=len(own) == len(nearby))]
+    damaged = [f"{location}: its manifest is missing or unreadable" for location in lost]
+    for index, candidate in enumerate(candidates):
+        if not (damage := candidate.damage()):
+            choice.usable = candidates[index:]
+            choice.messages = [f"WARNING: skipping the damaged checkpoint {each}. Nothing is deleted" for each in damaged]
+            return choice
+        damaged.append(f"{candidate.location}: {damage}")
+    if damaged:
+        raise ConfigError(
+            f"job {training.job} has no intact checkpoint ({'; '.join(damaged[:3])}). All nodes need the same file system."
+            " Restore the files, or start from nothing with another job name and another folder"
+        )
+    return choice
+
+
+def warning_about(training: Training, others: Sequence[Manifest], unknown: Sequence[str]) -> str:
+    """The warning for a training that starts from nothing beside checkpoints; `unknown`: those without a manifest."""
+    start = f"WARNING: job {training.job} starts from nothing, although {training.folder} has"
+    if foreign := [each for each in others if each.job != training.job]:
+        latest = max(foreign, key=lambda each: each.step)
+        return (
+            f"{start} checkpoints of job {latest.job}, up to step {latest.step}. They are kept."
+            f" To continue that training, start a job with {RESUME_FROM}={latest.job} before this one saves a checkpoint"
+        )
+    if unknown:
+        return f"{start} checkpoints without a manifest, such as {unknown[-1]}. They are kept. To continue, name one in the program"
+    return ""
+
+
+def last_serial(folder: str) -> int:
+    """The highest serial number in a folder."""
+    return max((each.serial for each in _read_all([folder], "")[0]), default=0)
+
+
+def free_location(location: str, job: str, training: str, extension: str = "", *, marker: str = "") -> str:
+    """The location, with a number if a checkpoint of another job or training is there.
+
+    `marker`: the file that is written last into a checkpoint, which shows one without a manifest.
+    """
+
+    def is_free(candidate: str) -> bool:
+        if (taken := _read(candidate)) is not None:
+            return (taken.job, taken.training) == (job, training)
+        return not marker or not manifest.exists(f"{candidate}/{marker}")
+
+    return next(filter(is_free, chain([location + extension], (f"{location}-{number}{extension}" for number in count(2)))))
+
+
+def _read_all(folders: Sequence[str], latest: str) -> tuple[list[Manifest], list[str]]:
+    """Returns the manifests in the folders and around the latest checkpoint, and the checkpoints whose manifests are lost."""
+    found: dict[str, Manifest | None] = {}
+    if latest:
+        recorded = found[latest] = _read(latest)
+        folders = [*folders, posixpath.dirname(latest) if recorded is None else recorded.folder]
+    for folder in dict.fromkeys(folders):
+        found |= {location: _read(location) for location in manifest.locations_in(folder)}
+    return [each for each in found.values() if each is not None], [location for location, each in found.items() if each is None]
+
+
+def _read(location: str) -> Manifest | None:
+    try:
+        return manifest.read(location)
+    except ValueError:
+        return None
+
+
+def _own(training: Training, nearby: Sequence[Manifest], record: Record) -> list[Manifest]:
+    of_job = [each for each in nearby if each.job == training.job]
+    named = [each for each in of_job if each.training == training.name]
+    if training.folder and (own := [each for each in named if each.is_in(training.folder)]):
+        return own
+    latest = next((each for each in of_job if each.location == record.latest), None)
+    if latest is None:
+        return [] if training.folder else of_job
+    beside = [each for each in of_job if each.training == latest.training and each.is_in(latest.folder)]
+    if not training.folder:
+        return beside
+    moved = latest in named and latest.number == training.number and not any(each.ended for each in beside)
+    return beside if moved else []
+
+
+def _may_be_own(training: Training, location: str, record: Record, *, alone: bool) -> bool:
+    """Whether a checkpoint whose manifest is lost counts as a damaged one of this training.
+
+    `alone`: whether no other training has a manifest nearby.
+    """
+    inside = bool(training.folder) and location.startswith(f"{training.folder}/")
+    if location != record.latest:
+        return inside and alone
+    return not training.folder or (record.latest_training == training.name and (inside or (training.number == 0 and alone)))

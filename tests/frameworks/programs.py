@@ -1,0 +1,253 @@
+"""One training with each framework and with a loop of its own. It logs its samples and learning rates, and disturbs itself."""
+
+import json
+import os
+import signal
+import sys
+from dataclasses import dataclass
+from pathlib import Path
+
+import lightning.pytorch as pl
+import torch
+import torch.distributed as dist
+import transformers
+from lightning.pytorch.tuner import Tuner
+from torch.utils.data import DataLoader
+
+import raftkv.torch.lightning
+import raftkv.torch.transformers
+from raftkv.torch import checkpoint
+from tests.frameworks import tiny
+
+
+def note(kind, value, *, everywhere=False):
+    if everywhere or os.environ["RANK"] == "0":
+        with Path("events").open("a") as events:
+            events.write(json.dumps([kind, value]) + "\n")
+
+
+class Stream(torch.utils.data.IterableDataset):
+    def __init__(self, rows):
+        self.rows = rows
+
+    def __iter__(self):
+        return iter(self.rows)
+
+
+class Network(torch.nn.Module):
+    def __init__(self, script):
+        super().__init__()
+        self.layers, self.script = tiny.network(), script
+
+    def forward(self, ids, inputs, labels):
+        if self.training:
+            note("samples", ids.tolist(), everywhere=True)
+        else:
+            self.script.evaluates()
+        return {"loss": torch.nn.functional.mse_loss(self.layers(inputs), labels)}
+
+
+class Module(pl.LightningModule):
+    def __init__(self, script):
+        super().__init__()
+        self.network, self.script, self.lr, self.losses = Network(script), script, 0.1, []
+
+    def training_step(self, batch):
+        self.losses.append((loss := self.network(**batch)["loss"]).detach())
+        return loss
+
+    def validation_step(self, batch):
+        self.log("loss", self.network(**batch)["loss"], batch_size=1)
+
+    def on_validation_end(self):
+        note("evaluated", self.global_step)
+
+    def on_train_epoch_end(self):
+        torch.stack(self.losses)
+        self.losses.clear()
+
+    def on_before_optimizer_step(self, optimizer):
+        self.trainer.should_stop |= self.script.steps(self.global_step + 1, optimizer)
+
+    def configure_optimizers(self):
+        optimizer = torch.optim.SGD(self.parameters(), self.lr, momentum=0.5)
+        scheduler = torch.optim.lr_scheduler.LinearLR(optimizer, 1, 0, self.trainer.estimated_stepping_batches)
+        return [optimizer], [{"scheduler": scheduler, "interval": "step"}]
+
+
+class Hooks(transformers.TrainerCallback):
+    def __init__(self, script):
+        self.script, self.stop = script, False
+
+    def on_pre_optimizer_step(self, args, state, control, optimizer, **_):
+        self.stop = self.script.steps(state.global_step + 1, optimizer)
+
+    def on_step_end(self, args, state, control, **_):
+        control.should_training_stop |= self.stop
+
+    def on_evaluate(self, args, state, control, **_):
+        note("evaluated", state.global_step)
+
+
+@dataclass
+class Script:
+    samples: int = 48
+    batch: int = 4
+    accumulation: int = 2
+    global_batch: int | None = None
+    epochs: int = 2
+    max_steps: int = -1
+    drop_last: bool = False
+    data: str = "shuffled"
+    """Or: "own sampler", which draws from torch's global generator; "stream"."""
+    seed: int = 0
+    save_every: int = 4
+    keep: int = 2
+    evaluate: bool = False
+    folders: tuple = ("saved",)
+    """One for each training."""
+    tune: bool = False
+    early_stop: int = 0
+    notice: int = 0
+    """The last worker gets SIGTERM in this step, which is counted through all trainings."""
+    notice_in_evaluation: int = 0
+    """Or in this batch of its evaluations."""
+    crash: int = 0
+    pause: tuple = ()
+    """A step, and the processes to stop in it."""
+    steps_before: int = 0
+    evaluated: int = 0
+
+    def run(self, program):
+        torch.set_num_threads(1)
+        for fold, folder in enumerate(self.folders):
+            inputs, labels = tiny.samples()[fold * self.samples : (fold + 1) * self.samples]
+            rows = [
+                {"ids": fold * 100 + index, "inputs": inputs[index], "labels": labels[index]} for index in range(self.samples)
+            ]
+            network, steps = getattr(self, f"with_{program}")(rows, folder)
+            self.steps_before += steps
+            note("weights", torch.cat([each.flatten() for each in network.parameters()]).tolist())
+
+    def steps(self, step, optimizer):
+        """Returns whether to stop early."""
+        note("rate", optimizer.param_groups[0]["lr"])
+        tiny.trained(step)
+        if self.steps_before + step == self.crash:
+            os._exit(1)
+        if self.pause and step == self.pause[0]:
+            self.signal_cluster(signal.SIGSTOP)
+        if self.steps_before + step == self.notice:
+            self.give_notice()
+        return step == self.early_stop
+
+    def signal_cluster(self, number):
+        for pid in self.pause[1]:
+            os.kill(pid, number)
+
+    def evaluates(self):
+        self.evaluated += 1
+        note("evaluation batch", self.evaluated)
+        if self.evaluated == self.notice_in_evaluation:
+            self.give_notice()
+
+    def give_notice(self):
+        if int(os.environ["RANK"]) == int(os.environ["WORLD_SIZE"]) - 1:
+            signal.raise_signal(signal.SIGTERM)
+
+    def own_sampler(self, rows):
+        torch.manual_seed(os.getpid())
+        return torch.utils.data.SubsetRandomSampler(range(len(rows)))
+
+    def with_transformers(self, rows, folder):
+        arguments = transformers.TrainingArguments(
+            folder,
+            use_cpu=True,
+            ddp_backend="gloo" if os.environ["WORLD_SIZE"] != "1" else None,
+            seed=self.seed,
+            num_train_epochs=self.epochs,
+            max_steps=self.max_steps,
+            per_device_train_batch_size=self.batch,
+            per_device_eval_batch_size=1,
+            gradient_accumulation_steps=self.accumulation,
+            dataloader_drop_last=self.drop_last,
+            optim="sgd",
+            learning_rate=0.1,
+            save_steps=self.save_every,
+            save_total_limit=self.keep,
+            eval_strategy="epoch" if self.evaluate else "no",
+            disable_tqdm=True,
+            report_to="none",
+        )
+        network, data = Network(self), Stream(rows) if self.data == "stream" else rows
+        trainer = transformers.Trainer(network, arguments, train_dataset=data, eval_dataset=rows[:12], callbacks=[Hooks(self)])
+        if self.data == "own sampler":
+            trainer._get_train_sampler = lambda *_: self.own_sampler(rows)
+        raftkv.torch.transformers.attach(trainer, global_batch=self.global_batch).train()
+        return network, trainer.state.global_step
+
+    def with_lightning(self, rows, folder):
+        os.environ["PL_GLOBAL_SEED"] = str(self.seed)
+        trainer = pl.Trainer(
+            accelerator="cpu",
+            strategy="ddp",
+            devices=int(os.environ["LOCAL_WORLD_SIZE"]),
+            max_epochs=self.epochs if self.max_steps < 0 else None,
+            max_steps=self.max_steps,
+            accumulate_grad_batches=self.accumulation,
+            default_root_dir=folder,
+            logger=pl.loggers.CSVLogger(folder),
+            num_sanity_val_steps=0,
+            enable_progress_bar=False,
+            enable_model_summary=False,
+            callbacks=[
+                pl.callbacks.ModelCheckpoint(
+                    every_n_train_steps=self.save_every, monitor="step", mode="max", save_top_k=self.keep
+                )
+            ],
+        )
+        order = {"shuffled": {"shuffle": True}, "own sampler": {"sampler": self.own_sampler(rows)}, "stream": {}}[self.data]
+        loader = DataLoader(Stream(rows) if self.data == "stream" else rows, self.batch, drop_last=self.drop_last, **order)
+        module = Module(self)
+        raftkv.torch.lightning.attach(trainer, global_batch=self.global_batch)
+        if self.tune:
+            self.steps_before = 1000
+            Tuner(trainer).lr_find(module, loader, num_training=3, update_attr=False)
+            self.steps_before = 0
+            Path("events").write_text("")
+        trainer.fit(module, loader, DataLoader(rows[:12]) if self.evaluate else None)
+        return module.network, trainer.global_step
+
+    def with_loop(self, rows, folder):
+        if not dist.is_initialized():
+            dist.init_process_group("gloo")
+        global_batch = self.global_batch or self.batch * self.accumulation
+        sampler = checkpoint.ElasticSampler(
+            rows, global_batch=global_batch, batch_size=self.batch, seed=self.seed, drop_last=self.drop_last
+        )
+        total = self.max_steps if self.max_steps > 0 else self.epochs * sampler.steps_per_epoch
+        model = torch.nn.parallel.DistributedDataParallel(Network(self))
+        optimizer = torch.optim.SGD(model.parameters(), 0.1, momentum=0.5)
+        scheduler = torch.optim.lr_scheduler.LinearLR(optimizer, 1, 0, total)
+        state, loader = checkpoint.state_of(model, optimizer, scheduler=scheduler), DataLoader(rows, batch_sampler=sampler)
+        with checkpoint.steps(state, folder, total=total, every=self.save_every, keep=self.keep, loader=loader) as loop:
+            for step in loop:
+                optimizer.zero_grad()
+                for batch, weight in loop.batches:
+                    (model(**batch)["loss"] * weight).backward()
+                self.steps(step + 1, optimizer)
+                optimizer.step()
+                scheduler.step()
+                if self.evaluate and (step + 1) % sampler.steps_per_epoch == 0:
+                    model.eval()
+                    for batch in loop.evaluating(DataLoader(rows[: 6 + dist.get_rank()])):
+                        model.module(**batch)
+                    model.train()
+                    note("evaluated", step + 1)
+        return model, total
+
+
+if __name__ == "__main__":
+    Script(**json.loads(sys.argv[2])).run(sys.argv[1])
+    if dist.is_initialized():
+        dist.destroy_process_group()

@@ -1,0 +1,162 @@
+"""Manifests, and the choice of a checkpoint from them and from the cluster's record."""
+
+import io
+import json
+import shutil
+import zipfile
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from raftkv.errors import ConfigError
+from raftkv.training import manifest
+from raftkv.training.batches import Batching
+from raftkv.training.manifest import Manifest, Progress
+from raftkv.training.resume import Record, Training, choose, free_location, warning_about
+
+
+def save(folder, step, job="run", training="1", **others):
+    location = folder / f"{job}-{training}-{step}"
+    location.mkdir(parents=True)
+    (location / "weights").write_bytes(bytes(range(200)))
+    others = {"serial": step, "job_step": step, "announced": True, "files": manifest.summarize(str(location))} | others
+    saved = Manifest(str(location), step, job, str(folder), training, **others)
+    saved.write()
+    return saved
+
+
+def record_of(*saved):
+    return Record(frozenset(each.job_step for each in saved), saved[-1].location if saved else "")
+
+
+def chosen(folder, record=None, job="run", name="1", number=0):
+    usable = choose(Training(job, str(folder), name, number), record or Record()).usable
+    return usable[0].step if usable else None
+
+
+def test_a_manifest_reads_back_for_a_folder_and_for_a_file(tmp_path):
+    saved = save(tmp_path, 5, progress=Progress(2, Batching(1, 2, 4), 1, 2, 3, "order", evaluation_due=True))
+    (tmp_path / "last.ckpt").write_text("weights")
+    (
+        of_file := replace(saved, location=str(tmp_path / "last.ckpt"), files=manifest.summarize(str(tmp_path / "last.ckpt")))
+    ).write()
+    assert [manifest.read(each) for each in manifest.locations_in(str(tmp_path))] == [of_file, saved]
+    assert of_file.damage() == saved.damage() == ""
+    (tmp_path / "last.ckpt").unlink()
+    manifest.remove_orphans(str(tmp_path))
+    assert list(tmp_path.iterdir()) == [Path(saved.location)]
+
+
+def test_a_job_finds_its_checkpoints_without_a_record_also_in_a_moved_folder(tmp_path):
+    save(tmp_path / "old [1]", 10), save(tmp_path / "old [1]", 20), save(tmp_path / "old [1]", 30, job="other")
+    assert chosen(tmp_path / "old [1]") == 20
+    assert chosen(shutil.move(tmp_path / "old [1]", tmp_path / "new")) == 20
+
+
+def test_a_checkpoint_from_an_outage_counts_and_a_discarded_one_does_not(tmp_path):
+    record = record_of(save(tmp_path, 10))
+    save(tmp_path, 30)
+    assert chosen(tmp_path, record) == 10
+    save(tmp_path, 20, serial=31, announced=False)
+    assert chosen(tmp_path, record) == 20
+
+
+def test_trainings_have_their_own_checkpoints(tmp_path):
+    record = record_of(save(tmp_path / "a", 10, ended="finished"), save(tmp_path / "a", 5, training="2", number=1, job_step=15))
+    assert [chosen(tmp_path / "a", record, name=str(number + 1), number=number) for number in range(3)] == [10, 5, None]
+    assert chosen(tmp_path / "b", record, number=1) is None
+
+
+def test_a_later_training_does_not_miss_what_an_earlier_one_has_rotated(tmp_path):
+    record = record_of(rotated := save(tmp_path, 10))
+    save(tmp_path, 20)
+    shutil.rmtree(rotated.location)
+    assert chosen(tmp_path, record, name="2", number=1) is None
+
+
+def test_a_folder_with_a_new_name_continues_an_unfinished_training_only(tmp_path):
+    saved = save(tmp_path / "monday", 10)
+    assert chosen(tmp_path / "tuesday", record_of(saved)) == 10
+    replace(saved, ended="finished").write()  # the program skips the folds that it has done
+    assert chosen(tmp_path / "tuesday", record_of(saved)) is None
+
+
+@pytest.mark.parametrize(
+    ("name", "content", "reason"),
+    [
+        ("weights", b"short", "weights has 5 of 200 bytes"),
+        ("weights", bytes(200), "weights has changed"),
+        ("weights", None, "weights is missing"),
+        (manifest.NAME, None, "manifest is missing"),
+        (manifest.NAME, b'{"format": 1, "st', "manifest is missing or unreadable"),
+        (manifest.NAME, b"[]", "manifest is missing or unreadable"),
+        (manifest.NAME, b"\xff", "manifest is missing or unreadable"),
+    ],
+)
+def test_a_damaged_checkpoint_is_skipped_with_the_reason_and_the_last_one_is_an_error(tmp_path, name, content, reason):
+    def damage(saved):
+        path = Path(saved.location, name)
+        path.unlink() if content is None else path.write_bytes(content)
+
+    older, latest = save(tmp_path, 10), save(tmp_path, 20)
+    damage(latest)
+    choice = choose(Training("run", str(tmp_path), "1", 0), record_of(older, latest))
+    assert (choice.usable, reason in choice.messages[0], Path(latest.location).exists()) == ([older], True, True)
+    damage(older)
+    with pytest.raises(ConfigError, match="no intact checkpoint"):
+        chosen(tmp_path, record_of(older, latest))
+
+
+def zipped():
+    with zipfile.ZipFile(content := io.BytesIO(), "w") as archive:
+        archive.writestr("data.pkl", "weights")
+    return content.getvalue()
+
+
+def safetensors():
+    header = json.dumps({"__metadata__": {}, "weight": {"data_offsets": [0, 40]}}).encode()
+    return len(header).to_bytes(8, "little") + header + bytes(40)
+
+
+@pytest.mark.parametrize(
+    ("name", "content"), [("model.pt", zipped()), ("model.safetensors", safetensors())], ids=["zip", "safe"]
+)
+@pytest.mark.parametrize("size", [0, 20, -1])
+def test_recorded_checkpoints_without_manifests_are_of_the_first_training_and_checked_too(tmp_path, name, content, size):
+    for step in (10, 20):
+        (tmp_path / f"{step}{name}").write_bytes(content)
+    record = Record(
+        frozenset({10, 20}), without_manifest=[Manifest(str(tmp_path / f"{step}{name}"), step) for step in (20, 10)]
+    )
+    assert (chosen(tmp_path, record), chosen(tmp_path, record, number=1)) == (20, None)
+    (tmp_path / f"20{name}").write_bytes(content[:size])
+    assert chosen(tmp_path, record) == 10
+
+
+def test_a_new_job_is_warned_and_overwrites_nothing(tmp_path):
+    saved, training = save(tmp_path, 10), Training("new", str(tmp_path), "1", 0)
+    choice = choose(training, Record())
+    assert choice.usable == []
+    assert f"{tmp_path} has checkpoints of job run, up to step 10" in warning_about(training, choice.others, [])
+    assert [free_location(saved.location, job, "1") for job in ("run", "new")] == [saved.location, f"{saved.location}-2"]
+
+
+def test_later_fields_are_ignored_and_a_later_format_is_refused(tmp_path):
+    path = Path((saved := save(tmp_path, 10)).location, manifest.NAME)
+    path.write_text(json.dumps(json.loads(path.read_text()) | {"later": 1}))
+    assert manifest.read(saved.location) == saved
+    path.write_text('{"format": 2}')
+    with pytest.raises(ConfigError, match="upgrade raftkv"):
+        chosen(tmp_path)
+
+
+def test_urls_have_manifests_too(tmp_path):
+    files = pytest.importorskip("fsspec", reason="torch brings it").filesystem("memory")
+    folder = f"memory://{tmp_path.name}/run"
+    files.pipe_file(f"{folder}/10/weights", b"weights")
+    Manifest(f"{folder}/10", 10, "run", folder, "1", serial=1, files=manifest.summarize(f"{folder}/10")).write()
+    assert chosen(folder) == 10
+    files.pipe_file(f"{folder}/10/weights", b"w")
+    with pytest.raises(ConfigError, match="has 1 of 7 bytes"):
+        chosen(folder)
