@@ -1,14 +1,17 @@
 """While the cluster is away, nodes keep their leases, announcements wait in order, and workers that vote can stop."""
 
 import asyncio
+import os
 import subprocess
 import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
+from pathlib import Path
 
 import pytest
 
+import raftkv
 from raftkv.client import BlockingClient, Client
 from raftkv.client.jobs.outbox import outbox_of
 from raftkv.client.jobs.settings import job_settings
@@ -56,13 +59,31 @@ def pair(job):
         yield a, b
 
 
+@contextmanager
+def lease_of_jax(cluster):
+    """Yields the id of a lease that JAX's keeper holds. That script needs no jax."""
+    keeper = [sys.executable, "-P", Path(raftkv.__file__).parent / "jax" / "keeper.py", str(os.getpid()), "jax", "a", "2"]
+    with subprocess.Popen(
+        keeper, stdout=subprocess.PIPE, env=os.environ | {"RAFTKV_ENDPOINTS": cluster.endpoints[0]}
+    ) as process:
+        try:
+            yield int(process.stdout.readline())
+        finally:
+            process.kill()
+
+
 @pytest.mark.parametrize("how", campaign(["paused"], ["killed", "paused"]))
 def test_a_node_outlasts_an_outage_in_which_an_ordinary_lease_is_lost(cluster, client, job, how):
-    with job.participant("a", job_settings(1, 1, {}), ttl=2) as node, client.lease(3) as ordinary:
+    with (
+        job.participant("a", job_settings(1, 1, {}), ttl=2) as node,
+        lease_of_jax(cluster) as kept,
+        client.lease(3) as ordinary,
+    ):
         token = node.next_round().token
         with away(cluster, how):
             assert ordinary.lost.wait(PATIENCE_S)
         cluster.wait_until(lambda: client.lease_time_to_live(ordinary.id).TTL < 0, "the end of a lease that is not renewed")
+        assert client.lease_time_to_live(kept).TTL >= 0
         assert job.status().token == token
 
 
