@@ -8,7 +8,8 @@ from typing import Final, Protocol
 
 _BOOT_CLOCK_NAME: Final = "CLOCK_MONOTONIC" if sys.platform == "darwin" else "CLOCK_BOOTTIME"
 """The system's clock that counts suspensions. On macOS, time.monotonic() reads another clock than CLOCK_MONOTONIC."""
-_BOOT_CLOCK_ID: Final[int | None] = getattr(time, _BOOT_CLOCK_NAME, None)
+_BOOT_CLOCK_ID: Final[int] = getattr(time, _BOOT_CLOCK_NAME, -1)
+"""-1 on systems without that clock. mypyc cannot compile a constant of the type `int | None`."""
 MIN_SUSPENSION_S: Final = 0.05
 """A smaller difference between two clocks is the time between reading them."""
 
@@ -34,7 +35,7 @@ class SystemClock:
 
 
 def _boot_time() -> float:
-    return time.monotonic() if _BOOT_CLOCK_ID is None else time.clock_gettime(_BOOT_CLOCK_ID)
+    return time.monotonic() if _BOOT_CLOCK_ID < 0 else time.clock_gettime(_BOOT_CLOCK_ID)
 
 
 class BootClock:
