@@ -98,14 +98,16 @@ test-frameworks: $(TORCH_VENV)/.done  ## Hugging Face's Trainer, Lightning and t
 	$(TORCH_VENV)/bin/python -m pytest -o faulthandler_timeout=0 tests/frameworks tests/torch/test_accelerate.py tests/torch/test_submitit.py
 
 OLDEST_TORCH ?= .venv-oldest-torch
-test-oldest-torch: $(OLDEST_TORCH)/.done  ## the same tests on the oldest supported releases; needs micromamba, for conda-forge's small CPU build of torch
+test-oldest-torch: $(OLDEST_TORCH)/.done  ## the same tests on the oldest supported torch, transformers and Lightning; needs micromamba, for conda-forge's small CPU build of torch
 	$(OLDEST_TORCH)/bin/python -m pytest tests/torch -n 2 --dist loadfile --no-loadscope-reorder
+	$(OLDEST_TORCH)/bin/python -m pytest -o faulthandler_timeout=0 tests/frameworks --ignore tests/frameworks/test_slurm.py --ignore tests/frameworks/test_ordinary_week.py
 
 $(OLDEST_TORCH)/.done: $(VENV)/.dev
 	rm -rf $(OLDEST_TORCH)
 	micromamba create --yes --quiet --prefix $(abspath $(OLDEST_TORCH)) --channel conda-forge 'pytorch=2.6.0=cpu_generic*' numpy \
 	  python=$$($(BIN)/python -c "import sysconfig; print(sysconfig.get_python_version())")
 	$(BIN)/python tests/torch/see.py $(OLDEST_TORCH)
+	$(OLDEST_TORCH)/bin/python -m pip install --quiet --disable-pip-version-check --no-compile transformers==4.57.6 accelerate==1.16.0 lightning==2.5.0.post0
 	touch $@
 
 # Debian's Chromium: playwright's own cannot be had everywhere.
