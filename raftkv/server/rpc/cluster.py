@@ -40,7 +40,7 @@ class ClusterService:
         ]
 
     def checks(self) -> dict[str, Callable[[Any], None]]:
-        """Maps methods to the checks that need neither a user nor a quorum."""
+        """Maps methods to the checks that must not wait for a quorum."""
         return {PREFIX + "Add": self._check_addition}
 
     def _check_addition(self, request: rpc.MemberAddRequest) -> None:

@@ -67,7 +67,10 @@ class AuthInterceptor:
         return self._handler(request, call)
 
     def call_later(self, request: Any, call: Call) -> Any:
-        """As `call`, with the users and roles of the cluster instead of those that this node has applied so far."""
+        """As `call`, and again with the users and roles of the cluster, which this node may not have applied yet."""
+        with suppress(TokenNotAppliedError):
+            self._authenticate(call)
+        call.auth_info = None
         if self._check is not None:
             self._check(request)
         return self._stream_later(request, call) if self._streams else self._respond_later(request, call)
