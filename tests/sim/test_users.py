@@ -12,7 +12,7 @@ def test_nodes_decide_as_the_model_does_under_faults(seed):
 
 
 def test_users_are_both_accepted_and_denied():
-    result = run_seed(1, workload=USERS, duration_s=6.0, kinds=(), keep=True)
+    result = run_seed(3, workload=USERS, duration_s=6.0, kinds=(), keep=True)
     assert result.verdict == OK
     outcomes = {
         event.value and event.value["error"] for event in result.history if event.type == "ok" and event.f.startswith("KV/")

@@ -111,5 +111,14 @@ MUTANTS = (
         "pass",
         ("users",),
     ),
+    _one(
+        "S22",
+        "a member without state serves clients (found in raftkv)",
+        "raftkv.server.rpc.interceptors",
+        "with_interceptors",
+        "if not replica.has_state and not is_open:",
+        "if not replica and not is_open:",
+        ("users",),
+    ),
 )
 IMPOSSIBLE: tuple[Impossible, ...] = ()

@@ -241,5 +241,14 @@ MUTANTS = (
         "self.others = None",
         ("tests:tests/server/replica/test_leases.py", "sim"),
     ),
+    _one(
+        "L21",
+        "an expiry is repeated for a later grant of the same id (found in raftkv)",
+        EXPIRY_QUEUE,
+        "LeaseExpiryQueue.still_ending",
+        "is not None and timed.ending",
+        "is not None and bool(timed)",
+        ("users",),
+    ),
 )
 IMPOSSIBLE: tuple[Impossible, ...] = ()

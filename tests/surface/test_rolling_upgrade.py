@@ -1,0 +1,197 @@
+"""A cluster of the last release is upgraded member by member, with authentication, under writes, retries, leases, a watch and a job."""
+
+import asyncio
+import sys
+from contextlib import suppress
+from itertools import count
+
+import pytest
+
+from raftkv.client import Client
+from raftkv.errors import AnswerNotKeptError, Code, LeaseNotFoundError, UserEmptyError
+from raftkv.pb import rpc
+from raftkv.pb.rendezvous import JobSettings
+from raftkv.testing.processes import Process
+from raftkv_chaos.rigs.calls import Failure
+from raftkv_chaos.rigs.raftkv import RaftkvCluster
+from tests.surface.releases import RELEASES, environment_of, python
+
+ROOT_USER = {"user": "root", "password": "secret", "timeout": 120}
+OPTIONS = {"snapshot-count": "40", "snapshot-catchup-entries": "20", "bcrypt-cost": "4"}
+"""A member that restarts needs a snapshot, so snapshots pass between the versions."""
+PROGRESS = 20
+"""Transactions between two steps of the upgrade."""
+ALL_KEYS = rpc.RangeRequest(key=b"\0", range_end=b"\0")
+
+
+class RootCaller:
+    """Sends requests to a chosen member, with a token that it renews."""
+
+    def __init__(self):
+        self._token = "none"
+
+    async def once(self, node, request, metadata=None):
+        metadata = {"token": self._token, **(metadata or {})}
+        response = await asyncio.to_thread(node.caller.call, request, metadata=metadata, wait=False)
+        if isinstance(response, Failure) and response.code == Code.UNAUTHENTICATED:
+            login = rpc.AuthenticateRequest(name="root", password=ROOT_USER["password"])
+            self._token = getattr(await asyncio.to_thread(node.caller.call, login, wait=False), "token", self._token)
+        return response
+
+    async def answered(self, nodes, request, metadata=None):
+        """Repeats the request at these members in turn until one decides it."""
+        for attempt in count():
+            response = await self.once(nodes[attempt % len(nodes)], request, metadata)
+            repeated = {Code.UNAVAILABLE, Code.UNAUTHENTICATED, Code.DEADLINE_EXCEEDED, Code.CANCELLED}
+            if not isinstance(response, Failure) or response.code not in repeated:
+                return response
+            await asyncio.sleep(0.02)
+        raise AssertionError
+
+
+class Load:
+    """Each part records what was acknowledged."""
+
+    def __init__(self, cluster, client):
+        self.nodes, self.client, self.root = cluster.nodes, client, RootCaller()
+        self.running = True
+        self.revisions = {}
+        self.added = self.expired = 0
+        self.events = []
+
+    async def transact(self):
+        """Sends each transaction twice under one request id, to different members. Every fourth has a large response."""
+        for number in count(1):
+            if not self.running:
+                return
+            key, large = b"/txn/%06d" % number, number % 4 == 0
+            reads = [rpc.RangeRequest(key=key), rpc.RangeRequest(key=b"/large" if large else b"/counter")]
+            request = rpc.TxnRequest(
+                success=[rpc.RequestOp(request_put=rpc.PutRequest(key=key, value=key))]
+                + [rpc.RequestOp(request_range=read) for read in reads]
+            )
+            responses = []
+            for first in (number % 3, (number + 1) % 3):
+                nodes = self.nodes[first:] + self.nodes[:first]
+                response = await self.root.answered(nodes, request, {"raftkv-request-id": f"abcd-{number}"})
+                if not (large and isinstance(response, Failure) and response.details == AnswerNotKeptError.text):
+                    assert response.responses[1].response_range.kvs[0].value == key
+                    responses.append((response.header.revision, list(response.responses)))
+            assert responses[:1] == responses[1:] or (large and len(responses) < 2)
+            self.revisions[key] = responses[0][0] if responses else None
+
+    async def add(self):
+        while self.running:
+            await self.client.counter("/counter").add(1)
+            self.added += 1
+            await asyncio.sleep(0.02)
+
+    async def let_leases_expire(self):
+        while self.running:
+            with suppress(LeaseNotFoundError):
+                await self.client.put("/expiring", "", lease=(await self.client.lease_grant(2)).ID)
+            while await self.client.get("/expiring"):  # noqa: ASYNC110 (the state of other processes)
+                await asyncio.sleep(0.2)
+            self.expired += 1
+
+    async def watch(self, revision):
+        async with self.client.watch("/txn/", prefix=True, start_revision=revision) as watch:
+            async for batch in watch:
+                self.events += [event.kv.key for event in batch.events]
+
+    async def progress(self):
+        goal = len(self.revisions) + PROGRESS
+        while len(self.revisions) < goal:  # noqa: ASYNC110 (as above)
+            await asyncio.sleep(0.05)
+
+
+async def administer(nodes, root):
+    """Through each member, whichever version it and the leader have: root changes members, a client without a user does not."""
+    for node in nodes:
+        addition = rpc.MemberAddRequest(peerURLs=[node.peer_url])
+        denied = await asyncio.to_thread(node.caller.call, addition)
+        assert denied.details in {UserEmptyError.text, "etcdserver: unhealthy cluster", "etcdserver: request timed out"}
+        member_id = (await root.answered([node], rpc.StatusRequest())).header.member_id
+        updated = await root.answered([node], rpc.MemberUpdateRequest(ID=member_id, peerURLs=[node.peer_url]))
+        assert len(updated.members) == 3
+        assert not (await root.answered([node], rpc.AlarmRequest())).alarms
+
+
+async def lead(nodes, root, node):
+    target = (await root.answered([node], rpc.StatusRequest())).header.member_id
+    while (await root.answered([node], rpc.StatusRequest())).leader != target:
+        for other in nodes:
+            await root.once(other, rpc.MoveLeaderRequest(targetID=target))
+
+
+async def upgrade(cluster, load, upgraded):
+    """While versions are mixed, each of them leads in turn."""
+    nodes, root = cluster.nodes, RootCaller()
+    for node in nodes:
+        await load.progress()
+        assert await asyncio.to_thread(node.process.terminate) == 0
+        await load.progress()
+        node.process = upgraded[node]
+        node.start()
+        await root.answered([node], rpc.RangeRequest(key=b"/counter"))
+        for leader in (nodes[-1], node):
+            await lead(nodes, root, leader)
+            await administer(nodes, root)
+            await load.progress()
+
+
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize("release", RELEASES[-1:], indirect=True)
+async def test_a_rolling_upgrade_under_load_loses_nothing(release, tmp_path):
+    assert python(release, "-c", "import raftkv; print(raftkv.__file__)").startswith(str(release))
+    cluster = RaftkvCluster(tmp_path, size=3, options=OPTIONS)
+    upgraded = {node: node.process for node in cluster.nodes}
+    for node in cluster.nodes:
+        command = [sys.executable, "-P", "-m", "raftkv_cli.main", "serve", *cluster._command(node)[len(cluster.program) :]]
+        node.process = Process(node.name, command, log=node.log, environment=environment_of(release))
+    with cluster:
+        async with Client(cluster.endpoints, timeout=120) as client:
+            revision = (await client.put("/large", "x" * 20_000)).header.revision
+            await client.user_add("root", ROOT_USER["password"])
+            await client.user_grant_role("root", "root")
+            await client.auth_enable()
+        settings = JobSettings(min_nodes=1, max_nodes=1)
+        async with (
+            Client(cluster.endpoints, **ROOT_USER) as client,
+            client.lease(30) as lease,
+            client.rendezvous("mnist").participant("node-0", settings, address="a:1", ttl=30) as participant,
+        ):
+            await client.put("/held", "", lease=lease)
+            await participant.next_round(timeout=60)
+            await participant.announce(100, "/checkpoints/100")
+            job, load = client.rendezvous("mnist"), Load(cluster, client)
+            token = (await job.look()).token
+            async with asyncio.TaskGroup() as tasks:
+                watch = tasks.create_task(load.watch(revision))
+                parts = [tasks.create_task(part()) for part in (load.transact, load.add, load.let_leases_expire)]
+                await upgrade(cluster, load, upgraded)
+                load.running = False
+                await asyncio.wait(parts)
+                while len(load.events) < len(load.revisions):  # noqa: ASYNC110 (as above)
+                    await asyncio.sleep(0.05)
+                watch.cancel()
+            assert (await job.look()).token == token > 0
+            await participant.announce(200, "/checkpoints/200")
+            assert (await job.latest()).step == 200
+            await check(cluster, load)
+
+
+async def check(cluster, load):
+    last = (await load.root.answered(cluster.nodes, ALL_KEYS)).header.revision
+    request = rpc.RangeRequest(key=b"\0", range_end=b"\0", revision=last)
+    stores = [list((await load.root.answered([node], request)).kvs) for node in cluster.nodes]
+    assert stores[0] == stores[1] == stores[2]
+    assert len({(await load.root.answered([node], rpc.HashKVRequest(revision=last))).hash for node in cluster.nodes}) == 1
+    rows = {row.key: row for row in stores[0]}
+    assert [key for key in rows if key.startswith(b"/txn/")] == list(load.revisions) == load.events
+    for key, revision in load.revisions.items():
+        assert (rows[key].version, rows[key].mod_revision) == (1, revision or rows[key].mod_revision)
+    assert int(rows[b"/counter"].value) == load.added
+    assert rows[b"/held"].lease
+    assert load.expired
+    assert all("snapshot installed" in node.log.read_text() for node in cluster.nodes)
