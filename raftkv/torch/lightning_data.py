@@ -185,6 +185,8 @@ def _whole_order(loader: Any, workers: int, *, distributed: bool) -> Any:
     """A sampler of the loader's samples on all workers together; None: the loader does not show them."""
     if not isinstance(loader, DataLoader) or isinstance(loader.dataset, IterableDataset) or hasattr(loader, "load_state_dict"):
         return None
+    if type(loader).__iter__ is not DataLoader.__iter__:  # it may not use its batch sampler
+        return None
     if type(loader.batch_sampler) is not BatchSampler or not hasattr(sampler := loader.batch_sampler.sampler, "__len__"):
         return None
     if type(sampler) in {DistributedSampler, DistributedSamplerWrapper} and sampler.num_replicas == workers:

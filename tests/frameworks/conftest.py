@@ -1,3 +1,3 @@
 """Real frameworks and a real Slurm: `make test-frameworks`."""
 
-from tests.torch.conftest import cluster, endpoints  # noqa: F401  # fixtures
+from tests.torch.conftest import _own_environment, cluster, endpoints  # noqa: F401  # fixtures

@@ -39,11 +39,13 @@ class Network(torch.nn.Module):
         super().__init__()
         self.layers, self.script = tiny.network(), script
 
-    def forward(self, ids, inputs, labels):
+    def forward(self, ids, inputs, labels=None):
         if self.training:
             note("samples", ids.tolist(), everywhere=True)
         else:
             self.script.evaluates()
+        if labels is None:
+            return {"logits": self.layers(inputs)}
         return {"loss": torch.nn.functional.mse_loss(self.layers(inputs), labels)}
 
 
@@ -106,6 +108,9 @@ class Script:
     evaluate: bool = False
     folders: tuple = ("saved",)
     """One for each training."""
+    strategy: str = "ddp"
+    by_items: bool = False
+    """Whether the loss is divided by the labels of the whole step, as that of a language model is."""
     tune: bool = False
     early_stop: int = 0
     notice: int = 0
@@ -181,6 +186,10 @@ class Script:
         )
         network, data = Network(self), Stream(rows) if self.data == "stream" else rows
         trainer = transformers.Trainer(network, arguments, train_dataset=data, eval_dataset=rows[:12], callbacks=[Hooks(self)])
+        if self.by_items:
+            trainer.compute_loss_func = lambda outputs, labels, num_items_in_batch: (
+                (outputs["logits"] - labels).square().sum() / num_items_in_batch
+            )
         if self.data == "own sampler":
             trainer._get_train_sampler = lambda *_: self.own_sampler(rows)
         raftkv.torch.transformers.attach(trainer, global_batch=self.global_batch).train()
@@ -190,7 +199,7 @@ class Script:
         os.environ["PL_GLOBAL_SEED"] = str(self.seed)
         trainer = pl.Trainer(
             accelerator="cpu",
-            strategy="ddp",
+            strategy=self.strategy,
             devices=int(os.environ["LOCAL_WORLD_SIZE"]),
             max_epochs=self.epochs if self.max_steps < 0 else None,
             max_steps=self.max_steps,
@@ -209,6 +218,7 @@ class Script:
         order = {"shuffled": {"shuffle": True}, "own sampler": {"sampler": self.own_sampler(rows)}, "stream": {}}[self.data]
         loader = DataLoader(Stream(rows) if self.data == "stream" else rows, self.batch, drop_last=self.drop_last, **order)
         module = Module(self)
+        torch.manual_seed(os.getpid())
         raftkv.torch.lightning.attach(trainer, global_batch=self.global_batch)
         if self.tune:
             self.steps_before = 1000

@@ -65,6 +65,12 @@ def test_a_sampler_of_the_program_continues_its_epoch(job):
     assert trained(elastic.run(2, notice=1), elastic.run(1, notice=4), elastic.run(1)) == dict.fromkeys(range(46), 2)
 
 
+@pytest.mark.parametrize("program", ["lightning"])
+def test_a_single_device_without_a_seed_continues_its_epoch(job):
+    single = job(strategy="auto")
+    assert trained(single.run(notice=2), single.run(notice=9), single.run()) == TWICE
+
+
 @each_program
 def test_workers_beyond_the_global_batch_do_not_change_the_weights(job):
     options = {"batch": 1, "accumulation": 1, "global_batch": 2, "samples": 6}
@@ -73,6 +79,15 @@ def test_workers_beyond_the_global_batch_do_not_change_the_weights(job):
     grown = elastic.run(3)
     assert "placeholder" in grown.output
     assert grown.weights == close_to(job("undisturbed", **options).run().weights)
+
+
+@pytest.mark.parametrize("program", ["transformers"])
+@pytest.mark.parametrize("batch", [1, 4])
+def test_a_loss_that_is_divided_by_the_tokens_of_a_step_is_not_weighted_twice(job, batch):
+    options = {"batch": batch, "accumulation": 4 // batch, "samples": 12, "by_items": True}
+    elastic = job(**options)
+    elastic.run(1, notice=1)
+    assert elastic.run(3).weights == close_to(job("undisturbed", **options).run().weights)
 
 
 @each_program

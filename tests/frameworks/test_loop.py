@@ -1,0 +1,97 @@
+"""The parts of `raftkv.torch.checkpoint` and the checks of versions, in this process."""
+
+import os
+import signal
+from itertools import islice
+
+import pytest
+import torch
+from torch.utils.data import DataLoader
+
+from raftkv.client import BlockingClient
+from raftkv.errors import ConfigError
+from raftkv.pb import rendezvous as pb
+from raftkv.torch import checkpoint
+
+pytestmark = pytest.mark.filterwarnings("ignore")
+
+
+@pytest.fixture
+def rendezvous(endpoints, request):
+    """This process is the only worker of a job."""
+    with BlockingClient(endpoints, timeout=60) as client:
+        job = client.rendezvous(request.node.name)
+        with job.participant(
+            "a", pb.JobSettings(min_nodes=1, max_nodes=1, save_timeout_ms=100, restore_timeout_ms=100)
+        ) as node:
+            node.next_round(timeout=60)
+            os.environ.update(node.worker().place.environment(), RAFTKV_ENDPOINTS=endpoints, WORLD_SIZE="1")
+            yield job
+
+
+def test_a_loop_offers_the_sections_and_a_break_ends_it(rendezvous, tmp_path):
+    def wait_until(*, hung):
+        next(seen for seen in rendezvous.watch_steps(interval=0.1) if [worker.hung for worker in seen.each] == [hung])
+
+    handler = signal.getsignal(signal.SIGTERM)
+    with checkpoint.steps({"weight": torch.zeros(1)}, tmp_path, total=5, every=5) as loop:
+        assert list(islice(loop, 2)) == [0, 1]
+        for section in (loop.saving, loop.restoring):  # only these have a time limit
+            with section():
+                wait_until(hung=True)
+            with loop.paused():
+                wait_until(hung=False)
+    assert signal.getsignal(signal.SIGTERM) == handler
+    for _ in checkpoint.steps({"weight": torch.zeros(1)}, tmp_path, total=5, every=5):
+        break
+    assert signal.getsignal(signal.SIGTERM) == handler
+
+
+def test_load_finds_the_latest_intact_checkpoint_of_its_folder(rendezvous, tmp_path):
+    def loaded(**options):
+        state = {"weight": torch.zeros(1)}
+        return checkpoint.load(state, **options), state["weight"].item()
+
+    assert loaded() == (0, 0)
+    for folder, step in [("a", 1), ("a", 2), ("a", 3), ("b", 4)]:
+        checkpoint.save({"weight": torch.tensor([float(step)])}, tmp_path / folder, step)
+    assert [loaded(), loaded(folder=tmp_path / "a")] == [(4, 4), (3, 3)]
+    assert loaded(folder=tmp_path / "c") == (0, 0)
+    rendezvous.discard(3)
+    next((tmp_path / "a").glob("step-00000002-*/*.distcp")).write_text("")
+    assert loaded(folder=tmp_path / "a") == (1, 1)
+
+
+def test_the_sampler_takes_a_position_on_any_number_of_workers():
+    def rest_of_epoch(position, workers):
+        samplers = [
+            checkpoint.ElasticSampler(range(22), global_batch=6, batch_size=2, num_replicas=workers, rank=rank)
+            for rank in range(workers)
+        ]
+        for sampler in samplers:
+            sampler.seek(position)
+            sampler.set_epoch(position.epoch)
+            assert len(sampler) == len(list(sampler))
+        return [sample for batches in zip(*samplers, strict=True) for batch in batches for sample in batch]
+
+    whole = rest_of_epoch(checkpoint.Position(1, 0), 1)
+    assert sorted(whole) == list(range(22))
+    assert whole != rest_of_epoch(checkpoint.Position(0, 0), 1)
+    assert [rest_of_epoch(checkpoint.Position(1, 12), workers) for workers in (2, 3)] == [whole[12:]] * 2
+
+
+def test_outside_a_job_a_loop_has_its_batches_and_saves_nothing(tmp_path):
+    loader = DataLoader(range(6), batch_sampler=checkpoint.ElasticSampler(range(6), global_batch=4, shuffle=False))
+    with checkpoint.steps({}, tmp_path, total=3, every=1, loader=loader) as loop, loop.paused():
+        seen = [(loop.position, loop.batches[0][0].tolist()) for _ in loop]
+    assert seen == [((0, 0), [0, 1, 2, 3]), ((0, 4), [4, 5]), ((1, 0), [0, 1, 2, 3])]
+    assert list(tmp_path.iterdir()) == []
+
+
+@pytest.mark.parametrize(("package", "version"), [("lightning", "2.4.0"), ("transformers", "4.9.2")])
+def test_an_older_framework_is_refused_in_one_line(monkeypatch, package, version):
+    integration = pytest.importorskip(f"raftkv.torch.{package}", reason="make test-frameworks")
+    monkeypatch.setattr(getattr(integration, package), "__version__", version)
+    os.environ.update(RAFTKV_JOB="job", RAFTKV_WORLD_TOKEN="1")
+    with pytest.raises(ConfigError, match=f"^raftkv needs {package} {integration.OLDEST} or later, and this is {version}: pip"):
+        integration.attach(None)
