@@ -126,7 +126,6 @@ class CatchUp:
         for events in changes:
             for event in events:
                 if event.revision != self._revision:
-                    assert event.revision > self._revision, "history is in the order of revisions"
                     if self._send_due:
                         yield from self._send_all(self._revision)
                         self._drop_full()

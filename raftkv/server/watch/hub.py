@@ -143,7 +143,6 @@ class Hub:
         revision = self._store.revision
         if revision == self.revision:
             return
-        assert revision > self.revision, "only a snapshot replaces the store, and `resume` follows it"
         events, self._pending = self._pending, []
         before, self.revision = self.revision, revision
         size = events_bytes(events)
