@@ -114,3 +114,14 @@ def test_each_sample_is_trained_once_in_each_epoch_while_nodes_come_and_go(endpo
     events = [json.loads(line) for line in (job.folder / "events").read_text().splitlines()]
     assert Counter(sample for kind, batch in events if kind == "samples" for sample in batch) == dict.fromkeys(range(320), 4)
     assert [rate for kind, rate in events if kind == "rate"] == pytest.approx([0.1 * (1 - step / 640) for step in range(640)])
+
+
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize(("number", "last"), [(0, "checkpoint-1600"), (1, "step-00000400-*")], ids=["transformers", "loop"])
+def test_the_programs_of_the_guide_run(endpoints, tmp_path, number, last):
+    pytest.importorskip("transformers", reason="make test-frameworks")
+    guide = (Path(__file__).parents[2] / "docs/frameworks.md").read_text()
+    with Job(endpoints, f"guide{number}", tmp_path / "guide", nodes="1", command=["train.py"]) as job:
+        (job.folder / "train.py").write_text(re.findall(r"```py\n(.*?)```", guide, re.DOTALL)[number])
+        assert job.start().wait() == 0
+    assert list(job.folder.glob(f"saved/{last}/raftkv.json"))
