@@ -122,6 +122,6 @@ def test_the_programs_of_the_guide_run(endpoints, tmp_path, number, last):
     pytest.importorskip("transformers", reason="make test-frameworks")
     guide = (Path(__file__).parents[2] / "docs/frameworks.md").read_text()
     with Job(endpoints, f"guide{number}", tmp_path / "guide", nodes="1", command=["train.py"]) as job:
-        (job.folder / "train.py").write_text(re.findall(r"```py\n(.*?)```", guide, re.DOTALL)[number])
+        (job.folder / "train.py").write_text(re.findall(r"```python\n(.*?)```", guide, re.DOTALL)[number])
         assert job.start().wait() == 0
     assert list(job.folder.glob(f"saved/{last}/raftkv.json"))
