@@ -287,7 +287,8 @@ class StateMachine(StateParts):
             else:
                 self.requests.record(client, sequence, entry.index, RecordedResponse(response, error, command.user))
         if too_large:
-            response, error = None, self._too_large(response, changed=bool(events))
+            error = self._too_large(response, changed=bool(events)) if data.limit else None  # 0: no client waits
+            response = None
         self.applied_index, self.applied_term = entry.index, entry.term
         return ApplyResult(response, error, events, command.proposer, command.proposal, 0, None, command.trace, pieces)
 
