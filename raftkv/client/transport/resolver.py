@@ -40,7 +40,8 @@ def servers_of(endpoint: ServerAddress, addresses: Addresses) -> list[ServerAddr
 
 
 def _ip_address(family: int, address: Any) -> str:
-    has_zone = family == socket.AF_INET6 and address[3] and "%" not in address[0]
+    """The host of a socket address. Only IPv6 addresses from `getaddrinfo` have a fourth field, the zone."""
+    has_zone = family == socket.AF_INET6 and len(address) == 4 and address[3] and "%" not in address[0]
     return f"{address[0]}%{address[3]}" if has_zone else str(address[0])
 
 

@@ -11,6 +11,7 @@ import pytest
 from raftkv.config import parse_url
 from raftkv.errors import ConfigError
 from raftkv.server.node.addresses import listening_urls
+from tests.campaigns import campaign
 
 ISOLATED = ["unshare", "--user", "--map-root-user", "--net"]
 PROGRAM = """
@@ -38,7 +39,10 @@ finally:
 """
 
 
-@pytest.mark.parametrize("hosts", [("127.0.0.1", "::1"), ("127.0.0.1",)], ids=["both", "IPv6 is disabled"])
+@pytest.mark.parametrize(
+    "hosts",
+    [pytest.param(("127.0.0.1", "::1"), id="both"), *campaign([], [pytest.param(("127.0.0.1",), id="IPv6 is disabled")])],
+)
 def test_both_ports_serve_each_protocol_of_the_machine(tmp_path, hosts):
     if not Path("/proc/net/if_inet6").exists() or subprocess.run([*ISOLATED, "true"], check=False).returncode:
         pytest.skip("needs network namespaces and a kernel with IPv6")
