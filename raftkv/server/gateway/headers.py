@@ -7,7 +7,7 @@ Grpc-Timeout           timeout of the call
 Raftkv-<Name>          metadata raftkv-<name>
 Traceparent            metadata traceparent: the trace that the request belongs to
 Origin                 the web page that sends the request: of this host, or of an origin in --cors
-X-Requested-With       set by the dashboard, whose origin a proxy may hide
+X-Raftkv-Dashboard     set by the dashboard, whose origin a proxy may hide
 """
 
 from collections.abc import Collection, Mapping
@@ -87,14 +87,15 @@ def cors_headers(headers: Mapping[str, str], origins: Collection[str]) -> Mappin
 def check_origin(headers: Mapping[str, str]) -> None:
     """Rejects requests that a browser sends for a page of another site (CSRF, CVE-2018-1098). Browsers always set the origin.
 
-    A proxy may replace `Host`, as nginx does by default, and then no origin matches. So a request with `X-Requested-With` passes,
-    too: for another site a browser sends that header only if a preflight request allows it, which `cors_headers` never does.
+    A proxy may replace `Host`, as nginx does by default, and then no origin matches. So a request with `X-Raftkv-Dashboard` passes,
+    too: for another site a browser sends that header only if a preflight request allows it, which `cors_headers` never does. The
+    usual `X-Requested-With` would not do, because Android's WebView adds it to the requests of any page.
 
     Raises:
         PermissionDeniedError: the page belongs to another site.
     """
     origin = headers.get("Origin")
-    if origin is None or "X-Requested-With" in headers:
+    if origin is None or "X-Raftkv-Dashboard" in headers:
         return
     if urlsplit(origin).netloc.lower() != headers.get("Host", "").lower():
         raise PermissionDeniedError("raftkv: requests of other sites' pages are rejected")

@@ -60,10 +60,12 @@ def test_redirect_stays_below_the_path(send):
 
 def test_dashboard_may_write_but_another_site_may_not(send):
     page = {"Origin": "http://proxy.example"}
-    with send("/kv/v3/kv/put", '{"key": "YQ=="}', **page, **{"X-Requested-With": "raftkv-dashboard"}) as own:
+    with send("/kv/v3/kv/put", '{"key": "YQ=="}', **page, **{"X-Raftkv-Dashboard": "1"}) as own:
         assert own.status == 200
     with send("/kv/v3/kv/put", '{"key": "YQ=="}', **page) as foreign:
         assert foreign.status == 403
+    with send("/kv/v3/kv/put", '{"key": "YQ=="}', **page, **{"X-Requested-With": "org.example.app"}) as web_view:
+        assert web_view.status == 403
 
 
 def test_doctor_checks_each_member_through_a_balancer_without_metrics(cluster, tmp_path):

@@ -63,7 +63,7 @@ export async function query(name, parameters = {}) {
 
 /** `path`: such as "/v3/kv/range". The URL is relative to the page, because a proxy may serve the node below a path of its own. */
 async function post(path, request, more, signal) {
-  const all = headers({ "Content-Type": "application/json", "X-Requested-With": "raftkv-dashboard", ...more });
+  const all = headers({ "Content-Type": "application/json", "X-Raftkv-Dashboard": "1", ...more });
   return checked(await fetch(`..${path}`, { method: "POST", headers: all, body: JSON.stringify(request), signal }));
 }
 
