@@ -15,7 +15,7 @@ from google.protobuf.message import Message
 from raftkv.client.admin_methods import AuthMethods, ClusterMethods, QuotaMethods
 from raftkv.client.environment import complete
 from raftkv.client.exit_handlers import HELD_LEASES, REVOKE_TIMEOUT_S
-from raftkv.client.forked import load
+from raftkv.client.forked import keep_in_child, load
 from raftkv.client.key_methods import KeyMethods, UpdateMethods
 from raftkv.client.lease import LeaseMethods
 from raftkv.client.recipe_methods import RecipeMethods, RendezvousMethods, TimeLimitedKV, WaitingKV
@@ -131,6 +131,7 @@ class Client(
         )
         self._open_channel = open_channel or self._open_http2_channel
         self._dispatcher: CallDispatcher | None = None
+        self._closing: asyncio.Task[None] | None = None
         self._listeners: dict[object, ConnectionListener] = {}
         store = WaitingKV(self)
         self._sessions = Sessions(store, self._get_dispatcher)
@@ -181,7 +182,8 @@ class Client(
     async def close(self) -> None:
         """Revokes the client's leases and closes its connections; pending calls fail. Idempotent.
 
-        What the client still holds is lost before its lease is revoked.
+        What the client still holds is lost before its lease is revoked. If the caller is cancelled, for example by that loss, this
+        continues in the background.
 
         Raises:
             RaftKVError: The client is in use on another event loop.
@@ -189,13 +191,21 @@ class Client(
         dispatcher = self._dispatcher
         if dispatcher is not None and not dispatcher.inherited and not dispatcher.ended:
             self._get_dispatcher()
-            await self._sessions.close()
-            dispatcher.close_keepalives()
-            await self._revoke(dispatcher, HELD_LEASES.of_client(self._revoke_at_exit))
-            self._closed = True
-            dispatcher.connection.closed()
-            await dispatcher.close()
+            closing = self._closing
+            if closing is None or closing.done() or closing.get_loop() is not dispatcher.loop:
+                closing = self._closing = dispatcher.loop.create_task(self._close(dispatcher), name="close the client")
+                keep_in_child(closing)
+            await asyncio.wait([closing])
+            closing.result()
         self._closed = True
+
+    async def _close(self, dispatcher: CallDispatcher) -> None:
+        await self._sessions.close()
+        dispatcher.close_keepalives()
+        await self._revoke(dispatcher, HELD_LEASES.of_client(self._revoke_at_exit))
+        self._closed = True
+        dispatcher.connection.closed()
+        await dispatcher.close()
 
     @property
     def endpoints(self) -> tuple[str, ...]:

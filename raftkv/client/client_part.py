@@ -11,12 +11,14 @@ from raftkv.client.transport.channel import Metadata, StreamCall, error_of
 from raftkv.client.transport.dispatcher import CallDispatcher
 from raftkv.client.transport.method import Method, Response
 from raftkv.errors import DeadlineExceededError
+from raftkv.recipes.sessions import Sessions
 
 
 class ClientPart(ABC):
     """A part of `Client`. Makes its calls through `call`."""
 
     _timeout: float
+    _sessions: Sessions
 
     @abstractmethod
     async def _revoke_at_exit(self, leases: Sequence[int]) -> None:

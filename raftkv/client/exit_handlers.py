@@ -5,7 +5,7 @@
     SIGTERM or SIGHUP, unless the program handles them               a signal handler, after which the signal ends the process
 
 On each of these paths the holders count as lost first, because other threads run until the process has ended, and the next holder
-starts as soon as the lease is revoked. `PROCESS_ENDS` has that effect on all leases, and `Client._end_with_loop` on those of a loop.
+starts as soon as the lease is revoked. `REVOKED_AT_EXIT` has that effect at the end of the process, and `Client._end_with_loop` at that of a loop.
 
 A lease that is not revoked keeps its keys until its TTL has passed, and other clients wait for that long. This happens only if no
 code can run: after SIGKILL, os._exit or a crash.
@@ -24,6 +24,7 @@ from typing import Any, NoReturn
 
 from raftkv.client import forked, threads
 from raftkv.client.event_loop import OwnLoop
+from raftkv.recipes.session import REVOKED_AT_EXIT
 from raftkv.recipes.signal import PROCESS_ENDS
 
 REVOKE_TIMEOUT_S = 2.0
@@ -63,6 +64,8 @@ class _LeasesToRevoke:
         """The leases of the parent process, kept so that their clients are not finalized here."""
         self.signals_due = False
         """Whether there are leases and the signals are not handled yet."""
+        self.signalled = False
+        """Whether a signal is about to end the process."""
         self._handles_signals = False
         self._has_finalizer = False
 
@@ -85,17 +88,18 @@ class _LeasesToRevoke:
 
     def revoke_all(self) -> None:
         """Revokes all leases at exit. Returns when that is done, or after REVOKE_TIMEOUT_S."""
-        clients = {client for client, _ in list(self._held)}
+        clients = {client: self.of_client(client) for client, _ in list(self._held)}
         if clients:
             PROCESS_ENDS.set()
+            REVOKED_AT_EXIT.update(*clients.values())
             with asyncio.Runner(loop_factory=OwnLoop) as runner:
                 runner.run(self._revoke(clients))
 
-    async def _revoke(self, clients: set[Revoke]) -> None:
+    async def _revoke(self, clients: dict[Revoke, list[int]]) -> None:
         with suppress(TimeoutError):
             async with asyncio.timeout(REVOKE_TIMEOUT_S), asyncio.TaskGroup() as tasks:
-                for client in clients:
-                    tasks.create_task(client(self.of_client(client)))
+                for client, leases in clients.items():
+                    tasks.create_task(client(leases))
 
     def _finalize_child(self) -> None:
         """Registers a finalizer, because a child of multiprocessing exits with os._exit."""
@@ -134,6 +138,7 @@ class _LeasesToRevoke:
     def _end_by(self, number: int, frame: FrameType | None) -> None:  # noqa: ARG002   # the signature of signal handlers
         """Revokes the leases, then ends the process as the signal would have. A second signal ends it at once."""
         try:
+            self.signalled = True
             signal.signal(number, lambda *_: end_by_signal(number))
             # In a thread, because the main thread may have a running event loop.
             threads.start(self.revoke_all, "raftkv-exit").wait(REVOKE_TIMEOUT_S + 1)
@@ -143,6 +148,7 @@ class _LeasesToRevoke:
     def reset_in_child(self) -> None:
         """In a forked child: forgets the leases, which belong to the parent."""
         PROCESS_ENDS.clear()
+        self.signalled = False
         self._inherited.append(self._held)
         self._held = set()
         self._has_finalizer = False

@@ -2,16 +2,16 @@
 
 import asyncio
 import os
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
 from functools import partial
 from itertools import count
 from math import isinf
 from types import TracebackType
-from typing import Literal, NamedTuple, Self
+from typing import Any, Literal, NamedTuple, Self, TypeVar
 
 from raftkv.client.client_part import ClientPart
-from raftkv.client.exit_handlers import HELD_LEASES
+from raftkv.client.exit_handlers import HELD_LEASES, REVOKE_TIMEOUT_S
 from raftkv.client.transport.channel import StreamCall, error_of
 from raftkv.client.transport.dispatcher import CallDispatcher
 from raftkv.client.transport.endpoint import ServerAddress
@@ -42,10 +42,11 @@ from raftkv.recipes.arguments import lease_id as id_of
 from raftkv.recipes.lease_keeper import LeaseKeeper
 from raftkv.recipes.lease_term import LeaseState
 from raftkv.recipes.log import ClientLogger
-from raftkv.recipes.session import EXITING, INHERITED, LOOP_ENDED
-from raftkv.recipes.signal import PROCESS_ENDS, call_back
+from raftkv.recipes.session import EXITING, INHERITED, LOOP_ENDED, REVOKED_AT_EXIT
+from raftkv.recipes.signal import call_back
 
 Observer = Callable[[LeaseState], object]
+Result = TypeVar("Result")
 _LOG = ClientLogger("lease")
 
 
@@ -134,6 +135,8 @@ class HeldLease:
         """Grants the lease, or renews the adopted one, and starts to keep it alive. Raises LeaseLostError, RequestError."""
         if self._state is not LeaseState.NEW:
             raise RuntimeError("a lease can be opened only once")
+        if self._revoke:
+            HELD_LEASES.handle_signals()  # before the wait for the cluster, in which process 1 would ignore SIGTERM
         dispatcher = self._dispatcher = self._make_dispatcher()
         sent_at = dispatcher.loop.time() + suspended_s()
         response: rpc.LeaseKeepAliveResponse | rpc.LeaseGrantResponse
@@ -153,6 +156,7 @@ class HeldLease:
             raise
         self._keeper = LeaseKeeper(self, self._renewer.renew, sent_at=sent_at, ttl=self.ttl, ends_by_clock=self._ends_by_clock)
         self._state = LeaseState.ALIVE
+        dispatcher.on_revoke[self.id] = partial(self._lose, "it was revoked", revoked_later=True)
         if self._revoke:
             self._calls.revoke_at_exit(self.id)
         self._renewing = dispatcher.background.start(self._keeper.run(), f"lease {self.id:x}")
@@ -202,7 +206,7 @@ class HeldLease:
         assert self._dispatcher is not None
         if self.inherited:
             return INHERITED
-        if PROCESS_ENDS.is_set():
+        if self.id in REVOKED_AT_EXIT:
             return EXITING
         return LOOP_ENDED if self._dispatcher.loop_ends or self._dispatcher.ended else ""
 
@@ -311,6 +315,8 @@ class HeldLease:
         if self._state in {LeaseState.LOST, LeaseState.REVOKED}:
             return
         if self._renewing is not None and not self.inherited:
+            assert self._dispatcher is not None
+            self._dispatcher.on_revoke.pop(self.id, None)
             self._keeper.stop()
             self._renewing.cancel()
             self._renewer.drop()
@@ -378,10 +384,24 @@ class LeaseMethods(ClientPart):
     async def lease_revoke(self, lease_id: LeaseId, *, timeout: float | None = None) -> rpc.LeaseRevokeResponse:
         """Revokes a lease, which deletes its keys. Takes a lease object or its id.
 
+        If this client keeps the lease alive, the lease and what is held with it are lost first, also if the call then fails.
+
         Raises:
             LeaseNotFoundError: The lease does not exist.
         """
-        return await self.call(LEASE_REVOKE, rpc.LeaseRevokeRequest(ID=id_of(lease_id)), timeout=timeout)
+        lease, dispatcher = id_of(lease_id), self._get_dispatcher()
+        session = self._sessions.of_lease(lease)
+        lose = dispatcher.on_revoke.get(lease) if session is None else session.expired
+
+        async def revoke() -> rpc.LeaseRevokeResponse:
+            response = await self.call(LEASE_REVOKE, rpc.LeaseRevokeRequest(ID=lease), timeout=timeout)
+            HELD_LEASES.remove(self._revoke_at_exit, lease)
+            return response
+
+        if lose is None:
+            return await revoke()
+        lose()
+        return await _despite_cancellation(revoke())  # the loss cancels the block of a lock, in which the caller may be
 
     async def lease_time_to_live(
         self, lease_id: LeaseId, *, keys: bool = False, timeout: float | None = None
@@ -415,6 +435,18 @@ class LeaseMethods(ClientPart):
             partial(HELD_LEASES.add, self._revoke_at_exit),
             partial(HELD_LEASES.remove, self._revoke_at_exit),
         )
+
+
+async def _despite_cancellation(work: Coroutine[Any, Any, Result]) -> Result:
+    """Runs `work`. A cancelled caller waits for it for another REVOKE_TIMEOUT_S."""
+    task = asyncio.get_running_loop().create_task(work)
+    try:
+        await asyncio.wait([task])
+    except asyncio.CancelledError:
+        with suppress(RaftKVError, TimeoutError):
+            await asyncio.wait_for(task, REVOKE_TIMEOUT_S)
+        raise
+    return task.result()
 
 
 class _Renewal:

@@ -23,7 +23,7 @@ from raftkv.errors import ClientClosedError, LostError, RaftKVError
 from raftkv.pb import rpc
 from raftkv.recipes.arguments import DEFAULT_TTL_S, MAX_ATTEMPTS, RETRY_DELAY_S, text
 from raftkv.recipes.sessions import Sessions
-from raftkv.recipes.signal import PROCESS_ENDS, is_method_call
+from raftkv.recipes.signal import is_method_call
 
 if TYPE_CHECKING:
     from raftkv.client.elector import Elector
@@ -330,8 +330,9 @@ class WaitingKV:
         raise ClientClosedError
 
     async def grant(self, ttl: int) -> rpc.LeaseGrantResponse:
-        if PROCESS_ENDS.is_set():  # a new lease would outlive the process, and delay other clients for its TTL
+        if HELD_LEASES.signalled:  # a new lease would outlive the process, and delay other clients for its TTL
             raise ClientClosedError
+        HELD_LEASES.handle_signals()  # before the wait for the cluster, in which process 1 would ignore SIGTERM
         granted = await self._client.lease_grant(ttl)
         dispatcher = self._client._get_dispatcher()
         self._renewers = {lease: renewer for lease, renewer in self._renewers.items() if not renewer.dropped}

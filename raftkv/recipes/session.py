@@ -23,7 +23,7 @@ from raftkv.recipes.contenders import Owners
 from raftkv.recipes.lease_keeper import LeaseKeeper
 from raftkv.recipes.lease_term import LeaseState
 from raftkv.recipes.protocol import KV, SessionKV, UnaryKV
-from raftkv.recipes.signal import PROCESS_ENDS, Signal
+from raftkv.recipes.signal import Signal
 
 UNDO_TIMEOUT_S = 0.5
 """How long a cancelled caller waits until its key is deleted; after that the session deletes it in the background."""
@@ -42,6 +42,9 @@ LOOP_ENDED = "the event loop that kept its lease alive has ended"
 EXITING = "the process exits"
 RAN_OUT = "its lease ran out"
 INHERITED = "it belongs to the process that forked this one"
+
+REVOKED_AT_EXIT: set[int] = set()
+"""The leases that the exiting process revokes. They count as lost; an exit handler of the program can still get new ones."""
 
 Result = TypeVar("Result")
 
@@ -107,7 +110,7 @@ class Session:
 
     def _state(self) -> LeaseState:
         """The state of the lease, by the clock."""
-        if self.inherited or self.abandoned or PROCESS_ENDS.is_set():
+        if self.inherited or self.abandoned or self.lease in REVOKED_AT_EXIT:
             return LeaseState.LOST
         return LeaseState.REVOKED if self._closed else self._keeper.state
 
@@ -121,7 +124,7 @@ class Session:
         """Raises LostError if the lease has ended, even if no timer has run yet to notice it."""
         if self.inherited:
             raise LostError(name, INHERITED)
-        if self.abandoned or PROCESS_ENDS.is_set():
+        if self.abandoned or self.lease in REVOKED_AT_EXIT:
             raise LostError(name, self.lost_reason or EXITING)
         if self._state() is LeaseState.LOST:
             self._lose(RAN_OUT)

@@ -96,6 +96,11 @@ class Sessions:
             for session in self._sessions.values():
                 closing.create_task(session.close())
 
+    def of_lease(self, lease: int) -> Session | None:
+        """The open session with this lease."""
+        self._reset_if_replaced()
+        return next((session for session in self._sessions.values() if session.lease == lease and session.usable), None)
+
     def abandon(self) -> None:
         """Called when the event loop ends, and with it all renewals."""
         for session in self._sessions.values():

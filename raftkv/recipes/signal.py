@@ -14,9 +14,7 @@ from raftkv.errors import InheritedError
 
 P = ParamSpec("P")
 PROCESS_ENDS = threading.Event()
-"""Set before an exiting process revokes its leases. From then on they count as lost for code that checks them. The exit is no
-failure, so no waiting task is woken and no callback runs.
-"""
+"""Set before an exiting process revokes its leases. The exit is no failure, so no waiting task is woken and no callback runs."""
 _RUNNING: set[asyncio.Task[Any]] = set()
 """The running coroutines of callbacks, because the event loop keeps only weak references to its tasks."""
 _INHERITED: list[object] = []

@@ -1,11 +1,9 @@
 """A holder stops, or counts as lost, before its lease is given back: at a signal, at exit, with its event loop and in `close`."""
 
 import asyncio
-import os
 import signal
 import subprocess
 import sys
-from pathlib import Path
 from textwrap import dedent
 
 import pytest
@@ -14,7 +12,7 @@ from raftkv.client import Client
 from raftkv.errors import LostError
 from tests.client.programs import run
 from tests.client.targets import at_raftkv
-from tests.harness.namespaces import AS_PROCESS_1, needs_namespaces
+from tests.harness.namespaces import AS_PROCESS_1, needs_namespaces, terminated
 
 pytestmark = at_raftkv
 
@@ -86,10 +84,8 @@ async def test_a_leader_that_is_process_1_ends_at_sigterm(client, endpoint, pref
     container = await asyncio.create_subprocess_exec(*command, stdout=subprocess.PIPE)
     try:
         assert await container.stdout.readline() == b"process 1 leads\n"
-        children = await asyncio.to_thread(Path(f"/proc/{container.pid}/task/{container.pid}/children").read_text)
-        os.kill(int(children), signal.SIGTERM)
-        async with client.election(prefix).campaign(timeout=30):
-            assert await asyncio.wait_for(container.wait(), 20) == 128 + signal.SIGTERM
+        assert await terminated(container) == 128 + signal.SIGTERM
+        assert await client.election(prefix).leader() is None
     finally:
         if container.returncode is None:
             container.kill()
@@ -159,3 +155,66 @@ def test_a_child_of_multiprocessing_keeps_its_lock_until_its_threads_have_ended(
         print(client.lock({prefix!r}).locked())
     """)
     assert output == "True\nFalse\n"
+
+
+async def test_close_within_the_block_of_a_lock_releases_it(client, endpoint, prefix):
+    holder = Client(endpoint, timeout=30)
+    with pytest.raises(LostError):
+        async with holder.lock(prefix, ttl=600):
+            await holder.close()
+    async with client.lock(prefix, timeout=20):
+        pass
+    await holder.close()
+
+
+async def test_close_in_the_callback_of_an_elector_hands_over(client, endpoint, prefix):
+    holder, elected = Client(endpoint, timeout=30), asyncio.Event()
+
+    async def lead(leadership):
+        elected.set()
+        await holder.close()
+
+    async with holder.elector(prefix, ttl=600, on_started_leading=lead):
+        await elected.wait()
+        async with client.election(prefix).campaign(timeout=20):
+            pass
+    await holder.close()
+
+
+async def test_holders_are_lost_before_their_own_client_revokes_the_lease(client, prefix, monkeypatch):
+    held, seen, call = await client.lock(prefix).acquire(), [], client.call
+
+    def reporting(method, request, **options):
+        if method.path.endswith("/LeaseRevoke"):
+            seen.append((held.lost.is_set(), lease.lost.is_set()))
+        return call(method, request, **options)
+
+    async with client.lease(60) as lease:
+        monkeypatch.setattr(client, "call", reporting)
+        await client.lease_revoke(held.lease)
+        await client.lease_revoke(lease)
+    assert seen == [(True, False), (True, True)]
+
+
+async def test_a_block_that_revokes_its_own_lease_releases_the_lock(client, prefix):
+    with pytest.raises(LostError):
+        async with client.lock(prefix, ttl=600) as held:
+            await client.lease_revoke(held.lease)
+    assert not await client.lock(prefix).locked()
+
+
+def test_an_exit_handler_that_runs_after_that_of_the_client_gets_locks_and_leases(endpoint, prefix):
+    program = f"""
+        import asyncio, atexit
+
+        @atexit.register
+        def last():
+            with BlockingClient({endpoint!r}, timeout=30) as client, client.lock({prefix!r}) as own, client.lease(60) as lease:
+                print(held.lost.is_set(), own.lost.is_set(), lease.alive)
+
+        from raftkv.client import BlockingClient, Client
+
+        held = asyncio.new_event_loop().run_until_complete(Client({endpoint!r}, timeout=30).lock({prefix!r}, ttl=600).acquire())
+    """
+    result = subprocess.run([sys.executable, "-c", dedent(program)], capture_output=True, text=True, timeout=90, check=False)
+    assert result.stdout == "True False True\n", result.stderr

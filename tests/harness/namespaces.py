@@ -1,7 +1,11 @@
 """Commands that start a program in namespaces of its own, as a container runtime does."""
 
+import asyncio
+import os
 import shutil
+import signal
 import subprocess
+from pathlib import Path
 
 import pytest
 
@@ -17,6 +21,13 @@ def with_hosts(file):
     script = 'mount --bind "$1" /etc/hosts && mount --bind "$2" /etc/nsswitch.conf && shift 2 && exec "$@"'
     private = ("unshare", "--user", "--map-root-user", "--mount", "sh", "-c", script, "sh", str(file), str(only_files))
     return ("env", f"RESOLV_HOST_CONF={all_addresses}", *private)
+
+
+async def terminated(container):
+    """Sends SIGTERM to process 1, and returns its status."""
+    children = await asyncio.to_thread(Path(f"/proc/{container.pid}/task/{container.pid}/children").read_text)
+    os.kill(int(children), signal.SIGTERM)
+    return await asyncio.wait_for(container.wait(), 20)
 
 
 def _allowed():

@@ -142,6 +142,8 @@ class CallDispatcher:
         """The context for further reconnecting streams."""
         self.watches = WatchGrpcStream(context)
         self._keepalives: dict[float | None, KeepaliveStream] = {}
+        self.on_revoke: dict[int, Callable[[], None]] = {}
+        """For each open `HeldLease`, the function that makes it lost before the program revokes it by its id."""
 
     def keepalives(self, disconnect_grace: float | None = None) -> KeepaliveStream:
         """The keepalive stream for leases with this `disconnect_grace` in seconds; None: for leases that only their TTL ends."""
