@@ -11,6 +11,9 @@ import pytest
 
 from raftkv.client import BlockingClient, GrpcioOptions
 from raftkv.client.transport.endpoint import ServerAddress
+from raftkv.client.transport.http2 import resolve
+from raftkv.client.transport.options import DialOptions
+from raftkv.client.transport.ping import ConnectionOptions
 from raftkv.client.transport.resolver import servers_of
 from tests.campaigns import FULL
 from tests.harness.named_cluster import NAME, NamedCluster
@@ -167,6 +170,12 @@ def test_a_name_with_one_address_of_each_family_is_one_server():
     assert servers_of(name, both) == [name]
     more = servers_of(name, [*both, (socket.AF_INET6, ("fe80::1", 1, 0, 2))])
     assert [server.target for server in more] == ["[::1]:1", "127.0.0.1:1", "[fe80::1%2]:1"]
+
+
+@pytest.mark.parametrize(("host", "address"), [("::1", ""), ("fe80::1%lo", ""), (NAME, "fd00::2")])
+async def test_an_ipv6_address_is_one_server(host, address):
+    endpoint = ServerAddress(host, 1, address=address)
+    assert await resolve(DialOptions(1.0, None, None, ConnectionOptions(1, 1.0, 1.0)), endpoint) == [endpoint]
 
 
 def test_grpcio_leaves_a_name_to_the_proxy_unless_it_is_exempt(monkeypatch):
