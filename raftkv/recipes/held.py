@@ -232,7 +232,7 @@ class Held:
         return not self._released and self._session.lost.is_set()
 
     def _start_watching(self) -> None:
-        if self._session.usable:
+        if self._session.usable and not self._session.ending:
             self._watching = self._session.start(self._watch())
 
     async def _watch(self) -> None:

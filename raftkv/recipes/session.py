@@ -97,6 +97,11 @@ class Session:
         return not (self._closed or self.lost.is_set())
 
     @property
+    def ending(self) -> bool:
+        """Whether its renewals were cancelled, as all tasks are before their event loop closes. A new task would be left behind."""
+        return self._renewing.cancelling() > 0
+
+    @property
     def inherited(self) -> bool:
         """Whether this process was forked after the session was opened. The session then belongs to the parent: here it counts as
         lost, and nothing may end it.

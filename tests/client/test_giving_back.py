@@ -218,3 +218,24 @@ def test_an_exit_handler_that_runs_after_that_of_the_client_gets_locks_and_lease
     """
     result = subprocess.run([sys.executable, "-c", dedent(program)], capture_output=True, text=True, timeout=90, check=False)
     assert result.stdout == "True False True\n", result.stderr
+
+
+def test_a_lock_that_is_acquired_just_before_the_loop_ends_prints_no_error(endpoint, prefix):
+    run(f"""
+        import asyncio
+        from raftkv.client import Client
+        from raftkv.recipes.held import WATCH_AFTER_S
+
+        async def ends_slowly():
+            try:
+                await asyncio.Event().wait()
+            finally:
+                await asyncio.sleep(2 * WATCH_AFTER_S)
+
+        async def main():
+            global task
+            task = asyncio.create_task(ends_slowly())
+            await Client({endpoint!r}, timeout=30).lock({prefix!r}).acquire()
+
+        asyncio.run(main())
+    """)
