@@ -5,12 +5,10 @@ otherwise they would block the ports and the data of the next run.
 """
 
 import asyncio
-import ctypes
 import fcntl
+import logging
 import signal
 import socket
-import sys
-from asyncio.subprocess import PIPE, STDOUT, Process
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
@@ -19,6 +17,8 @@ from pathlib import Path
 import click
 
 from raftkv.client import Client
+from raftkv.embed import Member
+from raftkv.embed.process import Process
 from raftkv.errors import ConfigError, RaftKVError
 from raftkv_cli.command import Command
 from raftkv_cli.parameter_types import Number, PathType
@@ -27,14 +27,7 @@ FIRST_PORT = 2379
 PORT_STEP = 10_000
 """Without --base-port the client ports are 2379, 22379, 32379, ..., as in etcd's own examples."""
 MAX_NODES = 5
-RESTART_S = 1.0
 POLL_INTERVAL_S = 0.5
-STOP_S = 8.0
-"""Time for a node to stop before it is killed."""
-WRONG_SETTINGS = 2
-"""Exit code of a node with invalid settings, which is not restarted."""
-_PR_SET_PDEATHSIG = 1
-"""prctl(2)"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,16 +57,24 @@ def layout(count: int, base_port: int | None) -> list[DevNode]:
     return [DevNode(f"n{i + 1}", port, port + 1) for i, port in enumerate(firsts)]
 
 
-def command_line(node: DevNode, nodes: list[DevNode], data_dir: Path) -> list[str]:
-    """Returns the command that starts a node."""
-    return [
-        # -P: this process's own raftkv, and not a folder of that name below the current one
-        *(sys.executable, "-P", "-m", "raftkv_cli.main", "serve", "--name", node.name, "--data-dir", str(data_dir / node.name)),
-        *("--listen-client-urls", f"http://{node.endpoint}", "--advertise-client-urls", f"http://{node.endpoint}"),
-        *("--listen-peer-urls", node.peer_url, "--initial-advertise-peer-urls", node.peer_url),
-        *("--initial-cluster", ",".join(f"{other.name}={other.peer_url}" for other in nodes)),
-        *("--initial-cluster-state", "auto", "--initial-cluster-token", "raftkv-dev", "--log-level", "warn"),
-    ]
+class DevMember(Member):
+    """Prints its events, and takes settings from the variables RAFTKV_*, as `raftkv serve` does."""
+
+    process_type = Process
+
+    def __init__(self, node: DevNode, nodes: list[DevNode], data_dir: Path) -> None:
+        first = ",".join(f"{other.name}={other.peer_url}" for other in nodes)
+        super().__init__(
+            node.endpoint,
+            [other.endpoint for other in nodes],
+            data_dir=data_dir / "logs" / node.name,
+            cluster="raftkv-dev",
+            options={"name": node.name, "data-dir": data_dir / node.name, "initial-cluster": first},
+        )
+
+    def report(self, level: int, text: str) -> None:
+        if level < logging.ERROR:  # a failure ends `raftkv dev` with that text
+            _print_line(f"{self.name} | {text}")
 
 
 @contextmanager
@@ -119,11 +120,8 @@ class DevCluster:
 
     def __init__(self, nodes: list[DevNode], data_dir: Path) -> None:
         self._nodes = nodes
-        self._data_dir = data_dir
-        self._processes: dict[str, Process] = {}
+        self._members = [DevMember(node, nodes, data_dir) for node in nodes]
         self._stopping = asyncio.Event()
-        self._failure = ""
-        """Why a node cannot run; empty: all can."""
 
     async def run(self) -> None:
         """Restarts nodes that end, until SIGINT or SIGTERM.
@@ -135,58 +133,21 @@ class DevCluster:
         for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
             if signal.getsignal(number) is not signal.SIG_IGN:  # under nohup
                 loop.add_signal_handler(number, self._stopping.set)
-        async with asyncio.TaskGroup() as tasks:
-            supervisors = [tasks.create_task(self._keep_alive(node)) for node in self._nodes]
-            tasks.create_task(self._show_leader())
-            await self._stopping.wait()
-            if not self._failure:
-                _print_line("stopping ...")
-            self._signal_all(signal.SIGTERM)
-            _, late = await asyncio.wait(supervisors, timeout=STOP_S)
-            if late:
-                _print_line("some nodes do not stop in time, killing them")
-                self._signal_all(signal.SIGKILL)
-        if self._failure:
-            raise ConfigError(self._failure)
-
-    async def _keep_alive(self, node: DevNode) -> None:
-        arguments = command_line(node, self._nodes, self._data_dir)
-        while not self._stopping.is_set():
-            # in a session of its own, so that Ctrl-C reaches only this process, which stops the nodes
-            process = await asyncio.create_subprocess_exec(
-                *arguments,
-                stdout=PIPE,
-                stderr=STDOUT,
-                start_new_session=True,
-                preexec_fn=_end_with_parent,
-            )
-            self._processes[node.name] = process
-            if self._stopping.is_set():  # stopped while the process was starting
-                process.terminate()
-            _print_line(f"{node.name} | process {process.pid} serves clients at {node.endpoint}")
-            assert process.stdout is not None
-            last_line = await _print_output(node.name, process.stdout)
-            code = await process.wait()
-            if self._stopping.is_set():
-                return
-            if code == WRONG_SETTINGS:
-                self._failure = f"{node.name} cannot run: {last_line.removeprefix('Error: ')}"
-                self._stopping.set()
-                return
-            if last_line:
-                _print_line(f"{node.name} | {last_line}")
-            _print_line(f"{node.name} | ended ({_describe_exit(code)}), restarting")
-            await self._pause(RESTART_S)
-
-    def _signal_all(self, number: int) -> None:
-        for process in self._processes.values():
-            if process.returncode is None:
-                process.send_signal(number)
+        try:
+            for member in self._members:
+                member.start()
+            await self._show_leader()
+            _print_line("stopping ...")
+        finally:
+            await asyncio.gather(*(asyncio.to_thread(member.stop) for member in self._members))
 
     async def _show_leader(self) -> None:
         known = ""
         async with Client([node.endpoint for node in self._nodes]) as client:
             while not self._stopping.is_set():
+                for member in self._members:
+                    if member.failure is not None:
+                        raise member.failure
                 leader = await _leader(client, self._nodes)
                 if leader != known:
                     _print_line(f"leader | {leader or 'none'}")
@@ -201,35 +162,10 @@ class DevCluster:
             return
 
 
-async def _print_output(name: str, lines: asyncio.StreamReader) -> str:
-    """Prints the output of a node. Returns its last line if that is an error, without printing it."""
-    error = ""
-    async for line in lines:
-        text = line.decode(errors="replace").rstrip()
-        if text.startswith("Error: "):
-            error = text
-        else:
-            _print_line(f"{name} | {text}")
-    return error
-
-
 def _print_line(text: str) -> None:
     """Prints a line. Errors are ignored: if the terminal was closed, the nodes must still be stopped."""
     with suppress(OSError):
         click.echo(text)
-
-
-def _end_with_parent() -> None:
-    """Runs in the child before exec: the kernel then stops the node if this process is killed (Linux only)."""
-    if _prctl is not None:
-        _prctl(_PR_SET_PDEATHSIG, signal.SIGTERM)
-
-
-_prctl = getattr(ctypes.CDLL(None), "prctl", None)
-
-
-def _describe_exit(code: int) -> str:
-    return f"killed by {signal.Signals(-code).name}" if code < 0 else f"exit code {code}"
 
 
 async def _leader(client: Client, nodes: list[DevNode]) -> str:

@@ -11,18 +11,14 @@ from pathlib import Path
 from typing import Any, ClassVar
 
 from raftkv.client import BlockingClient
+from raftkv.embed.process import IsolatedProcess, Process, as_flags
 from raftkv.errors import ArgumentError, LeaseNotFoundError
 from raftkv.recipes.arguments import LeaseId, whole
 from raftkv.testing.link import Link
-from raftkv.testing.processes import Process
 from raftkv.testing.servers import RAFTKV, READY_TIMEOUT_S, Node, Servers
 
 _DELETE_AT_END_OF_INPUT = 'read _; sleep 1; rm -rf -- "$0"'
 """For a process that is killed before `stop`: its pipe closes, and the kernel ends the nodes during the pause."""
-
-
-class _IsolatedProcess(Process):
-    ignored_variables = ("RAFTKV_", "ETCD_")  # they may name the files of a real node
 
 
 class Cluster(Servers[Node]):
@@ -35,14 +31,12 @@ class Cluster(Servers[Node]):
 
     target: ClassVar[str] = "raftkv"
     program: ClassVar[Sequence[str]] = RAFTKV
-    process_type: ClassVar[type[Process]] = _IsolatedProcess
+    process_type: ClassVar[type[Process]] = IsolatedProcess
     node_type = Node
 
     def __init__(self, nodes: int = 1, *, options: Mapping[str, object] | None = None) -> None:
         size = whole("nodes", nodes, least=1)
-        if not isinstance(options, Mapping | None):
-            raise ArgumentError(f"options must be a mapping from flags to values, not {options!r}")
-        flags = {str(name).lstrip("-").replace("_", "-"): str(value) for name, value in (options or {}).items()}
+        flags = as_flags(options)
         super().__init__(Path(tempfile.mkdtemp(prefix="raftkv-")), size=size, options=flags)
         self._pid = os.getpid()
         self._clients_and_links = ExitStack()

@@ -7,7 +7,6 @@ serves a linearizable read and the member list has its client URLs.
 import asyncio
 import logging
 import shutil
-import sys
 import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
@@ -22,13 +21,12 @@ from google.protobuf.message import Message
 from raftkv.client import BlockingClient
 from raftkv.client.transport.method import MEMBER_LIST, RANGE, STATUS, Method, Response
 from raftkv.clock import SystemClock
+from raftkv.embed.process import SERVE, Process, command_line, member_flags
 from raftkv.errors import ArgumentError, RaftKVError
 from raftkv.pb import rpc
 from raftkv.testing.ports import Ports
-from raftkv.testing.processes import Process
 
-RAFTKV = (sys.executable, "-P", "-m", "raftkv_cli.main", "serve")
-"""With -P, a folder `raftkv` in the current one does not hide the installed package."""
+RAFTKV = SERVE
 READY_TIMEOUT_S = 60.0
 POLL_S = 0.02
 HINT_AFTER_S = 5.0
@@ -61,16 +59,7 @@ class Node:
 
     def options(self, initial_cluster: str, state: str = "new") -> dict[str, str]:
         """The flags that make a server this node, by their names."""
-        return {
-            "name": self.name,
-            "data-dir": str(self.data),
-            "listen-client-urls": self.client_url,
-            "advertise-client-urls": self.client_url,
-            "listen-peer-urls": self.peer_url,
-            "initial-advertise-peer-urls": self.peer_url,
-            "initial-cluster": initial_cluster,
-            "initial-cluster-state": state,
-        }
+        return member_flags(self.name, self.data, client_url=self.client_url, peer_url=self.peer_url, cluster=initial_cluster, state=state)
 
     def start(self) -> None:
         """Starts the process without waiting until it is ready."""
@@ -235,7 +224,7 @@ class Servers(Generic[AnyNode]):
 
     def _command(self, node: AnyNode) -> list[str]:
         options = node.options(",".join(f"{other.name}={other.peer_url}" for other in self.nodes)) | self._options
-        return [*self.program, *(f"--{name}={value}" for name, value in options.items())]
+        return command_line(self.program, options)
 
 
 def _check_callable(reached: object) -> None:

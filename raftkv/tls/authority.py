@@ -52,9 +52,9 @@ class Authority:
             )
         return self._folder / f"{name}.pem", self._folder / f"{name}.key.pem"
 
-    def create(self) -> x509.Certificate:
-        """Creates the authority itself."""
-        key = ec.generate_private_key(ec.SECP256R1())
+    def create(self, key: ec.EllipticCurvePrivateKey | None = None) -> x509.Certificate:
+        """Creates the authority itself. Authorities with the same `key` accept each other's certificates."""
+        key = key or ec.generate_private_key(ec.SECP256R1())
         identifier = x509.SubjectKeyIdentifier.from_public_key(key.public_key())
         name = _named(f"raftkv CA {identifier.digest[:4].hex()}")
         extensions = [x509.BasicConstraints(ca=True, path_length=0), _key_usage(ca=True), identifier]

@@ -1,0 +1,70 @@
+"""The file that carries the list of a job's checkpoints from one run to the next, as JSON.
+
+Each run takes the file over with a higher generation. An earlier run that is still alive notices that, and ends.
+"""
+
+import json
+import os
+from collections.abc import Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import NamedTuple
+
+from google.protobuf.json_format import MessageToDict, ParseDict, ParseError
+
+from raftkv.errors import ConfigError
+from raftkv.pb.rendezvous import Checkpoint
+
+FORMAT = 1
+
+
+class CheckpointList(NamedTuple):
+    """The content of the file."""
+
+    job: str
+    run: str = ""
+    generation: int = 0
+    checkpoints: Sequence[Checkpoint] = ()
+    """The latest first."""
+
+    def supersedes(self, run: str, generation: int) -> bool:
+        """Whether another run has taken the file over from this one. A lower generation is a stale cache of the file system."""
+        return self.run != run and self.generation >= generation
+
+
+def read(path: str, job: str) -> CheckpointList:
+    """Returns an empty list if the file does not exist. Raises ConfigError if it is not a list of this job."""
+    try:
+        content = json.loads(Path(path).read_bytes())
+        if content["format"] != FORMAT:
+            raise ConfigError(f"{path} was written by a later version of raftkv")
+        checkpoints = [ParseDict(each, Checkpoint()) for each in content["checkpoints"]]
+        found = CheckpointList(content["job"], content["run"], int(content["generation"]), checkpoints)
+    except FileNotFoundError:
+        return CheckpointList(job)
+    except ConfigError:
+        raise
+    except OSError as error:
+        raise ConfigError(f"cannot read the list of checkpoints {path}: {error.strerror}") from None
+    except (ValueError, KeyError, TypeError, ParseError):
+        raise ConfigError(f"{path} is not a list of checkpoints: restore it, or delete it to start without the list") from None
+    if found.job != job:
+        raise ConfigError(f"{path} has the checkpoints of job {found.job}, not of {job}: name another file")
+    return found
+
+
+def write(path: str, content: CheckpointList) -> None:
+    """Replaces the file atomically. Raises ConfigError."""
+    checkpoints = [MessageToDict(each, preserving_proto_field_name=True) for each in content.checkpoints]
+    fresh = Path(f"{path}.{os.urandom(4).hex()}.new")
+    try:
+        fresh.parent.mkdir(parents=True, exist_ok=True)
+        with fresh.open("x", encoding="utf-8") as file:
+            json.dump({"format": FORMAT, **content._asdict(), "checkpoints": checkpoints}, file, indent=1)
+            file.flush()
+            os.fsync(file.fileno())
+        fresh.replace(path)
+    except OSError as error:
+        with suppress(OSError):
+            fresh.unlink()
+        raise ConfigError(f"cannot write the list of checkpoints {path}: {error.strerror}") from None

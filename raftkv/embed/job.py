@@ -1,0 +1,286 @@
+"""What a node of a job does if the job runs its own members. Launchers call it around their own steps:
+
+    enter         starts the keepers of this host, waits for the cluster, and enters the run
+    begin_round   before workers start: fails if the members have lost the run, and restores the list of checkpoints
+    leave         at the end of the job, waits for the members of this host: a scheduler kills what a task leaves behind
+"""
+
+import asyncio
+import fcntl
+import math
+import os
+import shutil
+import socket
+import subprocess
+import sys
+import tempfile
+from contextlib import AsyncExitStack, suppress
+from ipaddress import ip_address
+from pathlib import Path
+
+from raftkv.client import Client
+from raftkv.client.environment import Access
+from raftkv.client.jobs.participant import node_lease
+from raftkv.client.lease import HeldLease
+from raftkv.client.transport.endpoint import parse_endpoints
+from raftkv.clock import SystemClock
+from raftkv.embed.keeper import POLL_S, Folder, is_locked, lock, start_keeper
+from raftkv.embed.member import is_loopback
+from raftkv.embed.run import Runs, RunState
+from raftkv.embed.secret import certificates_from
+from raftkv.embed.settings import SECRET, EmbedSettings
+from raftkv.errors import ConfigError, DeadlineExceededError, RaftKVError
+from raftkv.pb import rendezvous as pb
+
+TTL_S = 15
+DISCONNECT_GRACE_S = 3.0
+ATTEMPT_S = 3.0
+TEND_S = 2.0
+HINT_S = 30.0
+LEAVE_S = 5.0
+"""How long a node that leaves waits to see whether the whole job ends."""
+LAST_NODE_S = 300.0
+"""How long it then waits for the other nodes, which may still be saving."""
+CLOCK = SystemClock()
+
+
+class JobMembers:
+    """The job's own members, as one node sees them. Its coroutines run on one event loop."""
+
+    def __init__(self, settings: EmbedSettings, list_option: str) -> None:
+        """Starts nothing yet. `list_option`: how the user names the list of checkpoints. Raises ConfigError."""
+        self._settings = settings
+        self._list_option = list_option
+        self._hosts = [each.host for each in parse_endpoints(settings.endpoints)]
+        self._stack = AsyncExitStack()
+        tls = settings.tls
+        _make_private(Path(settings.directory))
+        if settings.secret:
+            folder = Path(tempfile.mkdtemp(prefix="tls-", dir=settings.directory))
+            self._stack.callback(shutil.rmtree, folder, ignore_errors=True)
+            tls = certificates_from(settings.secret, settings.cluster, self._hosts, folder)
+        self.access = Access(",".join(settings.endpoints), tls=tls)
+        """For the node's clients and workers."""
+        self._folders: dict[str, Folder] = {}
+        """Of the members on this host, by endpoint."""
+        self._locks: list[int] = []
+        self._keepers: dict[str, subprocess.Popen[bytes]] = {}
+        self._runs: Runs | None = None
+        self._lease: HeldLease | None = None
+        self._run = ""
+        self._tending: asyncio.Task[None] | None = None
+        self._printed: set[str] = set()
+
+    async def enter(self, timeout_s: float) -> None:
+        """Does nothing the second time. Raises ConfigError, DeadlineExceededError."""
+        if self._run:
+            return
+        if self._runs is None:
+            client = Client(self.access.endpoints, tls=self.access.tls, timeout=math.inf)
+            self._runs = Runs(await self._stack.enter_async_context(client), self._settings)
+        began, reason = CLOCK.now(), ""
+        while not self._run:
+            await asyncio.to_thread(self._start_keepers)
+            try:
+                reason = await self._try_to_enter(self._runs)
+            except RaftKVError as error:
+                if not (error.retryable or isinstance(error, DeadlineExceededError)):
+                    raise
+                reason = f"{error}. {self._without_quorum()}"
+            if reason and CLOCK.now() - began > timeout_s:
+                raise DeadlineExceededError(f"job {self._settings.job} cannot start after {timeout_s:g} s: {reason}")
+            if reason and CLOCK.now() - began > HINT_S and "waiting" not in self._printed:
+                self._printed.add("waiting")
+                self._print(f"still waiting: {reason}")
+            await asyncio.sleep(POLL_S if reason else 0)
+        self._locks += filter(None, (lock(each.entered, fcntl.LOCK_SH) for each in self._folders.values()))
+        self._tending = asyncio.get_running_loop().create_task(self._tend(self._runs), name="members of the job")
+
+    async def begin_round(self, node: str, token: int) -> None:
+        """Raises ConfigError if the workers must not start."""
+        assert self._runs is not None, "the node has entered"
+        state = await self._runs.state()
+        if state.run != self._run:
+            raise ConfigError(
+                f"the members of job {self._settings.job} no longer know this node's run: a majority of them has lost its data, "
+                "or the run has ended while this node was cut off. Start the job again on all nodes"
+            )
+        if self._settings.checkpoint_list and not state.restored:
+            if state.generation == 0:
+                raise ConfigError(f"the first node of the job had no {self._list_option}: all nodes need the same options")
+            await self._runs.restore(node, token)
+        elif state.generation and not self._settings.checkpoint_list:
+            raise ConfigError(f"the first node of the job had {self._list_option}: all nodes need the same options")
+
+    async def leave(self) -> None:
+        """Idempotent."""
+        if self._tending is not None:
+            self._tending.cancel()
+            await asyncio.wait([self._tending])
+        try:
+            if self._runs is not None and self._run:
+                with suppress(RaftKVError, TimeoutError):
+                    await asyncio.wait_for(self._warn_about_record(self._runs), ATTEMPT_S)
+            shared = self._unlock()
+            if self._lease is not None:
+                await self._lease.close(timeout=ATTEMPT_S)
+            if self._runs is not None and self._run and not shared:
+                await self._outlast_members(self._runs)
+        finally:
+            self._run, self._lease, self._tending = "", None, None
+            await self._stack.aclose()
+
+    # --- entering
+
+    async def _try_to_enter(self, runs: Runs) -> str:
+        """Returns why the node has to wait, or an empty string."""
+        try:
+            async with asyncio.timeout(ATTEMPT_S):
+                await self._check_cluster(runs.client)
+                state, status = await runs.state(), await runs.job.status()
+                if state.ended or (state.run and (status.phase == pb.CLOSED or await runs.superseded(state))):
+                    return "nodes of the job's last run have not ended yet"
+                if not await runs.enter(state, await self._hold_lease(runs)):
+                    return "the run has just changed"
+            async with asyncio.timeout(2 * TTL_S):
+                entered = state if state.run else await runs.begin()
+        except TimeoutError:
+            return self._without_quorum()
+        self._run = entered.run
+        self._describe(entered, first=not state.run)
+        return ""
+
+    async def _check_cluster(self, client: Client) -> None:
+        """The names of the members have the name of their cluster."""
+        members = (await client.members()).members
+        if foreign := [each for each in members if each.name and not each.name.endswith(f"@{self._settings.cluster}")]:
+            raise ConfigError(
+                f"another cluster runs at {self.access.endpoints}, with the member {foreign[0].name}. Give each job ports of its "
+                "own, two for each member, and all nodes of a job the same endpoints. To use that cluster, leave out `embed`"
+            )
+
+    async def _hold_lease(self, runs: Runs) -> int:
+        if self._lease is None or not self._lease.alive:
+            lease = node_lease(runs.client, TTL_S, DISCONNECT_GRACE_S)
+            await lease.open()
+            self._lease = lease
+        return self._lease.id
+
+    def _describe(self, state: RunState, *, first: bool) -> None:
+        if first and state.history == state.run and not self._settings.checkpoint_list:
+            self._print(f"job {self._settings.job} has new members, which know no checkpoints of earlier runs")
+        if self._folders and self.access.tls is None and not all(map(is_loopback, self._hosts)):
+            self._print(f"every host that reaches {', '.join(self._folders)} can read and change this job: set {SECRET}")
+        if self._folders and len(self._hosts) == 2:
+            self._print("two members survive the loss of neither: name three hosts")
+
+    def _without_quorum(self) -> str:
+        here = ", ".join(str(each.path) for each in self._folders.values())
+        return (
+            f"No majority of the members at {self.access.endpoints} responds. Each of these hosts needs a node of the job, with "
+            f"the same id, endpoints and secret ({f'this host has its logs in {here}' if here else 'this host is none of them'}). "
+            f"If most of them have lost their data, delete {self._settings.directory}/{self._settings.cluster}-* on the others"
+        )
+
+    def _start_keepers(self) -> None:
+        """Blocks. Raises ConfigError if a keeper has given up. A name may begin to resolve late, as that of a pod does."""
+        for endpoint, host in zip(self._settings.endpoints, self._hosts, strict=True):
+            if endpoint not in self._folders and not self._run and is_this_host(host):
+                folder = Folder(self._settings.folder(endpoint))
+                self._locks.append(folder.use())
+                self._folders[endpoint] = folder
+        for endpoint, folder in self._folders.items():
+            if endpoint in self._keepers and (self._keepers[endpoint].poll() or 0) > 0:
+                del self._keepers[endpoint]
+                why = folder.failure.read_text() if folder.failure.exists() else f"see {folder.path}/keeper.log"
+                raise ConfigError(f"the member of this host has failed: {why}")
+            if (keeper := start_keeper(self._settings, endpoint)) is not None:
+                self._keepers[endpoint] = keeper
+
+    # --- during the run
+
+    async def _tend(self, runs: Runs) -> None:
+        """Replaces keepers that were killed, and a lease that has ended."""
+        while True:
+            await asyncio.sleep(TEND_S)
+            try:
+                async with asyncio.timeout(TTL_S):
+                    if self._folders:
+                        await asyncio.to_thread(self._start_keepers)
+                        await self._warn_about_record(runs)
+                    if self._lease is None or not self._lease.alive:
+                        self._lease, state = None, await runs.state()
+                        if state.run == self._run:
+                            await runs.enter(state, await self._hold_lease(runs))
+            except (ConfigError, OSError) as error:
+                if not isinstance(error, TimeoutError):
+                    self._print(str(error))
+            except RaftKVError:
+                continue
+
+    async def _warn_about_record(self, runs: Runs) -> None:
+        if self._folders and await runs.has_only_record():
+            self._print(
+                f"WARNING: only the members on {', '.join(dict.fromkeys(self._hosts))} know the checkpoints of job "
+                f"{self._settings.job}. On other hosts it would start from nothing: name a shared file with {self._list_option}"
+            )
+
+    # --- leaving
+
+    def _unlock(self) -> bool:
+        """Returns whether other nodes of this host use the members. The last of them waits."""
+        while self._locks:
+            os.close(self._locks.pop())
+        started_here = any(keeper.poll() is None for keeper in self._keepers.values())
+        return not started_here and any(is_locked(each.path) for each in self._folders.values())
+
+    async def _outlast_members(self, runs: Runs) -> None:
+        began = CLOCK.now()
+        deadline = began + LEAVE_S
+        while any(is_locked(each.keeper) for each in self._folders.values()) and CLOCK.now() < deadline:
+            with suppress(RaftKVError, TimeoutError):
+                async with asyncio.timeout(4 * POLL_S):
+                    state, status = await runs.state(), await runs.job.status()
+                if state.run not in {"", self._run} or (state.nodes and not state.run):
+                    break
+                if not state.nodes or status.phase == pb.CLOSED or status.paused or status.HasField("preemption"):
+                    deadline = min(CLOCK.now() + 2 * LEAVE_S, began + LAST_NODE_S)
+            await asyncio.sleep(POLL_S)
+        for endpoint, keeper in self._keepers.items():
+            if is_locked(self._folders[endpoint].keeper):
+                self._print(f"the member at {endpoint} stays until the other nodes have ended (process {keeper.pid})")
+            else:
+                with suppress(subprocess.TimeoutExpired):
+                    await asyncio.to_thread(keeper.wait, LEAVE_S)
+
+    def _print(self, text: str) -> None:
+        if text not in self._printed:
+            self._printed.add(text)
+            sys.stderr.write(f"raftkv: {text}\n")
+
+
+def is_this_host(host: str) -> bool:
+    """Whether a name or address is one of this machine. Sends nothing to it."""
+    try:
+        found = socket.getaddrinfo(host, 1, type=socket.SOCK_DGRAM)
+    except OSError:
+        return host.partition(".")[0] == socket.gethostname().partition(".")[0]
+    for family, kind, protocol, _, address in found:
+        if ip_address(str(address[0]).partition("%")[0]).is_loopback:
+            return True
+        with suppress(OSError), socket.socket(family, kind, protocol) as probe:
+            probe.connect(address)  # the kernel reaches an address of its own from that same address
+            if probe.getsockname()[0] == address[0]:
+                return True
+    return False
+
+
+def _make_private(directory: Path) -> None:
+    """Another user could have created a folder with this name in /tmp, and could then replace the members' files."""
+    try:
+        directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+        owner = directory.stat().st_uid
+    except OSError as error:
+        raise ConfigError(f"cannot create {directory} for the members: {error.strerror}") from None
+    if owner not in {0, os.getuid()} or not os.access(directory, os.W_OK):
+        raise ConfigError(f"{directory} belongs to another user: choose another folder for the members")

@@ -1,0 +1,286 @@
+"""The process that keeps one member of a job's own cluster. It outlives the node that starts it, because other nodes need the member.
+
+    what it finds                                        what it does
+    no node is left in the run                           saves the list of checkpoints, and ends the run
+    the run has ended, and no node of this host waits    exits; with `ended` it deletes the data first
+    no quorum, and no node on this host                  exits after LINGER_S, and keeps the data
+    a quorum has other data than this member             deletes the data, and joins them
+    another run has taken over the list                  fails the job
+
+Schedulers signal all processes of a job at once, and the workers then need the cluster to agree on their last step. So keeper and
+member run with these signals blocked, and the member is ended with SIGKILL, which costs Raft nothing.
+"""
+
+import asyncio
+import fcntl
+import json
+import logging
+import os
+import shutil
+import signal
+import subprocess
+import sys
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import asdict
+from pathlib import Path
+
+from raftkv.client import Client
+from raftkv.clock import SystemClock
+from raftkv.embed.checkpoint_list import CheckpointList
+from raftkv.embed.member import Member
+from raftkv.embed.run import Runs, RunState
+from raftkv.embed.settings import EmbedSettings
+from raftkv.errors import ConfigError, RaftKVError
+from raftkv.pb import rendezvous as pb
+
+POLL_S = 0.25
+CALL_S = 2.0
+LINGER_S = 60.0
+"""How long a member without a node on its host waits for a quorum, or for the first node."""
+SILENT_S = 30.0
+"""A member that has not responded for this long is started again: it may be trying to join a cluster that no longer exists."""
+FAREWELL_S = 10.0
+"""How long a member waits for the others to learn of the end."""
+ATTEMPTS = 3
+BLOCKED = frozenset({signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT, signal.SIGUSR1, signal.SIGUSR2, signal.SIGXCPU})
+CLOCK = SystemClock()
+
+_LOG = logging.getLogger("raftkv.embed")
+
+
+class Folder:
+    """The folder of a member. Its locks end with their processes, however those end.
+
+    the folder itself    shared by the nodes of this host that need the member; exclusive while the keeper exits
+    entered.lock         shared by those of them that are in the run
+    keeper.lock          exclusive, by the keeper
+    """
+
+    def __init__(self, path: Path) -> None:
+        self.path = path
+        self.entered = path / "entered.lock"
+        self.keeper = path / "keeper.lock"
+        self.failure = path / "failure"
+        """Why the last keeper has given up."""
+
+    def use(self) -> int:
+        """Creates the folder, and returns the descriptor of its shared lock."""
+        while True:
+            self.path.mkdir(mode=0o700, exist_ok=True)
+            with suppress(FileNotFoundError):  # a keeper has just deleted it
+                descriptor = os.open(self.path, os.O_RDONLY)
+                fcntl.flock(descriptor, fcntl.LOCK_SH)
+                if self.path.exists() and os.path.samestat(os.fstat(descriptor), self.path.stat()):
+                    return descriptor
+                os.close(descriptor)
+
+
+def lock(path: Path, operation: int = fcntl.LOCK_EX | fcntl.LOCK_NB) -> int | None:
+    """Returns the descriptor that holds the lock; None: another one holds it."""
+    descriptor = os.open(path, os.O_RDONLY if path.is_dir() else os.O_RDWR | os.O_CREAT, 0o600)
+    try:
+        fcntl.flock(descriptor, operation)
+    except BlockingIOError:
+        os.close(descriptor)
+        return None
+    return descriptor
+
+
+def is_locked(path: Path) -> bool:
+    """False also if the folder has been deleted."""
+    with suppress(FileNotFoundError):
+        if (descriptor := lock(path)) is None:
+            return True
+        os.close(descriptor)
+    return False
+
+
+def start_keeper(settings: EmbedSettings, endpoint: str) -> "subprocess.Popen[bytes] | None":
+    """Returns None if the member has a keeper. The caller holds the lock of `Folder.use`."""
+    folder = Folder(settings.folder(endpoint))
+    if (held := lock(folder.keeper)) is None:
+        return None
+    before = signal.pthread_sigmask(signal.SIG_BLOCK, BLOCKED)  # children inherit the mask
+    try:
+        folder.failure.unlink(missing_ok=True)
+        with (folder.path / "keeper.log").open("ab") as log:
+            keeper = subprocess.Popen(  # noqa: S603 (this module)
+                [sys.executable, "-P", "-m", __name__, str(folder.path)],
+                stdin=subprocess.PIPE,
+                stdout=log,
+                stderr=log,
+                pass_fds=[held],
+                start_new_session=True,
+            )
+    finally:
+        signal.pthread_sigmask(signal.SIG_SETMASK, before)
+        os.close(held)
+    assert keeper.stdin is not None
+    with suppress(BrokenPipeError), keeper.stdin:
+        keeper.stdin.write(json.dumps([endpoint, asdict(settings)]).encode())
+    return keeper
+
+
+class _QuietMember(Member):
+    def report(self, level: int, text: str) -> None:
+        """The member's own log has it."""
+
+
+class Keeper:
+    """Follows the table at the head of this module."""
+
+    def __init__(self, settings: EmbedSettings, endpoint: str) -> None:
+        self._settings = settings
+        self._folder = Folder(settings.folder(endpoint))
+        self._member = _QuietMember(
+            endpoint,
+            settings.endpoints,
+            data_dir=self._folder.path,
+            cluster=settings.cluster,
+            secret=settings.secret or None,
+            tls=settings.tls,
+            peer_port=settings.peer_port,
+            options={"auto-compaction-retention": "1h"},
+        )
+        self._views = {each: Runs(Client(each, tls=self._member.tls, timeout=CALL_S, wait_for_ready=False), settings) for each in settings.endpoints}
+        self._own = self._views.pop(endpoint)
+        self._needed_at = self._responded_at = self._saved_at = CLOCK.now()
+        self._saved: object = None
+        self._failures = 0
+        self._run_seen = False
+
+    async def keep(self) -> None:
+        """Returns when the member is no longer needed. Raises ConfigError if it cannot run."""
+        await self._start()
+        try:
+            while not await self._step():  # noqa: ASYNC110 (the state of other processes)
+                await asyncio.sleep(POLL_S)
+        finally:
+            self._member.stop(0)
+
+    async def _step(self) -> bool:
+        """Returns whether to exit."""
+        if is_locked(self._folder.path):
+            self._needed_at = CLOCK.now()
+        local = await _state(self._own, serializable=True)
+        if local is None:
+            await self._revive()
+        else:
+            self._responded_at, self._failures = CLOCK.now(), 0
+            self._run_seen |= bool(local.run)
+            if local.ended:
+                return await self._delete_data()
+            if (state := await _state(self._own)) is not None:
+                await self._attend(state)
+            elif await self._is_left_over(local):
+                await self._start_anew()
+            if self._run_seen and not local.run and not local.nodes and not is_locked(self._folder.path):
+                await self._until_others(lambda other: not other.run)
+                return self._leave()
+        return CLOCK.now() - self._needed_at > LINGER_S and self._leave()
+
+    def _leave(self) -> bool:
+        """Keeps the lock until the process exits, so that a node that arrives now starts a new keeper."""
+        return lock(self._folder.path) is not None
+
+    async def _attend(self, state: RunState) -> None:
+        """With a quorum."""
+        if state.nodes:
+            self._needed_at = CLOCK.now()
+        if not state.run:
+            return
+        try:
+            # a node of the job that stalls may lose its key, but not the lease that a keeper of JAX holds, nor a lock of this host
+            if state.nodes or is_locked(self._folder.entered) or (await self._own.job.status()).phase == pb.FORMED:
+                self._needed_at = CLOCK.now()
+                if self._settings.checkpoint_list and CLOCK.now() - self._saved_at >= self._settings.interval_s:
+                    self._saved_at = CLOCK.now()
+                    status = await self._own.client.status(self._member.endpoint)
+                    if status.leader == status.header.member_id:
+                        await self._save(state)
+                return
+            await self._save(state)  # if that fails, the run does not end, and the data stays
+            others = await asyncio.gather(*map(_state, self._views.values()))
+            all_respond = all(other is not None and other.history == state.history for other in others)
+            await self._own.end(state, delete_data=all_respond and not await self._own.has_only_record())
+        except RaftKVError as error:
+            _LOG.warning("%s", error)
+
+    async def _save(self, state: RunState) -> None:
+        runs = self._own
+        if await runs.superseded(state):
+            if (await runs.job.status()).phase not in {pb.NO_JOB, pb.CLOSED}:
+                await runs.job.close(f"another run has taken over {self._settings.checkpoint_list}", outcome=pb.FAILED)
+        elif state.restored and (current := (state.run, list(await runs.job.checkpoints()))) != self._saved:
+            checkpoints = await runs.job.checkpoints(shards=True)
+            await runs.write_list(CheckpointList(self._settings.job, state.run, state.generation, checkpoints))
+            self._saved = current
+
+    async def _is_left_over(self, local: RunState) -> bool:
+        others = await asyncio.gather(*map(_state, self._views.values()))
+        return bool(local.history) and any(other is not None and other.history not in {"", local.history} for other in others)
+
+    async def _revive(self) -> None:
+        """The end of an earlier run can make a first start fail, so a failure is final only if it repeats."""
+        if (failure := self._member.failure) is not None:
+            self._failures += 1
+            if self._failures >= ATTEMPTS:
+                raise failure
+        elif CLOCK.now() - self._responded_at < SILENT_S:
+            return
+        self._member.stop(0)
+        await self._start()
+
+    async def _delete_data(self) -> bool:
+        await self._until_others(lambda other: other.ended or not other.history)
+        self._member.stop(0)
+        if self._leave():
+            shutil.rmtree(self._folder.path, ignore_errors=True)
+            return True
+        await self._start_anew()
+        return False
+
+    async def _start_anew(self) -> None:
+        self._member.stop(0)
+        shutil.rmtree(self._folder.path / "data", ignore_errors=True)
+        self._run_seen = False
+        await self._start()
+
+    async def _start(self) -> None:
+        if not (self._folder.path / "data").exists():
+            await self._until_others(lambda other: not other.ended)  # or the member would join a cluster that is ending
+        self._member.start()
+        self._responded_at = CLOCK.now()
+
+    async def _until_others(self, reached: Callable[[RunState], bool]) -> None:
+        """Waits until each other member has reached a state or does not respond, but at most FAREWELL_S."""
+        deadline = CLOCK.now() + FAREWELL_S
+        while CLOCK.now() < deadline:
+            others = await asyncio.gather(*(_state(each, serializable=True) for each in self._views.values()))
+            if all(other is None or reached(other) for other in others):
+                return
+            await asyncio.sleep(POLL_S)
+
+
+async def _state(runs: Runs, *, serializable: bool = False) -> RunState | None:
+    try:
+        return await runs.state(serializable=serializable)
+    except RaftKVError:
+        return None
+
+
+def _main() -> None:
+    endpoint, given = json.load(sys.stdin)
+    settings = EmbedSettings(**{name: tuple(value) if isinstance(value, list) else value for name, value in given.items()})
+    logging.basicConfig(format="%(asctime)s %(message)s")
+    logging.getLogger("raftkv.client").setLevel(logging.ERROR)
+    try:
+        asyncio.run(Keeper(settings, endpoint).keep())
+    except ConfigError as error:
+        Folder(settings.folder(endpoint)).failure.write_text(str(error))
+        sys.exit(1)
+
+
+if __name__ == "__main__":
+    _main()
