@@ -5,6 +5,10 @@ Each run takes the file over with a higher generation. An earlier run that is st
 
 import json
 import os
+import shutil
+import socket
+import subprocess
+import tempfile
 from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -12,7 +16,9 @@ from typing import NamedTuple
 
 from google.protobuf.json_format import MessageToDict, ParseDict, ParseError
 
-from raftkv.errors import ConfigError
+from raftkv.embed.member import Member
+from raftkv.embed.process import RAFTKV, command_line
+from raftkv.errors import ConfigError, JobNotFoundError
 from raftkv.pb.rendezvous import Checkpoint
 
 FORMAT = 1
@@ -36,18 +42,17 @@ def read(path: str, job: str) -> CheckpointList:
     """Returns an empty list if the file does not exist. Raises ConfigError if it is not a list of this job."""
     try:
         content = json.loads(Path(path).read_bytes())
-        if content["format"] != FORMAT:
-            raise ConfigError(f"{path} was written by a later version of raftkv")
-        checkpoints = [ParseDict(each, Checkpoint()) for each in content["checkpoints"]]
+        later = content["format"] != FORMAT
+        checkpoints = [ParseDict(each, Checkpoint(), ignore_unknown_fields=later) for each in content["checkpoints"]]
         found = CheckpointList(content["job"], content["run"], int(content["generation"]), checkpoints)
     except FileNotFoundError:
         return CheckpointList(job)
-    except ConfigError:
-        raise
     except OSError as error:
         raise ConfigError(f"cannot read the list of checkpoints {path}: {error.strerror}") from None
     except (ValueError, KeyError, TypeError, ParseError):
         raise ConfigError(f"{path} is not a list of checkpoints: restore it, or delete it to start without the list") from None
+    if later:
+        raise ConfigError(f"{path} was written by a later version of raftkv")
     if found.job != job:
         raise ConfigError(f"{path} has the checkpoints of job {found.job}, not of {job}: name another file")
     return found
@@ -68,3 +73,27 @@ def write(path: str, content: CheckpointList) -> None:
         with suppress(OSError):
             fresh.unlink()
         raise ConfigError(f"cannot write the list of checkpoints {path}: {error.strerror}") from None
+
+
+def convert_snapshot(path: str, job: str) -> None:
+    """Earlier versions of the Slurm script left a snapshot in this file. It is replaced by its list, and kept as PATH.old."""
+    with suppress(OSError):  # `read` reports it
+        if not Path(path).read_bytes().lstrip().startswith(b"{") and (checkpoints := _in_snapshot(path, job)) is not None:
+            shutil.copyfile(path, f"{path}.old")
+            write(path, CheckpointList(job, checkpoints=checkpoints))
+
+
+def _in_snapshot(path: str, job: str) -> Sequence[Checkpoint] | None:
+    with socket.create_server(("127.0.0.1", 0)) as one, socket.create_server(("127.0.0.1", 0)) as other:
+        port, peer_port = one.getsockname()[1], other.getsockname()[1]
+    with tempfile.TemporaryDirectory() as folder:
+        member = Member(f"127.0.0.1:{port}", data_dir=folder, peer_port=peer_port)
+        flags = {name: member.flags[name] for name in ("name", "data-dir", "initial-cluster", "initial-advertise-peer-urls")}
+        restore = command_line([*RAFTKV, "snapshot", "restore", path], flags)
+        if subprocess.run(restore, capture_output=True, check=False).returncode:  # noqa: S603 (raftkv itself)
+            return None
+        with member, member.blocking_client() as client:
+            try:
+                return client.rendezvous(job).checkpoints(shards=True)
+            except JobNotFoundError:
+                return []

@@ -1,8 +1,8 @@
-"""What a node of a job does if the job runs its own members. Launchers call it around their own steps:
+"""What a node of a job does if the job runs its own members. Launchers call it around their own steps.
 
-    enter         starts the keepers of this host, waits for the cluster, and enters the run
-    begin_round   before workers start: fails if the members have lost the run, and restores the list of checkpoints
-    leave         at the end of the job, waits for the members of this host: a scheduler kills what a task leaves behind
+enter         starts the keepers of this host, waits for the cluster, and enters the run
+begin_round   before workers start: fails if the members have lost the run, and restores the list of checkpoints
+leave         at the end of the job, waits for the members of this host: a scheduler kills what a task leaves behind
 """
 
 import asyncio
@@ -14,12 +14,14 @@ import socket
 import subprocess
 import sys
 import tempfile
+from collections.abc import Callable, Mapping
 from contextlib import AsyncExitStack, suppress
 from ipaddress import ip_address
 from pathlib import Path
+from typing import Any
 
 from raftkv.client import Client
-from raftkv.client.environment import Access
+from raftkv.client.environment import Access, access_from
 from raftkv.client.jobs.participant import node_lease
 from raftkv.client.lease import HeldLease
 from raftkv.client.transport.endpoint import parse_endpoints
@@ -28,13 +30,14 @@ from raftkv.embed.keeper import POLL_S, Folder, is_locked, lock, start_keeper
 from raftkv.embed.member import is_loopback
 from raftkv.embed.run import Runs, RunState
 from raftkv.embed.secret import certificates_from
-from raftkv.embed.settings import SECRET, EmbedSettings
+from raftkv.embed.settings import OPTIONS, SECRET, EmbedSettings, embed_settings
 from raftkv.errors import ConfigError, DeadlineExceededError, RaftKVError
 from raftkv.pb import rendezvous as pb
 
 TTL_S = 15
 DISCONNECT_GRACE_S = 3.0
 ATTEMPT_S = 3.0
+BEGIN_S = 60.0
 TEND_S = 2.0
 HINT_S = 30.0
 LEAVE_S = 5.0
@@ -78,6 +81,8 @@ class JobMembers:
         if self._runs is None:
             client = Client(self.access.endpoints, tls=self.access.tls, timeout=math.inf)
             self._runs = Runs(await self._stack.enter_async_context(client), self._settings)
+        if self._settings.start_timeout_s is not None:
+            timeout_s = self._settings.start_timeout_s
         began, reason = CLOCK.now(), ""
         while not self._run:
             await asyncio.to_thread(self._start_keepers)
@@ -88,7 +93,7 @@ class JobMembers:
                     raise
                 reason = f"{error}. {self._without_quorum()}"
             if reason and CLOCK.now() - began > timeout_s:
-                raise DeadlineExceededError(f"job {self._settings.job} cannot start after {timeout_s:g} s: {reason}")
+                raise DeadlineExceededError(f"no raftkv cluster at {self.access.endpoints} after {timeout_s:g} s: {reason}")
             if reason and CLOCK.now() - began > HINT_S and "waiting" not in self._printed:
                 self._printed.add("waiting")
                 self._print(f"still waiting: {reason}")
@@ -96,19 +101,42 @@ class JobMembers:
         self._locks += filter(None, (lock(each.entered, fcntl.LOCK_SH) for each in self._folders.values()))
         self._tending = asyncio.get_running_loop().create_task(self._tend(self._runs), name="members of the job")
 
-    async def begin_round(self, node: str, token: int) -> None:
-        """Raises ConfigError if the workers must not start."""
-        assert self._runs is not None, "the node has entered"
-        state = await self._runs.state()
-        if state.run != self._run:
+    async def next_round(self, node: str, joining: Coroutine[Any, Any, Round]) -> Round:
+        """Returns the result of `joining` when the workers may start. Raises ConfigError if they must not.
+
+        New members have the cluster id of the lost ones and lower revisions, so `joining` alone might never get a newer status.
+        """
+        loop = asyncio.get_running_loop()
+        joined, lost = loop.create_task(joining), loop.create_task(self._lost.wait())
+        try:
+            await asyncio.wait([joined, lost], return_when=asyncio.FIRST_COMPLETED)
+        finally:
+            joined.cancel()
+            lost.cancel()
+            await asyncio.gather(joined, lost, return_exceptions=True)
+        self.check()
+        world = joined.result()
+        await self._prepare_round(node)
+        return world
+
+    def check(self) -> None:
+        """Raises ConfigError if the members have lost this node's run. Any thread may call it; it does not block."""
+        if self._lost.is_set():
             raise ConfigError(
                 f"the members of job {self._settings.job} no longer know this node's run: a majority of them has lost its data, "
                 "or the run has ended while this node was cut off. Start the job again on all nodes"
             )
+
+    async def _prepare_round(self, node: str) -> None:
+        assert self._runs is not None, "the node has entered"
+        state = await self._runs.state()
+        if state.run != self._run:
+            self._lost.set()
+        self.check()
         if self._settings.checkpoint_list and not state.restored:
             if state.generation == 0:
                 raise ConfigError(f"the first node of the job had no {self._list_option}: all nodes need the same options")
-            await self._runs.restore(node, token)
+            await self._runs.restore(node)
         elif state.generation and not self._settings.checkpoint_list:
             raise ConfigError(f"the first node of the job had {self._list_option}: all nodes need the same options")
 
@@ -142,7 +170,7 @@ class JobMembers:
                     return "nodes of the job's last run have not ended yet"
                 if not await runs.enter(state, await self._hold_lease(runs)):
                     return "the run has just changed"
-            async with asyncio.timeout(2 * TTL_S):
+            async with asyncio.timeout(BEGIN_S):
                 entered = state if state.run else await runs.begin()
         except TimeoutError:
             return self._without_quorum()
@@ -177,7 +205,7 @@ class JobMembers:
     def _without_quorum(self) -> str:
         here = ", ".join(str(each.path) for each in self._folders.values())
         return (
-            f"No majority of the members at {self.access.endpoints} responds. Each of these hosts needs a node of the job, with "
+            f"No majority of the members responds. Each of their hosts needs a node of the job, with "
             f"the same id, endpoints and secret ({f'this host has its logs in {here}' if here else 'this host is none of them'}). "
             f"If most of them have lost their data, delete {self._settings.directory}/{self._settings.cluster}-* on the others"
         )
@@ -257,6 +285,18 @@ class JobMembers:
         if text not in self._printed:
             self._printed.add(text)
             sys.stderr.write(f"raftkv: {text}\n")
+
+
+def job_members(job: str, access: Access, options: Mapping[str, Any], label: Callable[[str], str]) -> JobMembers | None:
+    """Returns None unless the option `embed` is true. `label` names an option in messages. Raises ConfigError."""
+    settings = embed_settings(job, access, options, label)
+    return None if settings is None else JobMembers(settings, label("embed_checkpoint_list"))
+
+
+def job_members_from_environment(job: str) -> JobMembers | None:
+    """As `job_members`, with RAFTKV_EMBED and the other variables."""
+    options = {name: os.environ.get(f"RAFTKV_{name.upper()}", "") for name in OPTIONS}
+    return job_members(job, access_from(), options, lambda name: f"RAFTKV_{name.upper()}")
 
 
 def is_this_host(host: str) -> bool:

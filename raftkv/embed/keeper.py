@@ -5,6 +5,7 @@
     the run has ended, and no node of this host waits    exits; with `ended` it deletes the data first
     no quorum, and no node on this host                  exits after LINGER_S, and keeps the data
     a quorum has other data than this member             deletes the data, and joins them
+    a quorum works, and this member stays silent         the same
     another run has taken over the list                  fails the job
 
 Schedulers signal all processes of a job at once, and the workers then need the cluster to agree on their last step. So keeper and
@@ -43,7 +44,9 @@ SILENT_S = 30.0
 FAREWELL_S = 10.0
 """How long a member waits for the others to learn of the end."""
 ATTEMPTS = 3
-BLOCKED = frozenset({signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT, signal.SIGUSR1, signal.SIGUSR2, signal.SIGXCPU})
+BLOCKED = frozenset(
+    {signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT, signal.SIGUSR1, signal.SIGUSR2, signal.SIGXCPU}
+)
 CLOCK = SystemClock()
 
 _LOG = logging.getLogger("raftkv.embed")
@@ -88,10 +91,16 @@ def lock(path: Path, operation: int = fcntl.LOCK_EX | fcntl.LOCK_NB) -> int | No
 
 
 def is_locked(path: Path) -> bool:
-    """False also if the folder has been deleted."""
-    with suppress(FileNotFoundError):
-        if (descriptor := lock(path)) is None:
-            return True
+    """Creates nothing, because a keeper may be deleting the folder."""
+    try:
+        descriptor = os.open(path, os.O_RDONLY)
+    except FileNotFoundError:
+        return False
+    try:
+        fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except BlockingIOError:
+        return True
+    finally:
         os.close(descriptor)
     return False
 
@@ -143,11 +152,15 @@ class Keeper:
             peer_port=settings.peer_port,
             options={"auto-compaction-retention": "1h"},
         )
-        self._views = {each: Runs(Client(each, tls=self._member.tls, timeout=CALL_S, wait_for_ready=False), settings) for each in settings.endpoints}
+        self._views = {
+            each: Runs(Client(each, tls=self._member.tls, timeout=CALL_S, wait_for_ready=False), settings)
+            for each in settings.endpoints
+        }
         self._own = self._views.pop(endpoint)
         self._needed_at = self._responded_at = self._saved_at = CLOCK.now()
         self._saved: object = None
         self._failures = 0
+        self._silent_s = SILENT_S
         self._run_seen = False
 
     async def keep(self) -> None:
@@ -168,7 +181,7 @@ class Keeper:
             await self._revive()
         else:
             self._responded_at, self._failures = CLOCK.now(), 0
-            self._run_seen |= bool(local.run)
+            self._run_seen |= bool(local.run or local.nodes)
             if local.ended:
                 return await self._delete_data()
             if (state := await _state(self._own)) is not None:
@@ -177,12 +190,18 @@ class Keeper:
                 await self._start_anew()
             if self._run_seen and not local.run and not local.nodes and not is_locked(self._folder.path):
                 await self._until_others(lambda other: not other.run)
-                return self._leave()
-        return CLOCK.now() - self._needed_at > LINGER_S and self._leave()
+                return await self._leave()
+        if not self._folder.path.exists():  # a scheduler's clean-up
+            return True
+        return CLOCK.now() - self._needed_at > LINGER_S and await self._leave()
 
-    def _leave(self) -> bool:
+    async def _leave(self) -> bool:
         """Keeps the lock until the process exits, so that a node that arrives now starts a new keeper."""
-        return lock(self._folder.path) is not None
+        for _ in range(ATTEMPTS):  # `is_locked` holds it for a moment
+            if lock(self._folder.path) is not None:
+                return True
+            await asyncio.sleep(POLL_S / 10)
+        return False
 
     async def _attend(self, state: RunState) -> None:
         """With a quorum."""
@@ -227,15 +246,20 @@ class Keeper:
             self._failures += 1
             if self._failures >= ATTEMPTS:
                 raise failure
-        elif CLOCK.now() - self._responded_at < SILENT_S:
+        elif CLOCK.now() - self._responded_at < self._silent_s:
             return
+        else:
+            self._silent_s *= 2  # a start from a slow file system may take longer
+            if any(await asyncio.gather(*map(_state, self._views.values()))):  # it was removed, or its data is damaged
+                await self._start_anew()
+                return
         self._member.stop(0)
         await self._start()
 
     async def _delete_data(self) -> bool:
         await self._until_others(lambda other: other.ended or not other.history)
         self._member.stop(0)
-        if self._leave():
+        if await self._leave():
             shutil.rmtree(self._folder.path, ignore_errors=True)
             return True
         await self._start_anew()

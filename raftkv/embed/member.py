@@ -83,6 +83,8 @@ class Member:
         """What a client needs to connect; None: nothing."""
         flags = _flags(own, members, peer_port, cluster, self.data_dir / "data") | _tls_flags(self.tls)
         flags |= {"initial-cluster-token": cluster, "log-level": "warn"} | as_flags(options)
+        self.flags: Mapping[str, str] = flags
+        """Those of `raftkv serve`, by their names."""
         self.name = flags["name"]
         self.log = self.data_dir / "member.log"
         self.failure: ConfigError | None = None
@@ -185,7 +187,7 @@ class Member:
             try:
                 status = client.status(self.endpoint)
                 client.get("\0")
-                return any(each.ID == status.header.member_id and each.name == self.name for each in client.members().members)
+                return any(status.header.member_id == each.ID and each.name == self.name for each in client.members().members)
             except NotAllowedError:
                 return True  # authentication is on
             except RaftKVError:
@@ -267,10 +269,14 @@ def _url(address: ServerAddress) -> str:
     return f"{'https' if address.tls else 'http'}://{address.authority}"
 
 
-def _flags(own: ServerAddress, members: Sequence[ServerAddress], peer_port: int | None, cluster: str, data: Path) -> dict[str, str]:
+def _flags(
+    own: ServerAddress, members: Sequence[ServerAddress], peer_port: int | None, cluster: str, data: Path
+) -> dict[str, str]:
     peer = _peer(own, peer_port)
     first = ",".join(sorted(f"{each.authority}@{cluster}={_url(_peer(each, peer_port))}" for each in members))
-    flags = member_flags(f"{own.authority}@{cluster}", data, client_url=_url(own), peer_url=_url(peer), cluster=first, state="auto")
+    flags = member_flags(
+        f"{own.authority}@{cluster}", data, client_url=_url(own), peer_url=_url(peer), cluster=first, state="auto"
+    )
     if _ip(own.host) is None and not is_loopback(own.host):  # on the host itself, its name may stand for a loopback address
         for flag, address in (("listen-client-urls", own), ("listen-peer-urls", peer)):
             flags[flag] = _url(replace(address, host="0.0.0.0"))  # noqa: S104 (documented)

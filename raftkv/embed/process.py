@@ -23,8 +23,9 @@ from typing import ClassVar
 
 from raftkv.errors import ArgumentError
 
-SERVE = (sys.executable, "-P", "-m", "raftkv_cli.main", "serve")
+RAFTKV = (sys.executable, "-P", "-m", "raftkv_cli.main")
 """With -P, a folder `raftkv` in the current one does not hide the installed package."""
+SERVE = (*RAFTKV, "serve")
 TERMINATE_TIMEOUT_S = 30.0
 STACKS_S = 0.2
 """The time that a node needs to write its stacks."""

@@ -15,16 +15,22 @@ Nodes and keepers agree through keys of the job's cluster, so a node either ente
 import asyncio
 import os
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import NamedTuple
 
 from raftkv.client import Client, Delete, Get, ModRevision, Put, Version
 from raftkv.client.jobs.calls import change
+from raftkv.clock import SystemClock
 from raftkv.embed import checkpoint_list
 from raftkv.embed.checkpoint_list import CheckpointList
 from raftkv.embed.settings import EmbedSettings
-from raftkv.errors import JobNotFoundError
+from raftkv.errors import JobNotFoundError, RequestError, UnimplementedError
 from raftkv.pb import rendezvous as pb
 from raftkv.training.manifest import HAS_MANIFEST
+
+ABSENT_S = 10.0
+"""How long the first node waits for members beyond the majority."""
+CLOCK = SystemClock()
 
 
 class RunState(NamedTuple):
@@ -50,6 +56,7 @@ class Runs:
         self._settings = settings
         self._keys = f"/raftkv/embed/{settings.cluster}/run/"
         self._nodes = f"/raftkv/embed/{settings.cluster}/nodes/"
+        self._lock = f"/raftkv/embed/{settings.cluster}/lock"
 
     async def state(self, *, serializable: bool = False) -> RunState:
         """With `serializable`, what one member knows, even without a quorum."""
@@ -73,36 +80,61 @@ class Runs:
 
     async def begin(self) -> RunState:
         """Begins a run unless another node has done so. The caller has entered."""
-        async with self.client.lock(f"/raftkv/embed/{self._settings.cluster}/lock"):
+        async with self.client.lock(self._lock):
             if not (state := await self.state()).run:
-                await self._clear_job()
+                await self._wait_for_rules()
                 run, generation = os.urandom(8).hex(), 0
                 if self._settings.checkpoint_list:
+                    await asyncio.to_thread(
+                        checkpoint_list.convert_snapshot, self._settings.checkpoint_list, self._settings.job
+                    )
                     earlier = await self.read_list()
                     generation = earlier.generation + 1
+                    await self._clear_job(listed=bool(earlier.checkpoints))
                     await self.write_list(earlier._replace(run=run, generation=generation))
+                else:
+                    await self._clear_job(listed=False)
                 puts = [Put(self._keys + "run", f"{run} {generation}"), Put(self._keys + "history", state.history or run)]
                 await self.client.txn([Version(self._keys + "run") == 0], puts)
         return await self.state()
 
-    async def _clear_job(self) -> None:
+    async def _wait_for_rules(self) -> None:
+        """A new cluster follows the oldest rules of jobs until all members have reported their versions. So a member that has not
+        come is removed, which leaves the quorum as it is. It adds itself when it comes.
+        """
+        deadline = CLOCK.now() + ABSENT_S
+        while True:
+            try:
+                await self.client.rendezvous(
+                    f"{self._settings.cluster}.none"
+                ).reopen()  # only the current rules have this change
+            except JobNotFoundError:
+                return
+            except UnimplementedError:
+                await asyncio.sleep(0.1)
+            if CLOCK.now() > deadline:
+                for member in (await self.client.members()).members:
+                    if not member.clientURLs:
+                        with suppress(RequestError):
+                            await self.client.member_remove(member.ID)
+
+    async def _clear_job(self, *, listed: bool) -> None:
         """Makes a run on data that was left behave as one on new members, but keeps what nothing else has."""
         status = await self.job.status()
         if status.phase == pb.NO_JOB:
             return
-        if not await self.has_only_record():
+        if listed or not await self._needs_record():
             await self.job.remove()
         elif status.phase == pb.CLOSED:
             await self.job.reopen()
 
-    async def restore(self, node: str, token: int) -> None:
-        """Gives the job the checkpoints of the list, once in a run. The caller is in the world with this token."""
-        async with self.client.lock(f"/raftkv/embed/{self._settings.cluster}/lock"):
+    async def restore(self, node: str) -> None:
+        """Gives the job the checkpoints of the list, once in a run. The job exists, and no worker has started."""
+        async with self.client.lock(self._lock):
             if (await self.state()).restored:
                 return
-            checkpoints = _descending((await self.read_list()).checkpoints)
-            for each in checkpoints:
-                request = pb.AnnounceRequest(job=self._settings.job, node=node, token=token, step=each.step, earlier=each)
+            for each in _descending((await self.read_list()).checkpoints):
+                request = pb.AnnounceRequest(job=self._settings.job, node=node, earlier=each)
                 await self.client.call(change("Announce"), request)
             await self.client.put(self._keys + "restored", "")
 
@@ -118,7 +150,10 @@ class Runs:
 
     async def has_only_record(self) -> bool:
         """Whether the job is unfinished, and has a checkpoint that neither a manifest nor the list would find again."""
-        if self._settings.checkpoint_list or (await self.job.status()).outcome == pb.SUCCEEDED:
+        return not self._settings.checkpoint_list and await self._needs_record()
+
+    async def _needs_record(self) -> bool:
+        if (await self.job.status()).outcome == pb.SUCCEEDED:
             return False
         try:
             latest = await self.job.latest(rank=0)

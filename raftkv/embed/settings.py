@@ -18,7 +18,14 @@ from raftkv.embed.secret import check_secret
 from raftkv.errors import ConfigError
 from raftkv.setting_text import clean_text, duration_s
 
-OPTIONS = ("embed", "embed_dir", "embed_peer_port", "embed_checkpoint_list", "embed_checkpoint_list_interval")
+OPTIONS = (
+    "embed",
+    "embed_dir",
+    "embed_peer_port",
+    "embed_checkpoint_list",
+    "embed_checkpoint_list_interval",
+    "embed_start_timeout",
+)
 SECRET = "RAFTKV_EMBED_SECRET"  # noqa: S105 (its name)
 """Only a variable, because all users of a machine can read a command line."""
 MAX_MEMBERS = 7
@@ -36,6 +43,8 @@ class EmbedSettings:
     peer_port: int | None = None
     checkpoint_list: str = ""
     interval_s: float = 1.0
+    start_timeout_s: float | None = None
+    """None: as long as the node would wait for a round."""
     secret: str = field(default="", repr=False)
     certificate: tuple[str, ...] = ()
     """The files of the authority, the certificate and its key; empty: none."""
@@ -76,7 +85,7 @@ def embed_settings(job: str, access: Access, given: Mapping[str, Any], label: Ca
     if port and not (port.isascii() and port.isdigit()):
         raise ConfigError(f"{label('embed_peer_port')}={port}: write the number of a port")
     check_members(members, int(port) if port else None, secure=secure)
-    tls = access.tls
+    tls, timeout = access.tls, text["embed_start_timeout"]
     return EmbedSettings(
         job=job,
         endpoints=tuple(sorted(each.authority for each in members)),
@@ -84,6 +93,7 @@ def embed_settings(job: str, access: Access, given: Mapping[str, Any], label: Ca
         peer_port=int(port) if port else None,
         checkpoint_list=_absolute(text["embed_checkpoint_list"]),
         interval_s=_seconds(text["embed_checkpoint_list_interval"] or "1", label("embed_checkpoint_list_interval")),
+        start_timeout_s=_seconds(timeout, label("embed_start_timeout")) if timeout else None,
         secret=secret,
         certificate=() if tls is None else tuple(_absolute(str(each)) for each in (tls.ca_file, tls.cert_file, tls.key_file)),
     )

@@ -59,7 +59,9 @@ class Node:
 
     def options(self, initial_cluster: str, state: str = "new") -> dict[str, str]:
         """The flags that make a server this node, by their names."""
-        return member_flags(self.name, self.data, client_url=self.client_url, peer_url=self.peer_url, cluster=initial_cluster, state=state)
+        return member_flags(
+            self.name, self.data, client_url=self.client_url, peer_url=self.peer_url, cluster=initial_cluster, state=state
+        )
 
     def start(self) -> None:
         """Starts the process without waiting until it is ready."""

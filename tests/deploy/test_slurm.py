@@ -5,10 +5,12 @@ tests/frameworks/test_slurm.py runs it on a real Slurm.
 
 import os
 import subprocess
+import sys
 import sysconfig
 from pathlib import Path
 
 from raftkv.testing.ports import Ports
+from tests.embed.leftovers import processes_with, until
 
 SCRIPT = Path(__file__).parents[2] / "deploy" / "slurm" / "training.sbatch"
 SCONTROL = """#!/bin/sh
@@ -18,8 +20,11 @@ SRUN = """#!/bin/bash
 while [[ $1 == --* ]]; do shift; done
 exec "$@"
 """
-TORCHRUN = """#!/bin/bash
-raftkv put trained "${@: -1}" --prev-kv
+TORCHRUN = f"""#!/bin/bash
+# A node without torch. It gets the script's options as variables.
+while [[ $1 != --rdzv-conf ]]; do shift; done
+for option in ${{2//,/ }}; do name=${{option%%=*}}; export "RAFTKV_${{name^^}}=${{option#*=}}"; done
+printf 'join\\nannounce 7\\n' | {sys.executable} {Path(__file__).parents[1] / "embed" / "node.py"} 1 node
 """
 
 
@@ -47,19 +52,27 @@ def sbatch(tmp_path, node, **variables):
             capture_output=True,
             text=True,
             check=False,
-            timeout=60,
+            timeout=200,
         )
 
 
 def test_a_job_finds_the_state_of_its_last_allocation_on_other_nodes(tmp_path):
-    for node, output in (("n1", "OK\n"), ("n2", "OK\ntrained\ntrain.py\n")):
+    for node, output in (("n1", "[]"), ("n2", "[(7, '/7')]")):
         done = sbatch(tmp_path, node)
-        assert (done.returncode, done.stdout) == (0, output), done.stderr
+        assert (done.returncode, done.stdout.partition("\n")[0]) == (0, output), done.stderr
         assert not list((tmp_path / "scratch").iterdir())
 
 
 def test_a_job_whose_cluster_does_not_start_ends(tmp_path):
-    (tmp_path / "raftkv-42.snapshot").write_text("damaged")
-    done = sbatch(tmp_path, "n1", TRAINING_START_TIMEOUT="0")
+    with Ports() as ports:
+        done = sbatch(tmp_path, "n1", TRAINING_START_TIMEOUT="0", TRAINING_ENDPOINTS=f"127.0.0.1:{ports.take()}")
     assert done.returncode == 1
     assert "no raftkv cluster at" in done.stderr
+
+
+def test_a_job_whose_list_of_checkpoints_is_damaged_does_not_start_from_nothing(tmp_path):
+    (tmp_path / "raftkv-42.snapshot").write_text("damaged")
+    done = sbatch(tmp_path, "n1")
+    assert (done.returncode, done.stdout) == (1, "")
+    assert "raftkv-42.snapshot is not a list of checkpoints" in done.stderr
+    until(lambda: not processes_with(tmp_path), timeout_s=30)

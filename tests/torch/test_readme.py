@@ -5,16 +5,21 @@ import shlex
 import subprocess
 import sys
 
+from raftkv.testing.ports import Ports
 from tests.docs.pages import ROOT, blocks
-from tests.harness.preloaded import run_raftkv
+from tests.embed.leftovers import processes_with
 
 
-def test_the_training_job_of_the_readme(endpoints, tmp_path):
+def test_the_training_job_of_the_readme_needs_no_cluster_and_leaves_nothing(tmp_path):
     (block,) = (block.text for block in blocks(ROOT / "README.md") if block.text.startswith("torchrun "))
     words = shlex.split(block.replace("\\\n", ""))
-    words[words.index("--rdzv-endpoint") + 1] = endpoints
     (tmp_path / "examples").symlink_to(ROOT / "examples")
-    command, environment = [sys.executable, "-m", "torch.distributed.run", *words[1:]], os.environ | {"TRAIN_STEPS": "10"}
-    printed = subprocess.check_output(command, cwd=tmp_path, env=environment, text=True)
+    environment = os.environ | {"TRAIN_STEPS": "10", "TMPDIR": str(tmp_path)}
+    with Ports() as ports:
+        words[words.index("--rdzv-endpoint") + 1] = f"127.0.0.1:{ports.take_row(2)}"
+        command = [sys.executable, "-m", "torch.distributed.run", *words[1:]]
+        printed = subprocess.check_output(command, cwd=tmp_path, env=environment, text=True)
     assert "rank 1 of 2 begins at step 0" in printed
-    assert b"succeeded" in run_raftkv("--endpoints", endpoints, "job", "show", "first-job").stdout.lower()
+    assert "loss " in printed
+    members = tmp_path / f"raftkv-embed-{os.getuid()}"
+    assert (processes_with(members), list(members.iterdir())) == ([], [])

@@ -1,0 +1,202 @@
+"""Members inside a job, with real keepers and members. tests/torch/test_embedded_hosts.py has torchrun on several hosts."""
+
+import os
+import shutil
+import signal
+import subprocess
+import sys
+from contextlib import ExitStack
+from pathlib import Path
+
+import pytest
+
+from raftkv.client import BlockingClient
+from raftkv.client.environment import Access
+from raftkv.embed import checkpoint_list
+from raftkv.embed.job import is_this_host
+from raftkv.embed.settings import SECRET, embed_settings
+from raftkv.errors import ConfigError
+from raftkv.pb.rendezvous import JobSettings
+from raftkv.testing import Cluster
+from raftkv.testing.ports import Ports
+from tests.campaigns import FULL
+from tests.embed.leftovers import kill_all, processes_with, until
+from tests.harness.preloaded import run_raftkv
+
+long_form = pytest.mark.skipif(not FULL, reason="starts many processes: part of make test-all")
+pytestmark = pytest.mark.timeout(600)
+
+
+class Job:
+    def __init__(self, folder, ports, stack):
+        self.folder, self.ports, self.stack = folder, ports, stack
+        self.members = folder / "members"
+        self.move(1)
+
+    def move(self, members):
+        self.endpoints = ",".join(f"127.0.0.1:{self.ports.take_row(2)}" for _ in range(members))
+
+    def start(self, name="a", nodes=1, **options):
+        variables = {"endpoints": self.endpoints, "embed": "true", "embed_dir": self.members, **options}
+        environment = os.environ | {f"RAFTKV_{name.upper()}": str(value) for name, value in variables.items()}
+        command = [sys.executable, Path(__file__).with_name("node.py"), str(nodes), name]
+        pipes = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE)
+        node = self.stack.enter_context(subprocess.Popen(command, env=environment, text=True, **pipes))
+        self.stack.callback(node.kill)
+        return node
+
+    def run(self, *commands, **options):
+        """Returns the checkpoints after the first command, and the messages."""
+        node = self.start(**options)
+        output, errors = node.communicate("".join(f"{each}\n" for each in commands))
+        assert node.returncode == 0, errors
+        assert not processes_with(self.members)
+        return output.splitlines()[0], errors
+
+
+def send(command, *nodes):
+    for node in nodes:
+        node.stdin.write(f"{command}\n")
+        node.stdin.flush()
+    return [node.stdout.readline().strip() or node.stderr.read() for node in nodes]
+
+
+@pytest.fixture
+def job(tmp_path):
+    with Ports() as ports, ExitStack() as stack:
+        stack.callback(kill_all, tmp_path)
+        yield Job(tmp_path, ports, stack)
+
+
+def test_list_of_checkpoints_reaches_other_members_behind_a_secret(job):
+    options = {"embed_checkpoint_list": job.folder / "list.json", "embed_secret": "sixteen letters!"}
+    assert job.run("join", "announce 10", "announce 20", **options)[0] == "[]"
+    job.move(1)
+    assert job.run("join", "announce 30", **options)[0] == "[(20, '/20'), (10, '/10')]"
+    assert [each.step for each in checkpoint_list.read(job.folder / "list.json", "job").checkpoints] == [30, 20, 10]
+    assert not list(job.members.iterdir())
+
+
+@long_form
+def test_only_record_of_an_unfinished_job_is_kept_with_a_warning_until_it_succeeds(job):
+    assert "name a shared file with RAFTKV_EMBED_CHECKPOINT_LIST" in job.run("join", "announce 10")[1]
+    assert job.run("join", "succeed")[0] == "[(10, '/10')]"
+    assert not list(job.members.iterdir())
+    checkpoints, messages = job.run("join")
+    assert checkpoints == "[]"
+    assert "new members" in messages
+
+
+@long_form
+def test_members_outlive_the_node_that_started_them_and_end_after_the_last_is_killed(job):
+    job.move(3)
+    first = job.start("a", 2)
+    until(lambda: len(processes_with(job.members)) == 6)
+    second = job.start("b", 2)
+    assert send("join", first, second) == ["[]", "[]"]
+    first.kill()
+    third = job.start("c", 2)
+    assert send("join", second, third) == ["[]", "[]"]
+    second.kill()
+    third.kill()
+    until(lambda: not processes_with(job.members))
+    assert not list(job.members.iterdir())
+
+
+@long_form
+def test_node_starts_no_workers_after_the_members_have_lost_its_run(job):
+    old = job.start("old")
+    assert send("join", old) + send("announce 10", old) == ["[]", "[(10, '/10')]"]
+    old.send_signal(signal.SIGSTOP)
+    kill_all(job.members)
+    until(lambda: not processes_with(job.members))
+    shutil.rmtree(next(job.members.iterdir()) / "data")
+    old.send_signal(signal.SIGCONT)
+    assert "no longer know this node's run" in send("join", old)[0]
+
+
+@long_form
+def test_run_that_takes_the_list_over_fails_the_earlier_one(job):
+    options = {"embed_checkpoint_list": job.folder / "list.json"}
+    old, endpoints = job.start(**options), job.endpoints
+    assert send("join", old) + send("announce 10", old) == ["[]", "[(10, '/10')]"]
+    until(lambda: checkpoint_list.read(job.folder / "list.json", "job").checkpoints)
+    job.move(1)
+    assert send("join", job.start(**options)) == ["[(10, '/10')]"]
+    with BlockingClient(endpoints, timeout=60) as client:
+        until(lambda: "another run has taken over" in client.rendezvous("job").status().reason)
+
+
+@long_form
+def test_node_does_not_join_another_cluster_at_its_endpoint(job):
+    with Cluster() as cluster:
+        job.endpoints = cluster.endpoints[0]
+        assert "another cluster runs at" in job.start(embed_peer_port=job.ports.take()).communicate("join\n")[1]
+        assert cluster.client().range("", prefix=True).count == 0
+
+
+@long_form
+def test_snapshot_of_the_earlier_slurm_script_becomes_a_list(job):
+    file = job.folder / "raftkv-job.snapshot"
+    with Cluster() as cluster:
+        with cluster.client().rendezvous("job").participant("a", JobSettings(min_nodes=1, max_nodes=1)) as node:
+            node.next_round()
+            node.announce(7, "/7")
+        assert run_raftkv("--endpoints", cluster.endpoints[0], "snapshot", "save", str(file)).returncode == 0
+    assert job.run("join", embed_checkpoint_list=file)[0] == "[(7, '/7')]"
+
+
+@pytest.mark.parametrize("content", ["", "damaged", "[]", '{"format": 1}', '{"format": 1, "checkpoints": [{"step": "x"}]}'])
+def test_damaged_list_is_an_error_and_not_an_empty_list(tmp_path, content):
+    (tmp_path / "list").write_text(content)
+    with pytest.raises(ConfigError, match="is not a list of checkpoints"):
+        checkpoint_list.read(tmp_path / "list", "job")
+
+
+def test_list_of_another_job_is_rejected(tmp_path):
+    checkpoint_list.write(tmp_path / "list", checkpoint_list.CheckpointList("other"))
+    with pytest.raises(ConfigError, match="of job other, not of job"):
+        checkpoint_list.read(tmp_path / "list", "job")
+
+
+def test_members_are_never_on_by_default():
+    assert embed_settings("job", Access(), {}, str) is None
+    assert embed_settings("job", Access(), {"embed": "False", "embed_dir": "x"}, str) is None
+
+
+def test_cluster_depends_on_job_and_endpoints_but_not_on_their_order():
+    def cluster(job, endpoints):
+        return embed_settings(job, Access(endpoints), {"embed": "1"}, str).cluster
+
+    assert cluster("j", "a:1,b:1,c:1") == cluster("j", "c:1, a:1, b:1")
+    assert len({cluster("j", "a:1,b:1,c:1"), cluster("j", "a:1,b:1,d:1"), cluster("k", "a:1,b:1,c:1")}) == 3
+
+
+@pytest.mark.parametrize(
+    ("access", "options", "complaint"),
+    [
+        (Access(), {"embed": "ture"}, "write true or false"),
+        (Access(), {"embed": "", "embed_dir": "x"}, "embed_dir needs embed=true"),
+        (Access("a:1,a:2"), {}, "needs port 2"),
+        (Access("localhost:1,b:1,c:1"), {}, "cannot reach a loopback address"),
+        (Access("0.0.0.0:1"), {}, "write the name or address"),
+        (Access("https://a:1"), {}, "need a secret or certificates"),
+        (Access(",".join(f"h{n}" for n in range(8))), {}, "name three"),
+        (Access(user="root"), {}, "have no users"),
+        (Access(), {"embed_checkpoint_list": "s3://bucket/list"}, "a path of the file system"),
+    ],
+)
+def test_invalid_options_name_their_cause(access, options, complaint):
+    with pytest.raises(ConfigError, match=complaint):
+        embed_settings("job", access, {"embed": "true", **options}, str)
+
+
+def test_empty_secret_does_not_mean_open_ports(monkeypatch):
+    monkeypatch.setenv(SECRET, "")
+    with pytest.raises(ConfigError, match="at least 16 characters"):
+        embed_settings("job", Access(), {"embed": "true"}, str)
+
+
+def test_loopback_addresses_are_this_host():
+    assert is_this_host("localhost")
+    assert is_this_host("127.0.0.12")

@@ -1,0 +1,149 @@
+"""torchrun with embed=true on six hosts, each a network namespace on one bridge."""
+
+import re
+import shutil
+import signal
+import subprocess
+import sys
+from contextlib import ExitStack
+from pathlib import Path
+
+import pytest
+
+from raftkv.embed.process import Process
+from tests.campaigns import FULL
+from tests.embed.leftovers import kill_all, processes_with, until
+from tests.harness.namespaces import needs_namespaces
+
+ANNOUNCING = Path(__file__).with_name("announcing.py")
+WITH_MANIFESTS = Path(__file__).parents[1] / "frameworks" / "with_checkpoint.py"
+REQUEUE = 75
+PATIENCE_S = 400
+pytestmark = [
+    needs_namespaces,
+    pytest.mark.skipif(not FULL or not shutil.which("ip"), reason="part of make test-all, and needs iproute2"),
+    pytest.mark.timeout(1500),
+]
+
+
+class Hosts:
+    def __init__(self, folder, stack):
+        self.folder, self._stack, self._agents = folder, stack, []
+        switch = self._namespace("unshare", "--user", "--map-root-user", "--net")
+        _shell(switch, "ip link add bridge type bridge && ip link set bridge up")
+        self._pids = {host: self._namespace(*_inside(switch), "unshare", "--net") for host in range(1, 7)}
+        for host, pid in self._pids.items():
+            _shell(switch, f"ip link add h{host} type veth peer name eth0 netns {pid} && ip link set h{host} master bridge up")
+            _shell(pid, f"ip link set lo up && ip address add 10.0.0.{host}/24 dev eth0 && ip link set eth0 up")
+
+    def _namespace(self, *command):
+        pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
+        holder = self._stack.enter_context(subprocess.Popen([*command, "sh", "-c", "echo; read _"], **pipes))
+        assert holder.stdout.readline()
+        return holder.pid
+
+    def disk(self, host):
+        return self.folder / f"disk{host}"
+
+    def agent(self, host, members, *, job="job", port=29400, nodes="2:3", program=ANNOUNCING, conf="", **variables):
+        conf += f"embed=true,embed_dir={self.disk(host)},last_call_timeout=5,requeue_exit_code={REQUEUE},shutdown_timeout=120"
+        command = [
+            *(*_inside(self._pids[host]), sys.executable, "-m", "torch.distributed.run", f"--nnodes={nodes}"),
+            *("--max-restarts=20", "--rdzv-backend=raftkv", f"--rdzv-id={job}", f"--local-addr=10.0.0.{host}"),
+            *(f"--rdzv-endpoint={','.join(f'10.0.0.{each}:{port}' for each in members)}", f"--rdzv-conf={conf}", program),
+        ]
+        log = self.folder / f"{len(self._agents)}-{job}-{host}.log"
+        agent = Process(log.name, command, log=log, environment={"GLOO_SOCKET_IFNAME": "eth0", **variables})
+        agent.start()
+        self._stack.callback(agent.end)
+        self._agents.append(agent)
+        return agent
+
+    def until(self, reached):
+        return until(reached, lambda: "\n".join(f"--- {each.name}\n{each.log_tail()}" for each in self._agents), PATIENCE_S)
+
+    def saves(self, agents, world):
+        """Waits until all have saved again in a world of this size."""
+        before = {each: len(steps(each, f"world of {world} saved")) for each in agents}
+        for each in agents:
+            self.until(lambda each=each: each.check_running() or len(steps(each, f"world of {world} saved")) > before[each] + 1)
+
+    def pause(self, agents):
+        for each in agents:
+            each.send_signal(signal.SIGTERM)
+        assert [each.wait_for_end(PATIENCE_S) for each in agents] == [REQUEUE] * len(agents)
+
+
+def _inside(pid):
+    return "nsenter", f"--target={pid}", "--user", "--net", "--preserve-credentials"
+
+
+def _shell(pid, script):
+    subprocess.run([*_inside(pid), "sh", "-c", script], check=True)
+
+
+def steps(agent, event):
+    return [int(step) for step in re.findall(rf"{event} (\d+)\.", agent.log.read_text())]
+
+
+@pytest.fixture
+def hosts(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    with ExitStack() as stack:
+        stack.callback(kill_all, tmp_path)
+        yield Hosts(tmp_path, stack)
+
+
+def test_job_outlives_each_host_in_turn_and_resumes_on_three_others(hosts):
+    options = {"conf": f"embed_checkpoint_list={hosts.folder}/list.json,", "RAFTKV_EMBED_SECRET": "sixteen letters!"}
+    first, second = (1, 2, 3), (4, 5, 6)
+    agents = {host: hosts.agent(host, first, **options) for host in first}
+    hosts.saves(agents.values(), 3)
+    for host in first:
+        agents.pop(host).kill()
+        kill_all(hosts.disk(host))
+        hosts.saves(agents.values(), 2)
+        if host != 2:
+            shutil.rmtree(hosts.disk(host))
+        agents[host] = hosts.agent(host, first, **options)
+        hosts.saves(agents.values(), 3)
+        assert min(steps(agents[host], "begins at")) > 0
+    hosts.pause(agents.values())
+    assert not processes_with(hosts.folder)
+    (last,) = {steps(each, "saved")[-1] for each in agents.values()}
+    requeued = [hosts.agent(host, second, nodes="3", **options) for host in second]
+    hosts.saves(requeued, 3)
+    assert [steps(each, "begins at") for each in requeued] == [[last]] * 3
+    hosts.pause(requeued)
+    assert not processes_with(hosts.folder)
+    assert not [path for host in second for path in hosts.disk(host).iterdir()]
+
+
+def test_two_jobs_share_hosts_and_one_starts_without_its_third_host(hosts):
+    one = [hosts.agent(host, (1, 2, 3), job="one", nodes="3") for host in (1, 2, 3)]
+    other = [hosts.agent(host, (1, 2, 3), job="other", port=29402) for host in (1, 2)]
+    hosts.saves(one, 3)
+    hosts.saves(other, 2)
+    hosts.pause(one)
+    other.append(hosts.agent(3, (1, 2, 3), job="other", port=29402))
+    hosts.saves(other, 3)
+    other.pop(0).kill()
+    kill_all(hosts.disk(1))
+    hosts.saves(other, 2)  # so the late member votes
+    for each in other:
+        each.kill()
+    hosts.until(lambda: not processes_with(hosts.folder))
+
+
+def test_requeue_on_another_host_resumes_from_the_manifests(hosts):
+    options = {"nodes": "1", "program": WITH_MANIFESTS}
+    (hosts.folder / "brake").touch()
+    first = hosts.agent(1, [1], **options)
+    hosts.until(lambda: first.check_running() or len(steps(first, "trained")) > 2)
+    hosts.pause([first])
+    assert not list(hosts.disk(1).iterdir())
+    (hosts.folder / "brake").unlink()
+    second = hosts.agent(4, [4], **options)
+    assert second.wait_for_end(PATIENCE_S) == 0
+    assert steps(first, "trained") + steps(second, "trained") == list(range(1, 151))
+    assert not processes_with(hosts.folder)
