@@ -52,6 +52,7 @@ nav:
       - Installation: install.md
   - Training:
       - PyTorch: torch.md
+      - Embedded members: embedded.md
       - Frameworks: frameworks.md
       - Schedulers: schedulers.md
       - torchft: torchft.md

@@ -14,6 +14,7 @@ import socket
 import sys
 import threading
 from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 
 import jax
@@ -23,6 +24,7 @@ from raftkv.client.environment import Access, wait_until_reached
 from raftkv.client.jobs.agent import NodeAgent
 from raftkv.client.jobs.settings import after_close
 from raftkv.client.loop_thread import loop_thread
+from raftkv.embed.job import job_members_from_environment
 from raftkv.errors import JobClosedError, PreemptedError, RaftKVError, RendezvousTimeoutError
 from raftkv.jax.keeper import KeptLease
 from raftkv.jax.settings import ProcessSettings, from_environment
@@ -38,7 +40,8 @@ class Process:
 
     def __init__(self, settings: ProcessSettings) -> None:
         """Prepares the membership; `next_round` joins."""
-        self._settings = settings
+        self._members = job_members_from_environment(settings.job)
+        self._settings = settings if self._members is None else replace(settings, tls=self._members.access.tls)
         self._port = ReservedPort(settings.local_address)
         self._client: Client
         self._participant: Participant
@@ -82,6 +85,8 @@ class Process:
             self._port.release()
 
     async def _next_round(self, timeout_s: float) -> Round:
+        if self._members is not None:
+            await self._members.enter(timeout_s)
         try:
             async with asyncio.timeout(timeout_s) as limit:
                 if not self._opened:
@@ -91,7 +96,10 @@ class Process:
         except TimeoutError:
             raise RendezvousTimeoutError(self._settings.job, timeout_s) from None
         left_s = (limit.when() or 0.0) - asyncio.get_running_loop().time()
-        return await self._agent.next_round(timeout=max(0.0, left_s))
+        world = await self._agent.next_round(timeout=max(0.0, left_s))
+        if self._members is not None:
+            await self._members.begin_round(self._settings.node)
+        return world
 
     def close(self, failure: BaseException | None) -> None:
         """Reports the result, and leaves."""
@@ -104,6 +112,8 @@ class Process:
                     await self._report_result(failure)
                 await self._participant.close()
         await self._client.close()
+        if self._members is not None:
+            await self._members.leave()
 
     async def _report_result(self, failure: BaseException | None) -> None:
         if self._participant.round is None:

@@ -11,6 +11,7 @@
     RAFTKV_SEGMENTS            a/b/c            location, from the largest unit to the smallest: rack, switch; none
     RAFTKV_REQUEUE_EXIT_CODE   number           exit code after a planned stop; 0
     RAFTKV_REOPEN              true or false    whether a job that has failed is reopened; false
+    RAFTKV_EMBED               true or false    whether the hosts of RAFTKV_ENDPOINTS run the members (embed/settings.py); false
     RAFTKV_TTL                 seconds          time without a keepalive after which a process is dead; 10
 
 Each setting of the job (client/jobs/settings.py) is RAFTKV_ and its name in capitals.

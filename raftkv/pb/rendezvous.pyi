@@ -362,7 +362,7 @@ class CancelBarrierRequest(_message.Message):
     def __init__(self, job: _Optional[str] = ..., token: _Optional[int] = ..., name: _Optional[str] = ..., reason: _Optional[str] = ...) -> None: ...
 
 class AnnounceRequest(_message.Message):
-    __slots__ = ("job", "node", "token", "step", "location", "data", "worker", "workers")
+    __slots__ = ("job", "node", "token", "step", "location", "data", "worker", "workers", "earlier")
     JOB_FIELD_NUMBER: _ClassVar[int]
     NODE_FIELD_NUMBER: _ClassVar[int]
     TOKEN_FIELD_NUMBER: _ClassVar[int]
@@ -371,6 +371,7 @@ class AnnounceRequest(_message.Message):
     DATA_FIELD_NUMBER: _ClassVar[int]
     WORKER_FIELD_NUMBER: _ClassVar[int]
     WORKERS_FIELD_NUMBER: _ClassVar[int]
+    EARLIER_FIELD_NUMBER: _ClassVar[int]
     job: str
     node: str
     token: int
@@ -379,7 +380,8 @@ class AnnounceRequest(_message.Message):
     data: str
     worker: int
     workers: int
-    def __init__(self, job: _Optional[str] = ..., node: _Optional[str] = ..., token: _Optional[int] = ..., step: _Optional[int] = ..., location: _Optional[str] = ..., data: _Optional[str] = ..., worker: _Optional[int] = ..., workers: _Optional[int] = ...) -> None: ...
+    earlier: Checkpoint
+    def __init__(self, job: _Optional[str] = ..., node: _Optional[str] = ..., token: _Optional[int] = ..., step: _Optional[int] = ..., location: _Optional[str] = ..., data: _Optional[str] = ..., worker: _Optional[int] = ..., workers: _Optional[int] = ..., earlier: _Optional[_Union[Checkpoint, _Mapping]] = ...) -> None: ...
 
 class DiscardRequest(_message.Message):
     __slots__ = ("job", "step")

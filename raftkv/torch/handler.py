@@ -43,8 +43,10 @@ from raftkv.client.jobs.address import address_towards, is_local_only
 from raftkv.client.jobs.agent import NodeAgent
 from raftkv.client.jobs.participant import DISCONNECT_GRACE_S, Participant
 from raftkv.client.jobs.rendezvous import CHECK_COOL_DOWN_S, unique_node_name
+from raftkv.client.loop_thread import run_on_loop
 from raftkv.client.transport.endpoint import parse_endpoints
 from raftkv.clock import SystemClock, unix_time
+from raftkv.embed.job import job_members
 from raftkv.errors import (
     ConfigError,
     JobClosedError,
@@ -108,7 +110,9 @@ class RaftkvRendezvous(RendezvousHandler):
 
     def __init__(self, parameters: RendezvousParameters, access: Access) -> None:
         self._job: str = parameters.run_id
-        self._access = access
+        self._members = job_members(self._job, access, parameters.config, label)
+        """With embed=true."""
+        self._access = access if self._members is None else self._members.access
         self._host: str = parameters.local_addr or socket.getfqdn()
         options = RdzvConf(parameters.config)
         serves_all = options.choice("master_addr", MASTERS, "local") == "RANK0"
@@ -153,6 +157,8 @@ class RaftkvRendezvous(RendezvousHandler):
         with _translated():
             world = self._next_round()
             client, participant, node = self._joined().value
+            if self._members is not None:
+                run_on_loop(self._members.begin_round(participant.node))
             namespace = Namespace(self._job, f"{world.number}.{world.token}", self._store_ttl_s)
             bound = self._bound if world.rank == 0 else None
             self._server = StoreServer(self._access, namespace, host=LOCAL, bound=bound, client=client)
@@ -242,6 +248,8 @@ class RaftkvRendezvous(RendezvousHandler):
             self._preloaded = None
         if self._bound is not None:
             self._bound.close()
+        if self._members is not None:
+            run_on_loop(self._members.leave())
 
     async def _report(self, participant: Participant, raised: BaseException | None) -> None:
         if participant.round is None or (self._hooks is not None and self._hooks.finished):
@@ -260,6 +268,8 @@ class RaftkvRendezvous(RendezvousHandler):
 
     def _joined(self) -> Resident[Agent]:
         if self._resident is None:
+            if self._members is not None:
+                run_on_loop(self._members.enter(self._join_timeout_s))
             take_part = partial(self._take_part, self._program)
             self._resident = Resident(lambda: _agent(self._access, take_part, self._join_timeout_s), f"agent of {self._job}")
         return self._resident

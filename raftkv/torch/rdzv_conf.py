@@ -6,12 +6,14 @@ from difflib import get_close_matches
 from typing import Any
 
 from raftkv.client.jobs.settings import SETTINGS
+from raftkv.embed.settings import OPTIONS as EMBED_OPTIONS
 from raftkv.errors import ConfigError
 from raftkv.setting_text import duration_s
 
 KNOWN = frozenset(
     {
         *SETTINGS,
+        *EMBED_OPTIONS,
         "ca_file",
         "cert_file",
         "disconnect_grace",

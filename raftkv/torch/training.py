@@ -30,12 +30,10 @@ from raftkv.errors import ConfigError, JobNotFoundError, RaftKVError
 from raftkv.torch.sampler import world_rank, world_size
 from raftkv.training import manifest
 from raftkv.training.batches import Batching
-from raftkv.training.manifest import Manifest, Progress
+from raftkv.training.manifest import HAS_MANIFEST, Manifest, Progress
 from raftkv.training.resume import RESUME_FROM, Choice, Record, Training, choose, warning_about
 
 Result = TypeVar("Result")
-HAS_MANIFEST = "manifest of training "
-"""The `data` of an announcement, before the name of the training."""
 ANNOUNCE_WAIT_S = 1.0
 EXIT_WAIT_S = 30.0
 """For announcements that are outstanding when the process ends. Their checkpoints are found without them."""

@@ -25,6 +25,8 @@ from raftkv.training.batches import Batching
 
 NAME = "raftkv.json"
 FORMAT = 1
+HAS_MANIFEST = "manifest of training "
+"""The `data` of an announcement, before the name of the training."""
 CHECKED_BYTES = 256 * 1024
 """At each end of a file."""
 _PATTERNS = (f"*.{NAME}", f"*/{NAME}", f"*/*/{NAME}", f"*/checkpoints/*.{NAME}")

@@ -15,6 +15,7 @@ from raftkv.errors import InvalidArgumentError, TooManyCheckpointsError
 from raftkv.pb.rendezvous import AnnounceRequest, CheckpointShard
 from raftkv.server.state.jobs.job import Checkpoint, Job, PartialCheckpoint, encode
 from raftkv.server.state.jobs.keys import checkpoint_key, shards_prefix
+from raftkv.server.state.jobs.validation import MAX_NODES, MAX_STEP, MAX_TEXT_BYTES, MAX_WORKERS_OF_NODE
 from raftkv.server.state.jobs.writer import JobWriter
 
 KEPT = 100
@@ -58,6 +59,27 @@ class Checkpoints:
         self._complete(job, step)
         return True
 
+    def adopt(self, job: Job, request: AnnounceRequest) -> None:
+        """Adds a complete checkpoint that the job had in another cluster. Its token is 0, so those of all worlds are later.
+
+        Raises:
+            InvalidArgumentError: it has no shards, or a value is over its limit.
+        """
+        step, shards = request.earlier.step, request.earlier.shards
+        if not shards or step > MAX_STEP or not all(map(_within_limits, shards)):
+            raise InvalidArgumentError("raftkv: an earlier checkpoint needs shards within the limits of an announcement")
+        if step in job.checkpoints or step in job.being_written:
+            return
+        workers = {shard.rank: shard.worker + 1 for shard in sorted(shards, key=lambda shard: shard.worker)}
+        for shard in shards:
+            key = f"{shards_prefix(job.name, step)}{shard.rank:06d}"
+            row = {"node": shard.node, "token": 0, "location": shard.location, "data": shard.data}
+            if workers[shard.rank] > 1:
+                key += f".{shard.worker:02d}"
+                row.update(worker=shard.worker, workers=workers[shard.rank])
+            self._writer.put(key, encode(row))
+        self._record(job, Checkpoint(step, 0, 0, request.earlier.world_size))
+
     def _check_workers(self, node_key: str, announced: set[int] | None, request: AnnounceRequest) -> None:
         row = self._writer.read(f"{node_key}.{min(announced):02d}") if announced else None
         if row is not None and (workers := json.loads(row)["workers"]) != request.workers:
@@ -70,9 +92,11 @@ class Checkpoints:
             self.discard(job, step)
             for name, row in self._writer.take(shards_prefix(job.name, step, staged=True)):
                 self._writer.put(shards_prefix(job.name, step) + name, row)
-        checkpoint = Checkpoint(step, job.round, job.token, job.world_size)
-        job.checkpoints[step] = checkpoint
-        self._writer.put(checkpoint_key(job.name, step), encode(checkpoint._asdict()))
+        self._record(job, Checkpoint(step, job.round, job.token, job.world_size))
+
+    def _record(self, job: Job, checkpoint: Checkpoint) -> None:
+        job.checkpoints[checkpoint.step] = checkpoint
+        self._writer.put(checkpoint_key(job.name, checkpoint.step), encode(checkpoint._asdict()))
         for oldest in job.checkpoint_steps()[: -(job.settings.keep_checkpoints or KEPT)]:
             self.discard(job, oldest)
 
@@ -98,3 +122,8 @@ class Checkpoints:
             yield CheckpointShard(
                 rank=rank, node=row["node"], location=row["location"], data=row["data"], worker=row.get("worker")
             )
+
+
+def _within_limits(shard: CheckpointShard) -> bool:
+    longest = max(len(text.encode()) for text in (shard.node, shard.location, shard.data))
+    return shard.rank < MAX_NODES and shard.worker < MAX_WORKERS_OF_NODE and longest <= MAX_TEXT_BYTES

@@ -2,7 +2,8 @@
 
     0   the legacy rules, of 6135a4e
     1   d2c8063: pauses, history, machines, shards by worker, the settings from 14 to 19
-    2   reopening, node_multiple, reasons of stops that name a missing checkpoint, advice when a node fails a job
+    2   reopening, node_multiple, reasons of stops that name a missing checkpoint, advice when a node fails a job,
+        checkpoints from another cluster
 
 All members must apply an entry alike, also during an upgrade. So a cluster follows a version only when its leader has seen that all
 members know it, and has written that to the log (JobRules). Until then
@@ -15,7 +16,7 @@ tests/server/state/jobs/test_legacy_rules.py compares the results with those of 
 
 from google.protobuf.message import Message
 
-from raftkv.pb.rendezvous import JoinRequest
+from raftkv.pb.rendezvous import AnnounceRequest, JoinRequest
 
 VERSION = 2
 MAX_JOBS = 10_000
@@ -39,6 +40,8 @@ def clear_newer_fields(message: Message, version: int = 0) -> None:
         for settings in (message.settings, message.more_settings):
             if settings.node_multiple:
                 settings.node_multiple = 0
+    if version < 2 and isinstance(message, AnnounceRequest):
+        message.ClearField("earlier")
     if version < 1 and (last := _LAST_LEGACY_FIELD.get(message.DESCRIPTOR.name)) is not None:
         for field, _ in message.ListFields():
             if field.number > last:

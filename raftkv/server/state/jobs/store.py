@@ -456,6 +456,9 @@ class JobStore:
 
     def _announce(self, request: AnnounceRequest) -> Job:
         job = self._job(request.job)
+        if request.HasField("earlier"):
+            self._machine.checkpoints.adopt(job, request)
+            return job
         known = job.checkpoints.get(request.step)
         if job.planned_stop and known is not None and known.token == request.token:
             return job  # a periodic checkpoint of the last step may end a stop before the loop announces that step again
