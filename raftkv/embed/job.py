@@ -1,7 +1,8 @@
 """What a node of a job does if the job runs its own members. Launchers call it around their own steps.
 
 enter         starts the keepers of this host, waits for the cluster, and enters the run
-begin_round   before workers start: fails if the members have lost the run, and restores the list of checkpoints
+next_round    restores the list of checkpoints before the first workers start
+check         fails if the members have lost the run
 leave         at the end of the job, waits for the members of this host: a scheduler kills what a task leaves behind
 """
 
@@ -14,13 +15,13 @@ import socket
 import subprocess
 import sys
 import tempfile
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Coroutine, Mapping
 from contextlib import AsyncExitStack, suppress
 from ipaddress import ip_address
 from pathlib import Path
 from typing import Any
 
-from raftkv.client import Client
+from raftkv.client import Client, Round
 from raftkv.client.environment import Access, access_from
 from raftkv.client.jobs.participant import node_lease
 from raftkv.client.lease import HeldLease
@@ -71,6 +72,7 @@ class JobMembers:
         self._runs: Runs | None = None
         self._lease: HeldLease | None = None
         self._run = ""
+        self._lost = asyncio.Event()
         self._tending: asyncio.Task[None] | None = None
         self._printed: set[str] = set()
 
@@ -235,11 +237,13 @@ class JobMembers:
                 async with asyncio.timeout(TTL_S):
                     if self._folders:
                         await asyncio.to_thread(self._start_keepers)
-                        await self._warn_about_record(runs)
                     if self._lease is None or not self._lease.alive:
                         self._lease, state = None, await runs.state()
-                        if state.run == self._run:
-                            await runs.enter(state, await self._hold_lease(runs))
+                        if state.run != self._run:
+                            self._lost.set()
+                            self.check()
+                        await runs.enter(state, await self._hold_lease(runs))
+                    await self._warn_about_record(runs)
             except (ConfigError, OSError) as error:
                 if not isinstance(error, TimeoutError):
                     self._print(str(error))

@@ -23,8 +23,7 @@ async def main(nodes):
 async def obey(members, job, node):
     while words := (await asyncio.to_thread(sys.stdin.readline)).split():
         if words[0] == "join":
-            await node.next_round()
-            await members.begin_round(node.node)
+            await members.next_round(node.node, node.next_round())
         elif words[0] == "announce":
             await node.announce(int(words[1]), f"/{words[1]}")
         elif words[0] == "succeed":
