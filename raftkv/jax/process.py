@@ -96,10 +96,8 @@ class Process:
         except TimeoutError:
             raise RendezvousTimeoutError(self._settings.job, timeout_s) from None
         left_s = (limit.when() or 0.0) - asyncio.get_running_loop().time()
-        world = await self._agent.next_round(timeout=max(0.0, left_s))
-        if self._members is not None:
-            await self._members.begin_round(self._settings.node)
-        return world
+        joining = self._agent.next_round(timeout=max(0.0, left_s))
+        return await (joining if self._members is None else self._members.next_round(self._settings.node, joining))
 
     def close(self, failure: BaseException | None) -> None:
         """Reports the result, and leaves."""

@@ -17,10 +17,10 @@ import os
 import signal
 import socket
 import sys
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
 from contextlib import asynccontextmanager, contextmanager
 from functools import partial
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from torch.distributed.elastic.multiprocessing.api import SignalException
 from torch.distributed.elastic.multiprocessing.errors import ChildFailedError
@@ -157,8 +157,6 @@ class RaftkvRendezvous(RendezvousHandler):
         with _translated():
             world = self._next_round()
             client, participant, node = self._joined().value
-            if self._members is not None:
-                run_on_loop(self._members.begin_round(participant.node))
             namespace = Namespace(self._job, f"{world.number}.{world.token}", self._store_ttl_s)
             bound = self._bound if world.rank == 0 else None
             self._server = StoreServer(self._access, namespace, host=LOCAL, bound=bound, client=client)
@@ -183,6 +181,8 @@ class RaftkvRendezvous(RendezvousHandler):
             agent.run(agent.value.client.rendezvous(self._job).close("closed by an agent"))
 
     def num_nodes_waiting(self) -> int:
+        if self._members is not None:
+            self._members.check()
         standing = self._standing()
         if standing is None:
             return 0
@@ -219,17 +219,21 @@ class RaftkvRendezvous(RendezvousHandler):
         left_s = max(0.0, round(self._join_timeout_s - (CLOCK.now() - began), 1))  # the error message has this number
         text, at_ms = ("", 0) if hooks is None or hooks.failure is None else hooks.failure
         try:
-            return agent.run(
+            return self._wait_for(
                 agent.value.node.next_round(timeout=left_s, failure=text, failed_at=at_ms / 1000, max_hangs=self._max_hangs)
             )
         except PreemptedError as error:
             if hooks is not None and hooks.interrupted:
-                return agent.run(agent.value.participant.next_round(timeout=left_s))
+                return self._wait_for(agent.value.participant.next_round(timeout=left_s))
             self._leave()
             if not under_torchrun():
                 raise RendezvousClosedError(str(error)) from None
             sys.stderr.write(f"{error}\n")
             raise SystemExit(self._requeue_code) from None
+
+    def _wait_for(self, joining: Coroutine[Any, Any, Round]) -> Round:
+        agent = self._joined()
+        return agent.run(joining if self._members is None else self._members.next_round(agent.value.participant.node, joining))
 
     def _after_signal(self, received: signal.Signals) -> None:
         self._leave()
