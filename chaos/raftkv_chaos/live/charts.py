@@ -52,7 +52,9 @@ class ChartFrame:
         return "\n".join(lines) + "\n"
 
     def _shades(self, figures: RunStatistics) -> Iterator[str]:
-        yield from (self._shade(fault, "fault") for fault in figures.faults)
+        for number, fault in enumerate(figures.faults, start=1):
+            yield self._shade(fault, "fault")
+            yield f'<text class="axis" x="{self.x(fault.begin):.1f}" y="{TOP - 5}">{number}</text>'
         gap = figures.gaps[0]
         yield self._shade(
             FaultSpan(f"no acknowledged write for {gap.seconds:.2f} s", gap.begin, gap.begin + gap.seconds), "gap"
@@ -92,7 +94,7 @@ def latency(figures: RunStatistics) -> str:
             yield f'<circle class="{"write" if point.writes else "read"}" cx="{x:.1f}" cy="{y:.1f}" r="1.6"/>'
         yield from (f'<circle class="failed" cx="{frame.x(time):.1f}" cy="{TOP}" r="2"/>' for time in figures.failed)
 
-    return frame.picture("Latency", parts(), figures, lambda part: f"{LOWEST_MS * 10 ** (decades * part):.3g} ms")
+    return frame.picture("Latency", parts(), figures, lambda part: f"{LOWEST_MS * 10 ** (decades * part):g} ms")
 
 
 def throughput(figures: RunStatistics) -> str:

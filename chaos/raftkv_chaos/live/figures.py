@@ -1,5 +1,6 @@
 """Statistics of a run: latency, throughput, and the longest time without an acknowledged write, in total and for each fault."""
 
+from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass
 from itertools import pairwise
@@ -53,6 +54,11 @@ class RunStatistics:
     def longest_gap_s(self) -> float:
         """Of the whole run."""
         return self.gaps[0].seconds
+
+    @property
+    def highest_rate(self) -> int:
+        """The operations that ended in the busiest second. Unlike the average, it does not depend on the faults."""
+        return max(Counter(int(point.time) for point in self.points).values(), default=0)
 
     def percentile_ms(self, share: float, *, writes: bool | None = None) -> float:
         """Returns a percentile of the latencies of all operations, writes or reads; 0 if there are none."""

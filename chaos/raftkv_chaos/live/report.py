@@ -8,11 +8,28 @@ from pathlib import Path
 from raftkv_chaos.live import charts
 from raftkv_chaos.live.figures import RunStatistics
 from raftkv_chaos.live.run import RunOutcome
+from raftkv_chaos.live.workloads import WORKLOADS
 from raftkv_jepsen import page
 from raftkv_jepsen.history import pair, read_events
 from raftkv_jepsen.verdict import Validity, Verdict
 
 SHOWN = 10
+COUNTS = {
+    "answered": "operations that got a response",
+    "open": "operations whose outcome is unknown",
+    "parts": "groups of keys that share no operation, and were checked separately",
+    "undecided parts": "parts for which the search ran out of time",
+    "bounded": "reads with a bound on their staleness",
+    "past": "reads at an earlier revision",
+    "dependencies": "orders between transactions that their results prove",
+    "behind": "watches that had not reached the last write at the end",
+    "ownerships": "times that a client held a lock or led an election",
+    "promises": "grants and renewals of leases",
+    "last write": "the revision of the write that followed the last fault",
+    "lines": "lines of the servers' logs that were searched for crashes",
+    "known of this version": "violations that this version of etcd is known to have",
+}
+"""The counts whose names do not explain them."""
 STYLE = """
 :root { color-scheme: light dark; --paper: #fff; --ink: #1a1a1a; --soft: #777; --line: #ddd; --fault: #f5a62333; --gap: #d62f2f44;
   --write: #1f6feb; --read: #2da44e; --bad: #d62f2f; --good: #2da44e; --odd: #b58105; }
@@ -52,7 +69,19 @@ def lines(outcome: RunOutcome) -> Iterator[str]:
         yield f"skipped: {name}: {reason}"
     if outcome.figures is not None:
         yield from _statistics(outcome.figures)
+    yield from _warnings(outcome)
     yield outcome.validity.value
+
+
+def _warnings(outcome: RunOutcome) -> Iterator[str]:
+    """Only the registers and lists keep to a rate; the other workloads mostly wait for locks and leases."""
+    options = outcome.options
+    wanted = options.rate * sum(WORKLOADS[name].rate for name in options.workloads if name in {"register", "append"})
+    if outcome.figures is not None and (reached := outcome.figures.highest_rate) < wanted / 2:
+        yield (
+            f"warning: --rate {options.rate:g} was not reached: at most {reached} operations ended in one second."
+            " Each client waits for its response, so a busy machine or a slow disk limits the rate."
+        )
 
 
 def _statistics(figures: RunStatistics) -> Iterator[str]:
@@ -109,11 +138,12 @@ def _page(outcome: RunOutcome, pictures: dict[str, str], pages: dict[str, str]) 
     network = "network namespaces" if options.namespaces else "relays"
     yield f"<p>{options.nodes} nodes behind {network}, {options.seconds:g} s of {', '.join(options.workloads)}, under "
     yield f"{', '.join(options.nemeses) or 'no faults'}.{cut} The test driver itself was suspended for at most {outcome.longest_stall_s:.2f} s.</p>"
+    yield from (f'<p class="unknown">{escape(warning)}</p>' for warning in _warnings(outcome))
     yield from _verdicts(outcome, pages)
     if outcome.figures is not None:
         yield from _numbers(outcome.figures)
     for name, picture in pictures.items():
-        yield f'<h2>{name.capitalize()}</h2><p class="soft">Blue: writes; green: reads; red: no response. Shaded: faults.</p>{picture}'
+        yield f'<h2>{name.capitalize()}</h2><p class="soft">Blue: writes; green: reads; red: no response. Numbered bands: the faults in the table above; red band: the longest time without an acknowledged write.</p>{picture}'
     yield from (f"<p class=soft>Skipped: {escape(name)}: {escape(reason)}</p>" for name, reason in outcome.skipped.items())
     yield "</body></html>\n"
 
@@ -121,13 +151,16 @@ def _page(outcome: RunOutcome, pictures: dict[str, str], pages: dict[str, str]) 
 def _verdicts(outcome: RunOutcome, pages: dict[str, str]) -> Iterator[str]:
     yield "<h2>Verdicts</h2><table><tr><th>check</th><th>verdict</th><th>counts</th></tr>"
     for name, verdict in outcome.verdicts.items():
-        counts = ", ".join(f"{count} {name}" for name, count in verdict.counts.items())
+        counts = ", ".join(f"{name}: {count:,}" for name, count in verdict.counts.items())
         counts += "".join(f", {name}: {rate:.3g}" for name, rate in verdict.rates.items())
         shown = f'<a href="{pages[name]}">{name}</a>' if name in pages else name
         yield f'<tr><td>{shown}</td><td class="{verdict.validity}">{verdict.validity}</td><td>{escape(counts)}</td></tr>'
         for finding in verdict.findings[:SHOWN]:
             yield f'<tr><td></td><td colspan="2"><code>{escape(str(finding))}</code></td></tr>'
-    yield "</table>"
+    yield '</table><p class="soft">'
+    shown_counts = {name for verdict in outcome.verdicts.values() for name in verdict.counts}
+    yield from (f"<b>{name}</b>: {meaning}.<br>" for name, meaning in COUNTS.items() if name in shown_counts)
+    yield "</p>"
 
 
 def _numbers(figures: RunStatistics) -> Iterator[str]:
@@ -138,6 +171,6 @@ def _numbers(figures: RunStatistics) -> Iterator[str]:
         yield f'<tr><td>{title}</td><td class="number">{count}</td><td class="number">{p50:.1f} ms</td><td class="number">{p99:.1f} ms</td></tr>'
     yield f'<tr><td>no response</td><td class="number">{len(figures.failed)}</td></tr></table>'
     yield "<h2>Longest time without an acknowledged write</h2><table>"
-    for gap in figures.gaps:
-        yield f'<tr><td>{escape(gap.name)}</td><td class="number">{gap.seconds:.2f} s</td></tr>'
+    for number, gap in enumerate(figures.gaps):
+        yield f'<tr><td class="number">{number or ""}</td><td>{escape(gap.name)}</td><td class="number">{gap.seconds:.2f} s</td></tr>'
     yield "</table>"
