@@ -12,6 +12,7 @@ from raftkv.server.state import request_ids
 from raftkv.server.state.machine import no_response
 from raftkv.server.state.mvcc import finish, ranges, response_data
 from raftkv_chaos.rigs.requests import delete, get, put, txn
+from tests.campaigns import campaign
 from tests.server.state.commands import Machine, command
 
 KEYS = [b"a", b"b", b"c", b"d", b"e", b"f"]
@@ -41,7 +42,7 @@ def random_command(rng, revision):
     return {"txn": txn(*[random_operation(rng, revision) for _ in range(5)])}
 
 
-@pytest.mark.parametrize("seed", range(2))
+@pytest.mark.parametrize("seed", range(campaign(1, 10)))
 def test_members_with_any_limit_have_the_same_rows_and_responses(seed, monkeypatch):
     monkeypatch.setattr(response_data, "MAX_UNMEASURED_BYTES", 100)
     monkeypatch.setattr(request_ids, "MAX_UPDATE_RESPONSE_BYTES", 2000)

@@ -241,17 +241,18 @@ def _collect_sorted(read_view: ReadView, selection: _Selection, response: RangeR
     """As `_collect_in_key_order`, for other sort targets: sorts the rows of each slice, then merges the slices."""
     limit, max_rows = selection.limit, selection.max_rows
     runs: list[list[_Sorted]] = []
-    read = matching = 0
+    read = matching = size = 0
     for batch in _rows(read_view, selection, reverse=False):
         part = batch[: max_rows - read] if max_rows else batch
         read += len(part)
-        run = _sortable(part, selection)
+        run, length = _sortable(part, selection)
         matching += len(run)
+        size += length
         if runs and 0 < limit <= SLICE_ROWS:  # one run holds all rows that can still be in the result
             run = runs.pop() + run
         run.sort(key=_first, reverse=selection.reverse)
         runs.append(run[:limit] if limit else run)
-        data.expect(min(matching, limit or matching))
+        data.expect(min(matching, limit or matching), 0 if limit or selection.keys_only else size)
         if data.exceeded or (max_rows and read == max_rows):
             break
         if read_view.slice_exhausted:
@@ -265,17 +266,19 @@ def _collect_sorted(read_view: ReadView, selection: _Selection, response: RangeR
     return read
 
 
-def _sortable(rows: list[bytes], selection: _Selection) -> list[_Sorted]:
-    """The rows that pass the filter."""
+def _sortable(rows: list[bytes], selection: _Selection) -> tuple[list[_Sorted], int]:
+    """The rows that pass the filter, and their size."""
     passes, value_of = selection.passes, selection.value_of
     assert value_of is not None
     run: list[_Sorted] = []
+    length = 0
     for encoded in rows:
         kv = KeyValue.FromString(encoded)
         if passes is None or passes(kv):
             is_small = len(encoded) <= SMALL_ROW_BYTES
             run.append((value_of(kv), encoded if is_small else kv.key, is_small))
-    return run
+            length += len(encoded)
+    return run, length
 
 
 def _next_sorted(read_view: ReadView, selection: _Selection, in_order: Iterator[_Sorted]) -> list[bytes]:

@@ -67,9 +67,9 @@ class ResponseData:
         if not self.exceeded:
             self.size = 0
 
-    def expect(self, count: int) -> None:
-        """At least `count` KeyValues will follow. Sets `exceeded` now if they cannot fit, which saves reading them."""
-        if self.size + count * MIN_KEY_VALUE_BYTES > self.limit:
+    def expect(self, count: int, size: int = 0) -> None:
+        """At least `count` KeyValues and `size` bytes will follow. Sets `exceeded` now if they cannot fit, which saves reading them."""
+        if self.size + max(count * MIN_KEY_VALUE_BYTES, size) > self.limit:
             self.size = self.limit + 1
 
     def add(self, message: Message, tag: bytes, values: list[bytes]) -> None:
