@@ -10,7 +10,7 @@ from typing import Any
 
 from google.protobuf.message import Message
 
-from raftkv.errors import RequestTooLargeError, StoppedError, StorageError, TooStaleError
+from raftkv.errors import RequestTooLargeError, StoppedError, StorageError, TooStaleError, WriteTooCostlyError
 from raftkv.pb import rpc
 from raftkv.reply import Reply
 from raftkv.server.encoding.kv import is_plain_get
@@ -20,13 +20,12 @@ from raftkv.server.replica.replica import Replica
 from raftkv.server.rpc.authorizer import Authorizer
 from raftkv.server.rpc.metadata import max_staleness_s, request_id
 from raftkv.server.rpc.method import Call, Kind, RpcMethod
+from raftkv.server.rpc.write_costs import check_txn_cost, is_retry
 from raftkv.server.state.command import COMPACT, DELETE_RANGE, PUT, TXN, CommandType, body
 from raftkv.server.state.mvcc.checks import (
-    MAX_REWRITTEN_BYTES,
     MAX_VALUE_BYTES,
     check_compaction,
     check_delete_range,
-    check_kept_values,
     check_put,
     check_range,
     check_txn,
@@ -114,13 +113,17 @@ class KVService:
             check_txn(request, self._limits.max_txn_ops)
             if is_read_only(request):
                 return self._read_txn(request, call)
-            self._check_kept_values(request)
+            self._check_cost(request, call)
         self._quota.check_txn(request, len(call.body))
         return self._write(TXN, call)
 
-    def _check_kept_values(self, request: rpc.TxnRequest) -> None:
+    def _check_cost(self, request: rpc.TxnRequest, call: Call) -> None:
         try:
-            check_kept_values(request, self._replica.store.value_bytes, MAX_REWRITTEN_BYTES)
+            try:
+                check_txn_cost(request, self._replica.store)
+            except WriteTooCostlyError:
+                if not is_retry(self._replica, call):
+                    raise
         except StorageError as error:
             self._replica.fail(error)
             raise StoppedError from error

@@ -11,6 +11,7 @@ from raftkv.errors import (
     StoppedError,
     StorageError,
     TooManyOperationsError,
+    WriteTooCostlyError,
 )
 from raftkv.pb.update import Change, UpdateRequest, UpdateResponse
 from raftkv.reply import Reply
@@ -19,9 +20,10 @@ from raftkv.server.replica.replica import Replica
 from raftkv.server.rpc.kv import Limits
 from raftkv.server.rpc.metadata import request_id
 from raftkv.server.rpc.method import Call, Kind, RpcMethod
+from raftkv.server.rpc.write_costs import MAX_REWRITTEN_BYTES, check_rewritten, is_retry
 from raftkv.server.state.command import UPDATE, body
 from raftkv.server.state.mvcc import MvccStore
-from raftkv.server.state.mvcc.checks import MAX_REWRITTEN_BYTES, MAX_VALUE_BYTES, check_rewritten
+from raftkv.server.state.mvcc.checks import MAX_VALUE_BYTES
 
 PATH = "/raftkv.v1.Updates/Update"
 MAX_CHANGES = 1024
@@ -53,7 +55,7 @@ class UpdatesService:
         if len(call.body) > (max(limit, MAX_STORE_BYTES) if request.prefix.startswith(STORE_PREFIX) else limit):
             raise RequestTooLargeError
         try:
-            appended = self._append_limiter.check(request)
+            appended = self._check_appends(request, call)
         except StorageError as error:
             self._replica.fail(error)
             raise StoppedError from error
@@ -64,6 +66,14 @@ class UpdatesService:
         if appended:
             self._append_limiter.proposed(appended, reply)
         return reply
+
+    def _check_appends(self, request: UpdateRequest, call: Call) -> Mapping[bytes, int]:
+        try:
+            return self._append_limiter.check(request)
+        except (InvalidArgumentError, WriteTooCostlyError):
+            if not is_retry(self._replica, call):
+                raise
+            return {}
 
 
 class _AppendLimiter:
@@ -83,7 +93,8 @@ class _AppendLimiter:
         """Returns how many bytes are appended to which keys.
 
         Raises:
-            InvalidArgumentError: a value would be longer than MAX_VALUE_BYTES, or all together longer than MAX_REWRITTEN_BYTES.
+            InvalidArgumentError: a value would be longer than MAX_VALUE_BYTES.
+            WriteTooCostlyError: the stored values are too long together.
         """
         if not any(change.kind == Change.APPEND for change in request.changes):
             return {}
@@ -91,7 +102,7 @@ class _AppendLimiter:
         sizes: dict[bytes, int] = {}
         compared: dict[bytes, int] = {}  # what a key may have been set to; its stored value is read only if an append follows
         appended: Counter[bytes] = Counter()
-        left = MAX_REWRITTEN_BYTES
+        rewritten = 0
         for change in request.changes:
             key, size = request.prefix + change.key, len(change.value)
             match change.kind:
@@ -104,8 +115,8 @@ class _AppendLimiter:
                 case Change.APPEND:
                     before = self._size(key, sizes)
                     if key not in sizes:
-                        left -= before
-                        check_rewritten(left)
+                        rewritten += before
+                        check_rewritten(rewritten)
                     sizes[key] = max(before, compared.pop(key, 0)) + size
                     appended[key] += size
                     if sizes[key] > MAX_VALUE_BYTES:
@@ -135,12 +146,13 @@ def check_update(request: UpdateRequest) -> None:
     Raises:
         EmptyKeyError: a change has no key.
         TooManyOperationsError: there are too many changes.
-        RequestTooLargeError: a value is too large to be stored.
-        InvalidArgumentError: the kind of a change is unknown, or the keys are too large together.
+        RequestTooLargeError: a value is too large to be stored, or the prefix to be stored with each change.
+        InvalidArgumentError: the kind of a change is unknown.
     """
     if len(request.changes) > MAX_CHANGES:
         raise TooManyOperationsError
-    check_rewritten(MAX_REWRITTEN_BYTES - len(request.prefix) * len(request.changes))
+    if len(request.prefix) * len(request.changes) > MAX_REWRITTEN_BYTES:
+        raise RequestTooLargeError
     for change in request.changes:
         if not change.key and not request.prefix:
             raise EmptyKeyError

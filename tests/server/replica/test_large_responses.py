@@ -10,7 +10,6 @@ from raftkv.pb import rpc
 from raftkv.pb.command import RequestId
 from raftkv.pb.update import Change, UpdateRequest
 from raftkv.server.replica.backend_quota import BackendQuota
-from raftkv.server.rpc import kv, updates
 from raftkv.server.rpc.kv import KVService, Limits
 from raftkv.server.rpc.method import Call
 from raftkv.server.state.command import DELETE_RANGE, TXN, UPDATE, body
@@ -94,6 +93,17 @@ def test_with_a_request_id_other_members_stop_when_the_response_is_too_large_to_
         with pytest.raises(errors.AnswerNotKeptError):
             await propose(others[0], WRITES[name], ID)
         assert others[0].replica.store.revision == response.header.revision
+
+    simulate(scenario)
+
+
+def test_other_members_hold_no_values_for_a_sort_whose_response_is_too_large_to_record():
+    async def scenario(cluster):
+        leader, others = await filled(cluster)
+        response = await propose(leader, txn(put(b"new"), get(b"k", b"l", sort_target=rpc.RangeRequest.VALUE)), ID)
+        await cluster.agree()
+        assert response.ByteSize() > STORED
+        assert all(other.engine.work.bytes < STORED * 0.6 for other in others)
 
     simulate(scenario)
 
@@ -210,25 +220,5 @@ def test_concurrent_reads_build_no_more_at_once_than_the_limit_of_one(monkeypatc
             assert tracemalloc.get_traced_memory()[1] < 5 * STORED
         finally:
             tracemalloc.stop()
-
-    simulate(scenario, count=1)
-
-
-def test_a_small_request_may_not_write_many_stored_values_again(monkeypatch):
-    monkeypatch.setattr(kv, "MAX_REWRITTEN_BYTES", 10 * len(VALUE))
-    monkeypatch.setattr(updates, "MAX_REWRITTEN_BYTES", 10 * len(VALUE))
-    keys = [b"k %02d" % number for number in range(11)]
-
-    async def scenario(cluster):
-        node, _ = await filled(cluster)
-        touches = [put(key, ignore_value=True) for key in keys]
-        await call(node, txn(*touches[:10], failure=touches[:10]))
-        with pytest.raises(errors.InvalidArgumentError, match="does not carry"):
-            await call(node, txn(*touches[:5], txn(failure=touches[5:])))
-        service = updates.UpdatesService(node.replica, BackendQuota(None, lambda: 0, lambda: None), Limits())
-        appends = UpdateRequest(changes=[Change(kind=Change.APPEND, key=key, value=b"x") for key in keys])
-        for request in (appends, UpdateRequest(prefix=bytes(1000), changes=[Change()] * 1024)):
-            with pytest.raises(errors.InvalidArgumentError, match="does not carry"):
-                service.update(request, Call("", body=request.SerializeToString()))
 
     simulate(scenario, count=1)

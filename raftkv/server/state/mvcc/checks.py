@@ -2,13 +2,12 @@
 (server/etcdserver/api/v3rpc/key.go).
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from typing import NamedTuple
 
 from raftkv.errors import (
     DuplicateKeyError,
     EmptyKeyError,
-    InvalidArgumentError,
     InvalidSortOptionError,
     KeyNotFoundError,
     LeaseProvidedError,
@@ -40,11 +39,6 @@ snapshot.
 
 It is checked before a request is proposed, never when it is applied: members of earlier versions do not know this limit and
 must get the same state. Larger values that an earlier version has stored stay as they are.
-"""
-
-MAX_REWRITTEN_BYTES = 64 * 1024 * 1024
-"""What one request may write without carrying it: the values that it keeps (`ignore_value`) or appends to, and the repeated prefix of
-an update. Every member holds the rows of an entry in memory. Checked before the proposal, as MAX_VALUE_BYTES is.
 """
 
 _SORT_ORDERS = range(RangeRequest.NONE, RangeRequest.DESCEND + 1)
@@ -105,31 +99,6 @@ def check_txn(request: TxnRequest, max_operations: int = MAX_TXN_OPS) -> None:
     for branch in (request.success, request.failure):
         if len(branch) > 1 or (branch and branch[0].HasField("request_txn")):  # a single operation has no conflicts
             _changed_keys(branch)
-
-
-def check_kept_values(request: TxnRequest, value_bytes: Callable[[bytes], int], room: int) -> int:
-    """Rejects a transaction whose puts with `ignore_value` would write more than `room` bytes again. Returns the room that its larger
-    branch leaves.
-    """
-    least = room
-    for branch in (request.success, request.failure):
-        left = room
-        for operation in branch:
-            if operation.request_put.ignore_value:
-                left -= value_bytes(operation.request_put.key)
-                check_rewritten(left)
-            elif operation.HasField("request_txn"):
-                left = check_kept_values(operation.request_txn, value_bytes, left)
-        least = min(least, left)
-    return least
-
-
-def check_rewritten(left: int) -> None:
-    """Raises InvalidArgumentError if less than nothing is left of MAX_REWRITTEN_BYTES."""
-    if left < 0:
-        raise InvalidArgumentError(
-            f"raftkv: a request may write at most {MAX_REWRITTEN_BYTES} bytes that it does not carry: split it"
-        )
 
 
 def is_read_only(request: TxnRequest) -> bool:

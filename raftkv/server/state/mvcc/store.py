@@ -196,6 +196,10 @@ class MvccStore:
         """Whether a key is live. Reads no row."""
         return key in self._index
 
+    def count(self, first: bytes, end: bytes | None) -> int:
+        """The number of live keys in [first, end). Reads no row."""
+        return self._index.count(first, end)
+
     def first_keys(self, first: bytes, end: bytes | None, count: int) -> list[bytes]:
         """The first `count` live keys of [first, end). Reads no row."""
         return self._index.take(first, end, count)
