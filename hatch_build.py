@@ -150,6 +150,7 @@ def rewrite(text: str, name: str) -> str:
     """Returns the source that mypyc gets in place of `text`."""
     source = _Source(text, name)
     _check_suspensions(source)
+    _check_assignments(source)
     _declare_constants(source)
     _write_constructors(source)
     return source.text()
@@ -207,6 +208,19 @@ def _check_suspensions(source: _Source) -> None:
             case ast.Try(handlers=handlers, finalbody=final) | ast.TryStar(handlers=handlers, finalbody=final):
                 if any(isinstance(each, SUSPENSIONS) for block in (*handlers, *final) for each in ast.walk(block)):
                     source.reject(node, "`except` or `finally` suspends; move it to a module that is not compiled")
+
+
+def _check_assignments(source: _Source) -> None:
+    """Rejects `a, b = None, f(a)`. Mypy takes the second `a` for the new value, so compiled code raises a TypeError for the old one."""
+    for node in ast.walk(source.tree):
+        match node:
+            case ast.Assign(targets=[ast.Tuple(targets)], value=ast.Tuple(values)) if len(targets) == len(values):
+                cleared = set()
+                for target, value in zip(targets, values, strict=True):
+                    if any(ast.unparse(each) in cleared for each in ast.walk(value)):
+                        source.reject(node, "the assignment reads a variable that it sets to a constant; write two statements")
+                    if isinstance(value, ast.Constant):
+                        cleared.add(ast.unparse(target))
 
 
 def _declare_constants(source: _Source) -> None:

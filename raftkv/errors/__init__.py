@@ -141,6 +141,7 @@ from raftkv.errors.services import (
     TooStaleError,
     UnimplementedError,
     WriteTimeoutError,
+    WriteTooCostlyError,
     error_of_status,
 )
 
@@ -272,6 +273,7 @@ __all__ = [
     "WaitCancelledError",
     "WatchCompactedError",
     "WriteTimeoutError",
+    "WriteTooCostlyError",
     "WrongDowngradeFormatError",
     "error_of_status",
 ]

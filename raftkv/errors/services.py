@@ -51,6 +51,13 @@ class AnswerNotKeptError(RequestError):
     text = "raftkv: request was already applied, its answer was too large to be kept"
 
 
+class WriteTooCostlyError(RequestError):
+    """With the data that is stored now, the write would occupy every member for too long. It was not proposed."""
+
+    code = Code.RESOURCE_EXHAUSTED
+    text = "raftkv: a write may rewrite at most 64 MiB of stored values, and search at most 5,000,000 keys: split it"
+
+
 class ResponseTooLargeError(RequestError):
     """The response would be larger than --max-response-bytes. The request has changed nothing."""
 

@@ -23,7 +23,7 @@ from typing import NamedTuple
 from urllib.parse import quote, quote_from_bytes, unquote_to_bytes
 
 from raftkv.client import Client
-from raftkv.errors import Code, CompactedError, LeaseExistsError, RaftKVError, RequestError
+from raftkv.errors import Code, CompactedError, LeaseExistsError, RaftKVError, RequestError, WriteTooCostlyError
 from raftkv.pb.kv import KeyValue
 from raftkv.pb.rpc import RangeResponse, TxnRequest, TxnResponse
 from raftkv.pb.update import Change, ChangeResult, UpdateResponse
@@ -313,7 +313,17 @@ class Space:
     # --- the cluster
 
     async def _update(self, changes: list[Change]) -> UpdateResponse:
-        return await self._client.update(changes, prefix=self._prefix, lease=self._lease_id)
+        """If appends to large values are too much together, it splits before one of them, and so never within a `multi_set`."""
+        try:
+            return await self._client.update(changes, prefix=self._prefix, lease=self._lease_id)
+        except WriteTooCostlyError:
+            appends = [place for place, change in enumerate(changes) if change.kind == Change.APPEND]
+            if len(appends) < 2:
+                raise
+        half = appends[len(appends) // 2]
+        first = await self._update(changes[:half])
+        first.MergeFrom(await self._update(changes[half:]))
+        return first
 
     async def _read(self, keys: list[bytes], revision: int = 0) -> TxnResponse:
         """At an old revision it leaves out queues, because the cluster would read all versions in their ranges."""
