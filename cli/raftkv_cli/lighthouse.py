@@ -3,7 +3,7 @@
 import asyncio
 import json
 from dataclasses import asdict, replace
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import click
 
@@ -110,13 +110,13 @@ def show(cli: CliContext, /, *, job: str | None) -> None:
     quorums = cli.call(lambda client: _quorums(client, job))
     if job is not None and not quorums:
         raise click.ClickException(f"job {job} has had no quorum")
-    for name, quorum in quorums.items():
-        echo(f"{name}: quorum {quorum['quorum_id']}, formed {quorum['created']}")
-        for member in quorum["participants"]:
-            echo(f"  {member['replica_id']}  {member['address']}  step {member['step']}")
+    for name, (quorum, *groups) in quorums.items():
+        echo(f"{name}: {quorum}")
+        for group in groups:
+            echo(f"  {group}")
 
 
-async def _quorums(client: "Client", job: str | None) -> dict[str, Any]:
+async def _quorums(client: "Client", job: str | None) -> dict[str, list[str]]:
     from raftkv.server.state.lighthouse import PREFIX, check_job_name, quorum_key
 
     if job is not None:
@@ -124,5 +124,17 @@ async def _quorums(client: "Client", job: str | None) -> dict[str, Any]:
         response = await client.range(quorum_key(job))
     else:
         response = await client.range(PREFIX, prefix=True)
-    keys = {item.key.decode(): item.value for item in response.kvs}
-    return {key[len(PREFIX) : -len("/quorum")]: json.loads(value) for key, value in keys.items() if key.endswith("/quorum")}
+    keys = {item.key.decode(errors="replace"): item.value for item in response.kvs}
+    return {key[len(PREFIX) : -len("/quorum")]: _lines(key, value) for key, value in keys.items() if key.endswith("/quorum")}
+
+
+def _lines(key: str, value: bytes) -> list[str]:
+    """A line for the quorum, and one for each group. Any client may have overwritten the key."""
+    try:
+        quorum = json.loads(value)
+        return [
+            f"quorum {quorum['quorum_id']}, formed {quorum['created']}",
+            *(f"{member['replica_id']}  {member['address']}  step {member['step']}" for member in quorum["participants"]),
+        ]
+    except (ValueError, RecursionError, KeyError, TypeError):
+        raise click.ClickException(f"the value of {key} is not a quorum: a client has overwritten it") from None
