@@ -73,6 +73,12 @@ def test_the_build_rejects_code_that_suspends_while_it_handles_an_exception(body
         rewritten(f"async def send():\n  {body}")
 
 
+def test_the_build_rejects_an_assignment_that_reads_the_variable_that_it_clears():
+    rewritten("error, response = describe(response), None")
+    with pytest.raises(SystemExit, match=r"example.py:4: cannot be compiled"):
+        rewritten("response, error = None, describe(response)")
+
+
 def parameters(dataclass: type) -> list[tuple[str, object, bool]]:
     return [(each.name, each.kind, each.default is each.empty) for each in inspect.signature(dataclass).parameters.values()]
 
