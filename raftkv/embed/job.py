@@ -78,7 +78,7 @@ class JobMembers:
 
     async def enter(self, timeout_s: float) -> None:
         """Does nothing the second time. Raises ConfigError, DeadlineExceededError."""
-        if self._run:
+        if self._tending is not None:
             return
         if self._runs is None:
             client = Client(self.access.endpoints, tls=self.access.tls, timeout=math.inf)
@@ -101,6 +101,7 @@ class JobMembers:
                 self._print(f"still waiting: {reason}")
             await asyncio.sleep(POLL_S if reason else 0)
         self._locks += filter(None, (lock(each.entered, fcntl.LOCK_SH) for each in self._folders.values()))
+        await self._wait_for_own_members()
         self._tending = asyncio.get_running_loop().create_task(self._tend(self._runs), name="members of the job")
 
     async def next_round(self, node: str, joining: Coroutine[Any, Any, Round]) -> Round:
@@ -180,6 +181,18 @@ class JobMembers:
         self._describe(entered, first=not state.run)
         return ""
 
+    async def _wait_for_own_members(self) -> None:
+        """A host that trains again then also counts for the quorum, so the next one may be taken away."""
+        deadline = CLOCK.now() + BEGIN_S
+        for endpoint in self._folders:
+            async with Client(endpoint, tls=self.access.tls, timeout=ATTEMPT_S) as client:
+                while not await client.healthy():
+                    await asyncio.to_thread(self._start_keepers)
+                    if CLOCK.now() > deadline:
+                        self._print(f"the member at {endpoint} has not joined yet: see {self._folders[endpoint].path}")
+                        break
+                    await asyncio.sleep(POLL_S)
+
     async def _check_cluster(self, client: Client) -> None:
         """The names of the members have the name of their cluster."""
         members = (await client.members()).members
@@ -249,6 +262,8 @@ class JobMembers:
                     self._print(str(error))
             except RaftKVError:
                 continue
+            except RuntimeError:  # the interpreter is exiting, and starts no more threads
+                return
 
     async def _warn_about_record(self, runs: Runs) -> None:
         if self._folders and await runs.has_only_record():
@@ -281,9 +296,10 @@ class JobMembers:
         for endpoint, keeper in self._keepers.items():
             if is_locked(self._folders[endpoint].keeper):
                 self._print(f"the member at {endpoint} stays until the other nodes have ended (process {keeper.pid})")
-            else:
-                with suppress(subprocess.TimeoutExpired):
-                    await asyncio.to_thread(keeper.wait, LEAVE_S)
+                continue
+            deadline = CLOCK.now() + LEAVE_S
+            while keeper.poll() is None and CLOCK.now() < deadline:  # noqa: ASYNC110 (in atexit no thread can wait for it)
+                await asyncio.sleep(POLL_S / 10)
 
     def _print(self, text: str) -> None:
         if text not in self._printed:

@@ -296,7 +296,8 @@ async def _state(runs: Runs, *, serializable: bool = False) -> RunState | None:
 
 def _main() -> None:
     endpoint, given = json.load(sys.stdin)
-    settings = EmbedSettings(**{name: tuple(value) if isinstance(value, list) else value for name, value in given.items()})
+    given.update(endpoints=tuple(given["endpoints"]), certificate=tuple(given["certificate"]))
+    settings = EmbedSettings(**given)
     logging.basicConfig(format="%(asctime)s %(message)s")
     logging.getLogger("raftkv.client").setLevel(logging.ERROR)
     try:

@@ -1,13 +1,13 @@
 """deploy/slurm/training.sbatch on a real Slurm, which here signals every process of a job."""
 
 import os
+import re
 import shutil
 from pathlib import Path
 
 import pytest
 
 from tests.frameworks.slurm import running
-from tests.frameworks.test_ordinary_week import steps_by_round
 
 SCRIPT = Path(__file__).parents[2] / "deploy" / "slurm" / "training.sbatch"
 PROGRAM = Path(__file__).with_name("with_loader.py")
@@ -25,18 +25,25 @@ def test_job_loses_no_step_by_a_requeue_on_other_nodes_or_by_its_time_limit(tmp_
             "sbatch", "--parsable", "--nodes=3", f"--output={output}", SCRIPT, "--nnodes=3", "--nproc-per-node=1", PROGRAM
         )
 
-        def nodes_of_round(number):
-            slurm.wait_until(lambda: len(steps_by_round(output.read_text())) == number or slurm.state(job) == "FAILED")
+        def trained():
+            return [int(step) for step in re.findall(r"trained (\d+)\.", output.read_text())]
+
+        def nodes_of_allocation(number):
+            running_again = f"{number - 1} RUNNING".split()
+            fields = "squeue", "--noheader", "--Format=RestartCnt,State"
+            slurm.wait_until(lambda: slurm.run(*fields).split() == running_again or slurm.state(job) == "FAILED")
+            before = len(trained())
+            slurm.wait_until(lambda: len(trained()) > before or slurm.state(job) == "FAILED")
             return slurm.run("squeue", "--noheader", "--format=%N")
 
-        assert nodes_of_round(1) == "n[1-3]"
+        assert nodes_of_allocation(1) == "n[1-3]"
         slurm.run("scontrol", "update", "NodeName=n1,n3", "State=DRAIN", "Reason=maintenance")
         slurm.run("scontrol", "requeue", job)
-        assert nodes_of_round(2) == "n[2,4-5]"
+        assert nodes_of_allocation(2) == "n[2,4-5]"
         slurm.run("scancel", "--batch", "--signal=USR1", job)  # as --signal does before the time limit
-        nodes_of_round(3)
+        nodes_of_allocation(3)
         brake.unlink()
         slurm.wait_until(lambda: slurm.state(job) in {"COMPLETED", "FAILED"})
         assert slurm.state(job) == "COMPLETED"
-    assert [step for steps in steps_by_round(output.read_text()) for step in steps] == list(range(1, 151))
+    assert sorted(trained()) == sorted(3 * list(range(1, 151)))
     assert not list((folder / "scratch").iterdir())
