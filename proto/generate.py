@@ -14,6 +14,8 @@ from pathlib import Path
 from google.protobuf.descriptor_pb2 import FileDescriptorProto, FileDescriptorSet, ServiceDescriptorProto
 from grpc_tools import protoc
 
+from raftkv.pb.pool import CLASS_NAMES
+
 PROTO = Path(__file__).resolve().parent
 STUB_IMPORT = re.compile(r"^from \w+ import (\w+)_pb2 as (_\w+)$", re.MULTILINE)
 BYTES_PER_LINE = 48
@@ -50,7 +52,11 @@ def code(file: FileDescriptorProto) -> str:
 
 
 def stub(text: str) -> str:
-    """Protoc's stub, importing its neighbours from raftkv.pb."""
+    """Protoc's stub, importing its neighbours from raftkv.pb, with the names that the pool gives to classes."""
+    for message, class_name in CLASS_NAMES.items():
+        alias = message.rpartition(".")[2]
+        if f"\nclass {alias}(" in text:
+            text = re.sub(rf"\b{alias}\b", class_name, text) + f"\n{alias} = {class_name}\n"
     return STUB_IMPORT.sub(r"from raftkv.pb import \1 as \2", text)
 
 

@@ -12,6 +12,8 @@ from google.protobuf.internal.enum_type_wrapper import EnumTypeWrapper
 from google.protobuf.message_factory import GetMessageClass
 
 POOL = DescriptorPool()
+CLASS_NAMES = {"raftkv.v1.Standing": "JobStatus"}
+"""Messages whose class has another name. They keep theirs on the wire, for code that was generated from the .proto files, and as an alias."""
 
 
 def load(serialized_file: bytes, namespace: dict[str, Any]) -> FileDescriptor:
@@ -20,7 +22,10 @@ def load(serialized_file: bytes, namespace: dict[str, Any]) -> FileDescriptor:
     name = _file_name(serialized_file)
     file: FileDescriptor = POOL.FindFileByName(name)
     for message in file.message_types_by_name.values():
-        namespace[message.name] = GetMessageClass(message)
+        kind = namespace[message.name] = GetMessageClass(message)
+        if class_name := CLASS_NAMES.get(message.full_name):
+            kind.__name__ = kind.__qualname__ = class_name
+            namespace[class_name] = kind
     for enum in file.enum_types_by_name.values():
         namespace[enum.name] = EnumTypeWrapper(enum)
         namespace.update({value.name: value.number for value in enum.values})
