@@ -3,10 +3,12 @@
 MkDocs calls the functions whose names begin with `on_` (https://www.mkdocs.org/user-guide/configuration/#hooks).
 """
 
+import ast
 import re
+import runpy
 import tempfile
 from collections.abc import Iterator
-from importlib import resources
+from importlib import import_module, resources
 from pathlib import Path
 
 import click
@@ -16,14 +18,18 @@ from mkdocs.config.defaults import MkDocsConfig
 from mkdocs.structure.files import File, Files
 from mkdocs.structure.pages import Page
 
-from raftkv import client
 from raftkv_cli.root import raftkv
 
 ROOT = Path(__file__).parents[1]
 LINKED = ("benchmarks", "deploy", "examples", "proto/raftkv")  # folders whose files pages point to
 SERVICE, METHOD = 6, 2  # field numbers in FileDescriptorProto and ServiceDescriptorProto: the way to a comment
-RECIPES = ("raftkv.recipes.election.Leadership", "raftkv.recipes.held.Held", "raftkv.recipes.held.Token")
-"""What the client's recipes hand out."""
+PYTHON_API = """# The Python API
+
+The names on this page are public: a program that uses them keeps working with later versions. So are the messages and stubs in `raftkv.pb`
+that belong to the [gRPC services](grpc.md). **All other modules and names are internal**, and may change in any release.
+
+The guides begin with [the Python client](../client.md) and [PyTorch](../torch.md).
+"""
 
 
 def on_files(files: Files, config: MkDocsConfig) -> Files:
@@ -68,11 +74,29 @@ def _commands(command: click.Command, context: click.Context, *, depth: int) -> 
 
 
 def python_api() -> str:
-    """The public classes, from their docstrings."""
-    classes = [name for name in client.__all__ if isinstance(getattr(client, name), type)]
-    named = [*(f"raftkv.client.{name}" for name in ("Client", *sorted({*classes} - {"Client"}))), *RECIPES]
-    body = "\n".join(f"::: {name}\n" for name in named)
-    return f"# The Python API\n\nThe guide is [the Python client](../client.md); this is every method.\n\n{body}"
+    """The names that the compatibility check protects, from their docstrings."""
+    surface = runpy.run_path(str(ROOT / "tests/surface/surface.py"))
+    modules = surface["MODULES"] | surface["INTEGRATIONS"]
+    client = import_module("raftkv.client")
+    parts = [PYTHON_API]
+    for module in sorted(modules):
+        parts.append(f"## `{module}`\n")
+        for name in sorted(modules[module] or _exported(module), key=lambda name: name != "Client"):
+            elsewhere = module != client.__name__ and module in surface["MODULES"] and name in client.__all__
+            if elsewhere and getattr(import_module(module), name) is getattr(client, name):
+                parts.append(f"`{name}` is [`raftkv.client.{name}`][raftkv.client.{name}].\n")
+            else:
+                parts.append(f"::: {module}.{name}\n    options: {{heading_level: 3, show_if_no_docstring: true}}\n")
+    return "\n".join(parts)
+
+
+def _exported(module: str) -> list[str]:
+    """Reads `__all__` from the source, so that the site needs neither torch nor jax."""
+    package, *below = module.split(".")
+    path = Path(import_module(package).__path__[0], *below)
+    source = (path / "__init__.py" if path.is_dir() else path.with_suffix(".py")).read_text()
+    (names,) = re.findall(r"^__all__ = (\[.*?\])", source, flags=re.MULTILINE | re.DOTALL)
+    return list(ast.literal_eval(names))
 
 
 def services() -> str:

@@ -3,11 +3,13 @@
 import os
 import subprocess
 import sys
+from importlib import import_module
 from pathlib import Path
 
 import pytest
 
 from raftkv_cli.root import raftkv
+from tests.surface.surface import INTEGRATIONS, MODULES
 
 ROOT = Path(__file__).parents[2]
 
@@ -24,6 +26,7 @@ def test_site(tmp_path: Path) -> None:
     assert done.returncode == 0, done.stdout + done.stderr
     check_reference_has_every_command(tmp_path)
     check_reference_describes_methods_and_settings(tmp_path)
+    check_reference_has_every_public_name(tmp_path)
     check_pages_load_nothing_from_other_hosts(tmp_path)
 
 
@@ -39,6 +42,14 @@ def check_reference_describes_methods_and_settings(site: Path) -> None:
     assert "etcdserverpb.KV" in grpc
     assert "--quota-backend-bytes" in (site / "configuration" / "index.html").read_text()
     assert "leader_only" in (site / "reference" / "python" / "index.html").read_text()
+
+
+def check_reference_has_every_public_name(site: Path) -> None:
+    text = (site / "reference" / "python" / "index.html").read_text()
+    assert [module for module in MODULES | INTEGRATIONS if f"<code>{module}</code>" not in text] == []
+    names = [f"{module}.{name}" for module, listed in MODULES.items() if not listed for name in import_module(module).__all__]
+    names += ["raftkv.torch.checkpoint.ElasticSampler", "raftkv.torch.lightning.attach", "raftkv.jax.node"]
+    assert [name for name in names if f'id="{name}"' not in text] == []
 
 
 def check_pages_load_nothing_from_other_hosts(site: Path) -> None:
