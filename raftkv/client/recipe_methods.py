@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from raftkv.client.elector import Elector
     from raftkv.client.jobs.rendezvous import Rendezvous
     from raftkv.client.jobs.worker import Place, Worker
-    from raftkv.pb.rendezvous import JobSteps, Standing
+    from raftkv.pb.rendezvous import JobStatus, JobSteps
     from raftkv.recipes.barrier import Barrier, DoubleBarrier
     from raftkv.recipes.counter import Counter
     from raftkv.recipes.election import Election, Leadership
@@ -290,9 +290,9 @@ class RendezvousMethods(ClientPart):
         """
         return Worker(self, self._get_dispatcher, place)
 
-    async def jobs(self, *, timeout: float | None = None) -> "Sequence[Standing]":
+    async def jobs(self, *, timeout: float | None = None) -> "Sequence[JobStatus]":
         """The status of all jobs that the user may read, by name."""
-        jobs: Sequence[Standing] = await load("raftkv.client.jobs.calls").list_jobs(self, timeout)
+        jobs: Sequence[JobStatus] = await load("raftkv.client.jobs.calls").list_jobs(self, timeout)
         return jobs
 
     async def steps(self, *, timeout: float | None = None) -> "Sequence[JobSteps]":

@@ -1,4 +1,4 @@
-"""The queue of waiting clients, on which all locks and elections are built. It is fair, and each change wakes only one client.
+"""The queue of waiting clients, on which all locks and elections are built. It is fair, and a change wakes at most four clients.
 
 Each client puts a key of its own under a common prefix. The revision that created the key is its position. The client with the
 oldest key has its turn. Each other client watches only the next older key, so that a deletion wakes one client and not all of

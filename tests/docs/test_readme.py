@@ -1,18 +1,34 @@
-"""The figures in README.md are those of docs/benchmarks.md."""
+"""The figures in README.md are those of docs/benchmarks.md and docs/torch.md."""
 
 from pathlib import Path
+
+import pytest
 
 ROOT = Path(__file__).resolve().parents[2]
 
 
-def cells(line: str) -> list[str]:
-    return [cell.strip() for cell in line.strip().strip("|").split("|")]
+def rows(text: str) -> list[list[str]]:
+    return [[cell.strip() for cell in line.strip().strip("|").split("|")] for line in text.splitlines() if line.startswith("|")]
+
+
+def table(page: str, marker: str) -> list[list[str]]:
+    """The body of the first table after the marker."""
+    text = (ROOT / page).read_text().partition(marker)[2]
+    return rows(text[text.index("\n|") :].partition("\n\n")[0])[2:]
 
 
 def test_figures_are_those_of_the_benchmarks_page() -> None:
-    section = (ROOT / "README.md").read_text().partition("## Figures")[2].partition("\n## ")[0]
-    shown = [cells(line)[1:] for line in section.splitlines() if line.startswith("|")][2:]
-    rows = [cells(line) for line in (ROOT / "docs" / "benchmarks.md").read_text().splitlines() if line.startswith("|")]
-    measured = [[peer, compiled, ratio, interpreted] for _, peer, compiled, ratio, _, interpreted in rows]
+    shown = [row[1:] for row in table("README.md", "**The store.**")]
+    measured = [[*row[1:4], row[5]] for row in rows((ROOT / "docs/benchmarks.md").read_text()) if len(row) == 6]
     assert len(shown) >= 5
     assert [row for row in shown if row not in measured] == []
+
+
+def test_ratios_follow_from_the_columns_beside_them() -> None:
+    for name, *cells in table("README.md", "**The store.**"):
+        etcd, raftkv, ratio = (float(cell.replace(",", "")) for cell in cells[:3])
+        assert ratio == pytest.approx(raftkv / etcd if name.endswith("/s)") else etcd / raftkv, abs=0.01), name
+
+
+def test_goodput_is_that_of_the_guide_to_torch() -> None:
+    assert table("README.md", "**Training.**") == [row[:3] for row in table("docs/torch.md", "<!-- goodput -->")]

@@ -1,4 +1,4 @@
-"""Creates certificate authorities for tests when they are needed, so that the repository has no keys and nothing expires."""
+"""Creates certificate authorities for tests when they are needed, so that nothing expires."""
 
 import ipaddress
 import ssl

@@ -5,7 +5,8 @@ from pathlib import Path
 from google.protobuf.message import Message
 
 from raftkv.client.transport.method import Method, Response
-from raftkv.testing.servers import Node, NotReadyError, Servers
+from raftkv.errors import NotReadyError
+from raftkv.testing.servers import Node, Servers
 from raftkv_chaos.rigs.calls import Caller
 
 __all__ = ["NotReadyError", "ServerCluster", "ServerNode"]
