@@ -49,6 +49,7 @@ nav:
   - Home: index.md
   - Start:
       - Tutorial: tutorial.md
+      - Concepts: concepts.md
       - Installation: install.md
   - Training:
       - PyTorch: torch.md

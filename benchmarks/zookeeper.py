@@ -10,9 +10,10 @@ from pathlib import Path
 
 from benchmarks.load import ToolMissingError
 from raftkv.clock import SystemClock
+from raftkv.errors import NotReadyError
 from raftkv.testing.ports import Ports
 from raftkv.testing.processes import Process
-from raftkv.testing.servers import POLL_S, READY_TIMEOUT_S, NotReadyError
+from raftkv.testing.servers import POLL_S, READY_TIMEOUT_S
 
 JAR = Path("/usr/share/java/zookeeper.jar")
 MAIN = "org.apache.zookeeper.server.quorum.QuorumPeerMain"

@@ -51,7 +51,6 @@ if TYPE_CHECKING:
         BlockingSteps,
         BlockingWorker,
     )
-    from raftkv.client.jobs.calls import JobStatus
     from raftkv.client.jobs.config import JobConfig, Setting
     from raftkv.client.jobs.participant import Participant, Round
     from raftkv.client.jobs.preemption import Preemption
@@ -81,6 +80,7 @@ if TYPE_CHECKING:
     from raftkv.client.transport.subscription import WatchBatch
     from raftkv.client.watch import Watch
     from raftkv.pb.kv import Event, KeyValue
+    from raftkv.pb.rendezvous import JobStatus
     from raftkv.recipes.arguments import LeaseId
     from raftkv.recipes.barrier import Barrier, DoubleBarrier
     from raftkv.recipes.contenders import Contender
@@ -126,7 +126,6 @@ else:
             "BlockingSteps",
             "BlockingWorker",
         ),
-        "raftkv.client.jobs.calls": ("JobStatus",),
         "raftkv.client.jobs.config": ("JobConfig", "Setting"),
         "raftkv.client.jobs.participant": ("Participant", "Round"),
         "raftkv.client.jobs.preemption": ("Preemption",),
@@ -156,6 +155,7 @@ else:
         "raftkv.client.transport.credentials": ("TLSConfig",),
         "raftkv.client.watch": ("Watch",),
         "raftkv.pb.kv": ("Event", "KeyValue"),
+        "raftkv.pb.rendezvous": ("JobStatus",),
         "raftkv.recipes.arguments": ("LeaseId",),
         "raftkv.recipes.barrier": ("Barrier", "DoubleBarrier"),
         "raftkv.recipes.contenders": ("Contender",),

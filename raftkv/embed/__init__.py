@@ -16,6 +16,6 @@ A member is always a process of its own, so nothing here imports the server.
 """
 
 from raftkv.embed.member import Member
-from raftkv.embed.process import ProcessEndedError
+from raftkv.errors import ProcessEndedError
 
 __all__ = ["Member", "ProcessEndedError"]

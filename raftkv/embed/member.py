@@ -17,9 +17,9 @@ from raftkv import require
 from raftkv.client import BlockingClient, Client, TLSConfig
 from raftkv.client.transport.endpoint import MAX_PORT, ServerAddress, parse_endpoint, parse_endpoints
 from raftkv.clock import SystemClock
-from raftkv.embed.process import SERVE, IsolatedProcess, Process, ProcessEndedError, as_flags, command_line, member_flags
+from raftkv.embed.process import SERVE, IsolatedProcess, Process, as_flags, command_line, member_flags
 from raftkv.embed.secret import certificates_from, check_secret
-from raftkv.errors import ConfigError, DeadlineExceededError, NotAllowedError, RaftKVError
+from raftkv.errors import ConfigError, DeadlineExceededError, NotAllowedError, ProcessEndedError, RaftKVError
 
 RESTART_S = 1.0
 POLL_S = 0.1

@@ -21,7 +21,7 @@ from concurrent.futures import Future
 from pathlib import Path
 from typing import ClassVar
 
-from raftkv.errors import ArgumentError
+from raftkv.errors import ArgumentError, ProcessEndedError
 
 RAFTKV = (sys.executable, "-P", "-m", "raftkv_cli.main")
 """With -P, a folder `raftkv` in the current one does not hide the installed package."""
@@ -55,10 +55,6 @@ def as_flags(options: Mapping[str, object] | None) -> dict[str, str]:
 def command_line(program: Sequence[str], flags: Mapping[str, str]) -> list[str]:
     """The command that starts a server."""
     return [*program, *(f"--{name}={value}" for name, value in flags.items())]
-
-
-class ProcessEndedError(Exception):
-    """A server process has exited unexpectedly. The message has the end of its log."""
 
 
 class Process:

@@ -1,11 +1,12 @@
-"""All errors that raftkv raises, in one tree. Import them from here.
+"""All errors that raftkv raises. Import them from here.
 
     root.py        Code, the base classes, and errors that no server sends: ConfigError, StorageError, ConnectError, RaftError ...
     etcd.py        the errors of etcd's API, with etcd's codes and texts
     services.py    raftkv's own: request ids, quotas, training jobs, recipes; and `error_of_status`
 
 A RequestError is a gRPC status: its code and text travel between processes. Facts about an error are attributes, and `retryable`
-is true if the same request may succeed later. Bugs in raftkv are assertions, not errors of this tree.
+is true if the same request may succeed later. Bugs in raftkv are assertions. All errors are a RaftKVError, except those of
+server processes that a program starts: ProcessEndedError, NotReadyError and PortsExhaustedError.
 """
 
 from raftkv.errors.etcd import (
@@ -86,7 +87,10 @@ from raftkv.errors.root import (
     InheritedError,
     InvalidArgumentError,
     NotAllowedError,
+    NotReadyError,
     PeerError,
+    PortsExhaustedError,
+    ProcessEndedError,
     ProposalDroppedError,
     RaftError,
     RaftKVError,
@@ -218,6 +222,7 @@ __all__ = [
     "NotEnoughStartedError",
     "NotLeaderError",
     "NotLearnerError",
+    "NotReadyError",
     "OutcomeUnknownError",
     "PeerError",
     "PeerUnreachableError",
@@ -225,7 +230,9 @@ __all__ = [
     "PermissionDeniedError",
     "PermissionNotGivenError",
     "PermissionNotGrantedError",
+    "PortsExhaustedError",
     "PreemptedError",
+    "ProcessEndedError",
     "ProposalDroppedError",
     "QuotaExceededError",
     "QuotaNotFoundError",

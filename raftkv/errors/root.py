@@ -201,3 +201,18 @@ class UnavailableLogError(RaftError):
     def __init__(self, index: int) -> None:
         super().__init__(f"entry {index} is not in the log yet")
         self.index = index
+
+
+# The errors of server processes that a program starts are no RaftKVError: code that retries after one must not hide them.
+
+
+class ProcessEndedError(Exception):
+    """A server process has exited unexpectedly. The message has the end of its log."""
+
+
+class NotReadyError(Exception):
+    """A cluster of raftkv.testing did not reach a state in time. The message contains the ends of the logs."""
+
+
+class PortsExhaustedError(Exception):
+    """All ports that raftkv.testing may use are in use."""

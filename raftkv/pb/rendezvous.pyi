@@ -493,7 +493,7 @@ class Hang(_message.Message):
     suspects: int
     def __init__(self, nodes: _Optional[_Iterable[str]] = ..., workers: _Optional[int] = ..., whole_job: _Optional[bool] = ..., step: _Optional[int] = ..., still_ms: _Optional[int] = ..., section: _Optional[_Union[Section, str]] = ..., suspects: _Optional[int] = ...) -> None: ...
 
-class Standing(_message.Message):
+class JobStatus(_message.Message):
     __slots__ = ("job", "phase", "round", "token", "role", "rank", "world_size", "master_node", "master_address", "master_data", "ready", "waiting", "spares", "reason", "outcome", "restarts", "step", "preemption", "settings", "awaited", "hang", "incarnation", "rules", "paused", "planned_stop", "preempted", "stoppable", "growth_delayed", "hangs", "warning", "answered")
     JOB_FIELD_NUMBER: _ClassVar[int]
     PHASE_FIELD_NUMBER: _ClassVar[int]
@@ -564,8 +564,8 @@ class RendezvousResponse(_message.Message):
     HEADER_FIELD_NUMBER: _ClassVar[int]
     STANDING_FIELD_NUMBER: _ClassVar[int]
     header: _rpc_pb2.ResponseHeader
-    standing: Standing
-    def __init__(self, header: _Optional[_Union[_rpc_pb2.ResponseHeader, _Mapping]] = ..., standing: _Optional[_Union[Standing, _Mapping]] = ...) -> None: ...
+    standing: JobStatus
+    def __init__(self, header: _Optional[_Union[_rpc_pb2.ResponseHeader, _Mapping]] = ..., standing: _Optional[_Union[JobStatus, _Mapping]] = ...) -> None: ...
 
 class WorldRequest(_message.Message):
     __slots__ = ("job", "round")
@@ -697,8 +697,8 @@ class ListResponse(_message.Message):
     HEADER_FIELD_NUMBER: _ClassVar[int]
     JOBS_FIELD_NUMBER: _ClassVar[int]
     header: _rpc_pb2.ResponseHeader
-    jobs: _containers.RepeatedCompositeFieldContainer[Standing]
-    def __init__(self, header: _Optional[_Union[_rpc_pb2.ResponseHeader, _Mapping]] = ..., jobs: _Optional[_Iterable[_Union[Standing, _Mapping]]] = ...) -> None: ...
+    jobs: _containers.RepeatedCompositeFieldContainer[JobStatus]
+    def __init__(self, header: _Optional[_Union[_rpc_pb2.ResponseHeader, _Mapping]] = ..., jobs: _Optional[_Iterable[_Union[JobStatus, _Mapping]]] = ...) -> None: ...
 
 class StepMemory(_message.Message):
     __slots__ = ("step_seconds", "work_seconds", "usual_seconds")
@@ -963,3 +963,5 @@ class JobTimer(_message.Message):
     subject: str
     number: int
     def __init__(self, job: _Optional[str] = ..., kind: _Optional[_Union[JobTimer.Kind, str]] = ..., subject: _Optional[str] = ..., number: _Optional[int] = ...) -> None: ...
+
+Standing = JobStatus

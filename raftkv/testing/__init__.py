@@ -14,10 +14,10 @@ from typing import TYPE_CHECKING
 from raftkv import require
 
 if TYPE_CHECKING:
+    from raftkv.errors import NotReadyError, ProcessEndedError
     from raftkv.testing.cluster import Cluster
     from raftkv.testing.link import Link
-    from raftkv.testing.processes import ProcessEndedError
-    from raftkv.testing.servers import Node, NotReadyError
+    from raftkv.testing.servers import Node
 else:
     _MODULES = {
         "Cluster": "cluster",

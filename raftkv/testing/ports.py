@@ -13,13 +13,11 @@ from pathlib import Path
 from types import TracebackType
 from typing import Self
 
+from raftkv.errors import PortsExhaustedError
+
 LOCKS = Path("/tmp")  # noqa: S108  # whatever TMPDIR says, because all processes of the machine share its ports
 FIRST_PORT = 20_000
 LAST_PORT = 32_000
-
-
-class PortsExhaustedError(Exception):
-    """All ports of the range are in use."""
 
 
 class Ports:

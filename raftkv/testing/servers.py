@@ -22,7 +22,7 @@ from raftkv.client import BlockingClient
 from raftkv.client.transport.method import MEMBER_LIST, RANGE, STATUS, Method, Response
 from raftkv.clock import SystemClock
 from raftkv.embed.process import SERVE, Process, command_line, member_flags
-from raftkv.errors import ArgumentError, RaftKVError
+from raftkv.errors import ArgumentError, NotReadyError, RaftKVError
 from raftkv.pb import rpc
 from raftkv.testing.ports import Ports
 
@@ -35,10 +35,6 @@ BLOCKS_THE_LOOP = (
     "If the condition depends on them, use `await cluster.wait_until_async(...)`.\n"
 )
 CLOCK = SystemClock()
-
-
-class NotReadyError(Exception):
-    """A cluster did not reach a state in time. The message contains the ends of the logs."""
 
 
 class Node:

@@ -24,6 +24,7 @@ MODULES = {
     "raftkv": None,
     "raftkv.client": None,
     "raftkv.client.blocking_recipes": ["BlockingLeadership"],
+    "raftkv.embed": None,
     "raftkv.errors": None,
     "raftkv.preflight": None,
     "raftkv.recipes.election": ["Leadership"],
@@ -37,6 +38,14 @@ MODULES = {
     "raftkv_jepsen.models": None,
 }
 """The modules that the guides of any release import, and their public names. None: `__all__`."""
+INTEGRATIONS = {
+    "raftkv.jax": None,
+    "raftkv.torch": None,
+    "raftkv.torch.checkpoint": None,
+    "raftkv.torch.lightning": ["attach", "RaftkvCallback", "RaftkvEnvironment"],
+    "raftkv.torch.transformers": ["attach", "RaftkvCallback"],
+}
+"""The same for the modules that import torch or jax, which are read from their source. docs/hooks.py makes the reference from both."""
 
 
 def python():

@@ -10,7 +10,7 @@ import pytest
 from raftkv import __version__
 from raftkv.preflight import Finding, run_checks
 from tests.surface.releases import ROOT, python
-from tests.surface.surface import signature
+from tests.surface.surface import INTEGRATIONS, signature
 
 ACCEPTED = {
     # None means the same address, unless RAFTKV_ENDPOINTS is set.
@@ -62,11 +62,14 @@ def test_the_integrations_remain(release, package, tmp_path):
         (folder / "raftkv/__init__.py").touch()
         module = griffe.load(f"raftkv.{package}", search_paths=[folder], try_relative_path=False, allow_inspection=False)
         assert module.exports
-        for name, member in module.members.items():
-            member.public = name in module.exports
+        for each in (module, *module.modules.values()):
+            public = INTEGRATIONS.get(each.path) or each.exports or ()
+            for name, member in each.members.items():
+                member.public = name in public or f"{each.path}.{name}" in INTEGRATIONS
         return module
 
     changes = griffe.find_breaking_changes(load(release, tmp_path / "old"), load(ROOT, tmp_path / "new"))
+    changes = [change for change in changes if not change.obj.name.startswith("on_")]  # hooks, which the base classes have, too
     assert [change.explain() for change in changes if change.kind is not griffe.BreakageKind.ATTRIBUTE_CHANGED_VALUE] == []
 
 

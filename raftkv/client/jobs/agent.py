@@ -14,7 +14,7 @@ import asyncio
 import logging
 from contextlib import suppress
 
-from raftkv.client.jobs.calls import HISTORY, JobStatus, change
+from raftkv.client.jobs.calls import HISTORY, change
 from raftkv.client.jobs.participant import Participant, Round
 from raftkv.client.jobs.stacks import format_stacks
 from raftkv.errors import RaftKVError, RendezvousTimeoutError, RoundOverError
@@ -53,7 +53,7 @@ class NodeAgent:
         loop = self._loop = asyncio.get_running_loop()
         limit = asyncio.timeout(timeout)
 
-        def on_status(status: JobStatus) -> None:
+        def on_status(status: pb.JobStatus) -> None:
             if timeout is None or limit.expired():
                 return
             if status.role == pb.SPARE or (status.role == pb.WAITING and status.growth_delayed):

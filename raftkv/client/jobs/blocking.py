@@ -141,12 +141,12 @@ class BlockingParticipant(BlockingBlock[Participant]):
         return self._inner.round
 
     @property
-    def status(self) -> pb.Standing | None:
+    def status(self) -> pb.JobStatus | None:
         """The last known status of the job, as it concerns this node."""
         return self._inner.status
 
     @property
-    def standing(self) -> pb.Standing | None:
+    def standing(self) -> pb.JobStatus | None:
         """The earlier name of `status`."""
         return self.status
 
@@ -163,7 +163,7 @@ class BlockingParticipant(BlockingBlock[Participant]):
     leave = blocking(Participant.leave)
     until = blocking(Participant.until)
 
-    def observe(self, observer: Callable[[pb.Standing], None]) -> Callable[[], None]:
+    def observe(self, observer: Callable[[pb.JobStatus], None]) -> Callable[[], None]:
         """As `Participant.observe`, but calls `observer` on a thread of its own: it may block and call the client."""
         return self._inner.observe(ThreadedCallback(observer))
 

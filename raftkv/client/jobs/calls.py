@@ -11,13 +11,10 @@ from raftkv.client.transport.method import Method, Repeat
 from raftkv.client.transport.reconnecting_stream import ServerStream, StreamContext
 from raftkv.errors import BarrierFailedError, UnimplementedError
 from raftkv.pb import rendezvous as pb
-from raftkv.pb.rendezvous import JobSteps, LookRequest, RendezvousResponse, Standing, StepsRequest, StepsResponse
+from raftkv.pb.rendezvous import JobStatus, JobSteps, LookRequest, RendezvousResponse, StepsRequest, StepsResponse
 from raftkv.recipes.arguments import seconds, whole
 
 Answered = TypeVar("Answered", bound=Message)
-
-JobStatus = Standing
-"""The status of a job. `Standing` is its name on the wire."""
 
 _MAX_RANK = (1 << 32) - 1
 _SERVICE = "/raftkv.v1.Rendezvous/"
@@ -49,7 +46,7 @@ class JobClient(Protocol):
         ...
 
 
-async def list_jobs(calls: JobClient, timeout: float | None) -> Sequence[pb.Standing]:
+async def list_jobs(calls: JobClient, timeout: float | None) -> Sequence[pb.JobStatus]:
     """As `Client.jobs`."""
     return (await calls.call(LIST, pb.ListRequest(), timeout=timeout)).jobs
 
@@ -70,7 +67,7 @@ async def has_current_rules(calls: JobClient, job: str, timeout: float | None = 
     return bool(status.rules) or status.phase == pb.NO_JOB
 
 
-async def reopen_job(calls: JobClient, job: str, *, only_failed: bool) -> Standing:
+async def reopen_job(calls: JobClient, job: str, *, only_failed: bool) -> JobStatus:
     """As `Rendezvous.reopen`."""
     try:
         return (await calls.call(change("Reopen"), pb.ReopenRequest(job=job, only_failed=only_failed))).standing
@@ -122,7 +119,7 @@ class JobStatusWatch(ServerStream):
     def __init__(self, context: StreamContext, job: str, node: str) -> None:
         super().__init__(context, WATCH_STATUS_PATH, LookRequest(job=job, node=node).SerializeToString())
         self._cluster_id = self._revision = 0
-        self.standing: Standing | None = None
+        self.standing: JobStatus | None = None
         """The latest status; None before the first one."""
         self.on_change: Callable[[], None] = lambda: None
         """Called on the client's event loop after each change."""
@@ -136,7 +133,7 @@ class JobStatusWatch(ServerStream):
         self._cluster_id, self._revision, self.standing = header.cluster_id, header.revision, response.standing
         self._wake_reader()
 
-    async def until(self, condition: Callable[[Standing], bool]) -> Standing:
+    async def until(self, condition: Callable[[JobStatus], bool]) -> JobStatus:
         """Returns the first status, from the current one on, for which the condition is true. Raises the error if the stream has
         ended for good.
         """

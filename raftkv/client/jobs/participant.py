@@ -17,7 +17,6 @@ from google.protobuf.message import Message
 
 from raftkv.client.jobs.calls import (
     JobClient,
-    JobStatus,
     JobStatusWatch,
     barrier_request,
     change,
@@ -133,7 +132,7 @@ class Participant:
         self._require_fit = require_fit
         self._lease: NodeLease | None = None
         self._status_watch: JobStatusWatch | None = None
-        self._observers: dict[int, Callable[[pb.Standing], None]] = {}
+        self._observers: dict[int, Callable[[pb.JobStatus], None]] = {}
         self._numbers = count()
         self._round_began = 0.0
         self._warning = ""
@@ -214,7 +213,7 @@ class Participant:
         if self._require_fit is not None:
             await self._require_fit()
 
-        def leaves(status: JobStatus | None) -> bool:
+        def leaves(status: pb.JobStatus | None) -> bool:
             stopped = status is not None and (status.paused or (status.preempted and status.role == pb.SURVIVOR))
             return stopped and not resume and self._has_joined
 
@@ -356,12 +355,12 @@ class Participant:
     # --- state
 
     @property
-    def status(self) -> JobStatus | None:
+    def status(self) -> pb.JobStatus | None:
         """The last known status of the job, as it concerns this node."""
         return None if self._status_watch is None or self._inherited else self._status_watch.standing
 
     @property
-    def standing(self) -> JobStatus | None:
+    def standing(self) -> pb.JobStatus | None:
         """The earlier name of `status`."""
         return self.status
 
@@ -372,11 +371,11 @@ class Participant:
         # before the first join, the status is that of a predecessor, which this process is about to replace
         return self._has_joined and standing is not None and standing.incarnation not in {"", self._join.incarnation}
 
-    async def until(self, condition: Callable[[pb.Standing], bool]) -> pb.Standing:
+    async def until(self, condition: Callable[[pb.JobStatus], bool]) -> pb.JobStatus:
         """Returns the first status, from the current one on, for which the condition is true."""
         return await self._opened_status_watch().until(condition)
 
-    def observe(self, observer: Callable[[pb.Standing], None]) -> Callable[[], None]:
+    def observe(self, observer: Callable[[pb.JobStatus], None]) -> Callable[[], None]:
         """Calls `observer` with each new status, on the client's event loop: it must not block. Returns a function that stops
         this.
 
@@ -462,14 +461,14 @@ class Participant:
             self._status_watch.take(response)
 
 
-def _settled(standing: pb.Standing, before: int) -> bool:
+def _settled(standing: pb.JobStatus, before: int) -> bool:
     """Whether a node that has joined can stop waiting: it is part of a new round, or out of the job."""
     if standing.phase == pb.CLOSED or standing.role in {pb.EXCLUDED, pb.NO_ROLE, pb.SURVIVOR}:
         return True
     return standing.role == pb.MEMBER and standing.token != before
 
 
-def _round_of(standing: pb.Standing) -> Round:
+def _round_of(standing: pb.JobStatus) -> Round:
     return Round(
         number=standing.round,
         token=standing.token,

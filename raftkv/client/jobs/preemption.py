@@ -313,7 +313,7 @@ class Preemption:
         assert self._status_watch is not None, "a notice is opened first"
         self._status_watch.take(await self._calls.call(change("AcknowledgePreemption"), answer, timeout=math.inf))
 
-    async def _until(self, condition: Callable[[pb.Standing], bool]) -> None:
+    async def _until(self, condition: Callable[[pb.JobStatus], bool]) -> None:
         """Also returns when the round has ended."""
         assert self._status_watch is not None, "a notice is opened first"
         await self._status_watch.until(lambda status: status.token != self._about.token or condition(status))

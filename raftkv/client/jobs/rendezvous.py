@@ -16,7 +16,6 @@ from raftkv.client.jobs.calls import (
     STEPS,
     WORLD,
     JobClient,
-    JobStatus,
     JobStatusWatch,
     JobStepsWatch,
     barrier_request,
@@ -64,7 +63,7 @@ class Rendezvous:
     def __repr__(self) -> str:
         return f"<Rendezvous {self.job!r}>"
 
-    async def status(self, node: str = "") -> JobStatus:
+    async def status(self, node: str = "") -> pb.JobStatus:
         """The status of the job, as it concerns `node` if given. Its phase is NO_JOB if the job does not exist."""
         return (await self._calls.call(LOOK, pb.LookRequest(job=self.job, node=node))).standing
 
@@ -75,13 +74,13 @@ class Rendezvous:
         """Why the last rounds ended, with the stacks of hung workers; the missing and the excluded nodes; lost time by cause."""
         return await self._calls.call(HISTORY, pb.HistoryRequest(job=self.job))
 
-    async def watch(self, node: str = "") -> AsyncIterator[pb.Standing]:
+    async def watch(self, node: str = "") -> AsyncIterator[pb.JobStatus]:
         """Yields the status now and after each change. A slow reader may miss intermediate states, but not the latest."""
         dispatcher = self._dispatcher()
         status_watch = JobStatusWatch(dispatcher.stream_context, self.job, node)
         status_watch.begin()
         try:
-            seen: pb.Standing | None = None
+            seen: pb.JobStatus | None = None
             while True:
                 seen = await status_watch.until(lambda standing, seen=seen: standing is not seen)  # type: ignore[misc]
                 yield seen
@@ -93,11 +92,11 @@ class Rendezvous:
         """The nodes of a round, by rank; 0: the last round. Its `round` is 0 if there is none."""
         return await self._calls.call(WORLD, pb.WorldRequest(job=self.job, round=round_number))
 
-    async def close(self, reason: str = "", *, outcome: "pb.Outcome" = pb.CANCELED) -> pb.Standing:
+    async def close(self, reason: str = "", *, outcome: "pb.Outcome" = pb.CANCELED) -> pb.JobStatus:
         """Closes the job; its nodes get the reason. Raises JobNotFoundError."""
         return await self._request("Close", pb.CloseRequest(job=self.job, reason=reason, outcome=outcome))
 
-    async def reopen(self) -> pb.Standing:
+    async def reopen(self) -> pb.JobStatus:
         """Turns a failed or canceled job into a paused one: the next node resumes it, with its checkpoints, and its limits count
         from 0. Other jobs stay as they are. Raises JobNotFoundError.
         """
@@ -107,7 +106,7 @@ class Rendezvous:
         """Deletes the job and all of its keys. Raises JobNotFoundError, JobInUseError."""
         await self._request("Remove", pb.RemoveRequest(job=self.job))
 
-    async def exclude(self, node: str, reason: str = "", *, cool_down: float = 0.0) -> pb.Standing:
+    async def exclude(self, node: str, reason: str = "", *, cool_down: float = 0.0) -> pb.JobStatus:
         """Excludes a node or machine for `cool_down` seconds (0: until it is readmitted). If it is part of the current round, the round
         ends. Raises JobNotFoundError.
         """
@@ -116,11 +115,11 @@ class Rendezvous:
         )
         return await self._request("Exclude", request)
 
-    async def readmit(self, node: str) -> pb.Standing:
+    async def readmit(self, node: str) -> pb.JobStatus:
         """Allows an excluded node to join again. Raises JobNotFoundError."""
         return await self._request("Readmit", pb.ReadmitRequest(job=self.job, node=node))
 
-    async def preempt(self, reason: str = "", *, node: str = "") -> pb.Standing:
+    async def preempt(self, reason: str = "", *, node: str = "") -> pb.JobStatus:
         """Gives notice that a node, or the whole job, will be preempted, so that all workers save. Then the others go on
         without that node, or the job is paused. Raises JobNotFoundError, RoundOverError.
         """
@@ -268,5 +267,5 @@ class Rendezvous:
         """Forgets the checkpoint of a step; its files stay. Returns whether there was one. Raises JobNotFoundError."""
         return await discard_checkpoint(self._calls, self.job, step)
 
-    async def _request(self, name: str, request: Message) -> pb.Standing:
+    async def _request(self, name: str, request: Message) -> pb.JobStatus:
         return (await self._calls.call(change(name), request)).standing
