@@ -33,7 +33,7 @@ plugins:
             show_source: false
             separate_signature: true
             members_order: source
-            filters: ["!^_"]
+            filters: ["!^_", "!_FIELD_NUMBER$"]
 markdown_extensions:
   - admonition
   - tables
