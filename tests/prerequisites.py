@@ -22,6 +22,7 @@ PREREQUISITES = (
     ("tests/torch/test_submitit.py", find_spec("submitit"), "needs submitit: make test-frameworks"),
     ("tests/frameworks/*", find_spec("torch"), "needs torch and its frameworks: make test-frameworks"),
     ("tests/torchft/*", find_spec("torchft"), "needs torchft: make test-torchft"),
+    ("tests/jax/test_embedded.py", find_spec("jax"), "needs jax: make test-jax"),
     ("tests/jax/test_processes.py", find_spec("jax"), "needs jax: make test-jax"),
     ("tests/ui_browser/*", os.environ.get("RAFTKV_BROWSER"), "needs Chromium: make test-ui"),
     ("tests/kubernetes/*", os.environ.get("RAFTKV_KUBERNETES"), "needs Kubernetes' programs: make test-kubernetes"),

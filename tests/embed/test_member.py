@@ -1,6 +1,7 @@
 """raftkv.embed.Member, with real processes."""
 
 import os
+import re
 import signal
 import socket
 import subprocess
@@ -18,6 +19,7 @@ from raftkv.embed.process import Process
 from raftkv.embed.secret import certificates_from
 from raftkv.errors import ConfigError, RaftKVError
 from raftkv.testing.ports import Ports
+from tests.docs.pages import ROOT, blocks
 from tests.embed.leftovers import processes_with, until
 
 EXAMPLE = Path(__file__).parents[2] / "examples" / "no_server.py"
@@ -69,6 +71,15 @@ def test_three_copies_of_the_example_elect_another_leader_after_a_kill(tmp_path,
         until(lambda: leader(1), lambda: [each.log_tail() for each in copies]).kill()
         assert until(lambda: leader(2), lambda: [each.log_tail() for each in copies]) is not leader(1)
     until(lambda: not processes_with(tmp_path))
+
+
+def test_programs_of_the_guide(tmp_path, endpoints, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    whole, steps = (block.text for block in blocks(ROOT / "docs" / "embedded.md") if block.language == "python")
+    program = whole.replace("127.0.0.1:4001,127.0.0.1:4003,127.0.0.1:4005", endpoints[0])
+    program = program.replace("await asyncio.Event().wait()", "pass") + steps
+    printed = subprocess.check_output([sys.executable, "-c", program, endpoints[0]], text=True)
+    assert re.fullmatch(rf"{endpoints[0]} leads with token .+\nTrue\n", printed)
 
 
 def test_endpoint_must_be_one_of_the_members(tmp_path):
