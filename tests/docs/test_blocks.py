@@ -52,6 +52,7 @@ RUN_BY = {
     "cli": "cli/test_documentation.py",
     "client": "client/test_guide.py",
     "containers": "client/test_recipe_guides.py",
+    "embedded": "embed/test_member.py",
     "frameworks": "frameworks/test_ordinary_week.py",
     "gateway": "server/gateway/test_documentation.py",
     "troubleshooting": "deploy/test_documentation.py",
