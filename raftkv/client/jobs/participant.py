@@ -157,7 +157,7 @@ class Participant:
         if self._status_watch is not None:
             self._status_watch.end()
             with suppress(RaftKVError, TimeoutError):
-                async with asyncio.timeout_at(deadline):
+                async with asyncio.timeout_at(deadline - DISCONNECT_GRACE_S):  # the rest is for the revocation
                     await self.leave(reason)
         if self._lease is not None:
             await self._lease.close(timeout=max(DISCONNECT_GRACE_S, deadline - loop.time()))
