@@ -17,7 +17,7 @@ from contextlib import suppress
 from raftkv.client.jobs.calls import HISTORY, change
 from raftkv.client.jobs.participant import Participant, Round
 from raftkv.client.jobs.stacks import format_stacks
-from raftkv.errors import RaftKVError, RendezvousTimeoutError, RoundOverError
+from raftkv.errors import RaftKVError, RoundOverError
 from raftkv.pb import rendezvous as pb
 from raftkv.recipes.arguments import optional_seconds
 
@@ -68,9 +68,7 @@ class NodeAgent:
                 return await node.next_round(failure=failure, failed_at=failed_at, resume=False)
         except TimeoutError:
             stop_observing()
-            with suppress(RaftKVError):
-                await node.leave("no world in time")
-            raise RendezvousTimeoutError(node.job, timeout or 0.0) from None
+            raise await node._give_up(timeout or 0.0) from None
         finally:
             stop_observing()
 

@@ -202,9 +202,14 @@ class Participant:
             async with asyncio.timeout(optional_seconds("timeout", timeout)):
                 return await self._next_round(failure[:1000], self._time_in_round(failed_at), resume=resume)
         except TimeoutError:
-            with suppress(RaftKVError):
+            raise await self._give_up(timeout or 0.0) from None
+
+    async def _give_up(self, waited_s: float) -> RendezvousTimeoutError:
+        """Leaves after a wait for a world. That has a limit of its own, because the cluster may be the reason for the wait."""
+        with suppress(RaftKVError, TimeoutError):
+            async with asyncio.timeout(self._ttl):
                 await self.leave("no world in time")
-            raise RendezvousTimeoutError(self._join.job, timeout or 0.0) from None
+        return RendezvousTimeoutError(self._join.job, waited_s)
 
     async def _next_round(self, failure: str, failed_at_ms: int, *, resume: bool) -> Round:
         status_watch = self._opened_status_watch()

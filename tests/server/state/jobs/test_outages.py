@@ -1,6 +1,7 @@
 """While the cluster is away, nodes keep their leases, announcements wait in order, and workers that vote can stop."""
 
 import asyncio
+import math
 import os
 import subprocess
 import sys
@@ -13,9 +14,10 @@ import pytest
 
 import raftkv
 from raftkv.client import BlockingClient, Client
+from raftkv.client.jobs.agent import NodeAgent
 from raftkv.client.jobs.outbox import outbox_of
 from raftkv.client.jobs.settings import job_settings
-from raftkv.errors import InvalidArgumentError, RoundOverError
+from raftkv.errors import InvalidArgumentError, RendezvousTimeoutError, RoundOverError
 from raftkv.pb import rendezvous as pb
 from raftkv.server.state.jobs.checkpoints import MAX_BEING_WRITTEN
 from tests.campaigns import campaign
@@ -93,6 +95,15 @@ def test_a_node_whose_lease_the_cluster_has_ended_joins_with_a_new_one(client, j
         client.lease_revoke(node._inner._lease.id)
         assert node.round_over() == "a died"
         assert node.next_round(timeout=PATIENCE_S).number == 2
+
+
+async def test_a_launcher_whose_calls_have_no_timeout_gives_up_waiting_for_a_world(cluster):
+    async with (
+        Client(cluster.endpoints, timeout=math.inf) as client,
+        client.rendezvous("gives-up").participant("a", job_settings(1, 1, {}), ttl=1) as node,
+    ):
+        with away(cluster), pytest.raises(RendezvousTimeoutError):
+            await asyncio.wait_for(NodeAgent(node).next_round(timeout=0.1), PATIENCE_S)
 
 
 def test_announcements_return_during_an_outage_and_follow_in_order(cluster, job):
