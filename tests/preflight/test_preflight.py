@@ -67,7 +67,9 @@ def test_gpus_with_errors_fail_with_the_reason(tmp_path: Path, output: str, stat
     assert (found.passed, found.text) == (False, text)
 
 
-@pytest.mark.parametrize("absent", ["[N/A]", "N/A", "[Not Supported]", "[Insufficient Permissions]"])
+@pytest.mark.parametrize(
+    "absent", ["[N/A]", "N/A", "[Not Supported]", "[Insufficient Permissions]", "[Requested functionality has been deprecated]"]
+)
 def test_values_that_a_healthy_gpu_lacks_pass(tmp_path: Path, absent: str) -> None:
     assert nvidia_smi(tmp_path, "0, NVIDIA GeForce RTX 4090" + f", {absent}" * 6 + "\n").run().passed
 
