@@ -9,7 +9,16 @@ from google.protobuf.message import Message
 from raftkv.client.lease import HeldLease
 from raftkv.client.transport.method import Method, Repeat
 from raftkv.client.transport.reconnecting_stream import ServerStream, StreamContext
-from raftkv.errors import BarrierFailedError, UnimplementedError
+from raftkv.errors import (
+    BarrierFailedError,
+    JobNotFoundError,
+    LeaseNotFoundError,
+    NodeReplacedError,
+    OutcomeUnknownError,
+    RoundOverError,
+    TooManyCheckpointsError,
+    UnimplementedError,
+)
 from raftkv.pb import rendezvous as pb
 from raftkv.pb.rendezvous import JobStatus, JobSteps, LookRequest, RendezvousResponse, StepsRequest, StepsResponse
 from raftkv.recipes.arguments import seconds, whole
@@ -17,6 +26,7 @@ from raftkv.recipes.arguments import seconds, whole
 Answered = TypeVar("Answered", bound=Message)
 
 _MAX_RANK = (1 << 32) - 1
+_ACTED_ON = (JobNotFoundError, LeaseNotFoundError, NodeReplacedError, RoundOverError, TooManyCheckpointsError)
 _SERVICE = "/raftkv.v1.Rendezvous/"
 WORLD = Method(_SERVICE + "World", pb.WorldResponse, Repeat.ALWAYS)
 LIST = Method(_SERVICE + "List", pb.ListResponse, Repeat.ALWAYS)
@@ -59,6 +69,19 @@ async def list_steps(calls: JobClient, timeout: float | None) -> Sequence[pb.Job
 def change(name: str) -> Method[pb.RendezvousResponse]:
     """A method that changes a job, through the Raft log."""
     return Method(_SERVICE + name, pb.RendezvousResponse, Repeat.BY_ID)
+
+
+async def call_change(calls: JobClient, name: str, request: Message, timeout: float | None = None) -> pb.RendezvousResponse:
+    """Makes a change of a node or a worker. If its response was lost and the repetition is rejected, raises that rejection.
+
+    Whether the first copy was applied does not matter: the caller has to act on the end of its round or its lease either way.
+    """
+    try:
+        return await calls.call(change(name), request, timeout=timeout)
+    except OutcomeUnknownError as error:
+        if isinstance(error.__cause__, _ACTED_ON):
+            raise error.__cause__ from None
+        raise
 
 
 async def has_current_rules(calls: JobClient, job: str, timeout: float | None = None) -> bool:

@@ -19,7 +19,7 @@ from raftkv.client.jobs.calls import (
     JobClient,
     JobStatusWatch,
     barrier_request,
-    change,
+    call_change,
     reopen_job,
     wait_at_barrier,
 )
@@ -39,6 +39,7 @@ from raftkv.errors import (
 )
 from raftkv.pb import rendezvous as pb
 from raftkv.recipes.arguments import optional_seconds
+from raftkv.recipes.lease_term import LeaseState
 from raftkv.recipes.signal import call_back
 
 DEFAULT_TTL_S = 10
@@ -126,11 +127,13 @@ class Participant:
         self._has_joined = False
         self._reopen = reopen
         self._ttl = ttl
-        self.make_lease: Callable[[], NodeLease] = lambda: node_lease(calls, ttl, disconnect_grace)
+        self.make_lease: Callable[[], NodeLease] = lambda: self._observed(node_lease(calls, ttl, disconnect_grace))
         """Replace it before `open` to keep the node alive in another way, such as from another process."""
         self._opened_with: CallDispatcher | None = None
         self._require_fit = require_fit
         self._lease: NodeLease | None = None
+        self._at_risk_since: float | None = None
+        """By the loop's clock: since when the cluster has not responded to the lease's keepalives in time."""
         self._status_watch: JobStatusWatch | None = None
         self._observers: dict[int, Callable[[pb.JobStatus], None]] = {}
         self._numbers = count()
@@ -247,7 +250,7 @@ class Participant:
         while True:
             request.lease = await self._hold_lease()
             try:
-                response = await self._calls.call(change("Join"), request)
+                response = await call_change(self._calls, "Join", request)
             except LeaseNotFoundError:
                 self._lease = None  # the lease has ended, and this process has not noticed yet
                 continue
@@ -437,6 +440,13 @@ class Participant:
             for observer in list(self._observers.values()):
                 call_back(observer, self.standing)
 
+    def _observed(self, lease: HeldLease) -> HeldLease:
+        def on_state(state: LeaseState) -> None:
+            self._at_risk_since = asyncio.get_running_loop().time() if state is LeaseState.AT_RISK else None
+
+        lease.observe(on_state)
+        return lease
+
     async def _hold_lease(self) -> int:
         """Returns the id of this node's lease; grants a new one if the last is lost."""
         if self._lease is None or not self._lease.alive:
@@ -461,7 +471,7 @@ class Participant:
 
     async def _request(self, name: str, request: Message) -> None:
         self._check_process()
-        response = await self._calls.call(change(name), request)
+        response = await call_change(self._calls, name, request)
         if self._status_watch is not None:
             self._status_watch.take(response)
 

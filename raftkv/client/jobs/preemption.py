@@ -29,7 +29,7 @@ from typing import Self
 
 from google.protobuf.message import Message
 
-from raftkv.client.jobs.calls import JobClient, JobStatusWatch, change
+from raftkv.client.jobs.calls import JobClient, JobStatusWatch, call_change, change
 from raftkv.client.jobs.outbox import WAIT_S, Outbox, ends_in_order, outbox_of
 from raftkv.client.jobs.signals import SignalCatcher
 from raftkv.client.transport.dispatcher import CallDispatcher
@@ -311,7 +311,7 @@ class Preemption:
 
     async def _acknowledge(self, answer: pb.AcknowledgePreemptionRequest) -> None:
         assert self._status_watch is not None, "a notice is opened first"
-        self._status_watch.take(await self._calls.call(change("AcknowledgePreemption"), answer, timeout=math.inf))
+        self._status_watch.take(await call_change(self._calls, "AcknowledgePreemption", answer, math.inf))
 
     async def _until(self, condition: Callable[[pb.JobStatus], bool]) -> None:
         """Also returns when the round has ended."""

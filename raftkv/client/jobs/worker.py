@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 from raftkv.client.jobs.calls import (
     JobClient,
     barrier_request,
-    change,
+    call_change,
     discard_checkpoint,
     has_current_rules,
     latest_checkpoint,
@@ -128,7 +128,7 @@ class Worker:
         place = self.place
         kind = pb.ReportRequest.PROGRESS
         request = pb.ReportRequest(job=place.job, node=place.node, token=place.token, kind=kind, step=step)
-        await self._send(lambda timeout: self._calls.call(change("Report"), request, timeout=timeout), None)
+        await self._send(lambda timeout: call_change(self._calls, "Report", request, timeout), None)
 
     async def barrier(self, name: str, *, nodes: Sequence[str] = (), timeout: float | None = None) -> None:
         """As `Participant.barrier`. A node has entered when the first of its workers has."""
@@ -171,7 +171,7 @@ class Worker:
                 self._has_current_rules = await has_current_rules(self._calls, place.job, timeout)
                 if not self._has_current_rules:  # the cluster would take this shard for that of the node
                     raise UnimplementedError("raftkv: announce(by_worker=True) needs all members of the cluster to be upgraded")
-            await self._calls.call(change("Announce"), request, timeout=timeout)
+            await call_change(self._calls, "Announce", request, timeout)
             if on_done is not None:
                 call_back(lambda _: on_done(), None)
             return True
