@@ -148,6 +148,8 @@ class AgentHooks:
         status, received = self._round_status(), death_sig
         if signalled and received in self._signals.all and status is not None and status.stoppable and self._started:
             death_sig = self._stop_with_notice(received)
+        elif self._node is not None and self._node.cut_off:
+            death_sig = signal.SIGKILL  # SIGTERM would be a notice, after which they save
         self.interrupted = status is not None
         self._node, self._started = None, False
         self._stop(death_sig, *args, **options)
@@ -170,7 +172,8 @@ class AgentHooks:
             # torch's poll stops all workers if one has ended by a signal, and the others may still be saving.
             may_poll = not _running(workers) if self._signalled_workers else recorded
             if may_poll and (result := workers.wait(0)) is not None:
-                if recorded and not result.is_failed():
+                # The signal may have reached a handler of the program's own, which exits with 0 long before the end.
+                if recorded and not result.is_failed() and not self._signalled_workers:
                     _report(participant.succeed())  # counts only if the program has finished meanwhile
                 break
             if CLOCK.now() > deadline:

@@ -126,7 +126,8 @@ class RaftkvRendezvous(RendezvousHandler):
         self._store_ttl_s = options.number("store_ttl", STORE_TTL_S)
         self._modules = options.modules("preload")
         self._requeue_code = settings.requeue_exit_code(parameters.config, label)
-        self._shutdown_timeout_s = options.seconds("shutdown_timeout", 0) if options.text("shutdown_timeout") else None
+        self._shutdown_timeout_s = options.optional_seconds("shutdown_timeout")
+        self._outage_timeout_s = options.optional_seconds("outage_timeout")
         self._signals = NoticeSignals(options.text("notice_signals"))
         self._hooks: AgentHooks | None = None
         self._program = ""
@@ -195,8 +196,9 @@ class RaftkvRendezvous(RendezvousHandler):
     def shutdown(self) -> bool:
         """Leaves the job. For a program that calls the handler without an agent, this reports success, unless it is raising an error."""
         raised = None if sys.exception() is self._outer_error else sys.exception()
+        only_leaves = isinstance(raised, SignalException | KeyboardInterrupt | RendezvousTimeoutError)  # the others go on
         try:
-            if self._resident is not None and not self._left and not isinstance(raised, SignalException | KeyboardInterrupt):
+            if self._resident is not None and not self._left and not only_leaves:
                 self._resident.run(self._report(self._resident.value.participant, raised))
         except (RaftKVError, TimeoutError):
             return False  # the lease will expire
@@ -275,7 +277,8 @@ class RaftkvRendezvous(RendezvousHandler):
             if self._members is not None:
                 run_on_loop(self._members.enter(self._join_timeout_s))
             take_part = partial(self._take_part, self._program)
-            self._resident = Resident(lambda: _agent(self._access, take_part, self._join_timeout_s), f"agent of {self._job}")
+            agent = partial(_agent, self._access, take_part, self._join_timeout_s, outage_timeout_s=self._outage_timeout_s)
+            self._resident = Resident(agent, f"agent of {self._job}")
         return self._resident
 
     def _standing(self) -> pb.Standing | None:
@@ -288,9 +291,11 @@ class RaftkvRendezvous(RendezvousHandler):
 
 
 @asynccontextmanager
-async def _agent(access: Access, take_part: Callable[[Client], Participant], timeout_s: float) -> AsyncIterator[Agent]:
+async def _agent(
+    access: Access, take_part: Callable[[Client], Participant], timeout_s: float, *, outage_timeout_s: float | None
+) -> AsyncIterator[Agent]:
     async with connected(access, timeout=timeout_s) as client, take_part(client) as participant:
-        yield Agent(client, participant, NodeAgent(participant))
+        yield Agent(client, participant, NodeAgent(participant, outage_timeout=outage_timeout_s))
 
 
 def _bound(host: str) -> socket.socket:

@@ -25,6 +25,7 @@ KNOWN = frozenset(
         "master_addr",
         "node",
         "notice_signals",
+        "outage_timeout",
         "password",
         "preload",
         "reopen",
@@ -90,6 +91,10 @@ class RdzvConf:
         if seconds is None or not seconds >= 0:
             raise ConfigError(f"--rdzv-conf {name}={text}: write seconds, from 0 on")
         return seconds
+
+    def optional_seconds(self, name: str) -> float | None:
+        """A duration, or None if the option is not given."""
+        return self.seconds(name, 0) if self.text(name) else None
 
     def number(self, name: str, default: int) -> int:
         """A whole number."""

@@ -29,8 +29,12 @@ _LOG = logging.getLogger(__name__)
 class NodeAgent:
     """The decisions of a launcher, for an open Participant."""
 
-    def __init__(self, participant: Participant) -> None:
+    def __init__(self, participant: Participant, *, outage_timeout: float | None = None) -> None:
+        """`outage_timeout`: seconds for which the workers may go on after the node's lease has come to be at risk; None: no limit."""
         self.participant = participant
+        self.cut_off = False
+        """Whether that time has passed in this round. Kill the workers then, because another world may be saving where they do."""
+        self._outage_timeout_s = optional_seconds("outage_timeout", outage_timeout)
         self._calls, self._dispatcher = participant._calls, participant._dispatcher
         self._loop: asyncio.AbstractEventLoop | None = None
         self._making_room = False
@@ -51,7 +55,7 @@ class NodeAgent:
         """
         node, timeout = self.participant, optional_seconds("timeout", timeout)
         loop = self._loop = asyncio.get_running_loop()
-        limit = asyncio.timeout(timeout)
+        limit, self.cut_off = asyncio.timeout(timeout), False
 
         def on_status(status: pb.JobStatus) -> None:
             if timeout is None or limit.expired():
@@ -82,6 +86,8 @@ class NodeAgent:
             return False
         if status.token != world.token:
             return status.outcome != pb.SUCCEEDED
+        if self._outage_is_too_long(self._loop.time()):
+            return True
         if not status.waiting or status.growth_delayed:
             return False
         if status.stoppable and world.rank == 0 and not status.HasField("preemption"):
@@ -104,6 +110,13 @@ class NodeAgent:
                 status = await node.until(lambda status: status.token != token)
                 return not status.planned_stop and not status.paused
         return node.status is not None and node.status.role == pb.DONE
+
+    def _outage_is_too_long(self, now: float) -> bool:
+        since, limit_s = self.participant._at_risk_since, self._outage_timeout_s
+        if not self.cut_off and since is not None and limit_s is not None and now - since >= limit_s:
+            self.cut_off = True
+            _LOG.warning("raftkv: the cluster has not responded within outage_timeout=%g, so the workers are killed", limit_s)
+        return self.cut_off
 
     async def _after_hang(self, max_hangs: int) -> None:
         """Logs the stacks if the last round has hung, and fails the job if that happens too often."""
