@@ -45,6 +45,24 @@ class GroupStore(dist.TCPStore):
         super().__init__(endpoint.host, endpoint.port, is_master=False, timeout=timeout)
         self._endpoint = endpoint
 
+    # These requests have no response in TCPStore's protocol. The response to a `check` comes when they are committed.
+
+    def set(self, key: str, value: Any) -> None:
+        super().set(key, value)
+        self.check([key])
+
+    def append(self, key: str, value: Any) -> None:
+        super().append(key, value)
+        self.check([key])
+
+    def multi_set(self, keys: list[str], values: list[Any]) -> None:
+        super().multi_set(keys, values)
+        self.check(keys[:1])
+
+    def queue_push(self, key: str, value: Any) -> None:
+        super().queue_push(key, value)
+        self.check([key])
+
     def close(self) -> None:
         """Lets the endpoint end, although the store is still referenced."""
         self._endpoint.close()

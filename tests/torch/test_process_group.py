@@ -103,11 +103,23 @@ def test_endpoint_of_an_address_commits_the_last_write_and_ends_with_its_store(e
     before = set(descendants(os.getpid()))
     store, _, _ = next(rendezvous(f"raftkv://{endpoints}/dropped?rank=0&world_size=1&round=1"))
     (child,) = set(descendants(os.getpid())) - before
-    store.set("last", "words")
+    dist.PrefixStore("group", store).set("last", "words")  # as a group does: it does not wait
     del store
     deadline = CLOCK.now() + PATIENCE_S
     with closing(Store(Access(endpoints), Namespace("dropped", "1"))) as other:
         while child in descendants(os.getpid()):
             assert CLOCK.now() < deadline
-            other.check(["last"])
-        assert other.check(["last"])
+            other.check(["group/last"])
+        assert other.check(["group/last"])
+
+
+def test_other_ranks_see_a_write_to_the_store_of_an_address_when_it_has_returned(endpoints):
+    store, _, _ = next(rendezvous(f"raftkv://{endpoints}/seen?rank=0&world_size=1&round=1"))
+    with closing(store), closing(Store(Access(endpoints), Namespace("seen", "1"))) as other:
+        for number in range(10):
+            store.set(f"set {number}", "value")
+            assert other.check([f"set {number}"])
+            store.append(f"append {number}", "value")
+            assert other.check([f"append {number}"])
+            store.multi_set([f"multi {number}"], ["value"])
+            assert other.check([f"multi {number}"])
