@@ -82,7 +82,8 @@ class Program(NamedTuple):
         os.sched_setaffinity(0, self.cpus)
         if obstacle := imports.obstacle(self.environment):
             sys.stderr.write(
-                f"raftkv: this worker starts without preloaded modules, because they {obstacle} when they are imported\n"
+                f"raftkv: this worker starts without preloaded modules, because they {obstacle} when they are imported."
+                " Leave the module that does so out of --rdzv-conf preload\n"
             )
             os.execve(sys.executable, [sys.executable, "-u", *self.arguments], self.environment)  # noqa: S606  # as the proxy would
         imports.renew(self.environment)
