@@ -7,6 +7,7 @@ import pytest
 
 from raftkv.client import BlockingClient
 from raftkv.pb import rendezvous as pb
+from tests.campaigns import campaign
 from tests.torch.agents import Agent, agents, wait_until
 from tests.torch.recipes import recipe, words, write_stoppable_program
 
@@ -52,7 +53,7 @@ def test_job_that_can_be_stopped(endpoints, client, tmp_path):
     assert job.status().outcome == pb.SUCCEEDED
 
 
-@pytest.mark.parametrize("form", ["flags", "variables"])
+@pytest.mark.parametrize("form", campaign(["variables"], ["flags", "variables"]))
 def test_kubeflow(endpoints, client, tmp_path, form):
     write_stoppable_program(tmp_path)
     (tmp_path / "finish").touch()

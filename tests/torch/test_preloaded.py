@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from raftkv.client import BlockingClient
+from tests.campaigns import campaign
 from tests.torch.agents import DECIMAL, Agent, agents
 
 PROGRAM = Path(__file__).parent / "preloaded.py"
@@ -56,6 +57,6 @@ def test_numpys_generators_get_new_entropy_unless_they_have_a_seed(tmp_path):
     assert [mine == its for mine, its in zip(one.split(), other.split(), strict=True)] == [False, True]
 
 
-@pytest.mark.parametrize("call", ["numpy.random.seed", "torch.manual_seed"])
+@pytest.mark.parametrize("call", campaign(["numpy.random.seed"], ["numpy.random.seed", "torch.manual_seed"]))
 def test_module_that_sets_a_seed_is_not_forked(tmp_path, call):
     assert forked(f"import {call.partition('.')[0]}; {call}(1)", tmp_path) == [f"call {call}"] * 2
