@@ -68,8 +68,8 @@ compilable: $(VENV)/.dev  ## whether mypyc takes the hot path; `make native` com
 
 test-all: lint types contracts  ## the same with every campaign in its full length, then each environment and every planted bug (hours)
 	RAFTKV_CAMPAIGNS=full $(MAKE) unit PYTEST_ADDOPTS=--timeout=1800
-	RAFTKV_CAMPAIGNS=full $(MAKE) test-torch PYTEST_ADDOPTS='-k embedded_hosts'
-	$(MAKE) test-released test-client test-grpcio test-wheel test-lowest test-torch test-oldest-torch test-torchft test-frameworks test-jax test-ui applications mutants
+	RAFTKV_CAMPAIGNS=full $(MAKE) test-torch
+	$(MAKE) test-released test-client test-grpcio test-wheel test-lowest test-oldest-torch test-torchft test-frameworks test-jax test-ui applications mutants
 
 docs: $(VENV)/.dev  ## the tables of settings and of etcd's flags, then the site, in build/site; while writing: .venv/bin/mkdocs serve
 	$(BIN)/python docs/generate.py
