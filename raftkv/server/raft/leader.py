@@ -126,6 +126,11 @@ class Leader:
             self._check_changes(changes)
         self._append(proposals, size)
 
+    def append_urgent(self, data: bytes) -> None:
+        """Appends an entry, however many bytes wait."""
+        self._check_stays_leader()
+        self._append([(EntryKind.NORMAL, data)], len(data))
+
     def _on_propose(self, message: Propose) -> None:
         """Forwarded proposals wait here while the leader cannot append them, because their sender may not repeat them in this term."""
         size = sum([len(data) for _, data in message.proposals])
@@ -159,13 +164,18 @@ class Leader:
             proposals = [proposal for proposal in proposals if not proposal[0]]
         self._append(proposals, size)
 
-    def _check_can_propose(self, size: int) -> None:
-        """Raises ProposalDroppedError if nothing can be proposed now, or not that many bytes."""
+    def _check_stays_leader(self) -> None:
+        """Raises ProposalDroppedError if nothing can be proposed now."""
         node = self._node
         if self.transfer_target != NO_NODE:
             raise ProposalDroppedError(f"leadership is being transferred to node {self.transfer_target}")
         if node.node_id not in node.memberships.current.voters:
             raise ProposalDroppedError("this leader is being removed")
+
+    def _check_can_propose(self, size: int) -> None:
+        """Raises ProposalDroppedError if nothing can be proposed now, or not that many bytes."""
+        node = self._node
+        self._check_stays_leader()
         if self._uncommitted_bytes and self._uncommitted_bytes + size > node.config.max_uncommitted_bytes:
             raise ProposalDroppedError(f"{self._uncommitted_bytes} bytes are not committed yet")
         if node.log.applies_too_slowly(node.config.max_uncommitted_bytes):

@@ -111,6 +111,17 @@ class Raft:
         self._role.propose(proposals)
         return self._node.term
 
+    def append_urgent(self, data: bytes) -> int:
+        """As `propose`, on the leader, for an entry that must not wait for room in the log. The caller must limit such entries.
+
+        Raises:
+            ProposalDroppedError: this leader is about to step down.
+        """
+        role = self._role
+        assert isinstance(role, Leader), "a follower does not know the end of the log"
+        role.append_urgent(data)
+        return self._node.term
+
     def read_index(self, context: bytes) -> None:
         """Requests a read index. `Ready.reads` returns it, or `Ready.dropped_reads` returns `context`.
 

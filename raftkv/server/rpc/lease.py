@@ -5,7 +5,7 @@ leader. The keepalives of one turn are one request. Their responses need no task
 """
 
 from asyncio import Future, get_running_loop
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from math import ceil
 from random import Random
 from typing import Any
@@ -88,8 +88,23 @@ class LeaseService:
         granted = rpc.LeaseGrantRequest(TTL=max(request.TTL, self._shortest_ttl_s), ID=request.ID or self._new_id())
         return self.replica.propose(body(LEASE_GRANT, granted.SerializeToString()), request_id(call.metadata), call.auth_info)
 
-    def revoke(self, request: rpc.LeaseRevokeRequest, call: Call) -> Reply[Any]:  # noqa: ARG002 (the signature of handlers)
-        """Revokes a lease and deletes its keys."""
+    def revoke(self, request: rpc.LeaseRevokeRequest, call: Call) -> Awaitable[Any]:
+        """Revokes a lease and deletes its keys.
+
+        A request without the permission stays out of the log. The leader postpones an expiry while a revocation and a grant of its
+        id are unapplied, so a user who repeated both could keep the lease of another user alive.
+        """
+        try:
+            self.authorizer.check(call, request)
+        except PermissionDeniedError:
+            return self._revoke_after_catching_up(request, call)
+        return self._propose_revocation(call)
+
+    async def _revoke_after_catching_up(self, request: rpc.LeaseRevokeRequest, call: Call) -> Any:
+        await self.replica.read(lambda: self.authorizer.check(call, request))
+        return await self._propose_revocation(call)
+
+    def _propose_revocation(self, call: Call) -> Reply[Any]:
         return self.replica.propose(body(LEASE_REVOKE, call.body), request_id(call.metadata), call.auth_info)
 
     def keep_alive(self, requests: AsyncIterator[rpc.LeaseKeepAliveRequest], call: Call) -> "_KeepAlives":
