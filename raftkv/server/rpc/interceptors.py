@@ -1,7 +1,7 @@
 """Checks before every handler: rejects requests that require a leader if there is none, limits what learners serve, and
 authenticates the caller.
 
-A new member knows no users before its first snapshot, so it serves only the methods that need none. Unary calls wait a moment for
+A new member knows no users before its first snapshot, so it serves only health checks and reflection. Unary calls wait a moment for
 the snapshot, because most arrive right after the start.
 """
 
@@ -20,8 +20,12 @@ from raftkv.server.rpc.metadata import needs_leader
 from raftkv.server.rpc.method import Call, Kind, RpcMethod
 from raftkv.server.state.auth.tokens import TokenNotAppliedError
 
+AUTHENTICATE = "/etcdserverpb.Auth/Authenticate"
+"""It needs no user, but it needs the state, which has the passwords."""
+
 LEARNER_METHODS = frozenset(
     {
+        AUTHENTICATE,  # unlike in etcd; otherwise a client of this member alone could call none of the others
         "/etcdserverpb.Maintenance/Snapshot",
         "/etcdserverpb.Maintenance/Status",
         "/etcdserverpb.Watch/Watch",
@@ -33,8 +37,8 @@ LEARNER_METHODS = frozenset(
 )
 """Methods that a learner serves in addition to serializable ranges."""
 
-STATE_WAIT_S = 2.0
-"""How long a call waits for the first snapshot. After that its client should try another member."""
+STATE_WAIT_S = 1.0
+"""How long a call waits for the first snapshot. After that its client should try another member: etcdctl has two seconds to authenticate."""
 
 Check = Callable[[Any], None]
 """Raises an error if the request is invalid for every user."""
@@ -114,7 +118,7 @@ def with_interceptors(method: RpcMethod, replica: Replica, authorizer: Authorize
     handler = method.handler
     auth = replica.machine.auth
     for_learners = method.path in LEARNER_METHODS
-    is_open = ACCESS_RULES.get(method.path) is AccessRule.OPEN
+    needs_state = ACCESS_RULES.get(method.path) is not AccessRule.OPEN or method.path == AUTHENTICATE
     catches_up = method.path in AFTER_CATCHING_UP
     interceptor = AuthInterceptor(method, replica, authorizer, check)
 
@@ -131,7 +135,7 @@ def with_interceptors(method: RpcMethod, replica: Replica, authorizer: Authorize
             raise NoLeaderError
         if replica.is_learner and not for_learners and not (type(request) is RangeRequest and request.serializable):
             raise LearnerError
-        if not replica.has_state and not is_open:
+        if not replica.has_state and needs_state:
             if method.kind is not Kind.UNARY:
                 raise NoStateError
             return when_loaded(request, call)

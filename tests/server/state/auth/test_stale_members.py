@@ -2,6 +2,7 @@
 
 import asyncio
 from random import Random
+from unittest.mock import AsyncMock
 from urllib.error import HTTPError
 from urllib.request import ProxyHandler, build_opener
 
@@ -11,7 +12,6 @@ from raftkv.errors import Code, NotAllowedError, PermissionDeniedError, Unavaila
 from raftkv.pb import rpc
 from raftkv.pb.command import Command
 from raftkv.server.replica.backend_quota import BackendQuota
-from raftkv.server.rpc.access_rules import ACCESS_RULES, AccessRule
 from raftkv.server.rpc.authentication import AuthOptions, authentication
 from raftkv.server.rpc.health import HealthService
 from raftkv.server.rpc.kv import Limits
@@ -20,6 +20,7 @@ from raftkv.server.rpc.method import Call
 from raftkv.server.rpc.quota_limiter import QuotaLimiter
 from raftkv.server.rpc.services import services
 from raftkv.server.rpc.watch import WatchSettings
+from raftkv.server.state.auth.passwords import PasswordHasher
 from raftkv.server.state.auth.store import AuthInfo
 from raftkv_chaos.rigs.leases import Leases
 from raftkv_chaos.rigs.replicas import simulate, until
@@ -176,13 +177,30 @@ def test_a_member_without_state_serves_nothing_and_then_requires_a_user():
         cluster.network.isolate(4)
         served = Served(new)
         for path, method in served.methods.items():
-            if ACCESS_RULES[path] is not AccessRule.OPEN:
+            if not path.startswith("/grpc."):
                 with pytest.raises(UnavailableError, match="has not received the cluster's state"):
                     await served.call(path, method.request())
         asyncio.get_running_loop().call_later(0.1, cluster.network.heal)
         with pytest.raises(NotAllowedError):
             await served.call("KV/Range", rpc.RangeRequest(key=b"k", serializable=True))
         await until(lambda: new.replica.is_voter)
+
+    simulate(scenario)
+
+
+@pytest.mark.interpreted
+def test_a_learner_issues_the_token_that_its_status_requires(monkeypatch):
+    monkeypatch.setattr(PasswordHasher, "matches", AsyncMock(return_value=True))  # its threads do not run in virtual time
+
+    async def scenario(cluster):
+        leader = await cluster.leader()
+        await set_up(leader)
+        await add(leader, 4, learner=True)
+        served = Served(cluster.add(4))
+        await cluster.agree()
+        issued = await served.call("Auth/Authenticate", rpc.AuthenticateRequest(name="rw", password="secret"))
+        path = "/etcdserverpb.Maintenance/Status"
+        assert (await served.methods[path].handler(rpc.StatusRequest(), Call(path, {"token": issued.token}))).isLearner
 
     simulate(scenario)
 
