@@ -110,3 +110,24 @@ def test_grants_that_wait_for_an_id_do_not_delay_its_expiry():
         assert await leases.renew(leader, ID) == 30
 
     simulate(scenario)
+
+
+def test_a_deposed_leader_survives_a_grant_whose_id_was_revoked_within_a_snapshot():
+    async def scenario(cluster):
+        leases, old = Leases(cluster), await cluster.leader()
+        await leases.grant(old, ID, 60)
+        await asyncio.sleep(0.1)
+        leases.lessors[old.node_id].stop()  # all that follows may reach a paused process between two of its ticks
+        cluster.network.isolate(old.node_id)
+        await asyncio.sleep(3)
+        new = await cluster.leader()
+        await revoke(new)
+        for number in range(30):
+            await new.put("k", str(number))
+        cluster.network.heal()
+        await cluster.agree()
+        await grant(new, 60)
+        await cluster.agree()
+        assert leases.has(old, ID)
+
+    simulate(scenario, snapshot_count=5, catch_up_entries=2)

@@ -165,7 +165,7 @@ class PrimaryLessor:
 
     def granted(self, lease: Lease) -> None:
         self.ttl_s.observe(lease.ttl_s)
-        if self._task.term:
+        if self._task.term == self._replica.term:  # the timers of a past term have missed the revocations in a snapshot
             self._times.grant(lease, self._task.now())
 
     def revoked(self, lease_id: int) -> None:
