@@ -351,13 +351,12 @@ class Replica:
 
     def append_internal(self, body: bytes) -> Reply[Any]:
         """As `propose_internal`, on the leader, for a decision that depends on all earlier entries (`unapplied`): the command becomes
-        the next entry of the log, or the reply fails at once.
+        the next entry of the log, even if the writes of clients wait for room, or the reply fails at once.
         """
-        assert self.is_leader, "a follower does not know the end of the log"
         reply = self.propose_internal(body)
         proposal = self._proposals.take_newest()
         try:
-            self._proposals.bind([proposal], self._raft.propose([(EntryKind.NORMAL, proposal.data)]), self._clock.now())
+            self._proposals.bind([proposal], self._raft.append_urgent(proposal.data), self._clock.now())
         except ProposalDroppedError as error:
             self._proposals.reject(proposal, UnavailableError(f"raftkv: {error}"))
         return reply

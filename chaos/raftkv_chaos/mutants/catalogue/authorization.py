@@ -116,8 +116,8 @@ MUTANTS = (
         "a member without state serves clients (found in raftkv)",
         "raftkv.server.rpc.interceptors",
         "with_interceptors",
-        "if not replica.has_state and not is_open:",
-        "if not replica and not is_open:",
+        "if not replica.has_state and needs_state:",
+        "if not replica and needs_state:",
         ("users",),
     ),
 )

@@ -39,7 +39,7 @@ MUTANTS = (
                 PRIMARY_LESSOR,
                 "PrimaryLessor.granted",
                 """
-                if self._task.term:
+                if self._task.term == self._replica.term:  # the timers of a past term have missed the revocations in a snapshot
                     self._times.grant(lease, self._task.now())
                 """,
                 "self._times.grant(lease, self._task.now())",

@@ -334,7 +334,7 @@ MEMBERSHIP_BUGS = (
         "R36",
         "a leader accepts proposals during a leadership transfer",
         LEADER,
-        "Leader._check_can_propose",
+        "Leader._check_stays_leader",
         "if self.transfer_target != NO_NODE:",
         "if self.transfer_target != NO_NODE and not node.term:",
         ("tests:tests/server/raft/test_paper_transfer.py", "raft"),
