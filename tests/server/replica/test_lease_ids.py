@@ -10,6 +10,7 @@ from raftkv.pb import rpc
 from raftkv.server.state.command import LEASE_GRANT, LEASE_REVOKE, body
 from raftkv_chaos.rigs.leases import Leases
 from raftkv_chaos.rigs.replicas import simulate
+from tests.campaigns import campaign
 
 ID = 100
 
@@ -40,7 +41,7 @@ def test_a_lease_that_is_granted_right_after_the_expiry_of_its_id_lives():
             await asyncio.sleep(0.01)
         await leases.attach(leader, b"holder", ID)
         assert await leases.renew(leader, ID) == 60
-        await asyncio.sleep(55)
+        await asyncio.sleep(campaign(3, 55))
         assert await leader.get("holder") == ""
 
     simulate(scenario)
