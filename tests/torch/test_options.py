@@ -53,6 +53,7 @@ def test_options_of_c10d_are_accepted_and_said_to_have_no_effect(capsys):
 
 def test_the_guide_lists_every_option():
     table = (ROOT / "docs" / "torch.md").read_text().split("## Options of the rendezvous")[1].split("\n## ")[0]
+    table += (ROOT / "docs" / "embedded.md").read_text().split("## Options\n")[1].split("\n## ")[0]
     rows = [line.split("|")[1] for line in table.splitlines() if line.startswith("| `")]
     assert {name.strip(" `") for row in rows for name in row.split(",")} == KNOWN - SETTINGS.keys()
 
