@@ -9,7 +9,7 @@ from raftkv.pb import rpc
 from raftkv.server.state.command import LEASE_GRANT, PUT, body
 from raftkv_chaos.sim.cluster import SimCluster
 from raftkv_chaos.sim.knobs import draw_setup
-from raftkv_chaos.sim.logs import without_logs
+from raftkv_chaos.sim.logs import captured_logs
 from raftkv_chaos.sim.loop import run
 from raftkv_chaos.sim.memory import check_memory
 from raftkv_chaos.sim.violation import ViolationError
@@ -36,5 +36,5 @@ def test_a_difference_is_found_and_named(place):
         with pytest.raises(ViolationError, match=place):
             check_memory(node)
 
-    with without_logs():
+    with captured_logs(None):
         run(scenario())

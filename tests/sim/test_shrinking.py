@@ -67,6 +67,7 @@ def test_a_report_is_complete(tmp_path: Path) -> None:
     case = Case(3, duration_s=1.0)
     write_report(tmp_path, case, case.run(keep=True))
     names = {"case.json", "faults.txt", "history.jsonl", "log.jsonl", "report.html", "verdict.json"}
+    names |= {"nodes.log", "messages.log"}
     assert {file.name for file in tmp_path.iterdir()} == names
     assert Case.from_json((tmp_path / "case.json").read_text()) == case
 

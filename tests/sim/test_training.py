@@ -23,7 +23,7 @@ def test_training_seeds_pass(seed: int) -> None:
     assert result.verdict == OK, str(result)
 
 
-@pytest.mark.parametrize("seed", ONCE_FAILED)
+@pytest.mark.parametrize("seed", campaign(ONCE_FAILED[-1:], ONCE_FAILED))
 def test_a_training_seed_that_once_failed_passes(seed: int) -> None:
     result = run_seed(seed, workload=TRAINING)
     assert result.verdict != VIOLATION, str(result)

@@ -10,6 +10,7 @@ import random
 from collections import Counter
 from collections.abc import Callable, Iterable
 from contextlib import suppress
+from typing import Protocol
 
 from raftkv.config import ServerConfig
 from raftkv.errors import ConfigError, RemovedMemberError, RequestError, StorageError
@@ -22,10 +23,12 @@ from raftkv.server.storage.identity import Identity
 from raftkv_chaos.sim.activities import STOPPING, Activities
 from raftkv_chaos.sim.disk import SimEngine
 from raftkv_chaos.sim.invariants import SimInvariants
-from raftkv_chaos.sim.knobs import API, Setup
+from raftkv_chaos.sim.knobs import AFTER_RESPONSE, API, Setup
+from raftkv_chaos.sim.logs import Journal
 from raftkv_chaos.sim.loop import VirtualLoop
 from raftkv_chaos.sim.network import SimNetwork
 from raftkv_chaos.sim.node import Environment, NodeInstance, SimMachine
+from raftkv_chaos.sim.reads import ReadIndexes
 from raftkv_chaos.sim.recount import Recount
 from raftkv_chaos.sim.sockets import Sockets
 from raftkv_chaos.sim.violation import ViolationError
@@ -38,20 +41,40 @@ CHANGE_TIMEOUT_S = 8.0
 MAX_MACHINES = 9
 
 
+class FaultyProcess(Protocol):
+    """A client's process, as the nemesis sees it (raftkv_chaos.sim.process)."""
+
+    def pause(self, for_s: float, *, suspend: bool) -> None:
+        """Pauses the process, or suspends its machine."""
+        ...
+
+    def kill(self, *, power: bool) -> None:
+        """Ends the process."""
+        ...
+
+
 class SimCluster:
     """All machines of a run."""
 
     def __init__(
-        self, loop: asyncio.AbstractEventLoop, setup: Setup, rng: random.Random, found: Callable[[ViolationError], None]
+        self,
+        loop: asyncio.AbstractEventLoop,
+        setup: Setup,
+        rng: random.Random,
+        found: Callable[[ViolationError], None],
+        journal: Journal | None = None,
     ) -> None:
         """`found` is called with each violation of an invariant and each unexpected exit of a node."""
         self._loop = loop
         self.setup = setup
         self._rng = rng
         self.report = found
+        self._journal = journal
         self.activities: Activities | None = None
         """Set only if it is needed, because it costs time at each step."""
         self.invariants = SimInvariants(Recount() if setup.training_traffic is not None else None)
+        self._reads = None if setup.workload == API else ReadIndexes()
+        """Not beside a faulty peer, whose messages it does not see."""
         self.network = SimNetwork(loop, random.Random(rng.getrandbits(64)))
         self.environment = Environment(
             loop,
@@ -64,6 +87,8 @@ class SimCluster:
         )
         self.machines: dict[int, SimMachine] = {}
         """By number."""
+        self.processes: dict[int, FaultyProcess] = {}
+        """The latest process of each client that has one, by the client's number."""
         self._members: dict[int, SimMachine] = {}
         """By member id."""
         self._corrupted: set[int] = set()
@@ -124,6 +149,8 @@ class SimCluster:
         if instance.number == self._diverged:
             return
         try:
+            if self._reads is not None:
+                self._reads.check(instance, self.invariants.last_committed)
             self.invariants.check(self._members[instance.member_id], self._members, self._loop.time())
         except ViolationError as error:
             self.report(error)
@@ -132,7 +159,11 @@ class SimCluster:
                 raise
 
     def _on_send(self, message: Message, instance: NodeInstance) -> None:
+        if self._journal is not None:
+            self._journal.add_message(message)
         try:
+            if self._reads is not None:
+                self._reads.sent(message)
             self.invariants.sent(message, self._members[instance.member_id])
         except ViolationError as error:
             self.report(error)
@@ -150,6 +181,13 @@ class SimCluster:
                 self.injected[point] += 1
                 action(instance.number)
                 return
+
+    def on_response(self) -> None:
+        """Called when a client has got the response to a write: the failpoint AFTER_RESPONSE of all nodes, the leader first."""
+        if self.failpoints:
+            for machine in sorted(self.running(), key=lambda each: each is not self.leader()):
+                assert machine.instance is not None, "it is running"
+                self._loop.call_soon(self._on_failpoint, machine.instance, AFTER_RESPONSE)
 
     def _on_exit(self, instance: NodeInstance, error: BaseException) -> None:
         """A node exits without having been stopped."""
@@ -195,6 +233,7 @@ class SimCluster:
             self.later(RESTART_S, self.start, number)
             return
         self.sockets.start(number)
+        self.note(f"node {number}", "starts")
         try:
             machine.start(self.environment)
         except StorageError as error:
@@ -213,12 +252,22 @@ class SimCluster:
         if machine.instance is not None:
             if self.activities is not None:
                 self.activities.observe(machine.instance, STOPPING)
+            self.note(f"node {number}", "loses power" if power else "ends")
             machine.end(self.network, power=power, graceful=graceful)
             self.sockets.end(number, power=power)
 
     def is_corrupted(self, number: int) -> bool:
         """Returns whether stored data of this machine was corrupted."""
         return number in self._corrupted
+
+    def note(self, source: str, text: str) -> None:
+        """Adds a line to the logs, if they are kept."""
+        if self._journal is not None:
+            self._journal.add(source, text)
+
+    def has_faults(self) -> bool:
+        """Returns whether the run has faults, and they have not ended yet."""
+        return bool(self.setup.schedule.faults) and self.now() < self.setup.schedule.duration_s
 
     def now(self) -> float:
         """Returns the virtual time in seconds."""

@@ -1,4 +1,4 @@
-"""`raftkv-chaos sim --coverage`: the pairs of activities and the branches of the server that no seed reached.
+"""`raftkv-chaos sim --coverage`: the pairs of activities and the branches of server and client that no seed reached.
 
 Each case is measured where it runs, with coverage.py, so every executor works.
 """
@@ -11,15 +11,22 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
 
-import raftkv.server
+import raftkv
 from raftkv.server.raft import raft
 from raftkv_chaos.sim.activities import POSSIBLE_PAIRS, Pair
 from raftkv_chaos.sim.case import Case
 from raftkv_chaos.sim.run import SeedResult
 
-ROOT = Path(raftkv.server.__file__).resolve().parent
-SIMULATED = ("raft", "replica", "state", "watch")
+ROOT = Path(raftkv.__file__).resolve().parent
+MEASURED = ("server", "client", "recipes", "tcpstore")
+SIMULATED = ("raft", "replica", "state", "watch", "client", "recipes", "tcpstore")
 """The folders whose missing branches are listed. The others have code for real sockets, files and browsers."""
+NOT_SIMULATED = (
+    *("client/blocking*", "client/jobs/blocking.py", "client/loop_thread.py", "client/threads.py", "client/event_loop.py"),
+    *("client/transport/direct.py", "client/transport/grpcio.py"),
+    *("client/forked.py", "client/exit_handlers.py", "client/jobs/signals.py", "tcpstore/process.py"),
+)
+"""Files about threads, signals and forks, which are not counted."""
 
 
 def obstacle() -> str:
@@ -32,7 +39,7 @@ def obstacle() -> str:
 def _measurement() -> Any:
     from coverage import Coverage  # noqa: PLC0415 (optional)
 
-    return Coverage(data_file=None, config_file=False, branch=True, include=f"{ROOT}/*")
+    return Coverage(data_file=None, config_file=False, branch=True, include=[f"{ROOT}/{each}/*" for each in MEASURED])
 
 
 _measurement_of_process = cache(_measurement)
@@ -78,13 +85,16 @@ class Reached:
         total: Counter[str] = Counter()
         taken: Counter[str] = Counter()
         yield "lines with a branch that was never taken:"
-        for path in sorted(ROOT.glob("*/**/*.py")):
-            folder, branches = path.relative_to(ROOT).parts[0], measurement.branch_stats(str(path))
+        for path in sorted(path for each in MEASURED for path in (ROOT / each).rglob("*.py")):
+            parts = path.relative_to(ROOT / "server" if path.is_relative_to(ROOT / "server") else ROOT).parts
+            if len(parts) == 1 or any(map(path.match, NOT_SIMULATED)):
+                continue
+            folder, branches = parts[0], measurement.branch_stats(str(path))
             total[folder] += sum(exits for exits, _ in branches.values())
             taken[folder] += sum(used for _, used in branches.values())
             missing = [str(line) for line, (exits, used) in sorted(branches.items()) if used < exits]
             if missing and folder in SIMULATED:
-                yield f"  {path.relative_to(ROOT)}: {' '.join(missing)}"
+                yield f"  {'/'.join(parts)}: {' '.join(missing)}"
         yield "branches taken:"
         for folder, count in (+total).items():
             yield f"  {folder + '/':12}{taken[folder]:5} of {count:4}  {100 * taken[folder] / count:5.1f} %"

@@ -11,6 +11,7 @@ import asyncio
 import random
 from collections import deque
 from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from typing import Any, TypeVar
 
 from sortedcontainers import SortedDict
@@ -77,9 +78,9 @@ class DurableLog:
 
 
 class _CountedView(MemoryView):
-    """A view that reports each row of a scan."""
+    """A view that reports the size of each row that it reads."""
 
-    on_row: Callable[[], None]
+    on_row: Callable[[int], None]
 
     def scan(
         self, table: Table, first: bytes = b"", end: bytes | None = None, *, reverse: bool = False
@@ -88,11 +89,11 @@ class _CountedView(MemoryView):
 
     def get_many(self, table: Table, keys: list[bytes], *, reverse: bool = False) -> Iterator[bytes]:
         for value in super().get_many(table, keys, reverse=reverse):
-            self.on_row()
+            self.on_row(len(value))
             yield value
 
     def _count(self, row: tuple[bytes, bytes]) -> tuple[bytes, bytes]:
-        self.on_row()
+        self.on_row(len(row[1]))
         return row
 
 
@@ -103,8 +104,9 @@ class SimEngine(MemoryEngine):
         super().__init__()
         self.at: Callable[[str], None] = no_failpoint
         """Called at each failpoint; may raise PowerLossError."""
-        self.on_row: Callable[[], None] | None = None
-        """Called for each row that is scanned by sliced work: in a view, or while a snapshot is loaded."""
+        self.on_row: Callable[[int], None] | None = None
+        """Called with the size of each row that is scanned by sliced work: in a view, or while a snapshot is loaded."""
+        self._metered: list[int] | None = None
         self.is_loading: Callable[[], bool] = bool
         self.full = False
         self.torn = False
@@ -119,7 +121,20 @@ class SimEngine(MemoryEngine):
     def get(self, table: Table, key: bytes) -> bytes | None:
         if self.unreadable and (table, key) in self.unreadable:
             raise StorageError(f"checksum mismatch in {table.name}")
-        return super().get(table, key)
+        value = super().get(table, key)
+        if self._metered is not None and value is not None:
+            self._metered.append(len(value))
+        return value
+
+    @contextmanager
+    def metered(self) -> Iterator[list[int]]:
+        """Collects the size of every row that is read within the block. That takes no virtual time."""
+        sizes: list[int] = []
+        on_row, self.on_row, self._metered = self.on_row, sizes.append, sizes
+        try:
+            yield sizes
+        finally:
+            self.on_row, self._metered = on_row, None
 
     def scan(
         self, table: Table, first: bytes = b"", end: bytes | None = None, *, reverse: bool = False
@@ -128,7 +143,7 @@ class SimEngine(MemoryEngine):
             for damaged, key in self.unreadable:
                 if damaged is table and key >= first and (end is None or key < end):
                     raise StorageError(f"checksum mismatch in {table.name}")
-        if self.is_loading():
+        if self.is_loading() or self._metered is not None:
             return self.view().scan(table, first, end, reverse=reverse)
         on_row, self.on_row = self.on_row, None  # a long scan has a view of its own
         try:

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
 from raftkv_chaos.sim.invariants import SimInvariants
-from raftkv_chaos.sim.settling import Commits, settle
+from raftkv_chaos.sim.settling import Commits, false_failures, settle
 from raftkv_chaos.sim.translation import CommittedLogReader
 from raftkv_chaos.sim.violation import Violation
 from raftkv_jepsen.checkers import check_leases, check_list_append, check_locks, check_reads, check_watches
@@ -82,7 +82,7 @@ def judge(
     listed = pair(replace(event, value=freeze(event.value)) for event in lists)
     return Verdicts(
         {
-            "store": _check_store(Commits(log.steps, times, replay, recorded), requests),
+            "store": _check_store(Commits(log.steps, times, replay, recorded), requests, recorded),
             "reads": check_reads(requests, replay),
             "watch": check_watches(recorded, replay),
             "lease": check_leases(leased, ends, grace_s=UNLIMITED_S),
@@ -93,9 +93,10 @@ def judge(
     )
 
 
-def _check_store(commits: Commits, requests: list[Operation]) -> Verdict:
+def _check_store(commits: Commits, requests: list[Operation], events: Sequence[Event]) -> Verdict:
     """Searches for an order of all requests that explains all responses."""
     settled = settle(requests, commits)
+    settled.violations += false_failures(events, commits)
     if settled.violations:
         findings = [Finding(violation.found_by, violation.text) for violation in settled.violations]
         return Verdict(Validity.VIOLATION, findings)

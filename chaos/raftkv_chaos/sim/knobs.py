@@ -9,9 +9,9 @@ from dataclasses import dataclass, replace
 from random import Random
 
 from raftkv.server.raft.config import Config
-from raftkv_chaos.faults import LEADER, FrozenMachine, LostVolume, MemberChange
+from raftkv_chaos.faults import CLIENTS, LEADER, Crash, Fault, FrozenMachine, LostVolume, MemberChange, Pause
 from raftkv_chaos.schedule import KINDS, Schedule, draw_schedule
-from raftkv_chaos.sim.thresholds import draw_limits, draw_thresholds
+from raftkv_chaos.sim.thresholds import draw_client_thresholds, draw_limits, draw_thresholds
 
 DURATION_S = 20.0
 
@@ -22,6 +22,9 @@ with quotas); with users whose permissions change; of the store beside impolite 
 """
 WIRE_CLIENTS = {LOAD: 5, API: 4}
 """The number of clients that use HTTP/2."""
+
+AFTER_RESPONSE = "afterResponse"
+"""A failpoint that only the simulator has: a client has just got the response to a write."""
 
 MAX_GROWN_NODES = 5
 """The largest size of a cluster that starts with one node. Other faults name these nodes, too."""
@@ -93,6 +96,7 @@ class Traffic:
     key_clients: int
     appenders: int
     watchers: int
+    """Beside the one that uses the real client."""
     leaseholders: int
     lockers: int
     campaigners: int
@@ -100,14 +104,13 @@ class Traffic:
     """The number of clients whose leases end with their connections."""
     timeout_s: float
     """The timeout of a request."""
-    retries: bool
-    """Whether some writes have request ids and are retried."""
+    queue_workers: int
 
     @property
     def clients(self) -> int:
         """The number of clients, which are numbered from 1."""
-        leaseholders = self.leaseholders + self.bound_leaseholders
-        return self.key_clients + self.appenders + self.watchers + leaseholders + self.lockers + self.campaigners
+        holders = self.leaseholders + self.bound_leaseholders + self.lockers + self.campaigners + self.queue_workers
+        return self.key_clients + self.appenders + self.watchers + 1 + holders
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -126,6 +129,10 @@ class TrainingTraffic:
     max_keys: int
     max_bytes: int
     """The initial quota of each tenant."""
+    store_users: int
+    """The number of TCPStore endpoints."""
+    outage_s: float
+    """The duration of the drill's outage; 0: it has none."""
 
     @property
     def node_multiple(self) -> int:
@@ -135,7 +142,7 @@ class TrainingTraffic:
     @property
     def clients(self) -> int:
         """The number of clients, which are numbered from 1."""
-        return self.trainers + self.groups + self.tenants
+        return self.trainers + self.groups + self.tenants + self.store_users
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -189,6 +196,8 @@ def draw_setup(
     )
     if grows:
         schedule = _grow_and_shrink(schedule, Random(f"raftkv-chaos growth {seed}"))
+    if workload in {STORE, TRAINING}:
+        schedule = _with_faults_for_clients(schedule, kinds, count, Random(f"raftkv-chaos clients {seed}"))
     thresholds = draw_thresholds(seed)
     if workload == LOAD:
         thresholds["state.mvcc.sliced_work.SLICE_ROWS"] = rng.choice((1, 1, 2, 4))  # so that its keys are a large state
@@ -203,7 +212,7 @@ def draw_setup(
     if (
         workload == LOAD and not traffic.leaseholders
     ):  # a leader proposes one expiry at a time, so a right one can hide a wrong one
-        traffic = replace(traffic, lockers=0, campaigners=0, bound_leaseholders=0)
+        traffic = replace(traffic, lockers=0, campaigners=0, queue_workers=0, bound_leaseholders=0)
     training_traffic = _draw_training_traffic(Random(f"raftkv-chaos training {seed}")) if workload == TRAINING else None
     return Setup(
         workload=workload,
@@ -216,7 +225,7 @@ def draw_setup(
         connected=connected,
         window_bytes=rng.choice((1024, 8192, 256 * 1024)),
         thresholds=thresholds,
-        limits=draw_limits(rng) if workload == API else {},
+        limits=draw_limits(rng) if workload == API else draw_client_thresholds(rng),
     )
 
 
@@ -225,6 +234,24 @@ def needs_connections(schedule: Schedule) -> bool:
     return any(
         isinstance(fault, FrozenMachine | LostVolume) or getattr(fault, "damage", "") == "hung" for fault in schedule.faults
     )
+
+
+def _with_faults_for_clients(schedule: Schedule, kinds: Sequence[str], nodes: int, rng: Random) -> Schedule:
+    """Adds pauses and kills of clients, crashes right after a response, and outages of the whole cluster."""
+    faults: list[Fault] = list(schedule.faults)
+
+    def times(kind: str, *counts: int) -> list[tuple[float, float]]:
+        count = round(rng.choice(counts) * schedule.duration_s / DURATION_S) if kind in kinds else 0
+        return [(round(rng.uniform(0, schedule.duration_s), 3), round(rng.uniform(0.2, 6.0), 3)) for _ in range(count)]
+
+    faults += [Pause(at_s=at_s, for_s=for_s, node=CLIENTS) for at_s, for_s in times("pause", 0, 3, 12)]
+    faults += [Crash(at_s=at_s, node=CLIENTS, power=rng.random() < 0.5) for at_s, _ in times("crash", 0, 0, 4)]
+    for at_s, for_s in times("point", 0, 0, 2):
+        faults.append(Crash(at_s=at_s, for_s=for_s / 2, node=LEADER, power=True, point=AFTER_RESPONSE))
+    for at_s, for_s in times("crash", 0, 0, 1):
+        power, point = rng.random() < 0.5, rng.choice(("", AFTER_RESPONSE))
+        faults += [Crash(at_s=at_s, for_s=for_s, node=node, power=power, point=point) for node in range(1, nodes + 1)]
+    return replace(schedule, faults=tuple(sorted(faults, key=lambda fault: fault.at_s)))
 
 
 def _with_calm_periods(schedule: Schedule, rng: Random) -> Schedule:
@@ -293,12 +320,12 @@ def _draw_traffic(rng: Random) -> Traffic:
         think_s=rng.choice((0.05, 0.1, 0.25)),
         key_clients=rng.randint(2, 4),
         appenders=rng.randint(0, 2),
-        watchers=rng.randint(1, 2),
+        watchers=rng.randint(0, 2),
         leaseholders=rng.randint(0, 2),
         lockers=rng.choice((0, 2, 3)),
         campaigners=rng.choice((0, 0, 2)),
         timeout_s=rng.choice((0.3, 1.0, 5.0)),
-        retries=rng.random() < 0.5,
+        queue_workers=rng.choice((0, 0, 2)),
     )
 
 
@@ -316,4 +343,6 @@ def _draw_training_traffic(rng: Random) -> TrainingTraffic:
         tenants=rng.randint(1, 3),
         max_keys=rng.choice((2, 4, 8)),
         max_bytes=rng.choice((20, 60, 200)),
+        store_users=rng.choice((0, 2, 2, 3)),
+        outage_s=rng.choice((0.0, 0.0, 6.0, 12.0)),
     )

@@ -43,6 +43,8 @@ class MachineTime:
 
     create_task: Callable[..., "asyncio.Task[Any]"]
     """Set by the owner of the process's tasks."""
+    name = ""
+    """For log lines."""
 
     def __init__(
         self,

@@ -24,6 +24,7 @@ from raftkv.server.storage.engine import Table
 from raftkv.server.storage.overlay import Overlay
 from raftkv_chaos.sim.cluster import SimCluster
 from raftkv_chaos.sim.node import NodeInstance
+from raftkv_chaos.sim.reads import check_read_cost
 from raftkv_chaos.sim.violation import ViolationError
 
 MEAN_INTERVAL_S = 1.0
@@ -50,13 +51,21 @@ async def check_memory_at_random(cluster: SimCluster, rng: Random) -> None:
         instance = rng.choice(cluster.reachable()).instance
         if instance is not None:
             check_memory(instance)
+            if _is_between_entries(instance):
+                check_read_cost(instance, rng)
+
+
+def _is_between_entries(instance: NodeInstance) -> bool:
+    replica = instance.replica
+    busy = replica.incoming_snapshots.installing or replica._work.applier.busy
+    return not (busy or instance.engine.unreadable or replica.failed.done())
 
 
 def check_memory(instance: NodeInstance) -> None:
     """Raises ViolationError at a difference. Has no effect on the node, and skips it in the middle of an entry or a load."""
-    replica, engine = instance.replica, instance.engine
-    if replica.incoming_snapshots.installing or replica._work.applier.busy or engine.unreadable or replica.failed.done():
+    if not _is_between_entries(instance):
         return
+    engine = instance.engine
     on_row, engine.on_row = engine.on_row, None
     rows = instance.machine._state.view()
     engine.on_row = on_row

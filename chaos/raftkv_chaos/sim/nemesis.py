@@ -30,7 +30,7 @@ from raftkv_chaos.faults import (
     RollingRestart,
 )
 from raftkv_chaos.schedule import Schedule
-from raftkv_chaos.sim.cluster import SimCluster
+from raftkv_chaos.sim.cluster import FaultyProcess, SimCluster
 from raftkv_chaos.sim.knobs import Knobs
 from raftkv_chaos.sim.logs import LogDisks
 from raftkv_chaos.sim.node import NodeInstance, SimMachine
@@ -89,6 +89,9 @@ class SimNemesis:
             return
         self.begun += 1
         name = f"{fault.kind} {position}"
+        self._cluster.note(
+            "nemesis", f"{name}: {fault.describe().strip()}  (node 0, the leader, is {self._cluster.resolve(LEADER)})"
+        )
         undo = self._begin[type(fault)](fault)
         self._cluster.injected[_counter_name(fault)] += 1
         self._recorder.note("fault", "nemesis", name, "start" if fault.for_s else "moment")
@@ -98,6 +101,7 @@ class SimNemesis:
     def _undo(self, name: str, undo: Callable[[], None] | None) -> None:
         if self._stopped:
             return
+        self._cluster.note("nemesis", f"{name} ends")
         if undo is not None:
             undo()
         self._recorder.note("fault", "nemesis", name, "stop")
@@ -129,12 +133,20 @@ class SimNemesis:
     def _machine(self, node: int) -> SimMachine:
         return self._cluster.machines[self._cluster.resolve(node)]
 
+    def _client_process(self) -> list[FaultyProcess]:
+        """Returns a random one, if there is any."""
+        processes = list(self._cluster.processes.values())
+        return self._rng.sample(processes, min(1, len(processes)))
+
     def _crash(self, fault: Crash) -> Callable[[], None] | None:
         def crash(number: int) -> None:
             self._cluster.end(number, power=fault.power)
             self._cluster.later(fault.for_s, self._cluster.start, number)
 
-        if fault.point:
+        if fault.node == CLIENTS:
+            for process in self._client_process():
+                process.kill(power=fault.power)
+        elif fault.point:
             self._cluster.failpoints.append((fault.node, fault.point, crash))
         else:
             crash(self._cluster.resolve(fault.node))
@@ -146,7 +158,10 @@ class SimNemesis:
             if instance is not None and not instance.time.paused:
                 self._cluster.later(fault.for_s, instance.time.pause())
 
-        if fault.point:
+        if fault.node == CLIENTS:
+            for process in self._client_process():
+                process.pause(fault.for_s, suspend=self._rng.random() < 0.5)
+        elif fault.point:
             self._cluster.failpoints.append((fault.node, fault.point, pause))
         else:
             pause(self._cluster.resolve(fault.node))
@@ -275,6 +290,8 @@ def _counter_name(fault: Fault) -> str:
         variant = "upgrade"
     if isinstance(fault, Partition) and any(CLIENTS in link for link in fault.links):
         variant += " with clients"
+    if isinstance(fault, Crash | Pause) and fault.node == CLIENTS:
+        variant = "of a client"
     return f"{fault.kind} {variant}".strip()
 
 

@@ -164,6 +164,7 @@ class NodeInstance:
         loop = environment.loop
         uptime_s = rng.uniform(0.0, MAX_UPTIME_S)
         self.time = MachineTime(loop, on_step=self._on_step, step_s=STEP_S, clock_read_s=knobs.clock_read_s, uptime_s=uptime_s)
+        self.time.name = f"node {self.number}"
         self.storage = SimStorage(loop, self.time, random.Random(rng.getrandbits(64)), knobs.disk_latency_s)
         self.tasks = ProcessTasks(loop, Host(self.number, self.time), self._on_failure)
         self.time.create_task = self.tasks.create_handler
@@ -253,7 +254,7 @@ class NodeInstance:
         """Called before a message is sent."""
         self._environment.sent(message, self)
 
-    def _on_row(self) -> None:
+    def _on_row(self, _size: int) -> None:
         if not self.storage.in_job:
             self.time.spent_s += SLICE_S / sliced_work.SLICE_ROWS
 

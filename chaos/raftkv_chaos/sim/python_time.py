@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
 from raftkv_chaos.sim.machine_time import current, forget_current
+from raftkv_chaos.sim.process import ClientProcess
 
 START_UNIX_S = 1_750_000_000.0
 """The wall clock at the start of each simulation, in seconds since 1970."""
@@ -27,6 +28,8 @@ def simulated_time(loop: asyncio.AbstractEventLoop) -> Iterator[None]:
         return START_UNIX_S + loop.time() + (0.0 if machine is None else machine.wall_clock_error_s)
 
     def monotonic() -> float:
+        if isinstance(running := asyncio._get_running_loop(), ClientProcess):
+            return running.time()
         machine = current()
         return loop.time() if machine is None else machine.now()
 

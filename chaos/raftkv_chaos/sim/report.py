@@ -21,6 +21,8 @@ def write_report(folder: Path, case: Case, result: SeedResult) -> None:
     faults.txt      the schedule as text
     history.jsonl   the clients' operations, for `raftkv-jepsen check`
     log.jsonl       the committed log, for its `--log`
+    nodes.log       the log lines of nodes and clients, and the faults, in virtual time
+    messages.log    the messages of Raft, as they were sent
     report.html     the operations on a time line
     """
     folder.mkdir(parents=True, exist_ok=True)
@@ -38,6 +40,8 @@ def write_report(folder: Path, case: Case, result: SeedResult) -> None:
             writer.write(event)
     log = "".join(json.dumps({"f": f, "value": value}) + "\n" for f, value in result.log)
     (folder / "log.jsonl").write_text(log, encoding="utf-8")
+    (folder / "nodes.log").write_text(result.node_logs, encoding="utf-8")
+    (folder / "messages.log").write_text(result.messages, encoding="utf-8")
     (folder / "report.html").write_text(_page(case, result), encoding="utf-8")
 
 

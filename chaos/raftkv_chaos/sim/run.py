@@ -22,20 +22,17 @@ from raftkv_chaos.faults import ClockFault
 from raftkv_chaos.schedule import KINDS, Schedule
 from raftkv_chaos.sim.access_checker import AccessChecker
 from raftkv_chaos.sim.activities import Activities, Pair
-from raftkv_chaos.sim.clients import (
-    Appender,
-    BoundLeaseholder,
-    Campaigner,
-    KeyClient,
-    Leaseholder,
-    Locker,
-    SimClient,
-    WatchClient,
-)
 from raftkv_chaos.sim.clients.api import ApiClient, ApiTraffic
+from raftkv_chaos.sim.clients.appends import Appender
+from raftkv_chaos.sim.clients.client import SimClient
+from raftkv_chaos.sim.clients.keys import KeyClient
+from raftkv_chaos.sim.clients.leases import BoundLeaseholder, Leaseholder
 from raftkv_chaos.sim.clients.load import LOAD_CLIENTS, WireClient
+from raftkv_chaos.sim.clients.locks import Campaigner, Holder, Holdings, Locker, QueueWorker
+from raftkv_chaos.sim.clients.program import Program
 from raftkv_chaos.sim.clients.requests import RequestMaker
 from raftkv_chaos.sim.clients.users import Administrator, ClientWithUser, Operator, SharedKnowledge, Successor, User
+from raftkv_chaos.sim.clients.watches import WatchClient, Watcher
 from raftkv_chaos.sim.cluster import SimCluster
 from raftkv_chaos.sim.convergence import (
     MAX_RECOVERY_ELECTION_TIMEOUTS,
@@ -49,16 +46,17 @@ from raftkv_chaos.sim.faulty_peer import send_impossible_messages
 from raftkv_chaos.sim.health import Health
 from raftkv_chaos.sim.judge import Verdicts, judge
 from raftkv_chaos.sim.knobs import API, DURATION_S, LOAD, STORE, USERS, Setup, TrainingTraffic, draw_setup, needs_connections
-from raftkv_chaos.sim.logs import without_logs
+from raftkv_chaos.sim.logs import Journal, captured_logs, with_node_numbers
 from raftkv_chaos.sim.loop import VirtualLoop
 from raftkv_chaos.sim.memory import check_memory_at_random
 from raftkv_chaos.sim.nemesis import SimNemesis
 from raftkv_chaos.sim.passwords import seeded_secrets
+from raftkv_chaos.sim.process import simulated_processes
 from raftkv_chaos.sim.python_time import simulated_time
 from raftkv_chaos.sim.recorder import SimRecorder
 from raftkv_chaos.sim.reference import judge_api
 from raftkv_chaos.sim.thresholds import lowered
-from raftkv_chaos.sim.training import TenantRows, drill, judge_training, make_clients, tenant_rows
+from raftkv_chaos.sim.training import TenantRows, drill, end_load, judge_training, make_clients, tenant_rows
 from raftkv_chaos.sim.translation import CommittedLogReader
 from raftkv_chaos.sim.violation import Violation, ViolationError
 from raftkv_jepsen.history import Event
@@ -67,10 +65,12 @@ MIN_ACKNOWLEDGED = 25
 """A run with fewer acknowledged operations is void."""
 WIND_DOWN_S = 3.0
 """The time for clients to finish, and for the last watch responses."""
+FINISH_S = 40.0
+"""The bound for programs to finish their last operation."""
 
 CANCEL_ROUNDS = 5
-CLOSE_TIMEOUT_S = 60.0
 """The number of times that remaining tasks are cancelled."""
+CLOSE_TIMEOUT_S = 60.0
 
 _one_at_a_time = threading.Lock()
 """A simulation changes global state of the process, so only one thread at a time may run one."""
@@ -99,6 +99,9 @@ class SeedResult:
     """Only with `keep`."""
     log: list[tuple[str, dict[str, Any]]] = field(default_factory=list)
     """The committed requests, only with `keep`."""
+    node_logs: str = ""
+    messages: str = ""
+    """The log lines of all processes, and the messages of Raft; only with `keep`."""
     overlaps: dict[Pair, int] = field(default_factory=dict)
     """How often two long activities overlapped on a node."""
     arcs: dict[str, list[tuple[int, int]]] = field(default_factory=dict)
@@ -130,7 +133,7 @@ def run_seed(
         duration_s: virtual seconds under faults.
         kinds: the kinds of faults (raftkv_chaos.schedule.KINDS); empty for a run without faults.
         schedule: replaces the seed's schedule.
-        keep: return the history and the log, too.
+        keep: return the history, the committed log, the log lines and the messages, too.
         checkers: check the history, not only the invariants.
         clients: the numbers of the clients that take part; None for all.
         workload: one of raftkv_chaos.sim.knobs.WORKLOADS.
@@ -139,16 +142,17 @@ def run_seed(
     setup = draw_setup(seed, kinds=kinds, nodes=nodes, duration_s=duration_s, workload=workload)
     if schedule is not None:
         setup = replace(setup, schedule=schedule, connected=setup.connected or needs_connections(schedule))
-    run = _Run(seed, setup, clients)
     loop = VirtualLoop()
-    with _one_at_a_time, without_logs(), _without_garbage_collection(), lowered(setup.limits):
-        with lowered(setup.thresholds), seeded_secrets(seed), simulated_time(loop):
+    journal = Journal(loop) if keep else None
+    run = _Run(seed, setup, clients, journal)
+    with _one_at_a_time, captured_logs(journal), _without_garbage_collection(), lowered(setup.limits):
+        with lowered(setup.thresholds), seeded_secrets(seed), simulated_time(loop), simulated_processes():
             runner = asyncio.Runner(loop_factory=lambda: loop)
             try:
                 runner.run(run.simulate(overlaps=overlaps))
             finally:
                 run.close(runner)
-        return run.result(keep=keep, checkers=checkers)
+        return run.result(checkers=checkers)
 
 
 @contextmanager
@@ -166,7 +170,8 @@ def _without_garbage_collection() -> Iterator[None]:
 class _Run:
     """The state of a run."""
 
-    def __init__(self, seed: int, setup: Setup, client_numbers: frozenset[int] | None) -> None:
+    def __init__(self, seed: int, setup: Setup, client_numbers: frozenset[int] | None, journal: Journal | None) -> None:
+        self._journal = journal
         self._seed = seed
         self._client_numbers = client_numbers
         self._setup = setup
@@ -191,7 +196,7 @@ class _Run:
         loop.set_exception_handler(self._on_loop_error)
         self._violation_found = loop.create_future()
         self._recorder, self._lists, self._fenced = (SimRecorder(loop) for _ in range(3))
-        self._cluster = SimCluster(loop, self._setup, self._fork(), self._report)
+        self._cluster = SimCluster(loop, self._setup, self._fork(), self._report, self._journal)
         self._cluster.activities = Activities() if overlaps else None
         self._nemesis = SimNemesis(self._cluster, self._recorder, self._setup.newer, self._fork())
         self._nemesis.schedule_faults(self._setup.schedule)
@@ -216,6 +221,7 @@ class _Run:
             task.add_done_callback(self._on_client_end)
         await asyncio.sleep(self._setup.schedule.duration_s)
         self._nemesis.stop()
+        end_load(self._clients)
         bound_s = max(
             MIN_RECOVERY_S,
             MAX_RECOVERY_ELECTION_TIMEOUTS * max(self._setup.knobs.election_timeout_s, self._setup.newer.election_timeout_s),
@@ -227,17 +233,32 @@ class _Run:
             await convergence.restart_all()
             await drill(self._clients, self._setup.training_traffic, self._cluster)
         for client in self._clients:
-            client.busy = False
+            client.stop()
+        await convergence.restart_all()
+        await self._wait_for_programs()
         await convergence.check_all()
         await asyncio.sleep(WIND_DOWN_S)
         for machine in self._cluster.running():
             machine.engine.unreadable.clear()  # for the checks
+        for client in self._clients:
+            if isinstance(client, Program):
+                client.check_end()
         self._tenant_rows = {} if self._setup.training_traffic is None else tenant_rows(self._cluster)
         self._record_end()
         for task in client_tasks:
             task.cancel()
         if self._setup.workload == API:
             await check_divergence_is_noticed(self._cluster, self._fork())
+
+    async def _wait_for_programs(self) -> None:
+        """Checks that every call of the real client returns in the end."""
+        deadline = self._cluster.now() + FINISH_S
+        for program in [client for client in self._clients if isinstance(client, Program)]:
+            while not program.finished:
+                if self._cluster.now() > deadline:
+                    text = f"{program.process} still waits for {program.waits_for}, {FINISH_S:.0f} s after the cluster has recovered"
+                    raise ViolationError("program hangs", text)
+                await asyncio.sleep(0.1)
 
     def _record_end(self) -> None:
         """Marks the end of the history: every open watch has received its events, or never will."""
@@ -277,7 +298,8 @@ class _Run:
         kinds: list[type[SimClient]] = [KeyClient] * traffic.key_clients + [Appender] * traffic.appenders
         kinds += [WatchClient] * traffic.watchers + [Leaseholder] * traffic.leaseholders
         kinds += [Locker] * traffic.lockers + [Campaigner] * traffic.campaigners
-        kinds += [BoundLeaseholder] * traffic.bound_leaseholders
+        kinds += [BoundLeaseholder] * traffic.bound_leaseholders + [QueueWorker] * traffic.queue_workers + [Watcher]
+        holdings = Holdings(self._fenced)
         if self._setup.workload == LOAD:
             kinds += LOAD_CLIENTS
             health = Health(self._cluster)
@@ -285,8 +307,8 @@ class _Run:
             client = kind(number, self._cluster, self._recorder, traffic, self._fork())
             if isinstance(client, Appender):
                 client.lists = self._lists
-            if isinstance(client, Locker):
-                client.fenced = self._fenced
+            if isinstance(client, Holder):
+                client.holdings = holdings
             if isinstance(client, WireClient):
                 client.health = health
             yield client
@@ -305,6 +327,7 @@ class _Run:
                 task.cancel()
             if others:
                 await asyncio.wait(others, timeout=1.0)
+        await asyncio.sleep(1.0)  # the processes of clients unwind
         await asyncio.gather(phases, return_exceptions=True)
 
     def close(self, runner: asyncio.Runner) -> None:
@@ -335,6 +358,8 @@ class _Run:
 
     def _on_loop_error(self, _loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
         error = context.get("exception")
+        while isinstance(error, BaseExceptionGroup):
+            error = error.exceptions[0]
         if isinstance(error, ViolationError):
             self._report(error)
         elif error is not None:
@@ -346,7 +371,7 @@ class _Run:
 
     # --- the verdict -----------------------------------------------------------------------------------------------
 
-    def result(self, *, keep: bool, checkers: bool) -> SeedResult:
+    def result(self, *, checkers: bool) -> SeedResult:
         """Checks the histories and summarizes the run."""
         result = SeedResult(
             self._seed, OK, trace=self._trace(), counts=self._counts(), figures=self._figures(), setup=self._setup
@@ -365,12 +390,17 @@ class _Run:
             violations = verdicts.violations
         first = self._violation or (violations[0] if violations else None)
         if first is not None:
-            result.verdict, result.found_by, result.text, result.at_s = VIOLATION, first.found_by, first.text, first.at_s
+            result.verdict, result.found_by, result.at_s = VIOLATION, first.found_by, first.at_s
+            result.text = with_node_numbers(first.text, self._cluster.network.numbers)
         elif self._recorder.acknowledged < MIN_ACKNOWLEDGED:
             result.verdict = VOID
         elif verdicts is not None and verdicts.unknown:
             result.verdict, result.text = UNKNOWN, ", ".join(verdicts.unknown)
-        if keep:
+        if self._journal is not None:
+            result.node_logs, result.messages = (
+                with_node_numbers("".join(f"{line}\n" for line in lines), self._cluster.network.numbers)
+                for lines in (self._journal.lines, self._journal.messages)
+            )
             result.history = self._recorder.events
             result.log = [] if self._setup.workload == API else self._log()  # the checkers' format lacks its options
         return result

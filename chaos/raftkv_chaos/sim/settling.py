@@ -4,6 +4,7 @@ A request that occurs once in the history and once in the log took place when it
 
 * if the response came earlier, it was sent before the commit;
 * if the response reported success and the log has no entry, the write is lost;
+* if the client has raised an error that means "no effect", the log must not have it;
 * without a response, the log decides whether the operation took place, and with which result.
 
 Entries without a request in the history are the cluster's own. The search only has to order reads and requests that occur several
@@ -17,7 +18,7 @@ from dataclasses import dataclass, field, replace
 
 from raftkv_chaos.sim.translation import LoggedRequest
 from raftkv_chaos.sim.violation import Violation
-from raftkv_jepsen.history import Event, Operation, freeze
+from raftkv_jepsen.history import Event, Operation, Process, freeze
 from raftkv_jepsen.replay import Replay
 from raftkv_jepsen.settle import CLUSTER
 from raftkv_jepsen.store import Request, parse_request, writes
@@ -82,6 +83,23 @@ def settle(operations: Sequence[Operation], commits: Commits) -> SettledHistory:
     settled.operations.extend(commits.operation(number) for numbers in (*unrequested, commits.expired) for number in numbers)
     settled.operations.sort(key=lambda operation: operation.call)
     return settled
+
+
+def false_failures(events: Sequence[Event], commits: Commits) -> Iterator[Violation]:
+    """Finds the writes that are in the log although all calls that made them have failed."""
+    invoked: dict[Process, Request] = {}
+    calls: Counter[Request] = Counter()
+    errors: dict[Request, Event] = {}
+    for event in events:
+        if event.f in {"put", "delete", "txn", "lease_grant"} and event.type == "invoke":
+            request = invoked[event.process] = parse_request(event.f, event.value)
+            calls[request] += 1
+        elif event.f in {"put", "delete", "txn", "lease_grant"} and event.type == "fail":
+            calls[invoked[event.process]] -= 1
+            errors[invoked[event.process]] = event
+    for request, event in errors.items():
+        if not calls[request] and request in commits.by_request and writes(request):
+            yield Violation("false failure", f"{event.process} got {event.error!r}, but the log has {request}")
 
 
 def _settle_one(operation: Operation, logged: list[int], commits: Commits, violations: list[Violation]) -> Iterator[Operation]:

@@ -19,7 +19,7 @@ from collections import deque
 from collections.abc import AsyncIterator, Callable, Collection, Iterable, Mapping
 from contextvars import ContextVar
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, Protocol
 
 from raftkv import __version__
 from raftkv.server.peer.codec import PeerMessage
@@ -27,7 +27,6 @@ from raftkv.server.peer.inbound import InboundConnection
 from raftkv.server.peer.rpc import RPC_MESSAGES
 from raftkv.server.peer.tcp import LocalNode, TcpTransport
 from raftkv.server.raft.messages import InstallSnapshot
-from raftkv_chaos.sim.machine_time import MachineTime
 from raftkv_chaos.sim.network import LATENCY_S, ORDER_GAP_S, ConnectedNode, SimNetwork
 from raftkv_chaos.sim.violation import ViolationError
 
@@ -37,12 +36,26 @@ DEFAULT_TIMEOUT_S = 900.0
 """Linux's limit without socket options (tcp(7), tcp_retries2)."""
 
 
+class Process(Protocol):
+    """The event loop of a node (MachineTime) or of a client (ClientProcess)."""
+
+    dead: bool
+
+    def call_soon(self, callback: Callable[..., object], *args: Any) -> object:
+        """Calls back as soon as the process runs."""
+        ...
+
+    def deliver(self, callback: Callable[..., object], *args: Any) -> object:
+        """The same for input."""
+        ...
+
+
 @dataclass(frozen=True, slots=True)
 class Host:
     """A machine between a start and the next stop, as the owner of connections."""
 
     number: int
-    time: MachineTime
+    time: Process
 
 
 CURRENT_HOST: ContextVar[Host] = ContextVar("CURRENT_HOST")
@@ -236,7 +249,7 @@ class ConnectionEnd(asyncio.Transport):
         if data:
             self.other._open_window(len(data))
             if not self.is_closing():
-                self._protocol.data_received(data)
+                _feed(self._protocol, data)
         if self._at_end:
             self.lose(None)
 
@@ -267,6 +280,14 @@ class ConnectionEnd(asyncio.Transport):
             if self._refused_s >= timeout_s:
                 raise ViolationError("connection", f"node {self.host.number} times out on a peer that only asked it to wait")
             self.lose(TimeoutError(errno.ETIMEDOUT, "timed out"))
+
+
+def _feed(protocol: Any, data: bytes) -> None:
+    if isinstance(protocol, asyncio.BufferedProtocol):
+        memoryview(protocol.get_buffer(len(data)))[: len(data)] = data
+        protocol.buffer_updated(len(data))
+    else:
+        protocol.data_received(data)
 
 
 class Listener:
@@ -306,14 +327,18 @@ class Sockets:
     async def connect(self, make_protocol: Callable[[], asyncio.Protocol], name: str) -> tuple[ConnectionEnd, asyncio.Protocol]:
         """Like `loop.create_connection`, on the machine of the current task."""
         host, number = CURRENT_HOST.get(), int(name.removeprefix("n"))
-        await asyncio.sleep(self.latency_s())
-        while not (self.passes(host.number, number) and self.passes(number, host.number)):  # noqa: ASYNC110 (virtual time passes)
-            await asyncio.sleep(1.0)  # the SYN is retransmitted
+        await self.reach(host.number, number)
         listener = self._listeners.get(number)
         if listener is None or listener.host.time.dead:
             raise ConnectionRefusedError(errno.ECONNREFUSED, "connection refused")
         protocol = make_protocol()
         return self.establish(host, protocol, listener.host, listener.accept()), protocol
+
+    async def reach(self, source: int, target: int) -> None:
+        """Returns when the target's kernel has responded to a SYN."""
+        await asyncio.sleep(self.latency_s())
+        while not (self.passes(source, target) and self.passes(target, source)):  # noqa: ASYNC110 (virtual time passes)
+            await asyncio.sleep(1.0)  # the SYN is retransmitted
 
     def establish(self, host: Host, protocol: asyncio.Protocol, server: Host, accepted: asyncio.Protocol) -> ConnectionEnd:
         """Connects two protocols. Returns the end on `host`."""
@@ -362,6 +387,11 @@ class Sockets:
                 end.abort()
         if power:
             self._powered_off.add(number)
+
+    def disconnect(self, host: Host, *, power: bool) -> None:
+        """Ends the connections of a client's process."""
+        for end in [end for end in self._ends if end.host is host]:
+            (end.drop if power else end.abort)()
 
     # --- links -----------------------------------------------------------------------------------------------------
 

@@ -41,6 +41,14 @@ LIMITS = {
 not compiled: the others have their values inlined.
 """
 
+CLIENT_THRESHOLDS = (
+    "raftkv.tcpstore.key_watches.MANY_KEYS",
+    "raftkv.tcpstore.key_watches.EVENTS_PER_WAIT",
+    "raftkv.tcpstore.key_watches.RECENT_EVENTS",
+    "raftkv.tcpstore.keyspace.READS",
+    "raftkv.tcpstore.keyspace.MAX_READ_BATCHES",
+)
+
 _DECLARATION = re.compile(r"^(\w+): Threshold = ", re.MULTILINE)
 _IMPORT = re.compile(r"^from raftkv\.server\.([\w.]+) import (\([^)]*\)|.*)", re.MULTILINE)
 
@@ -79,13 +87,18 @@ def draw_limits(rng: Random) -> dict[str, int]:
     }
 
 
+def draw_client_thresholds(rng: Random) -> dict[str, int]:
+    """Returns some of CLIENT_THRESHOLDS with low values."""
+    return {name: rng.choice((1, 2, 3)) for name in CLIENT_THRESHOLDS if rng.random() < 0.6}
+
+
 @contextmanager
 def lowered(thresholds: Mapping[str, int]) -> Iterator[None]:
     """Within the block, these thresholds or limits of the whole process are at most these values."""
     places = [
         (vars(module), name.rpartition(".")[2], value)
         for name, value in thresholds.items()
-        for module in find_thresholds().get(name) or [import_module("raftkv.server." + name.rpartition(".")[0])]
+        for module in find_thresholds().get(name) or [_module_of(name)]
     ]
     before = [(variables, name, variables[name]) for variables, name, _ in places]
     for variables, name, value in places:
@@ -95,3 +108,8 @@ def lowered(thresholds: Mapping[str, int]) -> Iterator[None]:
     finally:
         for variables, name, value in before:
             variables[name] = value
+
+
+def _module_of(name: str) -> ModuleType:
+    module = name.rpartition(".")[0]
+    return import_module(module if name in CLIENT_THRESHOLDS else f"raftkv.server.{module}")

@@ -1,7 +1,7 @@
 """The training workload: its clients, a final drill without faults, and its checks.
 
-In the drill only one replica group stays dead. All nodes must form one world, get a preemption notice and stop together, and all
-other groups must form one quorum.
+In the drill only one replica group stays dead. All nodes must form one world, keep it through an outage of the whole cluster, get a
+preemption notice and stop together, and all other groups must form one quorum.
 """
 
 import asyncio
@@ -14,10 +14,14 @@ from raftkv.pb.command import Command
 from raftkv.pb.quota import Quota
 from raftkv.server.raft.messages import Entry, EntryKind
 from raftkv.server.state.mvcc.sliced_work import finish
-from raftkv_chaos.sim.clients import Collectives, ReplicaGroup, SimClient, Tenant, Trainer
-from raftkv_chaos.sim.clients.tenants import ROOT_PREFIX
+from raftkv_chaos.sim.clients.client import SimClient
+from raftkv_chaos.sim.clients.groups import ReplicaGroup
+from raftkv_chaos.sim.clients.tcpstore import Handovers, StoreUser, TcpStoreModel
+from raftkv_chaos.sim.clients.tenants import ROOT_PREFIX, Tenant
+from raftkv_chaos.sim.clients.trainers import TTL_S, Collectives, Trainer
 from raftkv_chaos.sim.cluster import SimCluster
 from raftkv_chaos.sim.invariants import SimInvariants
+from raftkv_chaos.sim.judge import MAX_STEPS
 from raftkv_chaos.sim.knobs import Traffic, TrainingTraffic
 from raftkv_chaos.sim.recorder import SimRecorder
 from raftkv_chaos.sim.translation import CommittedLogReader, to_row, to_text
@@ -27,10 +31,12 @@ from raftkv_jepsen.checkers.quotas import CommittedEntry, QuotaChange, QuotaLimi
 from raftkv_jepsen.checkers.rendezvous import check_rendezvous
 from raftkv_jepsen.checkers.training import check_training
 from raftkv_jepsen.history import Event, freeze, pair
+from raftkv_jepsen.linearizability import check_linearizable
+from raftkv_jepsen.linearizability.budget import Budget
 from raftkv_jepsen.store import Row
 from raftkv_jepsen.verdict import Validity
 
-DRILL_S = 120.0
+DRILL_S = 60.0
 POLL_INTERVAL_S = 0.1
 TenantRows = Mapping[str, Sequence[Row]]
 """By node: the rows below the tenants' prefixes at the end of the run."""
@@ -44,16 +50,26 @@ def make_clients(
     fork: Callable[[], random.Random],
 ) -> Iterator[SimClient]:
     """Creates the clients, numbered from 1."""
-    collectives = Collectives()
-    kinds: list[type[Trainer | ReplicaGroup | Tenant]] = [Trainer] * training_traffic.trainers
+    collectives, handovers = Collectives(), Handovers()
+    kinds: list[type[Trainer | ReplicaGroup | Tenant | StoreUser]] = [Trainer] * training_traffic.trainers
     kinds += [ReplicaGroup] * training_traffic.groups
-    kinds += [Tenant] * training_traffic.tenants
+    kinds += [Tenant] * training_traffic.tenants + [StoreUser] * training_traffic.store_users
     for number, kind in enumerate(kinds, 1):
         client = kind(number, cluster, recorder, traffic, fork())
-        client.training_traffic = training_traffic
+        if isinstance(client, StoreUser):
+            client.handovers = handovers
+        else:
+            client.training_traffic = training_traffic
         if isinstance(client, Trainer):
             client.collectives = collectives
         yield client
+
+
+def end_load(clients: Sequence[SimClient]) -> None:
+    """Stops the clients that the drill does not need. Under their load, a node with the lowest thresholds may never catch up."""
+    for client in clients:
+        if isinstance(client, Tenant | StoreUser):
+            client.stop()
 
 
 async def drill(clients: Sequence[SimClient], training_traffic: TrainingTraffic, cluster: SimCluster) -> None:
@@ -69,18 +85,45 @@ async def drill(clients: Sequence[SimClient], training_traffic: TrainingTraffic,
     if _keeps_legacy_rules(cluster):
         trainers = []
     wanted = frozenset(group.name for group in groups)
-    try:
-        async with asyncio.timeout(DRILL_S):
-            if len(trainers) >= training_traffic.min_nodes and any(not trainer.stopped_in_drill for trainer in trainers):
-                size = min(training_traffic.max_nodes, len(trainers) - len(trainers) % (training_traffic.node_multiple or 1))
-                await _until(lambda: sum(trainer.stopped_in_drill for trainer in trainers) >= size)
-            if len(groups) >= training_traffic.min_replicas:
-                await _until(lambda: all(group.last_quorum == wanted for group in groups))
-    except TimeoutError:
-        running = [f"{trainer.name} of {trainer.job}" for trainer in trainers if not trainer.stopped_in_drill]
-        incomplete = {group.name: sorted(group.last_quorum) for group in groups if group.last_quorum != wanted}
-        text = f"{DRILL_S:.0f} s without faults: {running} have not stopped together, or the quorums {incomplete} are not {sorted(wanted)}"
-        raise ViolationError("drill", text) from None
+    if len(groups) >= training_traffic.min_replicas:
+        await _until(
+            lambda: all(group.last_quorum == wanted for group in groups),
+            lambda: f"the quorums { ({group.name: sorted(group.last_quorum) for group in groups}) } are not {sorted(wanted)}",
+        )
+    for group in groups:
+        group.stop()
+    if len(trainers) >= training_traffic.min_nodes:
+        await _drill_trainers(trainers, training_traffic, cluster)
+
+
+async def _drill_trainers(trainers: Sequence[Trainer], traffic: TrainingTraffic, cluster: SimCluster) -> None:
+    size = min(traffic.max_nodes, len(trainers) - len(trainers) % (traffic.node_multiple or 1))
+
+    def tokens() -> list[int]:
+        return [each.endless_world.token for each in trainers if each.endless_world and each.endless_world.world_size == size]
+
+    def statuses() -> str:
+        return " ".join(f"{each.node.node}: {each.node.status}" for each in trainers if hasattr(each, "node")).replace(
+            "\n", " "
+        )
+
+    while True:  # the last faults may still end a world
+        await _until(lambda: len(tokens()) == size and len(set(tokens())) == 1, lambda: f"no world of {size}: {statuses()}")
+        world = tokens()
+        await asyncio.sleep(TTL_S if traffic.outage_s else 0.5)
+        if tokens() == world:
+            break
+    if traffic.outage_s and not any(map(cluster.is_corrupted, cluster.machines)):
+        cluster.injected["outage in the drill"] += 1
+        for machine in cluster.running():
+            cluster.end(machine.number, power=traffic.workers == 1)
+            cluster.later(traffic.outage_s, cluster.start, machine.number)
+        await asyncio.sleep(traffic.outage_s + 2 * TTL_S)
+        if tokens() != world:
+            raise ViolationError("outage", f"healthy nodes have lost their world in {traffic.outage_s} s: {statuses()}")
+    members = [each for each in trainers if each.endless_world]
+    members[0].give_notice()
+    await _until(lambda: all(each.stopped_in == world[0] for each in members), lambda: f"not all have stopped: {statuses()}")
 
 
 def _keeps_legacy_rules(cluster: SimCluster) -> bool:
@@ -90,9 +133,12 @@ def _keeps_legacy_rules(cluster: SimCluster) -> bool:
     return bool(absent) and not any(machine.state.rendezvous.rules.version for machine in running)
 
 
-async def _until(condition: Callable[[], bool]) -> None:
-    while not condition():  # noqa: ASYNC110 (virtual time passes)
+async def _until(condition: Callable[[], bool], failure: Callable[[], str]) -> None:
+    for _ in range(round(DRILL_S / POLL_INTERVAL_S)):
+        if condition():
+            return
         await asyncio.sleep(POLL_INTERVAL_S)
+    raise ViolationError("drill", f"{DRILL_S:.0f} s without faults: {failure()}")
 
 
 def tenant_rows(cluster: SimCluster) -> TenantRows:
@@ -116,6 +162,9 @@ def judge_training(
         "rendezvous": check_rendezvous(operations),
         "training": check_training(operations, kept),
         "lighthouse": check_lighthouse(operations, min_replicas=training_traffic.min_replicas),
+        "tcpstore": check_linearizable(
+            [each for each in operations if each.f == "tcpstore"], TcpStoreModel(), Budget(max_steps=MAX_STEPS)
+        ),
         "quotas": check_quotas(operations, replay, rows, below=ROOT_PREFIX),
     }
     return [

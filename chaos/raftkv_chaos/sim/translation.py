@@ -8,6 +8,7 @@ from typing import Any
 
 from google.protobuf.message import Message
 
+from raftkv.client.transport import method
 from raftkv.pb import kv, rpc
 from raftkv.pb.command import Command
 from raftkv.pb.raft import MembershipChange
@@ -99,16 +100,15 @@ def _operation(f: str, fields: Fields) -> rpc.RequestOp:
     return rpc.RequestOp(**{name: request_message(f, fields)})  # type: ignore[arg-type] # one field of several types
 
 
-PATHS: dict[str, tuple[str, type[Message]]] = {
-    "range": ("/etcdserverpb.KV/Range", rpc.RangeResponse),
-    "put": ("/etcdserverpb.KV/Put", rpc.PutResponse),
-    "delete": ("/etcdserverpb.KV/DeleteRange", rpc.DeleteRangeResponse),
-    "txn": ("/etcdserverpb.KV/Txn", rpc.TxnResponse),
-    "compact": ("/etcdserverpb.KV/Compact", rpc.CompactionResponse),
-    "lease_grant": ("/etcdserverpb.Lease/LeaseGrant", rpc.LeaseGrantResponse),
-    "lease_revoke": ("/etcdserverpb.Lease/LeaseRevoke", rpc.LeaseRevokeResponse),
+METHODS: dict[str, method.Method[Any]] = {
+    "range": method.RANGE,
+    "put": method.PUT,
+    "delete": method.DELETE_RANGE,
+    "txn": method.TXN,
+    "compact": method.COMPACT,
+    "lease_grant": method.LEASE_GRANT,
+    "lease_revoke": method.LEASE_REVOKE,
 }
-"""The method and the response type of each request."""
 
 
 # --- responses --------------------------------------------------------------------------------------------------------

@@ -3,13 +3,13 @@
 The values of a list show the order of the writes, so the checker can find cycles of dependencies (raftkv_jepsen.transactions).
 """
 
-from raftkv_chaos.sim.clients.client import SimClient
+from raftkv_chaos.sim.clients.program import Program
 from raftkv_chaos.sim.recorder import SimRecorder
 
 KEYS = 3
 
 
-class Appender(SimClient):
+class Appender(Program):
     """Runs transactions. Their requests are in the store's history, the transactions themselves in a separate one."""
 
     kind = "append"

@@ -7,7 +7,9 @@ request, and the quorum gets a new id.
 import asyncio
 from contextlib import suppress
 
+from raftkv.client.transport.method import PUT
 from raftkv.errors import RequestError
+from raftkv.pb import rpc
 from raftkv.pb import torchft as pb
 from raftkv_chaos.sim.calls import RefusedError, UnknownOutcomeError
 from raftkv_chaos.sim.clients.client import SimClient
@@ -64,8 +66,11 @@ class ReplicaGroup(SimClient):
             f'{{"min_replicas": {self.training_traffic.min_replicas}, "join_timeout_ms": {JOIN_TIMEOUT_MS}, '
             f'"heartbeat_timeout_ms": {HEARTBEAT_TIMEOUT_MS}}}'
         )
-        result = await self.do("put", {"key": OPTIONS, "value": options})
-        return result is not None and "error" not in result
+        with suppress(RequestError, RefusedError, UnknownOutcomeError):
+            put = rpc.PutRequest(key=OPTIONS.encode(), value=options.encode())
+            await self.caller.call(self.target(), PUT.path, put, PUT.response, timeout_s=self.timeout_s)
+            return True
+        return False
 
     async def _run_until_death(self) -> None:
         async with asyncio.TaskGroup() as tasks:
@@ -107,17 +112,22 @@ class ReplicaGroup(SimClient):
         argument = {"group": self.name, "step": member.step, "failures": member.commit_failures}
         request = pb.LighthouseQuorumRequest(requester=member)
         self.recorder.note("invoke", process, "quorum", argument, key=JOB)
-        self.timeout_s = QUORUM_TIMEOUT_S
         try:
-            response = await self.call(SERVICE + "Quorum", request, pb.LighthouseQuorumResponse, **METADATA)
+            response = await self.caller.call(
+                self.target(),
+                SERVICE + "Quorum",
+                request,
+                pb.LighthouseQuorumResponse,
+                timeout_s=QUORUM_TIMEOUT_S,
+                metadata=dict(METADATA),
+            )
         except (RequestError, RefusedError, UnknownOutcomeError, asyncio.CancelledError) as error:
+            self.switch_node()
             self._process_number += 1
             self.recorder.note("info", process, "quorum", key=JOB)
             if isinstance(error, asyncio.CancelledError):
                 raise
             return None
-        finally:
-            self.timeout_s = self.traffic.timeout_s
         quorum = response.quorum
         result = {"id": quorum.quorum_id, "members": [[each.replica_id, each.step] for each in quorum.participants]}
         self.recorder.note("ok", process, "quorum", result, key=JOB)

@@ -1,13 +1,13 @@
 """Clients that read and write keys: put, delete, compare-and-set, transactions, all kinds of reads, and compaction."""
 
-from raftkv_chaos.sim.clients.client import SimClient
+from raftkv_chaos.sim.clients.program import Program
 from raftkv_chaos.sim.translation import Fields
 
 PREFIX = "k"
 PREFIX_END = "l"
 
 
-class KeyClient(SimClient):
+class KeyClient(Program):
     """Sends random requests, one at a time."""
 
     kind = "keys"

@@ -1,17 +1,17 @@
 """Clients that grant a lease, attach keys, renew it for a while, query it, and let it expire."""
 
 import asyncio
+from contextlib import suppress
 from typing import Any, Self
 
-from raftkv.errors import RequestError
+from raftkv.errors import RaftKVError
 from raftkv.pb import rpc
 from raftkv.server.rpc.metadata import DISCONNECT_GRACE
 from raftkv_chaos.sim.calls import RefusedError, SimCaller, SimStream, UnknownOutcomeError
-from raftkv_chaos.sim.clients.client import SimClient
+from raftkv_chaos.sim.clients.program import Program
 from raftkv_chaos.sim.node import NodeInstance, SimMachine
 
 KEEP_ALIVE = "/etcdserverpb.Lease/LeaseKeepAlive"
-TIME_TO_LIVE = "/etcdserverpb.Lease/LeaseTimeToLive"
 
 
 async def renew(caller: SimCaller, machine: SimMachine, lease: int, timeout_s: float) -> int:
@@ -57,7 +57,7 @@ class Keepalives:
         return rpc.LeaseKeepAliveResponse.FromString(response.result()).TTL
 
 
-class Leaseholder(SimClient):
+class Leaseholder(Program):
     """Uses one lease after the other."""
 
     kind = "lease"
@@ -73,7 +73,9 @@ class Leaseholder(SimClient):
             return
         for _ in range(self.rng.randrange(3)):
             await self.do("put", {"key": f"leased{self.rng.randrange(4)}", "value": self.unique(), "lease": lease})
-        for _ in range(self.rng.randrange(6)):
+        if self.rng.random() < 0.5:
+            await self._hold(lease)
+        for _ in range(self.rng.randrange(4)):
             await asyncio.sleep(result["ttl"] * self.rng.choice((0.2, 0.4, 0.9)))
             if not self.busy or not await self.keep_alive(lease):
                 break
@@ -83,31 +85,40 @@ class Leaseholder(SimClient):
             await asyncio.sleep(result["ttl"] * self.rng.uniform(0.5, 1.5))
             await self.observe(lease)
 
+    async def _hold(self, lease: int) -> None:
+        """Lets the client renew the lease. What that promises about the lease counts as the response to a keepalive."""
+        with suppress(RaftKVError):
+            async with self.client.adopt_lease(lease) as held:
+                for _ in range(self.rng.randrange(12)):
+                    await asyncio.sleep(self.rng.uniform(0.0, 1.0))
+                    if (promised_s := held.remaining - self.clock_error_s(held.ttl)) > 0:
+                        self.recorder.note("invoke", self.process, "lease_keepalive", {"id": lease})
+                        self.recorder.note("ok", self.process, "lease_keepalive", {"id": lease, "ttl": promised_s})
+
     async def keep_alive(self, lease: int) -> bool:
         """Renews the lease. False if it has certainly expired."""
         process = self.process
         self.recorder.note("invoke", process, "lease_keepalive", {"id": lease})
         try:
             ttl = await self.renew(lease)
-        except (RefusedError, UnknownOutcomeError) as error:
+        except (RaftKVError, RefusedError, UnknownOutcomeError) as error:
             self.switch_node()
-            self._record_no_response(process, "lease_keepalive", sent=isinstance(error, UnknownOutcomeError))
+            self._record_no_response(process, "lease_keepalive", sent=not isinstance(error, RefusedError))
             return True
         self.recorder.note("ok", process, "lease_keepalive", {"id": lease, "ttl": ttl})
         return ttl > 0
 
     async def renew(self, lease: int) -> int:
         """Sends one keepalive. Returns the TTL; 0 if the lease does not exist."""
-        return await renew(self.caller, self.target(), lease, self.traffic.timeout_s)
+        return (await self.client.lease_keep_alive(lease)).TTL
 
     async def observe(self, lease: int) -> None:
         """Queries the remaining TTL."""
         process = self.process
         self.recorder.note("invoke", process, "lease_time_to_live", {"id": lease})
         try:
-            request = rpc.LeaseTimeToLiveRequest(ID=lease)
-            response = await self.call(TIME_TO_LIVE, request, rpc.LeaseTimeToLiveResponse)
-        except (RequestError, RefusedError, UnknownOutcomeError):
+            response = await self.client.lease_time_to_live(lease)
+        except RaftKVError:
             self.recorder.note("fail", process, "lease_time_to_live")
             return
         self.recorder.note("ok", process, "lease_time_to_live", {"id": lease, "ttl": response.TTL})
@@ -126,6 +137,7 @@ class BoundLeaseholder(Leaseholder):
         lease = self.number * 1000 + self.count
         if "ttl" not in (await self.do("lease_grant", {"id": lease, "ttl": self.ttl_s}) or {}):
             return
+        self._disconnect()  # the stream of a process that was killed
         self._current = (lease, self.rng.choice((0.05, 0.3, 1.0)))
         while self.busy and await self.keep_alive(lease):
             if self.rng.random() < 0.1:

@@ -24,11 +24,11 @@ from raftkv_chaos.sim.calls import RefusedError, UnknownOutcomeError
 from raftkv_chaos.sim.clients.client import SimClient
 from raftkv_chaos.sim.clients.leases import renew
 from raftkv_chaos.sim.clients.watches import WATCH
-from raftkv_chaos.sim.cluster import RESTART_S, SimCluster
+from raftkv_chaos.sim.cluster import RESTART_S
 from raftkv_chaos.sim.health import Health
 from raftkv_chaos.sim.http2 import Http2Call, Http2Connection
 from raftkv_chaos.sim.node import SLICE_S, NodeInstance, SimMachine
-from raftkv_chaos.sim.translation import PATHS, Fields, request_message
+from raftkv_chaos.sim.translation import METHODS, Fields, request_message
 from raftkv_chaos.sim.violation import ViolationError
 
 POLITE_S = 2.0
@@ -37,13 +37,12 @@ BULK_KEYS = 40
 MAX_FLOOD_S = 7.0
 """The work that one flood causes: longer than the leases and POLITE_S."""
 MAX_FLOOD_CALLS = 400
-RANGE, MAINTENANCE = PATHS["range"][0], "/etcdserverpb.Maintenance/"
+RANGE, MAINTENANCE = METHODS["range"].path, "/etcdserverpb.Maintenance/"
 
 
 class WireClient(SimClient):
     """A client that uses HTTP/2."""
 
-    cluster: SimCluster
     health: Health
     _connection: Http2Connection | None = None
 
@@ -68,7 +67,7 @@ class WireClient(SimClient):
         connection = self.connection()
         if connection is None:
             return False
-        for call in [connection.start(PATHS[f][0], request_message(f, fields)) for fields in requests]:
+        for call in [connection.start(METHODS[f].path, request_message(f, fields)) for fields in requests]:
             if await call.wait(self.timeout_s) is not Code.OK:
                 self.switch_node()
                 return False
@@ -147,7 +146,7 @@ class PoliteClient(WireClient):
         if connection is None:
             return
         f, node, began = self.rng.choice(("put", "range")), connection.instance, self.cluster.now()
-        call = connection.start(PATHS[f][0], request_message(f, {"key": "polite", "value": self.unique()}))
+        call = connection.start(METHODS[f].path, request_message(f, {"key": "polite", "value": self.unique()}))
         bound_s = POLITE_S + 2 * node.knobs.election_timeout_s
         status = await call.wait(bound_s)
         if status is None and not node.stopped and self.health.all_since(node) <= began:
@@ -253,7 +252,7 @@ class Meddler(WireClient):
         revision, process = node.machine.store.revision, self.unique()
         self.recorder.note("invoke", process, "compact", {"revision": revision})
         self.recorder.note("info", process, "compact")
-        self._send(node, PATHS["compact"][0], rpc.CompactionRequest(revision=revision, physical=True))
+        self._send(node, METHODS["compact"].path, rpc.CompactionRequest(revision=revision, physical=True))
 
     def _update_member(self, node: NodeInstance) -> None:
         if member := node.machine.members.get(node.member_id):

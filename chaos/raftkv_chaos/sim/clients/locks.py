@@ -1,180 +1,221 @@
-"""Clients of the Lock and Election services, each with a lease, and a fenced resource that the lock protects."""
+"""Programs that hold locks, places of a semaphore, leaderships and items of a queue, through recipes and through the services.
+
+two holders   programs never believe at the same moment that they hold what excludes each other. A paused program counts with
+              what it would believe if it continued now
+queue         an item is never lost, never invented, and never claimed after it was done
+"""
 
 import asyncio
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager, suppress
-from typing import TypeVar
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import NamedTuple
 
-from google.protobuf.message import Message
-
-from raftkv.errors import RequestError
+from raftkv.client.transport.method import Method
+from raftkv.errors import RaftKVError
 from raftkv.pb import election, lock, rpc
-from raftkv_chaos.sim.calls import RefusedError, UnknownOutcomeError
-from raftkv_chaos.sim.clients.client import SimClient
-from raftkv_chaos.sim.clients.leases import renew
+from raftkv.recipes.held import Held
+from raftkv.server.state.mvcc.sliced_work import finish
+from raftkv_chaos.sim.clients.program import Program
+from raftkv_chaos.sim.process import ClientProcess
 from raftkv_chaos.sim.recorder import SimRecorder
-from raftkv_chaos.sim.translation import Fields, request_message, response_fields, to_bytes, to_text
+from raftkv_chaos.sim.translation import to_bytes, to_text
+from raftkv_chaos.sim.violation import ViolationError
 
-T = TypeVar("T", bound=Message)
-
-LOCK, UNLOCK = "/v3lockpb.Lock/Lock", "/v3lockpb.Lock/Unlock"
-CAMPAIGN = "/v3electionpb.Election/Campaign"
-PROCLAIM = "/v3electionpb.Election/Proclaim"
-RESIGN = "/v3electionpb.Election/Resign"
-RESOURCE = "resource"
-WAIT_TIMEOUT_S = 8.0
+LOCK = Method("/v3lockpb.Lock/Lock", lock.LockResponse)
+UNLOCK = Method("/v3lockpb.Lock/Unlock", lock.UnlockResponse)
+CAMPAIGN = Method("/v3electionpb.Election/Campaign", election.CampaignResponse)
+PROCLAIM = Method("/v3electionpb.Election/Proclaim", election.ProclaimResponse)
+RESIGN = Method("/v3electionpb.Election/Resign", election.ResignResponse)
+MUTEX, OFFICE, RESOURCE, QUEUE = "mutex", "office", "resource", "queue"
+TTL_S = 2
+WAIT_TIMEOUT_S = 4.0
 """The timeout for acquiring a lock or winning an election."""
+HOLD_TIMES_S = (0.0, 0.1, 0.1, 1.0, 3.0)
+READER_SHARE = 1 / 64
 
 
-class LeasedClient(SimClient):
-    """Uses a new lease in each round, and usually renews it."""
+class Belief(NamedTuple):
+    """A program's belief that it holds something."""
 
-    count = 0
-
-    @asynccontextmanager
-    async def lease(self) -> AsyncIterator[int]:
-        """Grants a lease for one round; 0 if the cluster grants none."""
-        self.count += 1
-        lease = 1_000_000 + self.number * 1000 + self.count
-        result = await self.do("lease_grant", {"id": lease, "ttl": 2})
-        if result is None or "ttl" not in result:
-            yield 0
-            return
-        keepalives = asyncio.get_running_loop().create_task(self._keep_alive(lease, result["ttl"]))
-        try:
-            yield lease
-        finally:
-            keepalives.cancel()
-            with suppress(asyncio.CancelledError):
-                await keepalives
-            if self.rng.random() < 0.5:
-                await self.do("lease_revoke", {"id": lease})
-
-    async def await_turn(self, f: str, name: str, path: str, request: Message, response_type: type[T]) -> T | None:
-        """Sends a request that may wait for another client."""
-        self.timeout_s = WAIT_TIMEOUT_S
-        try:
-            return await self.attempt(f, {"name": name}, path, request, response_type)
-        finally:
-            self.timeout_s = self.traffic.timeout_s
-
-    async def _keep_alive(self, lease: int, ttl: int) -> None:
-        """Renews the lease, except for some clients that let it expire."""
-        if self.rng.random() < 0.3:
-            return
-        while True:
-            await asyncio.sleep(ttl / 3)
-            with suppress(RefusedError, UnknownOutcomeError):
-                if not await renew(self.caller, self.rng.choice(self.cluster.reachable()), lease, ttl / 3):
-                    return
+    holder: str
+    process: ClientProcess
+    share: float
+    """1 for a lock, 0.5 for one of two places."""
+    remaining_s: Callable[[], float]
 
 
-class Locker(LeasedClient):
-    """Acquires the lock, writes the protected resource, and unlocks."""
+@dataclass(slots=True)
+class Holdings:
+    """What the holders of a run share."""
 
-    kind = "lock"
     fenced: SimRecorder
-    """The history of writes to the protected resource."""
+    """The history of writes to the resource that MUTEX protects."""
+    beliefs: dict[str, list[Belief]] = field(default_factory=dict)
+    items: dict[bytes, bool] = field(default_factory=dict)
+    """For each item that a program has tried to put: whether that was acknowledged."""
+    done_at: dict[bytes, float] = field(default_factory=dict)
+    """When an item was done; infinity while that is not acknowledged."""
+
+
+class Holder(Program):
+    """The base of the programs that hold something."""
+
+    holdings: Holdings
 
     async def act(self) -> None:
-        async with self.lease() as lease:
-            if lease:
-                await self._hold(lease)
+        with suppress(RaftKVError, TimeoutError):
+            await self.hold()
 
-    async def _hold(self, lease: int) -> None:
-        name = "mutex"
-        request = lock.LockRequest(name=to_bytes(name), lease=lease)
-        process = self.process
-        response = await self.await_turn("lock", name, LOCK, request, lock.LockResponse)
-        if response is None:
-            return
-        key = to_text(response.key)
-        self.recorder.note("ok", process, "lock", {"name": name, "key": key, "revision": response.header.revision})
-        found = await self.do("range", {"key": key})
-        create = found["kvs"][0][2] if found and found.get("kvs") else 0
-        if create:
-            await asyncio.sleep(self.rng.choice((0.0, 0.1, 3.0)))
-            await self._write(key, create)
-            await self._unlock(key, create)
+    async def hold(self) -> None:
+        """Acquires something, uses it and releases it."""
+        raise AssertionError("must be overridden")
+
+    def believe(self, name: str, remaining_s: Callable[[], float], share: float = 1.0) -> None:
+        """Called when the program has acquired something."""
+        beliefs = [*self.holdings.beliefs.get(name, ()), Belief(self.process, self.loop, share, remaining_s)]
+        error_s = self.clock_error_s(TTL_S)
+        left = {each: each.process.evaluate(each.remaining_s) for each in beliefs if not each.process.dead}
+        self.holdings.beliefs[name] = [each for each in left if left[each] > 0]
+        sure = [each for each in left if left[each] > error_s]
+        if sum(each.share for each in sure) > 1:
+            holders = ", ".join(f"{each.holder} for {left[each]:.2f} s" for each in sure)
+            raise ViolationError("two holders", f"these believe that they hold {name!r}: {holders}")
+        self.recorder.note("receive", self.process, "held", name)
+
+    async def use(self, name: str, held: Held, share: float = 1.0) -> None:
+        """Holds for a while."""
+        self.believe(name, lambda: held.remaining, share)
+        await asyncio.sleep(self.rng.choice(HOLD_TIMES_S))
+
+
+class Locker(Holder):
+    """Acquires a lock, writes the protected resource, and unlocks. The recipe and the Lock service share one lock."""
+
+    kind = "lock"
+
+    async def hold(self) -> None:
+        await self.rng.choice((self._use_service, self._use_service, self._use_lock, self._use_lock, self._share))()
+
+    async def _use_lock(self) -> None:
+        async with self.client.lock(MUTEX, ttl=TTL_S, timeout=self.rng.choice((0.05, WAIT_TIMEOUT_S))) as held:
+            await self.use(MUTEX, held)
+            await self._write(to_text(held.key), int(held.token))
+
+    async def _share(self) -> None:
+        both = self.client.read_write_lock("shared", ttl=TTL_S)
+        name, block, share = self.rng.choice(
+            (
+                ("shared", both.read(timeout=WAIT_TIMEOUT_S), READER_SHARE),
+                ("shared", both.write(timeout=WAIT_TIMEOUT_S), 1.0),
+                ("places", self.client.semaphore("places", 2, ttl=TTL_S, timeout=WAIT_TIMEOUT_S), 0.5),
+            )
+        )
+        async with block as held:
+            await self.use(name, held, share)
+
+    async def _use_service(self) -> None:
+        async with self.client.lease(TTL_S) as lease:
+            request = lock.LockRequest(name=to_bytes(MUTEX), lease=lease.id)
+            response = await self.attempt("lock", {"name": MUTEX}, LOCK, request, WAIT_TIMEOUT_S)
+            if response is None:
+                return
+            key, holds = to_text(response.key), True
+            self.recorder.note("ok", self.process, "lock", {"name": MUTEX, "key": key, "revision": response.header.revision})
+            self.believe(MUTEX, lambda: lease.remaining * holds)
+            found = await self.do("range", {"key": key})
+            if found and found.get("kvs"):
+                create = found["kvs"][0][2]
+                await asyncio.sleep(self.rng.choice(HOLD_TIMES_S))
+                await self._write(key, create)
+                holds, unlock = False, lock.UnlockRequest(key=response.key)
+                if unlocked := await self.attempt("unlock", {"key": key, "create": create}, UNLOCK, unlock):
+                    self.recorder.note("ok", self.process, "unlock", {"revision": unlocked.header.revision})
 
     async def _write(self, key: str, create: int) -> None:
         """Writes the resource in a transaction that checks that the lock's key is unchanged."""
-        process = self.process
-        fields = {"resource": RESOURCE, "token": create}
-        self.fenced.note("invoke", process, "protected_write", fields)
-        result = await self.do(
-            "txn",
-            {
-                "compare": ((key, "create", "=", create),),
-                "success": (("put", {"key": RESOURCE, "value": self.unique()}),),
-                "failure": (),
-            },
-        )
-        if result is None or "succeeded" not in result:
-            self.fenced.note("info", process, "protected_write")
-            if process == self.process:
-                self._process_number += 1
-        else:
-            self.fenced.note("ok", process, "protected_write", result["succeeded"])
-
-    async def _unlock(self, key: str, create: int) -> None:
-        process = self.process
-        request = lock.UnlockRequest(key=to_bytes(key))
-        response = await self.attempt("unlock", {"key": key, "create": create}, UNLOCK, request, lock.UnlockResponse)
-        if response is not None:
-            self.recorder.note("ok", process, "unlock", {"revision": response.header.revision})
+        fenced, process = self.holdings.fenced, self.unique()
+        fenced.note("invoke", process, "protected_write", {"resource": RESOURCE, "token": create})
+        put = ("put", {"key": RESOURCE, "value": process})
+        result = await self.do("txn", {"compare": ((key, "create", "=", create),), "success": (put,), "failure": ()})
+        if result is not None and "succeeded" in result:
+            fenced.note("ok", process, "protected_write", result["succeeded"])
 
 
-class Campaigner(LeasedClient):
-    """Campaigns, proclaims values as the leader, and resigns."""
+class Campaigner(Holder):
+    """Campaigns, proclaims values as the leader, and resigns. The recipe, the elector and the service share one election."""
 
     kind = "election"
 
-    async def act(self) -> None:
-        async with self.lease() as lease:
-            if lease:
-                await self._campaign(lease)
+    async def hold(self) -> None:
+        await self.rng.choice((self._use_service, self._use_election, self._use_elector))()
 
-    async def _campaign(self, lease: int) -> None:
-        name = "office"
-        process = self.process
-        request = election.CampaignRequest(name=to_bytes(name), lease=lease, value=to_bytes(self.unique()))
-        response = await self.await_turn("campaign", name, CAMPAIGN, request, election.CampaignResponse)
-        if response is None:
+    async def _use_election(self) -> None:
+        async with self.client.election(OFFICE, ttl=TTL_S).campaign(self.unique(), timeout=WAIT_TIMEOUT_S) as leadership:
+            await self.use(OFFICE, leadership)
+            await leadership.proclaim(self.unique())
+
+    async def _use_elector(self) -> None:
+        def on_started(leadership: Held) -> None:
+            try:
+                self.believe(OFFICE, lambda: leadership.remaining if elector.leadership is leadership else 0.0)
+            except ViolationError as error:  # the elector would only log it
+                self.cluster.report(error)
+
+        async with self.client.elector(OFFICE, ttl=TTL_S, on_started_leading=on_started) as elector:
+            await asyncio.sleep(self.rng.uniform(0.0, 2 * WAIT_TIMEOUT_S))
+
+    async def _use_service(self) -> None:
+        async with self.client.lease(TTL_S) as lease:
+            request = election.CampaignRequest(name=to_bytes(OFFICE), lease=lease.id, value=to_bytes(self.unique()))
+            response = await self.attempt("campaign", {"name": OFFICE}, CAMPAIGN, request, WAIT_TIMEOUT_S)
+            if response is None:
+                return
+            leader = response.leader
+            own = {"key": to_text(leader.key), "create": leader.rev}
+            # The header has the revision of the candidate's key. A read is needed to know when the election was won.
+            seen = await self.client.range(leader.key)
+            if not seen.kvs or seen.kvs[0].create_revision != leader.rev:
+                return
+            self.recorder.note("ok", self.process, "campaign", {"name": OFFICE, **own, "revision": seen.header.revision})
+            for _ in range(self.rng.randrange(3)):
+                await asyncio.sleep(self.rng.choice(HOLD_TIMES_S))
+                value = self.unique()
+                proclaim = election.ProclaimRequest(leader=leader, value=to_bytes(value))
+                if proclaimed := await self.attempt("proclaim", {**own, "value": value}, PROCLAIM, proclaim):
+                    self.recorder.note("ok", self.process, "proclaim", {"revision": proclaimed.header.revision})
+            if resigned := await self.attempt("resign", own, RESIGN, election.ResignRequest(leader=leader)):
+                self.recorder.note("ok", self.process, "resign", {"revision": resigned.header.revision})
+
+
+class QueueWorker(Holder):
+    """Puts items into a queue, claims them, and finishes them, fails or gives them back."""
+
+    kind = "queue"
+
+    async def hold(self) -> None:
+        queue, shared = self.client.queue(QUEUE, ttl=TTL_S, max_attempts=2), self.holdings
+        if self.rng.random() < 0.5:
+            item = to_bytes(f"<{self.unique()}>")
+            shared.items[item] = False
+            await queue.put(item, priority=self.rng.randint(-1, 1))
+            shared.items[item] = True
             return
-        leader = response.leader
-        key = to_text(leader.key)
-        # The header has the revision of the candidate's key. A read is needed to know when the election was won.
-        seen = await self._read_unrecorded(key)
-        if seen is None or not seen["kvs"] or seen["kvs"][0][2] != leader.rev:
-            self._record_no_response(process, "campaign", sent=True)
+        began = self.cluster.now()
+        job = await queue.claim(timeout=1.0)
+        if job.value not in shared.items or shared.done_at.get(job.value, began) < began:
+            raise ViolationError("queue", f"{self.process} has claimed {job.value!r}, which was done or never put")
+        await self.use(to_text(job.value), job)
+        if self.rng.random() < 0.3:
+            await self.rng.choice((job.failed, job.release))()
             return
-        result = {"name": name, "key": key, "create": leader.rev, "revision": seen["revision"]}
-        self.recorder.note("ok", process, "campaign", result)
-        for _ in range(self.rng.randrange(3)):
-            await asyncio.sleep(self.rng.choice((0.05, 0.5, 2.0)))
-            await self._proclaim(leader, key)
-        process = self.process
-        resign_request = election.ResignRequest(leader=leader)
-        resigned = await self.attempt(
-            "resign", {"key": key, "create": leader.rev}, RESIGN, resign_request, election.ResignResponse
-        )
-        if resigned is not None:
-            self.recorder.note("ok", process, "resign", {"revision": resigned.header.revision})
+        shared.done_at.setdefault(job.value, float("inf"))
+        await job.done()
+        shared.done_at[job.value] = self.cluster.now()
 
-    async def _read_unrecorded(self, key: str) -> Fields | None:
-        """Reads without a record, because the history already has an operation of this process in progress."""
-        try:
-            found = await self.call("/etcdserverpb.KV/Range", request_message("range", {"key": key}), rpc.RangeResponse)
-        except (RequestError, RefusedError, UnknownOutcomeError):
-            return None
-        return response_fields("range", found)
-
-    async def _proclaim(self, leader: election.LeaderKey, key: str) -> None:
-        process = self.process
-        value = self.unique()
-        request = election.ProclaimRequest(leader=leader, value=to_bytes(value))
-        fields = {"key": key, "create": leader.rev, "value": value}
-        response = await self.attempt("proclaim", fields, PROCLAIM, request, election.ProclaimResponse)
-        if response is not None:
-            self.recorder.note("ok", process, "proclaim", {"revision": response.header.revision})
+    def check_end(self) -> None:
+        store = max(self.cluster.running(), key=lambda machine: machine.state.applied_index).state.store
+        stored = b"".join(each.value for each in finish(store.range(rpc.RangeRequest(key=b"\0", range_end=b"\0"))).kvs)
+        for item, acknowledged in self.holdings.items.items():
+            if acknowledged and item not in self.holdings.done_at and item not in stored:
+                raise ViolationError("queue", f"{item!r} was put and never done, but is not in the store")

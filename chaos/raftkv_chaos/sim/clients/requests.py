@@ -4,6 +4,7 @@ A field's name selects a few values, so requests meet each other: the same keys,
 that are not listed get values of their type, so a new field or method is used without a change here.
 """
 
+from collections import deque
 from collections.abc import Sequence
 from random import Random
 from typing import Any
@@ -93,6 +94,8 @@ _ODD: dict[type, Sequence[Any]] = {
     bytes: (b"", b"\0", b"\xff", b"9" * 19, b"9" * 5000),
 }
 ODD_SHARE = 0.01
+RELATED_SHARE = 0.25
+"""Of the requests that take fields from an earlier one, and so repeat or undo it."""
 MAX_DEPTH = 4
 
 
@@ -103,6 +106,7 @@ class RequestMaker:
         self._rng = rng
         self._learned = {"revision": 1, "token": 0, "round": 0}
         """The last values in responses."""
+        self._earlier: deque[Message] = deque(maxlen=30)
 
     def learn(self, response: Message) -> None:
         """Remembers the numbers that later requests must repeat."""
@@ -116,7 +120,31 @@ class RequestMaker:
         """Returns a request."""
         request: Any = kind()
         self._fill(request, self._rng.choice((0.15, 1.0)), 0)
+        if self._earlier and self._rng.random() < RELATED_SHARE:
+            self._relate(request)
+        self._earlier.append(request)
         return request
+
+    def _relate(self, request: Message) -> None:
+        """Copies most fields of the same name and type from a recent request that has any."""
+        own = {(field.name, field.type, field.message_type, field.enum_type) for field in request.DESCRIPTOR.fields}
+        for earlier in self._rng.sample(self._earlier, len(self._earlier)):
+            shared = [
+                each
+                for each in earlier.ListFields()
+                if (each[0].name, each[0].type, each[0].message_type, each[0].enum_type) in own
+            ]
+            for field, value in shared:
+                current = getattr(request, field.name)
+                if type(current) is not type(value) or self._rng.random() < 0.2:
+                    continue
+                if type(value) in _BY_TYPE:
+                    setattr(request, field.name, value)
+                else:
+                    request.ClearField(field.name)
+                    getattr(request, field.name).MergeFrom(value)
+            if shared:
+                return
 
     def _fill(self, message: Any, options: float, depth: int) -> None:
         """`options`: the share of unlisted fields that are drawn, because requests without options take other paths."""
@@ -138,11 +166,13 @@ class RequestMaker:
             message.target = rpc.Compare.CompareTarget.Value(chosen[0].name.partition("_")[0].upper())
 
     def _extend(self, items: Any, field: Any, options: float, depth: int) -> None:
-        for _ in range(self._rng.choice((0, 1, 1, 1, 2, 4) if field.message_type else (0, 0, 0, 0, 1, 2, 2, 9))):
-            if field.message_type is not None:
+        for _ in range(self._rng.choice((0, 1, 1, 1, 2, 3, 4) if field.message_type else (0, 0, 0, 0, 1, 2, 2, 9))):
+            if field.message_type is not None and items and self._rng.random() < 0.1:
+                items.append(self._rng.choice(items))
+            elif field.message_type is not None:
                 self._fill(items.add(), options, depth + 1)
-            elif field.enum_type is not None or field.type == field.TYPE_STRING:
-                items.append(self._value(field, str, options))
+            elif field.enum_type is not None or field.type in {field.TYPE_STRING, field.TYPE_BYTES}:
+                items.append(self._value(field, bytes if field.type == field.TYPE_BYTES else str, options))
 
     def _value(self, field: Any, kind: type, options: float) -> Any:
         rng, name = self._rng, field.name

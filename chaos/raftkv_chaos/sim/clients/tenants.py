@@ -1,11 +1,14 @@
 """Clients with quotas: they write, delete and let expire keys below prefixes with quotas, change the quotas, and query the usage."""
 
+from raftkv.client.transport.method import Method, Repeat
 from raftkv.pb import quota as pb
-from raftkv_chaos.sim.clients.client import SimClient
+from raftkv_chaos.sim.clients.program import Program
 from raftkv_chaos.sim.knobs import TrainingTraffic
 from raftkv_chaos.sim.translation import Fields, to_bytes
 
-SERVICE = "/raftkv.v1.Quotas/"
+SET = Method("/raftkv.v1.Quotas/Set", pb.SetQuotaResponse)
+REMOVE = Method("/raftkv.v1.Quotas/Remove", pb.RemoveQuotaResponse)
+GET = Method("/raftkv.v1.Quotas/Get", pb.GetQuotaResponse, Repeat.ALWAYS)
 ROOT_PREFIX = "q/"
 """The common prefix of all tenants. It has a quota of its own, so a tenant's keys count for two quotas."""
 TENANT_PREFIXES = ("q/a/", "q/b/")
@@ -14,7 +17,7 @@ JOBS_PREFIX = "/raftkv/rendezvous/"
 """The cluster's own rows, which are counted but never rejected."""
 
 
-class Tenant(SimClient):
+class Tenant(Program):
     """Sends random requests, one at a time."""
 
     kind = "tenant"
@@ -109,7 +112,7 @@ class Tenant(SimClient):
             quota=pb.Quota(prefix=to_bytes(prefix), max_keys=limits.get("max_keys"), max_bytes=limits.get("max_bytes"))
         )
         process = self.process
-        response = await self.attempt("quota_set", {"prefix": prefix, **limits}, SERVICE + "Set", request, pb.SetQuotaResponse)
+        response = await self.attempt("quota_set", {"prefix": prefix, **limits}, SET, request)
         if response is not None:
             self.recorder.note("ok", process, "quota_set")
 
@@ -117,7 +120,7 @@ class Tenant(SimClient):
         prefix = self.rng.choice(TENANT_PREFIXES)
         process = self.process
         request = pb.RemoveQuotaRequest(prefix=to_bytes(prefix))
-        response = await self.attempt("quota_remove", {"prefix": prefix}, SERVICE + "Remove", request, pb.RemoveQuotaResponse)
+        response = await self.attempt("quota_remove", {"prefix": prefix}, REMOVE, request)
         if response is not None:
             self.recorder.note("ok", process, "quota_remove")
 
@@ -125,7 +128,7 @@ class Tenant(SimClient):
         prefix = self.rng.choice((*TENANT_PREFIXES, ROOT_PREFIX))
         process = self.process
         request = pb.GetQuotaRequest(prefix=to_bytes(prefix))
-        response = await self.attempt("quota_get", {"prefix": prefix}, SERVICE + "Get", request, pb.GetQuotaResponse)
+        response = await self.attempt("quota_get", {"prefix": prefix}, GET, request)
         if response is not None:
             result: Fields = {"prefix": prefix, "bytes": response.status.used_bytes, "keys": response.status.used_keys}
             self.recorder.note("ok", process, "quota_get", result)

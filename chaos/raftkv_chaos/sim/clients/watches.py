@@ -1,14 +1,17 @@
-"""Clients that watch from the current, a past or a future revision, resume at another node after a failure, request progress, and
-sometimes do not read their responses.
+"""Clients that watch from the current, a past or a future revision. WatchClient records each response of a node, requests progress,
+and sometimes does not read.
 """
 
 import asyncio
+from contextlib import suppress
 from typing import Any
 
+from raftkv.errors import RaftKVError
 from raftkv.pb import kv, rpc
 from raftkv_chaos.sim.calls import SimStream
 from raftkv_chaos.sim.clients.client import SimClient
 from raftkv_chaos.sim.clients.keys import PREFIX, PREFIX_END
+from raftkv_chaos.sim.clients.program import Program
 from raftkv_chaos.sim.translation import Fields, to_bytes, to_row, to_text
 
 WATCH = "/etcdserverpb.Watch/Watch"
@@ -136,6 +139,36 @@ class WatchClient(SimClient):
 
     def _note(self, fields: Fields) -> None:
         self.recorder.note("receive", self._name, "watch", fields)
+
+
+class Watcher(Program):
+    """Uses the real client's watch, which moves between nodes by itself and must hide that."""
+
+    kind = "watcher"
+    _seen = 0
+
+    async def act(self) -> None:
+        name, start = f"watch {self.unique()}", self.rng.choice((0, self._seen + 1))
+
+        def note(kind: str, **fields: Any) -> None:
+            self.recorder.note("receive", name, "watch", {"kind": kind, "watch": name, "watch_id": 0, **fields})
+
+        with suppress(RaftKVError):
+            async with self.client.watch(PREFIX, PREFIX_END, start_revision=start, prev_kv=True) as watch:
+                note("create", key=PREFIX, range_end=PREFIX_END, start_revision=start, prev_kv=True)
+                note("created", revision=watch.revision)
+                until = self.cluster.now() + self.rng.expovariate(1 / (2 * MEAN_STREAM_S))
+                try:
+                    while self.busy and self.cluster.now() < until:
+                        with suppress(TimeoutError):
+                            batch = await watch.next(timeout=1.0)
+                            assert batch is not None, "only this block closes the watch"
+                            self._seen = batch.revision
+                            if batch.events:
+                                note("events", revision=batch.revision, events=[_event(each) for each in batch.events])
+                            note("progress", revision=batch.revision)
+                finally:
+                    note("cancelled")
 
 
 def _event(event: kv.Event) -> list[Any]:

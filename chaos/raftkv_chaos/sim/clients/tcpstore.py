@@ -1,0 +1,199 @@
+"""Processes that run the real TCPStore endpoint, and use it as torch's client does.
+
+tcpstore        all operations are linearizable across the endpoints, also those on several keys
+tcpstore wait   a wait returns only after its keys were set, and returns in the end
+"""
+
+import asyncio
+from collections import deque
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+
+from raftkv.tcpstore import protocol
+from raftkv.tcpstore.endpoint import serve
+from raftkv.tcpstore.keyspace import Namespace
+from raftkv.tcpstore.protocol import Query, Request
+from raftkv_chaos.sim.clients.program import POLL_INTERVAL_S, Program
+from raftkv_chaos.sim.translation import to_bytes, to_text
+from raftkv_chaos.sim.violation import ViolationError
+from raftkv_jepsen.history import Operation
+from raftkv_jepsen.models.model import Action, Model, State
+
+KEYS = ("/a", "/b", "/c")
+COUNTER = "/n"
+GET_TIMEOUT_S = 0.3
+RACE_S = 0.01
+"""Sets follow a wait within about this time, so that they meet its reads."""
+
+
+@dataclass(slots=True)
+class Handovers:
+    """Keys that one process waits for and any process sets."""
+
+    unset: deque[str] = field(default_factory=deque)
+    begun: set[str] = field(default_factory=set)
+    setters: dict[int, asyncio.Event] = field(default_factory=dict)
+
+
+class StoreConnection:
+    """One of torch's clients."""
+
+    def __init__(self, program: Program) -> None:
+        self._reader, process = asyncio.StreamReader(), program.loop
+        ours = asyncio.StreamReaderProtocol(self._reader)
+        self._transport = program.cluster.sockets.establish(process.host, ours, process.host, process.accept())
+        self.send(Query.VALIDATE, number=protocol.MAGIC)
+
+    def send(self, query: Query, keys: Sequence[str] = (), values: Sequence[str] = (), number: int = 0) -> None:
+        """Sends a request."""
+        request = Request(query, tuple(map(to_bytes, keys)), tuple(map(to_bytes, values)), number)
+        self._transport.write(protocol.encode(request))
+
+    async def number(self, size: int = 8) -> int:
+        """Receives a number. An endpoint that has closed the connection fails the run."""
+        return int.from_bytes(await self._reader.readexactly(size), "little", signed=True)
+
+    async def value(self) -> str:
+        """Receives a value."""
+        return to_text(await self._reader.readexactly(await self.number()))
+
+    async def settle(self) -> None:
+        """Returns when the earlier requests without a response have taken effect."""
+        self.send(Query.PING)
+        await self.number(4)
+
+    async def wait(self, keys: Sequence[str], timeout_s: float | None) -> bool:
+        """Returns False after the timeout."""
+        self.send(Query.WAIT, keys)
+        try:
+            await asyncio.wait_for(self.number(1), timeout_s)
+        except TimeoutError:
+            self.send(Query.CANCEL_WAIT)
+            while await self.number(1) != protocol.WAIT_CANCELED[0]:
+                pass
+            return False
+        return True
+
+
+class StoreUser(Program):
+    """An endpoint with three clients: one uses a few keys at random, one waits for new keys, and one sets those."""
+
+    kind = "tcpstore"
+    waits_without_limit = True
+    handovers: Handovers
+
+    async def main(self) -> None:
+        async with serve(self.client, Namespace("store", "1")), asyncio.TaskGroup() as tasks:
+            self._connection = StoreConnection(self)
+            tasks.create_task(self._wait_for_keys(StoreConnection(self)))
+            tasks.create_task(self._set_keys(StoreConnection(self)))
+            await super().main()
+
+    async def act(self) -> None:
+        rng, connection = self.rng, self._connection
+        keys = tuple(rng.sample(KEYS, rng.randint(1, len(KEYS))))
+        values = tuple(self.unique() for _ in keys)
+        unsettled = None
+        if rng.random() < 0.5:  # it has no response, so the next request is sent at once
+            unsettled, query = self.unique(), rng.choice((Query.MULTI_SET, Query.SET, Query.APPEND))
+            count = len(keys) if query is Query.MULTI_SET else 1
+            self.recorder.note("invoke", unsettled, "tcpstore", (query.name, keys[:count], values[:count]))
+            connection.send(query, keys[:count], values[:count])
+        query = rng.choice((Query.MULTI_GET, Query.MULTI_GET, Query.CHECK, Query.ADD, Query.COMPARE_SET, Query.DELETE_KEY))
+        keys = tuple(rng.sample(KEYS, rng.randint(1, len(KEYS)) if query in {Query.MULTI_GET, Query.CHECK} else 1))
+        keys = (COUNTER,) if query is Query.ADD else keys
+        values = (rng.choice(("", values[0])), self.unique()) if query is Query.COMPARE_SET else ()
+        self.recorder.note("invoke", self.process, "tcpstore", (query.name, keys, values))
+        result = await self._request(query, keys, values)
+        if result is None:
+            await connection.settle()
+        self.recorder.note("fail" if result is None else "ok", self.process, "tcpstore", result)
+        if unsettled is not None:
+            self.recorder.note("ok", unsettled, "tcpstore")
+
+    async def _request(self, query: Query, keys: Sequence[str], values: Sequence[str]) -> object:
+        """Returns None if a get has timed out."""
+        connection = self._connection
+        if query is Query.MULTI_GET and not await connection.wait(keys, GET_TIMEOUT_S):
+            return None
+        connection.send(query, keys, values, number=1)
+        match query:
+            case Query.MULTI_GET:
+                return tuple([await connection.value() for _ in keys])
+            case Query.CHECK:
+                return await connection.number(1) == protocol.READY[0]
+            case Query.COMPARE_SET:
+                return await connection.value()
+        return await connection.number()
+
+    async def _wait_for_keys(self, connection: StoreConnection) -> None:
+        shared = self.handovers
+        while self.busy:
+            keys = [f"/{self.unique()}" for _ in range(self.rng.randint(1, 5))]
+            shared.unset.extend(self.rng.sample(keys, len(keys)))
+            for setter in shared.setters.values():
+                setter.set()
+            await asyncio.sleep(self.rng.uniform(0.0, 2 * RACE_S))
+            self.waits_for = f"the keys {keys}"
+            await connection.wait(keys, None)
+            if not shared.begun.issuperset(keys):
+                raise ViolationError("tcpstore wait", f"a wait for {keys} has returned before they were set")
+            await asyncio.sleep(self.rng.expovariate(1 / 1.0))
+
+    async def _set_keys(self, connection: StoreConnection) -> None:
+        shared, wanted = self.handovers, asyncio.Event()
+        shared.setters[self.number] = wanted
+        while self.busy or shared.unset:
+            if not shared.unset:
+                wanted.clear()
+                timer = self.loop.call_later(10 * POLL_INTERVAL_S, wanted.set)
+                await wanted.wait()
+                timer.cancel()
+                continue
+            key = shared.unset.popleft()
+            try:
+                await asyncio.sleep(self.rng.uniform(0.0, RACE_S))
+                shared.begun.add(key)
+                connection.send(Query.SET, [key], [key])
+                await connection.settle()
+            except asyncio.CancelledError:  # the process was killed
+                shared.unset.append(key)
+                raise
+
+
+class TcpStoreModel(Model):
+    """torch's own server, for the operations of StoreUser. The state is the sorted pairs of keys and values."""
+
+    name = "tcpstore"
+
+    def initial(self) -> State:
+        return ()
+
+    def action(self, operation: Operation) -> Action | None:
+        action = (*operation.argument, operation.outcome)
+        return None if operation.end is None and self.reads(action) else action
+
+    def reads(self, action: Action) -> bool:
+        return action[0] in {"MULTI_GET", "CHECK"}
+
+    def step(self, state: State, action: Action) -> Sequence[State]:
+        (query, keys, values, outcome), store = action, dict(state)
+        key, result = keys[0], outcome
+        match query:
+            case "SET" | "MULTI_SET":
+                store.update(zip(keys, values, strict=True))
+            case "APPEND":
+                store[key] = store.get(key, "") + values[0]
+            case "MULTI_GET":
+                result = tuple(store.get(each, "") for each in keys)
+            case "CHECK":
+                result = all(each in store for each in keys)
+            case "ADD":
+                result = store[key] = store.get(key, 0) + 1
+            case "DELETE_KEY":
+                result = int(store.pop(key, None) is not None)
+            case "COMPARE_SET":
+                if store.get(key, "") == values[0]:
+                    store[key] = values[1]
+                result = store.get(key, values[0])
+        return [tuple(sorted(store.items()))] if outcome is None or outcome == result else []
