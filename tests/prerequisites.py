@@ -24,6 +24,7 @@ PREREQUISITES = (
     ("tests/torchft/*", find_spec("torchft"), "needs torchft: make test-torchft"),
     ("tests/jax/test_embedded.py", find_spec("jax"), "needs jax: make test-jax"),
     ("tests/jax/test_processes.py", find_spec("jax"), "needs jax: make test-jax"),
+    ("tests/jax/test_reopening.py", find_spec("jax"), "needs jax: make test-jax"),
     ("tests/ui_browser/*", os.environ.get("RAFTKV_BROWSER"), "needs Chromium: make test-ui"),
     ("tests/kubernetes/*", os.environ.get("RAFTKV_KUBERNETES"), "needs Kubernetes' programs: make test-kubernetes"),
     ("tests/surface/*", os.environ.get("RAFTKV_RELEASED"), "needs the git history: make test-released"),

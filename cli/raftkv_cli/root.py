@@ -37,7 +37,7 @@ SECTIONS = {
         "locks": LazyCommand("raftkv_cli.locks:locks", "List the locks, elections, semaphores and queues that are in use."),
     },
     "Training jobs": {
-        "job": LazyCommand("raftkv_cli.job:job", "Show and close training jobs, and exclude nodes."),
+        "job": LazyCommand("raftkv_cli.job:job", "Show, close and reopen training jobs, and exclude nodes."),
         "barrier": LazyCommand("raftkv_cli.barrier:barrier", "Wait until all nodes of a job are at the same point."),
         "checkpoint": LazyCommand("raftkv_cli.checkpoint:checkpoint", "List and discard the checkpoints of a job."),
         "store": LazyCommand("raftkv_cli.store:store", "Serve TCPStore, PyTorch's key-value store, from the cluster."),
@@ -67,7 +67,9 @@ SECTIONS = {
         "migrate": LazyCommand(
             "raftkv_cli.migrate:migrate", "Copy a live etcd cluster to this one, and follow its changes until the cut-over."
         ),
-        "downgrade": LazyCommand("raftkv_cli.maintenance:downgrade", "Downgrade the cluster to an earlier version."),
+        "downgrade": LazyCommand(
+            "raftkv_cli.maintenance:downgrade", "Set or clear etcd's downgrade flag; nothing is downgraded."
+        ),
     },
     "Users and limits": {
         "auth": LazyCommand("raftkv_cli.auth:auth", "Enable and disable authentication."),
