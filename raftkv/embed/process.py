@@ -6,7 +6,7 @@
                         | v
                       paused
 
-A process never outlives its owner: every teardown calls `Process.end`, and if setpriv(1) exists, the kernel kills the server when
+A process never outlives its owner: every teardown calls `Process.end`, and on Linux the kernel kills the server when
 this process ends. It has its own session, so Ctrl-C in the terminal does not reach it.
 """
 
@@ -18,6 +18,7 @@ import sys
 import threading
 from collections.abc import Mapping, Sequence
 from concurrent.futures import Future
+from functools import cache
 from pathlib import Path
 from typing import ClassVar
 
@@ -29,6 +30,12 @@ SERVE = (*RAFTKV, "serve")
 TERMINATE_TIMEOUT_S = 30.0
 STACKS_S = 0.2
 """The time that a node needs to write its stacks."""
+_SETPRIV_IN_PYTHON = """
+import ctypes, os, signal, sys
+ctypes.CDLL(None).prctl(1, signal.SIGKILL)  # PR_SET_PDEATHSIG
+signal.signal(signal.SIGPIPE, signal.SIG_DFL)
+os.execvp(sys.argv[1], sys.argv[1:])
+"""
 
 
 def member_flags(name: str, data: Path, *, client_url: str, peer_url: str, cluster: str, state: str) -> dict[str, str]:
@@ -185,6 +192,11 @@ class IsolatedProcess(Process):
     ignored_variables = ("RAFTKV_", "ETCD_")
 
 
-def _die_with_parent() -> list[str]:
-    setpriv = shutil.which("setpriv")
-    return [setpriv, "--pdeathsig", "KILL", "--"] if setpriv else []
+@cache
+def _die_with_parent() -> Sequence[str]:
+    """The words before a command. setpriv(1) starts faster, but those of BusyBox and of util-linux before 2.33 lack the option."""
+    if setpriv := shutil.which("setpriv"):
+        usage = subprocess.run([setpriv, "--help"], stdin=subprocess.DEVNULL, capture_output=True, check=False)  # noqa: S603
+        if b"--pdeathsig" in usage.stdout:
+            return setpriv, "--pdeathsig", "KILL", "--"
+    return (sys.executable, "-I", "-S", "-c", _SETPRIV_IN_PYTHON) if sys.platform == "linux" else ()

@@ -19,8 +19,9 @@ from raftkv.embed.process import Process
 from raftkv.embed.secret import certificates_from
 from raftkv.errors import ConfigError, RaftKVError
 from raftkv.testing.ports import Ports
+from tests.campaigns import FULL
 from tests.docs.pages import ROOT, blocks
-from tests.embed.leftovers import processes_with, until
+from tests.embed.leftovers import kill_all, processes_with, until
 
 EXAMPLE = Path(__file__).parents[2] / "examples" / "no_server.py"
 pytestmark = pytest.mark.timeout(300)
@@ -55,6 +56,7 @@ def test_member_whose_port_is_in_use_raises(tmp_path, endpoints):
         Member(endpoints[0], data_dir=tmp_path).__enter__()
 
 
+@pytest.mark.skipif(not FULL, reason="starts many processes: part of make test-all")
 def test_three_copies_of_the_example_elect_another_leader_after_a_kill(tmp_path, endpoints, monkeypatch):
     monkeypatch.chdir(tmp_path)
     variables = {"COPIES": ",".join(endpoints)}
@@ -97,3 +99,24 @@ def test_import_loads_neither_the_server_nor_what_the_small_client_lacks():
     program = "import sys, raftkv.embed.job; print(*sys.modules)"
     loaded = subprocess.check_output([sys.executable, "-c", program], text=True).split()
     assert not {"raftkv.server", "rocksdict", "cryptography", "structlog", "click"}.intersection(loaded)
+
+
+@pytest.mark.parametrize("setpriv", [None, "#!/bin/sh\necho unrecognized option >&2; exit 1\n"], ids=["none", "before 2.33"])
+def test_process_ends_with_its_owner_whatever_setpriv_the_system_has(tmp_path, setpriv):
+    if setpriv:
+        (tmp_path / "setpriv").write_text(setpriv)
+        (tmp_path / "setpriv").chmod(0o755)
+    server = [sys.executable, "-c", "import time; print('runs', flush=True); time.sleep(300)", "serve", f"{tmp_path}/data"]
+    program = (
+        "import pathlib, sys; from raftkv.embed.process import Process;"
+        f"Process('server', {server!r}, log=pathlib.Path(sys.argv[1])).start(); input()"
+    )
+    log, environment = tmp_path / "log", os.environ | {"PATH": str(tmp_path)}
+    with ExitStack() as stack:
+        stack.callback(kill_all, tmp_path)
+        owner = stack.enter_context(
+            subprocess.Popen([sys.executable, "-c", program, log], stdin=subprocess.PIPE, env=environment)
+        )
+        assert until(lambda: log.exists() and log.read_text()).startswith("runs")
+        owner.kill()
+        until(lambda: not processes_with(tmp_path), timeout_s=20)
