@@ -40,14 +40,22 @@ else
         sleep 1
     done
 fi
+conf+=${TRAINING_RDZV_CONF:+,$TRAINING_RDZV_CONF}
+
+# torchrun reads only the last --rdzv-conf, so one among the arguments gets the options above, too.
+arguments=() previous=""
+for word; do
+    if [[ $previous == --rdzv[-_]conf ]]; then word=$conf${word:+,$word}; fi
+    if [[ $word == --rdzv[-_]conf=?* ]]; then word=${word%%=*}=$conf,${word#*=}; fi
+    arguments+=("$word") previous=$word
+done
 
 signal=""
 trap 'signal=TERM' TERM # Slurm has signalled the steps, too, and decides itself about a requeue
 trap 'signal=USR1; scancel --signal=USR1 "$SLURM_JOB_ID"' USR1
 srun --overlap --kill-on-bad-exit=0 --wait=0 \
     torchrun --nnodes="1:$SLURM_NNODES" --nproc-per-node=gpu --max-restarts=100 \
-    --rdzv-backend raftkv --rdzv-endpoint "$RAFTKV_ENDPOINTS" --rdzv-id "$run" \
-    --rdzv-conf "$conf${TRAINING_RDZV_CONF:+,$TRAINING_RDZV_CONF}" "$@" &
+    --rdzv-backend raftkv --rdzv-endpoint "$RAFTKV_ENDPOINTS" --rdzv-id "$run" --rdzv-conf "$conf" "${arguments[@]}" &
 training=$! status=0
 while kill -0 $training 2>/dev/null; do wait $training || true; done # a signal interrupts the wait
 wait $training || status=$?

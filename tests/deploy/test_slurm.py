@@ -7,7 +7,10 @@ import os
 import subprocess
 import sys
 import sysconfig
+from itertools import pairwise
 from pathlib import Path
+
+import pytest
 
 from raftkv.testing.ports import Ports
 from tests.embed.leftovers import processes_with, until
@@ -28,8 +31,8 @@ printf 'join\\nannounce 7\\n' | {sys.executable} {Path(__file__).parents[1] / "e
 """
 
 
-def sbatch(tmp_path, node, **variables):
-    for name, text in (("scontrol", SCONTROL), ("srun", SRUN), ("torchrun", TORCHRUN)):
+def sbatch(tmp_path, node, *options, torchrun=TORCHRUN, **variables):
+    for name, text in (("scontrol", SCONTROL), ("srun", SRUN), ("torchrun", torchrun)):
         program = tmp_path / name
         program.write_text(text)
         program.chmod(0o755)
@@ -46,7 +49,7 @@ def sbatch(tmp_path, node, **variables):
             **variables,
         }
         return subprocess.run(
-            ["bash", str(SCRIPT), "train.py"],
+            ["bash", str(SCRIPT), *options, "train.py"],
             env=environment,
             cwd=tmp_path,
             capture_output=True,
@@ -76,3 +79,13 @@ def test_a_job_whose_list_of_checkpoints_is_damaged_does_not_start_from_nothing(
     assert (done.returncode, done.stdout) == (1, "")
     assert "raftkv-42.snapshot is not a list of checkpoints" in done.stderr
     until(lambda: not processes_with(tmp_path), timeout_s=30)
+
+
+@pytest.mark.parametrize("flag", ["--rdzv-conf join_timeout=9", "--rdzv_conf=join_timeout=9"])
+def test_own_options_of_the_rendezvous_do_not_turn_the_members_off(tmp_path, flag):
+    done = sbatch(tmp_path, "n1", *flag.split(), torchrun='#!/bin/sh\nprintf "%s\\n" "$@"\n')
+    words = done.stdout.replace("--rdzv_conf=", "--rdzv-conf\n").splitlines()
+    last = [value for name, value in pairwise(words) if name == "--rdzv-conf"][-1]  # torchrun ignores the others
+    assert ",embed=true," in last
+    assert last.endswith(",join_timeout=9")
+    assert words[-1] == "train.py"
