@@ -15,6 +15,7 @@ from raftkv.errors import (
     LeaseNotFoundError,
     NodeReplacedError,
     OutcomeUnknownError,
+    RaftKVError,
     RoundOverError,
     TooManyCheckpointsError,
     UnimplementedError,
@@ -142,6 +143,8 @@ class JobStatusWatch(ServerStream):
     def __init__(self, context: StreamContext, job: str, node: str) -> None:
         super().__init__(context, WATCH_STATUS_PATH, LookRequest(job=job, node=node).SerializeToString())
         self._cluster_id = self._revision = 0
+        self._streamed: RendezvousResponse | None = None
+        """The last response of the open stream."""
         self.standing: JobStatus | None = None
         """The latest status; None before the first one."""
         self.on_change: Callable[[], None] = lambda: None
@@ -156,6 +159,22 @@ class JobStatusWatch(ServerStream):
         self._cluster_id, self._revision, self.standing = header.cluster_id, header.revision, response.standing
         self._wake_reader()
 
+    @property
+    def revision(self) -> int:
+        """Of `standing`."""
+        return self._revision
+
+    def take_change(self, response: RendezvousResponse, sent_at: int) -> None:
+        """As `take`, for a change that was sent at `revision`. If it was applied before that revision, the cluster has been
+        created again with the same flags, and so with the same id: what was known no longer counts.
+        """
+        created_again = response.header.revision < sent_at
+        if created_again:
+            self._revision = 0
+        self.take(response)
+        if created_again and self._streamed is not None:
+            self.take(self._streamed)
+
     async def until(self, condition: Callable[[JobStatus], bool]) -> JobStatus:
         """Returns the first status, from the current one on, for which the condition is true. Raises the error if the stream has
         ended for good.
@@ -169,7 +188,12 @@ class JobStatusWatch(ServerStream):
             await self._updated.wait()
 
     def received(self, message: bytes) -> None:
-        self.take(RendezvousResponse.FromString(message))
+        self._streamed = RendezvousResponse.FromString(message)
+        self.take(self._streamed)
+
+    def interrupted(self, error: RaftKVError) -> None:
+        super().interrupted(error)
+        self._streamed = None
 
     def _wake_reader(self) -> None:
         super()._wake_reader()

@@ -249,6 +249,7 @@ class Participant:
         request.after_token, request.failure, request.failed_at_ms = before, failure, failed_at_ms
         while True:
             request.lease = await self._hold_lease()
+            sent_at = self._opened_status_watch().revision
             try:
                 response = await call_change(self._calls, "Join", request)
             except LeaseNotFoundError:
@@ -267,7 +268,7 @@ class Participant:
                 names = ", ".join(field.name for field, _ in request.more_settings.ListFields())
                 self._warn(f"{names}: no effect until all members of the cluster are upgraded")
             self._has_joined = True
-            self._opened_status_watch().take(response)
+            self._opened_status_watch().take_change(response, sent_at)
             return
 
     async def round_over(self) -> str:
