@@ -68,10 +68,12 @@ class Folder:
         """Why the last keeper has given up."""
 
     def use(self) -> int:
-        """Creates the folder, and returns the descriptor of its shared lock."""
+        """Creates the folder, and returns the descriptor of its shared lock. Raises ConfigError."""
         while True:
             self.path.mkdir(mode=0o700, exist_ok=True)
             with suppress(FileNotFoundError):  # a keeper has just deleted it
+                if self.path.lstat().st_uid not in {0, os.getuid()}:  # in a folder that all share, such as /scratch
+                    raise ConfigError(f"{self.path} belongs to another user: choose another folder for the members")
                 descriptor = os.open(self.path, os.O_RDONLY)
                 fcntl.flock(descriptor, fcntl.LOCK_SH)
                 if self.path.exists() and os.path.samestat(os.fstat(descriptor), self.path.stat()):

@@ -59,7 +59,10 @@ class EmbedSettings:
     @property
     def tls(self) -> TLSConfig | None:
         """Of `certificate`."""
-        return TLSConfig(*self.certificate) if self.certificate else None
+        if not self.certificate:
+            return None
+        ca_file, cert_file, key_file = self.certificate
+        return TLSConfig(ca_file=ca_file, cert_file=cert_file, key_file=key_file)
 
     def folder(self, endpoint: str) -> Path:
         """The folder of one member."""
