@@ -4,6 +4,7 @@
     no node is left in the run                           saves the list of checkpoints, and ends the run
     the run has ended, and no node of this host waits    exits; with `ended` it deletes the data first
     no quorum, and no node on this host                  exits after LINGER_S, and keeps the data
+    the same, and it has never seen a run                exits after UNUSED_S
     a quorum has other data than this member             deletes the data, and joins them
     a quorum works, and this member stays silent         the same
     another run has taken over the list                  fails the job
@@ -38,7 +39,9 @@ from raftkv.pb import rendezvous as pb
 POLL_S = 0.25
 CALL_S = 2.0
 LINGER_S = 60.0
-"""How long a member without a node on its host waits for a quorum, or for the first node."""
+"""How long a member without a node on its host waits for a quorum."""
+UNUSED_S = 1.0
+"""The same before its first run: the start was given up, and the next one needs the ports."""
 SILENT_S = 30.0
 """A member that has not responded for this long is started again: it may be trying to join a cluster that no longer exists."""
 FAREWELL_S = 10.0
@@ -163,6 +166,7 @@ class Keeper:
         self._saved: object = None
         self._failures = 0
         self._silent_s = SILENT_S
+        self._linger_s = UNUSED_S
         self._run_seen = False
 
     async def keep(self) -> None:
@@ -184,6 +188,8 @@ class Keeper:
         else:
             self._responded_at, self._failures = CLOCK.now(), 0
             self._run_seen |= bool(local.run or local.nodes)
+            if self._run_seen:
+                self._linger_s = LINGER_S
             if local.ended:
                 return await self._delete_data()
             if (state := await _state(self._own)) is not None:
@@ -195,7 +201,7 @@ class Keeper:
                 return await self._leave()
         if not self._folder.path.exists():  # a scheduler's clean-up
             return True
-        return CLOCK.now() - self._needed_at > LINGER_S and await self._leave()
+        return CLOCK.now() - self._needed_at > self._linger_s and await self._leave()
 
     async def _leave(self) -> bool:
         """Keeps the lock until the process exits, so that a node that arrives now starts a new keeper."""

@@ -10,10 +10,12 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.client import BlockingClient
+from raftkv.client import BlockingClient, TLSConfig
 from raftkv.client.environment import Access
 from raftkv.embed import checkpoint_list
 from raftkv.embed.job import is_this_host
+from raftkv.embed.keeper import Folder, lock
+from raftkv.embed.process import RAFTKV
 from raftkv.embed.settings import SECRET, embed_settings
 from raftkv.errors import ConfigError
 from raftkv.pb.rendezvous import JobSettings
@@ -68,6 +70,7 @@ def job(tmp_path):
         yield Job(tmp_path, ports, stack)
 
 
+@long_form
 def test_list_of_checkpoints_reaches_other_members_behind_a_secret(job):
     options = {"embed_checkpoint_list": job.folder / "list.json", "embed_secret": "sixteen letters!"}
     assert job.run("join", "announce 10", "announce 20", **options)[0] == "[]"
@@ -116,6 +119,57 @@ def test_node_starts_no_workers_after_the_members_have_lost_its_run(job):
 
 
 @long_form
+def test_members_use_the_files_of_raftkv_cert(job, monkeypatch):
+    monkeypatch.chdir(job.folder)
+    for words in (["ca"], ["member", "job7", "--host", "127.0.0.1"]):
+        subprocess.run([*RAFTKV, "cert", *words], check=True)
+    job.move(3)
+    assert job.run("join", cacert="pki/ca.pem", cert="pki/job7.pem", key="pki/job7.key.pem")[0] == "[]"
+
+
+@long_form
+def test_majority_without_data_forms_no_cluster_beside_a_member_with_data(job):
+    job.move(3)
+    job.run("join", "announce 10")
+    *lost, survivor = sorted(job.members.iterdir())
+    for each in lost:
+        shutil.rmtree(each)
+    output, errors = job.start(embed_start_timeout=25).communicate("join\n")
+    assert (output, "If most of them have lost their data, delete" in errors) == ("", True), errors
+    assert (survivor / "data").exists()
+
+
+@long_form
+def test_member_with_the_data_of_an_earlier_run_starts_anew(job):
+    job.move(3)
+    job.run("join", *(f"announce {step}" for step in range(1, 4)))
+    *others, stale = sorted(job.members.iterdir())
+    (stale / "data").rename(job.folder / "stale")
+    for each in others:
+        shutil.rmtree(each)
+    job.run("join", *(f"announce {step}" for step in range(11, 14)))
+    shutil.rmtree(stale / "data")
+    (job.folder / "stale").rename(stale / "data")
+    assert send("join", job.start()) == ["[(13, '/13'), (12, '/12'), (11, '/11')]"]
+    for endpoint in job.endpoints.split(","):
+        with BlockingClient(endpoint, timeout=60) as client:
+            assert client.rendezvous("job").latest().step == 13
+
+
+@long_form
+def test_start_that_was_given_up_frees_its_ports(job):
+    job.move(3)
+    first, *others = job.endpoints.split(",")
+    for each in others:  # their keepers seem to run, so they stay away
+        settings = embed_settings("job", Access(job.endpoints), {"embed": "1", "embed_dir": job.members}, str)
+        settings.folder(each).mkdir(parents=True)
+        job.stack.callback(os.close, lock(Folder(settings.folder(each)).keeper))
+    assert "No majority" in job.start(embed_start_timeout=1).communicate("join\n")[1]
+    job.endpoints = first
+    assert job.run("join")[0] == "[]"
+
+
+@long_form
 def test_run_that_takes_the_list_over_fails_the_earlier_one(job):
     options = {"embed_checkpoint_list": job.folder / "list.json"}
     old, endpoints = job.start(**options), job.endpoints
@@ -159,6 +213,11 @@ def test_list_of_another_job_is_rejected(tmp_path):
         checkpoint_list.read(tmp_path / "list", "job")
 
 
+def test_settings_have_the_certificate_of_the_agent():
+    tls = TLSConfig(ca_file="/ca.pem", cert_file="/job.pem", key_file="/job.key.pem")
+    assert embed_settings("job", Access(tls=tls), {"embed": "true"}, str).tls == tls
+
+
 def test_members_are_never_on_by_default():
     assert embed_settings("job", Access(), {}, str) is None
     assert embed_settings("job", Access(), {"embed": "False", "embed_dir": "x"}, str) is None
@@ -200,3 +259,11 @@ def test_empty_secret_does_not_mean_open_ports(monkeypatch):
 def test_loopback_addresses_are_this_host():
     assert is_this_host("localhost")
     assert is_this_host("127.0.0.12")
+
+
+def test_folder_of_a_member_that_belongs_to_another_user_is_not_used(tmp_path, monkeypatch):
+    if os.getuid() == 0:
+        os.chown(tmp_path, 1, 1)
+    monkeypatch.setattr(os, "getuid", lambda: tmp_path.stat().st_uid + 1)
+    with pytest.raises(ConfigError, match="belongs to another user"):
+        Folder(tmp_path).use()
