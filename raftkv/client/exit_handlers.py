@@ -84,7 +84,7 @@ class _LeasesToRevoke:
 
     def of_client(self, client: Revoke) -> list[int]:
         """The registered leases of one client."""
-        return [lease for each, lease in list(self._held) if each == client]
+        return sorted(lease for each, lease in list(self._held) if each == client)
 
     def revoke_all(self) -> None:
         """Revokes all leases at exit. Returns when that is done, or after REVOKE_TIMEOUT_S."""

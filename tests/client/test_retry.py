@@ -17,12 +17,15 @@ from raftkv.errors import (
     LeaderChangedError,
     LearnerError,
     LearnerNotReadyError,
+    LeaseExistsError,
+    LeaseNotFoundError,
     NoLeaderError,
     NoSpaceError,
     OutcomeUnknownError,
     RaftKVError,
     RequestIdExpiredError,
     RequestTimeoutError,
+    RoundOverError,
     StoppedError,
     TooManyRequestsError,
     UnavailableError,
@@ -75,7 +78,9 @@ def test_rejection_of_a_retry_leaves_the_outcome_unknown(refusal: RaftKVError) -
     assert str(refusal) in str(error)
 
 
-@pytest.mark.parametrize("refusal", [DuplicateKeyError(), AnswerNotKeptError()])
+@pytest.mark.parametrize(
+    "refusal", [DuplicateKeyError(), AnswerNotKeptError(), RoundOverError(), LeaseExistsError(), LeaseNotFoundError()]
+)
 def test_rejection_that_also_covers_the_first_attempt_settles_the_outcome(refusal: RaftKVError) -> None:
     failures = FailedAttempts(Repeat.BY_ID, 5.0)
     failures.add(SENT, in_doubt=True)

@@ -298,7 +298,7 @@ class Http2Channel:
         self._endpoint = endpoint
         self._options = options
         self._connection: AnyConnection | None = None
-        self._alive: set[AnyConnection] = set()
+        self._alive: dict[AnyConnection, None] = {}
         self._dialling: asyncio.Task[AnyConnection] | None = None
         self._search: asyncio.Task[ServerAddress | None] | None = None
         """While dialling: the search for a faster endpoint."""
@@ -352,8 +352,8 @@ class Http2Channel:
         for replaced in [connection for connection in self._alive if connection.needs_close]:
             await replaced.close()
         connection = await dial(self._endpoint, self._options)
-        self._alive.add(connection)
-        connection.closed.add_done_callback(lambda _: self._alive.discard(connection))
+        self._alive[connection] = None
+        connection.closed.add_done_callback(lambda _: self._alive.pop(connection))
         self._connection = connection
         return connection
 

@@ -13,8 +13,8 @@
 A write in doubt may have been applied. It is sent again, with the same request id, only to raftkv, which applies a request id
 once. Other servers could apply it twice, so with them the call ends with OutcomeUnknownError.
 
-If the retry of a write in doubt is rejected, the first copy may still be in the log and be applied later. Only a response, or the
-proof that the request was invalid from the start, ends the doubt.
+If the retry of a write in doubt is rejected, the first copy may still be in the log and be applied later. Only a response, a
+rejection that raftkv records like one (RECORDED_REJECTIONS), or the proof that the request was invalid from the start, ends the doubt.
 """
 
 import asyncio
@@ -32,14 +32,19 @@ from raftkv.errors import (
     ConnectionBrokenError,
     DeadlineExceededError,
     InvalidArgumentError,
+    JobNotFoundError,
     KeyNotFoundError,
     LearnerError,
     LearnerNotReadyError,
+    LeaseExistsError,
+    LeaseNotFoundError,
+    NodeReplacedError,
     NoLeaderError,
     NotLeaderError,
     OutcomeUnknownError,
     RaftKVError,
     RequestError,
+    RoundOverError,
     TooManyRequestsError,
     UnhealthyClusterError,
     WriteTimeoutError,
@@ -54,6 +59,8 @@ REJECTED_UNPROCESSED = (NoLeaderError, NotLeaderError, LearnerError, TooManyRequ
 """Errors that a server sends before it has done anything."""
 REJECTED_MEMBER_CHANGES = (UnhealthyClusterError, LearnerNotReadyError)
 """The leader has rejected a membership change for now. This request has ended; a later one may succeed."""
+RECORDED_REJECTIONS = (LeaseExistsError, LeaseNotFoundError, JobNotFoundError, NodeReplacedError, RoundOverError)
+"""A write gets these only when its entry is applied. They are recorded under its request id, so every copy has the same outcome."""
 
 
 class RetryDecision(Enum):
@@ -153,7 +160,9 @@ class FailedAttempts:
 
 
 def _ends_doubt(failure: RaftKVError) -> bool:
-    """Whether a rejection shows what happened to an earlier copy: the request is always invalid, or was applied."""
+    """Whether a rejection shows what happened to an earlier copy: the request is always invalid, or its entry was applied."""
+    if isinstance(failure, RECORDED_REJECTIONS):
+        return True
     return isinstance(failure, InvalidArgumentError | AnswerNotKeptError) and not isinstance(failure, KeyNotFoundError)
 
 
