@@ -1,9 +1,11 @@
 """A member of a cluster, run by the user's own program."""
 
+import errno
 import logging
 import os
 import re
 import signal
+import socket
 import threading
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
@@ -82,6 +84,7 @@ class Member:
         self.tls = self._credentials(secret, tls, cluster, [each.host for each in members])
         """What a client needs to connect; None: nothing."""
         flags = _flags(own, members, peer_port, cluster, self.data_dir / "data") | _tls_flags(self.tls)
+        self._has_own_cluster = "initial-cluster" in as_flags(options)
         flags |= {"initial-cluster-token": cluster, "log-level": "warn"} | as_flags(options)
         self.flags: Mapping[str, str] = flags
         """Those of `raftkv serve`, by their names."""
@@ -94,6 +97,7 @@ class Member:
         self._stopping = threading.Event()
         self._supervisor: threading.Thread | None = None
         self._last_error = ""
+        self._address, self._port_was_taken = own, False
 
     def _credentials(self, secret: str | None, tls: TLSConfig | None, cluster: str, hosts: Sequence[str]) -> TLSConfig | None:
         if secret is None:
@@ -113,16 +117,32 @@ class Member:
         return self._process.pid
 
     def start(self) -> None:
-        """Starts the process, without waiting for it or for the other members. Does nothing if it runs."""
+        """Starts the process, without waiting for it or for the other members. Does nothing if it runs.
+
+        Raises:
+            ConfigError: Most of the endpoints are new to this data, so they could form a second cluster.
+        """
         if self._supervisor is not None and self._supervisor.is_alive():
             return
         self.data_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
-        self.failure = None
+        if not self._has_own_cluster:
+            self._check_growth()
+        self.failure, self._port_was_taken = None, _is_taken(self._address)
         self._stopping.clear()
         output = self.log.open("a+", errors="replace")
         self._process.start()
         self._supervisor = threading.Thread(target=self._supervise, args=(output,), name=self._process.name, daemon=True)
         self._supervisor.start()
+
+    def _check_growth(self) -> None:
+        record = self.data_dir / "endpoints"
+        known = record.read_text().split() if record.exists() and Path(self.flags["data-dir"]).exists() else []
+        if known and len(set(self.endpoints) - {self.endpoint, *known}) > len(self.endpoints) // 2:
+            raise ConfigError(
+                f"{self.data_dir} has the data of a cluster of {', '.join(known)}, and the new endpoints could form a second one. "
+                f"Add one member at a time, or delete the folder to begin anew. If the members have only moved, delete {record}"
+            )
+        record.write_text("\n".join(self.endpoints))
 
     def wait_ready(self, timeout: float | None = None) -> None:
         """Blocks until this member serves requests, which needs a majority of the members.
@@ -135,6 +155,8 @@ class Member:
         while self.failure is None:
             if self._supervisor is None or self._stopping.is_set():
                 raise RaftKVError(f"member {self.name} is not started")
+            if self._port_was_taken:  # another copy of this member would respond in its place
+                raise ConfigError(f"{self.name} cannot run: {self.endpoint} is in use")
             if self._serves():
                 return
             if timeout is not None and CLOCK.now() - began > timeout:
@@ -252,6 +274,16 @@ def is_loopback(host: str) -> bool:
     """Whether a host, as it is written, means the machine itself on every machine."""
     address = _ip(host)
     return host == "localhost" if address is None else address.is_loopback
+
+
+def _is_taken(address: ServerAddress) -> bool:
+    try:
+        socket.create_server(
+            (address.host, address.port), family=socket.AF_INET6 if ":" in address.host else socket.AF_INET
+        ).close()
+    except OSError as error:
+        return error.errno == errno.EADDRINUSE
+    return False
 
 
 def _ip(host: str) -> Any:

@@ -37,6 +37,8 @@ def test_member_keeps_its_data_through_a_kill_and_admits_only_its_secret(tmp_pat
     with Member(endpoints[0], data_dir=tmp_path / "m", secret="sixteen letters!") as member:
         with member.blocking_client(timeout=60) as client:
             client.put("key", "value")
+        with pytest.raises(ConfigError, match="is in use"):
+            Member(endpoints[0], data_dir=tmp_path / "twin", secret="sixteen letters!").__enter__()
         os.kill(member.pid, signal.SIGKILL)
         same = certificates_from("sixteen letters!", "raftkv", ["127.0.0.1"], tmp_path / "same")
         with BlockingClient(endpoints[0], tls=same, timeout=60) as client:
@@ -82,6 +84,20 @@ def test_programs_of_the_guide(tmp_path, endpoints, monkeypatch):
     program = program.replace("await asyncio.Event().wait()", "pass") + steps
     printed = subprocess.check_output([sys.executable, "-c", program, endpoints[0]], text=True)
     assert re.fullmatch(rf"{endpoints[0]} leads with token .+\nTrue\n", printed)
+
+
+def test_member_with_data_does_not_start_beside_a_new_majority(tmp_path, endpoints):
+    def start(count):
+        member = Member(endpoints[0], endpoints[:count], data_dir=tmp_path)
+        member.start()
+        member.stop(0)
+
+    start(1)
+    (tmp_path / "data").mkdir(exist_ok=True)
+    with pytest.raises(ConfigError, match="could form a second one"):
+        start(3)
+    start(2)
+    start(3)
 
 
 def test_endpoint_must_be_one_of_the_members(tmp_path):
