@@ -66,7 +66,7 @@ class Training:
 def main(folder: Path) -> None:
     dist.init_process_group("gloo")
     rank, world_size = dist.get_rank(), dist.get_world_size()
-    with BlockingClient(os.environ["RAFTKV_ENDPOINTS"], timeout=math.inf) as client:  # set by the agent
+    with BlockingClient(timeout=math.inf) as client:  # the agent's variables have the endpoints and the certificate
         training = Training(client.job(), folder)
         training.restore()
         print(f"rank {rank} of {world_size} begins at step {training.step}", flush=True)
