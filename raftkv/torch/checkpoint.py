@@ -21,9 +21,9 @@ from torch.utils.data import DataLoader
 
 from raftkv.client.jobs.worker import place_from
 from raftkv.errors import ConfigError
+from raftkv.torch.agreement import ALONE
 from raftkv.torch.sampler import ElasticSampler, world_rank, world_size
 from raftkv.torch.training import (
-    ALONE,
     TrainingRun,
     absolute,
     find_checkpoint,
@@ -53,13 +53,13 @@ _BY_HAND = -1
 
 class _ModelAndOptimizer:
     def __init__(self, model: Module, optimizer: Optimizer) -> None:
-        self._both = model, optimizer
+        self.both = model, optimizer
 
     def state_dict(self) -> State:
-        return dict(zip(("model", "optimizer"), get_state_dict(*self._both), strict=True))
+        return dict(zip(("model", "optimizer"), get_state_dict(*self.both), strict=True))
 
     def load_state_dict(self, state: State) -> None:
-        set_state_dict(*self._both, model_state_dict=state["model"], optim_state_dict=state["optimizer"])
+        set_state_dict(*self.both, model_state_dict=state["model"], optim_state_dict=state["optimizer"])
 
 
 def state_of(model: Module, optimizer: Optimizer, **others: Any) -> State:
@@ -104,6 +104,10 @@ def load(state: State, *, folder: Folder | None = None, resume_from: str | None 
     )
     log_choice(choice, training.job)
     if not choice.usable:
+        if folder is None:
+            log(
+                f"job {training.job} starts from nothing: the cluster has no checkpoint of it. With folder=, load also looks there"
+            )
         return 0
     if folder is None and program.loads > 1:
         log("WARNING: this is the job's latest checkpoint. If the program has begun another training, pass its folder= to load")
@@ -163,7 +167,7 @@ class _Training:
 
     def in_job(self, total: int, every: int, name: str | None, resume_from: str | None) -> Generator[int, None, None]:
         with training_run(name, resume_from) as run:
-            if (saved := run.resume(self._folder, patterns=_PATTERNS)) is not None:
+            if (saved := run.resume(self._folder, trained=_holders(self._state), limit=total, patterns=_PATTERNS)) is not None:
                 self._check(saved.progress)
                 dcp.load(self._state, checkpoint_id=saved.location)
             if self.sampler is not None and self.sampler.split.placeholders:
@@ -283,6 +287,15 @@ class Loop:
         if self._training.sampler is None:
             raise ConfigError("pass loader= to checkpoint.steps")
         return self._training.sampler
+
+
+def _holders(state: object) -> list[object]:
+    """The tensors, models and other objects of a state."""
+    if isinstance(state, _ModelAndOptimizer):
+        return [*state.both]
+    if isinstance(state, dict):
+        return [holder for value in state.values() for holder in _holders(value)]
+    return [state] if type(state).__weakrefoffset__ else []
 
 
 def _write(state: State, folder: Folder, step: int, training: str, **options: Any) -> str:

@@ -28,11 +28,12 @@ from raftkv.torch.training import (
     TrainingRun,
     absolute,
     in_job,
+    is_older,
     log,
     manifest_of,
     replaced,
-    require_version,
     training_run,
+    unattached,
 )
 from raftkv.training import manifest
 from raftkv.training.manifest import Progress
@@ -65,13 +66,14 @@ def attach(
     """
     if not in_job():
         return trainer
-    require_version("lightning", lightning.__version__, OLDEST)
+    if is_older(found := lightning.__version__, OLDEST):
+        raise ConfigError(f"raftkv needs lightning {OLDEST} or later, and this is {found}: pip install 'lightning>={OLDEST}'")
     if not isinstance(trainer, Trainer):
         raise ConfigError(f"attach needs a Trainer of lightning.pytorch, not of {type(trainer).__module__}")
     if isinstance(trainer.strategy.checkpoint_io, AsyncCheckpointIO):
         raise ConfigError("AsyncCheckpointIO does not report when a checkpoint is complete: remove this plugin")
     _use_world(trainer.strategy)
-    fit = trainer.fit
+    fit = unattached(trainer.fit)
 
     @wraps(fit)
     def fit_in_job(*args: Any, **options: Any) -> None:
@@ -84,6 +86,7 @@ def attach(
             fit(*args, **options)
             run.finish(early=trainer.should_stop)
 
+    vars(fit_in_job)["raftkv_wraps"] = fit
     trainer.fit = fit_in_job
     return trainer
 
@@ -160,7 +163,8 @@ class RaftkvCallback(Callback):
         trainer, self._chosen = self._trainer, True
         folders = [each.dirpath for each in trainer.checkpoint_callbacks if getattr(each, "dirpath", None)]
         folder, named = _training_folder(trainer, folders), self._named is not None
-        saved = self._run.resume(folder, patterns=_PATTERNS, other_folders=folders, named=named)
+        trained = trainer, trainer.lightning_module
+        saved = self._run.resume(folder, trained=trained, patterns=_PATTERNS, other_folders=folders, named=named)
         if saved is not None:
             self._named, self._data.resumed = saved.location, saved.progress
         elif named:

@@ -13,27 +13,27 @@ import os
 import posixpath
 import re
 import sys
+import weakref
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import Any, NoReturn, TypeVar
+from typing import Any, NoReturn
 
-import torch
 import torch.distributed as dist
 
 from raftkv.client import BlockingClient
 from raftkv.client.jobs.blocking import BlockingPreemption
 from raftkv.client.jobs.worker import JOB, TOKEN, Place, place_from
 from raftkv.errors import ConfigError, JobNotFoundError, RaftKVError
+from raftkv.torch.agreement import any_worker, from_first_worker, prepare_votes
 from raftkv.torch.sampler import world_rank, world_size
 from raftkv.training import manifest
 from raftkv.training.batches import Batching
 from raftkv.training.manifest import HAS_MANIFEST, Manifest, Progress
 from raftkv.training.resume import RESUME_FROM, Choice, Record, Training, choose, warning_about
 
-Result = TypeVar("Result")
 ANNOUNCE_WAIT_S = 1.0
 EXIT_WAIT_S = 30.0
 """For announcements that are outstanding when the process ends. Their checkpoints are found without them."""
@@ -61,10 +61,14 @@ def log(text: str) -> None:
         sys.stderr.write(f"raftkv: {text}\n")
 
 
-def require_version(package: str, found: str, oldest: str) -> None:
-    """Raises ConfigError for a framework that is too old."""
-    if [*map(int, re.findall(r"\d+", found)[:2])] < [*map(int, oldest.split("."))]:
-        raise ConfigError(f"raftkv needs {package} {oldest} or later, and this is {found}: pip install '{package}>={oldest}'")
+def is_older(found: str, oldest: str) -> bool:
+    """Compares the first two numbers of versions."""
+    return [*map(int, re.findall(r"\d+", found)[:2])] < [*map(int, oldest.split("."))]
+
+
+def unattached(method: Any) -> Any:
+    """A framework's method without the wrapper of an earlier `attach`, which would run each training inside another."""
+    return method.__wrapped__ if getattr(method, "raftkv_wraps", None) is getattr(method, "__wrapped__", method) else method
 
 
 @contextmanager
@@ -95,40 +99,6 @@ def first_batching(current: Batching, resumed: Progress | None, global_batch: in
     return first
 
 
-# --- agreement among the workers
-
-
-def any_worker(*flags: bool) -> list[bool]:
-    """For each flag, whether it is set on any worker. A collective call, if there is a process group."""
-    if not dist.is_initialized() or dist.get_world_size() == 1:
-        return list(flags)
-    device = "cpu" if "cpu:" in dist.get_backend_config() else torch.accelerator.current_accelerator()
-    values = torch.tensor(flags, dtype=torch.int32, device=device)
-    dist.all_reduce(values, dist.ReduceOp.MAX)
-    return [bool(value) for value in values.tolist()]
-
-
-def _from_first_worker(decide: Callable[[], Result], group: Any) -> Result:
-    """Returns the first worker's result on all, or raises its ConfigError on all."""
-    if not dist.is_initialized() or group is ALONE:
-        return decide()
-    outcome: list[Any] = [None]
-    if dist.get_rank(group) == 0:
-        try:
-            outcome[0] = decide()
-        except ConfigError as error:
-            outcome[0] = str(error)
-    dist.broadcast_object_list(outcome, src=0 if group is None else dist.get_global_rank(group, 0), group=group)
-    if isinstance(outcome[0], str):
-        raise ConfigError(outcome[0])
-    result: Result = outcome[0]
-    return result
-
-
-ALONE = object()
-"""In place of a process group: the worker decides for itself."""
-
-
 # --- the choice of a checkpoint
 
 
@@ -147,6 +117,8 @@ class Program:
     """Calls of `checkpoint.load` without a folder."""
     records: dict[str, Record] = field(default_factory=dict)
     """By job, as of the first training."""
+    last: "TrainingRun | None" = None
+    """The training that has begun last."""
 
     def close(self) -> None:
         """Sends what is outstanding, and disconnects."""
@@ -231,7 +203,7 @@ def find_checkpoint(
         choice.messages += filter(None, [warning_about(training, choice.others, unknown)])
         return choice, bool(known or unknown)
 
-    choice, shared = _from_first_worker(decide, group)
+    choice, shared = from_first_worker(decide, group)
     if choice.usable and not manifest.exists((saved := choice.usable[0]).location):
         raise ConfigError(
             f"the checkpoint of step {saved.step} is not at {saved.location}: all nodes need the same file system"
@@ -283,13 +255,13 @@ class TrainingRun:
         self.client = client
         self._job = client.job()
         self._program = this_program()
-        self._name, self._resume_from = name, resume_from
-        self._first_job_step = self._program.steps
+        self.name, self._resume_from = name, resume_from
+        self.first_job_step = self._program.steps
         self.steps = blocks.enter_context(self._job.steps())
         self._section = blocks.enter_context(ExitStack())
         self._loop = blocks.enter_context(ExitStack())
         self._notice: BlockingPreemption | None = None
-        self._serial = self._serial_at_start = 0
+        self.serial = self._serial_at_start = 0
         self._evaluating = self._any_evaluating = False
         self.training = Training(self._job.place.job, "", "", 0)
         self.writes = world_rank() == 0
@@ -300,25 +272,67 @@ class TrainingRun:
         """Those that a restart could use, the latest first. The framework may have deleted some."""
         self.shares_folder = False
         """Whether the training starts from nothing beside the checkpoints of others."""
+        self.trained: list[weakref.ref[Any]] = []
+        """With `limit`, as `resume` got them. They show whether the program's next call continues this training."""
+        self.limit = 0.0
+        self.finished = False
 
     def resume(
-        self, folder: str | os.PathLike[str], *, patterns: Sequence[str], other_folders: Sequence[str] = (), named: bool = False
+        self,
+        folder: str | os.PathLike[str],
+        *,
+        trained: Sequence[object],
+        limit: float = 0,
+        patterns: Sequence[str],
+        other_folders: Sequence[str] = (),
+        named: bool = False,
     ) -> Manifest | None:
-        """Returns the checkpoint to load. `named`: whether the program names one, which counts if there is no other."""
+        """Returns the checkpoint to load.
+
+        Args:
+            folder: Of the training.
+            trained: The objects that hold its state.
+            limit: Its last step, or the like.
+            patterns: As for `find_checkpoint`.
+            other_folders: Where the program also saves checkpoints.
+            named: Whether the program names a checkpoint, which counts if there is no other.
+        """
+        prepare_votes()
+        self.trained, self.limit = [weakref.ref(each) for each in trained], limit
         folder, begun = absolute(folder), self._program.trainings
-        name = self._name or str(begun[folder] + 1)
-        self.training = Training(self.training.job, folder, name, begun.total(), [absolute(each) for each in other_folders])
-        begun[folder] += 1
-        choice, self.shares_folder = find_checkpoint(
-            self.training, self._record_of, resume_from=self._resume_from, patterns=patterns
-        )
+        last, self._program.last = self._program.last, self
+        if last is not None and self._continues(last, folder):
+            choice = self._take_over(last)
+        else:
+            if last is not None and not last.finished:  # after a `break` or an error; a restart must not take it for this one
+                last.finish()
+            name, others = self.name or str(begun[folder] + 1), [absolute(each) for each in other_folders]
+            self.training = Training(self.training.job, folder, name, begun.total(), others)
+            begun[folder] += 1
+            choice, self.shares_folder = find_checkpoint(
+                self.training, self._record_of, resume_from=self._resume_from, patterns=patterns
+            )
         if choice.usable or not named:
             log_choice(choice, self.training.job)
-        self._serial = self._serial_at_start = choice.serial
+        self.serial = self._serial_at_start = choice.serial
         self.checkpoints = choice.usable
         if choice.usable or named:
             self.section(self.steps.restoring())
         return choice.usable[0] if choice.usable else None
+
+    def _continues(self, last: "TrainingRun", folder: str) -> bool:
+        """Whether the program calls its last training again: after an error or a `break`, or with a higher limit."""
+        if (folder, self.name) != (last.training.folder, last.name):
+            return False
+        same = bool(self.trained) and [id(each()) for each in self.trained] == [id(each()) for each in last.trained]
+        return self.name is not None or (same and (not last.finished or self.limit > last.limit))
+
+    def _take_over(self, last: "TrainingRun") -> Choice:
+        self.training, self.shares_folder, self.first_job_step = last.training, last.shares_folder, last.first_job_step
+        self.checkpoints = from_first_worker(lambda: [each for each in last.checkpoints if manifest.exists(each.location)])
+        if self.checkpoints:
+            self.amend(ended="")
+        return Choice(self.checkpoints, last.serial, messages=["continuing the last training. To begin another, pass name="])
 
     def _record_of(self, job: str) -> Record:
         if job not in self._program.records:
@@ -348,7 +362,7 @@ class TrainingRun:
         self.steps.done(self._program.steps)
 
     def _advance(self, step: int) -> None:
-        self.step, self._program.steps = step, self._first_job_step + step
+        self.step, self._program.steps = step, self.first_job_step + step
 
     # --- planned stops
 
@@ -403,7 +417,7 @@ class TrainingRun:
 
     def saved(self, location: str | os.PathLike[str], progress: Progress) -> None:
         """Records a checkpoint of the last step, once all workers have written their parts. A collective call."""
-        self._serial += 1
+        self.serial += 1
         training, location = self.training, absolute(location)
         saved = Manifest(
             location,
@@ -412,7 +426,7 @@ class TrainingRun:
             training.folder,
             training.name,
             training.number,
-            self._serial,
+            self.serial,
             self._program.steps,
             progress=progress,
         )
@@ -432,8 +446,17 @@ class TrainingRun:
         ):
             changed.write()
 
+    def accept_changes(self) -> None:
+        """What the program has changed in the latest checkpoint until now is no damage. A collective call."""
+        any_worker(False)  # waits until all have written
+        if self.writes and self.checkpoints and manifest.exists(location := self.checkpoints[0].location):
+            self.amend(files=manifest.summarize(location))
+
     def finish(self, *, early: bool = False) -> None:
         """The training has ended by itself; `early`: before its limit, where a restart must not take it further."""
+        self.finished = True
+        if self.writes:  # the Trainer may have kept its best checkpoint only
+            self.checkpoints = [each for each in self.checkpoints if manifest.exists(each.location)]
         if self.checkpoints:
             self.amend(ended="early" if early and self.checkpoints[0].step == self.step else "finished")
 

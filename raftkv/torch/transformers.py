@@ -21,22 +21,24 @@ from transformers.trainer import TRAINER_STATE_NAME
 from transformers.trainer_utils import PREFIX_CHECKPOINT_DIR, get_last_checkpoint, has_length
 
 from raftkv.errors import ConfigError
+from raftkv.torch.agreement import any_worker
 from raftkv.torch.sampler import EpochOrder, SplitBatches, with_batches
 from raftkv.torch.training import (
     TrainingRun,
-    any_worker,
     first_batching,
     in_job,
+    is_older,
     log,
     manifest_of,
     replaced,
-    require_version,
     training_run,
+    unattached,
 )
 from raftkv.training.batches import Batching, Split, ceil_div
 from raftkv.training.manifest import Manifest, Progress
 
 OLDEST = "4.57"
+"""Earlier releases count the steps of an epoch in other ways, so they train at a fixed size only."""
 _PATTERNS = (f"{PREFIX_CHECKPOINT_DIR}-*/{TRAINER_STATE_NAME}",)
 _OPT_OUT = "Resume with the earlier size and data, or set ignore_data_skip=True to begin the epoch anew"
 
@@ -56,10 +58,9 @@ def attach(
     """
     if not in_job():
         return trainer
-    require_version("transformers", transformers.__version__, OLDEST)
     if trainer.args.save_only_model:
         raise ConfigError("save_only_model=True: a job cannot resume without the state of the optimizer")
-    train = trainer.train
+    train = unattached(trainer.train)
 
     @wraps(train)
     def train_in_job(resume_from_checkpoint: str | bool | None = None, *args: Any, **options: Any) -> Any:  # noqa: FBT001  # the Trainer's signature
@@ -71,6 +72,7 @@ def attach(
             run.finish(early=trainer.state.global_step < trainer.state.max_steps)
             return result
 
+    vars(train_in_job)["raftkv_wraps"] = train
     trainer.train = train_in_job
     return trainer
 
@@ -94,6 +96,9 @@ class _Data:
     def loader(self, get_train_dataloader: Any) -> Any:
         """Replaces the Trainer's method."""
         trainer, args = self._trainer, self._trainer.args
+        if is_older(transformers.__version__, OLDEST):
+            self._keep_size()
+            return get_train_dataloader()
         args.gradient_accumulation_steps = self._accumulation  # the order of group_by_length depends on it
         loader, size = get_train_dataloader(), trainer._train_batch_size
         workers = trainer.get_total_train_batch_size(args) // (size * self._accumulation)
@@ -112,6 +117,19 @@ class _Data:
         if resumed is not None and not args.ignore_data_skip:
             self._check(loader, resumed)
         return loader
+
+    def _keep_size(self) -> None:
+        args, upgrade = self._trainer.args, f"transformers {OLDEST} or later, and this is {transformers.__version__}"
+        if self._global_batch is not None:
+            raise ConfigError(f"global_batch needs {upgrade}")
+        workers = 0 if self._resumed is None else self._resumed.progress.workers
+        if workers not in {0, args.world_size} and not args.ignore_data_skip:
+            raise ConfigError(f"resuming on {args.world_size} workers instead of {workers} needs {upgrade}. {_OPT_OUT}")
+        first = None if self._resumed is None else self._resumed.progress.batching
+        if first is not None and first.global_batch != args.world_size * args.train_batch_size * self._accumulation:
+            raise ConfigError(f"keeping the global batch of {first.global_batch} needs {upgrade}")
+        log(f"WARNING: this job cannot change its size. That needs {upgrade}")
+        self.progress = Progress(args.world_size)
 
     def _cut(self, loader: Any, batches: BatchSampler, first: Batching, current: Batching) -> None:
         args, length = self._trainer.args, len(batches.sampler)
@@ -194,7 +212,9 @@ class _Data:
 
 def _plain_batches(loader: Any, workers: int) -> BatchSampler | None:
     """The loader's batch sampler, if it cuts one order of all samples, whose batches accelerate deals to the workers in turn."""
-    if not isinstance(loader, DataLoaderShard) or isinstance(loader.dataset, IterableDataset) or loader.use_stateful_dataloader:
+    if not isinstance(loader, DataLoaderShard) or isinstance(loader.dataset, IterableDataset):
+        return None
+    if getattr(loader, "use_stateful_dataloader", True):  # before accelerate 0.34 it has no loader inside
         return None
     batches = loader.batch_sampler
     if isinstance(batches, BatchSamplerShard):
@@ -236,7 +256,9 @@ class RaftkvCallback(TrainerCallback):
     def resume(self, named: str | bool | None, trial: Any, changes: ExitStack) -> str | bool | None:  # noqa: FBT001  # the Trainer's argument
         """Connects to the Trainer until `changes` ends, and returns its `resume_from_checkpoint`."""
         trainer, run = self._trainer, self._run
-        self._resumed = run.resume(trainer._get_output_dir(trial), patterns=_PATTERNS, named=bool(named))
+        limit = trainer.args.max_steps if trainer.args.max_steps > 0 else trainer.args.num_train_epochs
+        folder = trainer._get_output_dir(trial)
+        self._resumed = run.resume(folder, trained=[trainer], limit=limit, patterns=_PATTERNS, named=bool(named))
         self._folder = run.training.folder
         if self._resumed is not None:
             named = self._resumed.location
@@ -251,11 +273,12 @@ class RaftkvCallback(TrainerCallback):
         methods = {
             "get_train_dataloader": partial(data.loader, trainer.get_train_dataloader),
             "training_step": partial(data.training_step, trainer.training_step),
-            "get_batch_samples": partial(self._get_batch_samples, trainer.get_batch_samples),
-            "_maybe_log_save_evaluate": partial(self._interruptibly, trainer._maybe_log_save_evaluate),
+            "_maybe_log_save_evaluate": partial(self._after_step, trainer._maybe_log_save_evaluate),
             "_save_checkpoint": partial(self._save_checkpoint, trainer._save_checkpoint),
             "_get_output_dir": lambda *_, **__: self._folder,
         }
+        if hasattr(trainer, "get_batch_samples"):  # since transformers 4.46
+            methods["get_batch_samples"] = partial(self._get_batch_samples, trainer.get_batch_samples)
         changes.enter_context(replaced(trainer, **methods))
         changes.enter_context(replaced(trainer.accelerator, backward=partial(data.backward, trainer.accelerator.backward)))
         changes.enter_context(replaced(trainer.args, gradient_accumulation_steps=trainer.args.gradient_accumulation_steps))
@@ -298,6 +321,7 @@ class RaftkvCallback(TrainerCallback):
             self._data.end_epoch()
 
     def on_save(self, *_args: Any, **_: Any) -> None:
+        self._run.accept_changes()  # the program's callbacks come before this one
         self._run.section(self._run.steps.paused())
 
     def _get_batch_samples(self, get_batch_samples: Any, batches: Iterator[Any], *args: Any) -> Any:
@@ -312,6 +336,16 @@ class RaftkvCallback(TrainerCallback):
         scaled = getattr(trainer, "loss_is_scaled_for_ga", None)
         self._data.weigh(by_items=scales if scaled is None else scaled)
         return samples, items
+
+    def _after_step(self, log_save_evaluate: Any, *args: Any, **options: Any) -> None:
+        """Only an evaluation that can be repeated is interrupted, and not a prediction that a callback starts."""
+        trainer = self._trainer
+        if trainer.control.should_evaluate and hasattr(trainer, "_determine_best_metric"):  # since transformers 4.47
+            self._interruptibly(log_save_evaluate, *args, **options)
+        else:
+            log_save_evaluate(*args, **options)
+        if not hasattr(trainer, "get_batch_samples") and not trainer.control.should_training_stop and self._run.should_stop():
+            self._save_and_stop()
 
     def _interruptibly(self, evaluate: Any, *args: Any, **options: Any) -> None:
         self._interruptible = True
@@ -354,7 +388,7 @@ class RaftkvCallback(TrainerCallback):
 
 def _rotate(trainer: Trainer, folder: str) -> None:
     if hasattr(trainer, "_rotate_checkpoints"):  # before transformers 5
-        trainer._rotate_checkpoints(use_mtime=True, output_dir=folder)
+        trainer._rotate_checkpoints(use_mtime=not is_older(transformers.__version__, OLDEST), output_dir=folder)
     else:
         limit, best = trainer.args.save_total_limit, trainer.state.best_model_checkpoint
         transformers.trainer_utils.rotate_checkpoints(folder, limit, best, use_mtime=True)

@@ -78,18 +78,26 @@ def choose(training: Training, record: Record) -> Choice:
     if training.number == 0 or not training.folder:
         newer = [] if record.latest else record.without_manifest
         candidates = sorted([*candidates, *newer], key=lambda each: -each.step) if newer else candidates
+    if discarded := [
+        each for each in own if record.has_discarded(each) and all(each.serial > other.serial for other in candidates)
+    ]:
+        choice.messages.append(
+            f"WARNING: skipping {max(discarded, key=lambda each: each.serial).location}, which was discarded from the job's record."
+            f" If the record is outdated instead, as after restoring a backup, remove it: raftkv job remove {training.job}"
+        )
     lost = [location for location in unreadable if _may_be_own(training, location, record, alone=len(own) == len(nearby))]
     damaged = [f"{location}: its manifest is missing or unreadable" for location in lost]
     for index, candidate in enumerate(candidates):
         if not (damage := candidate.damage()):
             choice.usable = candidates[index:]
-            choice.messages = [f"WARNING: skipping the damaged checkpoint {each}. Nothing is deleted" for each in damaged]
+            choice.messages += [f"WARNING: skipping the damaged checkpoint {each}. Nothing is deleted" for each in damaged]
             return choice
         damaged.append(f"{candidate.location}: {damage}")
     if damaged:
         raise ConfigError(
             f"job {training.job} has no intact checkpoint ({'; '.join(damaged[:3])}). All nodes need the same file system."
             " Restore the files, or start from nothing with another job name and another folder"
+            + "".join(f". {message}" for message in choice.messages)
         )
     return choice
 

@@ -5,6 +5,7 @@ import os
 import signal
 import sys
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 
 import lightning.pytorch as pl
@@ -24,6 +25,13 @@ def note(kind, value, *, everywhere=False):
     if everywhere or os.environ["RANK"] == "0":
         with Path("events").open("a") as events:
             events.write(json.dumps([kind, value]) + "\n")
+
+
+def again_after_an_error(train):
+    try:
+        train()
+    except FloatingPointError:
+        train()
 
 
 class Stream(torch.utils.data.IterableDataset):
@@ -90,6 +98,11 @@ class Hooks(transformers.TrainerCallback):
     def on_evaluate(self, args, state, control, **_):
         note("evaluated", state.global_step)
 
+    def on_save(self, args, state, control, **_):
+        if self.script.edits_checkpoints and args.should_save:
+            with Path(args.output_dir, f"checkpoint-{state.global_step}", "trainer_state.json").open("a") as file:
+                file.write("\n")
+
 
 @dataclass
 class Script:
@@ -118,6 +131,11 @@ class Script:
     notice_in_evaluation: int = 0
     """Or in this batch of its evaluations."""
     crash: int = 0
+    error: int = 0
+    """This step raises an error once, and the program calls the training again."""
+    phases: tuple = ()
+    """The program trains up to each of these steps in turn, before it trains up to `max_steps`."""
+    edits_checkpoints: bool = False
     pause: tuple = ()
     """A step, and the processes to stop in it."""
     steps_before: int = 0
@@ -136,6 +154,9 @@ class Script:
 
     def steps(self, step, optimizer):
         """Returns whether to stop early."""
+        if step == self.error:
+            self.error = 0
+            raise FloatingPointError
         note("rate", optimizer.param_groups[0]["lr"])
         tiny.trained(step)
         if self.steps_before + step == self.crash:
@@ -192,7 +213,8 @@ class Script:
             )
         if self.data == "own sampler":
             trainer._get_train_sampler = lambda *_: self.own_sampler(rows)
-        raftkv.torch.transformers.attach(trainer, global_batch=self.global_batch).train()
+        for arguments.max_steps in (*self.phases, self.max_steps):
+            again_after_an_error(lambda: raftkv.torch.transformers.attach(trainer, global_batch=self.global_batch).train())
         return network, trainer.state.global_step
 
     def with_lightning(self, rows, folder):
@@ -225,7 +247,7 @@ class Script:
             Tuner(trainer).lr_find(module, loader, num_training=3, update_attr=False)
             self.steps_before = 0
             Path("events").write_text("")
-        trainer.fit(module, loader, DataLoader(rows[:12]) if self.evaluate else None)
+        again_after_an_error(lambda: trainer.fit(module, loader, DataLoader(rows[:12]) if self.evaluate else None))
         return module.network, trainer.global_step
 
     def with_loop(self, rows, folder):
@@ -240,6 +262,12 @@ class Script:
         optimizer = torch.optim.SGD(model.parameters(), 0.1, momentum=0.5)
         scheduler = torch.optim.lr_scheduler.LinearLR(optimizer, 1, 0, total)
         state, loader = checkpoint.state_of(model, optimizer, scheduler=scheduler), DataLoader(rows, batch_sampler=sampler)
+        for last in (*self.phases, total):
+            again_after_an_error(partial(self.loop, state, folder, last, loader=loader, model=model, scheduler=scheduler))
+        return model, total
+
+    def loop(self, state, folder, total, *, loader, model, scheduler):
+        rows, sampler, optimizer = loader.dataset, loader.batch_sampler, scheduler.optimizer
         with checkpoint.steps(state, folder, total=total, every=self.save_every, keep=self.keep, loader=loader) as loop:
             for step in loop:
                 optimizer.zero_grad()
@@ -254,7 +282,6 @@ class Script:
                         model.module(**batch)
                     model.train()
                     note("evaluated", step + 1)
-        return model, total
 
 
 if __name__ == "__main__":

@@ -11,7 +11,7 @@ from torch.utils.data import DataLoader
 from raftkv.client import BlockingClient
 from raftkv.errors import ConfigError
 from raftkv.pb import rendezvous as pb
-from raftkv.torch import checkpoint
+from raftkv.torch import checkpoint, training
 
 pytestmark = pytest.mark.filterwarnings("ignore")
 
@@ -88,10 +88,19 @@ def test_outside_a_job_a_loop_has_its_batches_and_saves_nothing(tmp_path):
     assert list(tmp_path.iterdir()) == []
 
 
-@pytest.mark.parametrize(("package", "version"), [("lightning", "2.4.0"), ("transformers", "4.9.2")])
-def test_an_older_framework_is_refused_in_one_line(monkeypatch, package, version):
-    integration = pytest.importorskip(f"raftkv.torch.{package}", reason="make test-frameworks")
-    monkeypatch.setattr(getattr(integration, package), "__version__", version)
+def test_an_older_lightning_is_refused_in_one_line(monkeypatch):
+    integration = pytest.importorskip("raftkv.torch.lightning", reason="make test-frameworks")
+    monkeypatch.setattr(integration.lightning, "__version__", "2.4.0")
     os.environ.update(RAFTKV_JOB="job", RAFTKV_WORLD_TOKEN="1")
-    with pytest.raises(ConfigError, match=f"^raftkv needs {package} {integration.OLDEST} or later, and this is {version}: pip"):
+    with pytest.raises(ConfigError, match=r"^raftkv needs lightning 2\.5 or later, and this is 2\.4\.0: pip"):
         integration.attach(None)
+
+
+def test_a_training_after_a_break_is_not_taken_for_the_one_before(rendezvous, tmp_path):
+    for fold in "ab":
+        for step in checkpoint.steps({"weight": torch.zeros(1)}, tmp_path / fold, total=5, every=2):
+            if step == 3 or fold == "b":
+                break
+    training.this_program().trainings.clear()  # as after a restart, in which the program skips the first fold
+    training.this_program().records.clear()
+    assert list(checkpoint.steps({"weight": torch.zeros(1)}, tmp_path / "b", total=2, every=2)) == [0, 1]

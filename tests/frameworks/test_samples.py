@@ -121,6 +121,16 @@ def test_a_checkpoint_of_an_earlier_version_resumes_at_another_size(job):
     assert trained(first, elastic.run(1)) == TWICE
 
 
+@pytest.mark.parametrize("program", ["transformers"])
+def test_an_older_trainer_resumes_at_its_size_only(job, monkeypatch):
+    monkeypatch.setattr("raftkv.torch.transformers.OLDEST", "999.0")
+    fixed = job()
+    first = fixed.run(2, notice=2)
+    assert "this job cannot change its size" in first.output
+    assert "resuming on 1 workers instead of 2 needs transformers 999.0" in fixed.run(1, fails=True).output
+    assert trained(first, fixed.run(2)) == TWICE
+
+
 # --- several trainings
 
 
@@ -147,7 +157,25 @@ def test_a_training_that_has_stopped_early_stays_stopped(job):
     assert (trained(again), again.weights) == ({}, first.weights)
 
 
+@pytest.mark.parametrize("program", ["transformers", "loop"])
+def test_a_raised_limit_continues_the_training(job):
+    phased = job(phases=(4, 8), max_steps=12)
+    assert trained(phased.run(notice=6), phased.run()) == TWICE
+
+
+@each_program
+def test_a_call_after_an_error_continues_from_the_latest_checkpoint(job):
+    retried = job().run(error=10)
+    assert len(retried.of("rate")) == 9 + 4
+
+
 # --- the folder
+
+
+@pytest.mark.parametrize("program", ["transformers"])
+def test_what_a_callback_changes_in_a_checkpoint_is_no_damage(job):
+    edited = job(edits_checkpoints=True)
+    assert trained(edited.run(notice=5), edited.run()) == TWICE
 
 
 @each_program

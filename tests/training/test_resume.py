@@ -62,6 +62,15 @@ def test_a_checkpoint_from_an_outage_counts_and_a_discarded_one_does_not(tmp_pat
     assert chosen(tmp_path, record) == 20
 
 
+def test_a_checkpoint_that_an_outdated_record_lacks_is_not_skipped_in_silence(tmp_path):
+    record, training = record_of(recorded := save(tmp_path, 10)), Training("run", str(tmp_path), "1", 0)
+    later = save(tmp_path, 30)
+    assert f"skipping {later.location}" in choose(training, record).messages[0]
+    shutil.rmtree(recorded.location)
+    with pytest.raises(ConfigError, match="raftkv job remove run"):
+        choose(training, record)
+
+
 def test_trainings_have_their_own_checkpoints(tmp_path):
     record = record_of(save(tmp_path / "a", 10, ended="finished"), save(tmp_path / "a", 5, training="2", number=1, job_step=15))
     assert [chosen(tmp_path / "a", record, name=str(number + 1), number=number) for number in range(3)] == [10, 5, None]

@@ -1,0 +1,83 @@
+"""How the workers of a training agree without the cluster: a vote, and a decision of the first worker.
+
+A vote follows each step. In the program's own process group, NCCL would make the host wait for the device to read the result, and
+the vote could interleave with the collectives of another thread, such as those of `async_save`. So votes have a gloo group of their own.
+"""
+
+import sys
+import weakref
+from collections.abc import Callable
+from datetime import timedelta
+from typing import Any, TypeVar
+
+import torch
+import torch.distributed as dist
+
+from raftkv.errors import ConfigError
+
+Result = TypeVar("Result")
+MAX_GLOO_WORKERS = 128
+"""gloo connects each pair of workers, and reduces in a ring. Larger worlds vote in the program's group."""
+CONNECT_TIMEOUT = timedelta(seconds=60)
+ALONE = object()
+"""In place of a process group: the worker decides for itself."""
+
+_VOTING: "weakref.WeakKeyDictionary[Any, Callable[[], Any]]" = weakref.WeakKeyDictionary()
+"""Returns the group for votes, by default group. The references are weak, so that `destroy_process_group` ends both."""
+
+
+def prepare_votes() -> None:
+    """Creates the group for votes, once for each default group. A collective call, which uses the job's store."""
+    if not dist.is_initialized() or dist.group.WORLD in _VOTING:
+        return
+    _VOTING[dist.group.WORLD] = lambda: None
+    if not dist.is_gloo_available() or not 1 < dist.get_world_size() <= MAX_GLOO_WORKERS:
+        return
+    any_worker(False)  # the time for connecting begins when all have arrived
+    group = None
+    try:
+        group = dist.new_group(backend="gloo", timeout=CONNECT_TIMEOUT)
+    except RuntimeError as error:  # NCCL also works where gloo finds no route
+        sys.stderr.write(f"raftkv: gloo cannot connect, so each step waits for the device. Set GLOO_SOCKET_IFNAME ({error})\n")
+    if not any_worker(group is None)[0]:
+        dist.distributed_c10d._set_pg_timeout(_default_timeout(), group)  # noqa: SLF001  # torch has no public access to timeouts
+        _VOTING[dist.group.WORLD] = weakref.ref(group)
+
+
+def any_worker(*flags: bool) -> list[bool]:
+    """For each flag, whether it is set on any worker. A collective call, if there is a process group."""
+    if not dist.is_initialized() or dist.get_world_size() == 1:
+        return list(flags)
+    group = _VOTING.get(dist.group.WORLD, lambda: None)()
+    values = torch.tensor(flags, dtype=torch.int32, device=_device() if group is None else "cpu")
+    dist.all_reduce(values, dist.ReduceOp.MAX, group)
+    return [bool(value) for value in values.tolist()]
+
+
+def _device() -> torch.device:
+    """For collectives in the default group."""
+    return torch.device("cpu") if "cpu:" in dist.get_backend_config() else torch.accelerator.current_accelerator()
+
+
+def _default_timeout() -> timedelta:
+    """That of the default group, which a program raises if its workers wait long for each other."""
+    backend = dist.group.WORLD._get_backend(_device())  # noqa: SLF001
+    timeout: timedelta = getattr(getattr(backend, "options", None), "_timeout", dist.default_pg_timeout)
+    return timeout
+
+
+def from_first_worker(decide: Callable[[], Result], group: Any = None) -> Result:
+    """Returns the first worker's result on all, or raises its ConfigError on all."""
+    if not dist.is_initialized() or group is ALONE:
+        return decide()
+    outcome: list[Any] = [None]
+    if dist.get_rank(group) == 0:
+        try:
+            outcome[0] = decide()
+        except ConfigError as error:
+            outcome[0] = str(error)
+    dist.broadcast_object_list(outcome, src=0 if group is None else dist.get_global_rank(group, 0), group=group)
+    if isinstance(outcome[0], str):
+        raise ConfigError(outcome[0])
+    result: Result = outcome[0]
+    return result
