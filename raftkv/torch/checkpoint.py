@@ -211,6 +211,7 @@ class _Training:
             batching, steps = Batching(1, sampler.split.global_batch, 1), sampler.steps_per_epoch
             progress = Progress(world_size(), batching, run.step // steps, run.step % steps, steps, sampler.fingerprint)
         with run.steps.saving():
+            run.claim_folder()
             run.saved(_write(self._state, self._folder, run.step, run.training.name), progress)
             if self._keep is not None:
                 old, run.checkpoints[self._keep :] = run.checkpoints[self._keep :], []

@@ -186,14 +186,14 @@ class RaftkvCallback(Callback):
         self._metrics = checkpoint.get(_METRICS, {})
 
     def _run_loop(self, run_loop: Any) -> None:
-        trainer, loop, resumed = self._trainer, self._trainer.fit_loop, self._data.resumed
+        trainer, loop = self._trainer, self._trainer.fit_loop
         if self not in trainer.callbacks:  # a LearningRateFinder runs the loop with callbacks of its own
             run_loop()
             return
         signal.signal(signal.SIGTERM, self._sigterm)
-        if resumed is not None:
+        if self._data.resumed is not None:
             loop.setup_data()
-            self._leave_restart(resumed)
+            self._leave_restart(self._data.resumed)
         self._data.check_schedulers()
         self._run.begin_loop(trainer.global_step)
         self._started = True
@@ -312,6 +312,7 @@ class RaftkvCallback(Callback):
     def save_checkpoint(self, filepath: Any, weights_only: bool | None = None, storage_options: Any = None) -> None:  # noqa: FBT001  # the Trainer's signature
         """As the Trainer's method; records checkpoints from which a training can resume."""
         with self._run.steps.saving():
+            self._run.claim_folder()
             self._save(filepath, weights_only, storage_options)
             if self._started and not weights_only and self in self._trainer.callbacks and self._entering is None:
                 if self._trainer.global_step != self._run.step:

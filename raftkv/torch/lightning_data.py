@@ -16,6 +16,7 @@ from raftkv.errors import ConfigError
 from raftkv.torch.sampler import EpochOrder, Skipping, SplitBatches, with_batches
 from raftkv.torch.training import (
     first_batching,
+    in_replicas,
     log,
     replaced,
 )
@@ -61,6 +62,8 @@ class TrainingData:
         if size is None and self._global_batch is not None:
             raise ConfigError("global_batch needs a single DataLoader with a batch_size")
         current = Batching(self._workers, size or 1, self.accumulation)
+        if self._first is None:
+            self.resumed = in_replicas(self.resumed, self._workers)
         first = self._first = self._first or first_batching(current, self.resumed, self._global_batch)
         if self.resumed is None and self._global_batch is None:  # the program may change its batch size between epochs
             first = self._first = current

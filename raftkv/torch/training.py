@@ -26,11 +26,12 @@ import torch.distributed as dist
 from raftkv.client import BlockingClient
 from raftkv.client.jobs.blocking import BlockingPreemption
 from raftkv.client.jobs.worker import JOB, TOKEN, Place, place_from
-from raftkv.errors import ConfigError, JobNotFoundError, RaftKVError
+from raftkv.errors import ConfigError, JobNotFoundError, RaftKVError, RoundOverError
 from raftkv.torch.agreement import any_worker, from_first_worker, prepare_votes
 from raftkv.torch.sampler import world_rank, world_size
 from raftkv.training import manifest
 from raftkv.training.batches import Batching
+from raftkv.training.fence import Fence
 from raftkv.training.manifest import HAS_MANIFEST, Manifest, Progress
 from raftkv.training.resume import RESUME_FROM, Choice, Record, Training, choose, warning_about
 
@@ -84,6 +85,13 @@ def replaced(owner: Any, **values: Any) -> Iterator[None]:
         vars(owner).update(before)
 
 
+def in_replicas(resumed: Progress | None, replicas: int) -> Progress | None:
+    """A checkpoint without a manifest counts all its workers. With tensor parallelism only `replicas` of this world's have batches."""
+    if resumed is None or resumed.batching is not None or not resumed.workers:
+        return resumed
+    return replace(resumed, workers=max(1, resumed.workers * replicas // world_size()))
+
+
 def first_batching(current: Batching, resumed: Progress | None, global_batch: int | None) -> Batching:
     """The batching that defines a training's steps. Raises ConfigError if `global_batch` contradicts the checkpoint."""
     if global_batch is not None and global_batch < 1:
@@ -119,6 +127,8 @@ class Program:
     """By job, as of the first training."""
     last: "TrainingRun | None" = None
     """The training that has begun last."""
+    fences: dict[str, Fence] = field(default_factory=dict)
+    """By folder, on the first worker."""
 
     def close(self) -> None:
         """Sends what is outstanding, and disconnects."""
@@ -301,6 +311,8 @@ class TrainingRun:
         self.trained, self.limit = [weakref.ref(each) for each in trained], limit
         folder, begun = absolute(folder), self._program.trainings
         last, self._program.last = self._program.last, self
+        if world_rank() == 0 and folder not in self._program.fences:
+            self._program.fences[folder] = Fence(folder, self.training.job, self._job.place.token)
         if last is not None and self._continues(last, folder):
             choice = self._take_over(last)
         else:
@@ -312,6 +324,8 @@ class TrainingRun:
             choice, self.shares_folder = find_checkpoint(
                 self.training, self._record_of, resume_from=self._resume_from, patterns=patterns
             )
+        if choice.usable:  # otherwise the folder stays empty until the first save, which some programs check at their start
+            self.claim_folder()
         if choice.usable or not named:
             log_choice(choice, self.training.job)
         self.serial = self._serial_at_start = choice.serial
@@ -408,6 +422,16 @@ class TrainingRun:
         raise SystemExit(0)
 
     # --- checkpoints
+
+    def claim_folder(self) -> None:
+        """Comes before each save. Raises RoundOverError if a later world trains in place of this one. A collective call."""
+        fences = self._program.fences
+        if any_worker(any(fence.is_lost() for fence in fences.values()))[0]:
+            raise RoundOverError(
+                f"a later world of job {self.training.job} uses {self.training.folder}, so this one saves no more"
+            )
+        if self.training.folder in fences:
+            fences[self.training.folder].claim()
 
     def is_saved(self) -> bool:
         """Whether the last step has a checkpoint. A collective call."""

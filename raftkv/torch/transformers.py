@@ -27,6 +27,7 @@ from raftkv.torch.training import (
     TrainingRun,
     first_batching,
     in_job,
+    in_replicas,
     is_older,
     log,
     manifest_of,
@@ -103,7 +104,9 @@ class _Data:
         loader, size = get_train_dataloader(), trainer._train_batch_size
         workers = trainer.get_total_train_batch_size(args) // (size * self._accumulation)
         current = Batching(1 if trainer.accelerator.split_batches else workers, size, self._accumulation)
-        resumed = None if self._resumed is None else self._resumed.progress
+        resumed = None if self._resumed is None else in_replicas(self._resumed.progress, workers)
+        if resumed is not None and resumed.batching is None and trainer.accelerator.split_batches:
+            resumed = replace(resumed, workers=1)
         first = first_batching(current, resumed, self._global_batch)
         if first != current and trainer.is_deepspeed_enabled:
             raise ConfigError(f"DeepSpeed cannot change its batching from {first} to {current}: give the job a fixed size")
@@ -376,6 +379,7 @@ class RaftkvCallback(TrainerCallback):
         """Rotates only after the manifest is written, so that a complete checkpoint exists at all times."""
         trainer, step = self._trainer, self._trainer.state.global_step
         self._run.section(self._run.steps.saving())
+        self._run.claim_folder()
         with replaced(trainer.args, save_total_limit=None):
             save(*args, **options)
         any_worker(False)  # waits until all have written

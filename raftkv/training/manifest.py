@@ -83,16 +83,7 @@ class Manifest:
         """Writes the manifest atomically."""
         content = {"format": FORMAT, **asdict(self), "folder": posixpath.relpath(self.folder, posixpath.dirname(self.location))}
         del content["location"]
-        path, data = _path_of(self.location), json.dumps(content, indent=1).encode()
-        if is_url(path):
-            _remote(path).pipe_file(path, data)
-            return
-        temporary = Path(f"{path}.{uuid.uuid4().hex}.tmp")
-        with temporary.open("wb") as file:
-            file.write(data)
-            file.flush()
-            os.fsync(file.fileno())
-        temporary.replace(path)
+        write_file(_path_of(self.location), json.dumps(content, indent=1).encode())
 
     def is_in(self, folder: str) -> bool:
         """Whether that is the folder of its training."""
@@ -121,7 +112,7 @@ def read(location: str) -> Manifest | None:
         ConfigError: It has a later format.
     """
     try:
-        with _open(_path_of(location)) as file:
+        with open_file(_path_of(location)) as file:
             content = json.load(file)
     except FileNotFoundError:
         return None
@@ -170,7 +161,7 @@ def _known(kind: type, content: dict[str, Any]) -> dict[str, Any]:
 
 
 def _summary(path: str) -> str:
-    with _open(path) as file:
+    with open_file(path) as file:
         checksum = zlib.crc32(file.read(CHECKED_BYTES))
         size = file.seek(0, os.SEEK_END)
         file.seek(max(0, size - CHECKED_BYTES))
@@ -186,7 +177,7 @@ def _compare(found: str, saved: str) -> str:
 
 def _truncation(path: str) -> str:
     """For checkpoints without a manifest: torch.save writes zip files, and safetensors begin with the offsets of their tensors."""
-    with _open(path) as file:
+    with open_file(path) as file:
         start, size = file.read(8), file.seek(0, os.SEEK_END)
         if start.startswith(_ZIP_START):
             file.seek(max(0, size - _ZIP_END_BYTES))
@@ -245,7 +236,22 @@ def _resolve(folder: str, relative: str) -> str:
     return scheme + separator + posixpath.normpath(posixpath.join(path, relative))
 
 
-def _open(path: str) -> IO[bytes]:
+def write_file(path: str, data: bytes) -> None:
+    """Replaces a file atomically."""
+    if is_url(path):
+        _remote(path).pipe_file(path, data)
+        return
+    temporary = Path(f"{path}.{uuid.uuid4().hex}.tmp")
+    temporary.parent.mkdir(parents=True, exist_ok=True)
+    with temporary.open("wb") as file:
+        file.write(data)
+        file.flush()
+        os.fsync(file.fileno())
+    temporary.replace(path)
+
+
+def open_file(path: str) -> IO[bytes]:
+    """For reading."""
     file: IO[bytes] = _remote(path).open(path, "rb") if is_url(path) else Path(path).open("rb")  # noqa: SIM115  # the caller closes it
     return file
 

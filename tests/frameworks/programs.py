@@ -17,7 +17,9 @@ from torch.utils.data import DataLoader
 
 import raftkv.torch.lightning
 import raftkv.torch.transformers
+from raftkv.client.jobs.worker import place_from
 from raftkv.torch import checkpoint
+from raftkv.training.fence import Fence
 from tests.frameworks import tiny
 
 
@@ -136,6 +138,9 @@ class Script:
     phases: tuple = ()
     """The program trains up to each of these steps in turn, before it trains up to `max_steps`."""
     edits_checkpoints: bool = False
+    split_batches: bool = False
+    replaced: int = 0
+    """In this step a later world claims the folder."""
     pause: tuple = ()
     """A step, and the processes to stop in it."""
     steps_before: int = 0
@@ -154,6 +159,9 @@ class Script:
 
     def steps(self, step, optimizer):
         """Returns whether to stop early."""
+        if step == self.replaced:
+            folder = "saved/lightning_logs" if Path("saved/lightning_logs").exists() else "saved"
+            Fence(folder, place_from().job, place_from().token + 1).claim()
         if step == self.error:
             self.error = 0
             raise FloatingPointError
@@ -202,6 +210,7 @@ class Script:
             save_steps=self.save_every,
             save_total_limit=self.keep,
             eval_strategy="epoch" if self.evaluate else "no",
+            accelerator_config={"split_batches": self.split_batches},
             disable_tqdm=True,
             report_to="none",
         )

@@ -78,7 +78,7 @@ def with_checkpoint(model, folder):
         model(**DATA[step % len(DATA)])["loss"].backward()
         optimizer.step()
         scheduler.step()
-    assert len(list(folder.glob("*"))) <= 1
+    assert len(list(folder.glob("step-*"))) <= 1
 
 
 PROGRAMS = {

@@ -110,8 +110,9 @@ def test_a_stream_continues_or_is_refused(job, program):
 
 
 @each_framework
-def test_a_checkpoint_of_an_earlier_version_resumes_at_another_size(job):
-    elastic = job(accumulation=1)
+@pytest.mark.parametrize("split_batches", [False, True])
+def test_a_checkpoint_of_an_earlier_version_resumes_at_another_size(job, split_batches):
+    elastic = job(accumulation=1, split_batches=split_batches)
     first = elastic.run(2, notice=2)
     location = latest(elastic)
     for path in elastic.folder.rglob(f"*{manifest.NAME}"):
@@ -210,6 +211,13 @@ def test_all_workers_fall_back_from_a_damaged_checkpoint(job):
     assert (len(resumed.of("rate")), location.exists()) == (2, True)
     truncate(Path(damaged.checkpoints()[-1].shards[0].location))
     assert damaged.run(2, fails=True).output.count("has no intact checkpoint") == 2
+
+
+@each_program
+def test_a_world_that_was_replaced_neither_saves_nor_deletes(job):
+    cut_off = job(keep=1, accumulation=1, global_batch=8)
+    assert cut_off.run(2, replaced=6, fails=True).output.count("so this one saves no more") >= 2
+    assert "resuming after step 4" in cut_off.run().output
 
 
 # --- stops

@@ -12,6 +12,7 @@ import pytest
 from raftkv.errors import ConfigError
 from raftkv.training import manifest
 from raftkv.training.batches import Batching
+from raftkv.training.fence import Fence
 from raftkv.training.manifest import Manifest, Progress
 from raftkv.training.resume import Record, Training, choose, free_location, warning_about
 
@@ -149,6 +150,16 @@ def test_a_new_job_is_warned_and_overwrites_nothing(tmp_path):
     assert choice.usable == []
     assert f"{tmp_path} has checkpoints of job run, up to step 10" in warning_about(training, choice.others, [])
     assert [free_location(saved.location, job, "1") for job in ("run", "new")] == [saved.location, f"{saved.location}-2"]
+
+
+def test_only_a_later_world_of_the_same_job_takes_a_folder(tmp_path):
+    Fence(str(tmp_path), "a/run", 90).claim()  # on another cluster
+    old, new, other = (Fence(str(tmp_path), job, token) for job, token in [("a/run", 5), ("a/run", 7), ("other", 9)])
+    for fence in (other, old):
+        fence.claim()
+        assert (old.is_lost(), new.is_lost()) == (False, False)
+    new.claim()
+    assert (old.is_lost(), new.is_lost(), other.is_lost()) == (True, False, False)
 
 
 def test_later_fields_are_ignored_and_a_later_format_is_refused(tmp_path):
