@@ -22,11 +22,13 @@ import socket
 import sys
 import threading
 import time
-from collections.abc import Callable, Coroutine
-from contextlib import suppress
+from collections.abc import Callable, Coroutine, Iterator
+from contextlib import contextmanager, suppress
+from types import FrameType
 from typing import Any
 
 from torch.distributed.elastic.agent.server.api import RunResult, WorkerState
+from torch.distributed.elastic.multiprocessing import api as processes
 from torch.distributed.elastic.multiprocessing.api import SignalException, _terminate_process_handler
 
 from raftkv.client.jobs.agent import NodeAgent
@@ -47,6 +49,38 @@ CONFIRM_S = 1.0
 REPEAT_S = 5.0
 """The interval of that signal. Workers that have saved without the cluster wait for it, and the next signal ends them."""
 CLOCK = SystemClock()
+
+
+@contextmanager
+def _signals_deferred() -> Iterator[None]:
+    """Delays torch's SignalException until the end of the block. During a start it would leave workers that no agent knows.
+
+    torch installs its handler again at each start, so its name is replaced, too. A signal mask would be inherited by the workers.
+    """
+    if threading.current_thread() is not threading.main_thread():
+        yield
+        return
+    agent = os.getpid()
+    received: list[int] = []
+
+    def defer(number: int, frame: FrameType | None) -> None:
+        if os.getpid() != agent:  # a forked worker
+            _terminate_process_handler(number, frame)
+        received.append(number)
+
+    def replace(old: Any, new: Any) -> None:
+        processes._terminate_process_handler = new
+        for number in signal.valid_signals():
+            if signal.getsignal(number) is old:
+                signal.signal(number, new)
+
+    replace(_terminate_process_handler, defer)
+    try:
+        yield
+    finally:
+        replace(defer, _terminate_process_handler)
+        if received:
+            _terminate_process_handler(received[0], None)
 
 
 class AgentHooks:
@@ -98,6 +132,7 @@ class AgentHooks:
         """The agent is about to start workers."""
         self._node, self.failure, self.finished, self.interrupted = node, None, None, False
 
+    @_signals_deferred()
     def _start_workers(self, group: Any) -> dict[int, int]:
         pids: dict[int, int] = self._start(group)
         workers = getattr(self._agent, "_pcontext", None)  # only LocalElasticAgent has it

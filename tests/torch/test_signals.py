@@ -86,3 +86,18 @@ def test_sigterm_while_the_cluster_is_away_reaches_the_worker_but_not_its_loader
             agent.process.terminate()
             assert agent.wait() == 75
             assert agent.said(r"signalled, loader (\w+)\.") == ["None"]
+
+
+def test_signal_during_the_start_of_the_workers_leaves_none_behind(endpoints, tmp_path):
+    script = tmp_path / "worker.sh"
+    script.write_text(f"echo $$ >> {tmp_path}/pids\n[ $LOCAL_RANK = 0 ] && kill $PPID\nexec sleep 600\n")
+    agent = torchrun(endpoints, "early", tmp_path, "ttl=30", "--nproc-per-node=48", "--no-python", "sh", str(script))
+    with agents(agent):
+        assert agent.wait() == 1
+    assert agent.said("got signal: 15")
+    started = [int(pid) for pid in (tmp_path / "pids").read_text().split()]
+    left = [pid for pid in started if Path("/proc", str(pid), "cwd").exists()]
+    for pid in left:
+        os.kill(pid, signal.SIGKILL)
+    assert started
+    assert left == []
