@@ -18,6 +18,16 @@ class OwnLoop(asyncio.SelectorEventLoop):
     def __init__(self) -> None:
         super().__init__(_unpatched_selector() if threads.may_be_patched() else None)
 
+    def default_exception_handler(self, context: dict[str, Any]) -> None:
+        """Logs errors of callbacks, except two harmless ones of grpcio.
+
+        All event loops of a process share its one queue of completions. So this loop may be woken for a completion that another loop
+        has taken (BlockingIOError), or take that of a cancelled call whose loop has closed since (RuntimeError).
+        """
+        of_grpcio = "PollerCompletionQueue._handle_events" in context.get("message", "")
+        if not (of_grpcio and isinstance(context.get("exception"), BlockingIOError | RuntimeError)):
+            super().default_exception_handler(context)
+
     async def getaddrinfo(self, host: Any, port: Any, *, family: int = 0, type: int = 0, proto: int = 0, flags: int = 0) -> Any:  # noqa: A002
         """Resolves a name in a thread of its own, or in this one if no thread can be started any more."""
         resolve = partial(threads.original("socket", "getaddrinfo"), host, port, family, type, proto, flags)

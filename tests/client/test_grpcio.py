@@ -3,6 +3,8 @@
 import asyncio
 import pickle
 import ssl
+import subprocess
+import sys
 from contextlib import closing, nullcontext, suppress
 from pathlib import Path
 
@@ -223,3 +225,30 @@ def test_wrong_arguments_are_explained():
         Client("a:1", transport="grpcio", tls=TLSConfig(verify=False))
     with pytest.raises(ConfigError, match=r"not an interceptor of grpc\.aio"):
         GrpcioOptions(interceptors=[object()])
+
+
+def test_the_clients_thread_is_silent_about_completions_for_a_closed_loop(endpoint, prefix):
+    program = f"""
+import asyncio, grpc
+from raftkv.client import BlockingClient
+
+async def leave_a_call():
+    channel = grpc.aio.insecure_channel({endpoint!r})
+    await channel.channel_ready()
+    channel.stream_stream("/etcdserverpb.Watch/Watch")()
+    await asyncio.sleep(0)
+    return channel
+
+with BlockingClient({endpoint!r}, transport="grpcio") as client:
+    client.get({prefix!r})
+    loop = asyncio.new_event_loop()
+    channel = loop.run_until_complete(leave_a_call())
+    waiting = loop.create_task(channel.wait_for_state_change(grpc.ChannelConnectivity.READY))
+    loop.run_until_complete(asyncio.sleep(0))
+    loop.close()
+    channel._channel.close()
+    for _ in range(20):
+        client.get({prefix!r})
+"""
+    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=90, check=True)
+    assert "PollerCompletionQueue" not in done.stderr
