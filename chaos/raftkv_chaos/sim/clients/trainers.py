@@ -39,7 +39,7 @@ HANG_TIMEOUT_MS = 3000
 POLL_INTERVAL_S = 0.2
 SAVE_TIMES_S = (0.0, 0.1, 1.0)
 ENDLESS = 1 << 30
-_FAULT = re.compile("died|failed|anew|excluded|did not (start|move)|not all nodes")
+_FAULT = re.compile("died|failed|anew|excluded|did not (start|move|finish)|not all nodes")
 """In the reason of a round that may lose steps."""
 
 
