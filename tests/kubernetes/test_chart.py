@@ -56,6 +56,10 @@ def test_a_wrong_or_misspelt_value_is_refused(value):
     assert "schema" in helm("template", "kv", CHART, f"--set={value}").stderr
 
 
+def test_a_name_that_is_too_long_for_the_cron_job_is_refused():
+    assert "at most 45 characters" in helm("template", "k" * 46, CHART).stderr
+
+
 @pytest.mark.parametrize("values", [(), (SECURE,)], ids=["plain", "secure"])
 def test_the_service_monitor_selects_one_service_and_a_port_of_it(values):
     *others, monitor = objects("--set=serviceMonitor.enabled=true", "--no-hooks", *values)

@@ -1,6 +1,7 @@
 # The release's name is the name of the service: clients connect to NAME:2379.
 
 # Members: 1, 3, 5 or 7. Before you lower it, run `raftkv member remove` for the last pods.
+# Raise it only while all members run: if they are down, new pods that are a majority form a second cluster.
 replicas: 3
 
 # Build it with deploy/docker/Dockerfile. raftkv is in no public registry.

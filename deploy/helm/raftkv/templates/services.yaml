@@ -1,3 +1,6 @@
+{{- if gt (len .Release.Name) 45 }}
+{{- fail "the name of the release may have at most 45 characters, because the names of its pods and jobs begin with it" }}
+{{- end -}}
 apiVersion: v1
 kind: Service
 metadata:
