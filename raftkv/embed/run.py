@@ -100,7 +100,7 @@ class Runs:
 
     async def _wait_for_rules(self) -> None:
         """A new cluster follows the oldest rules of jobs until all members have reported their versions. So a member that has not
-        come is removed, which leaves the quorum as it is. It adds itself when it comes.
+        come is removed by an ordinary change of members. It adds itself when it comes.
         """
         deadline = CLOCK.now() + ABSENT_S
         while True:
