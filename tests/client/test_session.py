@@ -19,7 +19,6 @@ from raftkv.errors import (
     ConnectionBrokenError,
     DeadlineExceededError,
     LeaderChangedError,
-    LeaseNotFoundError,
     NoLeaderError,
     NoSpaceError,
     OutcomeUnknownError,
@@ -252,8 +251,8 @@ async def test_rejection_of_a_repeated_write_leaves_its_outcome_unknown() -> Non
     async with cluster.client() as client:
         await client.get("k")
         cluster.happen("a", Broken)
-        cluster.happen("b", LeaseNotFoundError())
-        with pytest.raises(OutcomeUnknownError, match="lease not found"):
+        cluster.happen("b", NoSpaceError())  # decided before the log, so it says nothing about the first copy
+        with pytest.raises(OutcomeUnknownError, match="space exceeded"):
             await client.put("k", lease=5)
 
 
