@@ -2,7 +2,7 @@
 PYTHON ?= python3
 VENV ?= .venv
 BIN = $(VENV)/bin
-JOBS ?= $(shell echo $$(( $$(nproc) + 1 )))# one more than there are cores: tests also wait for processes
+JOBS ?= $(shell echo $$(( $$(nproc) + 2 )))# two more than there are cores: tests also wait for processes
 # Tests start hundreds of processes: without bytecode files each of them compiles the whole source again.
 unexport PYTHONDONTWRITEBYTECODE
 
@@ -69,11 +69,14 @@ compilable: $(VENV)/.dev  ## whether mypyc takes the hot path; `make native` com
 test-all: lint types contracts  ## the same with every campaign in its full length, then each environment and every planted bug (hours)
 	RAFTKV_CAMPAIGNS=full $(MAKE) unit PYTEST_ADDOPTS=--timeout=1800
 	RAFTKV_CAMPAIGNS=full $(MAKE) test-torch
-	$(MAKE) test-released test-client test-grpcio test-wheel test-lowest test-oldest-torch test-torchft test-frameworks test-jax test-ui applications mutants
+	$(MAKE) test-released test-site test-client test-grpcio test-wheel test-lowest test-oldest-torch test-torchft test-frameworks test-jax test-ui applications mutants
 
 docs: $(VENV)/.dev  ## the tables of settings and of etcd's flags, then the site, in build/site; while writing: .venv/bin/mkdocs serve
 	$(BIN)/python docs/generate.py
 	NO_MKDOCS_2_WARNING=1 $(BIN)/mkdocs build --strict
+
+test-site: $(VENV)/.dev  ## the site builds, and its reference is complete
+	RAFTKV_SITE=1 $(BIN)/pytest tests/docs/test_site.py
 
 proto: $(VENV)/.dev  ## raftkv/pb from proto/
 	$(BIN)/python proto/generate.py

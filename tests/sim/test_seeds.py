@@ -10,10 +10,11 @@ from raftkv_chaos.schedule import NODE_KINDS, Schedule
 from raftkv_chaos.sim import node
 from raftkv_chaos.sim.knobs import draw_setup
 from raftkv_chaos.sim.run import OK, VIOLATION, run_seed
-from tests.campaigns import campaign
+from tests.campaigns import FULL, campaign
 
 SHORT_S = 5.0
 FIXED = campaign(5, 50)
+WHOLE_SEED = pytest.mark.skipif(not FULL, reason="takes seconds, and draws another run than when it failed: make test-all")
 A_TEST = 5
 """Number of seeds in one test. Small, so that pytest's workers share them evenly."""
 
@@ -43,12 +44,14 @@ def test_fixed_seeds_pass(first: int) -> None:
     assert sum(result.verdict == "ok" for result in results) > A_TEST // 2
 
 
-@pytest.mark.parametrize("seed", campaign(ONCE_FAILED, ONCE_FAILED + ONCE_FAILED_ALSO))
+@WHOLE_SEED
+@pytest.mark.parametrize("seed", ONCE_FAILED + ONCE_FAILED_ALSO)
 def test_a_seed_that_once_failed_passes(seed: int) -> None:
     result = run_seed(seed, kinds=NODE_KINDS)
     assert result.verdict != VIOLATION, str(result)
 
 
+@WHOLE_SEED
 @pytest.mark.parametrize("seed", ONCE_FAILED_WITH_MACHINES)
 def test_a_seed_with_machine_faults_that_once_failed_passes(seed: int) -> None:
     result = run_seed(seed)
@@ -71,6 +74,7 @@ def test_a_new_member_catches_up_although_the_log_is_compacted_faster_than_snaps
     assert result.injected["member add"]
 
 
+@WHOLE_SEED
 def test_no_volume_is_lost_while_a_stopped_member_has_never_caught_up() -> None:
     result = run_seed(660176, workload="training")
     assert result.verdict != VIOLATION, str(result)
