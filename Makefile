@@ -14,7 +14,7 @@ install = { UV_INDEX_URL="$(PIP_INDEX)" $(BIN)/uv pip install --quiet --python $
 
 .PHONY: $(shell sed -n 's/^\([a-z][a-z-]*\):.*/\1/p' Makefile)
 
-up: $(VENV)/.run $(if $(NATIVE),native)  ## a three-node cluster on this machine, with data in ./dev-data; NATIVE=1: with the compiled server
+up: $(VENV)/.run $(if $(NATIVE),native)  ## a cluster of three members on this machine, with data in ./dev-data; NATIVE=1: with the compiled server
 	$(if $(NATIVE),PYTHONPATH=$(CURDIR)/.native) $(BIN)/raftkv dev
 
 help:  ## this list

@@ -145,11 +145,11 @@ class ServerConfig:
         "", "Comma-separated URLs that other members connect to. Default: the listen URLs."
     )
     initial_cluster: str = _option(
-        "", "Members of a new cluster, as name=peer-url,... Ignored by a node that has data. Default: this node alone."
+        "", "Members of a new cluster, as name=peer-url,... Ignored by a member that has data. Default: this member alone."
     )
     initial_cluster_state: str = _option(
         "new",
-        "Only for a node without data. `new`: form a cluster. `existing`: join the cluster that this node was added to. "
+        "Only for a member without data. `new`: form a cluster. `existing`: join the cluster that this member was added to. "
         "`auto`: form a cluster or, if it exists already, replace the member that had these peer URLs and lost its data.",
     )
     initial_cluster_token: str = _option(
@@ -157,12 +157,12 @@ class ServerConfig:
     )
     force_new_cluster: bool = _option(
         False,
-        "Continue as the only member, with the data of this node. For disaster recovery after a permanent loss of the quorum.",
+        "Continue as the only member, with this member's data. For disaster recovery after a permanent loss of the quorum.",
     )
     strict_reconfig_check: bool = _option(True, "Reject membership changes that would cost the cluster its quorum.")
     max_learners: int = _option(1, "Maximum number of learners in the cluster.", "experimental-max-learners")
     experimental_initial_corrupt_check: bool = _option(
-        True, "Compare this node's data with that of the other members after a start, and stop the node if it differs."
+        True, "Compare this member's data with that of the others after a start, and stop it if it differs."
     )
     corrupt_check_time: str = _option(
         "1h",
@@ -254,7 +254,7 @@ class ServerConfig:
         "Minimum interval between pings of a client; the connection is closed if it pings more often. 0 allows any.",
     )
     grpc_keepalive_interval: str = _option(
-        "2h", "Time without data from a client after which the node pings it; 0 disables pings."
+        "2h", "Time without data from a client after which the member pings it; 0 disables pings."
     )
     grpc_keepalive_timeout: str = _option(
         "20s", "Time after which the connection is closed if a client does not respond to a ping; 0 disables pings."

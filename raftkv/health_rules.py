@@ -233,7 +233,7 @@ def check_certificate(subject: str, use: str, left_s: float) -> Iterator[Finding
             check="certificate",
             subject=subject,
             problem=f"its certificate for {use}s {_expiry(left_s)}",
-            advice="Renew it (raftkv cert renew NAME, or at your authority) and replace the file. The node reloads it without a restart.",
+            advice="Renew it (raftkv cert renew NAME, or at your authority) and replace the file. The member reloads it without a restart.",
         )
 
 
@@ -245,7 +245,7 @@ def check_revocation_list(subject: str, use: str, left_s: float) -> Iterator[Fin
             check="revocation-list",
             subject=subject,
             problem=f"its revocation list for {use}s {_expiry(left_s)}; from then on, all new connections of {use}s are rejected",
-            advice=f"Replace the file of --{use}-crl-file by a current list. The node reloads it without a restart.",
+            advice=f"Replace the file of --{use}-crl-file by a current list. The member reloads it without a restart.",
         )
 
 

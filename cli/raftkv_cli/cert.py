@@ -66,7 +66,7 @@ def member(*, name: str, hosts: tuple[str, ...], folder: Path, valid_for: float)
 @_DIRECTORY
 @_VALID_FOR
 def client(*, user: str, folder: Path, valid_for: float) -> None:
-    """Create a client certificate, which authenticates USER at nodes with --client-cert-auth."""
+    """Create a client certificate, which authenticates USER at members with --client-cert-auth."""
     authority = _authority(folder, valid_for)
     _report("Created", authority.issue_client(user), valid_for, *authority.files(user))
 
@@ -78,7 +78,7 @@ def client(*, user: str, folder: Path, valid_for: float) -> None:
 def renew(*, names: tuple[str, ...], folder: Path, valid_for: float | None) -> None:
     """Renew certificates, with the same keys and hosts.
 
-    Then copy them to their machines; nodes need no restart. Certificates stay valid when their authority is renewed.
+    Then copy them to their machines; members need no restart. Certificates stay valid when their authority is renewed.
     """
     failures: dict[str, None] = {}
     for name in sorted(names, key=lambda name: name != "ca"):  # the authority limits the validity of the others

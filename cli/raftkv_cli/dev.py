@@ -187,18 +187,18 @@ async def _leader(client: Client, nodes: list[DevNode]) -> str:
     raftkv dev --nodes 5 --base-port 4000 --data-dir /tmp/cluster
     """,
 )
-@click.option("--nodes", "count", type=Number(1, MAX_NODES), default=3, show_default=True, help="Number of nodes.")
+@click.option("--nodes", "count", type=Number(1, MAX_NODES), default=3, show_default=True, help="Number of members.")
 @click.option(
     "--base-port",
     type=Number(1024, 65_000),
-    help="First port; each node uses two. Default: 2379, 22379, 32379, ... for clients and the next port for peers.",
+    help="First port; each member uses two. Default: 2379, 22379, 32379, ... for clients and the next port for peers.",
 )
 @click.option(
     "--data-dir",
     type=PathType(file_okay=False),
     default=Path("dev-data"),
     show_default=True,
-    help="Directory for the data of the nodes, which is kept.",
+    help="Directory for the data of the members, which is kept.",
 )
 def dev(count: int, base_port: int | None, data_dir: Path) -> None:
     """Run a small cluster on this machine."""

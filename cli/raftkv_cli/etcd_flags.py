@@ -75,7 +75,7 @@ ETCD_FLAGS = (
     _ignored("memory-mlock", "experimental-memory-mlock", note="Concerns the memory map of bbolt; raftkv uses RocksDB."),
     _ignored(
         *("bootstrap-defrag-threshold-megabytes", "experimental-bootstrap-defrag-threshold-megabytes"),
-        note="RocksDB compacts its files while the node runs.",
+        note="RocksDB compacts its files while the member runs.",
     ),
     _ignored("experimental-stop-grpc-service-on-defrag", note="A defragmentation does not block requests."),
     _ignored("socket-reuse-port", "socket-reuse-address", note="`SO_REUSEADDR` is always set, `SO_REUSEPORT` never."),
@@ -154,14 +154,14 @@ ETCD_FLAGS = (
     _ignored("enable-pprof", note="Concerns the Go runtime."),
     _refused(
         "enable-log-rotation",
-        note="Use logrotate: a node reopens its log files on SIGHUP.",
+        note="Use logrotate: a member reopens its log files on SIGHUP.",
         harmless=("", "false"),
     ),
     _ignored("log-rotation-config-json", note="See `--enable-log-rotation`."),
     # Checks and features
     _same(
         "experimental-initial-corrupt-check",
-        note="Default: `true`. The check runs after the start, and stops the node if its data differs.",
+        note="Default: `true`. The check runs after the start, and stops the member if its data differs.",
     ),
     _same("corrupt-check-time", "experimental-corrupt-check-time", note="Default: `1h`; etcd's is `0s`, never."),
     _same("experimental-compact-hash-check-enabled", note="Default: `true`."),
@@ -181,7 +181,7 @@ ETCD_FLAGS = (
     _ignored(
         *("experimental-health-check-interval", "experimental-health-check-timeout", "experimental-health-check-apply-lag"),
         *("experimental-health-check-failure-threshold", "experimental-health-check-success-threshold"),
-        note="The gRPC health service reports SERVING until the node stops.",
+        note="The gRPC health service reports SERVING until the member stops.",
     ),
     # The v2 API, which ended with etcd 3.5
     _refused("enable-v2", note="There is no v2 API.", harmless=("", "false")),

@@ -41,7 +41,7 @@ if TYPE_CHECKING:
 @click.option("--min-create-rev", type=REVISION, default=0, help="Minimum revision of the creation.")
 @click.option("--max-create-rev", type=REVISION, default=0, help="Maximum revision of the creation.")
 @click.option(
-    "--stream", is_flag=True, help="Read the range in parts, which needs less memory on the node (etcd: 3.7 or newer)."
+    "--stream", is_flag=True, help="Read the range in parts, which needs less memory on the member (etcd: 3.7 or newer)."
 )
 @click.option("--print-value-only", is_flag=True, help="Print only values (simple format).")
 @click.option("--raw", is_flag=True, help="Print the exact bytes of one value, without a line end; fail if the key is missing.")
@@ -54,10 +54,10 @@ if TYPE_CHECKING:
     type=click.Choice(["l", "s"]),
     default="l",
     show_default=True,
-    help="l: linearizable, includes every acknowledged write; s: serializable, the local state of the node.",
+    help="l: linearizable, includes every acknowledged write; s: serializable, the local state of the member.",
 )
 @click.option(
-    "--max-staleness", type=DURATION, help="With --consistency s: fail if the node may lag by more than this (raftkv only)."
+    "--max-staleness", type=DURATION, help="With --consistency s: fail if the member may lag by more than this (raftkv only)."
 )
 @with_cli_context
 def get(

@@ -21,7 +21,7 @@ MAX_SHOWN_BYTES = 80
 
 @click.group("log", cls=Group)
 def log() -> None:
-    """Print the Raft log of a stopped node."""
+    """Print the Raft log of a stopped member."""
 
 
 @log.command(
@@ -38,7 +38,7 @@ def log() -> None:
 def dump(context: click.Context, *, directory: Path, first: int | None, limit: int | None) -> None:
     """Print the log entries and the hard state of a data directory.
 
-    The node must be stopped. Entries after the commit index may still be replaced. Passwords are never shown.
+    The member must be stopped. Entries after the commit index may still be replaced. Passwords are never shown.
     """
     from raftkv.server.storage.rocks import RocksEngine
     from raftkv_cli.global_options import output_format

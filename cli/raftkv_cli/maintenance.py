@@ -19,7 +19,7 @@ from raftkv_cli.signals import run_interruptible
 def defrag(cli: CliContext, /, *, cluster: bool) -> None:
     """Free the disk space of deleted data.
 
-    A raftkv node continues to serve requests meanwhile; an etcd node does not. Waits as long as it takes, unless
+    A raftkv member continues to serve requests meanwhile; an etcd member does not. Waits as long as it takes, unless
     --command-timeout is given.
     """
     with cli.working_on("defragmenting"):

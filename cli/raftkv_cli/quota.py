@@ -30,8 +30,8 @@ def quota() -> None:
 @_ROLE
 @click.option("--bytes", "max_bytes", type=SIZE, help="Maximum size of the current keys and values: 4096, 64kB, 64MiB.")
 @click.option("--keys", "max_keys", type=_COUNT, help="Maximum number of keys.")
-@click.option("--watches", "max_watches", type=_COUNT, help="Maximum number of open watches on each node.")
-@click.option("--requests-per-second", type=_COUNT, help="Maximum number of requests per second on each node.")
+@click.option("--watches", "max_watches", type=_COUNT, help="Maximum number of open watches on each member.")
+@click.option("--requests-per-second", type=_COUNT, help="Maximum number of requests per second on each member.")
 @with_cli_context
 def set_quota(
     cli: CliContext,
@@ -84,7 +84,7 @@ def get_quota(cli: CliContext, /, *, prefix: bytes, role: str) -> None:
 def list_quotas(cli: CliContext, /) -> None:
     """List all quotas and their usage.
 
-    Bytes and keys are counted by the cluster, watches and rejected requests by the node that responds.
+    Bytes and keys are counted by the cluster, watches and rejected requests by the member that responds.
     """
     from raftkv.client.admin_methods import QUOTA_LIST
     from raftkv.pb.quota import ListQuotasRequest

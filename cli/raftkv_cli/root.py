@@ -43,9 +43,9 @@ SECTIONS = {
         "store": LazyCommand("raftkv_cli.store:store", "Serve TCPStore, PyTorch's key-value store, from the cluster."),
         "lighthouse": LazyCommand("raftkv_cli.lighthouse:lighthouse", "Serve torchft's lighthouse from the cluster."),
     },
-    "Running nodes": {
+    "Running members": {
         "dev": LazyCommand("raftkv_cli.dev:dev", "Run a small cluster on this machine."),
-        "serve": LazyCommand("raftkv_cli.serve:serve", "Run one node of a cluster."),
+        "serve": LazyCommand("raftkv_cli.serve:serve", "Run one member of a cluster."),
         "cert": LazyCommand("raftkv_cli.cert:cert", "Create and renew certificates for members and clients."),
     },
     "Inspecting a cluster": {
@@ -54,7 +54,7 @@ SECTIONS = {
         "doctor": LazyCommand("raftkv_cli.doctor:doctor", "Check the cluster for problems, and advise what to do."),
         "top": LazyCommand("raftkv_cli.top:top", "Show leader, request rates and lag of the cluster live, until q or Ctrl-C."),
         "check": LazyCommand("raftkv_cli.check:check", "Test the performance of the cluster by writing to it."),
-        "log": LazyCommand("raftkv_cli.log:log", "Print the Raft log of a stopped node."),
+        "log": LazyCommand("raftkv_cli.log:log", "Print the Raft log of a stopped member."),
     },
     "Maintaining a cluster": {
         "member": LazyCommand("raftkv_cli.member:member", "List and change the members of the cluster."),
@@ -99,7 +99,7 @@ COMMANDS = {name: command for section in SECTIONS.values() for name, command in 
 )
 @click.version_option(__version__, message=VERSION_TEXT)
 def raftkv() -> None:
-    """Talk to a raftkv or etcd cluster, or run a raftkv node.
+    """Talk to a raftkv or etcd cluster, or run a raftkv member.
 
     Global options may precede or follow the command. Each can also be set in the environment: --write-out as RAFTKV_WRITE_OUT or
     ETCDCTL_WRITE_OUT, an option of one command as RAFTKV_<COMMAND>_<OPTION>.

@@ -27,7 +27,7 @@ from raftkv_cli.version import VERSION_TEXT
 
 EXAMPLES = """\b
 Examples:
-  # A single node with etcd's ports, data in ./default.raftkv
+  # A single member with etcd's ports, data in ./default.raftkv
   raftkv serve
   # One of three
   raftkv serve --name a --data-dir /var/lib/raftkv \\
@@ -197,7 +197,7 @@ class ServeCommand(click.Command):
 @click.version_option(__version__, message=VERSION_TEXT)
 @click.pass_context
 def serve(context: click.Context, /, **settings: Any) -> None:
-    """Run one node of a cluster."""
+    """Run one member of a cluster."""
     with raftkv_cli.server_imports.quick_imports():
         from raftkv.server.node import run
         from raftkv.server.storage.data_dir import hide_new_files

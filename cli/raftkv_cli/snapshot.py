@@ -54,7 +54,7 @@ def snapshot() -> None:
 )
 @with_cli_context
 def save(cli: CliContext, /, *, file: Path, file_format: str) -> None:
-    """Save the data of one node to a file.
+    """Save the data of one member to a file.
 
     A regular file appears only when it is complete and its checksum matches. FILE may also be a pipe, or - for standard output.
     """

@@ -104,13 +104,13 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: the certificate for {{ $labels.use }}s expires within a week"
-          description: Renew it and replace the files. The node reloads them without a restart.
+          description: Renew it and replace the files. The member reloads them without a restart.
       - alert: RaftkvRevocationListEnds
         expr: raftkv_crl_expiry_timestamp_seconds{job=~".*etcd.*"} - time() < 3 * 86400
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: the revocation list for {{ $labels.use }}s expires within three days"
-          description: From then on, all new connections are rejected. Replace the file; the node reloads it without a restart.
+          description: From then on, all new connections are rejected. Replace the file; the member reloads it without a restart.
       - alert: RaftkvUnevenVersions
         expr: count without (instance, pod, version) (count without (instance, pod) (raftkv_version{job=~".*etcd.*"})) > 1
         for: 1h
