@@ -14,7 +14,6 @@ from functools import partial
 from typing import Any, Self, TypeVar
 
 import torch.distributed.checkpoint as dcp
-from torch.distributed.checkpoint.state_dict import get_state_dict, set_state_dict
 from torch.nn import Module
 from torch.optim import Optimizer
 from torch.utils.data import DataLoader
@@ -23,6 +22,7 @@ from raftkv.client.jobs.worker import place_from
 from raftkv.errors import ConfigError
 from raftkv.torch.agreement import ALONE
 from raftkv.torch.sampler import ElasticSampler, world_rank, world_size
+from raftkv.torch.state import ModelAndOptimizer, State, holders_of
 from raftkv.torch.training import (
     TrainingRun,
     absolute,
@@ -43,7 +43,6 @@ from raftkv.training.resume import Training, free_location, last_serial
 
 __all__ = ["ElasticSampler", "Folder", "Loop", "Position", "State", "load", "save", "state_of", "steps"]
 
-State = dict[str, Any]
 Folder = str | os.PathLike[str]
 Batch = TypeVar("Batch")
 _PATTERNS = ("step-*-world-*/.metadata",)
@@ -51,23 +50,12 @@ _BY_HAND = -1
 """The place in the program of a training that uses `load` and `save`, which is unknown."""
 
 
-class _ModelAndOptimizer:
-    def __init__(self, model: Module, optimizer: Optimizer) -> None:
-        self.both = model, optimizer
-
-    def state_dict(self) -> State:
-        return dict(zip(("model", "optimizer"), get_state_dict(*self.both), strict=True))
-
-    def load_state_dict(self, state: State) -> None:
-        set_state_dict(*self.both, model_state_dict=state["model"], optim_state_dict=state["optimizer"])
-
-
 def state_of(model: Module, optimizer: Optimizer, **others: Any) -> State:
     """The state of a training; `others`: a scheduler and the like.
 
     torch loads only what a state already has, so the plain `state_dict` of a new optimizer would lose its moments.
     """
-    return {"training": _ModelAndOptimizer(model, optimizer), **others}
+    return {"training": ModelAndOptimizer(model, optimizer), **others}
 
 
 def save(state: State, folder: Folder, step: int, **options: Any) -> str:
@@ -167,7 +155,9 @@ class _Training:
 
     def in_job(self, total: int, every: int, name: str | None, resume_from: str | None) -> Generator[int, None, None]:
         with training_run(name, resume_from) as run:
-            if (saved := run.resume(self._folder, trained=_holders(self._state), limit=total, patterns=_PATTERNS)) is not None:
+            if (
+                saved := run.resume(self._folder, trained=holders_of(self._state), limit=total, patterns=_PATTERNS)
+            ) is not None:
                 self._check(saved.progress)
                 dcp.load(self._state, checkpoint_id=saved.location)
             if self.sampler is not None and self.sampler.split.placeholders:
@@ -288,15 +278,6 @@ class Loop:
         if self._training.sampler is None:
             raise ConfigError("pass loader= to checkpoint.steps")
         return self._training.sampler
-
-
-def _holders(state: object) -> list[object]:
-    """The tensors, models and other objects of a state."""
-    if isinstance(state, _ModelAndOptimizer):
-        return [*state.both]
-    if isinstance(state, dict):
-        return [holder for value in state.values() for holder in _holders(value)]
-    return [state] if type(state).__weakrefoffset__ else []
 
 
 def _write(state: State, folder: Folder, step: int, training: str, **options: Any) -> str:

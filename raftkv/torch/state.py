@@ -1,0 +1,85 @@
+"""The state of a loop of your own: a dictionary of tensors, and of objects with `state_dict` and `load_state_dict`."""
+
+import copy
+from typing import Any
+
+import torch
+from torch.distributed.checkpoint.state_dict import get_state_dict, set_state_dict
+from torch.distributed.checkpoint.stateful import Stateful
+from torch.nn import Module
+from torch.optim import Optimizer
+
+State = dict[str, Any]
+
+
+class ModelAndOptimizer:
+    """Saves both under the names of the parameters, which are the same with and without DDP or FSDP."""
+
+    def __init__(self, model: Module, optimizer: Optimizer) -> None:
+        self.both = model, optimizer
+
+    def state_dict(self) -> State:
+        """With FSDP, a collective call."""
+        return dict(zip(("model", "optimizer"), get_state_dict(*self.both), strict=True))
+
+    def load_state_dict(self, state: State) -> None:
+        """Takes the result of `state_dict`."""
+        set_state_dict(*self.both, model_state_dict=state["model"], optim_state_dict=state["optimizer"])
+
+    def renamed(self, of_model: State, of_optimizer: State) -> State:
+        """What `state_dict` would have returned when the model and the optimizer had these `state_dict`s of their own."""
+        model = _twin(self.both[0], state_dict=lambda: copy.copy(of_model))
+        of_optimizer = {"state": dict(of_optimizer["state"]), "param_groups": [*map(dict, of_optimizer["param_groups"])]}
+        # torch runs a step on an optimizer without any state.
+        optimizer = _twin(self.both[1], state_dict=lambda: of_optimizer, state={None: None})
+        return ModelAndOptimizer(model, optimizer).state_dict()
+
+
+def _twin(original: object, **attributes: Any) -> Any:
+    """A shallow copy with other attributes. The original may be in use on another thread."""
+    twin = object.__new__(type(original))
+    vars(twin).update(vars(original), **attributes)
+    return twin
+
+
+def holders_of(state: object) -> list[object]:
+    """The tensors, models and other objects of a state."""
+    if isinstance(state, ModelAndOptimizer):
+        return [*state.both]
+    if isinstance(state, dict):
+        return [holder for value in state.values() for holder in holders_of(value)]
+    return [state] if type(state).__weakrefoffset__ else []
+
+
+def state_dicts(state: State) -> State:
+    """The current values of a state that is not sharded. It leaves out the search for names, which is too slow for each step."""
+
+    def values(holder: Any) -> Any:
+        if isinstance(holder, ModelAndOptimizer):
+            return [each.state_dict() for each in holder.both]
+        return holder.state_dict() if isinstance(holder, Stateful) else holder
+
+    return {key: values(holder) for key, holder in state.items()}
+
+
+def load_state_dicts(state: State, values: State) -> None:
+    """Loads a result of `state_dicts`. An optimizer keeps the tensors that it gets."""
+    for key, holder in state.items():
+        if isinstance(holder, ModelAndOptimizer):
+            for each, value in zip(holder.both, values[key], strict=True):
+                each.load_state_dict(value)
+        elif isinstance(holder, Stateful) and not isinstance(values[key], Stateful):
+            holder.load_state_dict(values[key])
+        elif isinstance(holder, torch.Tensor):
+            holder.detach().copy_(values[key])
+        elif isinstance(holder, dict) and holder.keys() == values[key].keys():
+            load_state_dicts(holder, values[key])
+        else:
+            state[key] = values[key]
+
+
+def as_checkpoint(state: State, values: State) -> State:
+    """Converts a result of `state_dicts` to what `torch.distributed.checkpoint` would have saved of the state."""
+    return {
+        key: each.renamed(*values[key]) if isinstance(each, ModelAndOptimizer) else values[key] for key, each in state.items()
+    }

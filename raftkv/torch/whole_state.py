@@ -1,0 +1,266 @@
+"""Keeps the state of a worker's last finished step available while the next step runs, so that it outlives a failed collective.
+
+    step_done ---- forward, backward, collectives ----> optimizer.step ---- scheduler, ... ----> step_done
+              |<---------------- whole --------------->|<-------------- not whole ------------>|
+
+Parameters and the optimizers' moments are large, and change only from `optimizer.step` on. They are kept by reference, and a hook
+makes the optimizers wait while another thread reads them. All else is copied after each step, because the forward pass or the program
+may change it at any time: buffers, learning rates, schedulers, scalers, random generators.
+
+A program can also change a parameter outside its optimizer, for example to evaluate averaged weights. torch's version counters show
+that, and a sample of each parameter's values shows a write through `.data`, which they do not count.
+"""
+
+import copy
+import re
+import threading
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import AbstractContextManager, contextmanager, nullcontext
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Any
+
+import torch
+import torch.distributed as dist
+from torch import Tensor
+from torch.distributed.checkpoint import CheckpointException
+from torch.nn import Module, Parameter
+from torch.optim import Optimizer
+
+from raftkv.errors import RoundOverError
+
+SAMPLED_VALUES = 16
+"""Of each parameter."""
+_SCALARS = frozenset({int, float, bool, str, bytes, type(None)})
+_GLOO_TRANSPORT = re.compile(r"gloo/transport/|Gloo connectFullMesh")
+"""gloo raises plain RuntimeErrors, whose texts begin with the file of its source."""
+
+
+class NotWholeError(Exception):
+    """The worker does not have the state of a finished step. The text is the reason."""
+
+
+def is_peer_failure(error: BaseException | None) -> bool:
+    """Whether an exception, or its cause, is that of a collective whose peer has failed, and not one of the program's own."""
+    seen = set()
+    while error is not None and id(error) not in seen:
+        seen.add(id(error))
+        if isinstance(error, CheckpointException):
+            return all(is_peer_failure(failure) for failure, _ in error.failures.values())
+        if isinstance(error, dist.DistError | RoundOverError):
+            return True
+        if isinstance(error, RuntimeError) and _GLOO_TRANSPORT.search(str(error)):
+            return True
+        error = error.__cause__ or error.__context__
+    return False
+
+
+@dataclass(slots=True)
+class FinishedStep:
+    """The state after a step."""
+
+    step: int
+    state: Any = None
+    """What `capture` has returned. Its large tensors are those of the training: read them only in `WholeState.held`."""
+    versions: list[tuple[Tensor, int]] = field(default_factory=list)
+    """The tensors that are not copied, with their version counters."""
+    samples: list[tuple[list[Tensor], Tensor]] = field(default_factory=list)
+    """Views of the parameters, with their values, by device and type."""
+    computed: Any = None
+    """The CUDA event after the step."""
+
+    def check(self) -> None:
+        """Raises NotWholeError if a tensor has changed since the step."""
+        counted = any(tensor._version != version for tensor, version in self.versions)  # noqa: SLF001  # torch's only access
+        if counted or not all(torch.cat(views).view(torch.uint8).equal(was.view(torch.uint8)) for views, was in self.samples):
+            raise NotWholeError(f"the program has changed its parameters outside optimizer.step() since step {self.step}")
+
+
+class WholeState:
+    """The state of one worker. The training's thread calls `step_done`, and any thread may call `held`."""
+
+    def __init__(self, capture: Callable[[], Any], holders: Iterable[object]) -> None:
+        """Makes no collective call.
+
+        Args:
+            capture: Returns the current state, as dictionaries and lists of tensors and other values.
+            holders: The modules and optimizers of that state, or objects that have them as attributes. Without an optimizer, the
+                whole state is copied after each step.
+        """
+        parts = {id(part): part for holder in holders for part in (holder, *getattr(holder, "__dict__", {}).values())}.values()
+        modules = [each for each in parts if isinstance(each, Module)]
+        optimizers = [each for each in parts if isinstance(each, Optimizer)]
+        self.obstacle = _sharding(modules, optimizers, [each for each in parts if isinstance(each, Tensor)])
+        """Why this worker never has the whole state; empty: it can have it."""
+        self._capture = capture
+        self._optimizers = [each for each in optimizers if "_optimizer_step_pre_hooks" in vars(each)]  # not their wrappers
+        self._parameters = [each for module in modules for each in module.parameters()] if self._optimizers else []
+        self._views: dict[int, Tensor] = {}
+        """By the address of the parameter."""
+        self._gpu = next((each.device for each in self._parameters if each.is_cuda), None)
+        self._changed = threading.Condition()
+        """Guards the next five."""
+        self._last: FinishedStep | None = None
+        self._stepping = False
+        """Whether an optimizer has begun to change the state of `_last`."""
+        self._interrupted = False
+        self._sealed = False
+        self._readers = 0
+        self._hooks = []
+        for optimizer in () if self.obstacle else self._optimizers:
+            self._hooks.append(optimizer.register_step_pre_hook(self._before_step))
+            self._hooks.append(optimizer.register_step_post_hook(self._after_step))
+
+    def step_done(self, step: int) -> None:
+        """The state is now that after this step."""
+        if self.obstacle:
+            return
+        trained = [each for optimizer in self._optimizers for group in optimizer.param_groups for each in group["params"]]
+        parameters = {each.data_ptr(): each for each in (*self._parameters, *trained) if each.numel()}
+        moments = {each.data_ptr() for optimizer in self._optimizers for each in _moments(optimizer)}
+        last = FinishedStep(step, samples=self._sample(parameters))
+        last.state = _copy(self._capture(), moments.union(parameters), last.versions)
+        if self._gpu is not None:
+            last.computed = torch.cuda.current_stream(self._gpu).record_event()
+        with self._changed:
+            self._last, self._stepping, self._interrupted = last, False, False
+            self._changed.notify_all()
+
+    def interrupt(self) -> None:
+        """The current step will not finish, so `held` does not wait for it."""
+        with self._changed:
+            self._interrupted = True
+            self._changed.notify_all()
+
+    def seal(self) -> None:
+        """The round has ended: an optimizer that begins another step raises RoundOverError."""
+        with self._changed:
+            self._sealed = True
+            self._changed.notify_all()
+
+    @contextmanager
+    def held(self, timeout_s: float = 0) -> Iterator[FinishedStep]:
+        """Yields the last finished step, and keeps the optimizers from beginning another.
+
+        Args:
+            timeout_s: How long to wait for the end of a step whose optimizer has begun.
+
+        Raises:
+            NotWholeError: At the start of the block; or at its end, if the program has changed the state meanwhile.
+        """
+        with self._changed:
+            self._readers += 1
+            self._changed.wait_for(lambda: not self._stepping or self._interrupted, timeout_s)
+            last, stepping = self._last, self._stepping
+        try:
+            if last is None:
+                raise NotWholeError(self.obstacle or "no step has finished")
+            if stepping:
+                raise NotWholeError(f"step {last.step + 1} was interrupted after optimizer.step() had begun")
+            with self._own_stream(last):
+                last.check()
+                yield last
+                last.check()
+        finally:
+            with self._changed:
+                self._readers -= 1
+                self._changed.notify_all()
+
+    def close(self) -> None:
+        """Removes the hooks, and frees the copies."""
+        while self._hooks:
+            self._hooks.pop().remove()
+        with self._changed:
+            self._last, self._stepping, self._views = None, False, {}
+            self._changed.notify_all()
+
+    def _sample(self, parameters: dict[int, Tensor]) -> list[tuple[list[Tensor], Tensor]]:
+        known, kinds = self._views, defaultdict(list)
+        self._views = {address: known[address] if address in known else _view(each) for address, each in parameters.items()}
+        for view in self._views.values():
+            kinds[view.device, view.dtype].append(view)
+        return [(views, torch.cat(views)) for views in kinds.values()]
+
+    def _before_step(self, _optimizer: Optimizer, args: tuple[Any, ...], options: dict[str, Any]) -> Any:
+        """With a closure, as Lightning passes one, the forward and the backward pass run inside `optimizer.step`."""
+        if callable(options.get("closure")):
+            return args, options | {"closure": partial(self._run_closure, options["closure"])}
+        if len(args) > 1 and callable(args[1]):
+            return (args[0], partial(self._run_closure, args[1]), *args[2:]), options
+        self._begin_stepping()
+        return None
+
+    def _after_step(self, *_: object) -> None:
+        """For an optimizer that ignores its closure."""
+        self._begin_stepping()
+
+    def _run_closure(self, closure: Callable[[], Any]) -> Any:
+        loss = closure()
+        self._begin_stepping()
+        return loss
+
+    def _begin_stepping(self) -> None:
+        if (
+            self._gpu is not None and not self._stepping
+        ):  # NCCL returns before the gradients are reduced, which may never happen
+            torch.cuda.current_stream(self._gpu).synchronize()
+        with self._changed:
+            self._changed.wait_for(lambda: self._stepping or self._sealed or not self._readers)
+            if self._sealed and not self._stepping:
+                raise RoundOverError("the round has ended, so this worker begins no further step")
+            self._stepping = True
+
+    def _own_stream(self, last: FinishedStep) -> AbstractContextManager[object]:
+        """The training's CUDA stream may wait for a collective."""
+        if self._gpu is None:
+            return nullcontext()
+        last.computed.synchronize()
+        stream: AbstractContextManager[object] = torch.cuda.stream(torch.cuda.Stream(self._gpu))
+        return stream
+
+
+def _sharding(modules: list[Module], optimizers: list[Optimizer], tensors: list[Tensor]) -> str:
+    """What divides the state among the workers; empty: nothing."""
+    for optimizer in optimizers:
+        if hasattr(optimizer, "consolidate_state_dict"):
+            return f"{type(optimizer).__name__} shards the state"
+    for module in (each for outer in modules for each in outer.modules()):
+        if {kind.__name__ for kind in type(module).__mro__} & {"FullyShardedDataParallel", "FSDPModule"}:
+            return "FSDP shards the state"
+    for tensor in (*tensors, *(each for module in modules for each in module.parameters())):
+        if type(tensor) not in {Tensor, Parameter} and (hasattr(tensor, "placements") or hasattr(tensor, "local_shards")):
+            return f"the state has a {type(tensor).__name__}, which may be sharded"
+    return ""
+
+
+def _moments(optimizer: Optimizer) -> Iterator[Tensor]:
+    for state in optimizer.state.values():
+        if isinstance(state, dict):
+            yield from (each for each in state.values() if isinstance(each, Tensor) and each.layout == torch.strided)
+
+
+def _view(parameter: Tensor) -> Tensor:
+    """Some values of the middle row; the first one of an embedding is often padding."""
+    values = torch.atleast_1d(parameter.detach())
+    return values[tuple(size // 2 for size in values.shape[:-1])][:SAMPLED_VALUES]
+
+
+def _copy(value: Any, shared: set[int], versions: list[tuple[Tensor, int]]) -> Any:
+    """A deep copy, except for the tensors at the `shared` addresses, which it adds to `versions`."""
+    if type(value) in _SCALARS:
+        return value
+    if isinstance(value, Tensor):
+        tensor = value.detach()
+        if tensor.layout != torch.strided or not tensor.numel() or tensor.data_ptr() not in shared:
+            return tensor.clone()
+        versions.append((tensor, tensor._version))  # noqa: SLF001
+        return tensor
+    if isinstance(value, dict):
+        copied = copy.copy(value)  # a module's state_dict has attributes
+        for key, each in value.items():
+            copied[key] = _copy(each, shared, versions)
+        return copied
+    if type(value) in {list, tuple}:
+        return type(value)(_copy(each, shared, versions) for each in value)
+    return copy.deepcopy(value)
