@@ -9,10 +9,18 @@ or sync, which raises StorageError, the engine takes no more writes, because the
 are final, Rebello et al., ATC'20). Every method raises StorageError if the disk or the engine fails.
 """
 
+import errno
+import os
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from enum import IntEnum
 from typing import Protocol
+
+from raftkv.errors import StorageError
+
+FULL_DISK_ADVICE = (
+    "free space on the volume or enlarge it, then start the node again: it has kept everything that it acknowledged"
+)
 
 
 class Table(IntEnum):
@@ -46,6 +54,9 @@ class Table(IntEnum):
         """Whether the table is part of the replicated state."""
         return self not in {Table.META, Table.LOG}
 
+
+Row = tuple[bytes, bytes]
+"""Key and value."""
 
 Rows = dict[bytes, bytes | None]
 """Changes of one table: the value to put, or None to delete the row."""
@@ -86,6 +97,10 @@ class Reader(Protocol):
         self, table: Table, first: bytes = b"", end: bytes | None = None, *, reverse: bool = False
     ) -> Iterator[tuple[bytes, bytes]]:
         """The rows in [first, end) in key order, as of this call; `end` None: to the end of the table. Lazy."""
+        ...
+
+    def first_row(self, table: Table, first: bytes, end: bytes | None, *, reverse: bool = False) -> Row | None:
+        """The first row that `scan` would return, at a lower cost; None if the range is empty."""
         ...
 
     def get_many(self, table: Table, keys: list[bytes], *, reverse: bool = False) -> Iterator[bytes]:
@@ -146,3 +161,9 @@ class Engine(Reader, Protocol):
     def close(self) -> None:
         """Closes the engine. Idempotent."""
         ...
+
+
+def storage_error(act: str, error: Exception) -> StorageError:
+    """The error of an engine that cannot do `act`."""
+    advice = f"; {FULL_DISK_ADVICE}" if os.strerror(errno.ENOSPC) in str(error) else ""
+    return StorageError(f"cannot {act}: {error}{advice}")

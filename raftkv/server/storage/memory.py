@@ -18,7 +18,7 @@ from itertools import islice
 from sortedcontainers import SortedDict
 
 from raftkv.errors import StorageError
-from raftkv.server.storage.engine import Batch, Reader, Rows, Table
+from raftkv.server.storage.engine import Batch, Reader, Row, Rows, Table
 
 _SCAN_CHUNK_ROWS = 64
 
@@ -89,6 +89,9 @@ class MemoryEngine:
         if len(head) < _SCAN_CHUNK_ROWS:
             return iter(head)
         return self.view().scan(table, first, end, reverse=reverse)
+
+    def first_row(self, table: Table, first: bytes, end: bytes | None, *, reverse: bool = False) -> Row | None:
+        return next(self.scan(table, first, end, reverse=reverse), None)
 
     def get_many(self, table: Table, keys: list[bytes], *, reverse: bool = False) -> Iterator[bytes]:
         return _get_each(self, table, keys, reverse=reverse)
@@ -257,6 +260,9 @@ class MemoryView:
         if end is not None and end <= first:
             return iter(())
         return self._chunks(table, first, end, reverse=reverse)
+
+    def first_row(self, table: Table, first: bytes, end: bytes | None, *, reverse: bool = False) -> Row | None:
+        return next(self.scan(table, first, end, reverse=reverse), None)
 
     def get_many(self, table: Table, keys: list[bytes], *, reverse: bool = False) -> Iterator[bytes]:
         return _get_each(self, table, keys, reverse=reverse)

@@ -13,7 +13,8 @@ read sees its rows twice, which is harmless. In the other order it could miss th
 among the layers.
 
 Rows recently put into LIVE stay in memory for a while after they are on disk (`_Recent`), because keys are often read and
-compared soon after they were written.
+compared soon after they were written. Lists use them, too, because RocksDB steps over the earlier values of such keys. A view
+uses them until the next layer with rows of LIVE is written.
 """
 
 from bisect import bisect_left
@@ -22,7 +23,7 @@ from collections.abc import Iterator
 from itertools import islice
 from typing import NamedTuple, Protocol
 
-from raftkv.server.storage.engine import Engine, Reader, Rows, Table, View
+from raftkv.server.storage.engine import Engine, Reader, Row, Rows, Table, View
 from raftkv.server.threshold import Threshold
 
 RECENT_BYTES: Threshold = 16 * 1024 * 1024
@@ -43,10 +44,64 @@ class _Layer(NamedTuple):
     size: int
 
 
+class _Recent:
+    """Recently written or read rows, as they are on disk: two generations, of which the older is dropped as a whole."""
+
+    __slots__ = ("_new", "_old", "_size", "writes")
+
+    def __init__(self) -> None:
+        self._new: Rows = {}
+        self._old: Rows = {}
+        self._size = 0
+        self.writes = 0
+        """Increases whenever rows on disk have changed."""
+
+    def __contains__(self, key: bytes) -> bool:
+        return key in self._new or key in self._old
+
+    def __getitem__(self, key: bytes) -> bytes | None:
+        return self._new[key] if key in self._new else self._old[key]
+
+    def keep(self, key: bytes, value: bytes | None) -> None:
+        """Keeps the value that is on disk."""
+        self._new[key] = value
+        self._size += len(key) + len(value or b"") + ROW_OVERHEAD
+        if self._size > RECENT_BYTES:
+            self._old, self._new, self._size = self._new, {}, 0
+
+    def find(self, keys: list[bytes]) -> Rows:
+        """The rows of these keys, or none if many are missing: each gap between the others costs a seek instead of a step."""
+        found: Rows = {}
+        new, old, allowed_gaps = self._new, self._old, len(keys) // 4
+        for key in keys:
+            value = new[key] if key in new else old.get(key)
+            if value is not None:
+                found[key] = value
+            elif found and allowed_gaps:
+                allowed_gaps -= 1
+            else:
+                return {}
+        return found
+
+    def written(self, rows: Rows) -> None:
+        """These rows are on disk now."""
+        if len(rows) > MAX_REMEMBERED_ROWS:
+            self.clear()
+        elif rows:
+            self.writes += 1
+            for key, value in rows.items():
+                self.keep(key, value)
+
+    def clear(self) -> None:
+        self._old, self._new, self._size = {}, {}, 0
+        self.writes += 1
+
+
 class _Layered:
     """Reads through layers of rows over a reader."""
 
-    def __init__(self, base: Reader, stacks: dict[Table, list[Rows]]) -> None:
+    def __init__(self, base: Reader, stacks: dict[Table, list[Rows]], recent: _Recent) -> None:
+        self._recent = recent
         self._below = base
         self._base_get = base.get
         self._base_scan = base.scan
@@ -66,49 +121,52 @@ class _Layered:
         self, table: Table, first: bytes = b"", end: bytes | None = None, *, reverse: bool = False
     ) -> Iterator[tuple[bytes, bytes]]:
         """The rows in [first, end) as of this call, even if they change while they are read."""
-        changes: Rows = {}
-        for rows, order in zip(reversed(self._stacks[table]), reversed(self._orders[table]), strict=True):
-            if rows:
-                for key in _keys_between(rows, order, first, end):
-                    changes[key] = rows[key]
+        changes = self._changes(table, first, end)
         below = self._base_scan(table, first, end, reverse=reverse)
         if not changes:
             return below
         return _merged(below, [(key, changes[key]) for key in sorted(changes, reverse=reverse)], reverse=reverse)
 
+    def first_row(self, table: Table, first: bytes, end: bytes | None, *, reverse: bool = False) -> Row | None:
+        """The first row that `scan` would return."""
+        row = self._below.first_row(table, first, end, reverse=reverse)
+        if row is None:
+            changes = self._changes(table, first, end)
+        else:
+            changes = self._changes(table, row[0], end) if reverse else self._changes(table, first, row[0] + b"\0")
+        if not changes:
+            return row
+        key = max(changes) if reverse else min(changes)
+        value = changes[key]
+        return next(self.scan(table, first, end, reverse=reverse), None) if value is None else (key, value)
+
     def get_many(self, table: Table, keys: list[bytes], *, reverse: bool = False) -> Iterator[bytes]:
         """The values of keys that all exist, given in key order."""
-        return get_many_through(self._stacks[table], self._below, table, keys, reverse=reverse)
+        layers = self._stacks[table]
+        if table is Table.LIVE and self._recent_is_valid():
+            layers = [*layers, self._recent.find(keys)]
+        return get_many_through(layers, self._below, table, keys, reverse=reverse)
+
+    def _recent_is_valid(self) -> bool:
+        """Whether the recent rows are those of the reader below."""
+        return True
+
+    def _changes(self, table: Table, first: bytes, end: bytes | None) -> Rows:
+        """The rows of all layers in [first, end)."""
+        changes: Rows = {}
+        stack, orders = self._stacks[table], self._orders[table]
+        for depth in range(len(stack) - 1, -1, -1):
+            rows = stack[depth]
+            if rows:
+                for key in _keys_between(rows, orders[depth], first, end):
+                    changes[key] = rows[key]
+        return changes
 
 
 class Keys(Protocol):
     """A set of keys."""
 
     def __contains__(self, key: bytes) -> bool: ...
-
-
-class _Recent:
-    """Recently written or read rows, as they are on disk: two generations, of which the older is dropped as a whole."""
-
-    __slots__ = ("_new", "_old", "_size")
-
-    def __init__(self) -> None:
-        self._new: Rows = {}
-        self._old: Rows = {}
-        self._size = 0
-
-    def __contains__(self, key: bytes) -> bool:
-        return key in self._new or key in self._old
-
-    def __getitem__(self, key: bytes) -> bytes | None:
-        return self._new[key] if key in self._new else self._old[key]
-
-    def keep(self, key: bytes, value: bytes | None) -> None:
-        """Keeps the value that is on disk."""
-        self._new[key] = value
-        self._size += len(key) + len(value or b"") + ROW_OVERHEAD
-        if self._size > RECENT_BYTES:
-            self._old, self._new, self._size = self._new, {}, 0
 
 
 class Overlay(_Layered):
@@ -120,12 +178,11 @@ class Overlay(_Layered):
         self._pending_changes = 0
         self._pending_size = 0
         self._sealed: deque[_Layer] = deque()
-        self._recent = _Recent()
         self.live_keys: Keys | None = None
         """All keys in LIVE, if the state machine has such a set: it answers reads of absent keys at a tenth of the cost of the
         disk.
         """
-        super().__init__(base, {table: [rows] for table, rows in self._pending.items()})
+        super().__init__(base, {table: [rows] for table, rows in self._pending.items()}, _Recent())
 
     def get(self, table: Table, key: bytes) -> bytes | None:
         """The value at `key`, or None."""
@@ -195,21 +252,14 @@ class Overlay(_Layered):
         for table in rows:
             self._stacks[table].pop()
             self._orders[table].pop()
-        self._remember(rows.get(Table.LIVE, {}))
-
-    def _remember(self, rows: Rows) -> None:
-        if len(rows) > MAX_REMEMBERED_ROWS:
-            self._recent = _Recent()
-            return
-        for key, value in rows.items():
-            self._recent.keep(key, value)
+        self._recent.written(rows.get(Table.LIVE, {}))
 
     def clear(self) -> None:
         """Drops all pending and sealed rows, because a snapshot has replaced the state. No layer may be on its way
         to the disk.
         """
         self._sealed.clear()
-        self._recent = _Recent()
+        self._recent.clear()
         self.live_keys = None
         self._pending_changes = self._pending_size = 0
         for table in Table:
@@ -220,16 +270,21 @@ class Overlay(_Layered):
 
     def view(self) -> "OverlayView":
         """A view of the current state, for reads that are answered in slices. Release it."""
-        return OverlayView(self._base, {table: [stack[0].copy(), *stack[1:]] for table, stack in self._stacks.items()})
+        stacks = {table: [stack[0].copy(), *stack[1:]] for table, stack in self._stacks.items()}
+        return OverlayView(self._base, stacks, self._recent)
 
 
 class OverlayView(_Layered):
     """The state at one time: copies of the layers over a view of the engine, which is created after them."""
 
-    def __init__(self, base: Reader | Engine, stacks: dict[Table, list[Rows]]) -> None:
+    def __init__(self, base: Reader | Engine, stacks: dict[Table, list[Rows]], recent: _Recent) -> None:
         freeze = getattr(base, "view", None)
         self._frozen: View | None = freeze() if freeze is not None else None
-        super().__init__(self._frozen or base, stacks)
+        super().__init__(self._frozen or base, stacks, recent)
+        self._writes = recent.writes
+
+    def _recent_is_valid(self) -> bool:
+        return self._recent.writes == self._writes
 
     def release(self) -> None:
         """Ends reading, so that the engine need not keep this state."""
@@ -242,11 +297,13 @@ def get_many_through(layers: list[Rows], base: Reader, table: Table, keys: list[
     changes: Rows = {}
     for rows in reversed(layers):
         if rows:
-            for key in rows.keys() & keys:
-                changes[key] = rows[key]
+            for key in keys:
+                if key in rows:
+                    changes[key] = rows[key]
     if not changes:
         return base.get_many(table, keys, reverse=reverse)
-    return _with_changes(keys, changes, base.get_many(table, [key for key in keys if key not in changes], reverse=reverse))
+    others = [key for key in keys if key not in changes] if len(changes) < len(keys) else []
+    return _with_changes(keys, changes, base.get_many(table, others, reverse=reverse) if others else iter(()))
 
 
 def _with_changes(keys: list[bytes], changes: Rows, others: Iterator[bytes]) -> Iterator[bytes]:

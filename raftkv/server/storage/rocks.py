@@ -8,13 +8,8 @@ becomes current by one synced write. So a crash leaves either the old state or t
     meta    log                     local tables: without a generation, because they outlive a snapshot
     default                         the engine's own rows: `generation`, `format`, `synced` (see `wal`)
 
-Behaviour of rocksdict 0.3.29 that this code depends on:
+Behaviour of rocksdict 0.3.29 that this code depends on (for reads, see `rocks_reads`):
   - errors are plain `Exception`s; `raw_mode` must be set on every option and batch;
-  - its `items()` end silently at a corrupt block, where an iterator's `status()` raises: so scans use the iterator;
-  - an iterator refers to its `ReadOptions`, but does not keep them alive: so the scan does;
-  - `ReadOptions.set_iterate_lower_bound` sets the upper bound: so a reverse scan compares its keys;
-  - a `Snapshot` returns `snapshot[key]` as of its creation, but its iterators see the current state: so a view creates its
-    iterators at once, because an iterator does see the state as of its creation;
   - the database stays open, and locked, until every column family, handle, snapshot and iterator is released;
   - `write` holds the interpreter lock until the disk has responded; `flush_wal`, `flush`, `compact_range` and `close` release
     it. So no write is synced by itself, but by a `flush_wal(True)` after it. That syncs every log file with unsynced writes
@@ -25,7 +20,6 @@ Behaviour of rocksdict 0.3.29 that this code depends on:
     That happens at a start and while a snapshot is received.
 """
 
-import errno
 import fcntl
 import os
 import re
@@ -38,12 +32,13 @@ from itertools import islice
 from pathlib import Path
 
 import structlog
-from rocksdict import ColumnFamily, Options, Rdict, RdictIter, ReadOptions, Snapshot, WriteBatch, WriteOptions
+from rocksdict import ColumnFamily, Options, Rdict, WriteBatch, WriteOptions
 
 from raftkv.errors import DataDirLockedError, StorageError
 from raftkv.server.storage.data_dir import create_data_dir
-from raftkv.server.storage.engine import Batch, Table
+from raftkv.server.storage.engine import Batch, Row, Table, storage_error
 from raftkv.server.storage.rocks_options import RocksOptions, Tuning
+from raftkv.server.storage.rocks_reads import SKIP_FEW, RocksView, first_row, get_many, scan
 from raftkv.server.storage.wal import MARK_KEY, cut_unfinished_end, mark_value
 from raftkv.server.storage.write_stalls import WriteStalls, is_stall
 
@@ -57,12 +52,6 @@ CLOSE_S = 10.0
 """How long `close` waits for the disk."""
 _UNSYNCED_BYTES = 4 * 1024 * 1024
 """The size at which unsynced writes are synced, so that no later sync takes long."""
-
-MAX_SKIPPED = 32
-"""Tombstones and overwritten rows that `get_many` steps over between two keys. For more, a seek is cheaper."""
-
-_SKIP_FEW = ReadOptions()
-_SKIP_FEW.set_max_skippable_internal_keys(MAX_SKIPPED)
 
 _open_here: set[Path] = set()
 """Data directories that engines of this process have open. A POSIX lock cannot detect these: it never conflicts within a
@@ -90,11 +79,6 @@ class _Families:
         self.tables.clear()
         self.handles.clear()
         return tables
-
-
-FULL_DISK_ADVICE = (
-    "free space on the volume or enlarge it, then start the node again: it has kept everything that it acknowledged"
-)
 
 
 class RocksEngine:
@@ -130,26 +114,30 @@ class RocksEngine:
         try:
             return self._families.getters[table](key)
         except Exception as error:
-            raise _storage_error("read", error) from error
+            raise storage_error("read", error) from error
 
     def scan(
         self, table: Table, first: bytes = b"", end: bytes | None = None, *, reverse: bool = False
     ) -> Iterator[tuple[bytes, bytes]]:
         self._check_open()
-        return _scan(self._families.tables[table], first, end, reverse=reverse)
+        return scan(self._families.tables[table], first, end, reverse=reverse)
+
+    def first_row(self, table: Table, first: bytes, end: bytes | None, *, reverse: bool = False) -> Row | None:
+        self._check_open()
+        return first_row(self._families.tables[table], first, end, reverse=reverse)
 
     def get_many(self, table: Table, keys: list[bytes], *, reverse: bool = False) -> Iterator[bytes]:
         self._check_open()
         try:
-            return _get_many(self._families.tables[table].iter(_SKIP_FEW), keys, reverse=reverse)
+            return get_many(self._families.tables[table].iter(SKIP_FEW), keys, reverse=reverse)
         except Exception as error:
-            raise _storage_error("read", error) from error
+            raise storage_error("read", error) from error
 
     def write(self, batch: Batch, *, sync: bool) -> None:
         self._check_open()
         self.write_encoded(lambda: self._encode(batch, self._families.handles), sync=sync)
 
-    def view(self) -> "RocksView":
+    def view(self) -> RocksView:
         """Creates a snapshot and an iterator for each table. They show the same state if no write was published meanwhile,
         which the sequence number shows; each retry means that the storage thread has made progress.
         """
@@ -160,12 +148,12 @@ class RocksEngine:
                     before = self._database.latest_sequence_number()
                     snapshots = {table: family.snapshot() for table, family in self._families.tables.items()}
                     iterators = {table: family.iter() for table, family in self._families.tables.items()}
-                    live = self._families.tables[Table.LIVE].iter(_SKIP_FEW)
+                    skipping = {table: self._families.tables[table].iter(SKIP_FEW) for table in (Table.LIVE, Table.HISTORY)}
                     if self._database.latest_sequence_number() == before:
                         break
             except Exception as error:
-                raise _storage_error("freeze", error) from error
-        view = RocksView(snapshots, iterators, live)
+                raise storage_error("freeze", error) from error
+        view = RocksView(snapshots, iterators, skipping)
         self._views.add(view)
         return view
 
@@ -190,7 +178,7 @@ class RocksEngine:
                     _compact(self._families.tables[table], self.free())
                 except Exception as error:
                     self._check_open()  # `close` cancels a compaction
-                    raise _storage_error(f"compact {table.name}", error) from error
+                    raise storage_error(f"compact {table.name}", error) from error
 
     def free(self) -> int:
         """The free bytes of the volume."""
@@ -231,7 +219,7 @@ class RocksEngine:
         _open_here.discard(self._place)
         # An error of RocksDB is known since the write that failed. Any other error must be reported.
         if errors and self._failure is None:
-            raise _storage_error("close", errors[0]) from errors[0]
+            raise storage_error("close", errors[0]) from errors[0]
 
     def _close(self, errors: list[Exception]) -> None:
         """Adds errors to `errors`. Cancels a running compaction; then RocksDB does not flush either."""
@@ -267,7 +255,7 @@ class RocksEngine:
             if is_stall(error):
                 return False
             self._failure = error
-            raise _storage_error("write", error) from error
+            raise storage_error("write", error) from error
         self._unsynced_bytes += size
         return True
 
@@ -277,7 +265,7 @@ class RocksEngine:
             self._database.flush_wal(True)
         except Exception as error:
             self._failure = error
-            raise _storage_error("write", error) from error
+            raise storage_error("write", error) from error
         self._unsynced_bytes = 0
 
     def new_batch(self) -> WriteBatch:
@@ -313,7 +301,7 @@ class RocksEngine:
         except StorageError:
             raise
         except Exception as error:
-            raise _storage_error("open", error) from error
+            raise storage_error("open", error) from error
 
     def _check_format(self) -> None:
         def encode() -> WriteBatch:
@@ -350,7 +338,7 @@ class RocksEngine:
                     self._database.drop_column_family(_family_name(table, old.generation))
         except Exception as error:
             self._failure = error
-            raise _storage_error("drop the replaced state", error) from error
+            raise storage_error("drop the replaced state", error) from error
 
 
 class RocksStaging:
@@ -369,7 +357,7 @@ class RocksStaging:
                     database.create_column_family(name, tuning.family(table))
                     self._handles[table] = database.get_column_family_handle(name)
         except Exception as error:
-            raise _storage_error("stage", error) from error
+            raise storage_error("stage", error) from error
 
     def add(self, table: Table, rows: Iterable[tuple[bytes, bytes]]) -> None:
         self._check_open()
@@ -397,7 +385,7 @@ class RocksStaging:
                 if table.replicated:
                     self._database.drop_column_family(_family_name(table, self._generation))
         except Exception as error:
-            raise _storage_error("abandon a snapshot", error) from error
+            raise storage_error("abandon a snapshot", error) from error
 
     def forget(self) -> None:
         """Takes no more rows, and releases the database. The next start drops the column families."""
@@ -407,104 +395,6 @@ class RocksStaging:
     def _check_open(self) -> None:
         if not self._open:
             raise StorageError("this snapshot is no longer being received")
-
-
-class RocksView:
-    """A RocksDB snapshot (for single rows) and an iterator (for scans) of each table, all of the same state."""
-
-    def __init__(self, snapshots: dict[Table, Snapshot], iterators: dict[Table, RdictIter], live: RdictIter) -> None:
-        """`live`: a further iterator of LIVE, for `get_many`."""
-        self._snapshots = snapshots
-        self._skipping = {Table.LIVE: live}
-        self._cursors = {table: _Cursor(iterator) for table, iterator in iterators.items()}
-
-    def get(self, table: Table, key: bytes) -> bytes | None:
-        self._check_held()
-        try:
-            value: bytes = self._snapshots[table][key]
-        except Exception as error:
-            if str(error) == "key not found":
-                return None
-            raise _storage_error("read", error) from error
-        return value
-
-    def scan(
-        self, table: Table, first: bytes = b"", end: bytes | None = None, *, reverse: bool = False
-    ) -> Iterator[tuple[bytes, bytes]]:
-        self._check_held()
-        cursor = self._cursors[table]
-        return cursor.backward(first, end) if reverse else cursor.forward(first, end)
-
-    def get_many(self, table: Table, keys: list[bytes], *, reverse: bool = False) -> Iterator[bytes]:
-        """Only for LIVE."""
-        self._check_held()
-        return _get_many(self._skipping[table], keys, reverse=reverse)
-
-    def release(self) -> None:
-        self._snapshots.clear()
-        self._skipping.clear()
-        self._cursors.clear()
-
-    def _check_held(self) -> None:
-        if not self._snapshots:
-            raise StorageError("this view was released")
-
-
-class _Cursor:
-    """The only iterator of a view for a table. Scans may interleave: each detects that another one has moved the iterator, and
-    moves it back.
-    """
-
-    def __init__(self, rows: RdictIter) -> None:
-        self._rows = rows
-        self._user: object = None
-
-    def forward(self, first: bytes, end: bytes | None) -> Iterator[tuple[bytes, bytes]]:
-        user = object()
-        rows, valid, key_here, value_here = self._rows, self._rows.valid, self._rows.key, self._rows.value
-        try:
-            rows.seek(first)
-            self._user = user
-            while valid():
-                key = key_here()
-                if end is not None and key >= end:
-                    return
-                yield key, value_here()
-                if self._user is not user:
-                    rows.seek(key)
-                    self._user = user
-                    if not valid():
-                        break
-                rows.next()
-            rows.status()
-        except Exception as error:
-            raise _storage_error("scan", error) from error
-
-    def backward(self, first: bytes, end: bytes | None) -> Iterator[tuple[bytes, bytes]]:
-        user = object()
-        rows = self._rows
-        try:
-            if end is None:
-                rows.seek_to_last()
-            else:
-                rows.seek_for_prev(end)
-                if rows.valid() and rows.key() == end:
-                    rows.prev()
-            self._user = user
-            while rows.valid():
-                key = rows.key()
-                if key < first:
-                    return
-                yield key, rows.value()
-                if self._user is not user:
-                    rows.seek_for_prev(key)
-                    self._user = user
-                    if not rows.valid():
-                        break
-                rows.prev()
-            rows.status()
-        except Exception as error:
-            raise _storage_error("scan", error) from error
 
 
 def _compact(table: Rdict, free_bytes: int) -> None:
@@ -532,7 +422,7 @@ def _open(path: Path, tuning: Tuning) -> Rdict:
     except DataDirLockedError:
         raise
     except (OSError, StorageError) as error:
-        raise _storage_error(f"open {path}", error) from error
+        raise storage_error(f"open {path}", error) from error
     if removed:
         log.warning("unfinished writes removed from the write-ahead log", bytes=removed)
     return _open_database(path, tuning)
@@ -562,7 +452,7 @@ def _open_database(path: Path, tuning: Tuning) -> Rdict:
     except Exception as error:
         if "lock hold by current process" in str(error) or "While lock file" in str(error):
             raise DataDirLockedError(str(path)) from error
-        raise _storage_error(f"open {path}", error) from error
+        raise storage_error(f"open {path}", error) from error
 
 
 def _drop_other_generations(database: Rdict, path: Path, generation: int) -> None:
@@ -590,75 +480,3 @@ def _table_of(family_name: str) -> Table | None:
     """The table of a column family; None if a later version created it."""
     name = family_name.partition(".")[0].upper()
     return Table[name] if name in Table.__members__ else None
-
-
-def _scan(source: Rdict | Snapshot, first: bytes, end: bytes | None, *, reverse: bool) -> Iterator[tuple[bytes, bytes]]:
-    """Creates the iterator now, because that determines what it sees. The upper bound keeps RocksDB from reading deleted rows
-    after the range.
-    """
-    if end is not None and end <= first:
-        return iter(())
-    try:
-        bounds = ReadOptions()
-        if end is not None:
-            bounds.set_iterate_upper_bound(end)
-        rows = source.iter(bounds)
-        if reverse:
-            rows.seek_to_last()
-            return _backward(rows, bounds, first)
-        rows.seek(first)
-        return _forward(rows, bounds)
-    except Exception as error:
-        raise _storage_error("scan", error) from error
-
-
-def _forward(rows: RdictIter, bounds: ReadOptions) -> Iterator[tuple[bytes, bytes]]:  # noqa: ARG001 - kept alive, see the head
-    valid, key, value, advance = rows.valid, rows.key, rows.value, rows.next
-    try:
-        while valid():
-            yield key(), value()
-            advance()
-        rows.status()
-    except Exception as error:
-        raise _storage_error("scan", error) from error
-
-
-def _backward(rows: RdictIter, bounds: ReadOptions, first: bytes) -> Iterator[tuple[bytes, bytes]]:  # noqa: ARG001 - as above
-    try:
-        while rows.valid():
-            key = rows.key()
-            if key < first:
-                return
-            yield key, rows.value()
-            rows.prev()
-        rows.status()
-    except Exception as error:
-        raise _storage_error("scan", error) from error
-
-
-def _get_many(rows: RdictIter, keys: list[bytes], *, reverse: bool) -> Iterator[bytes]:
-    """Steps from key to key. After MAX_SKIPPED tombstones the iterator gives up and has no key, and a seek passes the rest."""
-    key_here, value, step = rows.key, rows.value, rows.prev if reverse else rows.next
-    positioned = False
-    try:
-        for key in keys:
-            if positioned:
-                step()
-            if not positioned or key_here() != key:
-                _seek_row(rows, key)
-                positioned = True
-            yield value()
-    except Exception as error:
-        raise _storage_error("read", error) from error
-
-
-def _seek_row(rows: RdictIter, key: bytes) -> None:
-    rows.seek(key)
-    if rows.key() != key:
-        rows.status()
-        raise LookupError(f"the row {key!r} is missing")
-
-
-def _storage_error(act: str, error: Exception) -> StorageError:
-    advice = f"; {FULL_DISK_ADVICE}" if os.strerror(errno.ENOSPC) in str(error) else ""
-    return StorageError(f"cannot {act}: {error}{advice}")

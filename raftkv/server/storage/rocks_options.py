@@ -53,9 +53,9 @@ class RocksOptions:
             raise ConfigError(f"wal_bytes {self.wal_bytes} is below write_buffer_bytes {self.write_buffer_bytes}")
 
 
-POINT_READ_TABLES = frozenset({Table.LIVE, Table.REQUESTS})
+POINT_READ_TABLES = frozenset({Table.LIVE, Table.REQUESTS, Table.HISTORY})
 """Tables that are often read at absent keys (a new key, a first attempt). A bloom filter answers these without reading the
-disk.
+disk. A row of HISTORY exists, but is absent from all but one of the files that have versions of its key.
 """
 
 
@@ -99,7 +99,7 @@ class Tuning:
         """Options of one table's column family."""
         options = Options(raw_mode=True)
         options.set_compression_type(DBCompressionType.lz4())
-        options.set_block_based_table_factory(self._blocks(filtered=table in POINT_READ_TABLES))
+        options.set_block_based_table_factory(self._blocks(table))
         # Several small buffers: while a full one is flushed, the next one takes writes.
         options.set_write_buffer_size(8 * _MIB)
         options.set_max_write_buffer_number(4)
@@ -113,9 +113,10 @@ class Tuning:
         options.set_level_zero_stop_writes_trigger(48)
         if table is not None and table.replicated:
             options.add_compact_on_deletion_collector_factory(_TOMBSTONE_WINDOW, _TOMBSTONE_WINDOW * 9 // 10, 0.0)
+        options.set_optimize_filters_for_hits(table is Table.HISTORY)  # the last level needs no filters
         return options
 
-    def _blocks(self, *, filtered: bool) -> BlockBasedOptions:
+    def _blocks(self, table: Table | None) -> BlockBasedOptions:
         blocks = BlockBasedOptions()
         blocks.set_block_cache(self._cache)
         blocks.set_block_size(8 * _KIB)  # random reads take 7 us; with 4 KiB blocks 10 us, because the index is larger
@@ -129,6 +130,10 @@ class Tuning:
         blocks.set_metadata_block_size(4 * _KIB)
         blocks.set_pin_l0_filter_and_index_blocks_in_cache(True)
         blocks.set_data_block_index_type(DataBlockIndexType.binary_and_hash())
-        if filtered:
+        if table is Table.HISTORY:
+            # A seek reads the rows of a block from the last restart point on, and each of them misses the CPU's cache. With 4 rows
+            # instead of 16, the files are 2 % larger.
+            blocks.set_block_restart_interval(4)
+        if table in POINT_READ_TABLES:
             blocks.set_bloom_filter(10, False)  # about 1 % of reads of absent keys still read the disk
         return blocks

@@ -3,7 +3,7 @@
 import pytest
 
 from raftkv.errors import StorageError
-from raftkv.server.storage import rocks
+from raftkv.server.storage import rocks, rocks_reads
 from raftkv.server.storage.engine import Batch, Table
 from raftkv.server.storage.overlay import Overlay
 
@@ -36,7 +36,7 @@ def test_values_are_those_of_the_keys_in_the_engine_a_view_and_an_overlay(engine
 
 
 def test_the_iterator_gives_up_among_many_tombstones(engine):
-    rows = engine._families.tables[Table.LIVE].iter(rocks._SKIP_FEW)
+    rows = engine._families.tables[Table.LIVE].iter(rocks_reads.SKIP_FEW)
     rows.seek(b"010")
     rows.next()
     assert rows.key() is None

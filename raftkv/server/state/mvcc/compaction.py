@@ -90,7 +90,7 @@ def _deletable_versions(state: Overlay, row: bytes, change: bytes, target: int) 
     versions = version_prefix(key)
     # A creation has no previous version, or a tombstone, which is deleted when the walk visits it.
     if kind != CREATE:
-        before = next(state.scan(_HISTORY, versions, versions + row, reverse=True), None)
+        before = state.first_row(_HISTORY, versions, versions + row, reverse=True)
         if before is not None and decode_revision(before[0])[0] < target:
             yield before[0], len(before[1])
     if kind == DELETE and decode_revision(row)[0] < target:

@@ -13,9 +13,9 @@ from collections.abc import Iterable
 from typing import NamedTuple
 
 from raftkv.server.state.mvcc.layout import REVISION_BYTES
-from raftkv.server.state.mvcc.read_view import ReadView, Row, read_batches
+from raftkv.server.state.mvcc.read_view import ReadView, read_batches
 from raftkv.server.state.mvcc.sliced_work import SlicedWork
-from raftkv.server.storage.engine import Table
+from raftkv.server.storage.engine import Row, Table
 
 _LENGTH_BYTES = 4
 _MAIN_BYTES = 8

@@ -1,7 +1,7 @@
 """Reads a range at an old revision, at a cost that does not grow with the number of versions.
 
     few changes since the revision    the live rows, and a lookup in HISTORY for each key that has changed
-    many                              the range in HISTORY; a lookup replaces the remaining versions of a key that has many
+    many                              the range in HISTORY; where keys have many versions, two lookups for each key replace the scan
 
 The pages of a list are of the first kind: their revision is that of the first page.
 """
@@ -10,7 +10,7 @@ from bisect import bisect_left
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from raftkv.server.state.mvcc.layout import CREATE, DELETE, REVISION_BYTES, escape, version_prefix
+from raftkv.server.state.mvcc.layout import CREATE, DELETE, REVISION_BYTES, decode_revision, escape, version_prefix
 from raftkv.server.state.mvcc.read_view import ReadView, after, get_at_revision, read_batches, take_rows
 from raftkv.server.state.mvcc.sliced_work import SLICE_BYTES, SLICE_ROWS, SlicedWork
 from raftkv.server.storage.engine import Table
@@ -25,7 +25,7 @@ MANY_LOOKUPS: Threshold = 32
 MANY_VERSIONS: Threshold = 16
 """From so many versions of a key on, a lookup and a new scan cost less than reading them."""
 PROBE_ROWS: Threshold = 4
-"""Rows of HISTORY that are read at once while the keys have many versions."""
+"""Rows of HISTORY that show whether the next keys have many versions."""
 
 _LAST_REVISION = b"\xff" * REVISION_BYTES
 
@@ -41,18 +41,24 @@ class Changes(NamedTuple):
     """The number of keys at the revision."""
 
 
-def read_changes(read_view: ReadView, first: bytes, end: bytes | None, revision: int) -> SlicedWork[Changes | None]:
-    """The changes of [first, end) after a revision. None: the store has had too many."""
+def read_changes(
+    read_view: ReadView, first: bytes, end: bytes | None, revision: int, *, reads_all: bool
+) -> SlicedWork[Changes | None]:
+    """The changes of [first, end) after a revision. None: the store has had too many.
+
+    `reads_all`: the request reads all keys of the range. Then an estimate of the changes decides, because a wrong one costs little.
+    """
     count = read_view.index.count(first, end)
-    left = CHANGES_PER_KEY * count + SLICE_ROWS
-    if read_view.base_revision - revision > left:
+    limit, revisions, read = CHANGES_PER_KEY * count + SLICE_ROWS, read_view.base_revision - revision, 0
+    if revisions > limit:
         return None
     existed: dict[bytes, bool] = {}
     deleted: dict[bytes, None] = {}
     oldest, newest = [(number + 1).to_bytes(8, "big") for number in (revision, read_view.base_revision)]
     for batch in read_batches(read_view, Table.REVISIONS, oldest, newest):
-        left -= len(batch)
-        if left < 0:  # a revision may have any number of changes
+        read += len(batch)  # a revision may have any number of changes
+        expected = read * revisions // (decode_revision(batch[-1][0])[0] - revision) if reads_all else read
+        if expected > limit:
             return None
         for _, change in batch:
             kind, key = change[:1], change[1:]
@@ -137,6 +143,41 @@ def rows_from_history(
             chosen[versions] = get_at_revision(reader, versions, revision) or b""
             read_view.charge(LOOKUP_ROWS, len(chosen[versions]))
         yield [value for value in chosen.values() if value]
-        low, high = (low, versions) if reverse else (versions + _LAST_REVISION, high)
+        low, high = _after_versions(versions, low, high, reverse=reverse)
         keys = len({row[:-REVISION_BYTES] for row, _ in batch})
-        size = PROBE_ROWS if keys == 1 or len(batch) >= keys * MANY_VERSIONS else min(SLICE_ROWS, size * 4)
+        if keys == 1 or len(batch) >= keys * MANY_VERSIONS:
+            found, low, high = _look_up_keys(read_view, low, high, revision, reverse=reverse)
+            yield found
+            size = PROBE_ROWS
+        else:
+            size = min(SLICE_ROWS, size * 4)
+
+
+def _look_up_keys(
+    read_view: ReadView, low: bytes, high: bytes | None, revision: int, *, reverse: bool
+) -> tuple[list[bytes], bytes, bytes | None]:
+    """Reads the keys of [low, high) in HISTORY until the slice ends. Returns their KeyValues and the rest of the range.
+
+    One lookup finds the next key, which the index lacks if it was deleted since. A second one finds its version.
+    """
+    reader, bound = read_view.reader(), (revision + 1).to_bytes(8, "big")
+    found: list[bytes] = []
+    while not read_view.slice_exhausted:
+        edge = reader.first_row(Table.HISTORY, low, high, reverse=reverse)
+        if edge is None:
+            break
+        row, value = edge
+        versions, is_old_enough = row[:-REVISION_BYTES], row[-REVISION_BYTES:] < bound
+        encoded = value if is_old_enough else None
+        if is_old_enough != reverse:
+            encoded = get_at_revision(reader, versions, revision)
+        if encoded:
+            found.append(encoded)
+        read_view.charge(2 * LOOKUP_ROWS, len(value) + len(encoded or b""))
+        low, high = _after_versions(versions, low, high, reverse=reverse)
+    return found, low, high
+
+
+def _after_versions(versions: bytes, low: bytes, high: bytes | None, *, reverse: bool) -> tuple[bytes, bytes | None]:
+    """The part of [low, high) that remains after the rows with this prefix."""
+    return (low, versions) if reverse else (versions + _LAST_REVISION, high)

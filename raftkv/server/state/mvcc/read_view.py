@@ -12,10 +12,8 @@ from typing import Protocol
 from raftkv.errors import CompactedError, FutureRevisionError
 from raftkv.server.state.mvcc.index import LiveKeyIndex
 from raftkv.server.state.mvcc.sliced_work import SLICE_BYTES, SLICE_ROWS, SlicedWork
-from raftkv.server.storage.engine import Reader, Rows, Table, View
+from raftkv.server.storage.engine import Reader, Row, Rows, Table, View
 from raftkv.server.threshold import Threshold
-
-Row = tuple[bytes, bytes]
 
 FIRST_BATCH: Threshold = 16
 """Rows of the first batch. Later ones grow, so a request that ends early has read little in vain."""
@@ -191,6 +189,5 @@ def after(key: bytes, first: bytes, end: bytes | None, *, reverse: bool) -> tupl
 
 def get_at_revision(reader: Reader, versions: bytes, revision: int) -> bytes | None:
     """The KeyValue of a key at a revision; None if it did not exist. `versions`: the prefix of the key's HISTORY rows."""
-    newest_first = reader.scan(Table.HISTORY, versions, versions + (revision + 1).to_bytes(8, "big"), reverse=True)
-    row = next(newest_first, None)
+    row = reader.first_row(Table.HISTORY, versions, versions + (revision + 1).to_bytes(8, "big"), reverse=True)
     return None if row is None else row[1] or None

@@ -151,3 +151,39 @@ def test_a_step_of_the_garbage_collection_reads_about_a_megabyte():
         assert work.bytes < 2_000_000
         work = old.measure()
     assert old.store.size_in_use < 41 * 300_000
+
+
+def test_a_list_reads_recently_written_keys_from_memory():
+    old = Store()
+    old.put(range(400))
+    old.put(range(400, 800))
+    work = old.measure()
+    assert len(run(old.store, get(b"k", b"l")).kvs) == 800
+    assert work.rows == 0
+
+
+@pytest.mark.parametrize("changed", [1, 5000])
+def test_a_paused_list_returns_no_value_that_was_written_since(changed):
+    old = Store()
+    old.put(range(400))
+    old.put(range(400, 800))
+    old.measure()
+    steps = old.store.range(get(b"k", b"l"))
+    for first in range(700, 700 + changed, 500):
+        old.put(range(first, first + min(changed, 500)), b"later")
+    old.measure()
+    for number in range(400, 800):
+        old.store.value(b"k%05d" % number)
+    assert {kv.value for kv in finish(steps).kvs} == {b"value"}
+
+
+@pytest.mark.parametrize("order", [RangeRequest.ASCEND, RangeRequest.DESCEND])
+def test_keys_with_many_versions_cost_two_rows_each(order):
+    old = Store()
+    for version in range(40):
+        old.put(range(100), b"%d" % version)
+    run(old.store, delete(b"k00040", b"k00060"))
+    old.put(range(100, 110))
+    work = old.measure()
+    assert [kv.value for kv in run(old.store, get(b"k", b"l", revision=22, sort_order=order)).kvs] == [b"20"] * 100
+    assert work.rows < 2 * 110 + 250  # and the changes that show that there are too many

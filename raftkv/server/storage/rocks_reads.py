@@ -1,0 +1,235 @@
+"""Reads RocksDB's tables with iterators: the current state, or that of a view.
+
+Behaviour of rocksdict 0.3.29 that this code depends on:
+  - its `items()` end silently at a corrupt block, where an iterator's `status()` raises: so scans use the iterator;
+  - an iterator refers to its `ReadOptions`, but does not keep them alive: so the scan does;
+  - `ReadOptions.set_iterate_lower_bound` sets the upper bound: so a reverse scan compares its keys;
+  - a `Snapshot` returns `snapshot[key]` as of its creation, but its iterators see the current state: so a view creates its
+    iterators at once, because an iterator does see the state as of its creation.
+"""
+
+from collections.abc import Iterator
+
+from rocksdict import Rdict, RdictIter, ReadOptions, Snapshot
+
+from raftkv.errors import StorageError
+from raftkv.server.storage.engine import Row, Table, storage_error
+
+MAX_SKIPPED = 32
+"""Tombstones and overwritten rows that an iterator with SKIP_FEW steps over before it gives up. For more, a seek is cheaper."""
+
+SKIP_FEW = ReadOptions()
+SKIP_FEW.set_max_skippable_internal_keys(MAX_SKIPPED)
+
+
+class RocksView:
+    """A RocksDB snapshot (for single rows) and an iterator (for scans) of each table, all of the same state."""
+
+    def __init__(
+        self, snapshots: dict[Table, Snapshot], iterators: dict[Table, RdictIter], skipping: dict[Table, RdictIter]
+    ) -> None:
+        """`skipping`: further iterators with SKIP_FEW, for `get_many`."""
+        self._snapshots = snapshots
+        self._skipping = skipping
+        self._cursors = {table: _Cursor(iterator) for table, iterator in iterators.items()}
+
+    def get(self, table: Table, key: bytes) -> bytes | None:
+        self._check_held()
+        try:
+            value: bytes = self._snapshots[table][key]
+        except Exception as error:
+            if str(error) == "key not found":
+                return None
+            raise storage_error("read", error) from error
+        return value
+
+    def scan(
+        self, table: Table, first: bytes = b"", end: bytes | None = None, *, reverse: bool = False
+    ) -> Iterator[tuple[bytes, bytes]]:
+        self._check_held()
+        cursor = self._cursors[table]
+        return cursor.backward(first, end) if reverse else cursor.forward(first, end)
+
+    def first_row(self, table: Table, first: bytes, end: bytes | None, *, reverse: bool = False) -> Row | None:
+        self._check_held()
+        return self._cursors[table].first_row(first, end, reverse=reverse)
+
+    def get_many(self, table: Table, keys: list[bytes], *, reverse: bool = False) -> Iterator[bytes]:
+        """Only for LIVE and HISTORY."""
+        self._check_held()
+        return get_many(self._skipping[table], keys, reverse=reverse)
+
+    def release(self) -> None:
+        self._snapshots.clear()
+        self._skipping.clear()
+        self._cursors.clear()
+
+    def _check_held(self) -> None:
+        if not self._snapshots:
+            raise StorageError("this view was released")
+
+
+class _Cursor:
+    """The only iterator of a view for a table. Scans may interleave: each detects that another one has moved the iterator, and
+    moves it back.
+    """
+
+    def __init__(self, rows: RdictIter) -> None:
+        self._rows = rows
+        self._user: object = None
+
+    def first_row(self, first: bytes, end: bytes | None, *, reverse: bool) -> Row | None:
+        rows, self._user = self._rows, None
+        try:
+            key = _seek_before(rows, end) if reverse else _seek(rows, first)
+            if key is None:
+                rows.status()
+                return None
+            return (key, rows.value()) if first <= key and (end is None or key < end) else None
+        except Exception as error:
+            raise storage_error("scan", error) from error
+
+    def forward(self, first: bytes, end: bytes | None) -> Iterator[tuple[bytes, bytes]]:
+        user = object()
+        rows, valid, key_here, value_here = self._rows, self._rows.valid, self._rows.key, self._rows.value
+        try:
+            rows.seek(first)
+            self._user = user
+            while valid():
+                key = key_here()
+                if end is not None and key >= end:
+                    return
+                yield key, value_here()
+                if self._user is not user:
+                    rows.seek(key)
+                    self._user = user
+                    if not valid():
+                        break
+                rows.next()
+            rows.status()
+        except Exception as error:
+            raise storage_error("scan", error) from error
+
+    def backward(self, first: bytes, end: bytes | None) -> Iterator[tuple[bytes, bytes]]:
+        user = object()
+        rows = self._rows
+        try:
+            _seek_before(rows, end)
+            self._user = user
+            while rows.valid():
+                key = rows.key()
+                if key < first:
+                    return
+                yield key, rows.value()
+                if self._user is not user:
+                    rows.seek_for_prev(key)
+                    self._user = user
+                    if not rows.valid():
+                        break
+                rows.prev()
+            rows.status()
+        except Exception as error:
+            raise storage_error("scan", error) from error
+
+
+def scan(source: Rdict, first: bytes, end: bytes | None, *, reverse: bool) -> Iterator[tuple[bytes, bytes]]:
+    """Creates the iterator now, because that determines what it sees. The upper bound keeps RocksDB from reading deleted rows
+    after the range.
+    """
+    if end is not None and end <= first:
+        return iter(())
+    try:
+        bounds = ReadOptions()
+        if end is not None:
+            bounds.set_iterate_upper_bound(end)
+        rows = source.iter(bounds)
+        if reverse:
+            rows.seek_to_last()
+            return _backward(rows, bounds, first)
+        rows.seek(first)
+        return _forward(rows, bounds)
+    except Exception as error:
+        raise storage_error("scan", error) from error
+
+
+def _forward(rows: RdictIter, bounds: ReadOptions) -> Iterator[tuple[bytes, bytes]]:  # noqa: ARG001 - kept alive, see the head
+    valid, key, value, advance = rows.valid, rows.key, rows.value, rows.next
+    try:
+        while valid():
+            yield key(), value()
+            advance()
+        rows.status()
+    except Exception as error:
+        raise storage_error("scan", error) from error
+
+
+def _backward(rows: RdictIter, bounds: ReadOptions, first: bytes) -> Iterator[tuple[bytes, bytes]]:  # noqa: ARG001 - as above
+    try:
+        while rows.valid():
+            key = rows.key()
+            if key < first:
+                return
+            yield key, rows.value()
+            rows.prev()
+        rows.status()
+    except Exception as error:
+        raise storage_error("scan", error) from error
+
+
+def first_row(source: Rdict, first: bytes, end: bytes | None, *, reverse: bool) -> Row | None:
+    """A reverse scan has no lower bound, so in an empty range it would step over all tombstones before the range. If there are many,
+    a forward scan shows whether the range has a row.
+    """
+    if reverse:
+        try:
+            rows = source.iter(SKIP_FEW)
+            key = _seek_before(rows, end)
+            if key is not None:
+                return (key, rows.value()) if key >= first else None
+        except Exception as error:
+            raise storage_error("scan", error) from error
+        if next(scan(source, first, end, reverse=False), None) is None:
+            return None
+    return next(scan(source, first, end, reverse=reverse), None)
+
+
+def _seek(rows: RdictIter, first: bytes) -> bytes | None:
+    """Moves to the first row from `first` on, and returns its key. None: there is no such row, or `status` raises."""
+    rows.seek(first)
+    key: bytes | None = rows.key()
+    return key
+
+
+def _seek_before(rows: RdictIter, end: bytes | None) -> bytes | None:
+    """The same for the last row before `end`."""
+    if end is None:
+        rows.seek_to_last()
+    else:
+        rows.seek_for_prev(end)
+    key: bytes | None = rows.key()
+    if key is not None and key == end:
+        rows.prev()
+        key = rows.key()
+    return key
+
+
+def get_many(rows: RdictIter, keys: list[bytes], *, reverse: bool) -> Iterator[bytes]:
+    """Steps from key to key. After MAX_SKIPPED tombstones the iterator gives up and has no key, and a seek passes the rest."""
+    key_here, value, step = rows.key, rows.value, rows.prev if reverse else rows.next
+    positioned = False
+    try:
+        for key in keys:
+            if positioned:
+                step()
+            if not positioned or key_here() != key:
+                _seek_row(rows, key)
+                positioned = True
+            yield value()
+    except Exception as error:
+        raise storage_error("read", error) from error
+
+
+def _seek_row(rows: RdictIter, key: bytes) -> None:
+    if _seek(rows, key) != key:
+        rows.status()
+        raise LookupError(f"the row {key!r} is missing")
