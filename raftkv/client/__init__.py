@@ -44,6 +44,7 @@ if TYPE_CHECKING:
     from raftkv.client.elector import BlockingElector, Elector
     from raftkv.client.jobs.agent import NodeAgent
     from raftkv.client.jobs.blocking import (
+        BlockingHandover,
         BlockingJobConfig,
         BlockingParticipant,
         BlockingPreemption,
@@ -52,6 +53,7 @@ if TYPE_CHECKING:
         BlockingWorker,
     )
     from raftkv.client.jobs.config import JobConfig, Setting
+    from raftkv.client.jobs.handover import Handover
     from raftkv.client.jobs.participant import Participant, Round
     from raftkv.client.jobs.preemption import Preemption
     from raftkv.client.jobs.rendezvous import Rendezvous
@@ -119,6 +121,7 @@ else:
         "raftkv.client.elector": ("BlockingElector", "Elector"),
         "raftkv.client.jobs.agent": ("NodeAgent",),
         "raftkv.client.jobs.blocking": (
+            "BlockingHandover",
             "BlockingJobConfig",
             "BlockingParticipant",
             "BlockingPreemption",
@@ -127,6 +130,7 @@ else:
             "BlockingWorker",
         ),
         "raftkv.client.jobs.config": ("JobConfig", "Setting"),
+        "raftkv.client.jobs.handover": ("Handover",),
         "raftkv.client.jobs.participant": ("Participant", "Round"),
         "raftkv.client.jobs.preemption": ("Preemption",),
         "raftkv.client.jobs.rendezvous": ("Rendezvous",),
@@ -199,6 +203,7 @@ __all__ = [
     "BlockingDoubleBarrier",
     "BlockingElection",
     "BlockingElector",
+    "BlockingHandover",
     "BlockingHeld",
     "BlockingJob",
     "BlockingJobConfig",
@@ -234,6 +239,7 @@ __all__ = [
     "Event",
     "Get",
     "GrpcioOptions",
+    "Handover",
     "Held",
     "HeldLease",
     "Item",

@@ -383,6 +383,92 @@ class AnnounceRequest(_message.Message):
     earlier: Checkpoint
     def __init__(self, job: _Optional[str] = ..., node: _Optional[str] = ..., token: _Optional[int] = ..., step: _Optional[int] = ..., location: _Optional[str] = ..., data: _Optional[str] = ..., worker: _Optional[int] = ..., workers: _Optional[int] = ..., earlier: _Optional[_Union[Checkpoint, _Mapping]] = ...) -> None: ...
 
+class HandOverRequest(_message.Message):
+    __slots__ = ("job", "node", "token", "kind", "worker", "workers", "timeout_ms", "stay", "step", "origin", "location", "data")
+    class Kind(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+        __slots__ = ()
+        OPT_IN: _ClassVar[HandOverRequest.Kind]
+        OFFER: _ClassVar[HandOverRequest.Kind]
+        DECLINE: _ClassVar[HandOverRequest.Kind]
+        SAVED: _ClassVar[HandOverRequest.Kind]
+    OPT_IN: HandOverRequest.Kind
+    OFFER: HandOverRequest.Kind
+    DECLINE: HandOverRequest.Kind
+    SAVED: HandOverRequest.Kind
+    JOB_FIELD_NUMBER: _ClassVar[int]
+    NODE_FIELD_NUMBER: _ClassVar[int]
+    TOKEN_FIELD_NUMBER: _ClassVar[int]
+    KIND_FIELD_NUMBER: _ClassVar[int]
+    WORKER_FIELD_NUMBER: _ClassVar[int]
+    WORKERS_FIELD_NUMBER: _ClassVar[int]
+    TIMEOUT_MS_FIELD_NUMBER: _ClassVar[int]
+    STAY_FIELD_NUMBER: _ClassVar[int]
+    STEP_FIELD_NUMBER: _ClassVar[int]
+    ORIGIN_FIELD_NUMBER: _ClassVar[int]
+    LOCATION_FIELD_NUMBER: _ClassVar[int]
+    DATA_FIELD_NUMBER: _ClassVar[int]
+    job: str
+    node: str
+    token: int
+    kind: HandOverRequest.Kind
+    worker: int
+    workers: int
+    timeout_ms: int
+    stay: bool
+    step: int
+    origin: int
+    location: str
+    data: str
+    def __init__(self, job: _Optional[str] = ..., node: _Optional[str] = ..., token: _Optional[int] = ..., kind: _Optional[_Union[HandOverRequest.Kind, str]] = ..., worker: _Optional[int] = ..., workers: _Optional[int] = ..., timeout_ms: _Optional[int] = ..., stay: _Optional[bool] = ..., step: _Optional[int] = ..., origin: _Optional[int] = ..., location: _Optional[str] = ..., data: _Optional[str] = ...) -> None: ...
+
+class Survivor(_message.Message):
+    __slots__ = ("node", "worker", "rank", "origin", "step")
+    NODE_FIELD_NUMBER: _ClassVar[int]
+    WORKER_FIELD_NUMBER: _ClassVar[int]
+    RANK_FIELD_NUMBER: _ClassVar[int]
+    ORIGIN_FIELD_NUMBER: _ClassVar[int]
+    STEP_FIELD_NUMBER: _ClassVar[int]
+    node: str
+    worker: int
+    rank: int
+    origin: int
+    step: int
+    def __init__(self, node: _Optional[str] = ..., worker: _Optional[int] = ..., rank: _Optional[int] = ..., origin: _Optional[int] = ..., step: _Optional[int] = ...) -> None: ...
+
+class HandoverStatus(_message.Message):
+    __slots__ = ("token", "stay", "save_timeout_ms", "phase", "writer", "furthest")
+    class Phase(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+        __slots__ = ()
+        IDLE: _ClassVar[HandoverStatus.Phase]
+        COLLECTING: _ClassVar[HandoverStatus.Phase]
+        WRITING: _ClassVar[HandoverStatus.Phase]
+    IDLE: HandoverStatus.Phase
+    COLLECTING: HandoverStatus.Phase
+    WRITING: HandoverStatus.Phase
+    TOKEN_FIELD_NUMBER: _ClassVar[int]
+    STAY_FIELD_NUMBER: _ClassVar[int]
+    SAVE_TIMEOUT_MS_FIELD_NUMBER: _ClassVar[int]
+    PHASE_FIELD_NUMBER: _ClassVar[int]
+    WRITER_FIELD_NUMBER: _ClassVar[int]
+    FURTHEST_FIELD_NUMBER: _ClassVar[int]
+    token: int
+    stay: bool
+    save_timeout_ms: int
+    phase: HandoverStatus.Phase
+    writer: Survivor
+    furthest: Survivor
+    def __init__(self, token: _Optional[int] = ..., stay: _Optional[bool] = ..., save_timeout_ms: _Optional[int] = ..., phase: _Optional[_Union[HandoverStatus.Phase, str]] = ..., writer: _Optional[_Union[Survivor, _Mapping]] = ..., furthest: _Optional[_Union[Survivor, _Mapping]] = ...) -> None: ...
+
+class HandoverAnswers(_message.Message):
+    __slots__ = ("offered", "declined", "blamed")
+    OFFERED_FIELD_NUMBER: _ClassVar[int]
+    DECLINED_FIELD_NUMBER: _ClassVar[int]
+    BLAMED_FIELD_NUMBER: _ClassVar[int]
+    offered: _containers.RepeatedScalarFieldContainer[int]
+    declined: _containers.RepeatedScalarFieldContainer[int]
+    blamed: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, offered: _Optional[_Iterable[int]] = ..., declined: _Optional[_Iterable[int]] = ..., blamed: _Optional[_Iterable[int]] = ...) -> None: ...
+
 class DiscardRequest(_message.Message):
     __slots__ = ("job", "step")
     JOB_FIELD_NUMBER: _ClassVar[int]
@@ -494,7 +580,7 @@ class Hang(_message.Message):
     def __init__(self, nodes: _Optional[_Iterable[str]] = ..., workers: _Optional[int] = ..., whole_job: _Optional[bool] = ..., step: _Optional[int] = ..., still_ms: _Optional[int] = ..., section: _Optional[_Union[Section, str]] = ..., suspects: _Optional[int] = ...) -> None: ...
 
 class JobStatus(_message.Message):
-    __slots__ = ("job", "phase", "round", "token", "role", "rank", "world_size", "master_node", "master_address", "master_data", "ready", "waiting", "spares", "reason", "outcome", "restarts", "step", "preemption", "settings", "awaited", "hang", "incarnation", "rules", "paused", "planned_stop", "preempted", "stoppable", "growth_delayed", "hangs", "warning", "answered")
+    __slots__ = ("job", "phase", "round", "token", "role", "rank", "world_size", "master_node", "master_address", "master_data", "ready", "waiting", "spares", "reason", "outcome", "restarts", "step", "preemption", "settings", "awaited", "hang", "incarnation", "rules", "paused", "planned_stop", "preempted", "stoppable", "growth_delayed", "hangs", "warning", "answered", "handover", "handover_answers")
     JOB_FIELD_NUMBER: _ClassVar[int]
     PHASE_FIELD_NUMBER: _ClassVar[int]
     ROUND_FIELD_NUMBER: _ClassVar[int]
@@ -526,6 +612,8 @@ class JobStatus(_message.Message):
     HANGS_FIELD_NUMBER: _ClassVar[int]
     WARNING_FIELD_NUMBER: _ClassVar[int]
     ANSWERED_FIELD_NUMBER: _ClassVar[int]
+    HANDOVER_FIELD_NUMBER: _ClassVar[int]
+    HANDOVER_ANSWERS_FIELD_NUMBER: _ClassVar[int]
     job: str
     phase: Phase
     round: int
@@ -557,7 +645,9 @@ class JobStatus(_message.Message):
     hangs: int
     warning: str
     answered: bool
-    def __init__(self, job: _Optional[str] = ..., phase: _Optional[_Union[Phase, str]] = ..., round: _Optional[int] = ..., token: _Optional[int] = ..., role: _Optional[_Union[Role, str]] = ..., rank: _Optional[int] = ..., world_size: _Optional[int] = ..., master_node: _Optional[str] = ..., master_address: _Optional[str] = ..., master_data: _Optional[str] = ..., ready: _Optional[int] = ..., waiting: _Optional[int] = ..., spares: _Optional[int] = ..., reason: _Optional[str] = ..., outcome: _Optional[_Union[Outcome, str]] = ..., restarts: _Optional[int] = ..., step: _Optional[int] = ..., preemption: _Optional[_Union[Preemption, _Mapping]] = ..., settings: _Optional[_Union[JobSettings, _Mapping]] = ..., awaited: _Optional[int] = ..., hang: _Optional[_Union[Hang, _Mapping]] = ..., incarnation: _Optional[str] = ..., rules: _Optional[int] = ..., paused: _Optional[bool] = ..., planned_stop: _Optional[bool] = ..., preempted: _Optional[bool] = ..., stoppable: _Optional[bool] = ..., growth_delayed: _Optional[bool] = ..., hangs: _Optional[int] = ..., warning: _Optional[str] = ..., answered: _Optional[bool] = ...) -> None: ...
+    handover: HandoverStatus
+    handover_answers: HandoverAnswers
+    def __init__(self, job: _Optional[str] = ..., phase: _Optional[_Union[Phase, str]] = ..., round: _Optional[int] = ..., token: _Optional[int] = ..., role: _Optional[_Union[Role, str]] = ..., rank: _Optional[int] = ..., world_size: _Optional[int] = ..., master_node: _Optional[str] = ..., master_address: _Optional[str] = ..., master_data: _Optional[str] = ..., ready: _Optional[int] = ..., waiting: _Optional[int] = ..., spares: _Optional[int] = ..., reason: _Optional[str] = ..., outcome: _Optional[_Union[Outcome, str]] = ..., restarts: _Optional[int] = ..., step: _Optional[int] = ..., preemption: _Optional[_Union[Preemption, _Mapping]] = ..., settings: _Optional[_Union[JobSettings, _Mapping]] = ..., awaited: _Optional[int] = ..., hang: _Optional[_Union[Hang, _Mapping]] = ..., incarnation: _Optional[str] = ..., rules: _Optional[int] = ..., paused: _Optional[bool] = ..., planned_stop: _Optional[bool] = ..., preempted: _Optional[bool] = ..., stoppable: _Optional[bool] = ..., growth_delayed: _Optional[bool] = ..., hangs: _Optional[int] = ..., warning: _Optional[str] = ..., answered: _Optional[bool] = ..., handover: _Optional[_Union[HandoverStatus, _Mapping]] = ..., handover_answers: _Optional[_Union[HandoverAnswers, _Mapping]] = ...) -> None: ...
 
 class RendezvousResponse(_message.Message):
     __slots__ = ("header", "standing")
@@ -606,14 +696,16 @@ class HistoryRequest(_message.Message):
     def __init__(self, job: _Optional[str] = ...) -> None: ...
 
 class RoundEnd(_message.Message):
-    __slots__ = ("round", "reason", "stacks")
+    __slots__ = ("round", "reason", "stacks", "handover")
     ROUND_FIELD_NUMBER: _ClassVar[int]
     REASON_FIELD_NUMBER: _ClassVar[int]
     STACKS_FIELD_NUMBER: _ClassVar[int]
+    HANDOVER_FIELD_NUMBER: _ClassVar[int]
     round: int
     reason: str
     stacks: _containers.RepeatedCompositeFieldContainer[Stack]
-    def __init__(self, round: _Optional[int] = ..., reason: _Optional[str] = ..., stacks: _Optional[_Iterable[_Union[Stack, _Mapping]]] = ...) -> None: ...
+    handover: str
+    def __init__(self, round: _Optional[int] = ..., reason: _Optional[str] = ..., stacks: _Optional[_Iterable[_Union[Stack, _Mapping]]] = ..., handover: _Optional[str] = ...) -> None: ...
 
 class Goodput(_message.Message):
     __slots__ = ("spans", "earlier_ms", "reached_step", "started_token")
@@ -857,7 +949,7 @@ class HeartbeatAnswers(_message.Message):
     def __init__(self, each: _Optional[_Iterable[_Union[HeartbeatAnswer, _Mapping]]] = ...) -> None: ...
 
 class JobChange(_message.Message):
-    __slots__ = ("join", "leave", "report", "close", "remove", "exclude", "readmit", "preempt", "acknowledge_preemption", "barrier", "cancel_barrier", "announce", "discard", "reopen")
+    __slots__ = ("join", "leave", "report", "close", "remove", "exclude", "readmit", "preempt", "acknowledge_preemption", "barrier", "cancel_barrier", "announce", "discard", "reopen", "hand_over")
     JOIN_FIELD_NUMBER: _ClassVar[int]
     LEAVE_FIELD_NUMBER: _ClassVar[int]
     REPORT_FIELD_NUMBER: _ClassVar[int]
@@ -872,6 +964,7 @@ class JobChange(_message.Message):
     ANNOUNCE_FIELD_NUMBER: _ClassVar[int]
     DISCARD_FIELD_NUMBER: _ClassVar[int]
     REOPEN_FIELD_NUMBER: _ClassVar[int]
+    HAND_OVER_FIELD_NUMBER: _ClassVar[int]
     join: JoinRequest
     leave: LeaveRequest
     report: ReportRequest
@@ -886,7 +979,8 @@ class JobChange(_message.Message):
     announce: AnnounceRequest
     discard: DiscardRequest
     reopen: ReopenRequest
-    def __init__(self, join: _Optional[_Union[JoinRequest, _Mapping]] = ..., leave: _Optional[_Union[LeaveRequest, _Mapping]] = ..., report: _Optional[_Union[ReportRequest, _Mapping]] = ..., close: _Optional[_Union[CloseRequest, _Mapping]] = ..., remove: _Optional[_Union[RemoveRequest, _Mapping]] = ..., exclude: _Optional[_Union[ExcludeRequest, _Mapping]] = ..., readmit: _Optional[_Union[ReadmitRequest, _Mapping]] = ..., preempt: _Optional[_Union[PreemptRequest, _Mapping]] = ..., acknowledge_preemption: _Optional[_Union[AcknowledgePreemptionRequest, _Mapping]] = ..., barrier: _Optional[_Union[BarrierRequest, _Mapping]] = ..., cancel_barrier: _Optional[_Union[CancelBarrierRequest, _Mapping]] = ..., announce: _Optional[_Union[AnnounceRequest, _Mapping]] = ..., discard: _Optional[_Union[DiscardRequest, _Mapping]] = ..., reopen: _Optional[_Union[ReopenRequest, _Mapping]] = ...) -> None: ...
+    hand_over: HandOverRequest
+    def __init__(self, join: _Optional[_Union[JoinRequest, _Mapping]] = ..., leave: _Optional[_Union[LeaveRequest, _Mapping]] = ..., report: _Optional[_Union[ReportRequest, _Mapping]] = ..., close: _Optional[_Union[CloseRequest, _Mapping]] = ..., remove: _Optional[_Union[RemoveRequest, _Mapping]] = ..., exclude: _Optional[_Union[ExcludeRequest, _Mapping]] = ..., readmit: _Optional[_Union[ReadmitRequest, _Mapping]] = ..., preempt: _Optional[_Union[PreemptRequest, _Mapping]] = ..., acknowledge_preemption: _Optional[_Union[AcknowledgePreemptionRequest, _Mapping]] = ..., barrier: _Optional[_Union[BarrierRequest, _Mapping]] = ..., cancel_barrier: _Optional[_Union[CancelBarrierRequest, _Mapping]] = ..., announce: _Optional[_Union[AnnounceRequest, _Mapping]] = ..., discard: _Optional[_Union[DiscardRequest, _Mapping]] = ..., reopen: _Optional[_Union[ReopenRequest, _Mapping]] = ..., hand_over: _Optional[_Union[HandOverRequest, _Mapping]] = ...) -> None: ...
 
 class Rejoin(_message.Message):
     __slots__ = ("job", "token", "ranks")
@@ -927,16 +1021,18 @@ class JobGoodput(_message.Message):
     def __init__(self, job: _Optional[str] = ..., goodput: _Optional[_Union[Goodput, _Mapping]] = ...) -> None: ...
 
 class JobHang(_message.Message):
-    __slots__ = ("job", "token", "hang", "stacks")
+    __slots__ = ("job", "token", "hang", "stacks", "suspects")
     JOB_FIELD_NUMBER: _ClassVar[int]
     TOKEN_FIELD_NUMBER: _ClassVar[int]
     HANG_FIELD_NUMBER: _ClassVar[int]
     STACKS_FIELD_NUMBER: _ClassVar[int]
+    SUSPECTS_FIELD_NUMBER: _ClassVar[int]
     job: str
     token: int
     hang: Hang
     stacks: _containers.RepeatedCompositeFieldContainer[Stack]
-    def __init__(self, job: _Optional[str] = ..., token: _Optional[int] = ..., hang: _Optional[_Union[Hang, _Mapping]] = ..., stacks: _Optional[_Iterable[_Union[Stack, _Mapping]]] = ...) -> None: ...
+    suspects: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, job: _Optional[str] = ..., token: _Optional[int] = ..., hang: _Optional[_Union[Hang, _Mapping]] = ..., stacks: _Optional[_Iterable[_Union[Stack, _Mapping]]] = ..., suspects: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class JobTimer(_message.Message):
     __slots__ = ("job", "kind", "subject", "number")
@@ -948,12 +1044,14 @@ class JobTimer(_message.Message):
         BARRIER: _ClassVar[JobTimer.Kind]
         STOP: _ClassVar[JobTimer.Kind]
         GROW: _ClassVar[JobTimer.Kind]
+        HANDOVER: _ClassVar[JobTimer.Kind]
     LAST_CALL: JobTimer.Kind
     GATHER: JobTimer.Kind
     COOL_DOWN: JobTimer.Kind
     BARRIER: JobTimer.Kind
     STOP: JobTimer.Kind
     GROW: JobTimer.Kind
+    HANDOVER: JobTimer.Kind
     JOB_FIELD_NUMBER: _ClassVar[int]
     KIND_FIELD_NUMBER: _ClassVar[int]
     SUBJECT_FIELD_NUMBER: _ClassVar[int]

@@ -54,6 +54,9 @@ class RendezvousStub:
         self.Announce: grpc.UnaryUnaryMultiCallable[rendezvous.AnnounceRequest, rendezvous.RendezvousResponse] = channel.unary_unary(
             "/raftkv.v1.Rendezvous/Announce", rendezvous.AnnounceRequest.SerializeToString, rendezvous.RendezvousResponse.FromString
         )
+        self.HandOver: grpc.UnaryUnaryMultiCallable[rendezvous.HandOverRequest, rendezvous.RendezvousResponse] = channel.unary_unary(
+            "/raftkv.v1.Rendezvous/HandOver", rendezvous.HandOverRequest.SerializeToString, rendezvous.RendezvousResponse.FromString
+        )
         self.Discard: grpc.UnaryUnaryMultiCallable[rendezvous.DiscardRequest, rendezvous.RendezvousResponse] = channel.unary_unary(
             "/raftkv.v1.Rendezvous/Discard", rendezvous.DiscardRequest.SerializeToString, rendezvous.RendezvousResponse.FromString
         )
@@ -131,6 +134,9 @@ class RendezvousAsyncStub:
         )
         self.Announce: grpc.aio.UnaryUnaryMultiCallable[rendezvous.AnnounceRequest, rendezvous.RendezvousResponse] = channel.unary_unary(
             "/raftkv.v1.Rendezvous/Announce", rendezvous.AnnounceRequest.SerializeToString, rendezvous.RendezvousResponse.FromString
+        )
+        self.HandOver: grpc.aio.UnaryUnaryMultiCallable[rendezvous.HandOverRequest, rendezvous.RendezvousResponse] = channel.unary_unary(
+            "/raftkv.v1.Rendezvous/HandOver", rendezvous.HandOverRequest.SerializeToString, rendezvous.RendezvousResponse.FromString
         )
         self.Discard: grpc.aio.UnaryUnaryMultiCallable[rendezvous.DiscardRequest, rendezvous.RendezvousResponse] = channel.unary_unary(
             "/raftkv.v1.Rendezvous/Discard", rendezvous.DiscardRequest.SerializeToString, rendezvous.RendezvousResponse.FromString

@@ -3,8 +3,8 @@
     while True:
         world = await agent.next_round()             PreemptedError: exit, and be started again later
         start the workers, and poll them
-            agent.must_restart()                     stop the workers
-            one has failed                           stop the others, and pass the failure to next_round
+            agent.must_restart()                     await agent.hand_over(), and stop the workers
+            one has failed                           report it, await agent.hand_over(), stop the others, and pass the failure to next_round
             all have exited with 0                   if await agent.finish(): exit
 
 The exit code of workers cannot show whether they have finished or have stopped for a notice. The cluster knows it from their answers.
@@ -12,16 +12,19 @@ The exit code of workers cannot show whether they have finished or have stopped 
 
 import asyncio
 import logging
+from collections.abc import Callable, Collection
 from contextlib import suppress
 
-from raftkv.client.jobs.calls import HISTORY, change
+from raftkv.client.jobs.calls import HISTORY, LOOK, change
 from raftkv.client.jobs.participant import Participant, Round
 from raftkv.client.jobs.stacks import format_stacks
 from raftkv.errors import RaftKVError, RoundOverError
 from raftkv.pb import rendezvous as pb
-from raftkv.recipes.arguments import optional_seconds
+from raftkv.recipes.arguments import optional_seconds, seconds
 
 HISTORY_TIMEOUT_S = 5.0
+WORKER_POLL_S = 0.02
+"""How often a handover checks which workers still run."""
 
 _LOG = logging.getLogger(__name__)
 
@@ -94,6 +97,57 @@ class NodeAgent:
             self._loop.call_soon_threadsafe(self._start_making_room, world.token)
         return not status.stoppable and not status.preemption.answers
 
+    async def hand_over(
+        self, running: Callable[[], Collection[int]], *, workers: int = 1, timeout: float = 30.0
+    ) -> frozenset[int]:
+        """Waits while a handover needs the workers of this node. Call it before stopping them, and after reporting a failed one.
+
+        Returns the workers that can stay for the next round. It returns at once if the workers have not opted in.
+
+        Args:
+            running: Returns the numbers of the workers that have not ended. It is called on the event loop.
+            workers: The number of workers that the round began with.
+            timeout: Seconds that workers have to answer. The writer has its `save_timeout` in addition.
+        """
+        node = self.participant
+        status, world = node.status, node.round
+        if status is None or world is None or status.handover.token != world.token or self.cut_off:
+            return frozenset()
+        with suppress(RaftKVError, TimeoutError):
+            async with asyncio.timeout(seconds("timeout", timeout)) as limit:
+                if status.token == world.token:  # a worker may know of the end of the round before this agent does
+                    node._opened_status_watch().take(await self._calls.call(LOOK, pb.LookRequest(job=node.job, node=node.node)))
+                await self._follow_handover(world.token, running, workers, limit)
+        status = node.status
+        if status is None or status.handover.token != world.token or not status.handover.stay:
+            return frozenset()
+        answers = status.handover_answers
+        return frozenset({*answers.offered, *answers.declined}.intersection(running()).difference(answers.blamed))
+
+    async def _follow_handover(
+        self, token: int, running: Callable[[], Collection[int]], workers: int, limit: asyncio.Timeout
+    ) -> None:
+        """Declines for the workers that cannot answer, until none is needed any more."""
+        node, loop, writing = self.participant, asyncio.get_running_loop(), False
+        declined: set[int] = set()
+        while (status := node.status) is not None and status.handover.token == token:
+            if status.handover.writer.node == node.node and not writing:
+                writing = True
+                limit.reschedule(max(limit.when() or 0.0, loop.time()) + status.handover.save_timeout_ms / 1000)
+            lost = set(range(workers)).difference(running()).union(status.handover_answers.blamed)
+            for worker in sorted(lost - declined):
+                declined.add(worker)
+                kind = pb.HandOverRequest.DECLINE
+                request = pb.HandOverRequest(
+                    job=node.job, node=node.node, token=token, kind=kind, worker=worker, workers=workers
+                )
+                await node._request("HandOver", request)
+            if not _needs_workers(status, node.node, workers):
+                return
+            with suppress(TimeoutError):
+                async with asyncio.timeout(WORKER_POLL_S):
+                    await node.until(lambda newer: newer is not status)
+
     async def finish(self, timeout: float | None = None) -> bool:
         """Reports that all workers of this node have exited without an error, and waits up to `timeout` for the end of the round.
 
@@ -143,3 +197,14 @@ class NodeAgent:
             request = pb.PreemptRequest(job=self.participant.job, reason="to let nodes in", token=token, grow=True)
             await self._calls.call(change("Preempt"), request)
         self._making_room = False
+
+
+def _needs_workers(status: pb.JobStatus, node: str, workers: int) -> bool:
+    """Whether the handover waits for a worker of the node, or may still choose one."""
+    handover, answers = status.handover, status.handover_answers
+    if status.role not in {pb.MEMBER, pb.SURVIVOR}:
+        return False
+    unanswered = len(answers.offered) + len(answers.declined) < workers
+    if handover.phase == pb.HandoverStatus.COLLECTING:
+        return unanswered or bool(answers.offered)
+    return handover.writer.node == node or (handover.stay and unanswered)

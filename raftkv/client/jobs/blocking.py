@@ -7,6 +7,7 @@ from typing import Self
 
 from raftkv.client.blocking_methods import BlockingBlock, BlockingTwin, blocking, blocking_iterator, closing, direct, wrapping
 from raftkv.client.jobs.config import JobConfig
+from raftkv.client.jobs.handover import Handover
 from raftkv.client.jobs.participant import Participant, Round
 from raftkv.client.jobs.preemption import Preemption
 from raftkv.client.jobs.rendezvous import Rendezvous
@@ -98,6 +99,32 @@ class BlockingPreemption(BlockingTwin[Preemption]):
     give = direct(Preemption.give)
 
 
+class BlockingHandover(BlockingBlock[Handover]):
+    """As `Handover`, for `with`. Any number of threads may call it at the same time."""
+
+    def __init__(self, handover: Handover) -> None:
+        super().__init__(handover)
+
+    open = blocking(Handover.open)
+    close = closing(Handover.close)
+    round_over = blocking(Handover.round_over)
+    offer = blocking(Handover.offer)
+    decline = blocking(Handover.decline)
+    granted = blocking(Handover.granted)
+    saved = blocking(Handover.saved)
+    furthest = blocking(Handover.furthest)
+
+    @property
+    def over(self) -> bool:
+        """Whether the round is known to have ended."""
+        return self._inner.over
+
+    @property
+    def supported(self) -> bool:
+        """False once it is known that the cluster has members of an earlier version."""
+        return self._inner.supported
+
+
 class BlockingWorker(BlockingTwin[Worker]):
     """As `Worker`."""
 
@@ -113,6 +140,7 @@ class BlockingWorker(BlockingTwin[Worker]):
 
     steps = wrapping(Worker.steps, BlockingSteps)
     preemption = wrapping(Worker.preemption, BlockingPreemption)
+    handover = wrapping(Worker.handover, BlockingHandover)
     progress = blocking(Worker.progress)
     barrier = blocking(Worker.barrier)
     announce = blocking(Worker.announce)

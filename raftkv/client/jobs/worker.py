@@ -21,6 +21,7 @@ from raftkv.client.jobs.calls import (
     wait_at_barrier,
 )
 from raftkv.client.jobs.config import JobConfig
+from raftkv.client.jobs.handover import SAVE_TIMEOUT_S, Handover
 from raftkv.client.jobs.outbox import outbox_of
 from raftkv.client.jobs.preemption import Preemption
 from raftkv.client.jobs.signals import DEFAULT_SIGNALS
@@ -39,6 +40,8 @@ for its round's.
 ROUND, RESTARTS = "RAFTKV_ROUND", "RAFTKV_RESTARTS"
 _LOCAL_RANK, _LOCAL_WORLD_SIZE = "LOCAL_RANK", "LOCAL_WORLD_SIZE"
 """Set by torchrun."""
+_LONGEST_SAVE_S = 1e9
+"""In place of an infinite time."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -122,6 +125,21 @@ class Worker:
             job=place.job, node=place.node, token=place.token, worker=place.worker, workers=place.workers
         )
         return Preemption(self._calls, self._dispatcher, about, signals, vote)
+
+    def handover(self, *, save_timeout: float | None = SAVE_TIMEOUT_S, stay: bool = False) -> Handover:
+        """Passes this worker's state on to the next round if it survives this one, for `async with`.
+
+        Args:
+            save_timeout: Seconds for which the next round waits for the survivor that writes a checkpoint; None: none writes.
+            stay: Whether the process keeps its state in the next round.
+        """
+        place = self.place
+        about = pb.HandOverRequest(
+            job=place.job, node=place.node, token=place.token, worker=place.worker, workers=place.workers, stay=stay
+        )
+        if save_timeout is not None:
+            about.timeout_ms = max(1, round(1000 * min(seconds("save_timeout", save_timeout), _LONGEST_SAVE_S)))
+        return Handover(self._calls, self._dispatcher, about)
 
     async def progress(self, step: int) -> None:
         """As `Participant.progress`. It waits for the cluster as `announce` does."""

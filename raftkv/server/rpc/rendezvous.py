@@ -41,7 +41,7 @@ COST_BYTES = 1024
 MAX_NAMED = 100
 """Missing nodes in a response, and excluded ones."""
 MAX_ENCODED_CHECKPOINTS = 8
-_TAKE_ROOM = {"join", "barrier", "announce"}
+_TAKE_ROOM = {"join", "barrier", "announce", "hand_over"}
 
 _STANDING = tag(pb.RendezvousResponse, "standing")
 
@@ -87,6 +87,7 @@ class RendezvousService:
             RpcMethod(SERVICE + "CancelBarrier", unary, pb.CancelBarrierRequest, answer, self._change("cancel_barrier")),
             RpcMethod(SERVICE + "Barriers", unary, pb.BarriersRequest, pb.BarriersResponse, self.barriers),
             RpcMethod(SERVICE + "Announce", unary, pb.AnnounceRequest, answer, self._change("announce")),
+            RpcMethod(SERVICE + "HandOver", unary, pb.HandOverRequest, answer, self._change("hand_over")),
             RpcMethod(SERVICE + "Discard", unary, pb.DiscardRequest, answer, self._change("discard")),
             RpcMethod(SERVICE + "History", unary, pb.HistoryRequest, pb.HistoryResponse, self.history),
             RpcMethod(SERVICE + "Checkpoints", unary, pb.CheckpointsRequest, pb.CheckpointsResponse, self.checkpoints),

@@ -171,7 +171,8 @@ class StragglerMonitor:
                 return
             if job.legacy:
                 rules.clear_newer_fields(found.hang)
-            message.hangs.add(job=job.name, token=job.token, hang=found.hang, stacks=found.stacks)
+            suspects = () if job.handover is None else found.suspects
+            message.hangs.add(job=job.name, token=job.token, hang=found.hang, stacks=found.stacks, suspects=suspects)
             self._proposed_at[job.name] = now
         elif job.hang is not None and _moved_on(job, progress.heartbeats):
             message.hangs.add(job=job.name, token=job.token)

@@ -4,6 +4,7 @@
     last shard       it is complete: all ranks of one world have announced their shards. Its step counts as progress, and
                      it replaces the checkpoint that an earlier world has at this step
     the round ends   incomplete checkpoints are dropped, with their shards
+    a survivor saves it is complete with one shard, which has the whole state and serves all ranks
 
 So a checkpoint never has shards of two worlds, and `latest` can always be loaded. The nodes store the files; only their locations are here.
 """
@@ -12,7 +13,7 @@ import json
 from collections.abc import Iterator
 
 from raftkv.errors import InvalidArgumentError, TooManyCheckpointsError
-from raftkv.pb.rendezvous import AnnounceRequest, CheckpointShard
+from raftkv.pb.rendezvous import AnnounceRequest, CheckpointShard, HandOverRequest
 from raftkv.server.state.jobs.job import Checkpoint, Job, PartialCheckpoint, encode
 from raftkv.server.state.jobs.keys import checkpoint_key, shards_prefix
 from raftkv.server.state.jobs.validation import MAX_NODES, MAX_STEP, MAX_TEXT_BYTES, MAX_WORKERS_OF_NODE
@@ -80,6 +81,17 @@ class Checkpoints:
             self._writer.put(key, encode(row))
         self._record(job, Checkpoint(step, 0, 0, request.earlier.world_size))
 
+    def add_from_survivor(self, job: Job, request: HandOverRequest) -> None:
+        """Adds the checkpoint of a handover as one of the world that has ended."""
+        assert job.world is not None, "a handover follows a world"
+        self.discard(job, request.step)
+        self._writer.put(_first_shard_key(job, request.step), _survivor_row(request))
+        self._record(job, Checkpoint(request.step, job.world.round, job.world.token, 1))
+
+    def is_from_survivor(self, job: Job, request: HandOverRequest) -> bool:
+        """Whether `add_from_survivor` has added this checkpoint."""
+        return self._writer.read(_first_shard_key(job, request.step)) == _survivor_row(request)
+
     def _check_workers(self, node_key: str, announced: set[int] | None, request: AnnounceRequest) -> None:
         row = self._writer.read(f"{node_key}.{min(announced):02d}") if announced else None
         if row is not None and (workers := json.loads(row)["workers"]) != request.workers:
@@ -117,11 +129,22 @@ class Checkpoints:
     def shards(self, job: Job, step: int, only_rank: int | None) -> Iterator[CheckpointShard]:
         """Yields the shards of a complete checkpoint by rank, then by worker."""
         prefix = shards_prefix(job.name, step)
+        if only_rank and (first := self._writer.read(_first_shard_key(job, step))) and "survivor" in (row := json.loads(first)):
+            yield CheckpointShard(rank=only_rank, node=row["node"], location=row["location"], data=row["data"])
         for key, value in self._writer.rows(prefix if only_rank is None else f"{prefix}{only_rank:06d}"):
             row, rank = json.loads(value), int(key[len(prefix) :].partition(".")[0])
             yield CheckpointShard(
                 rank=rank, node=row["node"], location=row["location"], data=row["data"], worker=row.get("worker")
             )
+
+
+def _first_shard_key(job: Job, step: int) -> str:
+    return f"{shards_prefix(job.name, step)}{0:06d}"
+
+
+def _survivor_row(request: HandOverRequest) -> str:
+    shard = {"node": request.node, "token": request.token, "location": request.location, "data": request.data}
+    return encode({**shard, "survivor": request.worker})
 
 
 def _within_limits(shard: CheckpointShard) -> bool:

@@ -32,6 +32,15 @@ def record(writer: JobWriter, job: Job, reason: str, stacks: Sequence[Stack] = (
         writer.delete(f"{prefix}{number - MAX_WORLDS:08d}")
 
 
+def record_handover(writer: JobWriter, job: Job, outcome: str) -> None:
+    """Adds to what became of the survivors' state, after `record`."""
+    assert job.world is not None, "a handover follows a world"
+    key = f"{history_prefix(job.name)}{job.world.round:08d}"
+    row = json.loads(writer.read(key) or "")
+    row["handover"] = f"{row['handover']}; {outcome}" if "handover" in row else outcome
+    writer.put(key, encode(row))
+
+
 def read(writer: JobWriter, job: Job) -> Iterator[RoundEnd]:
     """Yields what was recorded, the oldest first."""
     for _, row in writer.rows(history_prefix(job.name)):

@@ -37,6 +37,7 @@ from raftkv.pb.rendezvous import (
     Phase,
     RankOrder,
 )
+from raftkv.server.state.jobs.offers import Handover
 from raftkv.server.state.jobs.ranks import NO_LAST_WORLD, EligibleNode, LastWorld, Path
 from raftkv.server.state.jobs.rules import LAST_LEGACY_SETTING, VERSION
 
@@ -324,6 +325,7 @@ class Job:
         """Rounds that a hang has ended since the last higher step."""
         self.proven_token = 0
         """The last world that reported a step, or had only new nodes. Nodes that came later are newcomers."""
+        self.handover: Handover | None = None
         self.goodput = Goodput()
         """As the leader last recorded it."""
 

@@ -13,6 +13,8 @@
     /raftkv/rendezvous/JOB/staged/STEP/RANK      a shard of an incomplete checkpoint whose step has a complete one
     /raftkv/rendezvous/JOB/preempted/NODE        a node that has had a notice of preemption
     /raftkv/rendezvous/JOB/stopped/NODE          a node that has stopped at the agreed step, while others are saving
+    /raftkv/rendezvous/JOB/handover              the handover of a world whose workers have opted in
+    /raftkv/rendezvous/JOB/offers/NODE           the steps that the workers of a node have offered in it
     /raftkv/rendezvous/JOB/history/00000001      why a round ended; the last 16 are kept
 
 Names of jobs, nodes and barriers have no slash, so keys are unambiguous.
@@ -102,6 +104,16 @@ def preempted_key(job: str, node: str) -> str:
 def stopped_key(job: str, node: str) -> str:
     """The key of a node that has stopped."""
     return f"{PREFIX}{job}/stopped/{node}"
+
+
+def handover_key(job: str) -> str:
+    """The key of a job's handover."""
+    return f"{PREFIX}{job}/handover"
+
+
+def offers_key(job: str, node: str) -> str:
+    """The key of a node's answers in a handover."""
+    return f"{PREFIX}{job}/offers/{node}"
 
 
 def history_prefix(job: str) -> str:

@@ -12,6 +12,7 @@ from typing import Any
 from raftkv.pb.rendezvous import Goodput
 from raftkv.server.state.jobs.job import Checkpoint, Exclusion, Job, JobNode, PartialCheckpoint, World, WorldBarrier
 from raftkv.server.state.jobs.keys import parts_of
+from raftkv.server.state.jobs.offers import Handover, NodeOffers
 
 Rows = Sequence[tuple[str, str]]
 """Keys and values."""
@@ -38,6 +39,9 @@ def _read_job(name: str, kinds: dict[str, list[tuple[str, Any]]]) -> Job:
     job.stopped = {node: row["gone"] for node, row in kinds["stopped"]}
     for _, row in kinds["goodput"]:
         job.goodput = Goodput.FromString(bytes.fromhex(row))
+    for _, row in kinds["handover"]:
+        job.handover = Handover.read(row)
+        job.handover.nodes = {node: NodeOffers.read(offers) for node, offers in kinds["offers"]}
     for node, row in kinds["acknowledged"]:
         if "interrupted" in row:
             job.interrupted[node] = set(row["interrupted"])

@@ -3,7 +3,7 @@
     0   the legacy rules, of 6135a4e
     1   d2c8063: pauses, history, machines, shards by worker, the settings from 14 to 19
     2   reopening, node_multiple, reasons of stops that name a missing checkpoint, advice when a node fails a job,
-        checkpoints from another cluster
+        checkpoints from another cluster, handovers
 
 All members must apply an entry alike, also during an upgrade. So a cluster follows a version only when its leader has seen that all
 members know it, and has written that to the log (JobRules). Until then
@@ -21,7 +21,7 @@ from raftkv.pb.rendezvous import AnnounceRequest, JoinRequest
 VERSION = 2
 MAX_JOBS = 10_000
 """Including closed ones. The limit of the legacy rules, and the default."""
-CHANGE_SINCE = {"discard": 1, "reopen": 2}
+CHANGE_SINCE = {"discard": 1, "reopen": 2, "hand_over": 2}
 """The first version with each kind of JobChange that the legacy rules do not have."""
 
 _LAST_LEGACY_FIELD = {

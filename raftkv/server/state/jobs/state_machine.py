@@ -9,7 +9,7 @@
     a planned stop is complete       the next round opens, or the job pauses until a node joins
     a closed job is reopened         it pauses until a node joins
 
-Until the last call ends, no newcomer takes the place of a survivor.
+A handover delays both until its write has ended. Until the last call ends, no newcomer takes the place of a survivor.
 """
 
 from collections.abc import Sequence
@@ -28,6 +28,7 @@ from raftkv.pb.rendezvous import (
 from raftkv.server.state.jobs import failures, history, stops
 from raftkv.server.state.jobs.barriers import Barriers
 from raftkv.server.state.jobs.checkpoints import Checkpoints
+from raftkv.server.state.jobs.handovers import Handovers
 from raftkv.server.state.jobs.history import MAX_WORLDS
 from raftkv.server.state.jobs.job import DIED, REPORTED, WORKER_FAILED, Cause, Exclusion, Job, JobNode, encode, world_of
 from raftkv.server.state.jobs.keys import excluded_key, head_key, member_key, succeeded_key, world_key
@@ -54,6 +55,7 @@ class JobStateMachine:
         self.affected: dict[tuple[str, str], None] = {}
         """Single nodes whose status has changed. An empty name stands for watches without a node, barrier_topic for waits at a barrier."""
         self.barriers = Barriers(writer, timers, self.affected)
+        self.handovers = Handovers(writer, timers, self.checkpoints, self.moved, self.affected)
 
     # --- members ---------------------------------------------------------------------------------------------------
 
@@ -149,6 +151,7 @@ class JobStateMachine:
         job.awaited.pop(node, None)
         self._detach(job, member)
         self._writer.delete(member_key(job.name, node))
+        self.handovers.forget(job, node)
 
     def move(self, job: Job, member: JobNode, lease: int) -> None:
         """Attaches a member to another lease."""
@@ -163,6 +166,7 @@ class JobStateMachine:
         self._disarm_last_call(job)
         self._disarm_gather(job)
         self.stops.disarm(job)
+        self.handovers.disarm(job)
         self.stops.allow_growth(job)
         self.barriers.clear(job)
         for node in job.excluded:
@@ -199,7 +203,7 @@ class JobStateMachine:
 
     def consider(self, job: Job) -> None:
         """Forms the open round if it is complete; otherwise starts or stops its last call."""
-        if job.paused:
+        if self.handovers.holds_round(job) or job.paused:
             return
         count, settings = len(job.ready), job.settings
         if count < settings.min_nodes:
@@ -228,6 +232,7 @@ class JobStateMachine:
         for node in missing:  # if it joins later, it is a newcomer
             self._forget(job, node)
         history.record(self._writer, job, job.reason)
+        self.handovers.begin_world(job, world)
         proven = max(job.proven_token, job.goodput.started_token)
         if all(job.members[node].since > proven for node in world.nodes):
             job.proven_token = world.token
@@ -313,6 +318,7 @@ class JobStateMachine:
         job.round += 1
         job.reason = reason
         history.record(self._writer, job, reason)
+        self.handovers.end_world(job)
         if not paused:
             self._arm_gather(job)
         self.write(job)
@@ -322,6 +328,7 @@ class JobStateMachine:
         """Ends a job. `cause`: the failure that `reason` describes; an earlier one replaces it."""
         history.record(self._writer, job, reason if job.phase == FORMED else job.reason)
         self._end_world(job)
+        self.handovers.clear(job)
         job.paused = False
         job.phase, job.outcome, job.reason, job.cause = CLOSED, outcome, reason, cause
         job.ready, job.awaited, job.returned = {}, {}, 0
@@ -528,6 +535,7 @@ class JobStateMachine:
     def resume(self, job: Job) -> None:
         """Starts the timers of a job that was read from the storage."""
         self.stops.resume(job)
+        self.handovers.resume(job)
         if job.last_call:
             self._timers.arm(self._last_call(job), job.settings.last_call_ms)
         if job.gather:

@@ -14,11 +14,14 @@ from raftkv.pb.rendezvous import (
     SPARE,
     SURVIVOR,
     WAITING,
+    HandoverStatus,
     Preemption,
     Role,
     Standing,
+    Survivor,
 )
 from raftkv.server.state.jobs.job import Job
+from raftkv.server.state.jobs.offers import Handover
 
 MAX_JOBS_SHOWN = 100
 
@@ -75,6 +78,17 @@ def fill_job_status(status: Standing, job: Job) -> None:
         status.rules, status.warning, status.hangs = job.rules, job.warning, job.hangs
         status.paused, status.planned_stop = job.paused, job.planned_stop
         status.stoppable, status.growth_delayed = job.stoppable, bool(job.grow_timer)
+    if job.handover is not None:
+        _fill_handover(status.handover, job.handover)
+
+
+def _fill_handover(status: HandoverStatus, handover: Handover) -> None:
+    status.token, status.phase = handover.token, handover.phase
+    status.stay, status.save_timeout_ms = handover.stay, handover.save_timeout_ms
+    if handover.writer is not None:
+        status.writer.CopyFrom(Survivor(**handover.writer._asdict()))
+    if handover.furthest is not None:
+        status.furthest.CopyFrom(Survivor(**handover.furthest._asdict()))
 
 
 def node_status(job: Job, node: str) -> Standing:
@@ -98,6 +112,11 @@ def fill_node_status(status: Standing, job: Job, node: str) -> None:
         status.preempted = True
     if (node in job.acknowledged or node in job.answering) and not job.legacy:
         status.answered = True
+    if job.handover is not None and (offers := job.handover.nodes.get(node)) is not None:
+        answers = status.handover_answers
+        answers.blamed.extend(offers.blamed)
+        for worker, offer in sorted(offers.answers.items()):
+            (answers.declined if offer is None else answers.offered).append(worker)
 
 
 def role_of(job: Job, node: str) -> Role:

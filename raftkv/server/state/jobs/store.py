@@ -35,6 +35,7 @@ from raftkv.pb.rendezvous import (
     DiscardRequest,
     ExcludeRequest,
     Goodput,
+    HandOverRequest,
     JobChange,
     JobRules,
     JobTimeouts,
@@ -121,6 +122,7 @@ class JobStore:
             "cancel_barrier": self._cancel_barrier,
             "announce": self._announce,
             "discard": self._discard,
+            "hand_over": self._hand_over,
         }
 
     # --- queries ---------------------------------------------------------------------------------------------------
@@ -264,6 +266,8 @@ class JobStore:
         for found in request.hangs:
             job = self._jobs.get(found.job)
             if job is not None and job.token and job.token == found.token:
+                if found.hang.workers and job.settings.restart_hung:
+                    self._machine.handovers.blame(job, found.suspects)
                 self._machine.hang(job, found.hang, found.stacks)
         return None, self._flush()
 
@@ -279,6 +283,9 @@ class JobStore:
         elif timer.kind == JobTimer.STOP:
             late = f"not all nodes had stopped within {stops.timeout_ms(job) / 1000:g} s"
             self._machine.open_round(job, f"{stops.reason(job)}; {late}", None)
+        elif timer.kind == JobTimer.HANDOVER:
+            self._machine.handovers.expire(job)
+            self._machine.consider(job)
         elif timer.kind == JobTimer.BARRIER:
             seconds = job.barriers[timer.subject].timeout_ms / 1000
             self._machine.barriers.fail(
@@ -466,6 +473,13 @@ class JobStore:
         if self._machine.checkpoints.announce(job, request):
             self._machine.progress(job, request.step)
             self._machine.consider_stop(job)
+        return job
+
+    def _hand_over(self, request: HandOverRequest) -> Job:
+        job = self._job(request.job)
+        self._machine.handovers.apply(job, request)
+        if job.phase == GATHERING:
+            self._machine.consider(job)
         return job
 
     def _discard(self, request: DiscardRequest) -> Job:

@@ -5,7 +5,7 @@ from functools import cache, lru_cache
 from typing import Any
 
 from raftkv.errors import InvalidArgumentError
-from raftkv.pb.rendezvous import JobSettings, JoinRequest
+from raftkv.pb.rendezvous import HandOverRequest, JobSettings, JoinRequest
 from raftkv.server.state.jobs.keys import check_name
 from raftkv.server.state.jobs.rules import LAST_LEGACY_SETTING
 
@@ -40,6 +40,10 @@ def check_change(request: Any) -> None:
             raise InvalidArgumentError(f"raftkv: {name} is too large")
     if type(request) is JoinRequest:
         _check_join(request)
+    elif type(request) is HandOverRequest and (
+        request.origin > request.token or request.kind > HandOverRequest.SAVED or request.kind < 0
+    ):
+        raise InvalidArgumentError("raftkv: a handover needs a known kind, and an origin that is not after its round")
     if "workers" in fields and (request.worker >= max(1, request.workers) or request.workers > MAX_WORKERS_OF_NODE):
         raise InvalidArgumentError(f"raftkv: a node has at most {MAX_WORKERS_OF_NODE} workers, numbered from 0 on")
 
