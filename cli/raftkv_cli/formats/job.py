@@ -34,6 +34,18 @@ def state_of(standing: pb.Standing) -> str:
     return pb.Phase.Name(standing.phase).lower()
 
 
+def handover_of(handover: pb.HandoverStatus) -> str:
+    """Returns what the next world waits for, or else what the workers do after a failure."""
+    if handover.phase == pb.HandoverStatus.COLLECTING:
+        return "waiting for the offers of survivors"
+    if handover.phase == pb.HandoverStatus.WRITING:
+        return f"{handover.writer.node} is saving step {handover.writer.step}"
+    options = ["survivors stay"] if handover.stay else []
+    if handover.save_timeout_ms:
+        options.append(f"a survivor saves within {handover.save_timeout_ms / 1000:g}s")
+    return ", ".join(options)
+
+
 def seconds_of(seconds: float) -> str:
     """Formats seconds with a useful number of digits."""
     return f"{seconds:.3g}s" if seconds else "-"
@@ -161,6 +173,8 @@ class JobDetails(Tabular):
             yield "Hangs", f"{', '.join(job.hang.nodes)}: {job.hang.workers} at step {job.hang.step}"
         if job.awaited:
             yield "Awaited", job.awaited
+        if job.HasField("handover"):
+            yield "Handover", handover_of(job.handover)
         if job.reason:
             yield "Reason", job.reason
         if job.HasField("preemption"):
@@ -195,12 +209,16 @@ class JobHistory(Tabular):
     def lines(self, style: OutputStyle) -> Iterator[bytes]:
         for ended in self.message.rounds:
             yield from columns([[f"Round {ended.round}:", ended.reason]])
+            if ended.handover:
+                yield from columns([["", ended.handover]])
             for line in format_stacks(ended.stacks).splitlines():
                 yield from columns([["", line]])
 
     def fields(self) -> Iterator[Field]:
         for ended in self.message.rounds:
             yield from (("Round", ended.round), ("Reason", ended.reason))
+            if ended.handover:
+                yield "Handover", ended.handover
 
     def value(self) -> object:
         return message_value(self.message)
