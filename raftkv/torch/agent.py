@@ -4,6 +4,7 @@
     all workers exit with 0     waits at a barrier, and succeeds        the cluster decides: finished, or on to the next round
     a worker fails              SIGTERM to the others, which is a       the round ends first
                                 notice to them
+    a round ends                stops all workers                       waits for survivors that save, and keeps those that stay
     a signal of signals.py      signals the workers' process groups,    a notice through the cluster, if the workers answer notices;
                                 which kills their DataLoaders           while the cluster is away, a signal to each worker alone
     SIGKILL                     the workers live on                     the kernel kills them
@@ -23,7 +24,7 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Coroutine, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager, nullcontext, suppress
 from types import FrameType
 from typing import Any
 
@@ -37,6 +38,7 @@ from raftkv.clock import SystemClock, unix_time
 from raftkv.errors import RaftKVError
 from raftkv.pb import rendezvous as pb
 from raftkv.preloaded.server import worker_behind
+from raftkv.torch.kept_workers import KeptWorkers
 from raftkv.torch.launcher import POLL_S, WorkerFailure, first_failure
 from raftkv.torch.signals import NoticeSignals
 
@@ -44,6 +46,8 @@ REPORT_S = 30
 """How long an agent tries to report an event. If it ends after that, its lease expires."""
 SHUTDOWN_TIMEOUT_S = 30
 """torch's default, which only its newer versions can change."""
+STAY_TIMEOUT_S = 30.0
+"""How long a worker that stays has to leave its world and copy its state."""
 CONFIRM_S = 1.0
 """How long the cluster has to record a notice before the workers get the signal itself."""
 REPEAT_S = 5.0
@@ -93,6 +97,8 @@ class AgentHooks:
         signals: NoticeSignals,
         after_signal: Callable[[signal.Signals], None],
         shutdown_timeout_s: float | None,
+        *,
+        stay_timeout_s: float = STAY_TIMEOUT_S,
     ) -> None:
         """`after_signal` is called when a signal ends the agent and its workers have ended.
 
@@ -101,6 +107,7 @@ class AgentHooks:
         if shutdown_timeout_s is None:
             shutdown_timeout_s = getattr(agent, "_shutdown_timeout", SHUTDOWN_TIMEOUT_S)
         self._shutdown_timeout_s: float = shutdown_timeout_s
+        self._stay_timeout_s = stay_timeout_s
         self._signalled = False
         self._signalled_workers = False
         """Whether the workers have got a notice as a signal. It may end them, which is no failure."""
@@ -111,7 +118,12 @@ class AgentHooks:
         self._node: NodeAgent | None = None
         """Set while workers run."""
         self._started = False
-        self._lifelines: list[Lifeline] = []
+        self._handing_over: NodeAgent | None = None
+        """Set from the start of workers until their hand-over, or the end of the agent."""
+        self._kept = KeptWorkers() if sys.platform == "linux" else None
+        self._restarting = False
+        self._lifelines: dict[int, Lifeline] = {}
+        """By process id."""
         self.failure: WorkerFailure | None = None
         """The first failure of this node's workers in their round."""
         self.finished: bool | None = None
@@ -120,6 +132,7 @@ class AgentHooks:
         """Whether the agent has signalled its workers during their round, which they may have taken for a notice."""
         self._start, agent._start_workers = agent._start_workers, self._start_workers
         self._monitor, agent._monitor_workers = agent._monitor_workers, self._monitor_workers
+        self._stop_group, agent._stop_workers = agent._stop_workers, self._stop_workers
         self._stop, agent._shutdown = agent._shutdown, self._shutdown
         agent._exit_barrier = lambda: None
         signals.catch()
@@ -132,22 +145,31 @@ class AgentHooks:
         """The agent is about to start workers."""
         self._node, self.failure, self.finished, self.interrupted = node, None, None, False
 
+    def dismiss_workers(self) -> None:
+        """This node takes part in no further round, so workers that wait for one exit."""
+        self._handing_over = None
+        if self._kept is not None:
+            self._kept.dismiss(getattr(self._agent, "_pcontext", None), self._shutdown_timeout_s)
+
     @_signals_deferred()
     def _start_workers(self, group: Any) -> dict[int, int]:
-        pids: dict[int, int] = self._start(group)
+        with nullcontext() if self._kept is None else self._kept.starting():
+            pids: dict[int, int] = self._start(group)
         workers = getattr(self._agent, "_pcontext", None)  # only LocalElasticAgent has it
         if workers is None:
             return pids
-        self._started = True
+        self._started, self._handing_over = True, self._node
         are_programs = hasattr(workers, "subprocess_handlers")  # not functions: each has a process group
         if are_programs and sys.platform == "linux":
-            self._lifelines = [Lifeline(pid) for pid in pids.values()]
+            self._release_lifelines(self._lifelines.keys() - pids.values())  # of kept workers that have died since
+            self._lifelines |= {pid: Lifeline(pid) for pid in pids.values() if pid not in self._lifelines}
         close = workers.close
 
         def report_and_close(death_sig: signal.Signals | None = None, timeout: float = SHUTDOWN_TIMEOUT_S) -> None:
             if are_programs and workers._failures:
                 failures = {group.workers[local].global_rank: each for local, each in workers._failures.items()}
                 self._report_failure(first_failure(failures, self._host))
+                self._hand_over()
             close(death_sig, self._shutdown_timeout_s if self._signalled else timeout)
 
         workers.close = report_and_close
@@ -170,6 +192,8 @@ class AgentHooks:
         elif result.state in {WorkerState.FAILED, WorkerState.UNHEALTHY}:  # such as a worker in uninterruptible sleep
             text = f"torch reports the workers on {self._host} as {result.state.name.lower()}"
             self._report_failure(WorkerFailure(text, round(1000 * unix_time())))
+        elif result.state == WorkerState.HEALTHY and self._have_stopped():
+            result = RunResult(WorkerState.SUCCEEDED, return_values={each.global_rank: None for each in group.workers})
         if result.state != WorkerState.SUCCEEDED or self._node is None:
             return result
         node, self._node = self._node, None
@@ -178,8 +202,41 @@ class AgentHooks:
         self._agent._in_exit_barrier = False
         return result if self.finished else RunResult(state=WorkerState.HEALTHY)
 
+    def _have_stopped(self) -> bool:
+        return self._started and self._kept is not None and self._kept.have_stopped(_running(self._agent._pcontext))
+
+    def _hand_over(self) -> None:
+        """Once in a round, before torch stops the workers: waits for survivors that save, and keeps those that stay."""
+        node, self._handing_over = self._handing_over, None
+        if node is None or node.cut_off:
+            return
+        workers, kept = self._agent._pcontext, self._kept
+        notified = set() if kept is None else kept.end_world()
+
+        def awaited() -> set[int]:
+            """In a world that stays, a worker without a link is still starting, or has left its function."""
+            running, status = set(_running(workers)), node.participant.status
+            if kept is None or status is None or not status.handover.stay:
+                return running
+            return running & notified & kept.linked()
+
+        staying = run_on_loop(node.hand_over(awaited, workers=workers.nprocs, timeout=self._stay_timeout_s))
+        if kept is not None:
+            kept.keep(workers, staying)
+
+    def _stop_workers(self, *args: Any, **options: Any) -> None:
+        """Called between two worlds. When the agent ends, torch calls `_shutdown` alone."""
+        self._hand_over()
+        self._restarting = True
+        try:
+            self._stop_group(*args, **options)
+        finally:
+            self._restarting = False
+
     def _shutdown(self, death_sig: signal.Signals = signal.SIGTERM, *args: Any, **options: Any) -> None:
         signalled = self._signalled = isinstance(sys.exception(), SignalException)
+        if not self._restarting:
+            self.dismiss_workers()
         status, received = self._round_status(), death_sig
         if signalled and received in self._signals.all and status is not None and status.stoppable and self._started:
             death_sig = self._stop_with_notice(received)
@@ -188,10 +245,14 @@ class AgentHooks:
         self.interrupted = status is not None
         self._node, self._started = None, False
         self._stop(death_sig, *args, **options)
-        while self._lifelines:
-            self._lifelines.pop().release()
+        if self._lifelines:
+            self._release_lifelines(self._lifelines.keys() & self._agent._pcontext.pids().values())
         if signalled:
             self._after_signal(received)
+
+    def _release_lifelines(self, pids: set[int]) -> None:
+        for pid in pids:
+            self._lifelines.pop(pid).release()
 
     def _stop_with_notice(self, received: signal.Signals) -> signal.Signals:
         """Waits until the workers have saved and ended. Returns the signal for those that have not."""
@@ -227,7 +288,7 @@ class AgentHooks:
         if not self._signalled_workers:
             sys.stderr.write("raftkv: the cluster has not confirmed the notice, so the workers get the signal itself\n")
         self._signalled_workers = True
-        for pid in _running(self._agent._pcontext):
+        for pid in _running(self._agent._pcontext).values():
             with suppress(ProcessLookupError):
                 os.kill(worker_behind(pid), received)
 
@@ -239,11 +300,11 @@ class AgentHooks:
         return status if status is not None and world is not None and status.token == world.token else None
 
 
-def _running(workers: Any) -> list[int]:
-    """The ids of the processes of torch's PContext that have not ended."""
+def _running(workers: Any) -> dict[int, int]:
+    """The ids of the processes of torch's PContext that have not ended, by local rank."""
     if hasattr(workers, "subprocess_handlers"):
-        return [each.proc.pid for each in workers.subprocess_handlers.values() if each.proc.poll() is None]
-    return [each.pid for each in workers._pc.processes if each.is_alive()]
+        return {local: each.proc.pid for local, each in workers.subprocess_handlers.items() if each.proc.poll() is None}
+    return {local: each.pid for local, each in enumerate(workers._pc.processes) if each.is_alive()}
 
 
 def _report(call: Coroutine[Any, Any, None], timeout_s: float = REPORT_S) -> None:

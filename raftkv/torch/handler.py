@@ -59,7 +59,7 @@ from raftkv.errors import (
 from raftkv.pb import rendezvous as pb
 from raftkv.preloaded.server import PreloadedServer
 from raftkv.tcpstore import Namespace
-from raftkv.torch.agent import REPORT_S, AgentHooks
+from raftkv.torch.agent import REPORT_S, STAY_TIMEOUT_S, AgentHooks
 from raftkv.torch.background import Resident, connected
 from raftkv.torch.launcher import WorkerFailure, calling_agent, program_of, under_torchrun
 from raftkv.torch.rdzv_conf import RdzvConf, check_names, label
@@ -127,6 +127,7 @@ class RaftkvRendezvous(RendezvousHandler):
         self._modules = options.modules("preload")
         self._requeue_code = settings.requeue_exit_code(parameters.config, label)
         self._shutdown_timeout_s = options.optional_seconds("shutdown_timeout")
+        self._stay_timeout_s = options.seconds("stay_timeout", STAY_TIMEOUT_S)
         self._outage_timeout_s = options.optional_seconds("outage_timeout")
         self._signals = NoticeSignals(options.text("notice_signals"))
         self._hooks: AgentHooks | None = None
@@ -210,7 +211,9 @@ class RaftkvRendezvous(RendezvousHandler):
 
     def _hook_agent(self) -> None:
         if self._hooks is None and (agent := calling_agent()) is not None:
-            self._hooks = AgentHooks(agent, self._host, self._signals, self._after_signal, self._shutdown_timeout_s)
+            self._hooks = AgentHooks(
+                agent, self._host, self._signals, self._after_signal, self._shutdown_timeout_s, self._stay_timeout_s
+            )
             self._program, self._max_hangs = program_of(agent), agent.get_worker_group().spec.max_restarts
             if self._requeue_code and under_torchrun():
                 self._hooks.catch_sigterm()
@@ -249,6 +252,8 @@ class RaftkvRendezvous(RendezvousHandler):
         self._close_store()
         if self._resident is not None:
             self._resident.close()
+        if self._hooks is not None:
+            self._hooks.dismiss_workers()
         if self._preloaded is not None:
             self._preloaded.close()
             self._preloaded = None

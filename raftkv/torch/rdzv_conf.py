@@ -33,6 +33,7 @@ KNOWN = frozenset(
         "segments",
         "shutdown_timeout",
         "slot",
+        "stay_timeout",
         "store_ttl",
         "ttl",
         "user",
