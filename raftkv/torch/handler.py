@@ -212,7 +212,12 @@ class RaftkvRendezvous(RendezvousHandler):
     def _hook_agent(self) -> None:
         if self._hooks is None and (agent := calling_agent()) is not None:
             self._hooks = AgentHooks(
-                agent, self._host, self._signals, self._after_signal, self._shutdown_timeout_s, self._stay_timeout_s
+                agent,
+                self._host,
+                self._signals,
+                self._after_signal,
+                self._shutdown_timeout_s,
+                stay_timeout_s=self._stay_timeout_s,
             )
             self._program, self._max_hangs = program_of(agent), agent.get_worker_group().spec.max_restarts
             if self._requeue_code and under_torchrun():
