@@ -219,6 +219,7 @@ class NodeInstance:
 
     def accept_client(self) -> asyncio.Protocol:
         """Returns the server's side of a new HTTP/2 connection, which takes this machine for the running event loop."""
+        caller = asyncio.get_running_loop()
         asyncio._set_running_loop(self.time)  # type: ignore[arg-type] # the part of a loop that it uses
         try:
             if self._http2 is None:
@@ -226,7 +227,7 @@ class NodeInstance:
                 self.replica.on_turn_end = self._http2.flusher.run
             return GrpcProtocol(self._http2, _ignore)
         finally:
-            asyncio._set_running_loop(self._environment.loop)
+            asyncio._set_running_loop(caller)
 
     def kill(self, *, finish: int = 0) -> None:
         """Stops the process at once. The disk still completes the first `finish` waiting writes."""

@@ -67,6 +67,8 @@ WIND_DOWN_S = 3.0
 """The time for clients to finish, and for the last watch responses."""
 FINISH_S = 40.0
 """The bound for programs to finish their last operation."""
+MAX_END_S = 900.0
+"""The bound for all phases after the faults, which is more than the sum of their own bounds."""
 
 CANCEL_ROUNDS = 5
 """The number of times that remaining tasks are cancelled."""
@@ -201,10 +203,10 @@ class _Run:
         self._nemesis = SimNemesis(self._cluster, self._recorder, self._setup.newer, self._fork())
         self._nemesis.schedule_faults(self._setup.schedule)
         phases = loop.create_task(self._phases())
-        await asyncio.wait([phases, self._violation_found], return_when=asyncio.FIRST_COMPLETED)
+        limit_s = self._setup.schedule.duration_s + MAX_END_S
+        await asyncio.wait([phases, self._violation_found], timeout=limit_s, return_when=asyncio.FIRST_COMPLETED)
         self._now = loop.time()
-        if phases.done():
-            self._report_error(phases.exception())
+        self._report_error(phases.exception() if phases.done() else ViolationError("liveness", "the run never ends"))
         await self._stop(phases)
 
     def _fork(self) -> random.Random:
