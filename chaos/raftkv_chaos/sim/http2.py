@@ -33,6 +33,8 @@ class Http2Call:
         self.status: asyncio.Future[Code | None] = asyncio.get_running_loop().create_future()
         self.text = ""
         self.data = bytearray()
+        self.acknowledged = 0
+        """The number of those bytes that window updates have returned."""
 
     async def wait(self, timeout_s: float) -> Code | None:
         """Returns the status; None if there is none in time."""
@@ -57,6 +59,8 @@ class Http2Connection(asyncio.Protocol):
         self._calls: dict[int, Http2Call] = {}
         self._next_id = 1
         self._received = b""
+        self._stream_window = stream_window
+        self._unacknowledged = 0
         self._decoder = hpack.Decoder()
         self._host = Host(CLIENTS, MachineTime(sockets.loop, on_step=lambda: None))
         self._unsent: list[bytes] = []
@@ -111,13 +115,22 @@ class Http2Connection(asyncio.Protocol):
             at = end
         self._received = data[at:]
 
+    def _on_data(self, call: Http2Call | None, payload: bytes) -> None:
+        """Opens a window when half of it is used. An update for each frame would cut the data into ever smaller ones."""
+        self._unacknowledged += len(payload)
+        if 2 * self._unacknowledged >= frames.DEFAULT_WINDOW:
+            self._write(frames.window_update(0, self._unacknowledged))
+            self._unacknowledged = 0
+        if call is not None:
+            call.data += payload
+            if 2 * (used := len(call.data) - call.acknowledged) >= self._stream_window:
+                self._write(frames.window_update(call.id, used))
+                call.acknowledged += used
+
     def _on_frame(self, kind: int, flags: int, stream_id: int, payload: bytes) -> None:
         call = self._calls.get(stream_id)
         if kind == frames.DATA and payload:
-            self._write(frames.window_update(0, len(payload)))
-            if call is not None:
-                call.data += payload
-                self._write(frames.window_update(stream_id, len(payload)))
+            self._on_data(call, payload)
         elif kind == frames.HEADERS:
             fields = dict(self._decoder.decode(payload))
             if call is not None and flags & frames.END_STREAM:

@@ -205,9 +205,12 @@ class ConnectionEnd(asyncio.Transport):
             self.notify(self._resume_writing)
 
     def _take(self) -> bytes | None:
-        """Returns as much of the next write as the window allows."""
+        """Returns as much of the waiting writes as the window allows. Separate segments would become ever smaller."""
         data = self._waiting.popleft()
         if data is not None:
+            while len(data) < self._window and self._waiting and (more := self._waiting[0]) is not None:
+                data += more
+                self._waiting.popleft()
             if len(data) > self._window:
                 self._waiting.appendleft(data[self._window :])
                 data = data[: self._window]
