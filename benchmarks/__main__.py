@@ -18,9 +18,9 @@ from benchmarks.load import Load, LoadFailedError, ToolMissingError, build
 from benchmarks.old_store import REQUESTS, STORES, Cells, old_store_report, run_old_store
 from benchmarks.python_clients import run_python_clients
 from benchmarks.report import tables
-from benchmarks.rounds import run_rounds, workloads
+from benchmarks.rounds import EtcdloadWorkload, run_rounds, workloads
 from benchmarks.saturation import LatencyAtRate, run_saturation
-from benchmarks.section import write_section
+from benchmarks.section import read_section, write_section
 from benchmarks.single_client import run_polite_client
 from raftkv.testing.processes import ProcessEndedError
 from raftkv_chaos.rigs.etcd import EtcdCluster
@@ -52,11 +52,13 @@ class RunSize:
     rounds: int = 3
     seconds: float = 5.0
     clients: tuple[int, ...] = (1, 100, 500)
+    omitted: tuple[EtcdloadWorkload, ...] = (EtcdloadWorkload("put", 1),)
+    """Left out of the rounds unless `--clients` is given. The part `python` measures the puts of one client."""
     kills: int = 10
     keys: int = 1_000_000
     rates: tuple[int, ...] = (500, 1000, 2000, 3000, 4000, 6000, 8000, 10_000, 12_000)
     old_rounds: int = 1
-    """Rounds of the old store. CPU time varies less than rates do."""
+    """Rounds of the old store. Each takes several samples of a cell."""
     cells: Cells = field(default_factory=Cells)
 
     def describe(self, part: str) -> str:
@@ -92,14 +94,15 @@ def main() -> int:
         return 2
     with tempfile.TemporaryDirectory(prefix="raftkv-bench-", dir=options.directory) as directory:
         facts = "\n".join(f"- {fact}" for fact in machine.facts(Path(directory)))
-        _report("machine", facts, write=options.write)
+        _report("machine", facts, write=options.write and set(options.parts) == set(PARTS))
+        own_machine = _own_machine(facts) if options.write else ""
         for part in options.parts:
             bench = Bench(targets, load, Path(directory), Figures(reference=BASELINE if options.baseline else REFERENCE))
             curves = _measure(bench, size, part, options.operations)
             if curves and options.write:
                 CHART.write_text(latency_chart(curves))
             text = old_store_report(bench.figures, size.cells) if part == "old" else tables(bench.figures)
-            _report(part, f"{text}\n{size.describe(part)}".lstrip(), write=options.write)
+            _report(part, f"{text}\n{size.describe(part)}{own_machine}".lstrip(), write=options.write)
     return 0
 
 
@@ -153,6 +156,7 @@ def _size(options: argparse.Namespace) -> RunSize:
         rounds=options.rounds or size.rounds,
         seconds=options.seconds or size.seconds,
         clients=tuple(options.clients or size.clients),
+        omitted=() if options.clients else size.omitted,
         keys=options.keys or size.keys,
         old_rounds=options.rounds or size.old_rounds,
         cells=Cells(stores=options.stores, requests=options.requests, size=options.size or size.cells.size),
@@ -162,8 +166,9 @@ def _size(options: argparse.Namespace) -> RunSize:
 def _measure(bench: Bench, size: RunSize, part: str, operations: Sequence[str]) -> dict[str, list[LatencyAtRate]] | None:
     """Runs a part. Its results are in the bench's figures, except the curves of `offered`."""
     rounds, seconds = size.rounds, size.seconds
+    plan = [workload for workload in workloads(operations, size.clients) if workload not in size.omitted]
     parts: dict[str, Callable[[], dict[str, list[LatencyAtRate]] | None]] = {
-        "rounds": lambda: run_rounds(bench, workloads(operations, size.clients), rounds=rounds, seconds=seconds),
+        "rounds": lambda: run_rounds(bench, plan, rounds=rounds, seconds=seconds),
         "python": lambda: run_python_clients(bench, rounds=rounds, seconds=seconds),
         "polite": lambda: run_polite_client(bench, rounds=rounds),
         "watches": lambda: run_watches(bench, rounds=rounds, seconds=seconds),
@@ -179,6 +184,11 @@ def _measure(bench: Bench, size: RunSize, part: str, operations: Sequence[str]) 
     except (LoadFailedError, NotReadyError, ProcessEndedError, ToolMissingError) as error:
         bench.failed(part, error)
         return None
+
+
+def _own_machine(facts: str) -> str:
+    """Returns what a part adds to its section if the document describes another machine, on which the other parts were measured."""
+    return "" if facts == read_section(DOCUMENT, "machine") else f"\n\nThis part was measured on:\n\n{facts}"
 
 
 def _report(section: str, text: str, *, write: bool) -> None:

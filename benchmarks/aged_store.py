@@ -25,7 +25,7 @@ from raftkv_chaos.rigs.calls import CHANNEL_OPTIONS, Caller
 PREFIX, PREFIX_END = b"old/", b"old0"
 PAGE_KEYS = 50
 TRANSACTIONS = 100
-TTL_S = 3
+TTL_S = 4
 BATCH_BYTES = 1_000_000
 BATCH_OPERATIONS = 100
 TIMEOUT_S = 120.0
@@ -70,6 +70,8 @@ class AgedStore:
         self._old_revision = 0
         """The revision at which every key had half of its versions."""
         self._expiry_revision = 0
+        self._half = shape.keys // 2
+        self._half_deleted = False
 
     def close(self) -> None:
         """Closes the connection of the streams."""
@@ -140,26 +142,30 @@ class AgedStore:
             _expect(sum(len(each.response_range.kvs) for each in response.responses), 10)
         return 10
 
+    def prepare_delete(self) -> None:
+        """Writes the keys again that `delete_range` has deleted."""
+        if self._half_deleted:
+            self._write([put(key, self._value(), 0) for key in self._keys[: self._half]])
+
     def delete_range(self) -> int:
         """Deletes the first half of the keys."""
-        half = len(self._keys) // 2
-        deleted = self._ask(rpc.DeleteRangeRequest(key=PREFIX, range_end=self._keys[half])).deleted
-        del self._keys[:half]
-        return _expect(deleted, half)
+        self._half_deleted = True
+        return _expect(self._ask(rpc.DeleteRangeRequest(key=PREFIX, range_end=self._keys[self._half])).deleted, self._half)
 
     def prepare_expiry(self) -> None:
-        """Attaches each key to a lease of its own, and returns shortly before the first lease expires."""
-        leases = range(1, len(self._keys) + 1)
+        """Attaches each key of the second half to a lease of its own, and returns shortly before the first lease expires."""
+        keys = self._keys[self._half :]
+        leases = range(1, len(keys) + 1)
         expires_at = CLOCK.now() + TTL_S
         for call in [self._caller.future(rpc.LeaseGrantRequest(ID=lease, TTL=TTL_S)) for lease in leases]:
             call.result()
-        self._write([put(key, self._value(), lease) for key, lease in zip(self._keys, leases, strict=True)])
+        self._write([put(key, self._value(), lease) for key, lease in zip(keys, leases, strict=True)])
         self._expiry_revision = self._revision() + 1
         time.sleep(max(0.0, expires_at - 0.1 - CLOCK.now()))
 
     def expire(self) -> int:
-        """Watches until all keys have expired."""
-        return self._watch(self._expiry_revision, len(self._keys))
+        """Watches until these keys have expired."""
+        return self._watch(self._expiry_revision, len(self._keys) - self._half)
 
     # --- requests -------------------------------------------------------------------------------------------------------
 

@@ -1,13 +1,23 @@
-"""Replaces a marked section of a document."""
+"""Reads and replaces a marked section of a document."""
 
 from pathlib import Path
 
 
+def read_section(document: Path, name: str) -> str:
+    """Returns the text between `<!-- NAME -->` and `<!-- end of NAME -->`. Raises ValueError if a marker is missing."""
+    return _split(document, name)[1].strip()
+
+
 def write_section(document: Path, name: str, text: str) -> None:
-    """Replaces the text between `<!-- NAME -->` and `<!-- end of NAME -->`. Raises ValueError if a marker is missing."""
+    """Replaces that text."""
+    before, _, after = _split(document, name)
+    document.write_text(f"{before}\n{text.strip()}\n\n{after}")
+
+
+def _split(document: Path, name: str) -> tuple[str, str, str]:
     begin, end = f"<!-- {name} -->\n", f"<!-- end of {name} -->"
     before, found_begin, rest = document.read_text().partition(begin)
-    _, found_end, after = rest.partition(end)
+    text, found_end, after = rest.partition(end)
     if not found_begin or not found_end:
         raise ValueError(f"{document} lacks the markers of {name}: {begin.strip()} ... {end}")
-    document.write_text(f"{before}{begin}\n{text.strip()}\n\n{end}{after}")
+    return before + begin, text, end + after
