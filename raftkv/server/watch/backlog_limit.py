@@ -18,6 +18,8 @@ _FREED_PART = 8
 """Ending the largest streams frees one eighth of the limit."""
 _UNCOUNTED_PART = 16
 """At least one sixteenth of the limit is sent between two counts, so the limit may be exceeded by as much."""
+_AMPLE_PART = 8
+"""There is ample room while at most one eighth of the limit is used."""
 
 
 class BacklogLimit:
@@ -50,6 +52,12 @@ class BacklogLimit:
         self.exceeded = self.backlog_bytes > self._limit
         self._sent = 0
         self._count_after = max(self._limit - self.backlog_bytes, self._limit // _UNCOUNTED_PART)
+
+    def has_ample_room(self) -> bool:
+        """Returns whether the backlogs are far below the limit."""
+        if self._sent > self._limit // _UNCOUNTED_PART:
+            self.count()
+        return self.backlog_bytes <= self._limit // _AMPLE_PART
 
     def largest(self) -> list[Subscriber]:
         """Returns the streams with the largest backlogs, as many as must end to free an eighth of the limit."""

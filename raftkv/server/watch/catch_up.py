@@ -9,9 +9,12 @@ the next scan, which is shorter. The last one ends in the turn in which it began
 
 A scan reads a value only for groups that still take part and have not got it. A group leaves when its stream is full, and the
 scan ends when all groups whose positions it has passed have left. So a client that reads slowly costs no more than a fast one.
+
+History is cheaper to read in large windows (raftkv.server.state.mvcc.events), and what is read must be sent before the scan ends. So while
+memory is ample, a scan for few groups sends each of them several responses at once.
 """
 
-from collections.abc import Generator
+from collections.abc import Callable, Generator
 from random import Random
 from typing import Protocol
 
@@ -20,7 +23,7 @@ from raftkv.server.state.mvcc import Event, MvccStore
 from raftkv.server.state.mvcc.events import EventSelector
 from raftkv.server.threshold import Threshold
 from raftkv.server.watch.backlog_limit import BacklogLimit
-from raftkv.server.watch.encoding import MAX_RESPONSE_BYTES, MAX_SEND_BYTES, bodies, event_piece
+from raftkv.server.watch.encoding import MAX_RESPONSE_BYTES, MAX_SEND_BYTES, batches, bodies, event_piece
 from raftkv.server.watch.watch_filter import FilterIndex, WatchFilter
 from raftkv.server.watch.watcher_group import GroupState, Subscriber, WatcherGroup
 
@@ -43,7 +46,9 @@ class CatchUpHub(Protocol):
     backlog_limit: BacklogLimit
 
     def head(self, revision: int, /) -> bytes: ...
-    def history(self, first: int, last: int, selector: EventSelector, /) -> Generator[list[Event], None, None]: ...
+    def history(
+        self, first: int, last: int, selector: EventSelector, wanted_bytes: Callable[[], int], /
+    ) -> Generator[list[Event], None, None]: ...
     def full(self, subscriber: Subscriber) -> bool: ...
     def block(self, group: WatcherGroup) -> None: ...
     def schedule(self, group: WatcherGroup) -> None: ...
@@ -57,13 +62,14 @@ class CatchUpGroup:
 
     __slots__ = ("groups", "pieces", "position", "send_at_bytes", "size", "watch_filter")
 
-    def __init__(self, watch_filter: WatchFilter, position: int) -> None:
+    def __init__(self, watch_filter: WatchFilter, position: int, *, send_at_bytes: int) -> None:
         self.watch_filter = watch_filter
         self.position = position
         self.groups: list[WatcherGroup] = []
-        self.pieces: list[bytes] = []
+        self.pieces: list[tuple[int, bytes]] = []
+        """Revisions and encoded events."""
         self.size = 0
-        self.send_at_bytes = MAX_RESPONSE_BYTES
+        self.send_at_bytes = send_at_bytes
         """Size of `pieces` from which they are sent. The more watchers a stream has, the smaller, because each gets a copy."""
 
 
@@ -90,8 +96,9 @@ class CatchUp:
         self._slice_matches = self._slice_bytes = 0
         self._first = min(group.position for group in groups) + 1
         self._last = self._first - 1 + revisions
+        share_bytes = MAX_COLLECTED_BYTES // len(groups) if hub.backlog_limit.has_ample_room() else 0
         for group in groups:
-            self._join(group)
+            self._join(group, max(MAX_RESPONSE_BYTES, share_bytes))
         self.scan = self._scan()
         """The scan, to be run to its end or ended with `stop`."""
 
@@ -101,11 +108,11 @@ class CatchUp:
         self.scan.close()
         self._return_groups()
 
-    def _join(self, group: WatcherGroup) -> None:
+    def _join(self, group: WatcherGroup, send_at_bytes: int) -> None:
         place = (group.watch_filter, group.position)
         catch_up_group = self._catch_up_groups.get(place)
         if catch_up_group is None:
-            catch_up_group = self._catch_up_groups[place] = CatchUpGroup(*place)
+            catch_up_group = self._catch_up_groups[place] = CatchUpGroup(*place, send_at_bytes=send_at_bytes)
             self._index.add(group.watch_filter, catch_up_group)
         catch_up_group.groups.append(group)
         catch_up_group.send_at_bytes = min(catch_up_group.send_at_bytes, MAX_SEND_BYTES // len(group.watchers))
@@ -115,7 +122,7 @@ class CatchUp:
         if self._first < self._store.compact_revision:
             self._return_groups()  # compacted since the scan was scheduled: the hub cancels the affected watches
             return
-        changes = self._hub.history(self._first, last, self._selector)
+        changes = self._hub.history(self._first, last, self._selector, self._wanted_bytes)
         try:
             yield from self._read(changes, last)
         finally:
@@ -158,6 +165,15 @@ class CatchUp:
                 needed = False
         return needed
 
+    def _wanted_bytes(self) -> int:
+        """Returns the size of the KeyValues that are read before the next events are sent, which may end the scan."""
+        wanted, copies = MAX_COLLECTED_BYTES - self._collected_bytes, 1
+        for catch_up_group in self._catch_up_groups.values():
+            wanted = min(wanted, catch_up_group.send_at_bytes - catch_up_group.size)
+            if catch_up_group.watch_filter.previous:
+                copies = 2
+        return max(0, wanted) // copies
+
     def _add(self, event: Event) -> None:
         pieces: dict[bool, bytes] = {}
         for catch_up_group in self._index.match(event.key):
@@ -169,7 +185,7 @@ class CatchUp:
                     piece = pieces[previous] = event_piece(event, previous=previous)
                     self._collected_bytes += len(piece)
                     self._slice_bytes += len(piece)
-                catch_up_group.pieces.append(piece)
+                catch_up_group.pieces.append((event.revision, piece))
                 catch_up_group.size += len(piece)
                 self._hub.pending_events += 1
                 if catch_up_group.size >= catch_up_group.send_at_bytes or self._collected_bytes >= MAX_COLLECTED_BYTES:
@@ -207,7 +223,8 @@ class CatchUp:
         remaining = [group for group in catch_up_group.groups if group.state is GroupState.CATCHING_UP]
         if count:
             fragment_bytes = hub.fragment_bytes if catch_up_group.watch_filter.fragment else 0
-            messages = list(bodies(hub.head(hub.revision), catch_up_group.pieces, fragment_bytes))
+            head = hub.head(hub.revision)
+            messages = [body for batch in batches(catch_up_group.pieces) for body in bodies(head, batch, fragment_bytes)]
             self._slice_bytes += catch_up_group.size * len(remaining)
             catch_up_group.pieces, catch_up_group.size = [], 0
             remaining = [group for group in remaining if self._send_to(group, messages, count, catch_up_group.position)]

@@ -47,7 +47,7 @@ sides less than many small ones.
 """
 MAX_CATCHING_UP: Threshold = 512
 """Watcher groups that catch up together."""
-CATCH_UP_REVISIONS: Threshold = 5000
+CATCH_UP_REVISIONS: Threshold = 15_000
 """Revisions that one scan reads for them."""
 MAX_EXAMINED: Threshold = 4 * MAX_CATCHING_UP
 """Queued groups that are examined to find those that can catch up together."""
@@ -344,11 +344,13 @@ class Hub:
 
     # --- history --------------------------------------------------------------------------------------------------
 
-    def history(self, first: int, last: int, selector: EventSelector) -> Generator[list[Event], None, None]:
+    def history(
+        self, first: int, last: int, selector: EventSelector, wanted_bytes: Callable[[], int]
+    ) -> Generator[list[Event], None, None]:
         """Returns the events of revisions `first` to `last`, in slices."""
         if first > self._recent.begin:
             return self._recent.between(first, last, self._store.compact_revision)
-        return self._store.changes(first, last, selector=selector)
+        return self._store.changes(first, last, selector=selector, wanted_bytes=wanted_bytes)
 
     def _start_catch_up(self) -> None:
         """Starts a catch-up scan for some of the waiting groups, unless one is running."""

@@ -4,6 +4,7 @@ import pytest
 
 from raftkv.server.storage.engine import Table
 from raftkv.server.storage.overlay import OverlayView
+from raftkv.server.watch.backlog_limit import BacklogLimit
 from raftkv_chaos.rigs.requests import compact, delete, put, txn
 from raftkv_chaos.rigs.watch_hub import Rig
 
@@ -14,7 +15,7 @@ MIB = 1024 * 1024
 @pytest.fixture
 def reads(monkeypatch):
     """The sizes of the values that frozen views read from history."""
-    sizes, get = [], OverlayView.get
+    sizes, get, get_many = [], OverlayView.get, OverlayView.get_many
 
     def counted(view, table, key):
         value = get(view, table, key)
@@ -22,7 +23,13 @@ def reads(monkeypatch):
             sizes.append(len(value))
         return value
 
+    def counted_many(view, table, keys):
+        for value in get_many(view, table, keys):
+            sizes.append(len(value))
+            yield value
+
     monkeypatch.setattr(OverlayView, "get", counted)
+    monkeypatch.setattr(OverlayView, "get_many", counted_many)
     return sizes
 
 
@@ -52,6 +59,32 @@ def test_resumed_watches_read_little_more_than_they_are_sent(reads, behind):
     read_in_turns(rig, clients)
     assert tuple(len(client.seen()) for client in clients) == behind
     assert 400 <= len(reads) < 1.25 * sum(behind)
+
+
+@pytest.mark.interpreted
+@pytest.mark.parametrize("prev_kv", [False, True])
+def test_values_that_are_read_ahead_are_sent_before_the_scan_ends(reads, monkeypatch, prev_kv):
+    monkeypatch.setattr("raftkv.server.watch.catch_up.MAX_COLLECTED_BYTES", 2 * MIB)
+    rig = Rig()
+    for _ in range(50):
+        rig.turn(txn(*(put(b"k%d" % number, bytes(2000)) for number in range(50))))
+    client = rig.client(reading=False)
+    client.watch(b"k", b"l", start_revision=1, prev_kv=prev_kv)
+    read_in_turns(rig, [client])
+    assert len(client.seen()) == 2500
+    assert len(reads) < 2800
+    assert max(response.ByteSize() for response in client.responses) < 1.25 * MIB
+
+
+def test_stalled_clients_get_one_response_each_when_the_backlogs_are_large():
+    rig = Rig()
+    rig.hub.backlog_limit = BacklogLimit(24 * MIB)
+    rig.turn(*(put(b"a", VALUE) for _ in range(100)))
+    clients = [rig.client(reading=False) for _ in range(3)]
+    for client in clients:
+        client.watch(b"a", start_revision=1)
+        rig.work()
+    assert [client.backlog // MIB for client in clients] == [4, 1, 1]
 
 
 @pytest.mark.interpreted

@@ -1,44 +1,196 @@
-"""Reads the changes since a revision in order, for watches that start in the past or have fallen behind."""
+"""Reads changes in the order of their revisions: for watches that start in the past or have fallen behind, and for backups.
+
+REVISIONS has that order, but HISTORY has the values in the order of their keys. Looking one up costs about five times as much as
+stepping to the next row. So small values are read ahead, for a window of changes, key by key:
+
+    window       a@5 b@6 a@7 c@8 b@9 a@10 b@11     in the order of REVISIONS
+    read ahead   a@5 a@7 a@10 b@6 b@9 b@11         a seek for each key, then steps; c@8 is looked up when it is due
+
+The size of a value is unknown before it is read, so the length of a window follows from the sizes in the previous one. If that was
+misleading, reading ahead stops at its limit in bytes, and the other values are looked up.
+"""
 
 from collections.abc import Callable, Iterator
+from struct import Struct
 
+from raftkv.errors import StorageError
 from raftkv.server.state.mvcc.layout import CREATE, DELETE, Event, decode_revision, version_prefix
 from raftkv.server.state.mvcc.read_view import ReadView, get_at_revision, read_batches
-from raftkv.server.storage.engine import Table
+from raftkv.server.state.mvcc.sliced_work import SLICE_BYTES, SLICE_ROWS
+from raftkv.server.storage.engine import Reader, Row, Table
 from raftkv.server.threshold import Threshold
 
 LOOKUPS: Threshold = 60
 """Previous versions that are looked up in one slice of work. At 25 us each, a slice takes 1.5 ms."""
+SLICE_VERSIONS: Threshold = 250
+"""Versions that one slice reads. With a lookup for each, it takes a millisecond. No window is shorter."""
 SLICE_EVENT_BYTES: Threshold = 128 * 1024
-"""KeyValues that one slice reads. Far less than a response, because a scan that ends early has read its last slice in vain."""
+"""KeyValues that one slice returns. Far less than a response, because a scan that ends early has read its last slice in vain."""
+LARGE_VERSION_BYTES: Threshold = 4096
+"""Versions of this average size are not read ahead: a block of RocksDB has so few of them that a step saves nothing."""
+MIN_RUN: Threshold = 3
+"""Versions of one key that are read ahead. For fewer, lookups cost less than a seek."""
+MIN_VERSION_BYTES = 200
+"""The least that a version counts in a window, because its objects need as much memory."""
 
 EventSelector = Callable[[bytes, int], bool | None]
 """Whether the event of a key at a revision needs the previous KeyValue; None: the event is not needed at all."""
 
+_unpack_main = Struct(">Q").unpack_from
 
-def read_events(read_view: ReadView, first: int, last: int, selector: EventSelector) -> Iterator[list[Event]]:
-    """The events of revisions `first` to `last` in lists, each a slice of work. The caller releases the view."""
-    low, high = first.to_bytes(8, "big"), (last + 1).to_bytes(8, "big")
-    for batch in read_batches(read_view, Table.REVISIONS, low, high):
-        reader = read_view.reader()
+Version = tuple[bytes, bytes, bytes | None]
+"""Key and value of a row of REVISIONS, and the KeyValue; None for a deletion."""
+
+
+def read_events(
+    read_view: ReadView, first: int, last: int, selector: EventSelector, wanted_bytes: Callable[[], int]
+) -> Iterator[list[Event]]:
+    """The events of revisions `first` to `last` in lists, each a slice of work. The caller pins the view, and releases it.
+    `wanted_bytes`: as for `read_versions`.
+    """
+    with_previous: set[bytes] = set()
+    changes = read_batches(read_view, Table.REVISIONS, first.to_bytes(8, "big"), (last + 1).to_bytes(8, "big"))
+    for versions in read_versions(read_view.reader(), _selected(changes, selector, with_previous), wanted_bytes):
         events: list[Event] = []
         lookups = size = 0
-        for row, change in batch:
-            key, (main, _) = change[1:], decode_revision(row)
-            previous = selector(key, main)
-            if previous is None:
-                continue
-            encoded = None if change[:1] == DELETE else reader.get(Table.HISTORY, version_prefix(key) + row)
+        for row, change, encoded in versions:
+            key, main = change[1:], _main(row)
             before = None
-            if previous and change[:1] != CREATE:
+            if row in with_previous:
+                with_previous.remove(row)
                 before = _before(read_view, key, main)
                 lookups += 1
+                size += len(before or b"")
             events.append(Event(key, main, encoded, before))
-            size += len(encoded or key) + len(before or b"")
             if lookups == LOOKUPS or size >= SLICE_EVENT_BYTES:
                 yield events
                 events, lookups, size = [], 0, 0
         yield events
+
+
+def read_versions(reader: Reader, changes: Iterator[list[Row]], wanted_bytes: Callable[[], int]) -> Iterator[list[Version]]:
+    """Adds the KeyValues to rows of REVISIONS. Each list, given or returned, is a slice of work, and may be empty.
+
+    `wanted_bytes` returns how much more the caller is sure to take. About as much is read ahead.
+    """
+    waiting: list[Row] = []
+    length, limit = SLICE_VERSIONS, 0
+    while True:
+        window = _Window(reader)
+        while len(window.changes) < length and window.key_bytes <= max(limit, SLICE_BYTES):
+            if not waiting:
+                batch = next(changes, None)
+                if batch is None:
+                    break
+                waiting = batch
+                yield []
+            room = length - len(window.changes)
+            window.extend(waiting[:room])
+            waiting = waiting[room:]
+        if not window.changes:
+            return
+        if length > SLICE_VERSIONS:
+            yield from window.read_ahead(2 * limit)
+        yield from window.versions()
+        average = max(MIN_VERSION_BYTES, window.size // len(window.changes))
+        limit = wanted_bytes() if average < LARGE_VERSION_BYTES else 0
+        length = max(SLICE_VERSIONS, limit // average)
+
+
+class _Window:
+    """Consecutive changes whose values are read together."""
+
+    def __init__(self, reader: Reader) -> None:
+        self._reader = reader
+        self.changes: list[Row] = []
+        self.key_bytes = 0
+        self.size = 0
+        """The size of the keys and KeyValues that were returned."""
+        self._rows: list[bytes] = []
+        """The HISTORY row of each change; empty for a deletion, which needs none."""
+        self._rows_by_key: dict[bytes, list[bytes]] = {}
+        self._values: dict[bytes, bytes] = {}
+
+    def extend(self, changes: list[Row]) -> None:
+        self.changes += changes
+        for revision, change in changes:
+            self.key_bytes += len(change)
+            if change[:1] == DELETE:
+                self._rows.append(b"")
+                continue
+            key = change[1:]
+            row = version_prefix(key) + revision
+            self._rows.append(row)
+            rows = self._rows_by_key.get(key)
+            if rows is None:
+                self._rows_by_key[key] = [row]
+            else:
+                rows.append(row)
+
+    def read_ahead(self, max_bytes: int) -> Iterator[list[Version]]:
+        """Reads values in slices, and yields an empty list after each. Only a slice is sorted, because a whole window would take too
+        long.
+        """
+        all_rows: list[bytes] = []
+        for rows in self._rows_by_key.values():
+            if len(rows) >= MIN_RUN:
+                all_rows += rows
+        for first in range(0, len(all_rows), SLICE_VERSIONS):
+            rows = sorted(all_rows[first : first + SLICE_VERSIONS])
+            size, max_size = 0, min(max_bytes, SLICE_BYTES)
+            for number, encoded in enumerate(self._reader.get_many(Table.HISTORY, rows)):
+                self._values[rows[number]] = encoded
+                size += len(encoded)
+                if size >= max_size:
+                    break
+            yield []
+            if size >= max_size:
+                return
+            max_bytes -= size
+
+    def versions(self) -> Iterator[list[Version]]:
+        versions: list[Version] = []
+        size = lookups = 0
+        for number, (revision, change) in enumerate(self.changes):
+            row = self._rows[number]
+            encoded = self._values.pop(row, None)
+            if encoded is None and row:
+                encoded = self._look_up(row)
+                lookups += 1
+            versions.append((revision, change, encoded))
+            size += len(change) if encoded is None else len(change) + len(encoded)
+            if size >= SLICE_EVENT_BYTES or lookups == SLICE_VERSIONS or len(versions) == SLICE_ROWS:
+                self.size += size
+                yield versions
+                versions, size, lookups = [], 0, 0
+        self.size += size
+        if versions:
+            yield versions
+
+    def _look_up(self, row: bytes) -> bytes:
+        encoded = self._reader.get(Table.HISTORY, row)
+        if encoded is None:
+            raise StorageError(f"revision {decode_revision(row)[0]} of a key is missing in the history")
+        return encoded
+
+
+def _selected(changes: Iterator[list[Row]], selector: EventSelector, with_previous: set[bytes]) -> Iterator[list[Row]]:
+    """The changes that are needed. Adds the revisions of those that need a previous KeyValue to `with_previous`."""
+    for batch in changes:
+        selected: list[Row] = []
+        for row in batch:
+            revision, change = row
+            previous = selector(change[1:], _main(revision))
+            if previous is not None:
+                selected.append(row)
+                if previous and change[:1] != CREATE:
+                    with_previous.add(revision)
+        yield selected
+
+
+def _main(revision: bytes) -> int:
+    main: int = _unpack_main(revision)[0]
+    return main
 
 
 def _before(read_view: ReadView, key: bytes, revision: int) -> bytes | None:
