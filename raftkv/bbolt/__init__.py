@@ -10,6 +10,6 @@ be inline: the value is its only page. Nested buckets below the first level do n
 """
 
 from raftkv.bbolt.reader import Database
-from raftkv.bbolt.writer import Row, database_pages
+from raftkv.bbolt.writer import Bucket, Row, database_pages
 
-__all__ = ["Database", "Row", "database_pages"]
+__all__ = ["Bucket", "Database", "Row", "database_pages"]

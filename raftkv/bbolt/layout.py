@@ -10,6 +10,8 @@ BRANCH, LEAF, META, FREELIST = 0x01, 0x02, 0x04, 0x10
 """Page flags."""
 BUCKET = 0x01
 """Flag of a leaf element whose value is a bucket."""
+NO_FREELIST = 2**64 - 1
+"""In place of the freelist's page id: all pages that no tree has are free."""
 
 HEADER = Struct("<QHHI")
 """The header of every page: page id, flags, number of elements, number of overflow pages."""

@@ -1,25 +1,30 @@
-"""Writes a database from sorted rows, page by page in the order of the file.
+"""Writes a database from sorted rows, in one pass and in the order of the file.
 
-The trees grow from their leaves: a page is complete, and leaves, when the next row no longer fits. Each level has one page in
-progress, so memory does not depend on the number of rows.
+The trees grow from their leaves: a node is complete, and leaves, when it has NODE_BYTES. Each level has one node in progress, so
+memory does not depend on the number of rows.
 
-    meta | meta | freelist (empty) | tree of the first bucket | ... | tree of the root bucket
-                                     leaves before the branches that name them
+    meta | meta | tree of the first bucket | ... | tree of the last | free pages | root bucket
+                  leaves before the branches that name them
 
-The meta pages come first but name the last page. Therefore all rows are read twice: once to count the pages, once to write them.
+The meta pages come first but name the root bucket, which is written last. So its place is reserved from the sizes of the buckets: a
+node wastes less than a page, and what the nodes leave unused stays free. Nodes have many pages, so that this is little. bbolt reads
+nodes of any size, and splits one when it first changes it. As in etcd's own files there is no freelist, so bbolt searches the free pages
+when it opens the file.
 """
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
+from itertools import chain
+from typing import NamedTuple
 
 from raftkv.bbolt.layout import (
     BRANCH,
     BRANCH_ELEMENT,
     BUCKET,
     BUCKET_HEADER,
-    FREELIST,
     HEADER,
     LEAF,
     LEAF_ELEMENT,
+    NO_FREELIST,
     PAGE_SIZE,
     Meta,
 )
@@ -27,125 +32,149 @@ from raftkv.bbolt.layout import (
 Row = tuple[bytes, bytes]
 """Key and value. bbolt allows no empty keys."""
 
-_FREELIST_PAGE = 2
-_FIRST_PAGE = 3
+NODE_BYTES = 128 * 1024
+"""The elements, keys and values of every node but the last of its level have at least this size."""
+
+_FIRST_PAGE = 2
 _ELEMENT_BYTES = 16
 """The size of a leaf element and of a branch element, without key and value."""
+_MIN_CHILDREN = 2
+"""Of a branch. With fewer, bbolt would panic when it merges nodes."""
 
 
-def database_pages(buckets: Callable[[], Iterable[tuple[bytes, Iterable[Row]]]]) -> Iterator[bytes]:
-    """The pages of a database.
+class Bucket(NamedTuple):
+    """The rows of a bucket, and upper bounds for their sizes."""
 
-    `buckets` is called twice and must return the same names and rows, both in ascending order. While the pages are counted, this
-    yields empty strings, each after the rows of about one page, so that the caller can pause there.
+    name: bytes
+    batches: Iterable[Sequence[Row]]
+    """The rows in ascending order. A list may be empty."""
+    rows: int
+    size: int
+    """Of all keys and values."""
+    longest_key: int
+
+    @classmethod
+    def of(cls, name: bytes, rows: Iterable[Row]) -> "Bucket":
+        """Returns a bucket whose rows are all in memory. They may have any order."""
+        ordered = sorted(rows)
+        size = sum(len(key) + len(value) for key, value in ordered)
+        return cls(name, [ordered], len(ordered), size, max((len(key) for key, _ in ordered), default=0))
+
+
+def database_pages(buckets: Sequence[Bucket]) -> Iterator[bytes]:
+    """The pages of a database, about a node at a time. The names of the buckets ascend.
+
+    Each step takes at most one batch of rows, so that the caller can pause there. It yields an empty string if no node is complete.
     """
-    counted = _Layout()
-    for _ in counted.pages(buckets()):
-        yield b""
+    root = _FIRST_PAGE + sum(map(_max_pages, buckets))
+    root_bytes = sum(_ELEMENT_BYTES + len(bucket.name) + BUCKET_HEADER.size for bucket in buckets)
+    end = root + _pages(HEADER.size + root_bytes)
     for page_id in (0, 1):
         # The first page counts. bbolt writes transaction n to page n % 2, so the next one replaces the other page.
-        yield Meta(PAGE_SIZE, counted.root, _FREELIST_PAGE, counted.next_page, 2 - page_id).encode(page_id)
-    yield HEADER.pack(_FREELIST_PAGE, FREELIST, 0, 0).ljust(PAGE_SIZE, b"\0")
-    written = _Layout()
-    for page in written.pages(buckets()):
-        yield page.encode()
-    assert written.next_page == counted.next_page, "the rows changed while they were written"
+        yield Meta(PAGE_SIZE, root, NO_FREELIST, end, 2 - page_id).encode(page_id)
+    next_page = _FIRST_PAGE
+    roots: list[Row] = []
+    for bucket in buckets:
+        tree = _Tree(next_page)
+        yield from tree.nodes(bucket.batches)
+        roots.append((bucket.name, BUCKET_HEADER.pack(tree.root, 0)))
+        next_page = tree.next_page
+    assert next_page <= root, "the buckets are larger than their stated sizes"
+    for free_bytes in range((root - next_page) * PAGE_SIZE, 0, -NODE_BYTES):
+        yield bytes(min(free_bytes, NODE_BYTES))
+    yield _leaf(root, roots, flags=BUCKET)
 
 
-class _TreePage:
-    """A page of a tree."""
-
-    __slots__ = ("elements", "flags", "page_id", "size")
-
-    def __init__(self, flags: int) -> None:
-        self.flags = flags
-        self.page_id = 0
-        self.elements: list[tuple[int, bytes, bytes]] = []
-        """In a leaf: element flags, key, value. In a branch: page id of the child, its first key, nothing."""
-        self.size = HEADER.size
-
-    def add(self, element: tuple[int, bytes, bytes]) -> None:
-        self.elements.append(element)
-        self.size += _ELEMENT_BYTES + len(element[1]) + len(element[2])
-
-    def pop(self) -> tuple[int, bytes, bytes]:
-        element = self.elements.pop()
-        self.size -= _ELEMENT_BYTES + len(element[1]) + len(element[2])
-        return element
-
-    @property
-    def page_count(self) -> int:
-        """The number of pages of the file that it needs, with overflow pages."""
-        return -(-self.size // PAGE_SIZE)
-
-    def encode(self) -> bytes:
-        heads = [HEADER.pack(self.page_id, self.flags, len(self.elements), self.page_count - 1)]
-        data: list[bytes] = []
-        position = _ELEMENT_BYTES * len(self.elements)
-        for number, key, value in self.elements:
-            if self.flags == LEAF:
-                heads.append(LEAF_ELEMENT.pack(number, position, len(key), len(value)))
-            else:
-                heads.append(BRANCH_ELEMENT.pack(position, len(key), number))
-            data += (key, value)
-            position += len(key) + len(value) - _ELEMENT_BYTES
-        return b"".join(heads + data).ljust(self.page_count * PAGE_SIZE, b"\0")
+def _max_pages(bucket: Bucket) -> int:
+    pages, size, max_nodes = 0, bucket.rows * _ELEMENT_BYTES + bucket.size, bucket.rows
+    while True:
+        nodes = max(1, min(max_nodes, size // NODE_BYTES + 1))
+        pages += (size + nodes * HEADER.size) // PAGE_SIZE + nodes
+        if nodes == 1:
+            return pages
+        size, max_nodes = nodes * (_ELEMENT_BYTES + bucket.longest_key), nodes // _MIN_CHILDREN
 
 
-class _Layout:
-    """Assigns rows to pages, and page ids to pages."""
+def _pages(size: int) -> int:
+    return -(-size // PAGE_SIZE)
+
+
+class _Branch:
+    """A branch in progress."""
 
     def __init__(self) -> None:
-        self.next_page = _FIRST_PAGE
+        self.children: list[tuple[bytes, int]] = []
+        """First key and page id."""
+        self.size = 0
+        """Without the last _MIN_CHILDREN children, which the next branch of the level needs."""
+
+
+class _Tree:
+    """Assigns the rows of a bucket to nodes, and page ids to nodes."""
+
+    def __init__(self, first_page: int) -> None:
+        self.next_page = first_page
         self.root = 0
-        """Page id of the root of the last tree; at the end, that of the root bucket."""
+        """Page id of the last node so far."""
+        self._branches: list[_Branch] = []
+        """By level, from the parents of the leaves upwards."""
 
-    def pages(self, buckets: Iterable[tuple[bytes, Iterable[Row]]]) -> Iterator[_TreePage]:
-        """All pages of all buckets, then those of the root bucket."""
-        roots: list[tuple[int, bytes, bytes]] = []
-        for name, rows in buckets:
-            yield from self._tree((0, key, value) for key, value in rows)
-            roots.append((BUCKET, name, BUCKET_HEADER.pack(self.root, 0)))
-        yield from self._tree(roots)
-
-    def _tree(self, elements: Iterable[tuple[int, bytes, bytes]]) -> Iterator[_TreePage]:
-        """The pages of one tree; without elements, an empty leaf."""
-        levels = [_TreePage(LEAF)]
-        leaf = levels[0]
-        for element in elements:
-            size = leaf.size + _ELEMENT_BYTES + len(element[1]) + len(element[2])
-            if size <= PAGE_SIZE:  # most rows fit, and `_add` would cost more than reading them
-                leaf.elements.append(element)
-                leaf.size = size
-            else:
-                yield from self._add(levels, 0, element)
-                leaf = levels[0]
+    def nodes(self, batches: Iterable[Sequence[Row]]) -> Iterator[bytes]:
+        """All nodes; without rows, an empty leaf."""
+        rows: list[Row] = []
+        size = 0
+        for batch in batches:
+            for row in batch:
+                rows.append(row)
+                size += _ELEMENT_BYTES + len(row[0]) + len(row[1])
+                if size >= NODE_BYTES:
+                    yield from self._place(0, rows[0][0], _leaf(self.next_page, rows))
+                    rows, size = [], 0
+            yield b""
+        if rows or not self._branches:
+            yield from self._place(0, rows[0][0] if rows else b"", _leaf(self.next_page, rows))
         level = 0
-        while level < len(levels):
-            page = self._place(levels[level])
-            yield page
+        while len(children := self._branches[level].children) > 1:
             level += 1
-            if level < len(levels):
-                yield from self._add(levels, level, (page.page_id, page.elements[0][1], b""))
+            yield from self._place(level, children[0][0], _branch(self.next_page, children))
 
-    def _add(self, levels: list[_TreePage], level: int, element: tuple[int, bytes, bytes]) -> Iterator[_TreePage]:
-        """Adds an element to the page in progress of a level. If it does not fit, that page is complete and becomes a child of
-        the level above.
-        """
-        if level == len(levels):
-            levels.append(_TreePage(BRANCH))
-        page = levels[level]
-        # bbolt wants two children in every branch, so the last one moves to the new page.
-        fewest = 3 if level else 1
-        if page.size + _ELEMENT_BYTES + len(element[1]) + len(element[2]) > PAGE_SIZE and len(page.elements) >= fewest:
-            levels[level] = _TreePage(page.flags)
-            if level:
-                levels[level].add(page.pop())
-            yield self._place(page)
-            yield from self._add(levels, level + 1, (page.page_id, page.elements[0][1], b""))
-        levels[level].add(element)
+    def _place(self, level: int, first_key: bytes, node: bytes) -> Iterator[bytes]:
+        """Yields a complete node, and adds it to its parent, which that may complete."""
+        self.root = self.next_page
+        self.next_page += len(node) // PAGE_SIZE
+        yield node
+        if level == len(self._branches):
+            self._branches.append(_Branch())
+        parent = self._branches[level]
+        parent.children.append((first_key, self.root))
+        if len(parent.children) > _MIN_CHILDREN:
+            parent.size += _ELEMENT_BYTES + len(parent.children[-_MIN_CHILDREN - 1][0])
+        if parent.size >= NODE_BYTES and len(parent.children) >= 2 * _MIN_CHILDREN:
+            children = parent.children[:-_MIN_CHILDREN]
+            parent.children, parent.size = parent.children[-_MIN_CHILDREN:], 0
+            yield from self._place(level + 1, children[0][0], _branch(self.next_page, children))
 
-    def _place(self, page: _TreePage) -> _TreePage:
-        page.page_id = self.root = self.next_page
-        self.next_page += page.page_count
-        return page
+
+def _leaf(page_id: int, rows: list[Row], *, flags: int = 0) -> bytes:
+    elements, pack = [], LEAF_ELEMENT.pack
+    position = _ELEMENT_BYTES * len(rows)
+    for key, value in rows:
+        key_bytes, value_bytes = len(key), len(value)
+        elements.append(pack(flags, position, key_bytes, value_bytes))
+        position += key_bytes + value_bytes - _ELEMENT_BYTES
+    return _node(page_id, LEAF, elements, chain.from_iterable(rows), position)
+
+
+def _branch(page_id: int, children: list[tuple[bytes, int]]) -> bytes:
+    elements = []
+    position = _ELEMENT_BYTES * len(children)
+    for key, child in children:
+        elements.append(BRANCH_ELEMENT.pack(position, len(key), child))
+        position += len(key) - _ELEMENT_BYTES
+    return _node(page_id, BRANCH, elements, [key for key, _ in children], position)
+
+
+def _node(page_id: int, flags: int, elements: list[bytes], data: Iterable[bytes], data_bytes: int) -> bytes:
+    size = HEADER.size + _ELEMENT_BYTES * len(elements) + data_bytes
+    header = HEADER.pack(page_id, flags, len(elements), _pages(size) - 1)
+    return b"".join([header, *elements, *data, bytes(-size % PAGE_SIZE)])

@@ -8,17 +8,20 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from raftkv.bbolt import Database, Row, database_pages
+from raftkv.bbolt import Bucket, Database, Row, database_pages
 from raftkv.errors import SnapshotFileError
 
 Content = dict[bytes, list[Row]]
 
 
-def write(file: Path, content: Content) -> None:
-    def buckets() -> Iterable[tuple[bytes, Iterable[Row]]]:
-        return sorted(content.items())
+@pytest.fixture(autouse=True)
+def small_nodes(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Few rows make a tree of several levels."""
+    monkeypatch.setattr("raftkv.bbolt.writer.NODE_BYTES", 4000)
 
-    file.write_bytes(b"".join(database_pages(buckets)))
+
+def write(file: Path, content: Content) -> None:
+    file.write_bytes(b"".join(database_pages([Bucket.of(name, rows) for name, rows in sorted(content.items())])))
 
 
 def read(file: Path, names: Iterable[bytes]) -> Content:
@@ -40,16 +43,24 @@ def test_rows_are_read_as_they_were_written(
     assert read(file, expected) == expected
 
 
-def test_tree_of_several_levels_has_no_branch_with_one_child(tmp_path: Path) -> None:
+@pytest.mark.parametrize("key_bytes", [1000, 5000])
+def test_tree_of_several_levels_has_no_branch_with_one_child(tmp_path: Path, key_bytes: int) -> None:
     """bbolt's check wants two; with one it would panic when it merges pages."""
-    for count in (190, 20_000, 20_001, 20_187):
-        expected = {b"key": [(b"%0100d" % number, b"") for number in range(count)]}
+    for count in range(7, 45):
+        expected = {b"key": [(b"%d" % (1000 + number) + b"k" * key_bytes, b"") for number in range(count)]}
         write(tmp_path / "database", expected)
         data = (tmp_path / "database").read_bytes()
         pages = [data[at : at + 16] for at in range(0, len(data), 4096)]
         branches = [int.from_bytes(page[10:12], "little") for page in pages if page[8] == 1]
         assert min(branches, default=0) >= 2
         assert read(tmp_path / "database", expected) == expected
+
+
+@pytest.mark.parametrize("value_bytes", [256, 2100, 50_000])
+def test_file_is_little_larger_than_its_rows(monkeypatch: pytest.MonkeyPatch, value_bytes: int) -> None:
+    monkeypatch.undo()
+    bucket = Bucket.of(b"key", [(b"%017d" % number, bytes(value_bytes)) for number in range(4_000_000 // value_bytes)])
+    assert sum(map(len, database_pages([bucket]))) < 1.05 * (bucket.size + 16 * bucket.rows)
 
 
 def test_damage_is_an_error_and_never_a_loop(tmp_path: Path) -> None:

@@ -20,8 +20,8 @@ from raftkv.server.threshold import Threshold
 
 MAX_ARCHIVES = 4
 """Backups that may be read at once, because each keeps old data on disk. More are rejected."""
-BLOBS_AT_ONCE: Threshold = 4
-"""Read in one job: 1 to 2 ms on the storage thread, for which log entries may have to wait."""
+BLOBS_AT_ONCE: Threshold = 2
+"""Read in one job: 1 to 3 ms on the storage thread, for which log entries may have to wait."""
 
 
 class DiskMaintenance:

@@ -10,11 +10,10 @@ has them.
 """
 
 import json
-from collections.abc import Iterable, Iterator
+from collections.abc import Generator, Iterator
 from struct import Struct
 
-from raftkv.bbolt import Row, database_pages
-from raftkv.errors import StorageError
+from raftkv.bbolt import Bucket, Row, database_pages
 from raftkv.pb.files import Lease
 from raftkv.pb.kv import KeyValue
 from raftkv.pb.rpc import AlarmMember, AlarmType, Member
@@ -22,62 +21,105 @@ from raftkv.server.state.alarms import AlarmStore
 from raftkv.server.state.auth.store import AuthStore
 from raftkv.server.state.machine import APPLIED_ROW, decode_applied
 from raftkv.server.state.members import Members
-from raftkv.server.state.mvcc.layout import DELETE, METADATA_ROW, StoreMetadata, decode_revision, version_prefix
+from raftkv.server.state.mvcc.events import read_versions
+from raftkv.server.state.mvcc.layout import METADATA_ROW, StoreMetadata
+from raftkv.server.state.mvcc.read_view import take_rows
+from raftkv.server.state.mvcc.sliced_work import SLICE_ROWS
 from raftkv.server.storage.engine import Reader, Table
 from raftkv.server.storage.overlay import Overlay
 from raftkv.server.storage.snapshot_file import Blob, file_blobs
+from raftkv.server.threshold import Threshold
 
 REVISION = Struct(">QcQ")
 """The key of a version: main, an underscore, sub."""
+STORED_REVISION = Struct(">QI")
+"""The key of a row of REVISIONS: main, sub."""
 TOMBSTONE = b"t"
 """Follows the revision of a deletion."""
+VERSION_KEY_BYTES = REVISION.size + len(TOMBSTONE)
+LEASE_KEY_BYTES = 8
+MAX_LEASE_BYTES = LEASE_KEY_BYTES + 3 * 11
+"""A key, and a Lease of three fields."""
 LEASE_TIMES = Struct(">qq")
 """A row of LEASES: granted TTL, remaining TTL (raftkv/server/state/lease/lessor.py)."""
 CLUSTER_VERSION = b"3.5.0"
 """The etcd version that has this layout; later ones upgrade it."""
+READ_AHEAD_BYTES: Threshold = 8 * 1024 * 1024
+"""The more versions of a key are read together, the fewer seeks they need."""
 
 
 def etcd_snapshot_blobs(view: Reader) -> Iterator[Blob]:
-    """The file of the state in `view`, with the SHA-256 that `etcdctl snapshot save` expects at its end. Each step reads the disk
-    for about a page of rows. Empty blobs come out while the pages are being counted.
+    """The file of the state in `view`, with the SHA-256 that `etcdctl snapshot save` expects at its end. Each step is a slice of
+    work, so many blobs are empty.
     """
-    return file_blobs(database_pages(lambda: _buckets(view)))
+    return file_blobs(_pieces(view))
 
 
-def _buckets(view: Reader) -> Iterator[tuple[bytes, Iterable[Row]]]:
+def _pieces(view: Reader) -> Iterator[bytes]:
+    count, size = yield from _measure_versions(view)
+    versions = Bucket(b"key", _versions(view), count, size, VERSION_KEY_BYTES)
+    count = 0
+    for batch in _batches(view, Table.LEASES):
+        count += len(batch)
+        yield b""
+    leases = Bucket(b"lease", _leases(view), count, count * MAX_LEASE_BYTES, LEASE_KEY_BYTES)
+    yield from database_pages(sorted([versions, leases, *_small_buckets(view)], key=lambda bucket: bucket.name))
+
+
+def _small_buckets(view: Reader) -> Iterator[Bucket]:
     state = Overlay(view)
     members, alarms, auth = Members(state), AlarmStore(state), AuthStore(state, lambda _: ())
     members.load()
     alarms.load()
     auth.load()
-    yield b"alarm", sorted((_alarm(*alarm), b"") for alarm in alarms.raised)
-    yield b"auth", [(b"authEnabled", bytes([auth.enabled])), (b"authRevision", _number(auth.revision))]
-    yield b"authRoles", sorted((role.name, role.SerializeToString()) for role in auth.roles.values())
-    yield b"authUsers", sorted((user.name, user.SerializeToString()) for user in auth.users.values())
-    yield b"cluster", [(b"clusterVersion", CLUSTER_VERSION)]
-    yield b"key", _versions(view)
-    yield b"lease", _leases(view)
-    yield b"members", sorted((b"%x" % member.ID, _member(member)) for member in members.by_id.values())
-    yield b"members_removed", sorted((b"%x" % member_id, b"removed") for member_id in members.removed)
-    yield b"meta", _meta(view, members)
+    yield Bucket.of(b"alarm", ((_alarm(*alarm), b"") for alarm in alarms.raised))
+    yield Bucket.of(b"auth", [(b"authEnabled", bytes([auth.enabled])), (b"authRevision", _number(auth.revision))])
+    yield Bucket.of(b"authRoles", ((role.name, role.SerializeToString()) for role in auth.roles.values()))
+    yield Bucket.of(b"authUsers", ((user.name, user.SerializeToString()) for user in auth.users.values()))
+    yield Bucket.of(b"cluster", [(b"clusterVersion", CLUSTER_VERSION)])
+    yield Bucket.of(b"members", ((b"%x" % member.ID, _member(member)) for member in members.by_id.values()))
+    yield Bucket.of(b"members_removed", ((b"%x" % member_id, b"removed") for member_id in members.removed))
+    yield Bucket.of(b"meta", _meta(view, members))
 
 
-def _versions(view: Reader) -> Iterator[Row]:
-    for row, change in view.scan(Table.REVISIONS):
-        key, (main, sub) = change[1:], decode_revision(row)
-        if change[:1] == DELETE:
-            yield REVISION.pack(main, b"_", sub) + TOMBSTONE, KeyValue(key=key).SerializeToString()
-            continue
-        encoded = view.get(Table.HISTORY, version_prefix(key) + row)
-        if encoded is None:
-            raise StorageError(f"revision {main} of a key is missing in the history")
-        yield REVISION.pack(main, b"_", sub), encoded
+def _batches(view: Reader, table: Table) -> Iterator[list[Row]]:
+    rows = view.scan(table)
+    while batch := take_rows(rows, SLICE_ROWS)[0]:
+        yield batch
 
 
-def _leases(view: Reader) -> Iterator[Row]:
-    for row, value in view.scan(Table.LEASES):
-        ttl_s, remaining_s = LEASE_TIMES.unpack(value)
-        yield row, Lease(ID=int.from_bytes(row, "big", signed=True), TTL=ttl_s, RemainingTTL=remaining_s).SerializeToString()
+def _measure_versions(view: Reader) -> Generator[bytes, None, tuple[int, int]]:
+    """Returns the number of rows of the bucket `key`, and an upper bound for their size. The order does not matter, so a scan is enough."""
+    count = size = 0
+    for batch in _batches(view, Table.HISTORY):
+        count += len(batch)
+        # A deletion has a KeyValue with only the key, which is shorter than its row here.
+        size += sum([len(encoded or row) for row, encoded in batch])
+        yield b""
+    return count, size + count * VERSION_KEY_BYTES
+
+
+def _versions(view: Reader) -> Iterator[list[Row]]:
+    pack, unpack = REVISION.pack, STORED_REVISION.unpack
+    for versions in read_versions(view, _batches(view, Table.REVISIONS), lambda: READ_AHEAD_BYTES):
+        rows = []
+        for revision, change, encoded in versions:
+            main, sub = unpack(revision)
+            if encoded is None:
+                rows.append((pack(main, b"_", sub) + TOMBSTONE, KeyValue(key=change[1:]).SerializeToString()))
+            else:
+                rows.append((pack(main, b"_", sub), encoded))
+        yield rows
+
+
+def _leases(view: Reader) -> Iterator[list[Row]]:
+    for batch in _batches(view, Table.LEASES):
+        yield [(row, _lease(row, times)) for row, times in batch]
+
+
+def _lease(row: bytes, times: bytes) -> bytes:
+    ttl_s, remaining_s = LEASE_TIMES.unpack(times)
+    return Lease(ID=int.from_bytes(row, "big", signed=True), TTL=ttl_s, RemainingTTL=remaining_s).SerializeToString()
 
 
 def _meta(view: Reader, members: Members) -> list[Row]:
@@ -95,7 +137,7 @@ def _meta(view: Reader, members: Members) -> list[Row]:
         # Versions that the garbage collection has not reached yet count as compacted; etcd's next compaction removes them.
         revision = REVISION.pack(compacted, b"_", 0)
         rows += [(b"finishedCompactRev", revision), (b"scheduledCompactRev", revision)]
-    return sorted(rows)
+    return rows
 
 
 def _alarm(member_id: int, kind: int) -> bytes:

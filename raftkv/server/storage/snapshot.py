@@ -23,6 +23,8 @@ from raftkv.server.threshold import Threshold
 
 CHUNK_BYTES: Threshold = 256 * 1024
 """The size of the keys and values in one message, unless a single row is larger."""
+ROW_BYTES = 64
+"""What a row counts beside its key and value, so that a chunk of tiny rows does not take much longer than others."""
 
 SnapshotMessage = pb.SnapshotHead | pb.SnapshotRows
 
@@ -111,10 +113,10 @@ def _chunks(view: Reader, table: Table, chunk_bytes: int) -> Iterator[tuple[list
     values: list[bytes] = []
     size = 0
     for key, value in view.scan(table):
-        size += len(key) + len(value)
+        size += len(key) + len(value) + ROW_BYTES
         if size > chunk_bytes and keys:
             yield keys, values
-            keys, values, size = [], [], len(key) + len(value)
+            keys, values, size = [], [], len(key) + len(value) + ROW_BYTES
         keys.append(key)
         values.append(value)
     if keys:

@@ -25,9 +25,9 @@ from raftkv.server.storage.snapshot import snapshot_messages
 
 MAGIC = b"raftkv snapshot 2\n"
 _MAGIC_1 = b"raftkv snapshot 1\n"
-BLOB_BYTES = 32 * 1024
-"""Size of the blob in one response, as in etcd."""
-CHUNK_BYTES = 64 * 1024
+BLOB_BYTES = 256 * 1024
+"""The largest blob of one response. etcd sends 32 KiB, but each response has a fixed cost, and gRPC's clients accept 4 MiB."""
+CHUNK_BYTES = 128 * 1024
 """Keys and values in one frame."""
 SECTOR_BYTES = 512
 DIGEST_BYTES = hashlib.sha256().digest_size
@@ -50,22 +50,15 @@ def snapshot_file_blobs(view: Reader, snapshot: SnapshotMetadata) -> Iterator[Bl
 
 
 def file_blobs(pieces: Iterable[bytes]) -> Iterator[Blob]:
-    """Cuts the pieces of a file into blobs of `BLOB_BYTES` and adds the SHA-256 of all of them. A piece that completes no blob gives an
-    empty one, so that each step takes one piece.
+    """Returns each piece of a file as a blob, a long one as several, and then the SHA-256 of all of them. An empty piece gives an empty
+    blob, so that no step takes more than one piece.
     """
-    digest, buffer = hashlib.sha256(), bytearray()
+    digest = hashlib.sha256()
     for piece in pieces:
-        buffer += piece
-        if len(buffer) < BLOB_BYTES:
-            yield Blob(b"")
-        while len(buffer) >= BLOB_BYTES:
-            blob = bytes(buffer[:BLOB_BYTES])
-            del buffer[:BLOB_BYTES]
+        for first in range(0, len(piece) or 1, BLOB_BYTES):
+            blob = piece[first : first + BLOB_BYTES]
             digest.update(blob)
             yield Blob(blob)
-    if buffer:
-        digest.update(buffer)
-        yield Blob(bytes(buffer))
     yield Blob(digest.digest(), last=True)
 
 

@@ -2,6 +2,7 @@
 
 import subprocess
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -50,6 +51,13 @@ def test_etcdutl_finds_the_file_valid(engine: MemoryEngine, tmp_path: Path) -> N
     command = [str(ETCD.with_name("etcdutl")), "snapshot", "status", str(tmp_path / "db"), "-w", "fields"]
     done = subprocess.run(command, capture_output=True, text=True, check=False, timeout=30)
     assert '"Revision" : 2003' in done.stdout, done
+
+
+def test_size_of_the_file_is_found_without_lookups(engine: MemoryEngine) -> None:
+    view = Mock(wraps=engine.view())
+    assert any(blob.data for blob in etcd_snapshot_blobs(view))
+    assert not view.get_many.called
+    assert Table.HISTORY not in {call.args[0] for call in view.get.call_args_list}
 
 
 def test_import_gives_the_same_rows(engine: MemoryEngine, tmp_path: Path) -> None:
