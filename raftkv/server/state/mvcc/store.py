@@ -12,7 +12,7 @@ the same requests are equal.
 The header of every response has the revision; the caller fills the other fields.
 """
 
-from collections.abc import Generator, Sequence
+from collections.abc import Callable, Generator, Sequence
 from typing import NamedTuple, TypeVar
 
 from raftkv.errors import CompactedError, FutureRevisionError, LeaseNotFoundError, ResponseTooLargeError
@@ -242,26 +242,36 @@ class MvccStore:
         return begin(self._read_txn(request, pieces, ResponseData(limit)))
 
     def changes(
-        self, first: int, last: int, *, previous: bool = False, selector: EventSelector | None = None
+        self,
+        first: int,
+        last: int,
+        *,
+        previous: bool = False,
+        selector: EventSelector | None = None,
+        wanted_bytes: Callable[[], int] = int,
     ) -> Generator[list[Event], None, None]:
         """The events of revisions `first` to `last` in order, in lists that are a slice of work each. The first list may be
         empty.
 
         The state is frozen by this call, so a later compaction has no effect. `previous`: with the previous KeyValues;
-        `selector` decides for each event instead.
+        `selector` decides for each event instead. `wanted_bytes` returns how much to read ahead; by default nothing.
         """
         if first < self.compact_revision:
             raise CompactedError
-        changes = self._changes(max(0, first), min(last, self.revision), selector or (lambda _key, _revision: previous))
+        changes = self._changes(
+            max(0, first), min(last, self.revision), selector or (lambda _key, _revision: previous), wanted_bytes
+        )
         next(changes)  # pins the view now; dropping the generator releases it
         return changes
 
-    def _changes(self, first: int, last: int, selector: EventSelector) -> Generator[list[Event], None, None]:
+    def _changes(
+        self, first: int, last: int, selector: EventSelector, wanted_bytes: Callable[[], int]
+    ) -> Generator[list[Event], None, None]:
         read_view = self.read_view()
         try:
             read_view.pin()
             yield []
-            yield from read_events(read_view, first, last, selector)
+            yield from read_events(read_view, first, last, selector, wanted_bytes)
         finally:
             read_view.release()
 
