@@ -1,6 +1,7 @@
 """The command `raftkv-chaos`: the simulator (`sim`), real processes (`run`) and planted bugs (`mutants`)."""
 
 import sys
+from collections.abc import Iterable
 from importlib import import_module
 from importlib.util import find_spec
 from typing import cast
@@ -13,6 +14,21 @@ INTERRUPTED = 2
 """Exit code for "no result". 1 would report a violation."""
 MODULES = {"run": "raftkv_chaos.live.command", "sim": "raftkv_chaos.sim.command", "mutants": "raftkv_chaos.mutants.command"}
 """The module of each command, which defines it under the same name."""
+
+
+class Names(click.ParamType):  # type: ignore[type-arg]  # not generic in click 8.1
+    """Comma-separated names from a fixed set; `none` is the empty list."""
+
+    def __init__(self, known: Iterable[str], name: str = "names") -> None:
+        self._known = list(known)
+        self.name = name
+
+    def convert(self, value: object, param: click.Parameter | None, ctx: click.Context | None) -> tuple[str, ...]:
+        """Parses the option; drops duplicates."""
+        names = tuple(dict.fromkeys(name.strip() for name in str(value).split(",") if name.strip() not in {"", "none"}))
+        if unknown := [name for name in names if name not in self._known]:
+            self.fail(f"unknown: {', '.join(unknown)}. Choose from {', '.join(self._known)}", param, ctx)
+        return names
 
 
 @click.command("mutants", context_settings={"ignore_unknown_options": True, "allow_extra_args": True})

@@ -24,6 +24,8 @@ from raftkv_jepsen.errors import HistoryError
 
 EventType = Literal["invoke", "ok", "fail", "info", "receive", "fault"]
 EVENT_TYPES = frozenset({"invoke", "ok", "fail", "info", "receive", "fault"})
+LEADER = "leader"
+"""The `f` of a `receive` event {"member", "term"}: this member leads from now on. Only the report uses it."""
 Process = int | str
 T = TypeVar("T")
 MAX_DEPTH = 100
@@ -263,6 +265,11 @@ def _operation(call: int, invoke: Event, completion: tuple[int, Event] | None) -
         return Operation(invoke.process, invoke.f, invoke.value, None, call, None, invoke.key, invoke.time, time)
     end, event = completion
     return Operation(invoke.process, invoke.f, invoke.value, event.value, call, end, invoke.key, invoke.time, event.time)
+
+
+def message_at(place: int, event: Event) -> Operation:
+    """Returns a `receive` event as an operation without duration, so that a finding can refer to it."""
+    return Operation(event.process, event.f, event.value, None, place, place, event.key, event.time, event.time)
 
 
 def _faults(events: list[Event]) -> Iterator[FaultPeriod]:

@@ -2,6 +2,7 @@
 
 A log is a file of JSON lines, `{"f": "put", "value": {"key": "a", "value": "1"}}`, in the order of the committed log.
 `lease_expire` is the entry that the cluster proposes when a lease expires. An incomplete last line is ignored.
+A log with `gap` entries covers only some keys of a store that other clients write and compact.
 """
 
 from bisect import bisect_left, bisect_right
@@ -15,6 +16,7 @@ from raftkv_jepsen.history import read_json_lines, read_text
 from raftkv_jepsen.store import (
     EMPTY,
     Compact,
+    Gap,
     LeaseRevoke,
     Request,
     Row,
@@ -99,14 +101,18 @@ class Replay:
         self.responses: list[dict[str, Any]] = []
         self.changes: list[Change] = []
         self.compactions: list[Compaction] = []
+        self.gaps: dict[int, int] = {}
+        """For each revision that a gap follows, the last revision of the gap. Empty if the log covers the whole store."""
         self._revisions: list[int] = []
         self._versions: dict[str, tuple[list[int], list[Row | None]]] = {}
         store = EMPTY
         for entry in self.entries:
             after, response = apply(store, entry.request)
             self.responses.append(response)
+            if isinstance(entry.request, Gap):
+                self.gaps[store.revision] = after.revision
             by_lease = isinstance(entry.request, LeaseRevoke)
-            for key, row, previous in changes(store, after) if after.revision != store.revision else ():
+            for key, row, previous in changes(store, after) if after.rows is not store.rows else ():
                 self._add(Change(after.revision, key, row, previous, by_lease))
             if isinstance(entry.request, Compact) and "error" not in response:
                 self.compactions.append(Compaction(after.revision, after.compacted))

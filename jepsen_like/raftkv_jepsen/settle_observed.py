@@ -10,6 +10,7 @@ The revision in a response fixes the position of a request. A write that is only
 with a response did.
 """
 
+from bisect import bisect_left
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Any
@@ -27,7 +28,7 @@ def settle_observed(operations: Sequence[Operation], replay: Replay) -> list[Ope
     """Returns the operations for the search: none is open, and every write has its revision."""
     last = 1 + max((max(each.call, each.end or 0) for each in operations), default=0)
     answered = [each for each in operations if each.end is not None]
-    ends, writers = _ends(answered, replay.revision, last), writers_of(replay)
+    ends, writers = _ends(answered, replay.revision), writers_of(replay)
     found = [_with_response_from_log(each, writers) for each in operations if each.end is None]
     opened = [_with_end(each, ends, last) for each in found if each is not None]
     claimed = {revision_of(each) for each in (*answered, *opened) if writes(each)}
@@ -44,20 +45,20 @@ def writers_of(replay: Replay) -> Writers:
     return found
 
 
-def _ends(answered: Sequence[Operation], revisions: int, last: int) -> list[int]:
-    """Returns for each revision the earliest end of a write with a response that has this revision or a later one."""
-    ends = [last] * (revisions + 2)
-    for operation in answered:
-        if writes(operation) and revision_of(operation) <= revisions:
-            ends[revision_of(operation)] = operation.end or last
-    for revision in range(revisions, -1, -1):
-        ends[revision] = min(ends[revision], ends[revision + 1])
+def _ends(answered: Sequence[Operation], last_revision: int) -> list[tuple[int, int]]:
+    """Returns, in order, the revision of each write with a response, and the earliest end of it and all later ones."""
+    ends = sorted(
+        (revision_of(each), each.end or 0) for each in answered if writes(each) and revision_of(each) <= last_revision
+    )
+    for place in range(len(ends) - 2, -1, -1):
+        ends[place] = (ends[place][0], min(ends[place][1], ends[place + 1][1]))
     return ends
 
 
-def _with_end(operation: Operation, ends: Sequence[int], last: int) -> Operation:
+def _with_end(operation: Operation, ends: Sequence[tuple[int, int]], last: int) -> Operation:
     """Sets the end of a write that is only known from the log."""
-    end = ends[revision_of(operation) + 1]
+    place = bisect_left(ends, (revision_of(operation) + 1, 0))
+    end = ends[place][1] if place < len(ends) else last
     return replace(operation, end=end if end > operation.call else last)
 
 

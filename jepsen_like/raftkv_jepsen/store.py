@@ -100,7 +100,14 @@ class LeaseRevoke:
     id: int
 
 
-Request = Range | Put | Delete | Txn | Compact | LeaseGrant | LeaseRevoke
+@dataclass(frozen=True, slots=True)
+class Gap:
+    """Other clients have raised the revision to `revision`, with writes to keys that the history does not use."""
+
+    revision: int
+
+
+Request = Range | Put | Delete | Txn | Compact | LeaseGrant | LeaseRevoke | Gap
 KINDS: dict[str, type[Any]] = {
     "range": Range,
     "put": Put,
@@ -109,6 +116,7 @@ KINDS: dict[str, type[Any]] = {
     "lease_grant": LeaseGrant,
     "lease_revoke": LeaseRevoke,
     "lease_expire": LeaseRevoke,
+    "gap": Gap,
 }
 
 
@@ -192,12 +200,11 @@ def apply(store: Store, request: Request) -> tuple[Store, Response]:
     if isinstance(request, Compact):
         return _compact(store, request)
     if isinstance(request, LeaseGrant):
-        if request.id in store.leases:
-            return store, {"error": "lease exists"}
-        granted = Store(store.revision, store.compacted, store.rows, store.leases | {request.id})
-        return granted, {"revision": store.revision, "id": request.id}
+        return _grant(store, request)
     if isinstance(request, LeaseRevoke):
         return _revoke(store, request)
+    if isinstance(request, Gap):
+        return Store(request.revision, store.compacted, store.rows, store.leases), {"revision": request.revision}
     draft = Draft(store)
     try:
         response = draft.run(request)
@@ -214,6 +221,13 @@ def _compact(store: Store, request: Compact) -> tuple[Store, Response]:
     if request.revision > store.revision:
         return store, {"error": "future revision"}
     return Store(store.revision, request.revision, store.rows, store.leases), {"revision": store.revision}
+
+
+def _grant(store: Store, request: LeaseGrant) -> tuple[Store, Response]:
+    if request.id in store.leases:
+        return store, {"error": "lease exists"}
+    granted = Store(store.revision, store.compacted, store.rows, store.leases | {request.id})
+    return granted, {"revision": store.revision, "id": request.id}
 
 
 def _revoke(store: Store, request: LeaseRevoke) -> tuple[Store, Response]:

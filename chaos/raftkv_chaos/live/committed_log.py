@@ -20,12 +20,14 @@ Line = dict[str, Any]
 
 
 class CommittedLog:
-    """The committed log of a run up to revision `last`."""
+    """The committed log of a run up to revision `last`. `shared`: other clients use the store, so the log has gaps."""
 
-    def __init__(self, changes: Changes, last: int, compactions: Sequence[LoggedCompaction] = ()) -> None:
+    def __init__(
+        self, changes: Changes, last: int, compactions: Sequence[LoggedCompaction] = (), *, shared: bool = False
+    ) -> None:
         self.changes = {revision: events for revision, events in sorted(changes.items()) if revision <= last}
         self.last = last
-        self.lines = list(_lines(self.changes, compactions))
+        self.lines = list(_lines(self.changes, compactions, shared=shared))
         self.replay = Replay(committed_request(line) for line in self.lines)
 
     def write(self, path: Path) -> None:
@@ -34,7 +36,8 @@ class CommittedLog:
 
     def findings(self) -> list[Finding]:
         """Contradictions within the log: missing revisions, and rows that do not follow from the earlier changes."""
-        missing = [revision for revision in range(FIRST, self.last + 1) if revision not in self.changes]
+        expected_revisions = () if self.replay.gaps else range(FIRST, self.last + 1)
+        missing = [revision for revision in expected_revisions if revision not in self.changes]
         if missing:
             return [Finding("missing revision", f"the watch from the first revision did not report {_some(missing)}")]
         findings = []
@@ -52,9 +55,11 @@ def _some(revisions: Sequence[int]) -> str:
     return ", ".join(map(str, revisions[:10])) + (f" and {len(revisions) - 10} more" if len(revisions) > 10 else "")
 
 
-def _lines(changes: Changes, compactions: Sequence[LoggedCompaction]) -> Iterator[Line]:
+def _lines(changes: Changes, compactions: Sequence[LoggedCompaction], *, shared: bool) -> Iterator[Line]:
     leases: set[int] = set()
     for revision, events in changes.items():
+        if shared and revision - 1 not in changes:
+            yield {"f": "gap", "value": {"revision": revision - 1}}
         for event in events:
             if event.kv.lease and event.kv.lease not in leases:
                 leases.add(event.kv.lease)

@@ -13,7 +13,6 @@ from random import Random
 from typing import Any
 
 from raftkv.client import Client
-from raftkv.errors import RaftKVError
 from raftkv_chaos import faults
 from raftkv_chaos.faults import (
     LEADER,
@@ -308,12 +307,3 @@ class LiveNemesis:
                 self._unfinished_replacements.remove(node)
                 return True
         return False
-
-
-async def last_write(endpoints: Sequence[str], value: str, seconds: float) -> int | None:
-    """Writes a key after all faults have ended. Returns its revision; None if no write succeeds in time."""
-    async with Client(list(endpoints), timeout=seconds) as client:
-        try:
-            return (await client.put("last", value)).header.revision
-        except RaftKVError:
-            return None

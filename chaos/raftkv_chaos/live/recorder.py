@@ -4,11 +4,12 @@
 `raftkv-jepsen check` reads all of them.
 """
 
+from collections import Counter
 from pathlib import Path
 from typing import Any
 
 from raftkv.clock import Clock
-from raftkv_jepsen.history import Event, EventType, HistoryWriter, Process
+from raftkv_jepsen.history import LEADER, Event, EventType, HistoryWriter, Process
 
 STORE = "store"
 LEASE = "lease"
@@ -18,12 +19,15 @@ class HistoryRecorder:
     """Writes events at once. Times are seconds since the recorder was created."""
 
     def __init__(self, folder: Path, clock: Clock) -> None:
-        folder.mkdir(parents=True)
         self._folder = folder
         self._clock = clock
         self._begun = clock.now()
         self._writers: dict[str, HistoryWriter] = {}
         self._term = 0
+        self._standing: dict[str, Event] = {}
+        """The leader and the open faults, with which a new history begins."""
+        self.counts: Counter[str] = Counter()
+        """The events of `store` by their type."""
 
     def now(self) -> float:
         """Returns the seconds since the start."""
@@ -48,16 +52,29 @@ class HistoryRecorder:
         time = round(self.now(), 6)
         writer = self._writers.get(history)
         if writer is None:
+            self._folder.mkdir(parents=True, exist_ok=True)
             writer = self._writers[history] = HistoryWriter(self.path(history))
+            for event in self._standing.values():
+                writer.write(event)
+        self.counts[kind] += history == STORE
         writer.write(Event(kind, process, f, value, key, time, error))
         return time
 
     def fault(self, name: str, value: str) -> float:
         """Writes the start or stop of a fault into all histories, and returns its time."""
-        time = self.now()
-        for history in self._writers:
-            time = self.note(history, "fault", "nemesis", name, value)
-        return time
+        return self._note_in_all(Event("fault", "nemesis", name, value, time=round(self.now(), 6)))
+
+    def leader(self, member: str, term: int) -> None:
+        """Writes a new leader into all histories."""
+        self._note_in_all(Event("receive", "cluster", LEADER, {"member": member, "term": term}, time=round(self.now(), 6)))
+
+    def _note_in_all(self, event: Event) -> float:
+        for writer in self._writers.values():
+            writer.write(event)
+        self._standing.pop(event.f, None)
+        if event.value != "stop":
+            self._standing[event.f] = event
+        return event.time or 0.0
 
     def saw_term(self, term: int) -> None:
         """Records an election if the term is new, because an election extends leases."""

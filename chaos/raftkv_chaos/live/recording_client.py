@@ -4,6 +4,7 @@ The client's error determines the outcome: the request had no effect (`fail`), o
 process continues under another name, as in Jepsen.
 """
 
+from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any
 
@@ -35,6 +36,8 @@ NO_EFFECT_ERRORS = (
     TooManyRequestsError,
 )
 """Errors after which a write certainly had no effect. The client raises DeadlineExceededError only if nothing was sent."""
+KEPT_LEASES = 8
+"""Older leases of a worker are left to expire, which takes at most five seconds."""
 TARGETS = {"value": rpc.Compare.VALUE, "create": rpc.Compare.CREATE, "mod": rpc.Compare.MOD}
 
 Step = tuple[str, dict[str, Any]]
@@ -59,10 +62,13 @@ def no_response(error: RaftKVError, *, writes: bool) -> NoResponseError:
 class RecordingClient:
     """A client whose operations are recorded as those of one process, with a name that changes after an unknown outcome."""
 
-    def __init__(self, name: str, client: Client, recorder: HistoryRecorder) -> None:
+    def __init__(self, name: str, client: Client, recorder: HistoryRecorder, prefix: str) -> None:
+        self.prefix = prefix
         self.raw = client
         """For requests that the caller records with `record`."""
         self.recorder = recorder
+        self.leases: deque[int] = deque(maxlen=KEPT_LEASES)
+        """The last leases that it was granted."""
         self._name = name
         self._unknown_outcomes = 0
 

@@ -26,7 +26,7 @@ COUNTS = {
     "ownerships": "times that a client held a lock or led an election",
     "promises": "grants and renewals of leases",
     "last write": "the revision of the write that followed the last fault",
-    "lines": "lines of the servers' logs that were searched for crashes",
+    "lines": "lines of the members' logs that were searched for crashes",
     "known of this version": "violations that this version of etcd is known to have",
 }
 """The counts whose names do not explain them."""
@@ -47,7 +47,8 @@ def write(outcome: RunOutcome) -> Path:
     """Writes all files into the run's folder, and returns the path of the report."""
     folder = outcome.options.folder
     (folder / "verdicts.json").write_text(json.dumps(_facts(outcome), indent=2) + "\n", encoding="utf-8")
-    (folder / "schedule.json").write_text(outcome.schedule.to_json() + "\n", encoding="utf-8")
+    if outcome.options.access is None:
+        (folder / "schedule.json").write_text(outcome.schedule.to_json() + "\n", encoding="utf-8")
     pictures = {}
     if outcome.figures is not None:
         pictures = {"latency": charts.latency(outcome.figures), "throughput": charts.throughput(outcome.figures)}
@@ -103,6 +104,7 @@ def _facts(outcome: RunOutcome) -> dict[str, object]:
         "seconds": options.seconds,
         "nodes": options.nodes,
         "network": "namespaces" if options.namespaces else "relays",
+        **({} if options.access is None else {"network": "own", "prefix": options.access.prefix}),
         "interrupted": outcome.interrupted,
         "longest_stall_s": round(outcome.longest_stall_s, 4),
         "not_done": outcome.skipped,
@@ -131,13 +133,17 @@ def _pages(outcome: RunOutcome, folder: Path) -> Iterator[tuple[str, str]]:
 
 def _page(outcome: RunOutcome, pictures: dict[str, str], pages: dict[str, str]) -> Iterator[str]:
     options, validity = outcome.options, outcome.validity
-    title = f"{options.target.name}, seed {options.seed}"
+    network = "network namespaces" if options.namespaces else "relays"
+    title, cluster = f"{options.target.name}, seed {options.seed}", f"{options.nodes} members behind {network}"
+    faults = ", ".join(options.nemeses) or "no faults"
+    if options.access is not None:
+        title, cluster = "Game day", escape(f"{', '.join(options.access.endpoints)}, keys below {options.access.prefix}")
+        faults = "the operator's faults"
     yield f'<!doctype html><html lang="en"><head><meta charset="utf-8"><title>{title}: {validity}</title><style>{STYLE}</style>'
     yield f'</head><body><h1>{title}: <span class="{validity}">{validity}</span></h1>'
     cut = " It was interrupted." if outcome.interrupted else ""
-    network = "network namespaces" if options.namespaces else "relays"
-    yield f"<p>{options.nodes} nodes behind {network}, {options.seconds:g} s of {', '.join(options.workloads)}, under "
-    yield f"{', '.join(options.nemeses) or 'no faults'}.{cut} The test driver itself was suspended for at most {outcome.longest_stall_s:.2f} s.</p>"
+    yield f"<p>{cluster}, {options.seconds:g} s of {', '.join(options.workloads)}, under "
+    yield f"{faults}.{cut} The test driver itself was suspended for at most {outcome.longest_stall_s:.2f} s.</p>"
     yield from (f'<p class="unknown">{escape(warning)}</p>' for warning in _warnings(outcome))
     yield from _verdicts(outcome, pages)
     if outcome.figures is not None:

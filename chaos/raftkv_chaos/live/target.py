@@ -65,8 +65,11 @@ def etcd() -> Target:
         options=("--log-level=warn", f"--{prefix}watch-progress-notify-interval=500ms"),
         forbidden_output=("panic: ", "fatal error: "),
     )
-    if version != ETCD_WITH_KNOWN_VIOLATIONS:
-        return target
+    return with_known_violations(target) if version == ETCD_WITH_KNOWN_VIOLATIONS else target
+
+
+def with_known_violations(target: Target) -> Target:
+    """Returns the target with the exceptions for ETCD_WITH_KNOWN_VIOLATIONS."""
     return replace(
         target,
         manual_progress=False,  # progress notifications overtake events (etcd issue 15220)

@@ -37,6 +37,7 @@ class Evidence:
     folder: Path
     """Of the histories."""
     committed: CommittedLog
+    """Empty if the run could not record it up to the last write."""
     copies: Mapping[str, Changes]
     """The changes that each node reports at the end."""
     first_copied: int
@@ -44,6 +45,7 @@ class Evidence:
     longest_gap_s: float
     """The longest time without an acknowledged write."""
     logs: Mapping[str, Path]
+    """The output of the members that the run has started."""
     forbidden_output: Sequence[str]
     known_violations: Mapping[str, str]
     """Known violations of the target, which are only counted."""
@@ -53,8 +55,13 @@ class Evidence:
 
 def judge(evidence: Evidence) -> dict[str, Verdict]:
     """Returns all verdicts by the name of the check."""
-    verdicts = {"log": _log(evidence), "nodes": _nodes(evidence), "output": _output(evidence)}
-    for name, check in CHECKS.items():
+    has_log = bool(evidence.committed.last)
+    verdicts = {"log": _log(evidence)} if has_log else {}
+    if has_log and evidence.logs:
+        verdicts["nodes"] = _nodes(evidence)
+    if evidence.logs:
+        verdicts["output"] = _output(evidence)
+    for name, check in (CHECKS if has_log else CHECKS_WITHOUT_LOG).items():
         history = read(evidence.folder / f"{name}.jsonl")
         if history is not None:
             verdicts[name] = _run_check(check, history, evidence)
@@ -90,11 +97,11 @@ def _count_known_violations(verdict: Verdict, known_violations: Mapping[str, str
 
 
 def _count_received(events: Sequence[Event]) -> int:
-    return sum(event.type == "receive" for event in events)
+    return sum(event.type == "receive" and event.f == "watch" and dict(event.value)["kind"] == "events" for event in events)
 
 
 def _log(evidence: Evidence) -> Verdict:
-    return judged(evidence.committed.findings(), {"revisions": evidence.committed.last})
+    return judged(evidence.committed.findings(), {"revisions": len(evidence.committed.changes) + 1})
 
 
 def _nodes(evidence: Evidence) -> Verdict:
@@ -148,8 +155,9 @@ def _store(history: History, evidence: Evidence) -> Verdict:
     reported = [*lost_writes(history.operations, evidence.committed), *stale_responses(history.operations)]
     seconds = BROKEN_TIMEOUT_S if reported else evidence.timeout_s  # proving that no order exists can take very long
     budget = Budget(timeout_s=seconds, clock=evidence.clock)
-    verdict = check_linearizable(settle_observed(history.operations, evidence.committed.replay), EtcdModel(), budget)
-    reads = check_reads(history.operations, evidence.committed.replay)
+    replay = evidence.committed.replay
+    verdict = check_linearizable(settle_observed(history.operations, replay), EtcdModel(replay.gaps), budget)
+    reads = check_reads(history.operations, replay)
     findings = [*reported, *reads.findings]
     if findings:
         verdict.validity = Validity.VIOLATION
@@ -196,6 +204,10 @@ CHECKS: dict[str, Check] = {
     "lock": _lock,
     "election": _lock,
     "compaction": _compaction,
+}
+CHECKS_WITHOUT_LOG: dict[str, Check] = {
+    "store": lambda history, _: judged(stale_responses(history.operations), {}),
+    **{name: CHECKS[name] for name in ("register", "append", "lease")},
 }
 
 

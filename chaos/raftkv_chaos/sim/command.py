@@ -12,6 +12,7 @@ from pathlib import Path
 import click
 
 from raftkv.clock import SystemClock
+from raftkv_chaos.command import Names
 from raftkv_chaos.schedule import KINDS
 from raftkv_chaos.sim.campaign import ExecutorError, make_executor, run_case, run_cases
 from raftkv_chaos.sim.case import Case
@@ -58,26 +59,13 @@ class Seeds(click.ParamType):  # type: ignore[type-arg]  # not generic in click 
         return seeds
 
 
-class Kinds(click.ParamType):  # type: ignore[type-arg]  # not generic in click 8.1
-    """Comma-separated kinds of faults."""
-
-    name = "kinds"
-
-    def convert(self, value: object, param: click.Parameter | None, ctx: click.Context | None) -> tuple[str, ...]:
-        """Parses the option; drops duplicates."""
-        names = tuple(dict.fromkeys(name.strip() for name in str(value).split(",") if name.strip() not in {"", "none"}))
-        if unknown := [name for name in names if name not in KINDS]:
-            self.fail(f"unknown: {', '.join(unknown)}. Choose from {', '.join(KINDS)}", param, ctx)
-        return names
-
-
 @click.command(epilog=EXAMPLES)
 @click.option("--seeds", type=Seeds(), default="0..100", show_default=True, help="A seed, or A..B for the seeds from A to B-1.")
 @click.option("--jobs", type=click.IntRange(min=1), default=1, show_default=True, help="Number of processes.")
 @click.option(
     "--nemesis",
     "kinds",
-    type=Kinds(),
+    type=Names(KINDS, "kinds"),
     default=",".join(KINDS),
     show_default=True,
     help="Comma-separated kinds of faults, or none.",
@@ -89,7 +77,7 @@ class Kinds(click.ParamType):  # type: ignore[type-arg]  # not generic in click 
     show_default=True,
     help="What the clients do; with all, the seeds take turns.",
 )
-@click.option("--nodes", type=click.IntRange(1, 7), help="Number of nodes.  [default: from the seed]")
+@click.option("--nodes", type=click.IntRange(1, 7), help="Number of members.  [default: from the seed]")
 @click.option(
     "--time",
     "duration_s",

@@ -72,7 +72,7 @@ def check_etcd(operations: list[Operation], budget: Budget, replay: Replay | Non
     if replay is None:
         return check_linearizable(with_expiries(requests), EtcdModel(), budget)
     if any(entry.observed for entry in replay.entries):
-        return check_linearizable(settle_observed(requests, replay), EtcdModel(), budget)
+        return check_linearizable(settle_observed(requests, replay), EtcdModel(replay.gaps), budget)
     settled = settle(requests, replay)
     verdict = check_linearizable(settled.operations, EtcdModel(), budget)
     verdict.counts |= {

@@ -30,7 +30,7 @@ The messages are events of type `receive` with f `watch`. `process` is the strea
     cancelled   watch_id, revision, compact_revision
     final       revision            the end of the run; all watches had time to reach this revision
 
-If a watch has not reached `final`, the verdict is unknown.
+If a watch has not reached `final`, the verdict is unknown. If the log has gaps, other clients may have compacted at any revision.
 """
 
 from collections.abc import Iterable
@@ -38,7 +38,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from raftkv_jepsen.errors import HistoryError
-from raftkv_jepsen.history import Event, Process
+from raftkv_jepsen.history import Event, Operation, Process, message_at
 from raftkv_jepsen.replay import Change, Replay
 from raftkv_jepsen.store import Row, within
 from raftkv_jepsen.verdict import Finding, Validity, Verdict, judged
@@ -82,6 +82,8 @@ class WatchRecord:
     events: list[ReceivedEvent] = field(default_factory=list)
     progress: int = 0
     in_fragment: bool = False
+    messages: dict[int, Operation] = field(default_factory=dict)
+    """The first message that has each revision, as an event or as progress."""
 
     @property
     def first(self) -> int:
@@ -115,10 +117,10 @@ def check_watches(events: Iterable[Event], replay: Replay) -> Verdict:
         HistoryError: an event lacks a field.
     """
     checker = WatchChecker(replay)
-    for event in events:
+    for place, event in enumerate(events):
         if event.type == "receive" and event.f == "watch":
             try:
-                checker.process_message(event)
+                checker.process_message(message_at(place, event))
             except (KeyError, TypeError, ValueError) as error:
                 raise HistoryError(f"missing or invalid field of a watch event: {error}: {event.value!r:.120}") from error
     return checker.verdict()
@@ -133,10 +135,13 @@ class WatchChecker:
         self._watches: list[WatchRecord] = []
         self._findings: list[Finding] = []
         self._final = 0
+        self._message: Operation | None = None
+        """The message that is being checked."""
 
-    def process_message(self, event: Event) -> None:
+    def process_message(self, event: Operation) -> None:
         """Processes a message of a stream."""
-        fields = dict(event.value)
+        self._message = event
+        fields = dict(event.argument)
         kind = fields["kind"]
         if kind == "create":
             self._on_create_request(event.process, fields)
@@ -163,7 +168,11 @@ class WatchChecker:
                 raise ValueError(f"kind {kind!r}")
 
     def _report(self, name: str, text: str) -> None:
-        self._findings.append(Finding(name, text))
+        self._findings.append(Finding(name, text, () if self._message is None else (self._message,)))
+
+    def _reached(self, watch: WatchRecord, revision: int) -> None:
+        assert self._message is not None
+        watch.messages.setdefault(revision, self._message)
 
     def _on_create_request(self, stream: Process, fields: dict[str, Any]) -> None:
         watch = WatchRecord(
@@ -208,6 +217,7 @@ class WatchChecker:
         for event in received:
             self._check_order(watch, event)
             watch.events.append(event)
+            self._reached(watch, event.revision)
 
     def _check_order(self, watch: WatchRecord, event: ReceivedEvent) -> None:
         """Checks an event against the earlier ones."""
@@ -235,6 +245,7 @@ class WatchChecker:
         if 0 < revision < watch.start - 1:
             self._report("future start", f"{watch.name} starts at {watch.start} and got progress {revision}")
         watch.progress = max(watch.progress, revision)
+        self._reached(watch, revision)
 
     def _on_cancelled(self, watch: WatchRecord, fields: dict[str, Any]) -> None:
         watch.cancelled = True
@@ -242,7 +253,7 @@ class WatchChecker:
         if not compacted:
             return
         following = max(watch.first, watch.last + 1)
-        known = any(compaction.compacted == compacted for compaction in self._replay.compactions)
+        known = self._replay.gaps or any(compaction.compacted == compacted for compaction in self._replay.compactions)
         if not known or following >= compacted + 1:
             self._report(
                 "compacted start", f"{watch.name} at {following} was rejected with compact revision {compacted}, which is wrong"
@@ -271,6 +282,7 @@ class WatchChecker:
         return any(watch.must_receive(change) for change in self._replay.between(max(watch.last + 1, watch.first), self._final))
 
     def _compare(self, watch: WatchRecord) -> None:
+        self._message = next(iter(watch.messages.values()), None)
         self._compacted_start(watch)
         must_receive = [change for change in self._replay.between(watch.first, watch.last) if watch.must_receive(change)]
         if watch.in_fragment:
@@ -282,12 +294,14 @@ class WatchChecker:
             self._report("resumable", text)
         by_place = {(change.revision, change.key): change for change in must_receive}
         for event in watch.events:
+            self._message = watch.messages[event.revision]
             change = by_place.pop((event.revision, event.key), None)
             if change is None:
                 self._report("reliable", f"{watch.name}: {event.type} of {event.key!r} at {event.revision} is not in the log")
             else:
                 self._compare_event(watch, event, change)
         for change in by_place.values():
+            self._message = next(message for revision, message in watch.messages.items() if revision >= change.revision)
             name = "lease delete" if change.by_lease else "reliable"
             self._report(name, f"{watch.name} reached {watch.last} without {change.key!r} at {change.revision}")
 
@@ -322,7 +336,7 @@ class WatchChecker:
             )
 
     def _compacted_by(self, revision: int) -> bool:
-        return any(compaction.compacted >= revision - 1 for compaction in self._replay.compactions)
+        return bool(self._replay.gaps) or any(each.compacted >= revision - 1 for each in self._replay.compactions)
 
 
 def _parse_event(fields: tuple[Any, ...]) -> ReceivedEvent:

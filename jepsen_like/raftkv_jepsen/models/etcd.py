@@ -5,18 +5,22 @@ which keeps the search short. Requests with an unknown outcome stay open. Serial
 checker.
 """
 
-from collections.abc import Hashable, Sequence
+from collections.abc import Hashable, Mapping, Sequence
 
 from raftkv_jepsen.errors import HistoryError
 from raftkv_jepsen.history import UNKNOWN, Operation
 from raftkv_jepsen.models.model import WHOLE, Action, Model, State
-from raftkv_jepsen.store import EMPTY, Range, Store, apply, matches, parse_request, writes
+from raftkv_jepsen.store import EMPTY, Gap, Range, Store, apply, matches, parse_request, writes
 
 
 class EtcdModel(Model):
     """Actions: (request, recorded response, its revision or None). A lease may expire at any time after it was granted."""
 
     name = "etcd"
+
+    def __init__(self, gaps: Mapping[int, int] | None = None) -> None:
+        """`gaps`: the revisions of other clients (`Replay.gaps`). The order of reads within one gap is not checked."""
+        self._gaps = gaps or {}
 
     def initial(self) -> State:
         return EMPTY
@@ -36,9 +40,14 @@ class EtcdModel(Model):
     def step(self, state: State, action: Action) -> Sequence[State]:
         request, recorded, revision = action
         assert isinstance(state, Store)
-        if revision is not None and not 0 <= revision - state.revision <= 1:
+        before = state
+        if revision is not None and revision > state.revision and state.revision in self._gaps:
+            before, _ = apply(state, Gap(min(revision, self._gaps[state.revision])))
+        if revision is not None and not 0 <= revision - before.revision <= 1:
             return ()
-        after, expected = apply(state, request)
+        after, expected = apply(before, request)
+        if after is before:
+            after = state  # the search relies on reads that leave the state as it is
         if recorded is UNKNOWN:
             return (after,)
         return (after,) if matches(expected, recorded) else ()

@@ -33,17 +33,17 @@ class Lists:
     async def __call__(self, context: WorkloadContext, number: int) -> None:
         rng, client = context.new_rng(), context.new_client("append", number)
         while await context.wait_for_next_operation(rng, WORKERS):
-            steps = self._steps(rng)
+            steps = self._steps(rng, client.prefix)
             try:
                 await client.record(HISTORY, "txn", steps, partial(_run, client, steps))
             except NoResponseError:
                 continue
 
-    def _steps(self, rng: Random) -> list[Step]:
+    def _steps(self, rng: Random, prefix: str) -> list[Step]:
         generation = next(self._transactions) // TRANSACTIONS_PER_GENERATION
         steps: list[Step] = []
         for _ in range(rng.randint(1, MAX_STEPS)):
-            key = f"a/{generation}/{rng.randrange(KEYS)}"
+            key = f"{prefix}a/{generation}/{rng.randrange(KEYS)}"
             steps.append(["r", key, None] if rng.random() < 0.5 else ["append", key, next(self._values)])
         return steps
 

@@ -9,8 +9,8 @@ from typing import Any
 
 from raftkv.client.transport.method import Method
 from raftkv.pb import election
+from raftkv_chaos.live.access import MessageStream
 from raftkv_chaos.live.recording_client import NoResponseError, RecordingClient
-from raftkv_chaos.live.streams import MessageStream
 from raftkv_chaos.live.workloads.leases import fresh_lease
 from raftkv_chaos.live.workloads.workload import WorkloadContext
 
@@ -38,7 +38,7 @@ async def stand_for_election(context: WorkloadContext, number: int) -> None:
     while await context.wait_for_next_operation(rng, WORKERS):
         try:
             lease = await fresh_lease(client, rng, TTL_S)
-            await _lead(context, client, rng, await _campaign(client, rng, rng.choice(OFFICES), lease))
+            await _lead(context, client, rng, await _campaign(client, rng, client.prefix + rng.choice(OFFICES), lease))
         except NoResponseError:
             continue
 
@@ -97,9 +97,8 @@ async def _observe(context: WorkloadContext, number: int) -> None:
     """Opens one stream after the other, each to the next node."""
     generation = 0
     while await context.pause(0.1):
-        endpoint = context.endpoints[(number + generation) % len(context.endpoints)]
-        office = OFFICES[generation % len(OFFICES)]
-        stream = MessageStream(endpoint, OBSERVE_PATH, election.LeaderResponse)
+        office = context.access.prefix + OFFICES[generation % len(OFFICES)]
+        stream = MessageStream(context.access, context.endpoint(number + generation), OBSERVE_PATH, election.LeaderResponse)
         try:
             if await stream.open() and await stream.send(election.LeaderRequest(name=office.encode()), last=True):
                 await _follow(context, stream, f"observer{number}.{generation}", office)

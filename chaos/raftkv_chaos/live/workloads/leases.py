@@ -30,6 +30,7 @@ async def fresh_lease(client: RecordingClient, rng: Random, ttl_s: int) -> int:
         return {"id": granted.ID, "ttl": granted.TTL}
 
     await client.record(HISTORY, "lease_grant", {"id": lease_id, "ttl": ttl_s}, send)
+    client.leases.append(lease_id)
     return lease_id
 
 
@@ -45,7 +46,7 @@ async def keep_leases(context: WorkloadContext, number: int) -> None:
 
 
 async def _use_lease(context: WorkloadContext, client: RecordingClient, rng: Random, lease_id: int) -> None:
-    await client.call("put", {"key": f"lease/{lease_id}", "value": "alive", "lease": lease_id})
+    await client.call("put", {"key": f"{client.prefix}lease/{lease_id}", "value": "alive", "lease": lease_id})
     for _ in range(rng.randrange(4)):
         if not await context.pause(rng.random() * 1.5):
             return

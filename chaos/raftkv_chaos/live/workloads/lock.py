@@ -26,7 +26,7 @@ async def hold_locks(context: WorkloadContext, number: int) -> None:
     """One worker: acquires a lock, writes the protected resource, and unlocks or revokes its lease."""
     rng, client = context.new_rng(), context.new_client("lock", number)
     while await context.wait_for_next_operation(rng, WORKERS):
-        name = f"lock{rng.randrange(LOCKS)}"
+        name = f"{client.prefix}lock{rng.randrange(LOCKS)}"
         try:
             lease = await fresh_lease(client, rng, TTL_S)
             held = await _lock(client, name, lease)
@@ -60,7 +60,7 @@ async def _write_protected(
     key, create = held["key"], held["create"]
     if not create:
         return
-    resource = f"guarded/{name}"
+    resource = f"{client.prefix}guarded/{name.removeprefix(client.prefix)}"
 
     async def send() -> bool:
         put = ["put", {"key": resource, "value": f"{create} {rng.getrandbits(40)}"}]

@@ -34,7 +34,7 @@ class Registers:
 
     async def _run_operation(self, client: RecordingClient, rng: Random) -> None:
         generation = next(self._operations) // (KEYS * OPERATIONS_PER_KEY)
-        key = f"r/{generation}/{rng.randrange(KEYS)}"
+        key = f"{client.prefix}r/{generation}/{rng.randrange(KEYS)}"
         share = rng.random()
         if share < 0.08:
             await client.call("range", {"key": key, "serializable": True})

@@ -9,14 +9,14 @@ from random import Random
 from typing import Any
 
 from raftkv.pb import kv, rpc
-from raftkv_chaos.live import ballast
+from raftkv_chaos.live.access import watch_stream
 from raftkv_chaos.live.recording_client import row
-from raftkv_chaos.live.streams import watch_stream
 from raftkv_chaos.live.workloads.workload import WorkloadContext
 
 HISTORY = "watch"
 WORKERS = 5
-RANGES = ((ballast.END.decode(), "\0"), ("r/", "r0"), ("a/", "a0"), ("lock", "locl"), ("lease/", "lease0"), ("r/0/0", ""))
+STARTS = ("", "r/", "a/", "lock", "lease/", None)
+"""How the watched keys begin. None: the single key of the first register."""
 FILTERS = {"noput": rpc.WatchCreateRequest.NOPUT, "nodelete": rpc.WatchCreateRequest.NODELETE}
 MAX_WATCHES_PER_STREAM = 3
 SILENCE_S = 0.4
@@ -45,7 +45,7 @@ class Watches:
         rng = context.new_rng()
         generation = 0
         while True:
-            endpoint = context.endpoints[(number + generation) % len(context.endpoints)]
+            endpoint = context.endpoint(number + generation)
             watcher = WatchStream(context, f"watch{number}.{generation}", endpoint, rng, self.progress)
             if await watcher.run():
                 return
@@ -61,7 +61,7 @@ class WatchStream:
         self._name = name
         self._rng = rng
         self._progress = progress
-        self._stream = watch_stream(endpoint)
+        self._stream = watch_stream(context.access, endpoint)
         self._requested: dict[int, tuple[str, int]] = {}
         """Watch id: (name, start revision)."""
         self._reached: dict[int, int] = {}
@@ -78,7 +78,8 @@ class WatchStream:
 
     async def _create(self) -> bool:
         for watch_id in range(1, self._rng.randint(1, MAX_WATCHES_PER_STREAM) + 1):
-            key, end = self._rng.choice(RANGES)
+            access, keys = self._context.access, self._rng.choice(STARTS)
+            key, end = (f"{access.prefix}r/0/0", "") if keys is None else access.keys(keys)
             start, previous = self._start(), self._rng.random() < 0.5
             filters = self._rng.choice(([], [], [], ["noput"], ["nodelete"]))
             name = f"{self._name}/{watch_id}"
@@ -130,7 +131,9 @@ class WatchStream:
 
     def _on_response(self, response: rpc.WatchResponse) -> None:
         revision, watch_id = response.header.revision, response.watch_id
-        if response.created and not response.canceled:
+        if response.created and response.canceled:
+            self._ends_at = 0.0  # rejected, for example because the token has expired
+        elif response.created:
             name, start = self._requested.get(watch_id, ("?", 0))
             self._reached[watch_id] = max(0, start - 1)  # a watch from a future revision gets nothing before it
             self._note("created", watch=name, watch_id=watch_id, revision=revision)

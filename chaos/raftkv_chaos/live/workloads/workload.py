@@ -1,12 +1,12 @@
 """Common parts of all workloads: clients that use one node or all, random numbers, and the rate of operations."""
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from random import Random
 from typing import Protocol
 
-from raftkv.client import Client
+from raftkv_chaos.live.access import Access
 from raftkv_chaos.live.recorder import HistoryRecorder
 from raftkv_chaos.live.recording_client import RecordingClient
 
@@ -28,7 +28,7 @@ class WorkloadContext:
     """The environment of a workload. `rate` is the number of operations per second of all its workers together."""
 
     recorder: HistoryRecorder
-    endpoints: Sequence[str]
+    access: Access
     rng: Random
     rate: float
     horizon: Horizon
@@ -36,16 +36,20 @@ class WorkloadContext:
     """Whether watches may request progress (`Target`)."""
     ending: asyncio.Event = field(default_factory=asyncio.Event)
     """Set when no new operations should start."""
-    clients: list[Client] = field(default_factory=list)
+    clients: list[RecordingClient] = field(default_factory=list)
 
     def new_client(self, name: str, number: int) -> RecordingClient:
         """Creates a worker's client. Every second worker uses a single node and is affected by its faults; the others use all
         nodes.
         """
-        known = self.endpoints if number % 2 else [self.endpoints[number // 2 % len(self.endpoints)]]
-        client = Client(known, timeout=CALL_TIMEOUT_S, dial_timeout=DIAL_TIMEOUT_S, rng=self.new_rng())
-        self.clients.append(client)
-        return RecordingClient(f"{name}{number}", client, self.recorder)
+        known = [] if number % 2 else [self.endpoint(number // 2)]
+        client = self.access.client(known, timeout=CALL_TIMEOUT_S, dial_timeout=DIAL_TIMEOUT_S, rng=self.new_rng())
+        self.clients.append(RecordingClient(f"{name}{number}", client, self.recorder, self.access.prefix))
+        return self.clients[-1]
+
+    def endpoint(self, number: int) -> str:
+        """Returns the endpoints in turn."""
+        return self.access.endpoints[number % len(self.access.endpoints)]
 
     def new_rng(self) -> Random:
         """Returns a random generator for one worker, independent of the others."""
@@ -64,11 +68,6 @@ class WorkloadContext:
         """Waits for the worker's next operation. Returns whether to continue."""
         return await self.pause(rng.expovariate(self.rate / workers))
 
-    async def close(self) -> None:
-        """Closes the clients."""
-        for client in self.clients:
-            await client.close()
-
 
 class Workload(Protocol):
     """The coroutine of a worker, which returns soon after `ending` is set."""
@@ -80,7 +79,6 @@ class Workload(Protocol):
 class WorkloadSpec:
     """A workload: the number of its workers, its share of the rate, and how to create it."""
 
-    name: str
     workers: int
     rate: float
     create: Callable[[], Workload]

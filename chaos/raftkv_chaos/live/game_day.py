@@ -1,0 +1,143 @@
+"""A game day: a run on an operator's cluster, which other clients use at the same time.
+
+It writes only below its prefix, and revokes only leases that it was granted. The operator or the operator's commands cause the faults.
+
+| signal | effect |
+|---|---|
+| first | the load ends once a running command has; everything is checked |
+| second | the command gets SIGTERM, and the run no longer waits for the cluster, except to clean up |
+| during the cleanup | the run prints the command that cleans up |
+"""
+
+import asyncio
+import os
+import shlex
+import signal
+import subprocess
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import replace
+
+from raftkv.clock import Clock
+from raftkv.errors import OutcomeUnknownError, PermissionDeniedError, RaftKVError
+from raftkv_chaos.live.errors import LiveError
+from raftkv_chaos.live.figures import FaultSpan
+from raftkv_chaos.live.recording_client import NoResponseError, RecordingClient
+from raftkv_chaos.live.run import Run, RunOptions, Worker, on_signals
+from raftkv_chaos.live.target import ETCD_WITH_KNOWN_VIOLATIONS, with_known_violations
+from raftkv_jepsen.verdict import Validity, judged
+
+CLEANUP_TIMEOUT_S = 15.0
+
+
+class GameDay(Run):
+    """A run on the cluster of `options.access`."""
+
+    def __init__(self, options: RunOptions, clock: Clock, log: Callable[[str], None]) -> None:
+        assert options.access is not None
+        assert options.access.prefix, "without a prefix, the cleanup would delete all keys"
+        super().__init__(options, options.access, clock, log)
+        self._ending = asyncio.Event()
+        self._has_written = False
+
+    def _interrupt(self, steps: Worker) -> None:
+        if self._ending.is_set() or not self._contexts:
+            super()._interrupt(steps)
+            return
+        self.outcome.interrupted = True
+        self._ending.set()
+        self._print_line("interrupted: finishing, checking and cleaning up; interrupt again to wait for less")
+
+    async def _start(self, tasks: asyncio.TaskGroup) -> None:  # noqa: ARG002  (it starts no process)
+        prefix, clusters = self._access.prefix, set()
+        try:
+            for endpoint in self._access.endpoints:
+                async with self._access.client([endpoint], wait_for_ready=False) as client:
+                    header = (await client.range(prefix, prefix=True)).header
+                clusters.add(header.cluster_id)
+            if len(clusters) > 1:
+                raise LiveError("the endpoints belong to different clusters")
+            self._has_written = True
+            await self._access.members[endpoint].put(f"{prefix}last", "")
+        except RaftKVError as error:
+            self._has_written &= not isinstance(error, PermissionDeniedError)
+            raise LiveError(f"cannot use the keys below {prefix} at {endpoint}: {error}") from error
+        self._change_recorder.revision = self._watches.progress.newest = header.revision
+        with suppress(RaftKVError):  # some versions of etcd permit Status only to root
+            if (await self._access.members[endpoint].status()).version == ".".join(map(str, ETCD_WITH_KNOWN_VIOLATIONS)):
+                self._options = replace(
+                    self._options, target=replace(with_known_violations(self._options.target), skipped_workloads={})
+                )
+        self._print_line(f"game day with the keys below {prefix}")
+
+    async def _cause_faults(self) -> None:
+        """Spreads the commands evenly over the time. Each begins only after the last has succeeded, and a write as well."""
+        begin, commands = self._recorder.now(), self._options.nemeses
+        for number, command in enumerate(commands, 1):
+            await self._wait_until(begin + self._options.seconds * number / (len(commands) + 1))
+            if not await self._write_last() or self._ending.is_set():
+                return
+            if status := await self._run_command(command):
+                self._add_finding("faults", "failed", f"{command} exited with {status}", Validity.UNKNOWN)
+                return
+            self._verdicts["faults"] = judged([], {"commands": number})
+        await self._wait_until(begin + self._options.seconds)
+
+    async def _wait_until(self, time: float) -> None:
+        with suppress(TimeoutError):
+            await asyncio.wait_for(self._ending.wait(), time - self._recorder.now())
+
+    async def _run_command(self, command: str) -> int:
+        """The command has a session of its own, so that Ctrl-C does not end it between stopping a member and starting it."""
+        self._print_line(f"fault: {command}")
+        process = await asyncio.create_subprocess_shell(command, stdin=subprocess.DEVNULL, start_new_session=True)
+        begin = self._recorder.fault(command, "start")
+        try:
+            status = await process.wait()
+        finally:
+            self._spans.append(FaultSpan(command, begin, self._recorder.fault(command, "stop")))
+            if process.returncode is None:
+                with suppress(ProcessLookupError):
+                    os.killpg(process.pid, signal.SIGTERM)
+                self._print_line(f"ended with SIGTERM, so its fault may remain: {command}")
+        self._print_line(f"the command exited with {status}")
+        return status
+
+    async def _heal(self) -> None:
+        """Reads all keys at each member, which `store` compares with the log. Their histories may have been compacted."""
+        key, end = self._access.keys()
+        for endpoint, client in self._access.members.items():
+            try:
+                await RecordingClient(endpoint, client, self._recorder, key).call("range", {"key": key, "range_end": end})
+            except NoResponseError as error:
+                self.outcome.skipped[f"the last read at {endpoint}"] = str(error)
+
+    async def _stop(self) -> None:
+        if not self._has_written:
+            return
+        prefix = self._access.prefix
+        try:
+            async with asyncio.timeout(CLEANUP_TIMEOUT_S) as timeout:
+                on_signals(lambda: None if timeout.expired() else timeout.reschedule(0))
+                await self._clean_up()
+        except (TimeoutError, RaftKVError) as error:
+            endpoints = ",".join(self._access.endpoints)
+            command = shlex.join(["raftkv", "del", "--endpoints", endpoints, "--prefix", "--", prefix])
+            text = f"{str(error) or 'no response'}. The leases expire by themselves; to delete the keys, run with your credentials: {command}"
+            self._add_finding("cleanup", "keys remain", text, Validity.UNKNOWN)
+            self._print_line(f"could not clean up: {text}")
+        else:
+            self._print_line(f"deleted the keys below {prefix}, and revoked the run's leases")
+
+    async def _clean_up(self) -> None:
+        """Revokes the leases first, because a request for a lock may still be waiting, and could create a key."""
+        workers = [worker for context in self._contexts for worker in context.clients]
+        for worker in workers:
+            await worker.raw.close()
+        async with self._access.client() as client:
+            revocations = [client.lease_revoke(lease) for worker in workers for lease in worker.leases]
+            await asyncio.gather(*revocations, return_exceptions=True)  # most have ended, and the others will
+            while True:
+                with suppress(OutcomeUnknownError):
+                    await client.delete(self._access.prefix, prefix=True, timeout=2 * CLEANUP_TIMEOUT_S)
+                    return

@@ -1,0 +1,141 @@
+"""`raftkv-chaos run --endpoints` on clusters that the tests start, and that other clients use."""
+
+import json
+import shlex
+import shutil
+import signal
+
+import click
+import pytest
+from click.testing import CliRunner
+
+from raftkv.client import BlockingClient
+from raftkv.client.transport.method import LEASE_LEASES
+from raftkv.pb import rpc
+from raftkv_chaos.live import game_day
+from raftkv_chaos.live import run as steps
+from raftkv_chaos.live.command import run
+from raftkv_chaos.live.committed_log import CommittedLog
+from raftkv_cli.root import raftkv
+from raftkv_jepsen.checkers import check_etcd
+from raftkv_jepsen.linearizability.budget import Budget
+from tests.chaos.test_verdicts import history, put
+from tests.harness.raftkv import RaftkvCluster
+
+
+@pytest.fixture
+def member(tmp_path):
+    with RaftkvCluster(tmp_path / "cluster") as cluster:
+        yield cluster.nodes[0]
+
+
+@pytest.fixture
+def play(member, tmp_path, monkeypatch):
+    """Runs a game day, and calls `on[words]` at each line of output with these words. Returns the exit code and the verdicts."""
+
+    def play(options, on):
+        def echo(line, **_):
+            print(line)  # noqa: T201
+            for words, action in on.items():
+                if words in line:
+                    action()
+
+        monkeypatch.setattr(click, "echo", echo)
+        done = CliRunner().invoke(
+            run,
+            ["--endpoints", member.endpoint, "--folder", str(tmp_path / "run"), *shlex.split(options)],
+            catch_exceptions=False,
+        )
+        print(done.output)  # noqa: T201
+        return done.exit_code, json.loads((tmp_path / "run" / "verdicts.json").read_text())["verdicts"]
+
+    return play
+
+
+def test_sigterm_ends_a_game_day_with_all_checks_and_leaves_the_cluster_as_it_was(member, play):
+    with BlockingClient(member.endpoint, timeout=60) as other:
+        lease = other.lease_grant(600).ID
+        first = other.put("raftkv-chaos/mine", "1", lease=lease).header.revision
+        other.put("raftkv-chaos/mine", "2", lease=lease)
+        on = {"fault:": lambda: other.put("other", "1"), "exited with": lambda: signal.raise_signal(signal.SIGTERM)}
+        code, verdicts = play("--time 1 --rate 60 --fault true --fault 'exit 1'", on)
+        assert [row.key for row in other.range(b"\0", from_key=True).kvs] == [b"other", b"raftkv-chaos/mine"]
+        assert other.range("raftkv-chaos/mine", revision=first).kvs[0].value == b"1"
+        assert lease in [each.ID for each in other.call(LEASE_LEASES, rpc.LeaseLeasesRequest()).leases]
+    assert code == 2
+    assert verdicts["faults"]["counts"] == {"commands": 1}
+    assert verdicts["log"]["validity"] == "ok"
+    assert all("void" in finding for verdict in verdicts.values() for finding in verdict["findings"])
+
+
+def test_a_restore_from_an_old_backup_is_a_violation(member, play, tmp_path):
+    def restart(change):
+        member.kill()
+        change()
+        member.start()
+
+    def restore():
+        shutil.rmtree(member.data)
+        shutil.copytree(tmp_path / "backup", member.data)
+
+    restart(lambda: shutil.copytree(member.data, tmp_path / "backup"))
+    with BlockingClient(member.endpoint, timeout=60) as other:
+        for number in range(20):
+            other.put("other", str(number))
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(steps, "CONVERGENCE_TIMEOUT_S", 0.1)
+        options = "--time 1 --rate 60 --workload register --command-timeout 60s --fault 'true restore'"
+        code, verdicts = play(options, {"fault: true restore": lambda: restart(restore)})
+    assert code == 1
+    assert verdicts["store"]["validity"] == "violation"
+    assert "member " + member.endpoint in (tmp_path / "run" / "store.html").read_text()
+
+
+def test_the_printed_command_cleans_up_after_a_cluster_that_was_away(member, play, monkeypatch):
+    monkeypatch.setattr(game_day, "CLEANUP_TIMEOUT_S", 0.1)
+    monkeypatch.setattr(steps, "CONVERGENCE_TIMEOUT_S", 0.1)
+    monkeypatch.setattr(steps, "LAST_WRITE_TIMEOUT_S", 0.1)
+    monkeypatch.setattr(game_day.GameDay, "_cause_faults", lambda _: steps.asyncio.to_thread(member.kill))
+    code, verdicts = play("--workload none --prefix 'my keys' --command-timeout 2s", {})
+    assert code == 2
+    member.start()
+    command = shlex.split(verdicts["cleanup"]["findings"][0].partition("credentials: ")[2])
+    with BlockingClient(member.endpoint, timeout=60) as other:
+        assert other.range("my keys/", prefix=True).count == 1
+        assert CliRunner().invoke(raftkv, command[1:]).exit_code == 0
+        assert other.range("my keys/", prefix=True).count == 0
+
+
+@pytest.mark.parametrize(
+    ("options", "message"),
+    [
+        ("--endpoints= --nemesis kill", "--nemesis is for a cluster that the run starts"),
+        ("--endpoints= --workload register,compaction", "never compacts"),
+        ("--fault true", "--fault needs --endpoints"),
+        ("--user me:secret", "--user needs --endpoints"),
+    ],
+)
+def test_options_that_make_no_sense_are_rejected_in_one_line(options, message):
+    done = CliRunner().invoke(run, options.split())
+    assert (done.exit_code, done.stderr.count("\n")) == (2, 1)
+    assert message in done.stderr
+
+
+BASE = 5_000_000_000
+
+
+@pytest.mark.parametrize(
+    ("value", "revision", "validity"), [("1", 5, "ok"), ("2", 9, "ok"), ("1", 9, "violation"), ("2", 8, "violation")]
+)
+def test_reads_between_the_writes_of_other_clients_are_checked(value, revision, validity):
+    changes = {BASE: [put("a", "1", BASE)], BASE + 9: [put("a", "2", BASE + 9, create=BASE, version=2)]}
+    row = ["a", value, BASE, BASE + 9 * (value == "2"), int(value), 0]
+    found = history(
+        ("invoke", "p", "put", {"key": "a", "value": "1"}),
+        ("ok", "p", "put", {"revision": BASE}),
+        ("invoke", "p", "put", {"key": "a", "value": "2"}),
+        ("invoke", "q", "range", {"key": "a"}),
+        ("ok", "q", "range", {"kvs": [row], "count": 1, "revision": BASE + revision}),
+    )
+    replay = CommittedLog(changes, BASE + 9, shared=True).replay
+    assert check_etcd(found.operations, Budget(), replay).validity == validity
