@@ -1,24 +1,29 @@
 """The report of a verdict: a self-contained HTML file, in light and dark.
 
-Each process has a row, and each operation a bar from its call to its end; faults are shaded. If there is a longest linearizable
-prefix, its operations are highlighted and numbered in the order that explains them, and the first operation that no order
-explains is red. Only the part of a long history around that operation is drawn.
+Each process has a row, and each operation a bar from its call to its end. Above them are lanes for the time, the leader and the faults.
+The operations of the first finding are red, and the page opens at the last of them; a finding without operations has a red line at its
+time. If there is a longest linearizable prefix, its operations are highlighted and numbered in the order that explains them. Only the
+part of a long history around the failure is drawn.
 """
 
-from collections.abc import Sequence
+from bisect import bisect_left
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from html import escape
+from itertools import pairwise
 
-from raftkv_jepsen.history import FaultPeriod, History, Operation, Process
+from raftkv_jepsen.history import LEADER, FaultPeriod, History, Operation, Process, message_at
 from raftkv_jepsen.verdict import Verdict
 
 MAX_DRAWN = 2_000
 """The largest number of operations on the time line; browsers are slow with more."""
 ROW = 26
-LEFT = 90
-TOP = 24
+LEFT = 150
 EVENT_WIDTH = 14
+EVENTS_PER_TICK = 12
 MAX_LISTED = 25
+MAX_FINDING_LETTERS = 600
+"""Of the finding above the time line, which must stay on the first screen."""
 
 STYLE = """
 :root { color-scheme: light dark; --paper: #fff; --ink: #1a1a1a; --soft: #777; --line: #ddd; --done: #4a90d9; --rest: #c9d3dd;
@@ -30,60 +35,109 @@ body { background: var(--paper); color: var(--ink); font: 15px/1.5 system-ui, sa
 h1 span { padding: .1em .5em; border-radius: .3em; color: #fff; background: var(--done); }
 h1 span.violation { background: var(--bad); } h1 span.unknown { background: #b58105; }
 table { border-collapse: collapse; } td, th { padding: .15rem .9rem .15rem 0; text-align: left; vertical-align: top; }
-.line { overflow-x: auto; border: 1px solid var(--line); border-radius: .4rem; }
-svg { display: block; } svg text { font: 11px system-ui, sans-serif; fill: var(--ink); }
+.line { overflow: auto; max-height: 62vh; border: 1px solid var(--line); border-radius: .4rem; font-size: 11px; }
+.lanes { position: sticky; top: 0; z-index: 2; background: var(--paper); border-bottom: 1px solid var(--soft); }
+.lane { position: relative; height: 20px; line-height: 20px; white-space: nowrap; } .rows { display: flex; }
+.lane div { position: absolute; top: 1px; bottom: 1px; border-left: 1px solid var(--soft); overflow: clip; }
+.lane span { position: sticky; left: 150px; padding: 0 4px; } .leader { background: #2da44e44; } div.fault { background: var(--fault); }
+.name { position: sticky; left: 0; z-index: 1; display: block; flex: none; box-sizing: border-box; width: 150px; padding-left: 6px;
+  background: var(--paper); white-space: nowrap; overflow: hidden; } .rows .name { line-height: 26px; }
+#failure { stroke: var(--bad); stroke-width: 2; } p, li { overflow-wrap: anywhere; }
+svg { display: block; flex: none; margin-left: -150px; } svg text { font: 11px system-ui, sans-serif; fill: var(--ink); }
 .row { stroke: var(--line); } .rest { fill: var(--rest); } .done { fill: var(--done); } .bad { fill: var(--bad); }
-.open { stroke: var(--soft); stroke-dasharray: 4 3; fill-opacity: .45; } .fault { fill: var(--fault); }
+.open { stroke: var(--soft); stroke-dasharray: 4 3; fill-opacity: .45; }
 svg text.in { fill: #fff; pointer-events: none; } svg .rest + text.in { fill: var(--ink); }
 code { font-size: 13px; } .soft { color: var(--soft); }
 """
+FOCUS = ' class="focus"'
+OPEN_AT_FAILURE = """<script>
+const line = document.querySelector(".line"), box = line.getBoundingClientRect();
+const failure = document.getElementById("failure").getBoundingClientRect();
+const bar = (document.querySelector(".focus") || line).getBoundingClientRect();
+line.scrollTo(failure.left - box.left - box.width * 0.7, bar.top - box.top - box.height * 0.7);
+</script>"""
 
 
 @dataclass(frozen=True, slots=True)
 class TimeScale:
     """Converts positions to pixels. All events have the same distance, because the order matters and not the duration."""
 
-    places: dict[int, int]
-    ends: tuple[int, int]
+    places: list[int]
 
     def x(self, place: int | None) -> int:
-        """Returns the pixel of a position; None is the right edge."""
-        if place is None or place > self.ends[1]:
-            return LEFT + EVENT_WIDTH * (len(self.places) + 1)
-        if place < self.ends[0]:
-            return LEFT
-        return LEFT + EVENT_WIDTH * (self.places[place] + 1)
+        """Returns the pixel of a position, or of the next one that is drawn; None is the right edge."""
+        return LEFT + EVENT_WIDTH * (1 + (len(self.places) if place is None else bisect_left(self.places, place)))
+
+    def shows(self, period: FaultPeriod) -> bool:
+        """Returns whether a period overlaps the time line."""
+        return period.begin <= self.places[-1] and (period.end is None or period.end >= self.places[0])
 
 
-def render(title: str, history: History, verdict: Verdict) -> str:
-    """Returns the HTML document."""
-    operations = _window(history.operations, verdict)
+@dataclass(frozen=True, slots=True)
+class Failure:
+    """Where the first finding is in the history: its operations, and the position at which it shows, if that is known."""
+
+    operations: list[Operation]
+    place: int | None
+
+
+def render(title: str, history: History, verdict: Verdict, at_s: float | None = None) -> str:
+    """Returns the HTML document. `at_s`: the time of a failure that names no operation."""
+    named = verdict.findings[0].operations if verdict.findings else ()
+    streams = {operation.process for operation in named}
+    messages = [
+        message_at(n, each) for n, each in enumerate(history.events) if each.type == "receive" and each.process in streams
+    ]
+    everything = sorted([*history.operations, *messages], key=lambda operation: operation.call)
+    failure = _locate(history, everything, verdict, at_s)
+    operations = _window(everything, failure)
+    first = "".join(
+        f"<p><b>{escape(each.name)}</b>: {escape(each.text[:MAX_FINDING_LETTERS])}</p>" for each in verdict.findings[:1]
+    )
     return "\n".join(
         [
             '<!doctype html><html lang="en"><head><meta charset="utf-8">',
             f"<title>{escape(title)}: {verdict.validity}</title><style>{STYLE}</style></head><body>",
-            f'<h1>{escape(title)} <span class="{verdict.validity}">{verdict.validity}</span></h1>',
-            _figures(verdict),
+            f'<h1>{escape(title)} <span class="{verdict.validity}">{verdict.validity}</span></h1>{first}',
+            *_time_line(operations, history, verdict, failure),
+            _omission_note(len(operations), len(everything)),
             _findings(verdict),
-            _time_line(operations, history.faults, verdict),
-            _omission_note(len(operations), len(history.operations)),
             _prefix(verdict),
+            _figures(verdict),
             "</body></html>\n",
         ]
     )
 
 
-def _window(operations: Sequence[Operation], verdict: Verdict) -> list[Operation]:
+def _identity(operation: Operation) -> tuple[Process, str, float]:
+    """Checkers move operations to other positions, but keep their times."""
+    return operation.process, operation.f, operation.call if operation.call_time is None else operation.call_time
+
+
+def _locate(history: History, operations: Sequence[Operation], verdict: Verdict, at_s: float | None) -> Failure:
+    """An operation that the history lacks, such as one of the cluster, is located by its time or by the prefix before it."""
+    named = verdict.findings[0].operations if verdict.findings else ()
+    found = []
+    for wanted in named:
+        same = [each for each in operations if _identity(each) == _identity(wanted)]
+        found += [each for each in same if each.argument == wanted.argument][:1] or same[:1]
+    if found:
+        return Failure(found, found[-1].call if found[-1].end is None else found[-1].end)
+    times = [*(each.end_time for each in (*verdict.prefix, *named)), at_s] if verdict.findings else []
+    time = next((each for each in reversed(times) if each is not None), None)
+    if time is None:
+        return Failure([], None)
+    return Failure([], next((n for n, event in enumerate(history.events) if (event.time or 0) > time), len(history.events)))
+
+
+def _window(operations: Sequence[Operation], failure: Failure) -> list[Operation]:
     """Returns the operations to draw: all, those on the object with the violation, or those around the violation."""
     shown = list(operations)
-    focus = verdict.impossible
-    if focus is None and verdict.findings and verdict.findings[0].operations:
-        focus = verdict.findings[0].operations[-1]
-    if len(shown) > MAX_DRAWN and focus is not None and focus.key is not None:
-        shown = [operation for operation in shown if operation.key == focus.key]
-    if len(shown) <= MAX_DRAWN:
-        return shown
-    middle = next((n for n, operation in enumerate(shown) if focus is not None and operation.call >= focus.call), 0)
+    if len(shown) > MAX_DRAWN and failure.operations and (key := failure.operations[-1].key) is not None:
+        shown = [operation for operation in shown if operation.key == key]
+    middle = bisect_left(
+        shown, failure.operations[-1].call if failure.operations else failure.place or 0, key=lambda each: each.call
+    )
     begin = max(0, min(middle - MAX_DRAWN * 3 // 4, len(shown) - MAX_DRAWN))
     return shown[begin : begin + MAX_DRAWN]
 
@@ -101,69 +155,82 @@ def _findings(verdict: Verdict) -> str:
         f"<li><b>{escape(finding.name)}</b>: {escape(finding.text)}</li>" for finding in verdict.findings[:MAX_LISTED]
     )
     more = len(verdict.findings) - MAX_LISTED
-    return f"<ul>{items}</ul>" + (f'<p class="soft">and {more} more</p>' if more > 0 else "")
-
-
-def _time_line(operations: list[Operation], faults: list[FaultPeriod], verdict: Verdict) -> str:
-    if not operations:
-        return '<p class="soft">No operations to draw.</p>'
-    scale = _scale(operations)
-    rows: dict[Process, int] = {}
-    for operation in operations:
-        rows.setdefault(operation.process, len(rows))
-    order = {(operation.process, operation.call): number for number, operation in enumerate(verdict.prefix, 1)}
-    width, height = scale.x(None) + 20, TOP + ROW * len(rows) + 10
-    parts = [f'<div class="line"><svg width="{width}" height="{height}" role="img" aria-label="operations by process">']
-    parts.extend(_fault(fault, scale, height) for fault in faults if _visible(fault, scale))
-    for process, row in rows.items():
-        y = TOP + ROW * row + ROW // 2
-        parts.append(f'<line class="row" x1="{LEFT}" x2="{width}" y1="{y}" y2="{y}"/>')
-        parts.append(f'<text x="6" y="{y + 4}">{escape(f"process {process}")}</text>')
-    parts.extend(_bar(operation, scale, rows[operation.process], order, verdict.impossible) for operation in operations)
-    parts.append("</svg></div>")
-    return "\n".join(parts)
-
-
-def _scale(operations: list[Operation]) -> TimeScale:
-    marks = sorted({place for o in operations for place in (o.call, o.end) if place is not None})
-    return TimeScale({place: number for number, place in enumerate(marks)}, (marks[0], marks[-1]))
-
-
-def _visible(fault: FaultPeriod, scale: TimeScale) -> bool:
-    return fault.begin <= scale.ends[1] and (fault.end is None or fault.end >= scale.ends[0])
-
-
-def _nearest(place: int, scale: TimeScale) -> int:
-    """Returns the next position of an operation: a fault begins between two, and is drawn from the later one."""
-    return min((mark for mark in scale.places if mark >= place), default=scale.ends[1])
-
-
-def _fault(fault: FaultPeriod, scale: TimeScale, height: int) -> str:
-    begin = scale.x(_nearest(fault.begin, scale))
-    end = scale.x(None if fault.end is None else _nearest(fault.end, scale))
-    return (
-        f'<rect class="fault" x="{begin}" y="0" width="{max(end - begin, 3)}" height="{height}"/>'
-        f'<text x="{begin + 3}" y="14">{escape(fault.name)}</text>'
+    return (f"<h2>Findings</h2><ul>{items}</ul>" if items else "") + (
+        f'<p class="soft">and {more} more</p>' if more > 0 else ""
     )
 
 
-def _bar(
-    operation: Operation,
-    scale: TimeScale,
-    row: int,
-    order: dict[tuple[Process, int], int],
-    impossible: Operation | None,
-) -> str:
-    number = order.get((operation.process, operation.call))
-    is_impossible = impossible is not None and (operation.process, operation.call) == (impossible.process, impossible.call)
-    css_class = "bad" if is_impossible else "rest" if number is None and order else "done"
+def _time_line(operations: list[Operation], history: History, verdict: Verdict, failure: Failure) -> Iterator[str]:
+    places = {place for each in operations for place in (each.call, each.end)} | {failure.place}
+    scale = TimeScale(sorted(place for place in places if place is not None))
+    if not scale.places:
+        yield '<p class="soft">No operations to draw.</p>'
+        return
+    rows = {process: row for row, process in enumerate(dict.fromkeys(operation.process for operation in operations))}
+    order = {_identity(operation): number for number, operation in enumerate(verdict.prefix, 1)}
+    width, height = scale.x(None) + 300, ROW * len(rows) + 10
+    faults = [fault for fault in history.faults if scale.shows(fault)]
+    yield f'<div class="line"><div class="lanes" style="width:{width}px">'
+    yield from _lanes("time", _ticks(history, scale), scale, width)
+    yield from _lanes("leader", [term for term in _leaders(history) if scale.shows(term)], scale, width)
+    yield from _lanes("fault", faults, scale, width)
+    yield f'</div><div class="rows" style="width:{width}px"><div class="name">'
+    yield "<br>".join(escape(f"process {process}") for process in rows)
+    yield f'</div><svg width="{width}" height="{height}" role="img" aria-label="operations by process">'
+    for row in rows.values():
+        yield f'<line class="row" x1="{LEFT}" x2="{width}" y1="{ROW * row + ROW // 2}" y2="{ROW * row + ROW // 2}"/>'
+    for operation in operations:
+        number = order.get(_identity(operation))
+        css_class = "bad" if operation in failure.operations else "rest" if number is None and order else "done"
+        yield _bar(operation, scale, rows[operation.process], number, css_class, focus=[operation] == failure.operations[-1:])
+    if failure.place is not None:
+        yield f'<line id="failure" x1="{scale.x(failure.place)}" x2="{scale.x(failure.place)}" y1="0" y2="{height}"/>'
+    yield "</svg></div></div>" + ("" if failure.place is None else OPEN_AT_FAILURE)
+
+
+def _ticks(history: History, scale: TimeScale) -> Iterator[FaultPeriod]:
+    for place, following in pairwise([*scale.places[::EVENTS_PER_TICK], None]):
+        if place is not None and place < len(history.events) and (time := history.events[place].time) is not None:
+            yield FaultPeriod(f"{time:.3f} s", place, following)
+
+
+def _leaders(history: History) -> Iterator[FaultPeriod]:
+    """Each leader's period lasts until the next one is known."""
+    places = [place for place, event in enumerate(history.events) if event.type == "receive" and event.f == LEADER]
+    for place, following in zip(places, [*places[1:], None], strict=False):
+        value = history.events[place].value
+        fields = dict(each for each in value if isinstance(each, tuple) and len(each) == 2) if isinstance(value, tuple) else {}
+        yield FaultPeriod(f"member {fields.get('member')}, term {fields.get('term')}", place, following)
+
+
+def _lanes(kind: str, periods: Iterable[FaultPeriod], scale: TimeScale, width: int) -> Iterator[str]:
+    """Periods that overlap get further lanes. A period's label stays visible while the page is scrolled."""
+    lanes: list[list[str]] = []
+    ends: list[int] = []
+    for period in sorted(periods, key=lambda each: each.begin):
+        left = scale.x(period.begin)
+        right = width if period.end is None else scale.x(period.end)
+        if kind == "fault":
+            right = max(right, left + 4)
+        lane = next((number for number, end in enumerate(ends) if end <= left), len(lanes))
+        if lane == len(lanes):
+            lanes.append([])
+            ends.append(0)
+        ends[lane], name = right, escape(period.name)
+        lanes[lane].append(
+            f'<div class="{kind}" style="left:{left}px;width:{right - left}px" title="{name}"><span>{name}</span></div>'
+        )
+    yield from (f'<div class="lane"><b class="name">{kind}</b>{"".join(lane)}</div>' for lane in lanes)
+
+
+def _bar(operation: Operation, scale: TimeScale, row: int, number: int | None, css_class: str, *, focus: bool) -> str:
     begin, end = scale.x(operation.call), scale.x(operation.end)
-    y = TOP + ROW * row + 4
+    y = ROW * row + 4
     label = _label(operation, (end - begin) // 6)
     place = "" if number is None else f"\nnumber {number} in the order"
     return (
-        f'<g><title>{escape(str(operation))}{place}</title><rect class="{css_class}{" open" if operation.end is None else ""}" '
-        f'x="{begin}" y="{y}" width="{max(end - begin, 4)}" height="{ROW - 8}" rx="3"/>'
+        f'<g{FOCUS if focus else ""}><title>{escape(str(operation))}{place}</title><rect class="{css_class}{" open" if operation.end is None else ""}" '
+        f'x="{begin}" y="{y}" width="{max(end - begin, 8)}" height="{ROW - 8}" rx="3"/>'
         f'<text class="in" x="{begin + 3}" y="{y + 13}">{escape(label)}</text></g>'
     )
 

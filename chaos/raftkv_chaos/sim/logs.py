@@ -13,6 +13,7 @@ import structlog
 from raftkv.telemetry import configure_logs
 from raftkv_chaos.sim.machine_time import current
 from raftkv_chaos.sim.sockets import CURRENT_HOST
+from raftkv_jepsen.history import LEADER, Event
 
 FULL = "/dev/full"
 """Every write fails with ENOSPC (full(4))."""
@@ -23,6 +24,15 @@ def with_node_numbers(text: str, numbers: Mapping[int, int]) -> str:
     """Replaces member ids, decimal or hexadecimal, by the numbers that faults have for their nodes."""
     names = {form: str(number) for member_id, number in numbers.items() for form in (f"{member_id}", f"{member_id:x}")}
     return _MEMBER_ID.sub(lambda found: names.get(found[0].lstrip("0"), found[0]), text)
+
+
+def with_leaders(events: list[Event], elected: Mapping[int, tuple[float, int]], numbers: Mapping[int, int]) -> list[Event]:
+    """Returns the history with an event for each election. `elected`: the time and the leader's member id, by term."""
+    leaders = [
+        Event("receive", "cluster", LEADER, {"member": numbers.get(leader), "term": term}, time=time)
+        for term, (time, leader) in elected.items()
+    ]
+    return sorted([*leaders, *events], key=lambda event: event.time or 0.0)
 
 
 class Journal(logging.Handler):

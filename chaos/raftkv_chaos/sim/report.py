@@ -23,7 +23,7 @@ def write_report(folder: Path, case: Case, result: SeedResult) -> None:
     log.jsonl       the committed log, for its `--log`
     nodes.log       the log lines of nodes and clients, and the faults, in virtual time
     messages.log    the messages of Raft, as they were sent
-    report.html     the operations on a time line
+    report.html     the operations, the leader and the faults on a time line, open at the failure
     """
     folder.mkdir(parents=True, exist_ok=True)
     (folder / CASE).write_text(case.to_json() + "\n", encoding="utf-8")
@@ -61,5 +61,6 @@ def _verdict(case: Case, result: SeedResult, folder: Path) -> dict[str, object]:
 
 def _page(case: Case, result: SeedResult) -> str:
     history = pair(replace(event, value=freeze(event.value)) for event in result.history)
-    verdict = Verdict(Validity.VIOLATION, [Finding(result.found_by, result.text)], dict(result.counts), dict(result.figures))
-    return page.render(f"simulated seed {case.seed}", history, verdict)
+    finding = Finding(result.found_by, result.text, result.operations)
+    verdict = Verdict(Validity.VIOLATION, [finding], dict(result.counts), dict(result.figures))
+    return page.render(f"simulated seed {case.seed}", history, verdict, result.at_s or None)

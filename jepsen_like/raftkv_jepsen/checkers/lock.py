@@ -19,7 +19,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from raftkv_jepsen.errors import HistoryError
-from raftkv_jepsen.history import Event, Operation, Process
+from raftkv_jepsen.history import Event, Operation, Process, message_at
 from raftkv_jepsen.replay import Replay
 from raftkv_jepsen.verdict import Finding, Verdict, judged
 
@@ -57,7 +57,7 @@ def check_locks(operations: Sequence[Operation], events: Iterable[Event], replay
             f for each in operations if each.f == "proclaim" and _succeeded(each) for f in _check_proclamation(each, replay)
         ]
         findings += _check_fencing([each for each in operations if each.f == "protected_write"])
-        observed = [event for event in events if event.type == "receive" and event.f == "observe"]
+        observed = [message_at(n, event) for n, event in enumerate(events) if event.type == "receive" and event.f == "observe"]
         findings += _check_observations(observed, replay)
     except (KeyError, ValueError, TypeError) as error:
         raise HistoryError(f"missing or invalid field of a lock operation: {error}") from error
@@ -164,26 +164,30 @@ def _calls_and_ends(writes: list[Operation]) -> list[tuple[int, bool, Operation]
     return sorted(marks, key=lambda mark: mark[0])
 
 
-def _check_observations(events: list[Event], replay: Replay) -> list[Finding]:
+def _check_observations(events: list[Operation], replay: Replay) -> list[Finding]:
     """Observers must see leaders in the order of their election, and each only while it led."""
     findings = []
     latest: dict[tuple[Process, str], tuple[int, int]] = {}
     for event in events:
-        fields = dict(event.value)
+        fields = dict(event.argument)
         name, key, create, mod = fields["name"], fields["key"], fields["create"], fields["mod"]
         before = latest.get((event.process, name), (0, 0))
         if (create, mod) < before:
             text = f"{name!r}: created at {create}, modified at {mod}, after created at {before[0]}, modified at {before[1]}"
-            findings.append(Finding("observed out of order", text))
+            findings.append(Finding("observed out of order", text, (event,)))
         latest[event.process, name] = max(before, (create, mod))
         row = replay.at(key, mod)
         if row is None or (row.create, row.mod) != (create, mod):
             findings.append(
-                Finding("observed unknown key", f"{name!r}: {key!r} at {mod}, created at {create}, is not in the log")
+                Finding("observed unknown key", f"{name!r}: {key!r} at {mod}, created at {create}, is not in the log", (event,))
             )
         elif not _was_leader(replay, name, key, create, mod):
             findings.append(
-                Finding("observed a follower", f"{name!r}: {key!r} at {mod}, which was not the leader before its next change")
+                Finding(
+                    "observed a follower",
+                    f"{name!r}: {key!r} at {mod}, which was not the leader before its next change",
+                    (event,),
+                )
             )
     return findings
 

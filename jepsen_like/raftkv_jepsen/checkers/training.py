@@ -21,13 +21,13 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
 
 from raftkv_jepsen.errors import HistoryError
-from raftkv_jepsen.history import Event, Operation
+from raftkv_jepsen.history import Event, Operation, message_at
 from raftkv_jepsen.verdict import Finding, Verdict, judged
 
 Done = dict[str, dict[tuple[str, int], int]]
 """By kind of event: the highest step of each worker."""
 Notes = Sequence[tuple[Any, dict[str, Any]]]
-"""The job and the fields of each event, in the order of the history."""
+"""The job and the fields of each event, in the order of the history. The field `message` is the event itself, for findings."""
 
 
 def check_training(operations: Sequence[Operation], events: Iterable[Event]) -> Verdict:
@@ -38,10 +38,14 @@ def check_training(operations: Sequence[Operation], events: Iterable[Event]) -> 
     """
     barriers = [each for each in operations if each.f == "barrier"]
     try:
-        notes = [(event.key, dict(event.value)) for event in events if event.type == "receive" and event.f == "training"]
+        notes = [
+            (event.key, dict(event.value, message=message_at(place, event)))
+            for place, event in enumerate(events)
+            if event.type == "receive" and event.f == "training"
+        ]
         worlds = _worlds(notes)
-        findings = [finding for world, done in worlds.items() for finding in _stops(world, done)]
-        findings += [*_barriers(barriers), *_successes(worlds), *_whole_checkpoints(notes), *_lost_steps(notes, worlds)]
+        findings = [finding for world, done in worlds.items() for finding in _stops(world, done, notes)]
+        findings += [*_barriers(barriers), *_successes(worlds, notes), *_whole_checkpoints(notes), *_lost_steps(notes, worlds)]
     except (KeyError, TypeError, ValueError) as error:
         raise HistoryError(f"missing or invalid field of a training event: {error}") from error
     counts = {
@@ -61,10 +65,20 @@ def _worlds(notes: Notes) -> dict[tuple[Any, int], Done]:
     return worlds
 
 
-def _successes(worlds: dict[tuple[Any, int], Done]) -> Iterator[Finding]:
+def _last(notes: Notes, world: tuple[Any, int], what: str, worker: tuple[str, int] | None = None) -> tuple[Operation, ...]:
+    """Returns the last event of a kind in a world, of one worker or of any."""
+    found = [fields for job, fields in notes if (job, fields["round"]) == world and fields["what"] == what]
+    return tuple(fields["message"] for fields in found if worker in {None, (fields["node"], fields["worker"])})[-1:]
+
+
+def _successes(worlds: dict[tuple[Any, int], Done], notes: Notes) -> Iterator[Finding]:
     for (job, number), done in worlds.items():
         if done["succeeded"] and (unfinished := sorted(done["step"].keys() - done["finish"].keys())):
-            yield Finding("succeeded unfinished", f"{job!r} succeeded in round {number}, but {unfinished} had not finished")
+            yield Finding(
+                "succeeded unfinished",
+                f"{job!r} succeeded in round {number}, but {unfinished} had not finished",
+                _last(notes, (job, number), "succeeded"),
+            )
 
 
 def _whole_checkpoints(notes: Notes) -> Iterator[Finding]:
@@ -77,7 +91,7 @@ def _whole_checkpoints(notes: Notes) -> Iterator[Finding]:
             shards = fields["shards"]
             if len(shards) != fields["workers"] or set(shards) != saved[job, fields["of_round"], fields["step"]]:
                 text = f"{job!r}: checkpoint {fields['step']} of round {fields['of_round']} with {fields['workers']} workers"
-                yield Finding("partial checkpoint", f"{text} has the shards {shards}")
+                yield Finding("partial checkpoint", f"{text} has the shards {shards}", (fields["message"],))
 
 
 def _lost_steps(notes: Notes, worlds: dict[tuple[Any, int], Done]) -> Iterator[Finding]:
@@ -91,10 +105,10 @@ def _lost_steps(notes: Notes, worlds: dict[tuple[Any, int], Done]) -> Iterator[F
         step = max(done["stop"].values())
         if (found["of_round"], found["step"]) != (number, step) and (job, step) not in discarded:
             text = f"{job!r}: round {number} stopped after step {step}, but round {found['round']} found step {found['step']}"
-            yield Finding("planned stop lost steps", f"{text} of round {found['of_round']}")
+            yield Finding("planned stop lost steps", f"{text} of round {found['of_round']}", (found["message"],))
 
 
-def _stops(world: tuple[Any, int], done: Done) -> Iterator[Finding]:
+def _stops(world: tuple[Any, int], done: Done, notes: Notes) -> Iterator[Finding]:
     """Checks that all workers stop after the same step, and none has begun a later one."""
     job, number = world
     stops = done["stop"]
@@ -102,17 +116,23 @@ def _stops(world: tuple[Any, int], done: Done) -> Iterator[Finding]:
         return
     agreed = max(stops.values())
     if len(set(stops.values())) > 1:
-        yield Finding("two stops", f"{job!r}: in round {number} workers stopped after steps {stops}")
+        yield Finding(
+            "two stops", f"{job!r}: in round {number} workers stopped after steps {stops}", _last(notes, world, "stop")
+        )
     for worker, step in done["agreed"].items():
         if step != agreed:
             yield Finding(
-                "another stop", f"{job!r}: in round {number} {worker} received stop step {step}, but all stopped after {agreed}"
+                "another stop",
+                f"{job!r}: in round {number} {worker} received stop step {step}, but all stopped after {agreed}",
+                _last(notes, world, "agreed", worker),
             )
     for what, text in (("step", "finished"), ("answer", "had begun")):
         for worker, step in done[what].items():
             if step > agreed:
                 yield Finding(
-                    "worked past the stop", f"{job!r}: {worker} {text} step {step} of round {number}, which stops at {agreed}"
+                    "worked past the stop",
+                    f"{job!r}: {worker} {text} step {step} of round {number}, which stops at {agreed}",
+                    _last(notes, world, what, worker),
                 )
 
 
