@@ -77,6 +77,8 @@ class SimInvariants:
         self._complete: dict[int, int] = {}
         self._revisions: dict[int, tuple[int, int]] = {}
         self.elections = 0
+        self.elected: dict[int, tuple[float, int]] = {}
+        """Term: the time at which its leader was elected, and the leader."""
 
     # --- after a step ------------------------------------------------------------------------------------------------
 
@@ -103,6 +105,7 @@ class SimInvariants:
         if raft.commit > seen.commit:
             self._check_commit(member, members, seen, now, leads=leads)
         if leads:
+            self.elected.setdefault(raft.term, (now, member.member_id))
             self._check_leader(member.member_id, raft, log)
         return True
 

@@ -40,7 +40,7 @@ class Verdicts:
     def violations(self) -> list[Violation]:
         """The findings of all checkers."""
         return [
-            Violation(f"{name}: {finding.name}", finding.text)
+            Violation(f"{name}: {finding.name}", finding.text, operations=finding.operations)
             for name, verdict in self.verdicts.items()
             if verdict.validity is Validity.VIOLATION
             for finding in verdict.findings
@@ -98,7 +98,7 @@ def _check_store(commits: Commits, requests: list[Operation], events: Sequence[E
     settled = settle(requests, commits)
     settled.violations += false_failures(events, commits)
     if settled.violations:
-        findings = [Finding(violation.found_by, violation.text) for violation in settled.violations]
+        findings = [Finding(violation.found_by, violation.text, violation.operations) for violation in settled.violations]
         return Verdict(Validity.VIOLATION, findings)
     return check_linearizable(settled.operations, EtcdModel(), Budget(max_steps=MAX_STEPS))
 

@@ -46,7 +46,7 @@ from raftkv_chaos.sim.faulty_peer import send_impossible_messages
 from raftkv_chaos.sim.health import Health
 from raftkv_chaos.sim.judge import Verdicts, judge
 from raftkv_chaos.sim.knobs import API, DURATION_S, LOAD, STORE, USERS, Setup, TrainingTraffic, draw_setup, needs_connections
-from raftkv_chaos.sim.logs import Journal, captured_logs, with_node_numbers
+from raftkv_chaos.sim.logs import Journal, captured_logs, with_leaders, with_node_numbers
 from raftkv_chaos.sim.loop import VirtualLoop
 from raftkv_chaos.sim.memory import check_memory_at_random
 from raftkv_chaos.sim.nemesis import SimNemesis
@@ -59,7 +59,7 @@ from raftkv_chaos.sim.thresholds import lowered
 from raftkv_chaos.sim.training import TenantRows, drill, end_load, judge_training, make_clients, tenant_rows
 from raftkv_chaos.sim.translation import CommittedLogReader
 from raftkv_chaos.sim.violation import Violation, ViolationError
-from raftkv_jepsen.history import Event
+from raftkv_jepsen.history import Event, Operation
 
 MIN_ACKNOWLEDGED = 25
 """A run with fewer acknowledged operations is void."""
@@ -91,6 +91,8 @@ class SeedResult:
     """The invariant or checker that found the first violation."""
     text: str = ""
     at_s: float = 0.0
+    operations: tuple[Operation, ...] = ()
+    """Those that show the violation."""
     trace: str = ""
     counts: dict[str, int] = field(default_factory=dict)
     figures: dict[str, float] = field(default_factory=dict)
@@ -393,6 +395,7 @@ class _Run:
         first = self._violation or (violations[0] if violations else None)
         if first is not None:
             result.verdict, result.found_by, result.at_s = VIOLATION, first.found_by, first.at_s
+            result.operations = first.operations
             result.text = with_node_numbers(first.text, self._cluster.network.numbers)
         elif self._recorder.acknowledged < MIN_ACKNOWLEDGED:
             result.verdict = VOID
@@ -403,7 +406,9 @@ class _Run:
                 with_node_numbers("".join(f"{line}\n" for line in lines), self._cluster.network.numbers)
                 for lines in (self._journal.lines, self._journal.messages)
             )
-            result.history = self._recorder.events
+            result.history = with_leaders(
+                self._recorder.events, self._cluster.invariants.elected, self._cluster.network.numbers
+            )
             result.log = [] if self._setup.workload == API else self._log()  # the checkers' format lacks its options
         return result
 

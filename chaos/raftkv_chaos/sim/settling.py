@@ -18,7 +18,7 @@ from dataclasses import dataclass, field, replace
 
 from raftkv_chaos.sim.translation import LoggedRequest
 from raftkv_chaos.sim.violation import Violation
-from raftkv_jepsen.history import Event, Operation, Process, freeze
+from raftkv_jepsen.history import Event, Operation, Process, freeze, message_at
 from raftkv_jepsen.replay import Replay
 from raftkv_jepsen.settle import CLUSTER
 from raftkv_jepsen.store import Request, parse_request, writes
@@ -99,7 +99,11 @@ def false_failures(events: Sequence[Event], commits: Commits) -> Iterator[Violat
             errors[invoked[event.process]] = event
     for request, event in errors.items():
         if not calls[request] and request in commits.by_request and writes(request):
-            yield Violation("false failure", f"{event.process} got {event.error!r}, but the log has {request}")
+            yield Violation(
+                "false failure",
+                f"{event.process} got {event.error!r}, but the log has {request}",
+                operations=(message_at(0, event),),
+            )
 
 
 def _settle_one(operation: Operation, logged: list[int], commits: Commits, violations: list[Violation]) -> Iterator[Operation]:
@@ -107,7 +111,9 @@ def _settle_one(operation: Operation, logged: list[int], commits: Commits, viola
         if operation.end is None:
             return
         if "error" not in dict(operation.outcome):
-            violations.append(Violation("lost write", f"{operation} was acknowledged but is not in the log"))
+            violations.append(
+                Violation("lost write", f"{operation} was acknowledged but is not in the log", operations=(operation,))
+            )
         yield operation
         return
     committed = commits.at(operation, logged[0])
@@ -115,5 +121,7 @@ def _settle_one(operation: Operation, logged: list[int], commits: Commits, viola
         yield replace(committed, outcome=freeze(commits.replay.responses[logged[0]]))
         return
     if operation.end < committed.call:
-        violations.append(Violation("early response", f"{operation} was acknowledged before it was committed"))
+        violations.append(
+            Violation("early response", f"{operation} was acknowledged before it was committed", operations=(operation,))
+        )
     yield committed if operation.call < committed.call else operation

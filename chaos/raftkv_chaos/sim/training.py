@@ -168,7 +168,7 @@ def judge_training(
         "quotas": check_quotas(operations, replay, rows, below=ROOT_PREFIX),
     }
     return [
-        Violation(f"{name}: {finding.name}", finding.text)
+        Violation(f"{name}: {finding.name}", finding.text, operations=finding.operations)
         for name, verdict in verdicts.items()
         if verdict.validity is Validity.VIOLATION
         for finding in verdict.findings

@@ -2,6 +2,8 @@
 
 from dataclasses import dataclass
 
+from raftkv_jepsen.history import Operation
+
 
 @dataclass(frozen=True, slots=True)
 class Violation:
@@ -10,6 +12,8 @@ class Violation:
     found_by: str
     text: str
     at_s: float = 0.0
+    operations: tuple[Operation, ...] = ()
+    """Those that show it, for the report."""
 
     def __str__(self) -> str:
         return f"{self.found_by}: {self.text}"
