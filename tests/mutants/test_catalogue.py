@@ -9,7 +9,7 @@ import pytest
 from raftkv_chaos.mutants.catalogue import GROUPS, IMPOSSIBLE, MUTANTS
 from raftkv_chaos.mutants.finders import FINDERS
 from raftkv_chaos.mutants.hunt import ROOT
-from raftkv_chaos.mutants.mutant import Edit, Impossible, Mutant, StaleEditError, source_of
+from raftkv_chaos.mutants.mutant import Edit, Impossible, Mutant, StaleEditError, edited, source_of
 
 ALL: tuple[Mutant | Impossible, ...] = (*MUTANTS, *IMPOSSIBLE)
 
@@ -19,9 +19,9 @@ def test_each_edit_matches_once_and_the_module_still_compiles(mutant: Mutant) ->
     for module in mutant.modules:
         path = source_of(module)
         source = path.read_text()
-        edited = mutant.apply(module, source)
-        assert edited != source
-        tree = ast.parse(edited)
+        changed = edited(module, source, mutant.edits)
+        assert changed != source
+        tree = ast.parse(changed)
         compile(tree, path, "exec")
         assert undefined_names(tree) <= undefined_names_of(source), "the edit uses a name that the module does not have"
 
@@ -63,7 +63,7 @@ def test_every_published_bug_is_planted_or_listed_as_impossible() -> None:
 def test_finders_and_their_tests_exist() -> None:
     for name in {name for mutant in MUTANTS for name in mutant.finders}:
         path = name.removeprefix("tests:")
-        assert name in FINDERS or (path != name and (ROOT / path).exists()), name
+        assert name in FINDERS or (path != name and (ROOT / path.partition("::")[0]).exists()), name
 
 
 SOURCE = """

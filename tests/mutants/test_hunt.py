@@ -1,87 +1,146 @@
-"""Checks that finders find mutants again at the recorded seeds, and find nothing in unchanged code."""
+"""The campaign: its worker, the order of its hunts, its record, and bugs from a file."""
 
 import asyncio
-from pathlib import Path
+import re
+import tomllib
+from dataclasses import replace
 
 import pytest
+from click.testing import CliRunner
 
-from raftkv_chaos.mutants.campaign import Find, MutantOutcome, SearchBudget, campaign, replay
+from raftkv_chaos.mutants import command, table
+from raftkv_chaos.mutants.campaign import Find, MutantOutcome, SearchBudget, campaign
 from raftkv_chaos.mutants.catalogue import MUTANTS, mutant
-from raftkv_chaos.mutants.table import load_finds, page, report, save_finds
+from raftkv_chaos.mutants.finders import ALIASES, RIG_FINDERS, finder, kind_of
+from raftkv_chaos.mutants.hunt import ROOT, HuntResult
+from raftkv_chaos.mutants.mutant import load_mutants
+from raftkv_chaos.mutants.table import FOUND, load_record, page, save_record
+from tests import campaigns
 
-FINDS = load_finds()
-SAMPLE = (
-    "K3",
-    "R3",
-    "R5",
-    "D4b",
-    "K4",
-    "K18b",
-    "W1",
-    "W14",
-    "D1",
-    "L3",
-    "L18",
-    "M4",
-    "Q5",
-    "R5b",
-    "R12",
-    "R19b",
-    "R26",
-    "R31",
-    "P2",
+RECORD = load_record()
+BUG = """
+[early-read]
+module = "raftkv/server/replica/read_index.py"
+scope = "ReadIndexWaiters.confirmed"
+old = "if index <= applied:"
+new = "if index:"
+"""
+
+
+def search(mutants, budget, recorded):
+    return asyncio.run(campaign(mutants, budget, jobs=1, on_outcome=lambda _: None, recorded=recorded))
+
+
+@pytest.fixture
+def worker(monkeypatch):
+    """Replaces the worker process by a function of the hunt. Returns the list of the hunts."""
+
+    def install(result_of):
+        async def run(_worker, hunt):
+            hunts.append(hunt)
+            return result_of(hunt)
+
+        monkeypatch.setattr("raftkv_chaos.mutants.campaign._run", run)
+        return hunts
+
+    hunts = []
+    return install
+
+
+def test_a_rig_a_test_and_the_simulator_find_bugs_that_the_same_seeds_lack_without_them():
+    tested = replace(mutant("R24"), finders=("tests:tests/server/replica/test_read_index.py",))
+    outcomes = search([mutant("R3"), tested, replace(mutant("R5b"), finders=("machines",))], SearchBudget(seeds=5), {})
+    assert [kind_of(outcome.find.finder) for outcome in outcomes] == ["rigs", "tests", "simulator"]
+    assert outcomes[1].find.finder.endswith("test_read_index.py::test_a_read_waits_until_its_index_is_applied")
+
+
+@pytest.mark.interpreted
+@pytest.mark.parametrize("seed", range(campaigns.campaign(2, 100)))
+@pytest.mark.parametrize("name", RIG_FINDERS)
+def test_the_rigs_find_nothing_in_the_unchanged_code(name, seed):
+    finder(name)(seed)
+
+
+def test_the_recorded_seed_comes_first_then_its_finder_then_the_cheapest(worker):
+    hunts = worker(lambda hunt: HuntResult(hunt.seeds, 0.0))
+    search(
+        [replace(mutant("R3"), finders=("sim", "raft", "api", "tests:a"))], SearchBudget(seeds=9), {"R3": Find("api", 7, "")}
+    )
+    expected = [("api", 7, 1), ("api", 0, 9), ("tests:a", 0, 1), ("raft", 0, 9), ("sim", 0, 9)]
+    assert [(hunt.finder, hunt.first_seed, hunt.seeds) for hunt in hunts] == expected
+
+
+@pytest.mark.parametrize(
+    "result_of",
+    [
+        pytest.param(lambda _: HuntResult(1, 0.0, "failed"), id="also without the bug"),
+        pytest.param(lambda hunt: HuntResult(1, 0.0, "NameError" if hunt.edits else "", outdated=True), id="outdated edit"),
+        pytest.param(lambda hunt: HuntResult(1, 0.0, *(() if "::" in hunt.finder else ("timed out", "a::b"))), id="not alone"),
+    ],
 )
-"""At least one find for each finder but `failing`, chosen because it takes about a second at most. `raftkv-chaos mutants --kept` replays all."""
+def test_a_failure_that_the_bug_has_not_caused_is_no_find(worker, result_of):
+    worker(result_of)
+    assert search([mutant("R3")], SearchBudget(), {})[0].find is None
 
 
-def replay_find(identifier: str | None, find: Find) -> Find | None:
-    return asyncio.run(replay(mutant(identifier) if identifier else None, find, SearchBudget()))
+def test_an_interrupted_campaign_keeps_its_results_and_is_resumed(worker, monkeypatch, tmp_path):
+    def result_of(hunt):
+        if len(hunts) == 3:
+            raise OSError("interrupted")
+        return HuntResult(1, 0.0, "failed" if hunt.edits else "")
+
+    found = tmp_path / "found.toml"
+    monkeypatch.setattr(command, "REPORT", tmp_path / "report.md")
+    monkeypatch.setattr(command, "load_record", lambda: table.load_record(found))
+    monkeypatch.setattr(command, "save_record", lambda outcomes: table.save_record(outcomes, found))
+    save_record([MutantOutcome(each, Find("raft", 0, "earlier")) for each in MUTANTS], found)
+    hunts = worker(result_of)
+    arguments = ["--only", "R2,R3", "--jobs", "1", "--write", str(tmp_path / "page.md")]
+    assert CliRunner().invoke(command.mutants, arguments).exit_code == 1
+    assert "has not reached them: R3." in " ".join((tmp_path / "page.md").read_text().split())
+    assert CliRunner().invoke(command.mutants, [*arguments, "--resume"]).output.startswith("[1/1] R3 ")
+    assert all(outcome.verified for outcome in load_record(found).values())
 
 
-@pytest.mark.parametrize("identifier", SAMPLE)
-def test_finder_finds_the_mutant_again_at_its_seed(identifier: str) -> None:
-    assert replay_find(identifier, FINDS[identifier]) is not None
+def test_the_record_has_a_line_for_each_bug_and_the_manual_is_made_from_it():
+    assert list(tomllib.loads(FOUND.read_text())) == [each.id for each in MUTANTS]
+    assert (ROOT / "docs" / "mutants.md").read_text() == page(list(RECORD.values()))
 
 
-@pytest.mark.parametrize("find", [FINDS[identifier] for identifier in SAMPLE[::3]], ids=str)
-def test_finder_finds_nothing_without_the_mutant(find: Find) -> None:
-    assert replay_find(None, find) is None
+def test_the_tests_that_the_record_names_exist():
+    for name in {outcome.find.finder for outcome in RECORD.values() if outcome.find and "::" in outcome.find.finder}:
+        path, *_, function = name.removeprefix("tests:").split("::")
+        assert f"def {function}(" in (ROOT / path).read_text(), f"{name} is gone: hunt its bugs again with --only and --write"
 
 
-def test_a_mutant_that_does_not_match_the_source_is_no_find(monkeypatch: pytest.MonkeyPatch) -> None:
-    result = {"seeds": 1, "seconds": 0.0, "found": {"seed": 0, "broken": True, "where": "log", "what": "NameError"}}
-
-    async def worker(*_: object) -> dict[str, object]:
-        return result
-
-    monkeypatch.setattr("raftkv_chaos.mutants.campaign._run_worker", worker)
-    outcome = asyncio.run(campaign([mutant("D4")], SearchBudget(seeds=1), jobs=1, on_outcome=lambda _: None))[0]
-    assert outcome.find is None
-    assert outcome.broken == "log NameError"
+def test_the_manual_counts_by_what_bugs_were_found_and_names_the_others():
+    finds = {"D1": Find("tests:a", 0, ""), "D3": Find("sim", 0, ""), "D4": None}
+    outcomes = [MutantOutcome(mutant(identifier), find) for identifier, find in finds.items()]
+    text = " ".join(page([*outcomes, MutantOutcome(mutant("D6"), Find("raft", 0, ""), verified=False)]).split())
+    assert "Of 4 bugs, the checks find 2: the simulator 1, the rigs 0 and the tests 1. Not found: D4. Not verified" in text
 
 
-def test_kept_replays_only_recorded_finds() -> None:
-    chosen = [mutant("D4"), mutant("D1")]
-    outcomes = asyncio.run(campaign(chosen, SearchBudget(), jobs=2, on_outcome=lambda _: None, kept={"D4": FINDS["D4"]}))
-    assert [(outcome.find, outcome.seeds) for outcome in outcomes] == [(FINDS["D4"], 1), (None, 0)]
+def test_the_finders_of_earlier_releases_have_successors():
+    assert {kind_of(name) for name in ALIASES} == {"simulator", "tests"}
+    assert all((ROOT / name.removeprefix("tests:")).exists() for name in ALIASES.values() if kind_of(name) == "tests")
 
 
-def test_recorded_finds_belong_to_existing_mutants() -> None:
-    assert FINDS.keys() <= {mutant.id for mutant in MUTANTS}
+def test_a_bug_from_a_file_is_hunted_in_all_workloads():
+    (bug,) = load_mutants(BUG)
+    assert (bug.id, bug.finders, bug.edits[0].module) == ("early-read", ("all",), "raftkv.server.replica.read_index")
 
 
-def test_campaign_reports_each_mutant_and_writes_its_finds(tmp_path: Path) -> None:
-    on_outcome: list[MutantOutcome] = []
-    chosen = [mutant("D4"), mutant("D1")]
-    outcomes = asyncio.run(campaign(chosen, SearchBudget(seeds=20), jobs=2, on_outcome=on_outcome.append))
-    assert [outcome.mutant for outcome in outcomes] == chosen
-    assert {outcome.mutant.id for outcome in on_outcome} == {"D1", "D4"}
-    assert all(outcome.find is not None for outcome in outcomes)
-    assert report(save_finds(outcomes[:1], tmp_path / "found.toml")).count("| D1 |") == 0
-    assert report(save_finds(outcomes[1:], tmp_path / "found.toml")) == report(sorted(outcomes, key=lambda one: one.mutant.id))
-    assert load_finds(tmp_path / "found.toml") == {outcome.mutant.id: outcome.find for outcome in outcomes}
-
-
-def test_the_manual_counts_the_finds_and_names_the_bugs_that_were_not_found() -> None:
-    outcomes = [MutantOutcome(mutant("D1"), FINDS["D1"], 1, 0.0), MutantOutcome(mutant("D4"), None, 9, 0.0)]
-    assert "Of 2 bugs, the checks find 1: disk 1. Not found: D4." in page(outcomes)
+@pytest.mark.parametrize(
+    ("text", "reason"),
+    [
+        ("", "the file has no bug"),
+        (BUG.replace("[early-read]", ""), "module must be a table"),
+        (BUG.replace("new =", "neu ="), "early-read must be a table with the texts module, old and new"),
+        (BUG.replace("read_index", "reads"), "is not a module of the package raftkv"),
+        (BUG.replace("<= applied", "< applied"), "contains 0 times"),
+        (BUG.replace("if index:", "if index"), "early-read: expected ':'"),
+    ],
+)
+def test_a_mistake_in_a_file_of_bugs_is_named(text, reason):
+    with pytest.raises(ValueError, match=re.escape(reason)):
+        load_mutants(text)

@@ -2,8 +2,8 @@
 
 catalogue/   the bugs: small edits of the source text
 planting.py  applies an edit while a module is imported, in a separate process
-finders/     the tests that search for bugs, by seed
+finders/     the checks that search for bugs: the simulator, rigs of Raft cores, and tests
 hunt.py      runs a finder on a mutant with one seed after the other, in a worker process
 campaign.py  distributes all mutants over worker processes
-table.py     writes the results as a page and as found.toml
+table.py     the record, found.toml, and the pages that are made from it
 """

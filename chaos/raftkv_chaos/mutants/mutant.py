@@ -1,7 +1,8 @@
 """A planted bug: an edit of the source text, and the finders that should notice it."""
 
 import ast
-from collections.abc import Iterator
+import tomllib
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from importlib.util import find_spec
 from io import StringIO
@@ -66,7 +67,7 @@ class Mutant:
     title: str
     edits: tuple[Edit, ...]
     finders: tuple[str, ...]
-    """The finders to run, in this order (raftkv_chaos.mutants.finders)."""
+    """The finders to run (raftkv_chaos.mutants.finders); those of one kind in this order."""
     equivalent: str = ""
     """Why the bug has no observable effect, if so."""
 
@@ -75,12 +76,39 @@ class Mutant:
         """The modules that the bug changes."""
         return iter(dict.fromkeys(edit.module for edit in self.edits))
 
-    def apply(self, module: str, source: str) -> str:
-        """Returns the source of a module with this bug. Raises StaleEditError."""
-        for edit in self.edits:
-            if edit.module == module:
-                source = edit.apply(source)
-        return source
+
+def edited(module: str, source: str, edits: Iterable[Edit]) -> str:
+    """Returns the source of a module with those of the edits that concern it. Raises StaleEditError."""
+    for edit in edits:
+        if edit.module == module:
+            source = edit.apply(source)
+    return source
+
+
+def load_mutants(text: str) -> list[Mutant]:
+    """Returns the bugs of a TOML file, in which each is a table with the fields of `Edit`, or an array of such tables.
+
+    Raises:
+        ValueError: the text is not such a file, or an edit does not fit the source.
+    """
+    mutants = []
+    for name, tables in tomllib.loads(text).items():
+        try:
+            rows = [{"scope": ""} | table for table in (tables if isinstance(tables, list) else [tables])]
+            title = " ".join(row.pop("title", "") for row in rows).strip()
+            edits = tuple(Edit(**row | {"module": row["module"].removesuffix(".py").replace("/", ".")}) for row in rows)
+            mutants.append(Mutant(name, title, edits, ("all",)))
+            for module in mutants[-1].modules:
+                compile(edited(module, source_of(module).read_text(), edits), module, "exec")
+        except (TypeError, KeyError, AttributeError):
+            raise ValueError(
+                f"{name} must be a table with the texts module, old and new; scope and title are optional"
+            ) from None
+        except (StaleEditError, SyntaxError) as error:
+            raise ValueError(f"{name}: {error}") from None
+    if not mutants:
+        raise ValueError("the file has no bug")
+    return mutants
 
 
 @dataclass(frozen=True, slots=True)
@@ -111,13 +139,13 @@ def source_of(module: str) -> Path:
     Raises:
         StaleEditError: there is no such module, or only a compiled one.
     """
-    package, _, name = module.rpartition(".")
-    spec = find_spec(package)
+    package, *names = module.split(".")
+    spec = find_spec(package) if package == "raftkv" and names else None
     for folder in (spec.submodule_search_locations or ()) if spec is not None else ():
-        path = Path(folder) / f"{name}.py"
+        path = Path(folder, *names).with_suffix(".py")
         if path.exists():
             return path
-    raise StaleEditError(f"no source found for {module}")
+    raise StaleEditError(f"{module} is not a module of the package raftkv with a source file")
 
 
 class _SourceToken(NamedTuple):

@@ -11,7 +11,7 @@ from importlib.util import spec_from_file_location
 from pathlib import Path
 from types import CodeType, ModuleType
 
-from raftkv_chaos.mutants.mutant import Mutant
+from raftkv_chaos.mutants.mutant import Edit, edited
 
 PACKAGE = "raftkv"
 
@@ -19,22 +19,21 @@ PACKAGE = "raftkv"
 class _EditedLoader(SourceFileLoader):
     """Compiles the edited source without bytecode files."""
 
-    def __init__(self, fullname: str, path: str, mutant: Mutant) -> None:
+    def __init__(self, fullname: str, path: str, edits: Sequence[Edit]) -> None:
         super().__init__(fullname, path)
-        self._mutant = mutant
+        self._edits = edits
 
     def get_code(self, fullname: str) -> CodeType:
         source = self.get_source(fullname)
         assert source is not None, f"{fullname} has no source"
-        return compile(self._mutant.apply(fullname, source), self.path, "exec", dont_inherit=True)
+        return compile(edited(fullname, source, self._edits), self.path, "exec", dont_inherit=True)
 
 
 class _Planter(MetaPathFinder):
     """Finds raftkv's modules as source files, and applies the mutant's edits."""
 
-    def __init__(self, mutant: Mutant | None) -> None:
-        self._mutant = mutant
-        self._modules = frozenset(mutant.modules) if mutant is not None else frozenset()
+    def __init__(self, edits: Sequence[Edit]) -> None:
+        self._edits = edits
 
     def find_spec(
         self,
@@ -51,13 +50,13 @@ class _Planter(MetaPathFinder):
         return None
 
     def _loader(self, fullname: str, file: str) -> SourceFileLoader:
-        if self._mutant is not None and fullname in self._modules:
-            return _EditedLoader(fullname, file, self._mutant)
+        if any(edit.module == fullname for edit in self._edits):
+            return _EditedLoader(fullname, file, self._edits)
         return SourceFileLoader(fullname, file)
 
 
-def plant(mutant: Mutant | None) -> None:
-    """Plants the mutant into all later imports. None: the unchanged source."""
+def plant(edits: Sequence[Edit]) -> None:
+    """Applies the edits in all later imports."""
     loaded = [name for name in sys.modules if name.startswith(PACKAGE + ".")]
     assert not loaded, f"{loaded[0]} is already imported"
-    sys.meta_path.insert(0, _Planter(mutant))
+    sys.meta_path.insert(0, _Planter(edits))

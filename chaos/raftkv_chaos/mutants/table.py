@@ -1,23 +1,29 @@
 """Writes the results of a campaign: a summary for the manual, a table of all mutants, and found.toml for replaying."""
 
 import json
+import re
 import tomllib
 from collections import Counter
 from collections.abc import Iterable, Sequence
+from dataclasses import asdict
 from pathlib import Path
 from statistics import median
 from textwrap import fill
 
 from raftkv_chaos.mutants.campaign import Find, MutantOutcome
 from raftkv_chaos.mutants.catalogue import GROUPS, IMPOSSIBLE, MUTANTS
-from raftkv_chaos.mutants.finders import FINDERS
+from raftkv_chaos.mutants.finders import FINDERS, KINDS, kind_of
 from raftkv_chaos.mutants.mutant import Impossible
 
 FOUND = Path(__file__).with_name("found.toml")
 HEAD = """\
 # Results of the planted bugs
 
-`make mutants` writes this page, and `build/mutants.md` with the check and the seed that found each [planted bug](chaos.md#planted-bugs).
+`make mutants` writes this page, and `build/mutants.md` with the check and the seed that found each [planted bug](chaos.md#planted-bugs)."""
+FOOT = """\
+A bug counts for the first check that found it, although other checks may find it, too. The *simulator* runs its general workloads, and
+knows nothing of the bug. The *rigs* run Raft cores through random elections and messages that are too rare in whole clusters. The *tests*
+are those of `make test`; the record names the one that failed.
 """
 LINE_LENGTH = 140
 
@@ -29,7 +35,7 @@ def summary(outcomes: Sequence[MutantOutcome]) -> str:
         "|---|---|---|---|---|---|---|---|",
     ]
     for letter, name in GROUPS.items():
-        group = [outcome for outcome in outcomes if outcome.mutant.id.startswith(letter)]
+        group = [outcome for outcome in outcomes if re.match(rf"{letter}\d", outcome.mutant.id)]
         if group:
             lines.append(_counts(name, group))
     lines.append(_counts("all", outcomes))
@@ -57,8 +63,10 @@ def _row(outcome: MutantOutcome) -> str:
         by = f"equivalent: {mutant.equivalent}" if mutant.equivalent else "**not found**"
         seed = ""
     else:
-        by = f"{find.finder}: {find.where} {find.what}".rstrip()
+        by = f"{find.finder}: {find.what}"
         seed = str(find.seed)
+    if not outcome.verified:
+        by, seed = "**not verified**", ""
     return f"| {mutant.id} | {_cell(mutant.title)} | {_cell(by)} | {seed} | {outcome.seeds} | {outcome.seconds:.1f} |"
 
 
@@ -77,52 +85,48 @@ def finders_table() -> str:
 
 def page(outcomes: Sequence[MutantOutcome]) -> str:
     """Returns the text of docs/mutants.md."""
-    found = Counter(outcome.mutant.id[0] for outcome in outcomes if outcome.find is not None)
-    groups = ", ".join(f"{name} {found[letter]}" for letter, name in GROUPS.items() if found[letter])
-    text = f"Of {len(outcomes)} bugs, the checks find {found.total()}: {groups}."
-    if missed := [outcome.mutant.id for outcome in outcomes if outcome.find is None]:
+    found = Counter((one.mutant.id[0], kind_of(one.find.finder)) for one in outcomes if one.verified and one.find is not None)
+    planted = Counter(one.mutant.id[0] for one in outcomes)
+    rows = {name: [planted[letter], *(found[letter, kind] for kind in KINDS[::-1])] for letter, name in GROUPS.items()}
+    rows["all"] = total = [sum(column) for column in zip(*rows.values(), strict=True)]
+    text = "Of {} bugs, the checks find {found}: the simulator {}, the rigs {} and the tests {}.".format(
+        *total, found=found.total()
+    )
+    if missed := [one.mutant.id for one in outcomes if one.verified and one.find is None]:
         text += f" Not found: {', '.join(missed)}."
-    return f"{HEAD}\n{fill(text, LINE_LENGTH)}\n"
+    if unverified := [one.mutant.id for one in outcomes if not one.verified]:
+        text += f" Not verified, because the latest campaign has not reached them: {', '.join(unverified)}."
+    lines = ["| group | planted | by the simulator | by rigs | by tests |", "|---|---|---|---|---|"]
+    lines += [f"| {' | '.join(map(str, (name, *counts)))} |" for name, counts in rows.items() if counts[0]]
+    return "\n\n".join([HEAD, fill(text, LINE_LENGTH), "\n".join(lines), FOOT])
 
 
 def report(outcomes: Sequence[MutantOutcome]) -> str:
     """Returns the text of build/mutants.md."""
-    return "\n".join(["# All planted bugs\n", summary(outcomes), finders_table(), table(outcomes)])
+    verified = [outcome for outcome in outcomes if outcome.verified]
+    return "\n".join(["# All planted bugs\n", summary(verified), finders_table(), table(outcomes)])
 
 
-def save_finds(outcomes: Iterable[MutantOutcome], path: Path = FOUND) -> list[MutantOutcome]:
-    """Updates found.toml, where finds of mutants that were not tried stay. Returns the latest outcomes of all mutants."""
-    latest = {outcome.mutant.id: outcome for outcome in load_outcomes(path)} | {
-        outcome.mutant.id: outcome for outcome in outcomes
-    }
-    lines = ["# What found each mutant first: `raftkv-chaos mutants` writes this file.\n"]
-    for identifier, outcome in sorted(latest.items()):
-        find = outcome.find
-        if find is not None:
-            lines.append(f"\n[{identifier}]\nfinder = {_text(find.finder)}\nseed = {find.seed}\n")
-            lines.append(f"where = {_text(find.where)}\nwhat = {_text(find.what)}\n")
-            lines.append(f"seeds = {outcome.seeds}\nseconds = {outcome.seconds:.1f}\n")
-    path.write_text("".join(lines))
-    return [latest[mutant.id] for mutant in MUTANTS if mutant.id in latest]
+def save_record(outcomes: Iterable[MutantOutcome], path: Path = FOUND) -> None:
+    """Writes found.toml in one step, so that an interrupted campaign leaves a whole file."""
+    lines = ["# The latest result for each planted bug: `raftkv-chaos mutants --write` writes this file."]
+    for outcome in outcomes:
+        fields: dict[str, object] = {} if outcome.verified else {"verified": False}
+        fields |= {"seeds": outcome.seeds, "seconds": round(outcome.seconds, 1)}
+        fields |= asdict(outcome.find) if outcome.find is not None else {}
+        pairs = (f"{name} = {json.dumps(value)}" for name, value in fields.items())  # JSON's escapes are valid in TOML
+        lines.append(f"{outcome.mutant.id} = {{ {', '.join(pairs)} }}")
+    draft = path.with_suffix(".new")
+    draft.write_text("\n".join(lines) + "\n")
+    draft.replace(path)
 
 
-def load_outcomes(path: Path = FOUND) -> list[MutantOutcome]:
-    """Returns the outcomes of the mutants that were found, in the order of the catalogue."""
-    finds = tomllib.loads(path.read_text()) if path.exists() else {}
-    outcomes: list[MutantOutcome] = []
+def load_record(path: Path = FOUND) -> dict[str, MutantOutcome]:
+    """Returns the latest outcome of each mutant by its id, in the order of the catalogue. New mutants are not verified."""
+    lines = tomllib.loads(path.read_text()) if path.exists() else {}
+    record = {}
     for mutant in MUTANTS:
-        if mutant.id in finds:
-            find = finds[mutant.id]
-            seeds, seconds = find.pop("seeds"), find.pop("seconds")
-            outcomes.append(MutantOutcome(mutant, Find(**find), seeds, seconds))
-    return outcomes
-
-
-def load_finds(path: Path = FOUND) -> dict[str, Find]:
-    """Returns the finds by the id of the mutant."""
-    return {outcome.mutant.id: outcome.find for outcome in load_outcomes(path) if outcome.find is not None}
-
-
-def _text(text: str) -> str:
-    """Returns a TOML string: JSON's escapes are valid in TOML."""
-    return json.dumps(text, ensure_ascii=True).replace("\\u007f", "\\u007F")
+        line = lines.get(mutant.id, {"verified": False, "seeds": 0, "seconds": 0.0})
+        find = Find(line["finder"], line["seed"], line["what"]) if "finder" in line else None
+        record[mutant.id] = MutantOutcome(mutant, find, line["seeds"], line["seconds"], line.get("verified", True))
+    return record

@@ -47,7 +47,7 @@ class ReplicaNode:
 
     def start(self) -> None:
         loop = asyncio.get_running_loop()
-        self.storage = self.cluster.new_storage()
+        self.storage = InlineExecutor(loop.call_soon)
         rng = random.Random(self.cluster.rng.getrandbits(64))
         parts = load_components(self.engine, self.storage, LoopClock(loop), Config(self.node_id), raft_rng=rng, rng=rng)
         settings = ReplicaSettings(cluster_id=CLUSTER, node_id=self.node_id, **self.cluster.settings)
@@ -88,18 +88,11 @@ class ReplicaCluster:
         self.tasks = tasks
         self.rng = random.Random(seed)
         self.settings = settings
-        self.network = self.new_network()
+        self.network = MemoryNetwork(asyncio.get_running_loop())
         self.ids = range(1, count + 1)
         self.nodes = {node_id: ReplicaNode(self, node_id) for node_id in self.ids}
         for node in self.nodes.values():
             node.start()
-
-    def new_network(self) -> MemoryNetwork:
-        return MemoryNetwork(asyncio.get_running_loop())
-
-    def new_storage(self) -> InlineExecutor:
-        """Called at each start of a node."""
-        return InlineExecutor(asyncio.get_running_loop().call_soon)
 
     async def leader(self, *, other_than: int = 0) -> ReplicaNode:
         """Waits for a leader, or for one other than the given node."""

@@ -9,6 +9,8 @@ ROCKS = "raftkv.server.storage.rocks"
 THREAD = "raftkv.server.storage.thread"
 WAL = "raftkv.server.storage.wal"
 
+REPLICAS = ("tests:tests/server/replica/test_exactly_once.py", "sim")
+
 _one = OneEdit()
 
 MUTANTS = (
@@ -19,7 +21,7 @@ MUTANTS = (
         "create_data_dir",
         "os.fsync(parent)",
         "os.fstat(parent)",
-        ("directory",),
+        ("tests:tests/server/storage/test_rocks.py",),
     ),
     _one(
         "D2",
@@ -42,7 +44,7 @@ MUTANTS = (
         except StorageError:
             break
         """,
-        ("disk",),
+        ("tests:tests/server/storage/test_log.py",),
     ),
     _one(
         "D3b",
@@ -87,7 +89,7 @@ MUTANTS = (
         "decode_entry",
         "!= checksum or kind not in _KINDS:",
         "!= checksum and kind not in _KINDS:",
-        ("disk",),
+        ("tests:tests/server/storage/test_log.py",),
     ),
     Mutant(
         "D4b",
@@ -106,7 +108,7 @@ MUTANTS = (
                 "if zlib.crc32(data, zlib.crc32(_CHECKED.pack(0, term, kind))) != checksum",
             ),
         ),
-        ("disk",),
+        ("tests:tests/server/storage/test_log.py",),
     ),
     _one(
         "D5",
@@ -124,7 +126,7 @@ MUTANTS = (
         "StorageWriter._submit.done",
         "if isinstance(result, BaseException):",
         "if isinstance(result, KeyboardInterrupt):",
-        ("cluster",),
+        REPLICAS,
     ),
     _one(
         "D6b",
@@ -140,7 +142,7 @@ MUTANTS = (
             self._engine.faults.syncs_before_failure = None
             self._engine.write(Batch(), sync=False)
         """,
-        ("failing", "cluster"),
+        REPLICAS,
     ),
     _one(
         "D6c",
@@ -224,7 +226,7 @@ MUTANTS = (
         self._log.compact(early, index)
         self._storage.submit(lambda: self._engine.write(early, sync=True), lambda _: None)
         """,
-        ("cluster",),
+        REPLICAS,
     ),
 )
 

@@ -16,9 +16,9 @@ TXN = "raftkv.server.state.mvcc.txn"
 KV = "raftkv.server.rpc.kv"
 OVERLAY = "raftkv.server.storage.overlay"
 
-MODEL = ("keys",)
+TESTS = ("tests:tests/server/state/mvcc", "tests:tests/server/state/test_same_on_every_replica.py", "sim")
 
-_one = OneEdit(MODEL)
+_one = OneEdit(TESTS)
 
 
 REVISIONS = (
@@ -54,7 +54,6 @@ REVISIONS = (
         "StateMachine.record_progress",
         "self.store.record_metadata()",
         "",
-        ("keys", "cluster"),
     ),
     _one(
         "K2",
@@ -89,7 +88,7 @@ REVISIONS = (
                 "main, sub = self.base_revision + 1 + len(self.events), 0",
             ),
         ),
-        MODEL,
+        TESTS,
     ),
     Mutant(
         "K8",
@@ -103,7 +102,7 @@ REVISIONS = (
             ),
             Edit(STORE, "MvccStore._commit", "if transaction.events:", "if transaction.base_revision:"),
         ),
-        MODEL,
+        TESTS,
     ),
     _one(
         "K9",
@@ -159,7 +158,7 @@ TRANSACTIONS = (
             call.body = rpc.TxnRequest(success=decided[1]).SerializeToString()
         self._quota.check_txn(request, len(call.body))
         """,
-        ("service",),
+        ("sim",),
     ),
     Mutant(
         "K5",
@@ -182,7 +181,7 @@ TRANSACTIONS = (
                 """,
             ),
         ),
-        MODEL,
+        TESTS,
     ),
     _one(
         "K7",
@@ -262,8 +261,8 @@ ANSWERS = (
         "the limit is ignored in descending order",
         RANGES,
         "_select",
-        "max_rows=limit + 1 if limit and (value_of is None or cut_before_sort) else 0",
-        "max_rows=limit + 1 if limit and order != RangeRequest.DESCEND and (value_of is None or cut_before_sort) else 0",
+        "order = request.sort_order",
+        "order = request.sort_order; limit *= order != RangeRequest.DESCEND",
     ),
     _one(
         "K13c",
@@ -364,7 +363,7 @@ REPLICAS = (
                 "if (self._alarms.no_space or self.store.size_in_use > 4000) and",
             ),
         ),
-        MODEL,
+        TESTS,
     ),
 )
 

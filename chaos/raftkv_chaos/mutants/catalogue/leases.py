@@ -9,10 +9,10 @@ LEADER_TASK = "raftkv.server.replica.leader.leader_task"
 PRIMARY_LESSOR = "raftkv.server.replica.leader.primary_lessor"
 EXPIRY_QUEUE = "raftkv.server.replica.leader.lease_expiry_queue"
 
-RIG = ("lease",)
-MODEL = ("keys",)
+LEADER = ("tests:tests/server/replica/test_lease_expiry_queue.py", "tests:tests/server/replica/test_leases.py", "sim")
+STATE = ("tests:tests/server/state/lease", "sim")
 
-_one = OneEdit(RIG)
+_one = OneEdit(LEADER)
 
 MUTANTS = (
     _one(
@@ -69,7 +69,7 @@ MUTANTS = (
                 "self._ending",
             ),
         ),
-        RIG,
+        LEADER,
     ),
     _one(
         "L4",
@@ -130,7 +130,7 @@ MUTANTS = (
         "MvccStore._put",
         "if (lease or key in self._lease_by_key) and not request.ignore_lease:",
         "if lease and not request.ignore_lease:",
-        MODEL,
+        STATE,
     ),
     _one(
         "L9",
@@ -139,7 +139,7 @@ MUTANTS = (
         "MvccStore._put",
         "raise LeaseNotFoundError",
         "lease = 0",
-        MODEL,
+        STATE,
     ),
     _one(
         "L10",
@@ -151,7 +151,7 @@ MUTANTS = (
             raise LeaseExistsError
         """,
         "",
-        MODEL,
+        STATE,
     ),
     _one(
         "L11",
@@ -160,7 +160,7 @@ MUTANTS = (
         "LeaseApplier.revoke",
         "events = yield from self._store.delete_groups([keys])",
         "events = yield from self._store.delete_groups([[key] for key in keys])",
-        MODEL,
+        STATE,
     ),
     _one(
         "L12",
@@ -177,7 +177,6 @@ MUTANTS = (
         "LeaseExpiryQueue._take_over",
         "slot = max(begun + time_s, slot + gap_s)",
         "slot = begun + time_s",
-        ("tests:tests/server/replica/test_lease_expiry_queue.py", "lease"),
     ),
     _one(
         "L14",
@@ -194,7 +193,6 @@ MUTANTS = (
         "PrimaryLessor._expire",
         "doomed = self._times.still_ending(self._ending)",
         "doomed = self._times.still_ending(())",
-        ("tests:tests/server/replica/test_leases.py", "lease"),
     ),
     _one(
         "L16",
@@ -230,7 +228,6 @@ MUTANTS = (
         "_LeaseTimer.shorten",
         "return self.deadline if self.renewed_by is not None or not self.others else max(self.others.values())",
         "return end",
-        ("tests:tests/server/replica/test_leases.py", "sim"),
     ),
     _one(
         "L20",
@@ -239,7 +236,6 @@ MUTANTS = (
         "_LeaseTimer.renew",
         "self.others[self.renewed_by] = self.deadline",
         "self.others = None",
-        ("tests:tests/server/replica/test_leases.py", "sim"),
     ),
     _one(
         "L21",

@@ -77,7 +77,7 @@ MUTANTS = (
         "KVService._write",
         "if len(call.body) > self._limits.max_request_bytes:",
         "if len(call.body) < 0:",
-        ("service",),
+        ("tests:tests/server/rpc/test_checks_of_requests.py", "api"),
     ),
     _one(
         "O4c",

@@ -22,6 +22,8 @@ RARE = ("duels", "raft")
 """For bugs that random faults find only once in thousands of runs."""
 OLD = ("echoes", "duels", "raft")
 """For bugs that need an old message, or an append that our leader would not send."""
+PAPER = ("tests:tests/server/raft", "raft")
+"""For bugs that only slow a cluster down, which the invariants allow."""
 
 _one = OneEdit(WALK)
 
@@ -130,7 +132,7 @@ ELECTIONS = (
         "Raft.become_candidate",
         "if not pre_vote:",
         "if node.term or not pre_vote:",
-        ("steady", "raft"),
+        PAPER,
     ),
     _one(
         "R28",
@@ -150,7 +152,7 @@ ELECTIONS = (
         return False
         """,
         "return True",
-        ("steady", "raft"),
+        PAPER,
     ),
     _one(
         "R40",
@@ -159,7 +161,7 @@ ELECTIONS = (
         "ElectionTimer.reset",
         "self._timeout = self._rng.randrange(self._election_ticks, 2 * self._election_ticks)",
         "self._timeout = self._election_ticks",
-        ("steady", "raft"),
+        PAPER,
     ),
 )
 
@@ -432,7 +434,7 @@ READ_BUGS = (
         "Leader.start",
         'self._append([(EntryKind.NORMAL, b"")], 0)',
         "self._heartbeat_elapsed = 0",
-        ("steady", "raft"),
+        PAPER,
     ),
     _one(
         "R20",

@@ -13,9 +13,9 @@ WRITER = "raftkv.server.replica.storage_writer"
 LOG = "raftkv.server.storage.log"
 SNAPSHOT = "raftkv.server.storage.snapshot"
 
-CLUSTER = ("cluster",)
+REPLICAS = ("tests:tests/server/replica", "sim")
 
-_one = OneEdit(CLUSTER)
+_one = OneEdit(REPLICAS)
 
 
 def _snapshot_without(tables: str) -> tuple[Edit]:
@@ -87,15 +87,15 @@ MUTANTS = (
         "self._log.save(batch, None, persist.entries)",
         ("stores",),
     ),
-    Mutant("R32", "a snapshot lacks the leases", _snapshot_without('{"LEASES", "LEASE_KEYS"}'), CLUSTER),
+    Mutant("R32", "a snapshot lacks the leases", _snapshot_without('{"LEASES", "LEASE_KEYS"}'), REPLICAS),
     Mutant(
         "R32b",
         "a snapshot lacks users and roles",
         _snapshot_without('{"AUTH"}'),
-        ("cluster", "tests:tests/server/state/auth/test_replicas.py"),
+        ("sim", "tests:tests/server/state/auth/test_replicas.py"),
     ),
-    Mutant("R32c", "a snapshot lacks the request ids", _snapshot_without('{"REQUESTS"}'), CLUSTER),
-    Mutant("R32d", "a snapshot lacks the order of changes", _snapshot_without('{"REVISIONS"}'), CLUSTER),
+    Mutant("R32c", "a snapshot lacks the request ids", _snapshot_without('{"REQUESTS"}'), REPLICAS),
+    Mutant("R32d", "a snapshot lacks the order of changes", _snapshot_without('{"REVISIONS"}'), REPLICAS),
     _one(
         "R33",
         "the old log stays on disk when a snapshot replaces it",
@@ -181,7 +181,7 @@ MUTANTS = (
                 "return True",
             ),
         ),
-        CLUSTER,
+        REPLICAS,
     ),
     _one(
         "R39",
@@ -214,7 +214,7 @@ MUTANTS = (
             Edit(REPLICA, "Replica.__init__", "first_number = components.rng.getrandbits(43) << 20", "first_number = 1"),
             Edit(APPLIER, "Applier._finish", "if outcome.proposer == self._node_id:", "if outcome.proposer:"),
         ),
-        CLUSTER,
+        REPLICAS,
     ),
     _one(
         "R42b",

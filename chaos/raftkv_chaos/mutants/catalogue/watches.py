@@ -13,10 +13,10 @@ RECENT = "raftkv.server.watch.recent_events"
 STREAM = "raftkv.server.watch.stream"
 CATCH_UP = "raftkv.server.watch.catch_up"
 
-RIG = ("watch",)
+TESTS = ("tests:tests/server/watch", "sim")
 CLIENT = ("tests:tests/client/test_watch_course.py",)
 
-_one = OneEdit(RIG)
+_one = OneEdit(TESTS)
 
 MUTANTS = (
     _one(
@@ -126,7 +126,7 @@ MUTANTS = (
         "LeaseApplier.expire",
         "return None, events",
         "return None, ()",
-        ("keys",),
+        ("tests:tests/server/state/lease", "sim"),
     ),
     _one(
         "W8",
@@ -222,7 +222,7 @@ MUTANTS = (
         normalized = rpc.WatchCreateRequest(key=create.key, range_end=range_end)
         self._stream.create(create, self._denied(normalized))
         """,
-        ("service",),
+        ("tests:tests/server/rpc/test_checks_of_requests.py", "users"),
     ),
     _one(
         "W17",

@@ -1,66 +1,70 @@
 """The finders of planted bugs. A finder is a function of a seed that returns if all checks pass, and raises an exception
 otherwise.
 
-They are imported only after the mutant has been planted.
+They import raftkv only when they are called, after the mutant has been planted.
 """
 
 from collections.abc import Callable
 from functools import partial
 from importlib import import_module
-from typing import Any
 
 Finder = Callable[[int], None]
 
-FINDERS = {
+KINDS = TESTS, RIGS, SIMULATOR = "tests", "rigs", "simulator"
+"""The kinds of finders, the cheapest first."""
+
+RIG_FINDERS = {
     "raft": "random operations and faults on the Raft core; invariants after every step, and recovery at the end",
     "duels": "successive elections by minimal majorities with little replication in between (Raft paper, Figure 8)",
     "echoes": "the same with old messages delivered again, and with appends that begin and end elsewhere than our leader's",
     "stores": "the same with the replicas' storage, which is compared after writes and crashes",
-    "steady": "the Raft core with few faults: elections, stable leadership, reads",
-    "cluster": "replicas under virtual time with faulty disks and networks; every response is compared with the log",
-    "failing": "the same with failing disks and power losses soon after",
-    "keys": "two state machines and a model of etcd's store, which apply the same random log",
-    "watch": "a watch hub with slow clients, compactions and snapshots; every watch is compared with all events",
-    "lease": "leases in a cluster whose leaders pause, have wrong clocks and change; no lease may expire early",
-    "service": "the gRPC services of a cluster",
-    "sim": "the simulator: clusters with clients under random faults; invariants after every step, and checks of all histories",
+}
+"""Each is the function `find` of the module of that name."""
+FINDERS = RIG_FINDERS | {
+    "all": "the simulator with one workload after the other",
+    "sim": "the simulator with clients of keys, watches, leases and locks",
     "machines": "short runs of the simulator with frozen machines, lost volumes, hanging disks and full log disks",
     "users": "the simulator with changing users, roles and passwords, and a model of their permissions",
     "training": "the simulator with training jobs, replica groups of torchft and tenants with quotas",
     "load": "the simulator with clients that flood, never read or give up, and an operator with bad timing",
     "api": "the simulator with random requests to all methods",
-    "disk": "a stored log with corrupted, misplaced and missing rows",
-    "directory": "the syncs that make a new directory durable",
 }
-"""A description of each finder, for the report. There is also `tests:PATH`, which runs the tests at that path."""
+"""A description of each finder. There is also `tests:PATH`, which runs a folder, a file or one test (`FILE::NAME`)."""
+ALIASES = {
+    "cluster": "sim",
+    "failing": "sim",
+    "lease": "sim",
+    "service": "api",
+    "keys": "api",
+    "steady": "tests:tests/server/raft",
+    "watch": "tests:tests/server/watch",
+    "disk": "tests:tests/server/storage/test_log.py",
+    "directory": "tests:tests/server/storage/test_directory.py",
+}
+"""The finders of earlier releases, and their successors."""
 
 
-_IN_MODULE = {
-    "failing": "cluster",
-    "machines": "sim",
-    "training": "sim",
-    "users": "sim",
-    "load": "sim",
-    "api": "sim",
-    "directory": "disk",
-}
-"""The finders that are functions `find_NAME` in the module of another one. All others are the function `find` of their module."""
+class FailedTestError(AssertionError):
+    """A test has failed."""
+
+    def __init__(self, node_id: str, message: str) -> None:
+        super().__init__(message or "failed")
+        self.test = node_id.partition("[")[0]
+
+
+def kind_of(name: str) -> str:
+    """Returns one of KINDS. Raises KeyError if the finder does not exist."""
+    name = ALIASES.get(name, name)
+    if name.startswith("tests:"):
+        return TESTS
+    if name not in FINDERS:
+        raise KeyError(name)
+    return RIGS if name in RIG_FINDERS else SIMULATOR
 
 
 def finder(name: str) -> Finder:
     """Imports a finder. Raises KeyError if it does not exist."""
-    if name.startswith("tests:"):
-        return partial(_import("suite").find, name.removeprefix("tests:"))
-    if name not in FINDERS:
-        raise KeyError(name)
-    find: Finder = getattr(_import(_IN_MODULE[name]), f"find_{name}") if name in _IN_MODULE else _import(name).find
-    return find
-
-
-def _import(module: str) -> Any:
-    return import_module(f"raftkv_chaos.mutants.finders.{module}")
-
-
-def seeds_of(name: str, budget: int) -> int:
-    """Returns the number of different seeds of a finder."""
-    return 1 if name.startswith("tests:") or name == "directory" else budget
+    name = ALIASES.get(name, name)
+    if (kind := kind_of(name)) == RIGS:
+        return partial(import_module(f"{__name__}.{name}").find)
+    return partial(import_module(f"{__name__}.{'suite' if kind == TESTS else 'sim'}").find, name.removeprefix("tests:"))

@@ -1,32 +1,36 @@
 """Runs the test suite as a finder, for bugs that need no random search. Its only seed is 0."""
 
 import pytest
+from hypothesis import Phase, settings
+
+from raftkv_chaos.mutants.finders import FailedTestError
 
 
 class _Failures:
     """Records the first failed test."""
 
-    def __init__(self) -> None:
-        self.first = ""
+    first: FailedTestError | None = None
 
     def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
-        if report.failed and not self.first:
-            self.first = report.nodeid
-
-    def pytest_collectreport(self, report: pytest.CollectReport) -> None:
-        if report.failed and not self.first:
-            self.first = f"{report.nodeid} (cannot be imported)"
+        if report.failed and self.first is None:
+            crash = getattr(report.longrepr, "reprcrash", None)
+            self.first = FailedTestError(report.nodeid, crash.message if crash else "")
 
 
 def find(path: str, seed: int) -> None:  # noqa: ARG001 (a finder takes a seed)
-    """Runs the tests of a file or folder up to the first failure."""
+    """Runs the tests of a folder, a file or a function up to the first failure."""
+    # The tests' profile inherits from this one. Shrinking takes a minute, and a database would keep the mutant's examples.
+    settings.register_profile("mutants", phases=(Phase.explicit, Phase.generate), database=None, derandomize=True)
+    settings.load_profile("mutants")
     failures = _Failures()
     arguments = ["-q", "-x", "-p", "no:cacheprovider", "-p", "no:xdist", "--no-header", "--tb=no", path]
     arguments.append("--assert=plain")  # to rewrite assertions, pytest would import its plugin raftkv without the planted bug
     try:
         status = pytest.main(arguments, plugins=[failures])
     except (pytest.PytestUnraisableExceptionWarning, ExceptionGroup):  # also for sockets that a failed test left open
-        if not failures.first:
+        if failures.first is None:
             raise
         status = pytest.ExitCode.TESTS_FAILED
-    assert status == pytest.ExitCode.OK, failures.first or f"pytest exited with {status}"
+    if failures.first is not None:
+        raise failures.first
+    assert status == pytest.ExitCode.OK, f"pytest exited with {status}"

@@ -107,10 +107,11 @@ def test_a_lease_is_revoked_once(leases: Leases) -> None:
 
 
 @pytest.mark.parametrize("in_txn", [False, True])
-def test_a_put_without_a_lease_detaches_the_key(leases: Leases, *, in_txn: bool) -> None:
+@pytest.mark.parametrize("prev_kv", [False, True])
+def test_a_put_without_a_lease_detaches_the_key(leases: Leases, *, in_txn: bool, prev_kv: bool) -> None:
     leases.grant(7)
     leases.apply(**put(b"a", lease=7))
-    again = put(b"a", b"2")
+    again = put(b"a", b"2", prev_kv=prev_kv)
     leases.apply(txn=rpc.TxnRequest(success=[op(again["put"]), op(get(b"a"))])) if in_txn else leases.apply(**again)
     leases.check()
     leases.revoke(7)
