@@ -10,14 +10,20 @@ MAX_EVENTS: Threshold = 20_000
 MAX_BYTES: Threshold = 16 * 1024 * 1024
 EVENT_BYTES = 200
 """The memory that an event needs in addition to its KeyValues."""
+UNREAD_BYTES = 1 << 40
+"""What a previous KeyValue counts that only history has. This exceeds every limit, so such an event is neither kept here nor sent at
+once to a watcher that needs it.
+"""
 SLICE_EVENTS: Threshold = 500
 
 
-def events_bytes(events: list[Event]) -> int:
-    """Returns the memory that events need."""
+def events_bytes(events: list[Event], *, previous: bool = True) -> int:
+    """Returns the memory that events need, with or without their previous KeyValues."""
     size = 0
     for event in events:
-        size += EVENT_BYTES + len(event.encoded or event.key) + len(event.previous or b"")
+        size += EVENT_BYTES + len(event.encoded or event.key)
+        if previous and event.previous is not None:
+            size += len(event.previous) or UNREAD_BYTES
     return size
 
 

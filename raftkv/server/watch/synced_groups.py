@@ -110,7 +110,8 @@ class SyncedIndex:
                 taken = [number for number in sorted(numbers[low:high]) if synced.watch_filter.takes(events[number])]
                 if not taken:
                     continue
-                if events_bytes([events[number] for number in taken]) <= MAX_SEND_BYTES:
+                size = events_bytes([events[number] for number in taken], previous=synced.watch_filter.previous)
+                if size <= MAX_SEND_BYTES:
                     synced.events = taken
             concerned.append(synced)
         return concerned

@@ -2,6 +2,7 @@
 
 import pytest
 
+from raftkv.server.state.mvcc import finish
 from raftkv.server.storage.engine import Table
 from raftkv.server.storage.overlay import OverlayView
 from raftkv.server.watch.backlog_limit import BacklogLimit
@@ -155,6 +156,24 @@ def test_only_watches_with_many_events_of_a_large_turn_fall_behind():
     assert rig.hub.slow_watchers == 1
     rig.settle([client])
     assert len(client.seen(many)) == 1102
+
+
+@pytest.mark.parametrize("leases", [False, True], ids=["a range", "keys of many leases"])
+def test_delete_keeps_few_previous_values_and_watchers_get_the_others_from_history(leases):
+    rig = Rig()
+    keys = [b"k/%02d" % number for number in range(40)]
+    rig.turn(*(put(key, key + bytes(MIB)) for key in keys))
+    client = rig.client()
+    early, late = (client.watch(key, prev_kv=True) for key in (keys[0], keys[-1]))
+    plain = client.watch(keys[-1])
+    work = rig.store.delete_groups([[key] for key in keys]) if leases else rig.store.delete_range(delete(b"k/", b"k0"))
+    events = finish(work) if leases else finish(work).events
+    assert sum(len(event.previous) for event in events) < 17 * MIB
+    rig.hub.add(events)
+    rig.hub.publish()
+    assert [len(client.seen(watch)) for watch in (early, late, plain)] == [1, 0, 1]
+    rig.settle([client])
+    assert [client.of(watch)[-1].events[0].prev_kv.value[:4] for watch in (early, late)] == [keys[0], keys[-1]]
 
 
 def test_turn_is_bounded_in_pairs_of_events_and_overlapping_ranges():
