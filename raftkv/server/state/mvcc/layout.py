@@ -48,7 +48,9 @@ class Event(NamedTuple):
     encoded: bytes | None
     """The new KeyValue; None if the key was deleted."""
     previous: bytes | None
-    """The KeyValue before this revision; None if there was none, it was not requested, or it is compacted."""
+    """The KeyValue before this revision; None if there was none, it was not requested, or it is compacted. Empty if the write
+    had too many to keep them: then only history has it.
+    """
 
     @property
     def kv(self) -> KeyValue:

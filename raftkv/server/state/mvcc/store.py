@@ -392,6 +392,7 @@ class MvccStore:
             for number, group in enumerate([group for group in groups if group]):
                 transaction = self._transaction(self.revision + number)
                 transaction.keeps_previous |= keeps_previous
+                transaction.previous_bytes = transactions[-1].previous_bytes if transactions else 0
                 transactions.append(transaction)
                 yield from transaction.delete_keys(group)
                 if number % GROUPS_PER_SLICE == GROUPS_PER_SLICE - 1:

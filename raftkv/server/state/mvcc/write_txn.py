@@ -39,11 +39,15 @@ from raftkv.server.state.mvcc.response_data import ResponseData
 from raftkv.server.state.mvcc.sliced_work import SLICE_ROWS, SlicedWork
 from raftkv.server.storage.engine import Rows, Table
 from raftkv.server.storage.overlay import get_many_through
+from raftkv.server.threshold import Threshold
 
 _LIVE = Table.LIVE
 _PREV_KV, _PREV_KVS = tag(PutResponse, "prev_kv"), tag(DeleteRangeResponse, "prev_kvs")
 _UNREAD = b""
-"""Stands for the KeyValue of a live key that nothing needs."""
+"""Stands for the KeyValue of a live key that nothing needs, or that watchers must read from history."""
+
+MAX_PREVIOUS_BYTES: Threshold = 16 * 1024 * 1024
+"""Previous KeyValues that the events of one write keep for watchers."""
 
 LeaseExists = Callable[[int], bool]
 
@@ -108,6 +112,7 @@ class WriteTxn(ReadView):
         "history",
         "keeps_previous",
         "leases",
+        "previous_bytes",
         "revisions",
         "size",
         "txn_usage",
@@ -136,6 +141,8 @@ class WriteTxn(ReadView):
         self._staged_index_changes = 0
         self.keeps_previous = True
         """False: the events lack the previous KeyValues, so the values of a deleted range need not fit into memory."""
+        self.previous_bytes = 0
+        """The size of those that the events have."""
 
     @property
     def revision(self) -> int:
@@ -259,7 +266,7 @@ class WriteTxn(ReadView):
 
     @property
     def _reads_previous(self) -> bool:
-        return self.keeps_previous or self.txn_usage is not None
+        return (self.keeps_previous and self.previous_bytes < MAX_PREVIOUS_BYTES) or self.txn_usage is not None
 
     def _previous(self, key: bytes, *, read: bool) -> bytes:
         """The KeyValue of a live key that is about to be deleted."""
@@ -284,4 +291,13 @@ class WriteTxn(ReadView):
         self.history[version_prefix(key) + row] = encoded or b""
         self.revisions[row] = kind + key
         self.size += len(key) + len(encoded or b"") + VERSION_OVERHEAD
-        self.events.append(Event(key, main, encoded, before if self.keeps_previous else None))
+        self.events.append(Event(key, main, encoded, self._kept(before)))
+
+    def _kept(self, previous: bytes | None) -> bytes | None:
+        """What an event keeps of its previous KeyValue."""
+        if previous is None or not self.keeps_previous:
+            return None
+        if self.previous_bytes >= MAX_PREVIOUS_BYTES:
+            return _UNREAD
+        self.previous_bytes += len(previous)
+        return previous
