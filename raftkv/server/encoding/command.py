@@ -33,8 +33,8 @@ class CommandHead:
         """The offset of the request."""
 
 
-def parse_plain_put(data: bytes) -> tuple[CommandHead, bytes, bytes] | None:
-    """Head, key and value of an encoded Command that is a plain put. None: it has more (a user, a trace, an option), or it is another
+def parse_plain_put(data: bytes) -> tuple[CommandHead, bytes, bytes, int] | None:
+    """Head, key, value and lease of an encoded Command that is a plain put. None: it has more (a user, a trace, an option), or it is another
     command. Most commands are plain puts, and protobuf's parser costs several times as much.
     """
     head = _parse_head(data, _PUT_TAG)
@@ -44,7 +44,7 @@ def parse_plain_put(data: bytes) -> tuple[CommandHead, bytes, bytes] | None:
         put = read_plain_put(data, head.at)
     except IndexError:
         return None
-    return None if put is None else (head, put[0], put[1])
+    return None if put is None else (head, put[0], put[1], put[2])
 
 
 def parse_plain_txn(data: bytes) -> tuple[CommandHead, PlainTxn | list[PlainPut]] | None:

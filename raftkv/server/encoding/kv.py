@@ -1,9 +1,9 @@
-"""Decodes and encodes plain puts (a key and a value, nothing else) and plain gets (a key) without protobuf: most requests are of
+"""Decodes and encodes plain puts (a key, a value and perhaps a lease) and plain gets (a key) without protobuf: most requests are of
 these kinds, and every node applies every write.
 
 The result is byte for byte what protobuf writes: fields in the order of their numbers, zero values omitted.
 
-    PutRequest     key, value                               and no other field
+    PutRequest     key, value, [lease]                      and no other field
     KeyValue       key, create_revision, mod_revision, version, value, lease
 
     RangeRequest   key, [serializable]
@@ -19,6 +19,7 @@ from raftkv.wire import read_varint, varint
 
 _PUT_KEY: Final = tag_byte(PutRequest, "key")
 _PUT_VALUE: Final = tag_byte(PutRequest, "value")
+_PUT_LEASE: Final = tag_byte(PutRequest, "lease")
 _RANGE_KEY: Final = tag(RangeRequest, "key")
 SERIALIZABLE: Final = tag(RangeRequest, "serializable") + TRUE
 _KVS: Final = tag(RangeResponse, "kvs")
@@ -32,26 +33,30 @@ _VALUE: Final = tag(KeyValue, "value")
 _LEASE: Final = tag(KeyValue, "lease")
 
 _CONTINUES = 0x80
+_SIGN: Final = 1 << 63
 _CREATE, _MOD = int(Compare.CREATE), int(Compare.MOD)
 
 PlainPut = tuple[bytes, bytes]
 """Key and value."""
 
 
-def read_plain_put(data: bytes, at: int) -> PlainPut | None:
-    """Decodes the PutRequest that fills `data` from `at` on. None if it has other fields than key and value."""
+def read_plain_put(data: bytes, at: int) -> tuple[bytes, bytes, int] | None:
+    """Key, value and lease of the PutRequest that fills `data` from `at` on. None if it has other fields."""
     end = len(data)
     if at >= end or data[at] != _PUT_KEY:
         return None
     length, at = read_varint(data, at + 1)
-    key = data[at : at + length]
+    key, value, lease = data[at : at + length], b"", 0
     at += length
-    if at >= end:
-        return (key, b"") if at == end else None
-    if data[at] != _PUT_VALUE:
-        return None
-    length, at = read_varint(data, at + 1)
-    return (key, data[at:]) if at + length == end else None
+    if at < end and data[at] == _PUT_VALUE:
+        length, at = read_varint(data, at + 1)
+        value = data[at : at + length]
+        at += length
+    if at < end and data[at] == _PUT_LEASE:
+        lease, at = read_varint(data, at + 1)
+        if lease >= _SIGN:
+            return None
+    return (key, value, lease) if at == end else None
 
 
 def is_plain_get(request: bytes, key: bytes) -> bool:

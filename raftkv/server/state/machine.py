@@ -209,7 +209,9 @@ class StateMachine(StateParts):
         events: Sequence[Event]
         fields: bytes | None = None
         if put is not None:
-            events = (self.store.put_plain(put[1], put[2]),)
+            if put[3] and not self.lessor.exists(put[3]):
+                return None
+            events = (self.store.put_plain(put[1], put[2], put[3]),)
         else:
             assert txn is not None, "one of the two"
             result = self.store.txn_plain(txn[1])
@@ -235,7 +237,8 @@ class StateMachine(StateParts):
                     return ApplyResult(None, PermissionDeniedError(), (), command.proposer, command.proposal)
                 return ApplyResult(known.response, known.error, (), command.proposer, command.proposal)
         self.entry_term = entry.term
-        self.response_data = ResponseData(max(limit(command.proposer, command.proposal), recorded), min_keep=recorded)
+        if not command.HasField("put"):  # its response has one value at most
+            self.response_data = ResponseData(max(limit(command.proposer, command.proposal), recorded), min_keep=recorded)
         try:
             result = self._execute(command)
         except RequestError as error:
@@ -276,9 +279,10 @@ class StateMachine(StateParts):
         if error is not None:
             error.with_traceback(None)  # its frames refer to the entries and to the result
         data, self.response_data = self.response_data, None
-        assert data is not None, "an entry is finished twice"
-        too_large = error is None and data.exceeded
-        pieces = data.pieces if error is None and data.pieces else []
+        too_large = False
+        pieces: Sequence[bytes] = ()
+        if data is not None and error is None:
+            too_large, pieces = data.exceeded, data.pieces or ()
         if command.HasField("request_id") and not isinstance(error, NotAllowedError):
             request_id = command.request_id
             client, sequence = request_id.client, request_id.sequence
@@ -286,7 +290,7 @@ class StateMachine(StateParts):
                 self.requests.record_too_large(client, sequence, entry.index)
             else:
                 self.requests.record(client, sequence, entry.index, RecordedResponse(response, error, command.user))
-        if too_large:
+        if data is not None and too_large:
             error = self._too_large(response, changed=bool(events)) if data.limit else None  # 0: no client waits
             response = None
         self.applied_index, self.applied_term = entry.index, entry.term

@@ -53,7 +53,7 @@ class StateParts:
         self.entry_term: int = 0
         """Term of the entry that is being applied."""
         self.response_data: ResponseData | None = None
-        """Limits the response to the entry that is being applied; None between entries."""
+        """Limits the response to the entry that is being applied; None between entries, and for a put."""
         self.cluster_version = ""
         """Set by SetClusterVersion; empty before the first one."""
         self.downgrade_target = ""

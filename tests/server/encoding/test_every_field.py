@@ -67,7 +67,7 @@ def read_command(data):
         return None
     head, request, *value = plain
     if value:
-        body = {"put": {"key": request, "value": value[0]}}
+        body = {"put": {"key": request, "value": value[0], "lease": value[1]}}
     elif isinstance(request, list):
         body = {"txn": {"success": [{"request_put": {"key": key, "value": value}} for key, value in request]}}
     else:

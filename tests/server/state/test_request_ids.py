@@ -76,9 +76,11 @@ def test_every_kind_of_response_is_recorded() -> None:
 def test_plain_requests_leave_the_same_rows_as_general_ones(seed: int) -> None:
     dice = Random(seed)
     plain, general = Machine(), Machine()
-    for index in range(1, 300):
+    for machine in (plain, general):
+        machine.apply(lease_grant=rpc.LeaseGrantRequest(ID=1, TTL=60))
+    for index in range(2, 300):
         request_id = (dice.choice([CLIENT, b"another client"]), dice.randrange(max(1, index - 9), index + 3))
-        request: dict[str, Any] = put(dice.choice([b"a", b"b"]), b"v" * dice.choice([0, 1, 5000]))
+        request: dict[str, Any] = put(dice.choice([b"a", b"b"]), b"v" * dice.choice([0, 1, 5000]), lease=dice.randrange(3))
         if dice.random() < 0.6:
             request = {"txn": random_plain_txn(dice)}
         data = command(request_id=request_id, **request)

@@ -77,10 +77,10 @@ def test_a_put_reads_the_previous_version_only_if_its_numbers_fit_no_stamp(creat
     assert store.put_plain(b"other", b"2").kv.create_revision == created + 1
 
 
-@given(keys, values)
-def test_a_plain_put_is_read(key: bytes, value: bytes) -> None:
-    encoded = PutRequest(key=key, value=value).SerializeToString()
-    assert read_plain_put(b"before" + encoded, 6) == (key, value)
+@given(keys, values, st.integers(-2, 2) | st.integers(0, (1 << 63) - 1))
+def test_a_plain_put_is_read(key: bytes, value: bytes, lease: int) -> None:
+    encoded = PutRequest(key=key, value=value, lease=lease).SerializeToString()
+    assert read_plain_put(b"before" + encoded, 6) == (None if lease < 0 else (key, value, lease))
 
 
 @given(
@@ -111,10 +111,12 @@ def test_plain_gets_are_answered_as_any_other() -> None:
     assert store.operations.ranges == 8
 
 
-def command_of(plain: tuple[CommandHead, bytes, bytes]) -> Command:
-    head, key, value = plain
+def command_of(plain: tuple[CommandHead, bytes, bytes, int]) -> Command:
+    head, key, value, lease = plain
     request_id = RequestId(client=head.client, sequence=head.sequence) if head.client else None
-    return Command(proposer=head.proposer, proposal=head.proposal, request_id=request_id, put=PutRequest(key=key, value=value))
+    return Command(
+        proposer=head.proposer, proposal=head.proposal, request_id=request_id, put=PutRequest(key=key, value=value, lease=lease)
+    )
 
 
 @given(
@@ -138,7 +140,7 @@ def test_a_command_is_plain_if_it_has_no_other_fields(
     head = Command(proposer=proposer, proposal=proposal, request_id=request_id, user=user).SerializeToString()
     data = head + body(PUT, put.SerializeToString())
     plain = parse_plain_put(data)
-    asks_more = put.lease or put.prev_kv or put.ignore_value or put.ignore_lease or user
+    asks_more = put.prev_kv or put.ignore_value or put.ignore_lease or user
     incomplete_id = request_id is not None and not (request_id.client and request_id.sequence)
     if plain is None:
         assert asks_more or incomplete_id or not put.key or not proposer or not proposal
