@@ -8,11 +8,11 @@ As in etcd (server/etcdserver/txn/txn.go).
 """
 
 from collections.abc import Sequence
-from typing import NamedTuple
+from dataclasses import dataclass
 
 from raftkv.errors import CompactedError, FutureRevisionError, KeyNotFoundError, LeaseNotFoundError
 from raftkv.pb.kv import KeyValue
-from raftkv.pb.rpc import Compare, PutRequest, RangeRequest, RequestOp, ResponseOp, TxnRequest, TxnResponse
+from raftkv.pb.rpc import Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, ResponseOp, TxnRequest, TxnResponse
 from raftkv.server.encoding.tags import tag
 from raftkv.server.state.mvcc.layout import bounds
 from raftkv.server.state.mvcc.read_view import live_batches
@@ -25,12 +25,13 @@ _EMPTY = KeyValue()
 _RESPONSES = tag(TxnResponse, "responses")
 
 
-class _Path(NamedTuple):
-    """The branch that a transaction takes, with the paths of its nested transactions in order."""
+@dataclass(frozen=True, slots=True)
+class _Path:
+    """The branch that a transaction takes."""
 
     succeeded: bool
-    operations: Sequence[RequestOp]
-    nested: list["_Path"]
+    operations: list[object]
+    """Their requests, and a _Path for a nested transaction. Protobuf would create the objects again for each pass."""
 
 
 def run_txn(
@@ -70,13 +71,15 @@ def _choose_path(transaction: WriteTxn, request: TxnRequest) -> SlicedWork[_Path
             yield from transaction.pause()
         if not succeeded:
             break
-    operations = request.success if succeeded else request.failure
-    requests = [operation.request_txn for operation in operations if operation.HasField("request_txn")]
-    nested = []
-    for nested_request in requests:
-        path = yield from _choose_path(transaction, nested_request)
-        nested.append(path)
-    return _Path(succeeded, operations, nested)
+    operations: list[object] = []
+    for operation in request.success if succeeded else request.failure:
+        kind = operation.WhichOneof("request")
+        if kind == "request_txn":
+            nested = yield from _choose_path(transaction, operation.request_txn)
+            operations.append(nested)
+        else:
+            operations.append(None if kind is None else getattr(operation, kind))
+    return _Path(succeeded, operations)
 
 
 def _holds(transaction: WriteTxn, compare: Compare) -> SlicedWork[bool]:
@@ -141,12 +144,11 @@ def _order(compare: Compare, kv: KeyValue) -> int:
 
 
 def _check_puts(transaction: WriteTxn, path: _Path, lease_exists: LeaseExists) -> None:
-    nested = iter(path.nested)
     for operation in path.operations:
-        if operation.HasField("request_put"):
-            _check_put(transaction, operation.request_put, lease_exists)
-        elif operation.HasField("request_txn"):
-            _check_puts(transaction, next(nested), lease_exists)
+        if isinstance(operation, PutRequest):
+            _check_put(transaction, operation, lease_exists)
+        elif isinstance(operation, _Path):
+            _check_puts(transaction, operation, lease_exists)
 
 
 def _check_put(transaction: WriteTxn, put: PutRequest, lease_exists: LeaseExists) -> None:
@@ -157,12 +159,11 @@ def _check_put(transaction: WriteTxn, put: PutRequest, lease_exists: LeaseExists
 
 
 def _check_ranges(transaction: WriteTxn, path: _Path) -> None:
-    nested = iter(path.nested)
     for operation in path.operations:
-        if operation.HasField("request_range"):
-            _check_range(transaction, operation.request_range)
-        elif operation.HasField("request_txn"):
-            _check_ranges(transaction, next(nested))
+        if isinstance(operation, RangeRequest):
+            _check_range(transaction, operation)
+        elif isinstance(operation, _Path):
+            _check_ranges(transaction, operation)
 
 
 def _check_range(transaction: WriteTxn, request: RangeRequest) -> None:
@@ -175,20 +176,18 @@ def _check_range(transaction: WriteTxn, request: RangeRequest) -> None:
 
 def _execute(transaction: WriteTxn, path: _Path, response: TxnResponse, data: ResponseData) -> SlicedWork[None]:
     response.succeeded = path.succeeded
-    nested = iter(path.nested)
     for operation in path.operations:
         result = response.responses.add()
         mark = None if data.pieces is None else data.open()
-        match operation.WhichOneof("request"):
-            case "request_put":
-                transaction.put(operation.request_put, result.response_put, data)
-            case "request_range":
-                yield from transaction.range(operation.request_range, result.response_range, data)
-            case "request_delete_range":
-                yield from transaction.delete_range(operation.request_delete_range, result.response_delete_range, data)
-            case "request_txn":
-                result.response_txn.header.SetInParent()
-                yield from _execute(transaction, next(nested), result.response_txn, data)
+        if isinstance(operation, PutRequest):
+            transaction.put(operation, result.response_put, data)
+        elif isinstance(operation, RangeRequest):
+            yield from transaction.range(operation, result.response_range, data)
+        elif isinstance(operation, DeleteRangeRequest):
+            yield from transaction.delete_range(operation, result.response_delete_range, data)
+        elif isinstance(operation, _Path):
+            result.response_txn.header.SetInParent()
+            yield from _execute(transaction, operation, result.response_txn, data)
         if mark is not None:
             _close(data, mark, result)
         transaction.charge(1)
