@@ -4,6 +4,8 @@ both, and so runs a node in virtual time.
 
 import sys
 import time
+from collections.abc import Callable
+from functools import partial
 from typing import Final, Protocol
 
 _BOOT_CLOCK_NAME: Final = "CLOCK_MONOTONIC" if sys.platform == "darwin" else "CLOCK_BOOTTIME"
@@ -34,8 +36,8 @@ class SystemClock:
         return time.monotonic()
 
 
-def _boot_time() -> float:
-    return time.monotonic() if _BOOT_CLOCK_ID < 0 else time.clock_gettime(_BOOT_CLOCK_ID)
+_boot_time: Final[Callable[[], float]] = time.monotonic if _BOOT_CLOCK_ID < 0 else partial(time.clock_gettime, _BOOT_CLOCK_ID)
+"""Not a function of our own, because a request reads the clock five times."""
 
 
 class BootClock:

@@ -96,8 +96,8 @@ class PendingLoad:
     """The number and the size of pending requests, by method."""
 
     def __init__(self) -> None:
-        self._count: Counter[int] = Counter()
-        self._bytes: Counter[int] = Counter()
+        self._count: defaultdict[int, int] = defaultdict(int)  # a Counter runs Python code for each missing or deleted key
+        self._bytes: defaultdict[int, int] = defaultdict(int)
 
     def admit(self, kind: int, size: int, *, limit: int) -> bool:
         """Counts a request. Returns False instead if `limit` of its method are pending, or MAX_PENDING_BYTES."""

@@ -121,7 +121,7 @@ class ReadScheduler:
         except Exception as error:  # noqa: BLE001 (a bug in a read fails that call, not the node; the transport logs it)
             self._fail(reply, error)
             return
-        if not isinstance(result, Generator):
+        if isinstance(result, bytes) or not isinstance(result, Generator):  # the second test is slow, and a get returns bytes
             reply.set_result(result)
             return
         in_progress = self._queue(size).in_progress
