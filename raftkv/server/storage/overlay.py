@@ -31,6 +31,11 @@ RECENT_BYTES: Threshold = 16 * 1024 * 1024
 ROW_OVERHEAD = 128
 """The memory that a row needs in addition to its bytes."""
 
+_SEEK_STEPS = 4
+"""A seek in the engine costs as much as so many steps from row to row."""
+_STEP_BYTES = 1024
+"""Reading so many bytes from it costs as much as one step."""
+
 MAX_REMEMBERED_ROWS: Threshold = 4096
 """Rows of one batch to keep. Keeping a million deletions would block the event loop, so beyond this all are dropped."""
 
@@ -70,17 +75,18 @@ class _Recent:
             self._old, self._new, self._size = self._new, {}, 0
 
     def find(self, keys: list[bytes]) -> Rows:
-        """The rows of these keys, or none if many are missing: each gap between the others costs a seek instead of a step."""
+        """Rows of these keys. It ends where too many are missing, because each gap costs the reader below a seek instead of a step."""
         found: Rows = {}
-        new, old, allowed_gaps = self._new, self._old, len(keys) // 4
+        new, old, saved_steps = self._new, self._old, 2 * _SEEK_STEPS
         for key in keys:
             value = new[key] if key in new else old.get(key)
             if value is not None:
                 found[key] = value
-            elif found and allowed_gaps:
-                allowed_gaps -= 1
+                saved_steps += 1 + len(value) // _STEP_BYTES
+            elif saved_steps >= _SEEK_STEPS:
+                saved_steps -= _SEEK_STEPS
             else:
-                return {}
+                break
         return found
 
     def written(self, rows: Rows) -> None:

@@ -155,8 +155,9 @@ def live_batches(
 
     The keys come from the index. A scan of LIVE would step over every tombstone in the range, and neither count nor pause for them.
     """
+    max_size = SLICE_ROWS
     while True:
-        size = min(wanted or SLICE_ROWS, SLICE_ROWS)
+        size = min(wanted or max_size, max_size)
         keys = read_view.live_keys().take(first, end, size, reverse=reverse)
         if not keys:
             return
@@ -173,6 +174,7 @@ def live_batches(
             return
         first, end = after(keys[len(values) - 1], first, end, reverse=reverse)
         wanted = max(0, wanted - len(values))
+        max_size = min(SLICE_ROWS, 2 * len(values)) if length >= max_length else SLICE_ROWS
 
 
 def _get_each(read_view: ReadView, keys: list[bytes]) -> Iterator[bytes]:
