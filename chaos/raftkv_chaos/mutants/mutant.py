@@ -61,7 +61,7 @@ class Mutant:
 
     id: str
     """The first letter is the group. R (Raft), D (disk), K (keys), W (watch), L (lease), E (lock and election), O (overload) and
-    S (permissions) are known bugs of other systems; Q (quota), J (job), H (lighthouse), P (peer) and M (machine) are our own.
+    S (permissions) are known bugs of other systems; the other groups are our own.
     A letter at the end distinguishes variants.
     """
     title: str

@@ -18,6 +18,7 @@ A row names the module, the function or class, the code that is replaced, and it
 from raftkv_chaos.mutants.catalogue import (
     authorization,
     busy_nodes,
+    clients,
     disk,
     jobs,
     keys,
@@ -51,6 +52,7 @@ GROUPS = {
     "P": "peer",
     "M": "machine",
     "B": "busy node",
+    "C": "client",
 }
 """The group of each first letter of an id."""
 
@@ -70,6 +72,7 @@ _PARTS = (
     peers,
     machines,
     busy_nodes,
+    clients,
 )
 
 

@@ -1,6 +1,6 @@
 """Bugs of authorization, from security advisories of etcd or found in raftkv."""
 
-from raftkv_chaos.mutants.mutant import Impossible, OneEdit
+from raftkv_chaos.mutants.mutant import Edit, Impossible, Mutant, OneEdit
 
 ACCESS = "raftkv.server.state.auth.access"
 TESTS = ("tests:tests/server/state/auth/test_access.py",)

@@ -213,6 +213,15 @@ MUTANTS = (
         ("raft",),
     ),
     _one(
+        "D9b",
+        "the switch to a snapshot is not synced",
+        ROCKS,
+        "RocksEngine.switch_generation",
+        "self._sync()",
+        "",
+        ("tests:tests/server/storage/test_engine_contract.py", "tests:tests/server/storage"),
+    ),
+    _one(
         "D13",
         "the log is compacted before the state that replaces it is on disk",
         WRITER,

@@ -277,5 +277,21 @@ MUTANTS = (
         "len(self.workers[rank]) >= workers",
         "self.workers[rank]",
     ),
+    _one(
+        "J29",
+        "a node gives its lease up by its own clock while the cluster is away (found in raftkv)",
+        "raftkv.client.jobs.participant",
+        "node_lease",
+        "lease._ends_by_clock = False",
+        "",
+    ),
+    _one(
+        "J30",
+        "the size of a world is not a multiple of node_multiple",
+        JOB,
+        "",
+        "nodes - nodes % (settings.node_multiple or 1)",
+        "nodes",
+    ),
 )
 IMPOSSIBLE: tuple[Impossible, ...] = ()

@@ -265,6 +265,15 @@ ANSWERS = (
         "order = request.sort_order; limit *= order != RangeRequest.DESCEND",
     ),
     _one(
+        "K13d",
+        "a descending range with a limit reads all of its rows",
+        RANGES,
+        "_select",
+        "max_rows=limit + 1 if limit and",
+        "max_rows=limit + 1 if limit and order != RangeRequest.DESCEND and",
+        ("sim",),
+    ),
+    _one(
         "K13c",
         "the count is that of an old revision instead of the current one",
         "raftkv.server.state.mvcc.old_revision",

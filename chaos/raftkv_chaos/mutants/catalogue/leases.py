@@ -246,5 +246,14 @@ MUTANTS = (
         "is not None and bool(timed)",
         ("users",),
     ),
+    _one(
+        "L22",
+        "no lease expires while the leader has no room for writes (found in raftkv)",
+        "raftkv.server.replica.replica",
+        "Replica.append_internal",
+        "self._raft.append_urgent(proposal.data)",
+        "self._raft.propose([(EntryKind.NORMAL, proposal.data)])",
+        ("tests:tests/server/replica/test_expiry_under_load.py", "load"),
+    ),
 )
 IMPOSSIBLE: tuple[Impossible, ...] = ()

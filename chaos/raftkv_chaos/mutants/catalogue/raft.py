@@ -453,6 +453,15 @@ READ_BUGS = (
         "self._number += not self._rounds",
     ),
     _one(
+        "R21c",
+        "the response to an old heartbeat confirms a newer read",
+        LEADER,
+        "Leader._on_heartbeat_reply",
+        "self._read_only.acknowledged_round(reply.context)",
+        "self._read_only.latest_round",
+        ("sim",),
+    ),
+    _one(
         "R22",
         "a leader that steps down serves the waiting reads",
         LEADER,
