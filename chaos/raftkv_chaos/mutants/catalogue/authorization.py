@@ -120,5 +120,14 @@ MUTANTS = (
         "if not replica and needs_state:",
         ("users",),
     ),
+    Mutant(
+        "S23",
+        "only the member that gets a change of members authorizes it, by the users that it knows (found in raftkv)",
+        (
+            Edit("raftkv.server.rpc.interceptors", "with_interceptors", "method.path in AFTER_CATCHING_UP", "False"),
+            Edit("raftkv.server.replica.leader.conf_change_queue", "", "if not self._is_allowed(waiting.change):", "if False:"),
+        ),
+        ("users",),
+    ),
 )
 IMPOSSIBLE: tuple[Impossible, ...] = ()

@@ -115,6 +115,15 @@ MUTANTS = (
         "except RequestError:",
         ("tests:tests/server/replica/test_leader_request_batcher.py",),
     ),
+    _one(
+        "P5",
+        "a member that was away never learns the new peer URL of the leader (found in raftkv)",
+        "raftkv.server.peer.tcp",
+        "TcpTransport.unreachable_but_alive",
+        "self._admission.request_members()",
+        "",
+        ("tests:tests/server/peer/test_changed_urls.py",),
+    ),
 )
 
 IMPOSSIBLE: tuple[Impossible, ...] = ()
