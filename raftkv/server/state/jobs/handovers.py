@@ -98,6 +98,8 @@ class Handovers:
             offer = max(offer, before)  # a late copy of an earlier offer changes nothing
             offers.answers[worker] = offer if offer >= _latest_checkpoint(job) else None
         offers.workers = workers
+        if offers.complete:
+            handover.unanswered.discard(node)
         self._write_offers(job, handover, node, offers)
         if handover.phase == COLLECTING and offers.answers[worker] is not None and not handover.offered:
             handover.offered = True
@@ -139,6 +141,7 @@ class Handovers:
             self.forget(job, cause.node)
         if handover.save_timeout_ms and not (job.planned_stop and cause is None):
             handover.phase = COLLECTING
+            handover.await_answers(job.awaited)
             self._arm(job, handover, min(FIRST_OFFER_MS, handover.save_timeout_ms))
         self._write(job, handover)
 
@@ -147,7 +150,7 @@ class Handovers:
         handover = job.handover
         if handover is None:
             return False
-        if handover.phase == COLLECTING and _all_have_answered(job, handover):
+        if handover.phase == COLLECTING and not handover.unanswered:
             self._grant(job, handover)
         if (writer := handover.writer) is not None and (
             writer.node not in job.awaited or handover.nodes[writer.node].answers[writer.worker] is None
@@ -165,6 +168,7 @@ class Handovers:
             self._finish(job, handover, f"{writer.node} did not save step {writer.step} within {handover.timer_ms / 1000:g} s")
 
     def _grant(self, job: Job, handover: Handover) -> None:
+        handover.unanswered.clear()
         furthest = _furthest(job, handover, job.awaited, job.last.ranks)
         if furthest is None or (job.checkpoints and furthest.step == _latest_checkpoint(job).step):
             self._finish(job, handover, "no survivor had a state to save")
@@ -202,8 +206,15 @@ class Handovers:
             job.step, job.idle_rounds, job.hangs = step, 0, int(handover.hung)
             job.proven_token = max(job.proven_token, handover.token)
 
+    @staticmethod
+    def stop_awaiting(job: Job, node: str) -> None:
+        """A node has stopped its workers, so no more answers come from it."""
+        if job.handover is not None:
+            job.handover.unanswered.discard(node)
+
     def forget(self, job: Job, node: str) -> None:
         """Drops the offers of a node."""
+        self.stop_awaiting(job, node)
         if job.handover is not None and job.handover.nodes.pop(node, None) is not None:
             self._writer.delete(offers_key(job.name, node))
 
@@ -259,19 +270,6 @@ def _takes_part(job: Job, node: str, token: int) -> bool:
 
 def _latest_checkpoint(job: Job) -> Offer:
     return max((Offer(each.token, each.step) for each in job.checkpoints.values()), default=Offer(0, 0))
-
-
-def _all_have_answered(job: Job, handover: Handover) -> bool:
-    """A node that has joined again has stopped its workers. All calls together take one pass over the nodes."""
-    if handover.unanswered is None:
-        handover.unanswered = list(job.awaited)
-    while handover.unanswered:
-        node = handover.unanswered[-1]
-        offers = handover.nodes.get(node)
-        if node in job.awaited and node != handover.failed_node and (offers is None or not offers.complete):
-            return False
-        handover.unanswered.pop()
-    return True
 
 
 def _furthest(job: Job, handover: Handover, among: Container[str], ranks: Mapping[str, int]) -> Survivor | None:

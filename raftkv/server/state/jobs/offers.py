@@ -1,5 +1,6 @@
 """Which worker of a world has the state of which step, and the rows that store it. raftkv.server.state.jobs.handovers changes it."""
 
+from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple, Self, cast
 
@@ -73,8 +74,13 @@ class Handover:
     """Of the world before, with its rank in this one."""
     nodes: dict[str, NodeOffers] = field(default_factory=dict)
     """Only members of the job; each has a row of its own."""
-    unanswered: list[str] | None = None
-    """A cache: includes all nodes that COLLECTING waits for."""
+    unanswered: set[str] = field(default_factory=set)
+    """The nodes that COLLECTING waits for; empty in other phases. Not stored."""
+
+    def await_answers(self, awaited: Iterable[str]) -> None:
+        """Derives `unanswered` from the survivors that have not joined again."""
+        answered = {node for node, offers in self.nodes.items() if offers.complete}
+        self.unanswered = set(awaited) - answered - {self.failed_node}
 
     def row(self) -> dict[str, Any]:
         return {name: getattr(self, name) for name in _STORED} | {"phase": HandoverStatus.Phase.Name(self.phase)}

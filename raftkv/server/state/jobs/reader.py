@@ -9,7 +9,7 @@ from collections import defaultdict
 from collections.abc import Sequence
 from typing import Any
 
-from raftkv.pb.rendezvous import Goodput
+from raftkv.pb.rendezvous import Goodput, HandoverStatus
 from raftkv.server.state.jobs.job import Checkpoint, Exclusion, Job, JobNode, PartialCheckpoint, World, WorldBarrier
 from raftkv.server.state.jobs.keys import parts_of
 from raftkv.server.state.jobs.offers import Handover, NodeOffers
@@ -53,6 +53,8 @@ def _read_job(name: str, kinds: dict[str, list[tuple[str, Any]]]) -> Job:
     _read_barriers(job, kinds)
     _read_shards(job, kinds)
     job.sort_members()
+    if job.handover is not None and job.handover.phase == HandoverStatus.COLLECTING:
+        job.handover.await_answers(job.awaited)
     return job
 
 

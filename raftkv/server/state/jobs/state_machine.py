@@ -66,6 +66,7 @@ class JobStateMachine:
         if before is not None:
             self._detach(job, before)
         job.awaited.pop(node, None)
+        self.handovers.stop_awaiting(job, node)
         job.members[node] = job.ready[node] = member
         job.returned += member.survivor
         self._attach(job, member)
@@ -79,6 +80,7 @@ class JobStateMachine:
             node = member.node
             member.sequence, member.round, member.survivor = self._writer.revision, job.round, True
             job.ready[node] = job.awaited.pop(node)
+            self.handovers.stop_awaiting(job, node)
             self._writer.put_row(member_key(job.name, node), member.encode())
             self.affected[job.name, node] = None
         job.returned += len(members)
