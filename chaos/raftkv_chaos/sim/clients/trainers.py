@@ -5,7 +5,8 @@
      '-- a new process <-- is killed, leaves, or is requeued on another machine after a notice
 
 Some nodes start late, and some have a new name in each process. Some worlds hang before their first step, or go back to an older
-checkpoint. A job that has failed is reopened. Collectives takes the place of NCCL.
+checkpoint. A job that has failed is reopened. In most jobs the survivors save, stay, or both (survivors.py).
+Collectives takes the place of NCCL.
 """
 
 import asyncio
@@ -31,6 +32,7 @@ from raftkv.errors import (
 )
 from raftkv.pb import rendezvous as pb
 from raftkv_chaos.sim.clients.program import Program
+from raftkv_chaos.sim.clients.survivors import JobRecord, State, Survivors, is_from_survivor
 from raftkv_chaos.sim.knobs import TrainingTraffic
 from raftkv_chaos.sim.violation import ViolationError
 
@@ -50,6 +52,8 @@ class Collectives:
     steps: dict[int, range] = field(default_factory=dict)
     """By token: the first node to restore decides for all, as with a broadcast."""
     program_steps: dict[str, int] = field(default_factory=dict)
+    """By job."""
+    records: dict[str, JobRecord] = field(default_factory=dict)
     """By job."""
     _arrived: defaultdict[tuple[int, int], list[tuple["asyncio.Future[bool]", bool]]] = field(
         default_factory=lambda: defaultdict(list)
@@ -73,6 +77,7 @@ class Trainer(Program):
     training_traffic: TrainingTraffic
     collectives: Collectives
     node: Participant
+    survivors: Survivors
     calm = False
     """Whether the node no longer fails or leaves. Worlds that begin then train until a notice."""
     endless_world: Round | None = None
@@ -126,6 +131,8 @@ class Trainer(Program):
             temporary_name=temporary,
             reopen=True,
         )
+        record = JobRecord(saves=self.rng.random() < 0.5, stays=self.rng.random() < 0.4)  # the first node decides
+        self.survivors = Survivors(self.client, self.node, self.collectives.records.setdefault(self.node.job, record), self.rng)
         async with self.node:
             try:
                 await self._launch(NodeAgent(self.node))
@@ -160,28 +167,40 @@ class Trainer(Program):
         loop, count = self.loop, self.training_traffic.workers
         place = Place(self.node.job, self.node.node, world.token, workers=count)
         restored = loop.create_task(self._restore(world, place))
-        workers = [loop.create_task(self._train(world, replace(place, worker=each), restored)) for each in range(count)]
-        event_at = loop.time() + self.rng.expovariate(1 / 8.0)
+        places = [replace(place, worker=each) for each in range(count)]
+        workers = [loop.create_task(self._train(world, each, restored)) for each in places]
+        self.survivors.begin(places, workers)
         try:
-            while True:
-                done, running = await asyncio.wait(workers, timeout=POLL_INTERVAL_S)
-                outcomes = {each.result() for each in done}
-                if not running or "failed" in outcomes:
-                    return next(each for each in ("failed", "stopped", "finished") if each in outcomes)
-                if agent.must_restart():
-                    return "restart"
-                if not self.calm and loop.time() > event_at:
-                    event_at = loop.time() + self.rng.expovariate(1 / 3.0)
-                    if outcome := await self._disturb():
-                        return outcome
+            outcome = await self._poll(agent, workers)
+            self.endless_world = None
+            if outcome not in {"leave", "finished"}:
+                await self.survivors.hand_over(agent)
+            return outcome
         finally:
+            self.survivors.end()
             self._previous, self._notice, self.endless_world = place, None, None
             for each in (*workers, restored):
                 each.cancel()
 
-    async def _disturb(self) -> str:
+    async def _poll(self, agent: NodeAgent, workers: list["asyncio.Task[str]"]) -> str:
+        event_at = self.loop.time() + self.rng.expovariate(1 / (5.0 if self.survivors.record.hands_over else 8.0))
+        while True:
+            done, running = await asyncio.wait(workers, timeout=POLL_INTERVAL_S)
+            outcomes = {each.result() for each in done}
+            if not running or "failed" in outcomes:
+                return next(each for each in ("failed", "stopped", "finished") if each in outcomes)
+            if agent.must_restart():
+                return "restart"
+            if not self.calm and self.loop.time() > event_at:
+                event_at = self.loop.time() + self.rng.expovariate(1 / 3.0)
+                if outcome := await self._disturb(workers):
+                    return outcome
+
+    async def _disturb(self, workers: list["asyncio.Task[str]"]) -> str:
         """Lets something happen to the node. Returns the outcome of its round, if that ends."""
         event = self.rng.choice(("notice", "notice", "pause", "killed", "failed", "fatal", "restart", "leave"))
+        if self.survivors.record.hands_over and self.rng.random() < 0.3:
+            event = "failed"
         if event in {"failed", "fatal", "restart", "leave"}:
             self._note("disturbed", 0)
         with suppress(RoundOverError):
@@ -194,9 +213,18 @@ class Trainer(Program):
                     self.loop.kill(power=self.rng.random() < 0.5)
                 case "fatal":
                     await self.node.fail("no restarts", fatal=True)
+                case "failed" if self.survivors.record.hands_over:
+                    workers[0].cancel()
+                    self.survivors.kill(0)
+                    await self._fail_worker()
+                    return event
                 case _:
                     return event
         return ""
+
+    async def _fail_worker(self) -> None:
+        with suppress(RoundOverError):
+            await self.node.fail("a worker failed", failed_at=unix_time())
 
     def give_notice(self) -> None:
         """As a signal to a worker does."""
@@ -217,11 +245,13 @@ class Trainer(Program):
             await asyncio.sleep(POLL_INTERVAL_S)
         faultless = [ended.round for ended in (await job.history()).rounds if not _FAULT.search(ended.reason)]
         latest = self._note_checkpoint("restore", await job.latest(), faultless=faultless)
-        first = latest.step + 1
-        if latest.token and self.rng.random() < 0.2:
+        stayed = await self.survivors.restore(world, place, latest)
+        first = 1 + (latest.step if stayed is None else stayed)
+        if stayed is None and latest.token and self.rng.random() < 0.2:
             first = self.rng.randrange(first)
             if self.rng.random() < 0.5:
                 self._note("discard", latest.step)
+                self.survivors.record.discarded.add(latest.step)
                 await job.discard(latest.step)
         last = ENDLESS if self.calm else shared.program_steps.setdefault(place.job, self.rng.randint(10, 80))
         steps = shared.steps.setdefault(world.token, range(first, last))
@@ -241,6 +271,7 @@ class Trainer(Program):
                     await asyncio.sleep(self.rng.uniform(0.05, 0.15) if steps.stop != ENDLESS else 0.3)
                     voted = await self.collectives.any(world.token, step, world.world_size * place.workers, flag=notice.pending)
                     timer.done(step)
+                    self.survivors.states[place.worker] = State(world.token, step)
                     self._note("step", step, place)
                     if steps.stop != ENDLESS and place.worker == 0:
                         await self._between_steps(world, worker, step)
@@ -288,6 +319,8 @@ class Trainer(Program):
 
     def _note_checkpoint(self, what: str, found: pb.Checkpoint | None, **more: object) -> pb.Checkpoint:
         latest = found or pb.Checkpoint()
+        if is_from_survivor(latest):
+            more["by_survivor"] = True
         shards = [[shard.node, shard.worker, int(shard.data)] for shard in latest.shards]
         workers = latest.world_size * self.training_traffic.workers
         self._note(what, latest.step, None, of_round=latest.round, workers=workers, shards=shards, **more)
