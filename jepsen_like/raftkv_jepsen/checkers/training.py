@@ -12,7 +12,8 @@ and that the latest checkpoint is whole:
     succeeded       the node has seen that the job has succeeded in this round
     disturbed       the node ends the round on purpose without saving
     discard         the node discards the checkpoint of the step
-    latest          the node has read the latest checkpoint: also "of_round", "workers" of that round, "shards" [[node, worker, round]]
+    latest          the node has read the latest checkpoint: also "of_round", "workers" of that round, "shards" [[node, worker, round]],
+                    and "by_survivor" if one worker has saved it after the end of that round
     restore         the same at the start of a round, with "faultless": the rounds that ended without a death, failure or timeout
 """
 
@@ -87,7 +88,7 @@ def _whole_checkpoints(notes: Notes) -> Iterator[Finding]:
     for job, fields in notes:
         if fields["what"] == "saved":
             saved[job, fields["round"], fields["step"]].add((fields["node"], fields["worker"], fields["round"]))
-        elif fields["what"] in {"latest", "restore"}:
+        elif fields["what"] in {"latest", "restore"} and not fields.get("by_survivor"):
             shards = fields["shards"]
             if len(shards) != fields["workers"] or set(shards) != saved[job, fields["of_round"], fields["step"]]:
                 text = f"{job!r}: checkpoint {fields['step']} of round {fields['of_round']} with {fields['workers']} workers"
