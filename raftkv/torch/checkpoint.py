@@ -7,28 +7,36 @@
 """
 
 import os
-import shutil
-from collections.abc import Generator, Iterable, Iterator
+import sys
+from collections.abc import Callable, Generator, Iterable, Iterator
 from contextlib import AbstractContextManager, nullcontext
+from dataclasses import dataclass
 from functools import partial
 from typing import Any, Self, TypeVar
 
+import torch
 import torch.distributed.checkpoint as dcp
+from torch.distributed.checkpoint._storage_utils import _storage_setup
+from torch.distributed.checkpoint.state_dict_saver import _save_state_dict
+from torch.distributed.checkpoint.stateful import Stateful
 from torch.nn import Module
 from torch.optim import Optimizer
 from torch.utils.data import DataLoader
 
 from raftkv.client.jobs.worker import place_from
 from raftkv.errors import ConfigError
-from raftkv.torch.agreement import ALONE
+from raftkv.torch.agreement import ALONE, any_worker, from_first_worker
+from raftkv.torch.async_saves import AsyncSaves, copied, group_for_saves
 from raftkv.torch.sampler import ElasticSampler, world_rank, world_size
-from raftkv.torch.state import ModelAndOptimizer, State, holders_of
+from raftkv.torch.state import ModelAndOptimizer, State, as_checkpoint, holders_of, keys_of, state_dicts
+from raftkv.torch.survivors import Survivor, end_survivors, write_timeout
 from raftkv.torch.training import (
     TrainingRun,
     absolute,
     find_checkpoint,
     first_batching,
     in_job,
+    is_older,
     log,
     log_choice,
     read_record,
@@ -36,7 +44,6 @@ from raftkv.torch.training import (
     this_program,
     training_run,
 )
-from raftkv.training import manifest
 from raftkv.training.batches import Batching, Position
 from raftkv.training.manifest import Manifest, Progress
 from raftkv.training.resume import Training, free_location, last_serial
@@ -60,7 +67,8 @@ def state_of(model: Module, optimizer: Optimizer, **others: Any) -> State:
 
 def save(state: State, folder: Folder, step: int, **options: Any) -> str:
     """Saves a checkpoint below `folder`, records it if this is a job, and returns its location. `options` go to torch's `save`."""
-    location = _write(state, folder, step, "1", **options)
+    location = _location(folder, step, "1")
+    dcp.save(state, checkpoint_id=location, **options)
     if in_job():
         writes, job, folder = world_rank() == 0, place_from().job, absolute(folder)
         serial = last_serial(folder) + 1 if writes else 0
@@ -113,6 +121,8 @@ def steps(  # keywords
     loader: DataLoader | None = None,
     name: str | None = None,
     resume_from: str | None = None,
+    survivors_save: float = False,
+    async_save: bool = False,
 ) -> "Loop":
     """Loads the latest checkpoint, and yields the rest of `range(total)`. Outside a job it is just that range.
 
@@ -125,6 +135,8 @@ def steps(  # keywords
         loader: A DataLoader whose `batch_sampler` is an `ElasticSampler`, for `Loop.batches`.
         name: Distinguishes trainings that share a folder; None: their order in the program does.
         resume_from: A job whose checkpoints count while this one has none; None: the variable RAFTKV_RESUME_FROM.
+        survivors_save: After a failure, a surviving worker saves its last finished step. True, or the seconds that this may take.
+        async_save: Copies the state to the CPU's memory, and writes it while the training goes on.
 
     Raises:
         SystemExit: With status 0, after the checkpoint of a planned stop.
@@ -133,15 +145,29 @@ def steps(  # keywords
         raise ConfigError(f"every={every}, keep={keep}: write at least 1")
     if loader is not None and not isinstance(loader.batch_sampler, ElasticSampler):
         raise ConfigError("loader: write DataLoader(data, batch_sampler=ElasticSampler(data, global_batch=...))")
-    training = _Training(state, folder, keep, loader)
+    training = _Training(state, _Saving(folder, keep, write_timeout(survivors_save), async_save), loader)
     return Loop(training, training.in_job(total, every, name, resume_from) if in_job() else training.alone(total))
+
+
+@dataclass(frozen=True, slots=True)
+class _Saving:
+    """The options of `steps` for checkpoints."""
+
+    folder: Folder
+    keep: int | None
+    survivor_timeout_s: float | None
+    is_async: bool
 
 
 class _Training:
     """The generator of a `Loop` must not refer to that: a `break` then frees it at once, which ends the training."""
 
-    def __init__(self, state: State, folder: Folder, keep: int | None, loader: DataLoader | None) -> None:
-        self._state, self._folder, self._keep, self._loader = state, folder, keep, loader
+    def __init__(self, state: State, saving: _Saving, loader: DataLoader | None) -> None:
+        self._state, self._saving, self._loader = state, saving, loader
+        self._async: AsyncSaves | None = None
+        self._survivor: Survivor | None = None
+        self.closing: list[BaseException | None] = []
+        """Has one item when `Loop` closes the generator: the exception of its block."""
         self.sampler: ElasticSampler | None = None if loader is None else loader.batch_sampler
         self.run: TrainingRun | None = None
         self.step = 0
@@ -154,30 +180,64 @@ class _Training:
             yield step
 
     def in_job(self, total: int, every: int, name: str | None, resume_from: str | None) -> Generator[int, None, None]:
+        end_survivors()
         with training_run(name, resume_from) as run:
-            if (
-                saved := run.resume(self._folder, trained=holders_of(self._state), limit=total, patterns=_PATTERNS)
-            ) is not None:
-                self._check(saved.progress)
-                dcp.load(self._state, checkpoint_id=saved.location)
-            if self.sampler is not None and self.sampler.split.placeholders:
-                log(self.sampler.split.describe())
-            run.section(None)
-            run.begin_loop(0 if saved is None else saved.step)
+            self._resume(run, total)
+            self._async = AsyncSaves(run) if self._saving.is_async else None
+            if self._saving.survivor_timeout_s is not None:
+                self._start_survivor(run, self._saving.survivor_timeout_s)
             self.run = run
             try:
                 for step in self.alone(total, run.step):
                     yield step
-                    run.step_done(step + 1)
+                    self.step_done(run, step + 1)
+                    self._collect(run, wait=False)
                     if run.step < total and run.should_stop():
                         self.save_and_stop(run)
                     if run.step == total or run.step % every == 0:
                         self._save(run)
+                self._collect(run, wait=True)
                 run.finish()
-            except GeneratorExit:  # `break` ends the loop normally
-                pass
+            except GeneratorExit as unknown:  # `break` ends the loop normally
+                error, on_end = self.closing[0] if self.closing else unknown, run.on_end
+                run.on_end = lambda _: on_end(error)
             finally:
                 self.run = None
+                self._end_async(run)
+
+    def _resume(self, run: TrainingRun, total: int) -> None:
+        saved = run.resume(self._saving.folder, trained=holders_of(self._state), limit=total, patterns=_PATTERNS)
+        if saved is not None:
+            self._check(saved.progress)
+            dcp.load(self._state, checkpoint_id=saved.location)
+        if self.sampler is not None and self.sampler.split.placeholders:
+            log(self.sampler.split.describe())
+        run.section(None)
+        run.begin_loop(0 if saved is None else saved.step)
+        if saved is not None and saved.survivor:
+            self._rotate(run)
+
+    def _start_survivor(self, run: TrainingRun, timeout_s: float) -> None:
+        state = self._state
+        self._survivor = survivor = Survivor(run, partial(state_dicts, state), holders_of(state))
+        if not survivor.obstacle:
+            keys = keys_of(state_dicts(state))
+            if any_worker(keys != from_first_worker(lambda: keys))[0]:
+                survivor.refuse("the keys of the state differ between the workers")
+        survivor.start(
+            timeout_s, run.training.folder, lambda values, location: _write_alone(as_checkpoint(state, values), location)
+        )
+
+    def step_done(self, run: TrainingRun, step: int) -> None:
+        run.step_done(step)
+        if self._survivor is not None:
+            self._survivor.step_done(self.progress(run.step))
+
+    def progress(self, step: int) -> Progress:
+        if (sampler := self.sampler) is None:
+            return Progress(world_size())
+        batching, steps = Batching(1, sampler.split.global_batch, 1), sampler.steps_per_epoch
+        return Progress(world_size(), batching, step // steps, step % steps, steps, sampler.fingerprint)
 
     def _check(self, resumed: Progress) -> None:
         if self.sampler is None:
@@ -193,20 +253,35 @@ class _Training:
 
     def save_and_stop(self, run: TrainingRun) -> None:
         self._save(run)
+        self._collect(run, wait=True)
         run.stop()
 
     def _save(self, run: TrainingRun) -> None:
-        progress = Progress(world_size())
-        if (sampler := self.sampler) is not None:
-            batching, steps = Batching(1, sampler.split.global_batch, 1), sampler.steps_per_epoch
-            progress = Progress(world_size(), batching, run.step // steps, run.step % steps, steps, sampler.fingerprint)
+        self._collect(run, wait=True)
         with run.steps.saving():
             run.claim_folder()
-            run.saved(_write(self._state, self._folder, run.step, run.training.name), progress)
-            if self._keep is not None:
-                old, run.checkpoints[self._keep :] = run.checkpoints[self._keep :], []
-                if run.writes:
-                    _delete(old, run)
+            location, progress = _location(self._saving.folder, run.step, run.training.name), self.progress(run.step)
+            if self._async is None:
+                dcp.save(self._state, checkpoint_id=location)
+                run.saved(location, progress)
+                self._rotate(run)
+            else:
+                self._async.add(location, progress, _write_async(self._state, location))
+        if self._survivor is not None:  # torch runs a step of an optimizer that has no state
+            self._survivor.step_done(progress)
+
+    def _collect(self, run: TrainingRun, *, wait: bool) -> None:
+        if self._async is not None and self._async.collect(wait=wait):
+            with run.steps.saving():
+                self._rotate(run)
+
+    def _rotate(self, run: TrainingRun) -> None:
+        if self._saving.keep is not None:
+            run.delete(run.checkpoints[self._saving.keep :])
+
+    def _end_async(self, run: TrainingRun) -> None:
+        if self._async is not None and self._async.close(sys.exception()):
+            self._rotate(run)
 
 
 class Loop:
@@ -226,12 +301,13 @@ class Loop:
     def __enter__(self) -> Self:
         return self
 
-    def __exit__(self, *_: object) -> None:
-        self.close()
+    def __exit__(self, _kind: object, error: BaseException | None, _trace: object) -> None:
+        self._training.closing = [error]
+        self._remaining.close()
 
     def close(self) -> None:
         """Ends the training without a checkpoint."""
-        self._remaining.close()
+        self.__exit__(None, sys.exception(), None)
 
     @property
     def batches(self) -> list[tuple[Any, float]]:
@@ -265,7 +341,7 @@ class Loop:
         if (run := self._training.run) is None:
             yield from batches
             return
-        run.step_done(self._training.step + 1)
+        self._training.step_done(run, self._training.step + 1)
         with run.steps.paused():
             for batch in batches:
                 if run.should_interrupt():
@@ -280,22 +356,24 @@ class Loop:
         return self._training.sampler
 
 
-def _write(state: State, folder: Folder, step: int, training: str, **options: Any) -> str:
+def _location(folder: Folder, step: int, training: str) -> str:
     """Each world has its own names, so one that repeats a step does not overwrite a complete checkpoint.
 
     Tokens begin anew on another cluster, and a folder may have several trainings, so a name can be taken.
     """
     location = f"{absolute(folder).rstrip('/')}/step-{step:08}-world-{place_from().token if in_job() else 0}"
-    if in_job():
-        location = free_location(location, place_from().job, training, marker=".metadata")
-    dcp.save(state, checkpoint_id=location, **options)
-    return location
+    return free_location(location, place_from().job, training, marker=".metadata") if in_job() else location
 
 
-def _delete(old: list[Manifest], run: TrainingRun) -> None:
-    old = [each for each in old if each.job == run.training.job and each.location.startswith(f"{run.training.folder}/")]
-    old = [each for each in old if not manifest.is_url(each.location)]
-    for each in old:
-        shutil.rmtree(each.location, ignore_errors=True)
-    for step in sorted({each.job_step for each in old} - {each.job_step for each in run.checkpoints}):
-        run.client.job().discard(step, wait=0)
+def _write_async(state: State, location: str) -> Callable[[], object]:
+    """Returns when the state is copied. The result waits until all workers have written their parts."""
+    values = {key: each.state_dict() if isinstance(each, Stateful) else each for key, each in state.items()}
+    if is_older(torch.__version__, "2.13"):  # torch 2.6 copies only what it moves to the CPU
+        values = copied(values, on_devices=False)
+    written: Callable[[], object] = dcp.async_save(values, checkpoint_id=location, process_group=group_for_saves()).result
+    return written
+
+
+def _write_alone(values: State, location: str) -> None:
+    """`save` has no `no_dist` in torch 2.6."""
+    _save_state_dict(values, _storage_setup(None, location, reader=False), no_dist=True)

@@ -18,12 +18,13 @@ from typing import Any, NoReturn
 import lightning
 from lightning.pytorch import Callback, Trainer
 from lightning.pytorch.plugins.environments import TorchElasticEnvironment
-from lightning.pytorch.plugins.io import AsyncCheckpointIO
 from lightning.pytorch.strategies import ParallelStrategy
 
 from raftkv.client.jobs.worker import place_from
 from raftkv.errors import ConfigError
 from raftkv.torch.lightning_data import TrainingData, finished_steps
+from raftkv.torch.lightning_saves import AsyncPlugin, LightningSurvivor
+from raftkv.torch.survivors import write_timeout
 from raftkv.torch.training import (
     TrainingRun,
     absolute,
@@ -45,13 +46,14 @@ _METRICS = "raftkv_callback_metrics"
 """A key of checkpoints. The end of an epoch may need metrics from before the restart."""
 
 
-def attach(
+def attach(  # keywords
     trainer: Trainer,
     *,
     skip_batches: bool = True,
     global_batch: int | None = None,
     name: str | None = None,
     resume_from: str | None = None,
+    survivors_save: float = False,
 ) -> Trainer:
     """Makes `trainer.fit()` use the nodes of this world, resume from its latest checkpoint, and run with a `RaftkvCallback`.
 
@@ -63,15 +65,15 @@ def attach(
         global_batch: The samples of a step, on all workers together; None: what the program gives in the first world.
         name: Distinguishes trainings that share a folder; None: their order in the program does.
         resume_from: A job whose checkpoints count while this one has none; None: the variable RAFTKV_RESUME_FROM.
+        survivors_save: After a failure, a surviving worker saves its last finished step. True, or the seconds that this may take.
     """
+    timeout_s = write_timeout(survivors_save)
     if not in_job():
         return trainer
     if is_older(found := lightning.__version__, OLDEST):
         raise ConfigError(f"raftkv needs lightning {OLDEST} or later, and this is {found}: pip install 'lightning>={OLDEST}'")
     if not isinstance(trainer, Trainer):
         raise ConfigError(f"attach needs a Trainer of lightning.pytorch, not of {type(trainer).__module__}")
-    if isinstance(trainer.strategy.checkpoint_io, AsyncCheckpointIO):
-        raise ConfigError("AsyncCheckpointIO does not report when a checkpoint is complete: remove this plugin")
     _use_world(trainer.strategy)
     fit = unattached(trainer.fit)
 
@@ -82,8 +84,9 @@ def attach(
             return
         with training_run(name, resume_from) as run, ExitStack() as changes:
             callback = RaftkvCallback(trainer, run, skip_batches=skip_batches, global_batch=global_batch)
-            callback.connect(changes)
+            callback.connect(changes, timeout_s)
             fit(*args, **options)
+            callback.collect_saves(wait=True)
             run.finish(early=trainer.should_stop)
 
     vars(fit_in_job)["raftkv_wraps"] = fit
@@ -128,10 +131,12 @@ class RaftkvCallback(Callback):
         """Set from the restart until the epoch has reached this place."""
         self._named: Any = None
         """The checkpoint to load."""
+        self._async: AsyncPlugin | None = None
+        self._survivor: LightningSurvivor | None = None
         self._chosen = self._started = self._stepped = self._validation_due = False
 
-    def connect(self, changes: ExitStack) -> None:
-        """Connects to the Trainer until `changes` ends."""
+    def connect(self, changes: ExitStack, survivor_timeout_s: float | None = None) -> None:
+        """Connects to the Trainer until `changes` ends. With `survivor_timeout_s`, survivors save."""
         trainer, loop, self._changes = self._trainer, self._trainer.fit_loop, changes
         settings = ("accumulate_grad_batches", "limit_train_batches", "val_check_interval")
         changes.enter_context(replaced(trainer, **{name: getattr(trainer, name) for name in settings}))
@@ -147,6 +152,9 @@ class RaftkvCallback(Callback):
             (loop.epoch_loop, "advance", self._advance),
         ):
             changes.enter_context(replaced(owner, **{name: partial(method, getattr(owner, name))}))
+        self._async = AsyncPlugin.of(trainer, self._run, changes)
+        if survivor_timeout_s is not None:
+            self._survivor = LightningSurvivor(trainer, self._run, self._progress, survivor_timeout_s)
         trainer.callbacks.insert(0, self)  # before ModelCheckpoint
         changes.callback(lambda: self in trainer.callbacks and trainer.callbacks.remove(self))
 
@@ -197,6 +205,8 @@ class RaftkvCallback(Callback):
         self._data.check_schedulers()
         self._run.begin_loop(trainer.global_step)
         self._started = True
+        if self._survivor is not None:
+            self._survivor.start(self._own_folder(), self._changes)
         if not (self._run.checkpoints and self._run.checkpoints[0].ended == "early"):
             run_loop()
         else:
@@ -270,8 +280,12 @@ class RaftkvCallback(Callback):
     def _advance(self, advance: Any, fetcher: Any) -> None:
         """Before each batch: the validation and the hooks of the last step have finished."""
         stepped, self._stepped, self._validation_due = self._stepped, False, False
-        if stepped and self._run.should_stop():
-            self._save_and_stop()
+        if stepped:
+            if self._survivor is not None:
+                self._survivor.before_next_step()
+            self.collect_saves(wait=False)
+            if self._run.should_stop():
+                self._save_and_stop()
         advance(fetcher)
 
     def on_train_batch_start(self, *_: Any) -> None:
@@ -311,22 +325,42 @@ class RaftkvCallback(Callback):
 
     def save_checkpoint(self, filepath: Any, weights_only: bool | None = None, storage_options: Any = None) -> None:  # noqa: FBT001  # the Trainer's signature
         """As the Trainer's method; records checkpoints from which a training can resume."""
+        if self._async is not None and self._async.saves.step not in {None, self._trainer.global_step}:
+            self.collect_saves(wait=True)  # ModelCheckpoint may save one step under several names
+        if self._survivor is not None:
+            self._survivor.outdated = True
         with self._run.steps.saving():
             self._run.claim_folder()
             self._save(filepath, weights_only, storage_options)
             if self._started and not weights_only and self in self._trainer.callbacks and self._entering is None:
                 if self._trainer.global_step != self._run.step:
                     self._run.step_done(self._trainer.global_step)
-                self._run.saved(filepath, replace(self._data.progress(), evaluation_due=self._validation_due))
+                if self._async is not None:
+                    self._async.saved(absolute(filepath), self._progress())
+                    return
+                self._run.saved(filepath, self._progress())
                 if self._run.writes:
                     manifest.remove_orphans(posixpath.dirname(absolute(filepath)))
 
+    def collect_saves(self, *, wait: bool) -> None:
+        """Takes note of the checkpoints that AsyncCheckpointIO has written. A collective call."""
+        if self._async is not None:
+            self._async.saves.collect(wait=wait)
+
+    def _progress(self) -> Progress:
+        return replace(self._data.progress(), evaluation_due=self._validation_due)
+
+    def _own_folder(self) -> str:
+        """For the checkpoints that no ModelCheckpoint saves."""
+        return absolute(getattr(self._trainer.checkpoint_callback, "dirpath", None) or self._trainer.default_root_dir)
+
     def _save_and_stop(self) -> NoReturn:
+        self.collect_saves(wait=True)
         if not self._run.is_saved():
-            folder = getattr(self._trainer.checkpoint_callback, "dirpath", None) or self._trainer.default_root_dir
-            name = f"{absolute(folder)}/stop-step={self._run.step}-world={place_from().token}"
+            name = f"{self._own_folder()}/stop-step={self._run.step}-world={place_from().token}"
             training = self._run.training
             self.save_checkpoint(free_location(name, training.job, training.name, ".ckpt"), weights_only=False)
+            self.collect_saves(wait=True)
         self._run.stop()
 
 

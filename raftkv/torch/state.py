@@ -62,6 +62,17 @@ def state_dicts(state: State) -> State:
     return {key: values(holder) for key, holder in state.items()}
 
 
+def keys_of(values: Any) -> list[str]:
+    """The paths through the dictionaries of a result of `state_dicts`."""
+    if isinstance(values, list):
+        return [key for each in values for key in keys_of(each)]
+    return (
+        sorted(f"{key}.{rest}" for key, each in values.items() for rest in keys_of(each) or [""])
+        if isinstance(values, dict)
+        else []
+    )
+
+
 def load_state_dicts(state: State, values: State) -> None:
     """Loads a result of `state_dicts`. An optimizer keeps the tensors that it gets."""
     for key, holder in state.items():

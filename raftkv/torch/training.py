@@ -32,7 +32,7 @@ from raftkv.torch.sampler import world_rank, world_size
 from raftkv.training import manifest
 from raftkv.training.batches import Batching
 from raftkv.training.fence import Fence
-from raftkv.training.manifest import HAS_MANIFEST, Manifest, Progress
+from raftkv.training.manifest import ACCEPTED, HAS_MANIFEST, OFFERED, Manifest, Progress
 from raftkv.training.resume import RESUME_FROM, Choice, Record, Training, choose, warning_about
 
 ANNOUNCE_WAIT_S = 1.0
@@ -209,7 +209,9 @@ def find_checkpoint(
         if choice.usable or not training.folder:
             return choice, False
         known = [each.location for each in choice.others]
-        unknown = [path for each in patterns for path in manifest.matches(training.folder, each) if not _is_below(path, known)]
+        described = [*known, *(each.location for each in choice.refused)]
+        found = (path for each in patterns for path in manifest.matches(training.folder, each))
+        unknown = [path for path in found if not _is_below(path, described)]
         choice.messages += filter(None, [warning_about(training, choice.others, unknown)])
         return choice, bool(known or unknown)
 
@@ -243,16 +245,31 @@ def record_checkpoint(client: BlockingClient, saved: Manifest, *, writes: bool, 
 
     `writes`: whether this worker writes the manifest. `together`: whether all workers make this call, which is then collective.
     """
+    saved, recorded = announce_checkpoint(client, saved, writes=writes)
+    return confirm_checkpoint(saved, recorded, writes=writes) if together else saved
+
+
+def announce_checkpoint(client: BlockingClient, saved: Manifest, *, writes: bool) -> tuple[Manifest, bool]:
+    """The part of `record_checkpoint` that is not collective. Also returns whether the cluster has this worker's announcement."""
     if writes:
         saved = replace(saved, files=manifest.summarize(saved.location))
         saved.write()
     recorded = client.job().announce(
         saved.job_step, saved.location, HAS_MANIFEST + saved.training, by_worker=True, wait=ANNOUNCE_WAIT_S
     )
-    saved = replace(saved, announced=together and not any_worker(not recorded)[0])
+    return saved, recorded
+
+
+def confirm_checkpoint(saved: Manifest, recorded: bool, *, writes: bool) -> Manifest:  # noqa: FBT001  # a result of the above
+    """Notes in the manifest that the cluster has all announcements, if it has. A collective call."""
+    saved = replace(saved, announced=not any_worker(not recorded)[0])
     if writes and saved.announced:
         saved.write()
     return saved
+
+
+class PlannedStop(SystemExit):
+    """Ends a worker with the status 0, after the checkpoint of a planned stop."""
 
 
 class TrainingRun:
@@ -267,6 +284,9 @@ class TrainingRun:
         self._program = this_program()
         self.name, self._resume_from = name, resume_from
         self.first_job_step = self._program.steps
+        self.on_end: Callable[[BaseException | None], None] = lambda _: None
+        """Gets the exception that has ended the training, after the heartbeats and the notices have ended."""
+        blocks.push(lambda _kind, error, _trace: self._end(error))
         self.steps = blocks.enter_context(self._job.steps())
         self._section = blocks.enter_context(ExitStack())
         self._loop = blocks.enter_context(ExitStack())
@@ -286,6 +306,10 @@ class TrainingRun:
         """With `limit`, as `resume` got them. They show whether the program's next call continues this training."""
         self.limit = 0.0
         self.finished = False
+
+    def _end(self, error: BaseException | None) -> None:
+        on_end, self.on_end = self.on_end, lambda _: None  # the program keeps its last run, which must not keep the model
+        on_end(error)
 
     def resume(
         self,
@@ -324,12 +348,17 @@ class TrainingRun:
             choice, self.shares_folder = find_checkpoint(
                 self.training, self._record_of, resume_from=self._resume_from, patterns=patterns
             )
-        if choice.usable:  # otherwise the folder stays empty until the first save, which some programs check at their start
+        if (
+            choice.usable or choice.refused
+        ):  # otherwise the folder stays empty until the first save, which some programs check at their start
             self.claim_folder()
         if choice.usable or not named:
             log_choice(choice, self.training.job)
         self.serial = self._serial_at_start = choice.serial
         self.checkpoints = choice.usable
+        if self.checkpoints and self.checkpoints[0].survivor == OFFERED:
+            self.amend(survivor=ACCEPTED, announced=True)
+        self.delete(choice.refused)
         if choice.usable or named:
             self.section(self.steps.restoring())
         return choice.usable[0] if choice.usable else None
@@ -363,6 +392,7 @@ class TrainingRun:
         """The training goes on after this step. From now on signals are notices; before, there is nothing to save."""
         self._loop.close()
         self._advance(step)
+        self.delete_replaced()
         self._notice = self._loop.enter_context(self._job.preemption(vote=self._vote if self._can_vote else None))
 
     def end_loop(self) -> None:
@@ -419,19 +449,22 @@ class TrainingRun:
             sys.stderr.write(f"raftkv: stopped after step {saved.step}, which is saved\n")
         self.end_loop()
         self._job.flush(EXIT_WAIT_S)
-        raise SystemExit(0)
+        raise PlannedStop(0)
 
     # --- checkpoints
 
     def claim_folder(self) -> None:
         """Comes before each save. Raises RoundOverError if a later world trains in place of this one. A collective call."""
         fences = self._program.fences
-        if any_worker(any(fence.is_lost() for fence in fences.values()))[0]:
+        if any_worker(self._is_replaced())[0]:
             raise RoundOverError(
                 f"a later world of job {self.training.job} uses {self.training.folder}, so this one saves no more"
             )
         if self.training.folder in fences:
             fences[self.training.folder].claim()
+
+    def _is_replaced(self) -> bool:
+        return any(fence.is_lost() for fence in self._program.fences.values())
 
     def is_saved(self) -> bool:
         """Whether the last step has a checkpoint. A collective call."""
@@ -441,10 +474,14 @@ class TrainingRun:
 
     def saved(self, location: str | os.PathLike[str], progress: Progress) -> None:
         """Records a checkpoint of the last step, once all workers have written their parts. A collective call."""
+        self.add(record_checkpoint(self.client, self.describe(location, progress), writes=self.writes))
+
+    def describe(self, location: str | os.PathLike[str], progress: Progress) -> Manifest:
+        """The manifest of a new checkpoint of the last step."""
         self.serial += 1
-        training, location = self.training, absolute(location)
-        saved = Manifest(
-            location,
+        training = self.training
+        return Manifest(
+            absolute(location),
             self.step,
             training.job,
             training.folder,
@@ -454,8 +491,31 @@ class TrainingRun:
             self._program.steps,
             progress=progress,
         )
-        older = [each for each in self.checkpoints if each.location != location]
-        self.checkpoints = [record_checkpoint(self.client, saved, writes=self.writes), *older]
+
+    def add(self, saved: Manifest) -> None:
+        """Makes a recorded checkpoint the latest."""
+        self.checkpoints = [saved, *(each for each in self.checkpoints if each.location != saved.location)]
+        self.delete_replaced()
+
+    def delete_replaced(self) -> None:
+        """Deletes the checkpoints of survivors that a later step has replaced. The frameworks' limits do not count them."""
+        self.delete([each for each in self.checkpoints if each.survivor and each.step < self.checkpoints[0].step])
+
+    def delete(self, old: Sequence[Manifest]) -> None:
+        """Forgets checkpoints, and deletes those that this job has written, unless a later world uses the folder."""
+        self.checkpoints = [each for each in self.checkpoints if each not in old]
+        own = [each for each in old if self.writes and each.job == self.training.job and self._may_delete(each)]
+        if not own or self._is_replaced():
+            return
+        for each in own:
+            manifest.remove(each.location)
+        recorded = {each.job_step for each in own if each.survivor != OFFERED}
+        for step in sorted(recorded - {each.job_step for each in self.checkpoints}):
+            self._job.discard(step, wait=0)
+
+    def _may_delete(self, saved: Manifest) -> bool:
+        inside = saved.location.startswith(f"{self.training.folder}/")
+        return bool(saved.survivor) or (inside and not manifest.is_url(saved.location))
 
     def amend(self, **changes: Any) -> None:
         """Changes the manifest of the latest checkpoint, if this job has written it."""

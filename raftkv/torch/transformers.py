@@ -23,6 +23,7 @@ from transformers.trainer_utils import PREFIX_CHECKPOINT_DIR, get_last_checkpoin
 from raftkv.errors import ConfigError
 from raftkv.torch.agreement import any_worker
 from raftkv.torch.sampler import EpochOrder, SplitBatches, with_batches
+from raftkv.torch.survivors import Survivor, write_timeout
 from raftkv.torch.training import (
     TrainingRun,
     first_batching,
@@ -35,6 +36,7 @@ from raftkv.torch.training import (
     training_run,
     unattached,
 )
+from raftkv.torch.transformers_survivor import start_survivor
 from raftkv.training.batches import Batching, Split, ceil_div
 from raftkv.training.manifest import Manifest, Progress
 
@@ -45,7 +47,12 @@ _OPT_OUT = "Resume with the earlier size and data, or set ignore_data_skip=True 
 
 
 def attach(
-    trainer: Trainer, *, global_batch: int | None = None, name: str | None = None, resume_from: str | None = None
+    trainer: Trainer,
+    *,
+    global_batch: int | None = None,
+    name: str | None = None,
+    resume_from: str | None = None,
+    survivors_save: float = False,
 ) -> Trainer:
     """Makes `trainer.train()` resume from its latest checkpoint and run with a `RaftkvCallback`. Does nothing outside a job.
 
@@ -56,7 +63,9 @@ def attach(
         global_batch: The samples of a step, on all workers together; None: what the arguments give in the first world.
         name: Distinguishes trainings that share an `output_dir`; None: their order in the program does.
         resume_from: A job whose checkpoints count while this one has none; None: the variable RAFTKV_RESUME_FROM.
+        survivors_save: After a failure, a surviving worker saves its last finished step. True, or the seconds that this may take.
     """
+    timeout_s = write_timeout(survivors_save)
     if not in_job():
         return trainer
     if trainer.args.save_only_model:
@@ -67,7 +76,7 @@ def attach(
     def train_in_job(resume_from_checkpoint: str | bool | None = None, *args: Any, **options: Any) -> Any:  # noqa: FBT001  # the Trainer's signature
         with training_run(name, resume_from) as run, ExitStack() as changes:
             run.writes = trainer.args.should_save
-            callback = RaftkvCallback(trainer, run, global_batch)
+            callback = RaftkvCallback(trainer, run, global_batch, timeout_s)
             location = callback.resume(resume_from_checkpoint, options.get("trial"), changes)
             result = train(location, *args, **options)
             run.finish(early=trainer.state.global_step < trainer.state.max_steps)
@@ -247,7 +256,13 @@ class _InterruptedEvaluation(BaseException):
 class RaftkvCallback(TrainerCallback):
     """Reports steps, records the Trainer's checkpoints, and saves one at a planned stop. `attach` adds it."""
 
-    def __init__(self, trainer: Trainer, run: TrainingRun, global_batch: int | None = None) -> None:
+    def __init__(
+        self, trainer: Trainer, run: TrainingRun, global_batch: int | None = None, survivor_timeout_s: float | None = None
+    ) -> None:
+        self._survivor_timeout_s = survivor_timeout_s
+        self._survivor: Survivor | None = None
+        self._survivor_is_behind = False
+        """Whether an evaluation, a save or the end of an epoch has followed the last step."""
         self._trainer = trainer
         self._run = run
         self._global_batch = global_batch
@@ -295,6 +310,8 @@ class RaftkvCallback(TrainerCallback):
         if self._resumed is not None and self._resumed.progress.evaluation_due and self._run.checkpoints:
             self._run.section(self._run.steps.paused())
             self._interruptibly(self._repeat_evaluation)
+        if self._survivor_timeout_s is not None:
+            self._survivor = start_survivor(self._trainer, self._run, self._folder, self._survivor_timeout_s)
         ended_early = bool(self._run.checkpoints) and self._run.checkpoints[0].ended == "early"
         control.should_training_stop |= ended_early or state.global_step >= state.max_steps
 
@@ -304,10 +321,19 @@ class RaftkvCallback(TrainerCallback):
     def on_step_end(self, _args: TrainingArguments, state: TrainerState, control: TrainerControl, **_: Any) -> None:
         self._run.step_done(state.global_step)
         self._stepped = True
+        self._keep_step(evaluation_due=control.should_evaluate)
+        self._survivor_is_behind = control.should_evaluate or control.should_save
         if control.should_evaluate:
             self._run.section(self._run.steps.paused())
 
+    def _keep_step(self, *, evaluation_due: bool) -> None:
+        if self._survivor is not None:
+            self._survivor.step_done(replace(self._data.at(self._run.step), evaluation_due=evaluation_due))
+
     def on_epoch_end(self, _args: TrainingArguments, _state: TrainerState, control: TrainerControl, **_: Any) -> None:
+        if self._stepped:
+            self._keep_step(evaluation_due=control.should_evaluate)
+            self._survivor_is_behind = True
         if not self._stepped:  # the training had finished before: do not overwrite its last checkpoint
             control.should_save = control.should_evaluate = False
         self._run.section(self._run.steps.paused())
@@ -332,6 +358,8 @@ class RaftkvCallback(TrainerCallback):
         trainer = self._trainer
         if trainer.control.should_training_stop:  # the Trainer checks this only after another step
             return [], None
+        if self._survivor_is_behind:
+            self._keep_step(evaluation_due=False)
         if self._stepped and self._run.should_stop():
             self._save_and_stop()
         samples, items = get_batch_samples(batches, *args)
@@ -365,6 +393,9 @@ class RaftkvCallback(TrainerCallback):
         trainer, saved = self._trainer, self._run.checkpoints[0]
         if trainer._determine_best_metric(metrics=trainer._evaluate(None, None), trial=None):
             trainer.state.best_model_checkpoint = saved.location
+            if saved.survivor:  # that one is deleted after the next save
+                trainer.state.best_model_checkpoint = f"{self._folder}/{PREFIX_CHECKPOINT_DIR}-{saved.step}"
+                trainer._save_checkpoint(trainer.model_wrapped, None)
 
     def _save_and_stop(self) -> NoReturn:
         trainer, run = self._trainer, self._run

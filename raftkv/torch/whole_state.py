@@ -107,6 +107,7 @@ class WholeState:
         self._interrupted = False
         self._sealed = False
         self._readers = 0
+        self._thread = threading.get_ident()
         self._hooks = []
         for optimizer in () if self.obstacle else self._optimizers:
             self._hooks.append(optimizer.register_step_pre_hook(self._before_step))
@@ -168,10 +169,12 @@ class WholeState:
                 self._changed.notify_all()
 
     def close(self) -> None:
-        """Removes the hooks, and frees the copies."""
-        while self._hooks:
+        """Frees the state. Only the training's thread removes the hooks, because an optimizer may be iterating over them."""
+        while self._hooks and threading.get_ident() == self._thread:
             self._hooks.pop().remove()
         with self._changed:
+            self.obstacle = self.obstacle or "the training has ended"
+            self._capture, self._optimizers, self._parameters, self._gpu = dict, [], [], None
             self._last, self._stepping, self._views = None, False, {}
             self._changed.notify_all()
 

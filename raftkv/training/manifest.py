@@ -13,6 +13,7 @@ import glob
 import json
 import os
 import posixpath
+import shutil
 import uuid
 import zlib
 from contextlib import suppress
@@ -27,6 +28,8 @@ NAME = "raftkv.json"
 FORMAT = 1
 HAS_MANIFEST = "manifest of training "
 """The `data` of an announcement, before the name of the training."""
+OFFERED, ACCEPTED = "offered", "accepted"
+"""The values of `Manifest.survivor`."""
 CHECKED_BYTES = 256 * 1024
 """At each end of a file."""
 _PATTERNS = (f"*.{NAME}", f"*/{NAME}", f"*/*/{NAME}", f"*/checkpoints/*.{NAME}")
@@ -78,12 +81,21 @@ class Manifest:
     progress: Progress = Progress()
     files: dict[str, str] = field(default_factory=dict)
     """The size and checksum of each file."""
+    survivor: str = ""
+    """On the checkpoint of a survivor: OFFERED, until it is known that the cluster has ACCEPTED it."""
 
     def write(self) -> None:
         """Writes the manifest atomically."""
         content = {"format": FORMAT, **asdict(self), "folder": posixpath.relpath(self.folder, posixpath.dirname(self.location))}
         del content["location"]
         write_file(_path_of(self.location), json.dumps(content, indent=1).encode())
+
+    def write_ahead(self, *, is_folder: bool) -> None:
+        """Writes the manifest of an OFFERED checkpoint before its files, which shows whose they are if the writer is killed."""
+        if is_folder and not is_url(self.location):
+            Path(self.location).mkdir(parents=True, exist_ok=True)
+        if not is_folder or not is_url(self.location):  # an object store has no empty folders
+            self.write()
 
     def is_in(self, folder: str) -> bool:
         """Whether that is the folder of its training."""
@@ -141,6 +153,18 @@ def remove_orphans(folder: str) -> None:
         if not exists(path[: -len(NAME) - 1]):
             with suppress(OSError):
                 _remote(path).rm_file(path) if is_url(path) else Path(path).unlink()
+
+
+def remove(location: str) -> None:
+    """Deletes a checkpoint and its manifest, as far as that is possible."""
+    for path in (location, f"{location}.{NAME}"):
+        with suppress(OSError):
+            if is_url(path):
+                _remote(path).rm(path, recursive=True)
+            elif _is_folder(path):
+                shutil.rmtree(path, ignore_errors=True)
+            else:
+                Path(path).unlink()
 
 
 def summarize(location: str) -> dict[str, str]:

@@ -2,7 +2,8 @@
 
 A training is identified by its job, its folder, and its name or its number in that folder. Its candidates are, the latest first:
 
-    1. the checkpoints whose manifests name it, except those that were discarded from the cluster's record
+    1. the checkpoints whose manifests name it, except those that were discarded from the cluster's record, and those of
+       survivors that the cluster has not accepted
     2. otherwise, those beside the record's latest checkpoint, if that is of an unfinished training at the same place in the
        program: the name of a folder may contain the time of the start
     3. for a program's first training, recorded checkpoints without a manifest, which earlier versions and `job.announce` leave
@@ -10,6 +11,7 @@ A training is identified by its job, its folder, and its name or its number in t
 The first candidate without damage is chosen. If there are candidates and all are damaged, the training does not start.
 """
 
+import os
 import posixpath
 from collections.abc import Sequence
 from dataclasses import dataclass, field
@@ -17,7 +19,7 @@ from itertools import chain, count
 
 from raftkv.errors import ConfigError
 from raftkv.training import manifest
-from raftkv.training.manifest import Manifest
+from raftkv.training.manifest import OFFERED, Manifest
 
 RESUME_FROM = "RAFTKV_RESUME_FROM"
 """The variable that names a job whose checkpoints a new job continues."""
@@ -49,6 +51,10 @@ class Record:
     latest_training: str = "1"
     """The name of the training that has saved `latest`."""
 
+    def has_refused(self, saved: Manifest) -> bool:
+        """Whether a survivor has written it too late, or not to the end. An accepted one is the latest until a world resumes there."""
+        return saved.survivor == OFFERED and os.path.realpath(saved.location) != os.path.realpath(self.latest)
+
     def has_discarded(self, saved: Manifest) -> bool:
         """A record also lacks the checkpoints from before it was created, and the oldest ones."""
         return saved.announced and saved.job_step not in self.steps and saved.job_step > min(self.steps, default=saved.job_step)
@@ -65,6 +71,8 @@ class Choice:
     others: list[Manifest] = field(default_factory=list)
     """The checkpoints of other jobs and trainings in the folder."""
     messages: list[str] = field(default_factory=list)
+    refused: list[Manifest] = field(default_factory=list)
+    """The training's checkpoints that `Record.has_refused`."""
 
 
 def choose(training: Training, record: Record) -> Choice:
@@ -74,7 +82,9 @@ def choose(training: Training, record: Record) -> Choice:
     own = _own(training, nearby, record)
     choice = Choice(serial=max((each.serial for each in own), default=0))
     choice.others = [each for each in nearby if each not in own and each.is_in(training.folder)]
-    candidates = sorted((each for each in own if not record.has_discarded(each)), key=lambda each: -each.serial)
+    choice.refused = [each for each in own if record.has_refused(each)]
+    counting = (each for each in own if not record.has_discarded(each) and each not in choice.refused)
+    candidates = sorted(counting, key=lambda each: -each.serial)
     if training.number == 0 or not training.folder:
         newer = [] if record.latest else record.without_manifest
         candidates = sorted([*candidates, *newer], key=lambda each: -each.step) if newer else candidates

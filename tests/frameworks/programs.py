@@ -4,7 +4,8 @@ import json
 import os
 import signal
 import sys
-from dataclasses import dataclass
+from collections.abc import Callable
+from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
 
@@ -13,6 +14,8 @@ import torch
 import torch.distributed as dist
 import transformers
 from lightning.pytorch.tuner import Tuner
+from torch.distributed.device_mesh import init_device_mesh
+from torch.distributed.fsdp import fully_shard
 from torch.utils.data import DataLoader
 
 import raftkv.torch.lightning
@@ -34,6 +37,11 @@ def again_after_an_error(train):
         train()
     except FloatingPointError:
         train()
+
+
+def sharded(model):
+    """With FSDP."""
+    return fully_shard(model, mesh=init_device_mesh("cpu", (dist.get_world_size(),)))
 
 
 class Stream(torch.utils.data.IterableDataset):
@@ -82,7 +90,7 @@ class Module(pl.LightningModule):
         self.trainer.should_stop |= self.script.steps(self.global_step + 1, optimizer)
 
     def configure_optimizers(self):
-        optimizer = torch.optim.SGD(self.parameters(), self.lr, momentum=0.5)
+        optimizer = self.script.optimizer(self.parameters(), self.lr)
         scheduler = torch.optim.lr_scheduler.LinearLR(optimizer, 1, 0, self.trainer.estimated_stepping_batches)
         return [optimizer], [{"scheduler": scheduler, "interval": "step"}]
 
@@ -143,6 +151,12 @@ class Script:
     """In this step a later world claims the folder."""
     pause: tuple = ()
     """A step, and the processes to stop in it."""
+    adam: bool = False
+    options: dict = field(default_factory=dict)
+    """For `attach` or `checkpoint.steps`."""
+    plugin: Callable = lambda: None
+    """Returns one for Lightning."""
+    before_optimizer: Callable = lambda _step: None
     steps_before: int = 0
     evaluated: int = 0
 
@@ -157,6 +171,9 @@ class Script:
             self.steps_before += steps
             note("weights", torch.cat([each.flatten() for each in network.parameters()]).tolist())
 
+    def optimizer(self, parameters, rate):
+        return torch.optim.Adam(parameters, rate) if self.adam else torch.optim.SGD(parameters, rate, momentum=0.5)
+
     def steps(self, step, optimizer):
         """Returns whether to stop early."""
         if step == self.replaced:
@@ -167,6 +184,7 @@ class Script:
             raise FloatingPointError
         note("rate", optimizer.param_groups[0]["lr"])
         tiny.trained(step)
+        self.before_optimizer(step)
         if self.steps_before + step == self.crash:
             os._exit(1)
         if self.pause and step == self.pause[0]:
@@ -205,7 +223,7 @@ class Script:
             per_device_eval_batch_size=1,
             gradient_accumulation_steps=self.accumulation,
             dataloader_drop_last=self.drop_last,
-            optim="sgd",
+            optim="adamw_torch" if self.adam else "sgd",
             learning_rate=0.1,
             save_steps=self.save_every,
             save_total_limit=self.keep,
@@ -223,7 +241,9 @@ class Script:
         if self.data == "own sampler":
             trainer._get_train_sampler = lambda *_: self.own_sampler(rows)
         for arguments.max_steps in (*self.phases, self.max_steps):
-            again_after_an_error(lambda: raftkv.torch.transformers.attach(trainer, global_batch=self.global_batch).train())
+            again_after_an_error(
+                lambda: raftkv.torch.transformers.attach(trainer, global_batch=self.global_batch, **self.options).train()
+            )
         return network, trainer.state.global_step
 
     def with_lightning(self, rows, folder):
@@ -231,6 +251,7 @@ class Script:
         trainer = pl.Trainer(
             accelerator="cpu",
             strategy=self.strategy,
+            plugins=self.plugin(),
             devices=int(os.environ["LOCAL_WORLD_SIZE"]),
             max_epochs=self.epochs if self.max_steps < 0 else None,
             max_steps=self.max_steps,
@@ -250,7 +271,7 @@ class Script:
         loader = DataLoader(Stream(rows) if self.data == "stream" else rows, self.batch, drop_last=self.drop_last, **order)
         module = Module(self)
         torch.manual_seed(os.getpid())
-        raftkv.torch.lightning.attach(trainer, global_batch=self.global_batch)
+        raftkv.torch.lightning.attach(trainer, global_batch=self.global_batch, **self.options)
         if self.tune:
             self.steps_before = 1000
             Tuner(trainer).lr_find(module, loader, num_training=3, update_attr=False)
@@ -267,8 +288,8 @@ class Script:
             rows, global_batch=global_batch, batch_size=self.batch, seed=self.seed, drop_last=self.drop_last
         )
         total = self.max_steps if self.max_steps > 0 else self.epochs * sampler.steps_per_epoch
-        model = torch.nn.parallel.DistributedDataParallel(Network(self))
-        optimizer = torch.optim.SGD(model.parameters(), 0.1, momentum=0.5)
+        model = torch.nn.parallel.DistributedDataParallel(Network(self), find_unused_parameters="unused" in self.strategy)
+        optimizer = self.optimizer(model.parameters(), 0.1)
         scheduler = torch.optim.lr_scheduler.LinearLR(optimizer, 1, 0, total)
         state, loader = checkpoint.state_of(model, optimizer, scheduler=scheduler), DataLoader(rows, batch_sampler=sampler)
         for last in (*self.phases, total):
@@ -277,7 +298,9 @@ class Script:
 
     def loop(self, state, folder, total, *, loader, model, scheduler):
         rows, sampler, optimizer = loader.dataset, loader.batch_sampler, scheduler.optimizer
-        with checkpoint.steps(state, folder, total=total, every=self.save_every, keep=self.keep, loader=loader) as loop:
+        with checkpoint.steps(
+            state, folder, total=total, every=self.save_every, keep=self.keep, loader=loader, **self.options
+        ) as loop:
             for step in loop:
                 optimizer.zero_grad()
                 for batch, weight in loop.batches:

@@ -51,7 +51,7 @@ class Job:
     def __init__(self, endpoints, folder, program, **options):
         folder.mkdir(exist_ok=True)
         self.endpoints, self.folder, self.program, self.options = endpoints, folder, program, options
-        self.name = f"{program}-{uuid.uuid4().hex[:8]}"
+        self.name = f"{getattr(program, '__name__', program)}-{uuid.uuid4().hex[:8]}"
 
     def run(self, workers=1, *, fails=False, variables=None, **options):
         """One round. `options` go to programs.Script."""
@@ -74,7 +74,7 @@ class Job:
         arguments = [
             (self.folder, shared | {"RANK": rank, "LOCAL_RANK": rank}, self.program, options) for rank in range(workers)
         ]
-        processes = [FORKS.Process(target=_work, args=each) for each in arguments]
+        processes = [FORKS.Process(target=work, args=each) for each in arguments]
         try:
             for process in processes:
                 process.start()
@@ -116,11 +116,11 @@ class Job:
             return client.rendezvous(self.name).checkpoints(shards=True)
 
 
-def _work(folder, variables, program, options):
+def work(folder, variables, program, options):
     os.chdir(folder)
     os.environ.update({name: str(value) for name, value in variables.items()}, TORCHELASTIC_RUN_ID="test", OMP_NUM_THREADS="1")
     log = os.open("log", os.O_WRONLY | os.O_APPEND)
     os.dup2(log, 1)
     os.dup2(log, 2)
     sys.stdout = sys.stderr = os.fdopen(log, "w", buffering=1)
-    programs.Script(**options).run(program)
+    program(**options) if callable(program) else programs.Script(**options).run(program)

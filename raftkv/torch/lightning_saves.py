@@ -1,0 +1,136 @@
+"""Lightning's checkpoints that the training does not wait for: those of AsyncCheckpointIO, and that of a survivor."""
+# ruff: noqa: SLF001 (AsyncCheckpointIO does not report the end of a save, and the Trainer has no public checkpoint in memory)
+
+import posixpath
+from collections.abc import Callable
+from contextlib import ExitStack
+from functools import partial
+from typing import Any, Self
+
+import lightning
+from lightning.pytorch import Callback, LightningModule, Trainer
+from lightning.pytorch.callbacks import Checkpoint
+from lightning.pytorch.plugins.io import AsyncCheckpointIO
+from lightning.pytorch.strategies import DDPStrategy, SingleDeviceStrategy
+from lightning.pytorch.utilities.model_helpers import is_overridden
+
+from raftkv.torch.async_saves import AsyncSaves, copied
+from raftkv.torch.survivors import Survivor
+from raftkv.torch.training import TrainingRun, absolute, is_older, log, replaced
+from raftkv.training import manifest
+from raftkv.training.manifest import Progress
+
+
+class AsyncPlugin:
+    """Records what an AsyncCheckpointIO has written, and delays its deletions until then."""
+
+    def __init__(self, plugin: Any, run: TrainingRun, changes: ExitStack) -> None:
+        self.saves = AsyncSaves(run)
+        self._plugin, self._run = plugin, run
+        self._last_write: Any = None
+        """A future that follows the plugin's latest write on its one thread."""
+        methods = {"save_checkpoint": self._save, "remove_checkpoint": self._remove}
+        changes.enter_context(
+            replaced(plugin, **{name: partial(each, getattr(plugin, name)) for name, each in methods.items()})
+        )
+        changes.push(lambda _kind, error, _trace: self._close(error))
+
+    @classmethod
+    def of(cls, trainer: Trainer, run: TrainingRun, changes: ExitStack) -> Self | None:
+        """Connects to the Trainer's plugin until `changes` ends. None: it has none."""
+        plugin = _async_plugin(trainer)
+        return None if plugin is None else cls(plugin, run, changes)
+
+    def saved(self, location: str, progress: Progress) -> None:
+        """The Trainer has passed a checkpoint of the last step to the plugin, on the workers that write."""
+        self.saves.add(location, progress, partial(self._wait, self._last_write))
+
+    def _save(self, save: Any, checkpoint: dict[str, Any], *args: Any, **options: Any) -> None:
+        if is_older(lightning.__version__, "2.6"):  # Lightning 2.5.0 writes the tensors while the training changes them
+            checkpoint = copied(checkpoint, on_devices=True)
+        save(checkpoint, *args, **options)
+        self._last_write = self._plugin._executor.submit(lambda: None)
+
+    def _wait(self, write: Any) -> None:
+        if write is not None:
+            write.result()
+        if self._plugin._error is not None:
+            raise self._plugin._error
+
+    def _remove(self, remove: Any, path: Any) -> None:
+        """ModelCheckpoint deletes the old checkpoint as soon as the plugin has taken the new one."""
+        write = self._last_write
+
+        def remove_later() -> None:
+            self._wait(write)
+            remove(path)
+            manifest.remove_orphans(posixpath.dirname(absolute(path)))
+
+        self.saves.then(remove_later)
+
+    def _close(self, error: BaseException | None) -> None:
+        self.saves.close(error)
+
+
+def _async_plugin(trainer: Trainer) -> Any:
+    plugin = trainer.strategy.checkpoint_io
+    while plugin is not None and not isinstance(plugin, AsyncCheckpointIO):
+        plugin = getattr(plugin, "checkpoint_io", None)
+    return plugin
+
+
+class LightningSurvivor(Callback):
+    """Keeps the Trainer's checkpoint of each step in memory, at the moment at which ModelCheckpoint would save it."""
+
+    def __init__(self, trainer: Trainer, run: TrainingRun, progress: Callable[[], Progress], timeout_s: float) -> None:
+        self._trainer, self._run, self._progress, self._timeout_s = trainer, run, progress, timeout_s
+        self._survivor: Survivor | None = None
+        self._step = 0
+        self.outdated = False
+        """Whether something has followed the last step that a checkpoint would show."""
+
+    def start(self, folder: str, changes: ExitStack) -> None:
+        """The Trainer has restored its state, and is about to run its loop."""
+        trainer, module = self._trainer, self._trainer.lightning_module
+        strategy = trainer.strategy
+        replicates = isinstance(strategy, DDPStrategy | SingleDeviceStrategy) and not strategy.handles_gradient_accumulation
+        obstacle = "" if replicates else f"{type(strategy).__name__} may shard the state"
+        self._survivor = Survivor(self._run, self._capture, [module, *trainer.optimizers], obstacle)
+        self._survivor.start(self._timeout_s, folder, self._write, ".ckpt")
+        if self._survivor.obstacle:
+            return
+        if is_overridden("on_save_checkpoint", module):
+            log(f"survivors_save calls {type(module).__name__}.on_save_checkpoint after each step")
+        self._step = trainer.global_step
+        others = [each for each in trainer.callbacks if not isinstance(each, Checkpoint)]  # Lightning puts those last
+        trainer.callbacks.insert(len(others), self)
+        changes.callback(lambda: self in trainer.callbacks and trainer.callbacks.remove(self))
+
+    def on_train_batch_end(self, trainer: Trainer, module: LightningModule, *_: Any) -> None:
+        if trainer.global_step != self._step and self._survivor is not None:
+            self._step = trainer.global_step
+            self._survivor.step_done(self._progress())
+            self.outdated = is_overridden("on_train_batch_end", module)
+
+    def on_validation_end(self, *_: Any) -> None:
+        self.outdated = True
+
+    def on_train_epoch_end(self, *_: Any) -> None:
+        self.outdated = True
+
+    def before_next_step(self) -> None:
+        """The validation and the hooks of the last step have finished."""
+        if self.outdated and self._survivor is not None:
+            self.outdated = False
+            self._survivor.step_done(self._progress())
+
+    def _capture(self) -> tuple[dict[str, Any], Callable[[], dict[str, Any]]]:
+        """Hyperparameters may be whole models. They do not change, and a function keeps them from being copied."""
+        checkpoint = self._trainer._checkpoint_connector.dump_checkpoint(weights_only=False)
+        constants = {key: checkpoint.pop(key) for key in [*checkpoint] if str(key).endswith("hyper_parameters")}
+        return checkpoint, lambda: constants
+
+    def _write(self, captured: Any, location: str) -> None:
+        checkpoint, constants = captured
+        plugin = _async_plugin(self._trainer)
+        (self._trainer.strategy if plugin is None else plugin).checkpoint_io.save_checkpoint(checkpoint | constants(), location)
