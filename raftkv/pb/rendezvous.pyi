@@ -1022,6 +1022,13 @@ class JobGoodput(_message.Message):
 
 class JobHang(_message.Message):
     __slots__ = ("job", "token", "hang", "stacks", "suspects")
+    class Suspect(_message.Message):
+        __slots__ = ("rank", "worker")
+        RANK_FIELD_NUMBER: _ClassVar[int]
+        WORKER_FIELD_NUMBER: _ClassVar[int]
+        rank: int
+        worker: int
+        def __init__(self, rank: _Optional[int] = ..., worker: _Optional[int] = ...) -> None: ...
     JOB_FIELD_NUMBER: _ClassVar[int]
     TOKEN_FIELD_NUMBER: _ClassVar[int]
     HANG_FIELD_NUMBER: _ClassVar[int]
@@ -1031,8 +1038,8 @@ class JobHang(_message.Message):
     token: int
     hang: Hang
     stacks: _containers.RepeatedCompositeFieldContainer[Stack]
-    suspects: _containers.RepeatedScalarFieldContainer[int]
-    def __init__(self, job: _Optional[str] = ..., token: _Optional[int] = ..., hang: _Optional[_Union[Hang, _Mapping]] = ..., stacks: _Optional[_Iterable[_Union[Stack, _Mapping]]] = ..., suspects: _Optional[_Iterable[int]] = ...) -> None: ...
+    suspects: _containers.RepeatedCompositeFieldContainer[JobHang.Suspect]
+    def __init__(self, job: _Optional[str] = ..., token: _Optional[int] = ..., hang: _Optional[_Union[Hang, _Mapping]] = ..., stacks: _Optional[_Iterable[_Union[Stack, _Mapping]]] = ..., suspects: _Optional[_Iterable[_Union[JobHang.Suspect, _Mapping]]] = ...) -> None: ...
 
 class JobTimer(_message.Message):
     __slots__ = ("job", "kind", "subject", "number")

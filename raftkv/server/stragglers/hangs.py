@@ -14,7 +14,6 @@ from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 
 from raftkv.pb.rendezvous import STARTUP, UNWATCHED, Hang, JobHang, Stack
-from raftkv.server.state.jobs.validation import MAX_WORKERS_OF_NODE
 from raftkv.server.stragglers.job import JobHeartbeats
 from raftkv.server.stragglers.worker import WorkerHeartbeats
 
@@ -46,8 +45,8 @@ def hang_of(heartbeats: JobHeartbeats, ranks: Mapping[str, int], now: float) -> 
         still_ms=round(1000 * still_s),
         section=first.section,
     )
-    numbers = [ranks[worker.node] * MAX_WORKERS_OF_NODE + worker.worker for worker in suspects]
-    return JobHang(hang=hang, stacks=_stacks(list(dict.fromkeys([*suspects, *still])), ranks), suspects=numbers)
+    named = [JobHang.Suspect(rank=ranks[worker.node], worker=worker.worker) for worker in suspects]
+    return JobHang(hang=hang, stacks=_stacks(list(dict.fromkeys([*suspects, *still])), ranks), suspects=named)
 
 
 def silent_startup(nodes: Sequence[str], still_s: float) -> JobHang:

@@ -15,14 +15,13 @@ The offers of a node end with its membership, so a node that was cut off has non
 from collections.abc import Container, Mapping, Sequence
 
 from raftkv.errors import InvalidArgumentError, RoundOverError
-from raftkv.pb.rendezvous import CLOSED, HandOverRequest, HandoverStatus, JobTimer
+from raftkv.pb.rendezvous import CLOSED, HandOverRequest, HandoverStatus, JobHang, JobTimer
 from raftkv.server.state.jobs import history
 from raftkv.server.state.jobs.checkpoints import Checkpoints
 from raftkv.server.state.jobs.job import REPORTED, Job, World, encode
 from raftkv.server.state.jobs.keys import handover_key, head_key, offers_key
 from raftkv.server.state.jobs.offers import Handover, NodeOffers, Offer, Survivor
 from raftkv.server.state.jobs.timers import Timer, Timers
-from raftkv.server.state.jobs.validation import MAX_WORKERS_OF_NODE
 from raftkv.server.state.jobs.writer import JobWriter
 
 FIRST_OFFER_MS = 10_000
@@ -117,14 +116,14 @@ class Handovers:
 
     # --- from the end of a world to the next one -------------------------------------------------------------------
 
-    def blame(self, job: Job, workers: Sequence[int]) -> None:
-        """A hang is about to end the world. `workers`: as JobHang.suspects."""
+    def blame(self, job: Job, suspects: Sequence[JobHang.Suspect]) -> None:
+        """A hang is about to end the world."""
         handover, world = job.handover, job.world
         if handover is None or world is None:
             return
         handover.hung = True
-        for number in workers:
-            rank, worker = divmod(number, MAX_WORKERS_OF_NODE)
+        for suspect in suspects:
+            rank, worker = suspect.rank, suspect.worker
             if rank < len(world.nodes) and (node := world.nodes[rank]) in job.members:
                 offers = handover.nodes.get(node) or NodeOffers()
                 offers.answers[worker] = None

@@ -128,7 +128,7 @@ def test_nothing_is_written_unless_a_survivor_is_ahead_of_the_checkpoint():
 
 def test_the_suspect_of_a_hang_does_not_count_but_the_other_worker_of_its_node_does():
     world = World(workers=2, restart_hung=True)
-    hang = pb.JobHang(job=JOB, token=world.token, hang=pb.Hang(nodes=["b"], workers=6), suspects=[64 + 1])
+    hang = pb.JobHang(job=JOB, token=world.token, hang=pb.Hang(nodes=["b"], workers=6), suspects=[{"rank": 1, "worker": 1}])
     world.log.apply(rendezvous_timeouts=pb.JobTimeouts(term=3, hangs=[hang]))
     assert list(world.look("b").handover_answers.blamed) == [1]
     assert (world.offer("b", 16, worker=1), world.offer("b", 15)) == (False, True)

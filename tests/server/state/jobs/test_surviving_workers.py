@@ -99,3 +99,18 @@ async def test_a_cluster_without_handovers_costs_one_warning(client, monkeypatch
             assert not handover.supported
             assert await agent.hand_over(lambda: (0,)) == frozenset()
     assert caplog.text.count("resumes from its last checkpoint") == 1
+
+
+async def test_the_worker_that_the_leader_suspects_of_a_hang_does_not_save(client):
+    settings = pb.JobSettings(min_nodes=1, max_nodes=1, hang_timeout_ms=1500, restart_hung=True)
+    async with client.rendezvous("hangs").participant("a", settings) as node, AsyncExitStack() as stack:
+        agent = NodeAgent(node)
+        world, handovers = await agent.next_round(), []
+        for number, step in enumerate((8, 7)):
+            worker = client.job(Place("hangs", "a", world.token, number, 2))
+            handovers.append(await stack.enter_async_context(worker.handover()))
+            await node.until(lambda status: status.HasField("handover"))
+            (await stack.enter_async_context(worker.steps())).done(step)
+        await node.round_over()
+        assert list(node.status.handover_answers.blamed) == [1]
+        assert await asyncio.gather(save(handovers[0], 8), save(handovers[1], 9)) == [True, False]
