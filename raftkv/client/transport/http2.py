@@ -183,6 +183,13 @@ async def _open(endpoint: ServerAddress, raw_socket: socket.socket, options: Dia
             server_hostname=(options.server_name or endpoint.host) if tls else None,
             ssl_shutdown_timeout=TLS_SHUTDOWN_S if tls else None,
         )
+    except asyncio.CancelledError:
+        # A TLS transport may outlive the cancellation, and closes the socket itself when it reads the end. Closing it here would
+        # pass a descriptor that the event loop still polls to the next socket of the process.
+        connection.opened.cancel()
+        with suppress(OSError):
+            raw_socket.shutdown(socket.SHUT_RDWR)
+        raise
     except BaseException:
         raw_socket.close()
         raise
