@@ -91,14 +91,12 @@ def render(title: str, history: History, verdict: Verdict, at_s: float | None = 
     everything = sorted([*history.operations, *messages], key=lambda operation: operation.call)
     failure = _locate(history, everything, verdict, at_s)
     operations = _window(everything, failure)
-    first = "".join(
-        f"<p><b>{escape(each.name)}</b>: {escape(each.text[:MAX_FINDING_LETTERS])}</p>" for each in verdict.findings[:1]
-    )
     return "\n".join(
         [
             '<!doctype html><html lang="en"><head><meta charset="utf-8">',
             f"<title>{escape(title)}: {verdict.validity}</title><style>{STYLE}</style></head><body>",
-            f'<h1>{escape(title)} <span class="{verdict.validity}">{verdict.validity}</span></h1>{first}',
+            f'<h1>{escape(title)} <span class="{verdict.validity}">{verdict.validity}</span></h1>',
+            _headline(verdict, failure, at_s),
             *_time_line(operations, history, verdict, failure),
             _omission_note(len(operations), len(everything)),
             _findings(verdict),
@@ -142,6 +140,15 @@ def _window(operations: Sequence[Operation], failure: Failure) -> list[Operation
     return shown[begin : begin + MAX_DRAWN]
 
 
+def _headline(verdict: Verdict, failure: Failure, at_s: float | None) -> str:
+    if not verdict.findings:
+        return ""
+    first, last = verdict.findings[0], failure.operations[-1] if failure.operations else None
+    time = at_s if last is None else last.end_time or last.call_time
+    when = "" if time is None else f" at {time:.6f} s"
+    return f"<p><b>{escape(first.name)}</b>{when}: {escape(first.text[:MAX_FINDING_LETTERS])}</p>"
+
+
 def _figures(verdict: Verdict) -> str:
     rows = [*verdict.counts.items(), *((name, f"{rate:.4g}") for name, rate in verdict.rates.items())]
     if verdict.steps:
@@ -151,13 +158,13 @@ def _figures(verdict: Verdict) -> str:
 
 
 def _findings(verdict: Verdict) -> str:
+    if len(verdict.findings) <= 1 and all(len(finding.text) <= MAX_FINDING_LETTERS for finding in verdict.findings):
+        return ""  # the headline has it all
     items = "".join(
         f"<li><b>{escape(finding.name)}</b>: {escape(finding.text)}</li>" for finding in verdict.findings[:MAX_LISTED]
     )
     more = len(verdict.findings) - MAX_LISTED
-    return (f"<h2>Findings</h2><ul>{items}</ul>" if items else "") + (
-        f'<p class="soft">and {more} more</p>' if more > 0 else ""
-    )
+    return f"<h2>Findings</h2><ul>{items}</ul>" + (f'<p class="soft">and {more} more</p>' if more > 0 else "")
 
 
 def _time_line(operations: list[Operation], history: History, verdict: Verdict, failure: Failure) -> Iterator[str]:

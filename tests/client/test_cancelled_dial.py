@@ -19,7 +19,7 @@ async def test_no_descriptor_is_closed_while_the_event_loop_still_uses_it(tmp_pa
         steps = 0
         while not accepted:
             steps += 1
-            dialling = asyncio.ensure_future(dial(client._endpoints[0], client._dial_options))
+            dialling = loop.create_task(dial(client._endpoints[0], client._dial_options))
             for _ in range(steps):
                 await asyncio.sleep(0)
             dialling.cancel()

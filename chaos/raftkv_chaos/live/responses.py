@@ -27,18 +27,19 @@ def stale_responses(operations: Sequence[Operation]) -> list[Finding]:
 
 
 def _walk(marks: list[tuple[tuple[int, int], Operation]]) -> Iterator[Finding]:
-    newest, source = 0, ""
-    known: dict[int, tuple[int, str]] = {}
+    newest = 0
+    source: tuple[Operation, ...] = ()
+    known: dict[int, tuple[int, tuple[Operation, ...]]] = {}
     for (_, ended), operation in marks:
         if not ended:
             known[operation.call] = (newest, source)
             continue
         before, whose = known.pop(operation.call)
         if revision_of(operation) < before + writes(operation):
-            text = f"{operation}, although revision {before} had been returned before ({whose})"
-            yield Finding("stale", text, (operation,))
+            text = f"{operation}, although revision {before} had been returned before ({''.join(map(str, whose))[:120]})"
+            yield Finding("stale", text, (*whose, operation))
         if revision_of(operation) > newest:
-            newest, source = revision_of(operation), str(operation)[:120]
+            newest, source = revision_of(operation), (operation,)
 
 
 def _ordered(operations: Sequence[Operation]) -> Iterator[Operation]:

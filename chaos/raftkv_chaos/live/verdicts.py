@@ -101,7 +101,9 @@ def _count_received(events: Sequence[Event]) -> int:
 
 
 def _log(evidence: Evidence) -> Verdict:
-    return judged(evidence.committed.findings(), {"revisions": len(evidence.committed.changes) + 1})
+    return judged(
+        evidence.committed.findings(), {"revisions": len(evidence.committed.changes) + (not evidence.committed.replay.gaps)}
+    )
 
 
 def _nodes(evidence: Evidence) -> Verdict:

@@ -50,7 +50,7 @@ def _verdict(case: Case, result: SeedResult, folder: Path) -> dict[str, object]:
         "verdict": result.verdict,
         "found_by": result.found_by,
         "text": result.text,
-        "at_s": result.at_s,
+        "at_s": result.at_s or next((each.end_time or each.call_time for each in reversed(result.operations)), 0.0),
         "again": case.command(folder / CASE),
         "trace": result.trace,
         "counts": result.counts,
