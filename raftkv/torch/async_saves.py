@@ -52,7 +52,7 @@ class AsyncSaves:
         self._run = run
         self._background = ThreadPoolExecutor(1, "raftkv checkpoint")
         self._pending: list[Future[tuple[Manifest, bool]]] = []
-        self._actions: list[Future[object]] = []
+        self._actions: list[Future[Any]] = []
         self.step: int | None = None
         """Of the checkpoints in flight; None: there are none."""
 
@@ -82,7 +82,7 @@ class AsyncSaves:
 
         `wait`: otherwise it returns False while any worker is writing.
         """
-        for future in (*self._pending, *self._actions):
+        for future in self._pending + self._actions:
             if future.done():
                 future.result()
         self._actions = [each for each in self._actions if not each.done() or each.exception()]
@@ -92,6 +92,8 @@ class AsyncSaves:
             while self._pending:
                 self._run.add(confirm_checkpoint(*self._pending[0].result(), writes=self._run.writes))
                 del self._pending[0]
+            while wait and self._actions:
+                self._actions.pop(0).result()
         self.step = None
         return True
 
@@ -107,6 +109,6 @@ class AsyncSaves:
             if future.exception() is None:
                 self._run.add(future.result()[0])
         if error is None:
-            for each in (*pending, *actions):
+            for each in pending + actions:
                 each.result()
         return bool(pending)

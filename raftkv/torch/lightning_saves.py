@@ -29,7 +29,7 @@ class AsyncPlugin:
         self._plugin, self._run = plugin, run
         self._last_write: Any = None
         """A future that follows the plugin's latest write on its one thread."""
-        methods = {"save_checkpoint": self._save, "remove_checkpoint": self._remove}
+        methods: dict[str, Any] = {"save_checkpoint": self._save, "remove_checkpoint": self._remove}
         changes.enter_context(
             replaced(plugin, **{name: partial(each, getattr(plugin, name)) for name, each in methods.items()})
         )

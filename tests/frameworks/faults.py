@@ -21,6 +21,7 @@ from raftkv.client.loop_thread import run_on_loop
 from raftkv.clock import SystemClock, unix_time
 from raftkv.errors import RoundOverError
 from raftkv.pb import rendezvous as pb
+from raftkv.torch.survivors import ROUND_END_WAIT_S
 from raftkv.training import manifest
 from tests.frameworks import programs
 from tests.frameworks.worlds import FORKS, PATIENCE_S, Job, World, work
@@ -82,8 +83,8 @@ class Fault:
     def _in_error(self):
         raise RuntimeError("an error of the program")
 
-    def _in_exit(self):
-        die()
+    def _in_evaluation(self):
+        torch.nn.modules.module.register_module_forward_pre_hook(lambda module, _: None if module.training else die())
 
     def _kill_writer(self):
         summarize = manifest.summarize
@@ -132,7 +133,8 @@ class Nodes(Job):
             port.bind(("127.0.0.1", 0))
             shared = {"RAFTKV_ENDPOINTS": self.endpoints, "MASTER_ADDR": "127.0.0.1", "MASTER_PORT": port.getsockname()[1]}
         shared |= {"WORLD_SIZE": size, "LOCAL_WORLD_SIZE": 1, "GROUP_WORLD_SIZE": size, "LOCAL_RANK": 0}
-        processes, once = [], [before_report]
+        processes = self._processes = []
+        once = [before_report]
         try:
             for rank, node in enumerate(self._nodes):
                 variables = shared | node.worker().place.environment() | {"RANK": rank, "GROUP_RANK": rank}
@@ -147,6 +149,12 @@ class Nodes(Job):
         return World(
             [each.exitcode for each in processes], log.read_text(), [*map(json.loads, events.read_text().splitlines())]
         )
+
+    def wait_for_all(self):
+        """For `before_report`. A worker that took itself for a survivor would wait longer."""
+        for process in self._processes:
+            process.join(ROUND_END_WAIT_S / 2)
+            assert process.exitcode is not None
 
     def _supervise(self, node, process, once):
         deadline = SystemClock().now() + PATIENCE_S

@@ -3,12 +3,15 @@
 import random
 import time
 from functools import partial
+from pathlib import Path
 
 import pytest
 import torch
 import torch.distributed as dist
+import transformers
 
 from raftkv.torch import checkpoint
+from raftkv.torch.transformers import attach
 from raftkv.training import manifest
 from tests.campaigns import campaign
 from tests.frameworks import programs, tiny
@@ -75,9 +78,43 @@ def test_a_survivor_saves_while_it_waits_in_a_collective(endpoints, tmp_path, pr
 @pytest.mark.parametrize("program", PROGRAMS)
 def test_a_worker_with_an_error_of_its_own_saves_nothing(endpoints, tmp_path, program):
     with Nodes(endpoints, tmp_path, program, nodes=2, global_batch=8, **SURVIVING) as job:
-        first = job.world(Fault(3, "error", ranks=(0, 1)))
+        first = job.world(Fault(3, "error", ranks=(0, 1)), before_report=job.wait_for_all)
         assert "an error of the program" in first.output
         assert not list(tmp_path.rglob("survivor-*"))
+
+
+@pytest.mark.parametrize("program", ["lightning", "transformers"])
+def test_an_evaluation_that_a_failure_has_interrupted_is_repeated(endpoints, tmp_path, program):
+    with Nodes(endpoints, tmp_path, program, nodes=2, global_batch=8, evaluate=True, **SURVIVING) as job:
+        first, second = job.world(Fault(6, "evaluation")), job.world()
+    assert "resuming after step 6 from" in second.output, first.output
+    assert second.of("evaluated") == [6, 12]
+
+
+def language_model(before_optimizer):
+    """With tied weights. Its first evaluation is the best one."""
+    transformers.set_seed(0)
+    data = [{"input_ids": row, "labels": row} for row in torch.randint(32, (32, 8))]
+    sizes = {"vocab_size": 32, "n_positions": 8, "n_embd": 8, "n_layer": 1, "n_head": 1}
+    model = transformers.GPT2LMHeadModel(transformers.GPT2Config(**sizes, resid_pdrop=0, embd_pdrop=0, attn_pdrop=0))
+    saving = {"eval_strategy": "steps", "eval_steps": 4, "save_steps": 4, "save_total_limit": 1}
+    best = {"load_best_model_at_end": True, "metric_for_best_model": "loss", "greater_is_better": True}
+    arguments = transformers.TrainingArguments("saved", max_steps=12, use_cpu=True, ddp_backend="gloo", **saving, **best)
+    hooks = [programs.Hooks(programs.Script(before_optimizer=before_optimizer)), transformers.EarlyStoppingCallback(5)]
+    trainer = transformers.Trainer(model, arguments, train_dataset=data, eval_dataset=data, callbacks=hooks)
+    attach(trainer, survivors_save=True).train()
+    programs.note("weights", torch.cat([each.flatten() for each in model.parameters()]).tolist())
+    programs.note("best", Path(trainer.state.best_model_checkpoint).name)
+
+
+def test_the_trainer_keeps_a_best_model_whose_step_only_a_survivor_has_saved(endpoints, tmp_path):
+    with Nodes(endpoints, tmp_path / "calm", language_model, nodes=2) as job:
+        calm = job.world()
+    with Nodes(endpoints, tmp_path / "shaken", language_model, nodes=2) as job:
+        first, second = job.world(Fault(4, "evaluation")), job.world()
+    assert "survivor-step-00000004" in second.output, first.output
+    assert second.of("best") == calm.of("best") == ["checkpoint-4"], second.output
+    assert second.weights == calm.weights
 
 
 def own_loop(before_optimizer, *, wrap=torch.nn.parallel.DistributedDataParallel, after_optimizer=None, others=dict, **options):
@@ -99,7 +136,7 @@ def test_keep_holds_when_each_world_ends_with_a_survivor_s_checkpoint(endpoints,
     with Nodes(endpoints, tmp_path, own_loop, nodes=2, keep=1) as job:
         for step in (5, 6):
             job.world(Fault(step, "optimizer"))
-        job.world(Fault(7, "error", ranks=(0, 1)))
+        job.world(Fault(7, "error", ranks=(0, 1)), before_report=job.wait_for_all)
     assert [path.name[:22] for path in tmp_path.glob("saved/s*")] == ["survivor-step-00000006"]
     assert [each.step for each in job.checkpoints()] == [6]
 
