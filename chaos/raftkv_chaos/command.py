@@ -1,6 +1,7 @@
 """The command `raftkv-chaos`: the simulator (`sim`), real processes (`run`) and planted bugs (`mutants`)."""
 
 import sys
+import traceback
 from collections.abc import Iterable
 from importlib import import_module
 from importlib.util import find_spec
@@ -68,6 +69,9 @@ def main() -> None:
         sys.exit(error.exit_code)
     except click.Abort:
         click.echo("interrupted: no result", err=True)
+        sys.exit(INTERRUPTED)
+    except Exception:  # noqa: BLE001  (Python would exit with 1)
+        traceback.print_exc()
         sys.exit(INTERRUPTED)
 
 
