@@ -65,6 +65,7 @@ RUN_BY = {
     "recipes": "client/test_recipe_guides.py",
     "rendezvous": "server/state/jobs/test_rendezvous_guide.py",
     "schedulers": "torch/test_guides.py",
+    "survivors": "torch/test_survivors.py",
     "testing": "testing/test_cluster.py",
     "torch": "torch/test_guides.py",
     "training": "server/state/jobs/test_rendezvous_guide.py",

@@ -1,0 +1,261 @@
+"""The state of a worker that stays: copied when its world ends, and sent to the workers of the next world that lack it.
+
+    training --world ends--> copy in host memory --next world--> sent to those that lag --> loaded by all --> training
+
+The copy is independent of the model, so the program may build that anew, and DDP may overwrite it with the weights of rank 0. A worker
+drops its copy only when it has loaded a state, so a failure during the transfer loses nothing.
+"""
+
+import io
+import pickle
+import weakref
+import zlib
+from collections.abc import Callable, Generator
+from dataclasses import dataclass
+from functools import partial
+from typing import Any, NamedTuple
+
+import torch
+import torch.distributed as dist
+from torch import Tensor
+from torch.nn import Module
+from torch.optim import Optimizer
+
+from raftkv.client.jobs.blocking import BlockingHandover
+from raftkv.errors import RaftKVError
+from raftkv.torch.agreement import collective_device
+from raftkv.torch.sampler import world_rank, world_size
+from raftkv.torch.state import State, holders_of, load_state_dicts, state_dicts
+from raftkv.torch.training import TrainingRun, log
+from raftkv.torch.whole_state import NotWholeError, WholeState
+from raftkv.training.manifest import Manifest
+
+
+class Label(NamedTuple):
+    """What a copy contains. Labels order as the cluster orders offers."""
+
+    origin: int
+    """The token of the world that has trained or loaded it last."""
+    job_step: int
+    step: int
+    training: tuple[str, str]
+    """Folder and name."""
+    workers: int
+    """The size of that world."""
+    layout: int
+
+
+@dataclass(slots=True)
+class Copy:
+    """A result of `state_dicts`, as a pickle whose tensors are kept beside it."""
+
+    label: Label
+    pickled: bytes
+    tensors: list[Tensor]
+
+    @classmethod
+    def of(cls, label: Label, values: State) -> "Copy":
+        """Copies the tensors to host memory."""
+        tensors: list[Tensor] = []
+
+        class Pickler(pickle.Pickler):
+            def persistent_id(self, value: Any) -> tuple[int, str] | None:
+                if type(value) is not Tensor or value.layout != torch.strided or value.is_quantized:
+                    return None
+                tensors.append(value.to("cpu", copy=True, memory_format=torch.contiguous_format))
+                return len(tensors) - 1, value.device.type
+
+        Pickler(pickled := io.BytesIO()).dump(values)
+        return cls(label, pickled.getvalue(), tensors)
+
+    def values(self) -> State:
+        """A tensor that was on an accelerator goes to this worker's current one."""
+        tensors = self.tensors
+
+        class Unpickler(pickle.Unpickler):
+            def persistent_load(self, place: tuple[int, str]) -> Tensor:
+                number, device_type = place
+                return tensors[number].to(device_type)
+
+        values: State = Unpickler(io.BytesIO(self.pickled)).load()
+        return values
+
+    def send(self, rank: int) -> None:
+        """Returns when that worker has called `receive`."""
+        dist.send_object_list([self.pickled, [(each.shape, each.dtype) for each in self.tensors]], rank)
+        for tensor in self.tensors:
+            if tensor.numel():
+                dist.send(_as_bytes(tensor).to(collective_device()), rank)
+
+    @classmethod
+    def receive(cls, label: Label, rank: int) -> "Copy":
+        """From a worker that calls `send`."""
+        header: list[Any] = [None, None]
+        dist.recv_object_list(header, rank)
+        pickled, kinds = header
+        tensors = [torch.empty(shape, dtype=dtype, device="cpu") for shape, dtype in kinds]
+        for tensor in tensors:
+            if tensor.numel():
+                dist.recv(received := _as_bytes(tensor).to(collective_device()), rank)
+                _as_bytes(tensor).copy_(received)
+        return cls(label, pickled, tensors)
+
+
+def _as_bytes(tensor: Tensor) -> Tensor:
+    return tensor.view(-1).view(torch.uint8)
+
+
+class _Watched(NamedTuple):
+    whole: WholeState
+    holders: list[object]
+    label_of: Callable[[int], Label]
+
+
+class KeptState:
+    """Of one worker, through all of its worlds. `checkpoint.steps` calls `restore`, `watch` and `unwatch`; worlds.py the rest."""
+
+    def __init__(self) -> None:
+        self.loops: weakref.WeakSet[Generator[int, None, None]] = weakref.WeakSet()
+        """Those of `checkpoint.steps`."""
+        self._handover: BlockingHandover
+        self._copy: Copy | None = None
+        self._restored = False
+        """Whether the current training has loaded the copy."""
+        self._watched: _Watched | None = None
+        self._sealed = False
+        self._trained: list[weakref.ref[Any]] = []
+        """The objects that earlier worlds have trained."""
+
+    def begin_world(self, handover: BlockingHandover) -> None:
+        """Before the program's function is called."""
+        self._handover, self._sealed, self._restored = handover, False, False
+
+    def restore(self, run: TrainingRun, state: State, saved: Manifest | None) -> Label | None:
+        """Loads the furthest state of the survivors, unless the checkpoint is further. A collective call.
+
+        Raises:
+            RaftKVError: There is neither, and the program has kept objects that an earlier world has trained.
+        """
+        labels, layouts = zip(*_gathered((self._counting_label(), _layout(state))), strict=True)
+        best: Label | None = max(filter(None, labels), default=None)
+        if best is not None and best.training != (run.training.folder, run.training.name):
+            best = None  # the copies are those of a later training of the program
+        elif best is not None and set(layouts) != {best.layout}:
+            log("WARNING: the workers have different states, so none can get that of a survivor")
+            best = self._copy = None
+        elif best is None or (saved is not None and best.step < saved.step):
+            best = self._copy = None
+        if best is None:
+            if saved is None:
+                self._check_untrained(state)
+            return None
+        run.section(run.steps.restoring())
+        sources = [rank for rank, label in enumerate(labels) if label == best]
+        lagging = [rank for rank, label in enumerate(labels) if label != best]
+        for place, rank in enumerate(lagging):
+            source = sources[place % len(sources)]
+            if rank == world_rank():
+                self._copy = Copy.receive(best, source)
+            elif source == world_rank() and self._copy is not None:
+                self._copy.send(rank)
+        assert self._copy is not None, "each worker is a source, or has received"
+        load_state_dicts(state, self._copy.values())
+        self._restored = True
+        instead = "" if saved is None else " instead"
+        log(f"continuing after step {best.step} from memory{instead}: {len(sources)} of {len(labels)} workers had that state")
+        return best
+
+    def watch(self, run: TrainingRun, state: State) -> WholeState:
+        """The training has loaded its state, and goes on after `run.step`. It reports each step to the result."""
+        self.unwatch()
+        holders = holders_of(state)
+        whole = WholeState(partial(state_dicts, state), holders)
+        if whole.obstacle:
+            log(f"{whole.obstacle}, so after a failure the workers load the last checkpoint")
+        token, first, workers, layout = run.client.job().place.token, run.first_job_step, world_size(), _layout(state)
+        training = run.training.folder, run.training.name
+        self._watched = _Watched(whole, holders, lambda step: Label(token, first + step, step, training, workers, layout))
+        whole.step_done(run.step)
+        if self._restored:
+            self._copy, self._restored = None, False
+        if self._sealed:
+            whole.seal()
+        return whole
+
+    def unwatch(self) -> None:
+        """The state is not needed any more."""
+        watched, self._watched = self._watched, None
+        if watched is not None:
+            watched.whole.close()
+
+    def seal(self) -> None:
+        """The world has ended, so no optimizer may begin a step. Any thread may call this."""
+        self._sealed = True
+        if (watched := self._watched) is not None:
+            watched.whole.seal()
+
+    def end_loops(self) -> None:
+        """An exception has ended the function, and keeps its frames. With the heartbeats of an open loop the worker would seem hung."""
+        for loop in list(self.loops):
+            loop.close()
+
+    def offer(self) -> str:
+        """Copies the state, and reports its step to the cluster. Returns why this worker has no state; empty: it has one."""
+        lack = ""
+        if (watched := self._watched) is not None:
+            try:
+                self._copy = self._copy or _copy_of(watched)
+            except NotWholeError as error:
+                lack = str(error)
+            self._trained = [each for each in self._trained if each() is not None] + [*map(weakref.ref, watched.holders)]
+            for holder in watched.holders:
+                if isinstance(holder, Module | Optimizer):
+                    holder.zero_grad()  # those of the interrupted step
+            self.unwatch()
+        if self._copy is None or not self._handover.offer(self._copy.label.job_step, self._copy.label.origin):
+            self._copy = None
+            self._handover.decline()
+        return lack
+
+    def _counting_label(self) -> Label | None:
+        """The cluster knows the furthest offer. The workers compare their labels as well, because that worker may have died since."""
+        if self._copy is None or (furthest := self._handover.furthest()) is None:
+            return None
+        label = self._copy.label
+        return label if (label.origin, label.job_step) <= (furthest.origin, furthest.step) else None
+
+    def _check_untrained(self, state: State) -> None:
+        trained = {id(each()) for each in self._trained}
+        if any(id(holder) in trained for holder in holders_of(state)):
+            raise RaftKVError(
+                "the training must start from nothing, but this process has already trained its model, so a new process replaces it."
+                " To avoid that, build the model inside the function of in_each_world"
+            )
+
+
+KEPT: list[KeptState] = []
+"""One while a function of `in_each_world` runs under an agent."""
+
+
+def _copy_of(watched: _Watched) -> Copy:
+    with watched.whole.held() as last:
+        return Copy.of(watched.label_of(last.step), last.state)
+
+
+def _gathered(mine: Any) -> list[Any]:
+    if not dist.is_initialized():
+        return [mine]
+    everyone = [None] * world_size()
+    dist.all_gather_object(everyone, mine)
+    return everyone
+
+
+def _layout(state: State) -> int:
+    """A checksum of names and shapes. They differ between the stages of a pipeline, or if keys contain the rank."""
+    modules = [each for each in holders_of(state) if isinstance(each, Module)]
+    shapes = [(name, tuple(each.shape)) for module in modules for name, each in module.named_parameters()]
+    return zlib.crc32(repr((_keys(state), shapes)).encode())
+
+
+def _keys(state: State) -> list[Any]:
+    return [(key, _keys(value)) if isinstance(value, dict) and holders_of(value) else key for key, value in state.items()]

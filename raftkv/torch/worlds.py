@@ -1,0 +1,151 @@
+"""Keeps a worker's process when its world ends, and calls the program's function again in the next one. The guide is docs/survivors.md.
+
+    @in_each_world
+    def main():
+        dist.init_process_group()
+        ...
+        for step in checkpoint.steps(state, "/ckpt/run7", total=10_000, every=500):
+            ...
+
+The function is never interrupted from outside, because that could tear its state. Its next collective fails instead (abort.py).
+"""
+
+import gc
+import os
+import sys
+import threading
+from collections.abc import Callable
+from contextlib import ExitStack, closing
+from functools import wraps
+from typing import ParamSpec, TypeVar
+
+import torch.distributed as dist
+
+from raftkv.errors import ConfigError
+from raftkv.torch.abort import Abort
+from raftkv.torch.agent_link import END, STOPPED, Link, Message, connect_to_agent
+from raftkv.torch.kept_state import KEPT, KeptState
+from raftkv.torch.training import PlannedStop, in_job, log, this_program
+from raftkv.torch.whole_state import is_peer_failure
+
+__all__ = ["in_each_world"]
+
+Arguments = ParamSpec("Arguments")
+Result = TypeVar("Result")
+END_WAIT_S = 30.0
+"""How long a worker whose collective has failed waits for the end of its round. If it does not come, the failure is this worker's."""
+ABORT_INTERVAL_S = 0.1
+
+
+def in_each_world(function: Callable[Arguments, Result]) -> Callable[Arguments, Result]:
+    """Makes the process outlive the failures of other workers, and planned stops. Outside a job it only calls the function.
+
+    The function creates the process group and all that depends on it or on the rank. In it, `checkpoint.steps` continues from the state
+    of the furthest survivor, and from the last checkpoint only if there is none.
+
+    The decorated function returns or raises what the function does in its last world. It raises ConfigError if a process group exists
+    already, and SystemExit if the world has ended and this worker has no next one: with status 0 after a planned stop.
+    """
+
+    @wraps(function)
+    def stay(*args: Arguments.args, **options: Arguments.kwargs) -> Result:
+        if KEPT:  # called by another such function
+            return function(*args, **options)
+        if dist.is_initialized():
+            raise ConfigError(
+                "in_each_world: call init_process_group inside the function, because each world has its own group"
+            )
+        if not in_job() or (link := connect_to_agent()) is None:
+            if in_job():
+                log("WARNING: workers stay only as programs under torchrun on Linux, so each world starts new processes")
+            return function(*args, **options)
+        with ExitStack() as blocks:
+            blocks.enter_context(closing(link))
+            KEPT.append(kept := KeptState())
+            blocks.callback(KEPT.clear)
+            blocks.callback(kept.unwatch)
+            while True:
+                with closing(World(link, kept)) as world:
+                    try:
+                        return function(*args, **options)
+                    except BaseException as error:
+                        if not world.is_ended_by(error):
+                            raise
+                    world.move_on()
+
+    return stay
+
+
+class World:
+    """A worker's time in one world. A thread waits for its end, and then aborts the collectives until the function has ended."""
+
+    def __init__(self, link: Link, kept: KeptState) -> None:
+        self._link = link
+        self._kept = kept
+        self._abort = Abort()
+        self._excepthook = sys.excepthook
+        """`init_process_group` wraps it to print the rank."""
+        self._planned = False
+        self._ended = False
+        self._heard = threading.Event()
+        """Set when the agent has ended the world, or closed the link."""
+        self._left = threading.Event()
+        """Set when the function has ended."""
+        self._handover = this_program().client.job().handover(save_timeout=None, stay=True)
+        self._handover.open()
+        kept.begin_world(self._handover)
+        self._thread = threading.Thread(target=self._abort_at_end, name="raftkv world", daemon=True)
+        self._thread.start()
+
+    def is_ended_by(self, error: BaseException) -> bool:
+        """Whether the function's exception is an effect of the world's end, and no failure of this worker."""
+        self._kept.end_loops()
+        self._planned = isinstance(error, PlannedStop)
+        if not self._planned and (isinstance(error, KeyboardInterrupt | SystemExit) or not is_peer_failure(error)):
+            return False
+        if not self._planned:
+            self._heard.wait(END_WAIT_S)
+        return self._planned or self._ended
+
+    def move_on(self) -> None:
+        """Offers the state, waits for the next world, and becomes a worker of it. Raises SystemExit if there is none."""
+        dismissed = self._heard.is_set() and not self._ended
+        if not dismissed and (lack := self._kept.offer()):
+            sys.stderr.write(f"raftkv: rank {os.environ['RANK']} has no state for the next world: {lack}\n")
+        if self._planned:
+            self._link.send(STOPPED)
+        self._left.set()
+        self._thread.join()
+        if self._ended:
+            self._abort.destroy()
+            sys.excepthook = self._excepthook
+            gc.collect()  # DDP has reference cycles, and its hooks stay on the parameters as long as it lives
+        if not self._ended or (world := self._link.receive()) is None:
+            raise SystemExit(0 if self._planned else "raftkv: the world has ended, and this worker is in no further one")
+        _enter(world)
+
+    def close(self) -> None:
+        """The thread ends when the link is closed."""
+        self._left.set()
+        self._handover.close()
+
+    def _abort_at_end(self) -> None:
+        message = self._link.receive()
+        self._ended = message is not None and message["kind"] == END
+        if self._ended:
+            self._kept.seal()
+        self._heard.set()
+        while self._ended:
+            self._abort.interrupt()
+            if self._left.wait(ABORT_INTERVAL_S):
+                return
+
+
+def _enter(world: Message) -> None:
+    """Takes the variables and the log files that torch has chosen for this worker."""
+    os.environ.update(world["environment"])
+    for number, stream, path in ((1, sys.stdout, world["stdout"]), (2, sys.stderr, world["stderr"])):
+        if path:
+            stream.flush()
+            with open(path, "wb") as file:  # noqa: PTH123  # as torch opens it
+                os.dup2(file.fileno(), number)
