@@ -55,6 +55,7 @@ nav:
       - PyTorch: torch.md
       - Embedded members: embedded.md
       - Frameworks: frameworks.md
+      - Workers that stay: survivors.md
       - Schedulers: schedulers.md
       - torchft: torchft.md
       - JAX: jax.md

@@ -49,19 +49,19 @@ def any_worker(*flags: bool) -> list[bool]:
     if not dist.is_initialized() or dist.get_world_size() == 1:
         return list(flags)
     group = _VOTING.get(dist.group.WORLD, lambda: None)()
-    values = torch.tensor(flags, dtype=torch.int32, device=_device() if group is None else "cpu")
+    values = torch.tensor(flags, dtype=torch.int32, device=collective_device() if group is None else "cpu")
     dist.all_reduce(values, dist.ReduceOp.MAX, group)
     return [bool(value) for value in values.tolist()]
 
 
-def _device() -> torch.device:
+def collective_device() -> torch.device:
     """For collectives in the default group."""
     return torch.device("cpu") if "cpu:" in dist.get_backend_config() else torch.accelerator.current_accelerator()
 
 
 def _default_timeout() -> timedelta:
     """That of the default group, which a program raises if its workers wait long for each other."""
-    backend = dist.group.WORLD._get_backend(_device())  # noqa: SLF001
+    backend = dist.group.WORLD._get_backend(collective_device())  # noqa: SLF001
     timeout: timedelta = getattr(getattr(backend, "options", None), "_timeout", dist.default_pg_timeout)
     return timeout
 

@@ -27,6 +27,7 @@ from raftkv.client.jobs.worker import place_from
 from raftkv.errors import ConfigError
 from raftkv.torch.agreement import ALONE, any_worker, from_first_worker
 from raftkv.torch.async_saves import AsyncSaves, copied, group_for_saves
+from raftkv.torch.kept_state import KEPT
 from raftkv.torch.sampler import ElasticSampler, world_rank, world_size
 from raftkv.torch.state import ModelAndOptimizer, State, as_checkpoint, holders_of, keys_of, state_dicts
 from raftkv.torch.survivors import Survivor, end_survivors, write_timeout
@@ -44,6 +45,7 @@ from raftkv.torch.training import (
     this_program,
     training_run,
 )
+from raftkv.torch.whole_state import WholeState
 from raftkv.training.batches import Batching, Position
 from raftkv.training.manifest import Manifest, Progress
 from raftkv.training.resume import Training, free_location, last_serial
@@ -146,7 +148,10 @@ def steps(  # keywords
     if loader is not None and not isinstance(loader.batch_sampler, ElasticSampler):
         raise ConfigError("loader: write DataLoader(data, batch_sampler=ElasticSampler(data, global_batch=...))")
     training = _Training(state, _Saving(folder, keep, write_timeout(survivors_save), async_save), loader)
-    return Loop(training, training.in_job(total, every, name, resume_from) if in_job() else training.alone(total))
+    remaining = training.in_job(total, every, name, resume_from) if in_job() else training.alone(total)
+    if KEPT:
+        KEPT[0].loops.add(remaining)
+    return Loop(training, remaining)
 
 
 @dataclass(frozen=True, slots=True)
@@ -166,6 +171,8 @@ class _Training:
         self._state, self._saving, self._loader = state, saving, loader
         self._async: AsyncSaves | None = None
         self._survivor: Survivor | None = None
+        self._whole: WholeState | None = None
+        """In place of that, if the survivors stay."""
         self.closing: list[BaseException | None] = []
         """Has one item when `Loop` closes the generator: the exception of its block."""
         self.sampler: ElasticSampler | None = None if loader is None else loader.batch_sampler
@@ -182,12 +189,18 @@ class _Training:
     def in_job(self, total: int, every: int, name: str | None, resume_from: str | None) -> Generator[int, None, None]:
         end_survivors()
         with training_run(name, resume_from) as run:
-            self._resume(run, total)
+            saved_step = self._resume(run, total)
             self._async = AsyncSaves(run) if self._saving.is_async else None
-            if self._saving.survivor_timeout_s is not None:
+            if KEPT:
+                self._whole = KEPT[0].watch(run, self._state)
+            elif self._saving.survivor_timeout_s is not None:
                 self._start_survivor(run, self._saving.survivor_timeout_s)
             self.run = run
             try:
+                if (
+                    run.step // every > saved_step // every or saved_step < run.step == total
+                ):  # the survivors have missed a save
+                    self._save(run)
                 for step in self.alone(total, run.step):
                     yield step
                     self.step_done(run, step + 1)
@@ -198,6 +211,8 @@ class _Training:
                         self._save(run)
                 self._collect(run, wait=True)
                 run.finish()
+                if KEPT:
+                    KEPT[0].unwatch()
             except GeneratorExit as unknown:  # `break` ends the loop normally
                 error, on_end = self.closing[0] if self.closing else unknown, run.on_end
                 run.on_end = lambda _: on_end(error)
@@ -205,17 +220,22 @@ class _Training:
                 self.run = None
                 self._end_async(run)
 
-    def _resume(self, run: TrainingRun, total: int) -> None:
+    def _resume(self, run: TrainingRun, total: int) -> int:
+        """Returns the step of the latest checkpoint. Survivors that stay may be further."""
         saved = run.resume(self._saving.folder, trained=holders_of(self._state), limit=total, patterns=_PATTERNS)
-        if saved is not None:
+        saved_step = 0 if saved is None else saved.step
+        if (kept := KEPT[0].restore(run, self._state, saved) if KEPT else None) is not None:
+            self._check(Progress(kept.workers))
+        elif saved is not None:
             self._check(saved.progress)
             dcp.load(self._state, checkpoint_id=saved.location)
         if self.sampler is not None and self.sampler.split.placeholders:
             log(self.sampler.split.describe())
         run.section(None)
-        run.begin_loop(0 if saved is None else saved.step)
+        run.begin_loop(saved_step if kept is None else kept.step)
         if saved is not None and saved.survivor:
             self._rotate(run)
+        return saved_step
 
     def _start_survivor(self, run: TrainingRun, timeout_s: float) -> None:
         state = self._state
@@ -230,7 +250,12 @@ class _Training:
 
     def step_done(self, run: TrainingRun, step: int) -> None:
         run.step_done(step)
-        if self._survivor is not None:
+        self._mark_whole(run)
+
+    def _mark_whole(self, run: TrainingRun) -> None:
+        if self._whole is not None:
+            self._whole.step_done(run.step)
+        elif self._survivor is not None:
             self._survivor.step_done(self.progress(run.step))
 
     def progress(self, step: int) -> Progress:
@@ -267,8 +292,7 @@ class _Training:
                 self._rotate(run)
             else:
                 self._async.add(location, progress, _write_async(self._state, location))
-        if self._survivor is not None:  # torch runs a step of an optimizer that has no state
-            self._survivor.step_done(progress)
+        self._mark_whole(run)  # torch runs a step of an optimizer that has no state
 
     def _collect(self, run: TrainingRun, *, wait: bool) -> None:
         if self._async is not None and self._async.collect(wait=wait):
