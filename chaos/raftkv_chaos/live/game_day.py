@@ -1,12 +1,7 @@
 """A game day: a run on an operator's cluster, which other clients use at the same time.
 
 It writes only below its prefix, and revokes only leases that it was granted. The operator or the operator's commands cause the faults.
-
-| signal | effect |
-|---|---|
-| first | the load ends once a running command has; everything is checked |
-| second | the command gets SIGTERM, and the run no longer waits for the cluster, except to clean up |
-| during the cleanup | the run prints the command that cleans up |
+The first signal ends the load once a running command has ended. A second one cancels the steps, and a third one the cleanup.
 """
 
 import asyncio

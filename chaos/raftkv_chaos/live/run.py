@@ -154,10 +154,13 @@ class Run(ABC):
                 steps = tasks.create_task(self._steps(tasks))
                 on_signals(lambda: self._interrupt(steps))
                 await asyncio.wait([steps])
-                tasks.create_task(_finish_steps())
+                raise _StepsFinished
         except BaseExceptionGroup as group:  # not `except*`, which would wrap the LiveError in another group
-            if live := group.subgroup(LiveError):
-                raise LiveError(str(_first(live))) from group
+            error: BaseException | None = group.subgroup(LiveError)
+            while isinstance(error, BaseExceptionGroup):
+                error = error.exceptions[0]
+            if error is not None:
+                raise LiveError(str(error)) from group
             if failures := group.split(_StepsFinished)[1]:
                 raise failures from None
 
@@ -413,15 +416,3 @@ def on_signals(handler: Callable[[], object] | None) -> None:
 
 class _StepsFinished(Exception):  # noqa: N818  (an end, not an error)
     """Raised when all steps are finished, to cancel the other tasks."""
-
-
-async def _finish_steps() -> None:
-    raise _StepsFinished
-
-
-def _first(group: BaseExceptionGroup[LiveError]) -> BaseException:
-    """The first error in a group of groups."""
-    error: BaseException = group
-    while isinstance(error, BaseExceptionGroup):
-        error = error.exceptions[0]
-    return error

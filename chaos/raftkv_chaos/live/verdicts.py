@@ -168,22 +168,6 @@ def _store(history: History, evidence: Evidence) -> Verdict:
     return verdict
 
 
-def _register(history: History, evidence: Evidence) -> Verdict:
-    return check_linearizable(history.operations, MODELS["cas-register"](), _budget(evidence))
-
-
-def _append(history: History, evidence: Evidence) -> Verdict:  # noqa: ARG001
-    return check_list_append(history.operations, history.events)
-
-
-def _watch(history: History, evidence: Evidence) -> Verdict:
-    return check_watches(history.events, evidence.committed.replay)
-
-
-def _lease(history: History, evidence: Evidence) -> Verdict:
-    return check_leases(history.operations, history.events, LEASE_GRACE_S + evidence.longest_gap_s)
-
-
 def _lock(history: History, evidence: Evidence) -> Verdict:
     return check_locks(history.operations, history.events, evidence.committed.replay)
 
@@ -199,10 +183,10 @@ def _compaction(history: History, evidence: Evidence) -> Verdict:
 Check = Callable[[History, Evidence], Verdict]
 CHECKS: dict[str, Check] = {
     "store": _store,
-    "register": _register,
-    "append": _append,
-    "watch": _watch,
-    "lease": _lease,
+    "register": lambda history, evidence: check_linearizable(history.operations, MODELS["cas-register"](), _budget(evidence)),
+    "append": lambda history, _: check_list_append(history.operations, history.events),
+    "watch": lambda history, evidence: check_watches(history.events, evidence.committed.replay),
+    "lease": lambda history, evidence: check_leases(history.operations, history.events, LEASE_GRACE_S + evidence.longest_gap_s),
     "lock": _lock,
     "election": _lock,
     "compaction": _compaction,
