@@ -11,6 +11,7 @@ from collections.abc import Callable, Coroutine
 from typing import Any, NoReturn, ParamSpec
 
 from raftkv.errors import InheritedError
+from raftkv.recipes.arguments import check_function
 
 P = ParamSpec("P")
 PROCESS_ENDS = threading.Event()
@@ -126,7 +127,8 @@ class Signal:
             del self._waiters[waiter]
 
     def add_callback(self, callback: Callable[[], object]) -> None:
-        """Calls `callback` when the signal is set; at once if it already is."""
+        """Calls `callback` when the signal is set; at once if it already is. Raises ArgumentError."""
+        check_function("callback", callback, may_be_coroutine_function=True)
         if self._settled():
             call_back(callback)
         else:

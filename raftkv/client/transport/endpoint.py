@@ -103,7 +103,7 @@ def parse_endpoint(text: str, *, tls: bool) -> ServerAddress:
 
     A client with TLS options never falls back to plain text, so `http://` together with `tls` is an error.
     """
-    texts = _split(text)
+    texts = split_endpoints(text)
     if len(texts) != 1:
         raise ConfigError(f"endpoint {text!r}: write one HOST:PORT")
     text = texts[0]
