@@ -14,6 +14,7 @@ from typing import Any
 from google.protobuf.message import Message
 
 from raftkv.pb.kv import KeyValue
+from raftkv.pb.rpc import RangeRequest
 from raftkv.server.state.auth.store import AuthInfo
 from raftkv.server.state.jobs.job import WorldBarrier
 from raftkv.server.state.machine import StateMachine
@@ -22,12 +23,14 @@ from raftkv.server.state.mvcc.layout import VERSION_OVERHEAD, decode_key
 from raftkv.server.state.mvcc.sliced_work import finish
 from raftkv.server.storage.engine import Table
 from raftkv.server.storage.overlay import Overlay
+from raftkv_chaos.sim.clients.requests import RequestMaker
 from raftkv_chaos.sim.cluster import SimCluster
 from raftkv_chaos.sim.node import NodeInstance
 from raftkv_chaos.sim.reads import check_read_cost
 from raftkv_chaos.sim.violation import ViolationError
 
 MEAN_INTERVAL_S = 1.0
+RANGES_PER_CHECK = 3
 NOT_LOADED = frozenset(
     {
         *("Lessor.observer", "JobStore.observer", "Timers.observer", "LighthouseQuorums.observers"),
@@ -46,13 +49,17 @@ _VALUES = (int, str, bytes, float, type(None), Enum, set, frozenset, Message)
 
 async def check_memory_at_random(cluster: SimCluster, rng: Random) -> None:
     """Checks one node after the other. Runs until it is cancelled or raises ViolationError."""
+    maker = RequestMaker(rng)
     while True:
         await asyncio.sleep(rng.expovariate(1 / MEAN_INTERVAL_S))
         instance = rng.choice(cluster.reachable()).instance
         if instance is not None:
             check_memory(instance)
-            if _is_between_entries(instance):
-                check_read_cost(instance, rng)
+            for _ in range(RANGES_PER_CHECK if _is_between_entries(instance) else 0):
+                request = maker.make(RangeRequest)
+                request.key = rng.choice((request.key or b"\0", b"\0", b"k", b"k3"))
+                request.range_end = rng.choice((request.range_end, b"\0", b"l"))
+                check_read_cost(instance, request)
 
 
 def _is_between_entries(instance: NodeInstance) -> bool:

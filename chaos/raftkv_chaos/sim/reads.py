@@ -2,10 +2,8 @@
 
 read index   it is at least the last entry that any node knew to be committed when the read was requested
 read round   a leader ends a round only after a quorum has responded to the heartbeats of that round or a later one
-read cost    a range touches about as many rows and bytes as its response has
+read cost    a range touches about as many rows and bytes as its response has; one with a filter or a sort target, as its range has
 """
-
-from random import Random
 
 from raftkv.pb.rpc import RangeRequest
 from raftkv.server.raft.leader import Leader
@@ -67,18 +65,19 @@ class ReadIndexes:
                 raise ViolationError("read round", text)
 
 
-def check_read_cost(node: NodeInstance, rng: Random) -> None:
-    """Reads a random range on a node that is between two entries, and counts what that takes from its disk."""
-    request = RangeRequest(
-        key=rng.choice((b"\0", b"a", b"k", b"k3")),
-        range_end=rng.choice((b"\0", b"l", b"")),
-        limit=rng.choice((0, 1, 2, 20)),
-        count_only=rng.random() < 0.2,
-        sort_order=rng.choice((RangeRequest.NONE, RangeRequest.DESCEND)),
-    )
+def check_read_cost(node: NodeInstance, request: RangeRequest) -> None:
+    """Reads a range of the current revision on a node that is between two entries, and counts what that takes from its disk."""
+    request.ClearField("revision")
+    cache = node.machine._state._recent  # it would hide the rows that a large state has only on disk
+    cached = cache._old, cache._new, cache._size
+    cache._old, cache._new = {}, {}
     with node.engine.metered() as sizes:
         response = finish(node.machine.store.range(request))
-    spare_bytes = SPARE_ROWS * max(sizes, default=0)
-    if len(sizes) > len(response.kvs) + SPARE_ROWS or sum(sizes) > response.ByteSize() + spare_bytes:
+    cache._old, cache._new, cache._size = cached
+    rows, spare_bytes = len(response.kvs) + SPARE_ROWS, SPARE_ROWS * max(sizes, default=0)
+    is_plain = not any(field.name.endswith(("_revision", "sort_target")) for field, _ in request.ListFields())
+    if not is_plain:  # it reads the whole range, perhaps also to build an index
+        rows += 2 * response.count
+    if len(sizes) > rows or (is_plain and not request.keys_only and sum(sizes) > response.ByteSize() + spare_bytes):
         text = f"node {node.number} reads {len(sizes)} rows of {sum(sizes)} bytes for {len(response.kvs)} keys"
         raise ViolationError("read cost", f"{text}: {' '.join(str(request).split())}")
