@@ -21,16 +21,14 @@ A_TEST = 5
 ONCE_FAILED = (
     94,  # a snapshot from a former leader blocked that of the next leader for 30 s
     122,  # the log was compacted faster than snapshots arrived, so a new member received snapshots for ever
-)
-"""These seeds draw only from the kinds of faults that existed when they failed."""
-ONCE_FAILED_ALSO = (
     170,  # a bug of the simulator: it chose a quorum while a membership change was in progress
     246,  # a bug of the simulator: it lost a disk while a healthy member was being removed
     336,  # like 122, in a cluster of six
     1669,  # a bug of the simulator: reading a clock advances it, and leases expired early
 )
-"""Only `make test-all` runs these."""
+"""These seeds draw only from the kinds of faults that existed when they failed."""
 ONCE_FAILED_WITH_MACHINES = (
+    106,  # a bug of the simulator: it demanded that a node applies entries faster than its slow disk allows
     147,  # a bug of the simulator: it took a retry that a learner rejected as proof that the first attempt had no effect
     485,  # a later leader's snapshot canceled one that nobody awaited any more: an unhandled error
     77887,  # a node that had stood still ended a lease whose client had moved to another node
@@ -45,7 +43,7 @@ def test_fixed_seeds_pass(first: int) -> None:
 
 
 @WHOLE_SEED
-@pytest.mark.parametrize("seed", ONCE_FAILED + ONCE_FAILED_ALSO)
+@pytest.mark.parametrize("seed", ONCE_FAILED)
 def test_a_seed_that_once_failed_passes(seed: int) -> None:
     result = run_seed(seed, kinds=NODE_KINDS)
     assert result.verdict != VIOLATION, str(result)

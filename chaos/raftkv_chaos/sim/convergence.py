@@ -164,11 +164,15 @@ class Convergence:
     async def _check_recovery(self, machines: list[SimMachine], phase: str) -> None:
         began = self._cluster.now()
         await self._wait_for_write(machines, phase)
+        written = self._cluster.invariants.last_committed
         await self._wait_until(
-            lambda: self._have_applied_all(self._current_members(machines)), self._bound_s, f"{phase}: nodes do not catch up"
+            lambda: all(self._has_caught_up(each, written) for each in self._current_members(machines)),
+            self._bound_s,
+            f"{phase}: nodes do not catch up",
         )
         self._cluster.recovery_s = max(self._cluster.recovery_s, self._cluster.now() - began)
-        self._compare_states(self._current_members(machines))
+        last = self._cluster.invariants.last_committed
+        self._compare_states([each for each in self._current_members(machines) if each.state.applied_index == last])
 
     def _current_members(self, machines: list[SimMachine]) -> list[SimMachine]:
         """Returns the nodes that are still members: a node may learn only now that it was removed.
@@ -221,9 +225,17 @@ class Convergence:
                 "liveness", f"{failure} within {timeout_s:.0f} s; (node, term, applied): {instances}"
             ) from None
 
-    def _have_applied_all(self, machines: list[SimMachine]) -> bool:
-        last = self._cluster.invariants.last_committed
-        return all(machine.state.applied_index == last for machine in machines)
+    def _has_caught_up(self, machine: SimMachine, written: int) -> bool:
+        """With the lowest thresholds each entry waits for a write, so a slow disk may apply fewer than the clients add. Such a node
+        only needs all entries in its log, and to have applied those up to `written`.
+        """
+        assert machine.instance is not None, "the node must be running"
+        last, applied, applier = (
+            self._cluster.invariants.last_committed,
+            machine.state.applied_index,
+            machine.instance.replica._work.applier,
+        )
+        return applied == last or (applier.waits_for_disk and machine.raft.commit == last and applied >= written)
 
     def _no_leases(self) -> bool:
         """Also disarms the clients' alarms, under which no lease expires."""
