@@ -91,7 +91,9 @@ def test_a_suspended_holder_is_safe_only_if_its_clock_counts_the_suspension(monk
 
 def test_a_wait_that_misses_a_put_is_found(monkeypatch):
     wait_for_put = KeyWatches.wait_for_put
-    monkeypatch.setattr(KeyWatches, "wait_for_put", lambda self, key, end, seen: wait_for_put(self, key, end, seen + 1))
+    monkeypatch.setattr(
+        KeyWatches, "wait_for_put", lambda self, key, end, seen, *more: wait_for_put(self, key, end, seen + 1, *more)
+    )
     seed = seed_with(
         lambda setup: (
             setup.training_traffic.store_users == 2
@@ -101,7 +103,7 @@ def test_a_wait_that_misses_a_put_is_found(monkeypatch):
         TRAINING,
     )
     result = run_seed(seed, workload=TRAINING, nodes=1, kinds=(), duration_s=1.0)
-    assert result.found_by == "program hangs"
+    assert result.found_by == "program hangs", str(result)
     assert "waits for the keys" in result.text
 
 

@@ -105,12 +105,14 @@ class Traffic:
     timeout_s: float
     """The timeout of a request."""
     queue_workers: int
+    sharers: int = 0
+    """The number of programs with the other recipes; in the workload API, with random calls."""
 
     @property
     def clients(self) -> int:
         """The number of clients, which are numbered from 1."""
         holders = self.leaseholders + self.bound_leaseholders + self.lockers + self.campaigners + self.queue_workers
-        return self.key_clients + self.appenders + self.watchers + 1 + holders
+        return self.key_clients + self.appenders + self.watchers + 1 + holders + self.sharers
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -172,7 +174,9 @@ class Setup:
     def clients(self) -> int:
         """The number of clients."""
         if self.workload == API:
-            return WIRE_CLIENTS[API]
+            return WIRE_CLIENTS[API] + self.traffic.sharers
+        if self.workload == USERS:
+            return self.traffic.key_clients + 4
         return (self.training_traffic or self.traffic).clients + WIRE_CLIENTS.get(self.workload, 0)
 
 
@@ -189,7 +193,7 @@ def draw_setup(
     count = nodes or rng.choice((1, 2, 3, 3, 3, 3, 3, 4, 5, 5))
     tick_s, election_ticks = rng.choice(((0.1, 10), (0.03, 9), (0.1, 5), (0.05, 10)))
     knobs, newer = (_draw_knobs(rng, tick_s, election_ticks) for _ in range(2))
-    traffic = _draw_traffic(rng)
+    traffic = replace(_draw_traffic(rng), sharers=Random(f"raftkv-chaos sharers {seed}").choice((0, 2)))
     grows = count == 1 and "member" in kinds
     schedule = draw_schedule(
         rng, nodes=MAX_GROWN_NODES if grows else count, duration_s=duration_s, kinds=kinds, every_s=rng.choice((0.7, 1.5, 3.0))
@@ -212,7 +216,7 @@ def draw_setup(
     if (
         workload == LOAD and not traffic.leaseholders
     ):  # a leader proposes one expiry at a time, so a right one can hide a wrong one
-        traffic = replace(traffic, lockers=0, campaigners=0, queue_workers=0, bound_leaseholders=0)
+        traffic = replace(traffic, lockers=0, campaigners=0, queue_workers=0, sharers=0, bound_leaseholders=0)
     training_traffic = _draw_training_traffic(Random(f"raftkv-chaos training {seed}")) if workload == TRAINING else None
     return Setup(
         workload=workload,

@@ -25,13 +25,15 @@ from raftkv_chaos.sim.activities import Activities, Pair
 from raftkv_chaos.sim.clients.api import ApiClient, ApiTraffic
 from raftkv_chaos.sim.clients.appends import Appender
 from raftkv_chaos.sim.clients.client import SimClient
+from raftkv_chaos.sim.clients.explorer import Explorer
 from raftkv_chaos.sim.clients.keys import KeyClient
 from raftkv_chaos.sim.clients.leases import BoundLeaseholder, Leaseholder
 from raftkv_chaos.sim.clients.load import LOAD_CLIENTS, WireClient
 from raftkv_chaos.sim.clients.locks import Campaigner, Holder, Holdings, Locker, QueueWorker
 from raftkv_chaos.sim.clients.program import Program
+from raftkv_chaos.sim.clients.recipes import Sharer
 from raftkv_chaos.sim.clients.requests import RequestMaker
-from raftkv_chaos.sim.clients.users import Administrator, ClientWithUser, Operator, SharedKnowledge, Successor, User
+from raftkv_chaos.sim.clients.users import Administrator, ClientWithUser, Operator, RealUser, SharedKnowledge, Successor, User
 from raftkv_chaos.sim.clients.watches import WatchClient, Watcher
 from raftkv_chaos.sim.cluster import SimCluster
 from raftkv_chaos.sim.convergence import (
@@ -45,7 +47,18 @@ from raftkv_chaos.sim.divergence import check_divergence_is_noticed
 from raftkv_chaos.sim.faulty_peer import send_impossible_messages
 from raftkv_chaos.sim.health import Health
 from raftkv_chaos.sim.judge import Verdicts, judge
-from raftkv_chaos.sim.knobs import API, DURATION_S, LOAD, STORE, USERS, Setup, TrainingTraffic, draw_setup, needs_connections
+from raftkv_chaos.sim.knobs import (
+    API,
+    DURATION_S,
+    LOAD,
+    STORE,
+    USERS,
+    WIRE_CLIENTS,
+    Setup,
+    TrainingTraffic,
+    draw_setup,
+    needs_connections,
+)
 from raftkv_chaos.sim.logs import Journal, captured_logs, with_leaders, with_node_numbers
 from raftkv_chaos.sim.loop import VirtualLoop
 from raftkv_chaos.sim.memory import check_memory_at_random
@@ -285,16 +298,18 @@ class _Run:
 
     def _user_clients(self) -> Iterator[SimClient]:
         shared, traffic = SharedKnowledge(AccessChecker(self._cluster.invariants)), self._setup.traffic
-        kinds: list[type[ClientWithUser]] = [Administrator, *[User] * traffic.key_clients, Operator, Successor]
+        kinds: list[type[ClientWithUser]] = [Administrator, *[User] * traffic.key_clients, Operator, Successor, RealUser]
         for number, kind in enumerate(kinds, 1):
             client = kind(number, self._cluster, self._recorder, traffic, self._fork())
             client.shared = shared
             yield client
 
     def _api_clients(self) -> Iterator[SimClient]:
-        for number in range(1, self._setup.clients + 1):
-            client = ApiClient(number, self._cluster, self._recorder, self._setup.traffic, self._fork())
-            client.api = self._api
+        kinds: list[type[SimClient]] = [*[ApiClient] * WIRE_CLIENTS[API], *[Explorer] * self._setup.traffic.sharers]
+        for number, kind in enumerate(kinds, 1):
+            client = kind(number, self._cluster, self._recorder, self._setup.traffic, self._fork())
+            if isinstance(client, ApiClient):
+                client.api = self._api
             yield client
 
     def _store_clients(self) -> Iterator[SimClient]:
@@ -303,6 +318,7 @@ class _Run:
         kinds += [WatchClient] * traffic.watchers + [Leaseholder] * traffic.leaseholders
         kinds += [Locker] * traffic.lockers + [Campaigner] * traffic.campaigners
         kinds += [BoundLeaseholder] * traffic.bound_leaseholders + [QueueWorker] * traffic.queue_workers + [Watcher]
+        kinds += [Sharer] * traffic.sharers
         holdings = Holdings(self._fenced)
         if self._setup.workload == LOAD:
             kinds += LOAD_CLIENTS

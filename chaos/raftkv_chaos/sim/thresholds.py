@@ -47,6 +47,7 @@ CLIENT_THRESHOLDS = (
     "raftkv.tcpstore.key_watches.RECENT_EVENTS",
     "raftkv.tcpstore.keyspace.READS",
     "raftkv.tcpstore.keyspace.MAX_READ_BATCHES",
+    "raftkv.tcpstore.connection.MAX_INBOX",
 )
 
 _DECLARATION = re.compile(r"^(\w+): Threshold = ", re.MULTILINE)

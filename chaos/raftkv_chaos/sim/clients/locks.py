@@ -56,6 +56,9 @@ class Holdings:
     """For each item that a program has tried to put: whether that was acknowledged."""
     done_at: dict[bytes, float] = field(default_factory=dict)
     """When an item was done; infinity while that is not acknowledged."""
+    additions: int = 0
+    sums: set[int] = field(default_factory=set)
+    """The number of attempts to add to the counter, and the results."""
 
 
 class Holder(Program):

@@ -62,6 +62,7 @@ class Program(SimClient):
             wait_for_ready=self.waits_without_limit or self.rng.random() < 0.7,
             rng=self.rng,
             transport="builtin",
+            **self.credentials(),
         )
         try:
             await self.main()
@@ -71,6 +72,10 @@ class Program(SimClient):
             self.loop.call_exception_handler({"exception": error})
         finally:
             self.loop.kill()
+
+    def credentials(self) -> dict[str, Any]:
+        """Returns the client's arguments `user` and `password`, if it has any."""
+        return {}
 
     def _endpoints(self) -> list[str]:
         """One name for all members, or a list that includes the members that the operator may add."""

@@ -20,7 +20,13 @@ from raftkv_jepsen.history import Operation
 from raftkv_jepsen.models.model import Action, Model, State
 
 KEYS = ("/a", "/b", "/c")
-COUNTER = "/n"
+OWN_KEYS = {Query.ADD: "/n", Query.QUEUE_PUSH: "/q", Query.QUEUE_POP: "/q", Query.QUEUE_LEN: "/q"}
+WITHOUT_RESPONSE = (Query.MULTI_SET, Query.SET, Query.APPEND, Query.QUEUE_PUSH)
+WITH_RESPONSE = (Query.MULTI_GET, Query.CHECK, Query.COMPARE_SET, Query.DELETE_KEY) * 2 + (
+    Query.ADD,
+    Query.QUEUE_POP,
+    Query.QUEUE_LEN,
+)
 GET_TIMEOUT_S = 0.3
 RACE_S = 0.01
 """Sets follow a wait within about this time, so that they meet its reads."""
@@ -76,7 +82,7 @@ class StoreConnection:
 
 
 class StoreUser(Program):
-    """An endpoint with three clients: one uses a few keys at random, one waits for new keys, and one sets those."""
+    """An endpoint and its clients: one uses a few keys at random, one waits for new keys, one sets those, and two meet."""
 
     kind = "tcpstore"
     waits_without_limit = True
@@ -87,6 +93,7 @@ class StoreUser(Program):
             self._connection = StoreConnection(self)
             tasks.create_task(self._wait_for_keys(StoreConnection(self)))
             tasks.create_task(self._set_keys(StoreConnection(self)))
+            tasks.create_task(self._meet(StoreConnection(self), StoreConnection(self)))
             await super().main()
 
     async def act(self) -> None:
@@ -95,13 +102,14 @@ class StoreUser(Program):
         values = tuple(self.unique() for _ in keys)
         unsettled = None
         if rng.random() < 0.5:  # it has no response, so the next request is sent at once
-            unsettled, query = self.unique(), rng.choice((Query.MULTI_SET, Query.SET, Query.APPEND))
+            unsettled, query = self.unique(), rng.choice(WITHOUT_RESPONSE)
+            keys = (OWN_KEYS[query],) if query in OWN_KEYS else keys
             count = len(keys) if query is Query.MULTI_SET else 1
             self.recorder.note("invoke", unsettled, "tcpstore", (query.name, keys[:count], values[:count]))
             connection.send(query, keys[:count], values[:count])
-        query = rng.choice((Query.MULTI_GET, Query.MULTI_GET, Query.CHECK, Query.ADD, Query.COMPARE_SET, Query.DELETE_KEY))
+        query = rng.choice(WITH_RESPONSE)
         keys = tuple(rng.sample(KEYS, rng.randint(1, len(KEYS)) if query in {Query.MULTI_GET, Query.CHECK} else 1))
-        keys = (COUNTER,) if query is Query.ADD else keys
+        keys = (OWN_KEYS[query],) if query in OWN_KEYS else keys
         values = (rng.choice(("", values[0])), self.unique()) if query is Query.COMPARE_SET else ()
         self.recorder.note("invoke", self.process, "tcpstore", (query.name, keys, values))
         result = await self._request(query, keys, values)
@@ -114,7 +122,7 @@ class StoreUser(Program):
     async def _request(self, query: Query, keys: Sequence[str], values: Sequence[str]) -> object:
         """Returns None if a get has timed out."""
         connection = self._connection
-        if query is Query.MULTI_GET and not await connection.wait(keys, GET_TIMEOUT_S):
+        if query is Query.MULTI_GET and self.rng.random() < 0.7 and not await connection.wait(keys, GET_TIMEOUT_S):
             return None
         connection.send(query, keys, values, number=1)
         match query:
@@ -124,6 +132,8 @@ class StoreUser(Program):
                 return await connection.number(1) == protocol.READY[0]
             case Query.COMPARE_SET:
                 return await connection.value()
+            case Query.QUEUE_POP:
+                return await connection.value() if await connection.number() else ""
         return await connection.number()
 
     async def _wait_for_keys(self, connection: StoreConnection) -> None:
@@ -139,6 +149,27 @@ class StoreUser(Program):
             if not shared.begun.issuperset(keys):
                 raise ViolationError("tcpstore wait", f"a wait for {keys} has returned before they were set")
             await asyncio.sleep(self.rng.expovariate(1 / 1.0))
+
+    async def _meet(self, one: StoreConnection, other: StoreConnection) -> None:
+        """Both pass a barrier. Then one waits at a queue, sometimes does something else, and must get the first item."""
+        while self.busy:
+            key = f"/{self.unique()}"
+            one.send(Query.BARRIER, [key], number=2)
+            passed = self.loop.create_task(one.number(1))
+            await asyncio.sleep(self.rng.uniform(0.0, 2 * RACE_S))
+            if passed.done():
+                raise ViolationError("tcpstore wait", f"the barrier {key} was passed alone")
+            other.send(Query.BARRIER, [key], number=2)
+            await asyncio.gather(passed, other.number(1))
+            for item in ("first", "second" * self.rng.choice((1, 400))):
+                other.send(Query.QUEUE_PUSH, [f"{key}q"], [item])
+            await one.wait([f"{key}q"], None)
+            if self.rng.random() < 0.5:
+                await one.settle()
+            one.send(Query.QUEUE_POP, [f"{key}q"])
+            if not await one.number() or await one.value() != "first":
+                raise ViolationError("tcpstore wait", f"the queue {key}q has lost its first item after a wait")
+            await asyncio.sleep(self.rng.expovariate(1 / 3.0))
 
     async def _set_keys(self, connection: StoreConnection) -> None:
         shared, wanted = self.handovers, asyncio.Event()
@@ -174,9 +205,9 @@ class TcpStoreModel(Model):
         return None if operation.end is None and self.reads(action) else action
 
     def reads(self, action: Action) -> bool:
-        return action[0] in {"MULTI_GET", "CHECK"}
+        return action[0] in {"MULTI_GET", "CHECK", "QUEUE_LEN"}
 
-    def step(self, state: State, action: Action) -> Sequence[State]:
+    def step(self, state: State, action: Action) -> Sequence[State]:  # noqa: C901 (one case for each query)
         (query, keys, values, outcome), store = action, dict(state)
         key, result = keys[0], outcome
         match query:
@@ -192,6 +223,13 @@ class TcpStoreModel(Model):
                 result = store[key] = store.get(key, 0) + 1
             case "DELETE_KEY":
                 result = int(store.pop(key, None) is not None)
+            case "QUEUE_PUSH":
+                store[key] = store.get(key, ()) + values
+            case "QUEUE_POP":
+                items = store.get(key, ())
+                result, store[key] = items[0] if items else "", items[1:]
+            case "QUEUE_LEN":
+                result = len(store.get(key, ()))
             case "COMPARE_SET":
                 if store.get(key, "") == values[0]:
                     store[key] = values[1]

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
@@ -13,6 +14,7 @@ from raftkv.errors import (
     MemberNotFoundError,
     NotAllowedError,
     PermissionDeniedError,
+    RaftKVError,
     RequestError,
     UserEmptyError,
 )
@@ -23,6 +25,7 @@ from raftkv_chaos.sim.access_checker import AccessChecker
 from raftkv_chaos.sim.access_model import READ, ROOT, WRITE, Login, Need
 from raftkv_chaos.sim.calls import RefusedError, SimStream, UnknownOutcomeError
 from raftkv_chaos.sim.clients.client import SimClient
+from raftkv_chaos.sim.clients.program import Program
 from raftkv_chaos.sim.violation import ViolationError
 
 USERS = ("u1", "u2")
@@ -185,6 +188,7 @@ class Operator(ClientWithUser):
         requests: list[tuple[str, Message, Sequence[Need]]] = [
             ("Cluster/MemberRemove", rpc.MemberRemoveRequest(ID=NO_MEMBER), ONLY_ROOT),
             ("Cluster/MemberPromote", rpc.MemberPromoteRequest(ID=NO_MEMBER), ONLY_ROOT),
+            ("Cluster/MemberUpdate", rpc.MemberUpdateRequest(ID=NO_MEMBER, peerURLs=["http://n99:2380"]), ONLY_ROOT),
             ("Cluster/MemberList", rpc.MemberListRequest(linearizable=True), []),
             ("Maintenance/Alarm", deactivation, ONLY_ROOT),
             ("Maintenance/Alarm", rpc.AlarmRequest(), []),
@@ -225,6 +229,35 @@ class Successor(ClientWithUser):
 
     async def _grant(self) -> Any:
         return await self.request("Lease/LeaseGrant", rpc.LeaseGrantRequest(ID=self._lease_id, TTL=1), [])
+
+
+class RealUser(Program, ClientWithUser):
+    """Uses the real client, which gets and renews its tokens by itself. Its process ends when the password is outdated."""
+
+    kind = "real user"
+
+    def credentials(self) -> dict[str, Any]:
+        user = self.rng.choice(USERS)
+        self.login = Login(user, f".{2**63}")  # a token that is never too old
+        return {"user": user, "password": self.shared.passwords[user][-1]}
+
+    async def main(self) -> None:
+        with suppress(AuthFailedError):
+            await super().main()
+
+    async def act(self) -> None:
+        checker, folder = self.shared.checker, self.rng.choice(FOLDERS)
+        since, key = checker.committed, folder + b"real"
+        try:
+            await self.client.put(key, self.unique())
+            checker.expect_decision("a put", self.login, [(WRITE, folder)], since, allowed=True)
+            async with asyncio.timeout(1.0), self.client.lease(LEASE_TTL_S), self.client.watch(folder, prefix=True) as watch:
+                async for event in watch.events():
+                    written_at = checker.index_of_put(event.kv.value)
+                    checker.expect_decision("a watch event", self.login, [(READ, folder)], written_at, allowed=True)
+        except (RaftKVError, TimeoutError) as error:
+            if isinstance(error, AuthFailedError):
+                raise
 
 
 class User(ClientWithUser):

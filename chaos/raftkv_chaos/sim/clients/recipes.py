@@ -1,0 +1,124 @@
+"""Programs with the recipes that share something without excluding each other.
+
+counter   no two additions return the same sum, and none counts twice
+copy      a tree cache equals a read at its revision; every kind of copy shows a program's own write in the end
+barrier   a wait does not return before the release; a double barrier is neither entered nor left alone
+"""
+
+import asyncio
+from collections.abc import AsyncGenerator, Callable
+from contextlib import aclosing, suppress
+from typing import TypeVar
+
+from raftkv.errors import RaftKVError
+from raftkv.recipes.held import Held
+from raftkv_chaos.sim.clients.keys import PREFIX
+from raftkv_chaos.sim.clients.locks import OFFICE, TTL_S, WAIT_TIMEOUT_S, Holder
+from raftkv_chaos.sim.translation import to_bytes
+from raftkv_chaos.sim.violation import ViolationError
+
+T = TypeVar("T")
+
+
+class Sharer(Holder):
+    """Waits for its own writes without a limit, so a copy that misses one is found as a program that hangs."""
+
+    kind = "sharer"
+
+    async def hold(self) -> None:
+        copies = self._cache, self._configure, self._configure_job, self._join, self._observe
+        action = self.rng.choice((self._count, self._count, self._wait, self._meet, *copies))
+        self.waits_for = action.__name__
+        await action()
+
+    async def _count(self) -> None:
+        shared = self.holdings
+        shared.additions += 1
+        total = await self.client.counter("counter").add()
+        if total in shared.sums or total > shared.additions:
+            raise ViolationError("counter", f"the sum {total} after {shared.additions} additions with {sorted(shared.sums)}")
+        shared.sums.add(total)
+
+    async def _cache(self) -> None:
+        async with self.client.tree_cache(PREFIX) as cache:
+            with suppress(TimeoutError):
+                await cache.wait_for(cache.revision + self.rng.randrange(30), timeout=WAIT_TIMEOUT_S)
+            revision, entries = cache.snapshot()
+            stored = {each.key: each for each in (await self.client.range(PREFIX, prefix=True, revision=revision)).kvs}
+            if stored != entries:
+                raise ViolationError("copy", f"at revision {revision} a tree cache has {entries}, and the store {stored}")
+
+    async def _configure(self) -> None:
+        name, changed = self.unique(), asyncio.Event()
+        async with self.client.live_config("config/", keep_last_good=self.rng.random() < 0.5) as config:
+            config.on_change(lambda _: changed.set())
+            await self.client.put(f"config/{name}", "7")
+            while name not in config:
+                await changed.wait()
+                changed.clear()
+            await self.client.delete(f"config/{name}")
+
+    async def _configure_job(self) -> None:
+        config, name = self.client.rendezvous("job").config, self.unique()
+        async with aclosing(config.watch()) as states:
+            await anext(states)
+            revision = await config.set(name, name, revision=0)
+            await _until(states, lambda settings: name in settings)
+            await config.delete(name, revision=revision)
+            await _until(states, lambda settings: name not in settings)
+
+    async def _join(self) -> None:
+        party, data = self.client.party("party", ttl=TTL_S), to_bytes(self.unique())
+        async with aclosing(party.watch()) as states:
+            await anext(states)
+            async with party.join() as seat:
+                await seat.update(data)
+                await _until(states, lambda members: any(each.data == data for each in members))
+            await _until(states, lambda members: all(each.data != data for each in members))
+
+    async def _observe(self) -> None:
+        token = 0
+        async with asyncio.timeout(WAIT_TIMEOUT_S), aclosing(self.client.election(OFFICE).observe()) as leaders:
+            async for leader in leaders:
+                if leader.token < token:
+                    raise ViolationError("copy", f"an observer gets the leader with token {leader.token} after {token}")
+                token = leader.token
+
+    async def _wait(self) -> None:
+        barrier = self.client.barrier(self.unique())
+        await barrier.hold()
+        waiting = self.loop.create_task(barrier.wait())
+        try:
+            await asyncio.sleep(self.rng.uniform(0.0, 0.2))
+            if waiting.done() and not waiting.exception():
+                raise ViolationError("barrier", f"a wait at {barrier} has returned before the release")
+            await barrier.release()
+            await waiting
+        finally:
+            waiting.cancel()
+            await asyncio.gather(waiting, return_exceptions=True)
+
+    async def _meet(self) -> None:
+        barrier = self.client.double_barrier(self.unique(), 2, ttl=TTL_S, timeout=WAIT_TIMEOUT_S)
+        arrived: list[None] = []
+        inside: list[Held] = []
+
+        async def take_part() -> None:
+            await asyncio.sleep(self.rng.uniform(0.0, 0.2))
+            arrived.append(None)
+            with suppress(RaftKVError, TimeoutError):
+                async with barrier as held:
+                    if len(arrived) < 2:
+                        raise ViolationError("barrier", f"{barrier} was entered alone")
+                    inside.append(held)
+                    await asyncio.sleep(self.rng.uniform(0.0, 0.2))
+                    inside.remove(held)
+                if any(each.remaining > self.clock_error_s(TTL_S) for each in inside):
+                    raise ViolationError("barrier", f"{barrier} was left while {inside} is inside")
+
+        await asyncio.gather(take_part(), take_part())
+
+
+async def _until(states: AsyncGenerator[T, None], condition: Callable[[T], bool]) -> None:
+    while not condition(await anext(states)):
+        pass
