@@ -56,11 +56,16 @@ class AsyncSaves:
         self.step: int | None = None
         """Of the checkpoints in flight; None: there are none."""
 
-    def add(self, location: str, progress: Progress, written: Callable[[], object]) -> None:
-        """Records a checkpoint of the last step when `written` has returned, which waits until it is on disk."""
+    def add(self, location: str, progress: Progress, written: Callable[[], object], *, is_new_folder: bool = False) -> None:
+        """Records a checkpoint of the last step when `written` has returned, which waits until it is on disk.
+
+        `is_new_folder`: if a failure interrupts the write, the next world deletes the folder.
+        """
         run, saved = self._run, self._run.describe(location, progress)
 
         def record() -> tuple[Manifest, bool]:
+            if is_new_folder and run.writes:
+                saved.write_ahead(is_folder=True)
             written()
             return announce_checkpoint(run.client, saved, writes=run.writes)
 

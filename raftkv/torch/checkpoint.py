@@ -8,6 +8,7 @@
 
 import os
 import sys
+import weakref
 from collections.abc import Callable, Generator, Iterable, Iterator
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass
@@ -173,6 +174,7 @@ class _Training:
         self._survivor: Survivor | None = None
         self._whole: WholeState | None = None
         """In place of that, if the survivors stay."""
+        self.loop: Callable[[], Loop | None] = lambda: None
         self.closing: list[BaseException | None] = []
         """Has one item when `Loop` closes the generator: the exception of its block."""
         self.sampler: ElasticSampler | None = None if loader is None else loader.batch_sampler
@@ -240,6 +242,7 @@ class _Training:
     def _start_survivor(self, run: TrainingRun, timeout_s: float) -> None:
         state = self._state
         self._survivor = survivor = Survivor(run, partial(state_dicts, state), holders_of(state))
+        survivor.close_loop = self._close_loop
         if not survivor.obstacle:
             keys = keys_of(state_dicts(state))
             if any_worker(keys != from_first_worker(lambda: keys))[0]:
@@ -247,6 +250,10 @@ class _Training:
         survivor.start(
             timeout_s, run.training.folder, lambda values, location: _write_alone(as_checkpoint(state, values), location)
         )
+
+    def _close_loop(self, error: BaseException) -> None:
+        if (loop := self.loop()) is not None:
+            loop.__exit__(None, error, None)
 
     def step_done(self, run: TrainingRun, step: int) -> None:
         run.step_done(step)
@@ -291,7 +298,7 @@ class _Training:
                 run.saved(location, progress)
                 self._rotate(run)
             else:
-                self._async.add(location, progress, _write_async(self._state, location))
+                self._async.add(location, progress, _write_async(self._state, location), is_new_folder=True)
         self._mark_whole(run)  # torch runs a step of an optimizer that has no state
 
     def _collect(self, run: TrainingRun, *, wait: bool) -> None:
@@ -314,6 +321,7 @@ class Loop:
     def __init__(self, training: _Training, remaining: Generator[int, None, None]) -> None:
         """For `steps`."""
         self._training = training
+        training.loop = weakref.ref(self)
         self._remaining = remaining
 
     def __iter__(self) -> Self:

@@ -74,6 +74,8 @@ class Survivor:
         self._thread: threading.Thread | None = None
         self._handover: Any = None
         self._blocks = ExitStack()
+        self.close_loop: Callable[[BaseException], None] = lambda _: None
+        """Ends the training with an uncaught exception, if a variable has kept its generator open."""
 
     @property
     def obstacle(self) -> str:
@@ -97,6 +99,7 @@ class Survivor:
         self._thread = threading.Thread(target=self._watch, args=arguments, name="raftkv survivor", daemon=True)
         _OPEN.append(self)
         self._run.on_end = self.end
+        self._watch_uncaught()
         self._thread.start()
 
     def step_done(self, progress: manifest.Progress) -> None:
@@ -107,10 +110,10 @@ class Survivor:
 
     def end(self, error: BaseException | None) -> None:
         """The training has ended, by this exception if there is one. Waits until this worker is not needed for a save."""
-        if isinstance(error, GeneratorExit):
-            self._await_exception()
-            return
         self._whole.interrupt()
+        if isinstance(error, GeneratorExit):  # a plain `for` closes its iterator alike after a `break` and after an exception
+            self._deadline = CLOCK.now() + UNWINDING_S
+            return
         over = False
         if is_peer_failure(error) and not self._ended:
             with suppress(RaftKVError):
@@ -124,29 +127,29 @@ class Survivor:
 
     def _close(self) -> None:
         with self._lock:
-            self._ended, blocks = True, self._blocks.pop_all()
+            self._ended, self.close_loop, blocks = True, lambda _: None, self._blocks.pop_all()
             if self in _OPEN:
                 _OPEN.remove(self)
         with suppress(RaftKVError):
             blocks.close()
 
-    def _await_exception(self) -> None:
-        """A `for` without a `with` closes its iterator in the same way after a `break` and after an exception."""
+    def _watch_uncaught(self) -> None:
+        """A loop without a `with` block does not see its exception."""
         earlier = sys.excepthook
 
         def hook(kind: type[BaseException], error: BaseException, trace: TracebackType | None) -> None:
-            self.end(error)
-            earlier(kind, error, trace)
+            try:
+                self.close_loop(error)
+                self.end(error)
+            finally:
+                earlier(kind, error, trace)
 
         def restore() -> None:
             if sys.excepthook is hook:
                 sys.excepthook = earlier
 
-        self._whole.interrupt()
-        with self._lock:
-            if not self._ended:
-                sys.excepthook, self._deadline = hook, CLOCK.now() + UNWINDING_S
-                self._blocks.callback(restore)
+        sys.excepthook = hook
+        self._blocks.callback(restore)
 
     # --- the survivor's thread
 
@@ -204,11 +207,11 @@ class Survivor:
         )
 
     def _announce(self, saved: Manifest) -> None:
+        _say(f"this survivor has saved step {saved.step} to {saved.location}")  # once it is accepted, the agent ends this worker
         if not self._handover.saved(saved.location, HAS_MANIFEST + saved.training):
-            _say(f"WARNING: the save of step {saved.step} has come too late. Allow more seconds with survivors_save=")
+            _say(f"WARNING: the save of step {saved.step} has come too late, and does not count. Allow more seconds with survivors_save=")
             manifest.remove(saved.location)
             return
-        _say(f"this survivor has saved step {saved.step} to {saved.location}")
         with suppress(OSError):  # the next world does the same, if the agent ends this worker first
             replace(saved, survivor=ACCEPTED, announced=True).write()
 

@@ -509,7 +509,7 @@ class TrainingRun:
             return
         for each in own:
             manifest.remove(each.location)
-        recorded = {each.job_step for each in own if each.survivor != OFFERED}
+        recorded = {each.job_step for each in own if each.survivor != OFFERED and not each.unfinished}
         for step in sorted(recorded - {each.job_step for each in self.checkpoints}):
             self._job.discard(step, wait=0)
 

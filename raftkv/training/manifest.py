@@ -1,4 +1,4 @@
-"""The manifest of a checkpoint: a small JSON file that is written when the checkpoint is complete.
+"""The manifest of a checkpoint: a small JSON file that is written when the checkpoint is complete, and for some also before.
 
     checkpoint-100/raftkv.json       of a checkpoint that is a folder, so that it is moved and deleted with it
     last.ckpt.raftkv.json            of one that is a file
@@ -17,7 +17,7 @@ import shutil
 import uuid
 import zlib
 from contextlib import suppress
-from dataclasses import asdict, dataclass, field, fields
+from dataclasses import asdict, dataclass, field, fields, replace
 from pathlib import Path
 from typing import IO, Any
 
@@ -83,6 +83,8 @@ class Manifest:
     """The size and checksum of each file."""
     survivor: str = ""
     """On the checkpoint of a survivor: OFFERED, until it is known that the cluster has ACCEPTED it."""
+    unfinished: bool = False
+    """Whether the files are still being written."""
 
     def write(self) -> None:
         """Writes the manifest atomically."""
@@ -91,11 +93,11 @@ class Manifest:
         write_file(_path_of(self.location), json.dumps(content, indent=1).encode())
 
     def write_ahead(self, *, is_folder: bool) -> None:
-        """Writes the manifest of an OFFERED checkpoint before its files, which shows whose they are if the writer is killed."""
+        """Writes the manifest before the files, which shows whose they are if the writer is killed."""
         if is_folder and not is_url(self.location):
             Path(self.location).mkdir(parents=True, exist_ok=True)
         if not is_folder or not is_url(self.location):  # an object store has no empty folders
-            self.write()
+            replace(self, unfinished=True).write()
 
     def is_in(self, folder: str) -> bool:
         """Whether that is the folder of its training."""

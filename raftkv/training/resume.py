@@ -2,8 +2,8 @@
 
 A training is identified by its job, its folder, and its name or its number in that folder. Its candidates are, the latest first:
 
-    1. the checkpoints whose manifests name it, except those that were discarded from the cluster's record, and those of
-       survivors that the cluster has not accepted
+    1. the checkpoints whose manifests name it, except those that were discarded from the cluster's record, unfinished
+       ones, and those of survivors that the cluster has not accepted
     2. otherwise, those beside the record's latest checkpoint, if that is of an unfinished training at the same place in the
        program: the name of a folder may contain the time of the start
     3. for a program's first training, recorded checkpoints without a manifest, which earlier versions and `job.announce` leave
@@ -52,8 +52,9 @@ class Record:
     """The name of the training that has saved `latest`."""
 
     def has_refused(self, saved: Manifest) -> bool:
-        """Whether a survivor has written it too late, or not to the end. An accepted one is the latest until a world resumes there."""
-        return saved.survivor == OFFERED and os.path.realpath(saved.location) != os.path.realpath(self.latest)
+        """Whether it is unfinished, or a survivor's that has come too late. An accepted one is the latest until a world resumes."""
+        is_latest = os.path.realpath(saved.location) == os.path.realpath(self.latest)
+        return saved.unfinished or (saved.survivor == OFFERED and not is_latest)
 
     def has_discarded(self, saved: Manifest) -> bool:
         """A record also lacks the checkpoints from before it was created, and the oldest ones."""

@@ -27,6 +27,8 @@ from tests.frameworks import programs
 from tests.frameworks.worlds import FORKS, PATIENCE_S, Job, World, work
 
 MOMENTS = ("collective", "optimizer", "random")
+# transformers 4 loads the state of an optimizer to "cpu:0", which torch does not know.
+torch.serialization.register_package(99, lambda _: None, lambda storage, device: storage if device == "cpu:0" else None)
 
 
 def die(*_):
@@ -82,6 +84,9 @@ class Fault:
 
     def _in_error(self):
         raise RuntimeError("an error of the program")
+
+    def _in_forward(self):
+        torch.nn.modules.module.register_module_forward_pre_hook(die)
 
     def _in_evaluation(self):
         torch.nn.modules.module.register_module_forward_pre_hook(lambda module, _: None if module.training else die())

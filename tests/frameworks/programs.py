@@ -41,6 +41,8 @@ def again_after_an_error(train):
 
 def sharded(model):
     """With FSDP."""
+    for name in {"record_event", "wait_event"} - set(dir(torch.cpu.Stream)):  # torch 2.6 lacks them, and so FSDP on CPUs
+        setattr(torch.cpu.Stream, name, lambda *_: None)
     return fully_shard(model, mesh=init_device_mesh("cpu", (dist.get_world_size(),)))
 
 

@@ -6,6 +6,11 @@ import time
 from pathlib import Path
 
 import pytest
+
+pytest.importorskip("transformers", reason="make test-frameworks")
+pytest.importorskip("lightning", reason="make test-frameworks")
+
+
 import torch
 import torch.distributed as dist
 from lightning.pytorch.plugins.io import AsyncCheckpointIO, TorchCheckpointIO
@@ -82,7 +87,7 @@ def test_a_checkpoint_has_its_own_step_and_counts_when_it_is_on_disk(endpoints, 
     assert second.weights == calm.weights
     assert second.of("write") == ["begins", "ends"] * 2
     assert [each.step for each in job.checkpoints()] == [12, 8]
-    assert len(list(job.folder.glob("saved/*/raftkv.json"))) == 2
+    assert len(list(job.folder.glob("saved/step-*"))) == 2
 
 
 def test_a_planned_stop_and_a_break_wait_for_the_write(endpoints, tmp_path):

@@ -6,6 +6,11 @@ from functools import partial
 from pathlib import Path
 
 import pytest
+
+pytest.importorskip("transformers", reason="make test-frameworks")
+pytest.importorskip("lightning", reason="make test-frameworks")
+
+
 import torch
 import torch.distributed as dist
 import transformers
@@ -57,7 +62,7 @@ def test_a_world_of_another_size_goes_on_from_the_survivor_s_step(endpoints, tmp
     options = SURVIVING | {"global_batch": 8, "adam": False}
     calm = Job(endpoints, tmp_path / "calm", program, **options).run(2)
     with Nodes(endpoints, tmp_path / "shaken", program, nodes=2, **options) as job:
-        first = job.world(Fault(3, "collective"))
+        first = job.world(Fault(3, "forward"))
     job.forget()
     second = job.run(3)
     assert "resuming after step 3 from" in second.output, first.output
