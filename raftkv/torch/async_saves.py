@@ -18,7 +18,8 @@ import torch.distributed as dist
 from torch.utils._pytree import tree_map
 
 from raftkv.torch.agreement import any_worker
-from raftkv.torch.training import TrainingRun, announce_checkpoint, confirm_checkpoint
+from raftkv.torch.records import announce_checkpoint, confirm_checkpoint
+from raftkv.torch.training import TrainingRun
 from raftkv.training.manifest import Manifest, Progress
 
 _GROUPS: "weakref.WeakKeyDictionary[Any, weakref.ref[Any]]" = weakref.WeakKeyDictionary()

@@ -29,20 +29,18 @@ from raftkv.errors import ConfigError
 from raftkv.torch.agreement import ALONE, any_worker, from_first_worker
 from raftkv.torch.async_saves import AsyncSaves, copied, group_for_saves
 from raftkv.torch.kept_state import KEPT
+from raftkv.torch.records import find_checkpoint, read_record, record_checkpoint
 from raftkv.torch.sampler import ElasticSampler, world_rank, world_size
 from raftkv.torch.state import ModelAndOptimizer, State, as_checkpoint, holders_of, keys_of, state_dicts
 from raftkv.torch.survivors import Survivor, end_survivors, write_timeout
 from raftkv.torch.training import (
     TrainingRun,
     absolute,
-    find_checkpoint,
     first_batching,
     in_job,
     is_older,
     log,
     log_choice,
-    read_record,
-    record_checkpoint,
     this_program,
     training_run,
 )

@@ -207,9 +207,13 @@ class Survivor:
         )
 
     def _announce(self, saved: Manifest) -> None:
-        _say(f"this survivor has saved step {saved.step} to {saved.location}")  # once it is accepted, the agent ends this worker
+        _say(
+            f"this survivor has saved step {saved.step} to {saved.location}"
+        )  # once it is accepted, the agent ends this worker
         if not self._handover.saved(saved.location, HAS_MANIFEST + saved.training):
-            _say(f"WARNING: the save of step {saved.step} has come too late, and does not count. Allow more seconds with survivors_save=")
+            _say(
+                f"WARNING: the save of step {saved.step} has come too late, and does not count. Allow more seconds with survivors_save="
+            )
             manifest.remove(saved.location)
             return
         with suppress(OSError):  # the next world does the same, if the agent ends this worker first

@@ -26,16 +26,16 @@ import torch.distributed as dist
 from raftkv.client import BlockingClient
 from raftkv.client.jobs.blocking import BlockingPreemption
 from raftkv.client.jobs.worker import JOB, TOKEN, Place, place_from
-from raftkv.errors import ConfigError, JobNotFoundError, RaftKVError, RoundOverError
+from raftkv.errors import ConfigError, RaftKVError, RoundOverError
 from raftkv.torch.agreement import any_worker, from_first_worker, prepare_votes
+from raftkv.torch.records import find_checkpoint, read_record, record_checkpoint
 from raftkv.torch.sampler import world_rank, world_size
 from raftkv.training import manifest
 from raftkv.training.batches import Batching
 from raftkv.training.fence import Fence
 from raftkv.training.manifest import ACCEPTED, HAS_MANIFEST, OFFERED, Manifest, Progress
-from raftkv.training.resume import RESUME_FROM, Choice, Record, Training, choose, warning_about
+from raftkv.training.resume import Choice, Record, Training
 
-ANNOUNCE_WAIT_S = 1.0
 EXIT_WAIT_S = 30.0
 """For announcements that are outstanding when the process ends. Their checkpoints are found without them."""
 
@@ -107,9 +107,6 @@ def first_batching(current: Batching, resumed: Progress | None, global_batch: in
     return first
 
 
-# --- the choice of a checkpoint
-
-
 @dataclass(slots=True)
 class Program:
     """What the trainings of one process share."""
@@ -157,76 +154,6 @@ def _end_program() -> None:
 os.register_at_fork(after_in_child=_PROGRAM.clear)
 
 
-def read_record(client: BlockingClient, job: str) -> Record:
-    """Waits for the cluster."""
-    rendezvous = client.rendezvous(job)
-    try:
-        latest = rendezvous.latest(rank=0)
-    except JobNotFoundError:
-        latest = None
-    if latest is None:
-        return Record()
-    if (shard := latest.shards[0]).data.startswith(HAS_MANIFEST):
-        steps = frozenset(each.step for each in rendezvous.checkpoints())
-        return Record(steps, shard.location, latest_training=shard.data.removeprefix(HAS_MANIFEST))
-    recorded = rendezvous.checkpoints(shards=True)
-    plain = [
-        Manifest(each.shards[0].location, each.step, job, job_step=each.step, progress=Progress(workers=len(each.shards)))
-        for each in recorded
-        if not each.shards[0].data.startswith(HAS_MANIFEST)
-    ]
-    return Record(frozenset(each.step for each in recorded), without_manifest=plain)
-
-
-def find_checkpoint(
-    training: Training,
-    record_of: Callable[[str], Record],
-    *,
-    resume_from: str | None,
-    patterns: Sequence[str] = (),
-    group: Any = None,
-) -> tuple[Choice, bool]:
-    """Returns the same choice on all workers, and whether the folder has checkpoints of others.
-
-    Args:
-        training: Whose checkpoint.
-        record_of: Returns the record of a job.
-        resume_from: The job whose checkpoints count while this one has none; None: read the variable.
-        patterns: Match the framework's checkpoints in the folder, for a warning about those that have no manifest.
-        group: The process group of the workers.
-    """
-    earlier = resume_from or os.environ.get(RESUME_FROM, "").strip()
-
-    def decide() -> tuple[Choice, bool]:
-        choice = choose(training, record_of(training.job))
-        if not choice.usable and earlier and earlier != training.job:
-            theirs = choose(replace(training, job=earlier), record_of(earlier))
-            if not theirs.usable and training.number == 0:
-                raise ConfigError(
-                    f"cannot resume from job {earlier}: it has no checkpoint in {training.folder or 'the cluster'}"
-                )
-            choice = theirs if theirs.usable else choice
-        if choice.usable or not training.folder:
-            return choice, False
-        known = [each.location for each in choice.others]
-        described = [*known, *(each.location for each in choice.refused)]
-        found = (path for each in patterns for path in manifest.matches(training.folder, each))
-        unknown = [path for path in found if not _is_below(path, described)]
-        choice.messages += filter(None, [warning_about(training, choice.others, unknown)])
-        return choice, bool(known or unknown)
-
-    choice, shared = from_first_worker(decide, group)
-    if choice.usable and not manifest.exists((saved := choice.usable[0]).location):
-        raise ConfigError(
-            f"the checkpoint of step {saved.step} is not at {saved.location}: all nodes need the same file system"
-        )
-    return choice, shared
-
-
-def _is_below(path: str, locations: Sequence[str]) -> bool:
-    return any(f"{path}/".startswith(f"{location}/") for location in locations)
-
-
 def log_choice(choice: Choice, job: str) -> None:
     """Says where a training begins."""
     for message in choice.messages:
@@ -238,34 +165,6 @@ def log_choice(choice: Choice, job: str) -> None:
         )
         if saved.job != job:
             log(f"continuing job {saved.job}: a limit on the number of checkpoints may delete its checkpoints too")
-
-
-def record_checkpoint(client: BlockingClient, saved: Manifest, *, writes: bool, together: bool = True) -> Manifest:
-    """Writes the manifest of a checkpoint that all workers have saved, and announces it.
-
-    `writes`: whether this worker writes the manifest. `together`: whether all workers make this call, which is then collective.
-    """
-    saved, recorded = announce_checkpoint(client, saved, writes=writes)
-    return confirm_checkpoint(saved, recorded, writes=writes) if together else saved
-
-
-def announce_checkpoint(client: BlockingClient, saved: Manifest, *, writes: bool) -> tuple[Manifest, bool]:
-    """The part of `record_checkpoint` that is not collective. Also returns whether the cluster has this worker's announcement."""
-    if writes:
-        saved = replace(saved, files=manifest.summarize(saved.location))
-        saved.write()
-    recorded = client.job().announce(
-        saved.job_step, saved.location, HAS_MANIFEST + saved.training, by_worker=True, wait=ANNOUNCE_WAIT_S
-    )
-    return saved, recorded
-
-
-def confirm_checkpoint(saved: Manifest, recorded: bool, *, writes: bool) -> Manifest:  # noqa: FBT001  # a result of the above
-    """Notes in the manifest that the cluster has all announcements, if it has. A collective call."""
-    saved = replace(saved, announced=not any_worker(not recorded)[0])
-    if writes and saved.announced:
-        saved.write()
-    return saved
 
 
 class PlannedStop(SystemExit):
