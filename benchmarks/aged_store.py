@@ -26,6 +26,8 @@ PREFIX, PREFIX_END = b"old/", b"old0"
 PAGE_KEYS = 50
 TRANSACTIONS = 100
 TTL_S = 4
+TTL_BYTES_PER_S = 10_000_000
+"""The TTL grows with the values that are written before it ends."""
 BATCH_BYTES = 1_000_000
 BATCH_OPERATIONS = 100
 TIMEOUT_S = 120.0
@@ -156,11 +158,14 @@ class AgedStore:
         """Attaches each key of the second half to a lease of its own, and returns shortly before the first lease expires."""
         keys = self._keys[self._half :]
         leases = range(1, len(keys) + 1)
-        expires_at = CLOCK.now() + TTL_S
-        for call in [self._caller.future(rpc.LeaseGrantRequest(ID=lease, TTL=TTL_S)) for lease in leases]:
+        ttl_s = TTL_S + len(keys) * self._shape.value_bytes // TTL_BYTES_PER_S
+        expires_at = CLOCK.now() + ttl_s
+        for call in [self._caller.future(rpc.LeaseGrantRequest(ID=lease, TTL=ttl_s)) for lease in leases]:
             call.result()
         self._write([put(key, self._value(), lease) for key, lease in zip(keys, leases, strict=True)])
         self._expiry_revision = self._revision() + 1
+        if CLOCK.now() > expires_at:
+            raise WrongAnswerError("leases expired before all keys were attached: the machine is too busy")
         time.sleep(max(0.0, expires_at - 0.1 - CLOCK.now()))
 
     def expire(self) -> int:

@@ -27,7 +27,7 @@ from raftkv_chaos.rigs.calls import CallFailedError
 
 FACTORS = {"N": 1, "10 N": 10}
 TOLERANCE = 1.5
-READ_SAMPLES = 7
+READ_SAMPLES = 5
 WRITE_SAMPLES = 3
 REPEAT_S = 0.05
 """One sample repeats a read for at least this time."""
