@@ -76,7 +76,7 @@ class Leaseholder(Program):
         if self.rng.random() < 0.5:
             await self._hold(lease)
         for _ in range(self.rng.randrange(4)):
-            await asyncio.sleep(result["ttl"] * self.rng.choice((0.2, 0.4, 0.9)))
+            await asyncio.sleep(result["ttl"] * self.rng.choice((0.2, 0.4, 0.9, self.rng.uniform(0.98, 1.08))))
             if not self.busy or not await self.keep_alive(lease):
                 break
         if self.rng.random() < 0.2:
