@@ -41,7 +41,7 @@ def test_a_run_without_faults_passes_and_counts_its_operations() -> None:
     assert result.verdict == OK
     assert result.counts["acknowledged"] > 100
     assert result.counts["faults"] == 0
-    assert len(result.history) == result.counts["events"]
+    assert sum(event.process != "cluster" for event in result.history) == result.counts["events"]
     assert result.log
 
 
