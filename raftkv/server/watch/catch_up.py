@@ -11,7 +11,7 @@ A scan reads a value only for groups that still take part and have not got it. A
 scan ends when all groups whose positions it has passed have left. So a client that reads slowly costs no more than a fast one.
 
 History is cheaper to read in large windows (raftkv.server.state.mvcc.events), and what is read must be sent before the scan ends. So while
-memory is ample, a scan for few groups sends each of them several responses at once.
+memory is ample, a scan for few groups sends each of them several responses of small values at once.
 """
 
 from collections.abc import Callable, Generator
@@ -20,7 +20,7 @@ from typing import Protocol
 
 from raftkv.reply import Reply
 from raftkv.server.state.mvcc import Event, MvccStore
-from raftkv.server.state.mvcc.events import EventSelector
+from raftkv.server.state.mvcc.events import LARGE_VERSION_BYTES, EventSelector
 from raftkv.server.threshold import Threshold
 from raftkv.server.watch.backlog_limit import BacklogLimit
 from raftkv.server.watch.encoding import MAX_RESPONSE_BYTES, MAX_SEND_BYTES, batches, bodies, event_piece
@@ -71,6 +71,12 @@ class CatchUpGroup:
         self.size = 0
         self.send_at_bytes = send_at_bytes
         """Size of `pieces` from which they are sent. The more watchers a stream has, the smaller, because each gets a copy."""
+
+    def is_send_due(self) -> bool:
+        """Large values are not read ahead, so collecting more than one response of them would only cost memory."""
+        if self.size >= self.send_at_bytes:
+            return True
+        return self.size >= MAX_RESPONSE_BYTES and self.size >= len(self.pieces) * LARGE_VERSION_BYTES
 
 
 class CatchUp:
@@ -188,7 +194,7 @@ class CatchUp:
                 catch_up_group.pieces.append((event.revision, piece))
                 catch_up_group.size += len(piece)
                 self._hub.pending_events += 1
-                if catch_up_group.size >= catch_up_group.send_at_bytes or self._collected_bytes >= MAX_COLLECTED_BYTES:
+                if catch_up_group.is_send_due() or self._collected_bytes >= MAX_COLLECTED_BYTES:
                     self._send_due = True
 
     def _send_all(self, position: int) -> Generator[None, None, None]:

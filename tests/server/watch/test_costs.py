@@ -80,7 +80,7 @@ def test_values_that_are_read_ahead_are_sent_before_the_scan_ends(reads, monkeyp
 def test_stalled_clients_get_one_response_each_when_the_backlogs_are_large():
     rig = Rig()
     rig.hub.backlog_limit = BacklogLimit(24 * MIB)
-    rig.turn(*(put(b"a", VALUE) for _ in range(100)))
+    rig.turn(*(put(b"a", bytes(4000)) for _ in range(1200)))
     clients = [rig.client(reading=False) for _ in range(3)]
     for client in clients:
         client.watch(b"a", start_revision=1)

@@ -300,7 +300,7 @@ def test_slow_client_gets_all_events_from_history() -> None:
 
 def test_catch_up_pauses_for_a_slow_client() -> None:
     rig = Rig()
-    for _ in range(70):
+    for _ in range(50):
         rig.turn(put(b"a", bytes(100_000)))
     slow, quick = rig.client(), rig.client()
     for client in (slow, quick):
@@ -308,7 +308,7 @@ def test_catch_up_pauses_for_a_slow_client() -> None:
         client.watch(b"a", start_revision=1)
     slow.reading = False
     rig.work()
-    assert slow.backlog < 2 * 4_300_000  # what a scan collects at most, for each watch
+    assert slow.backlog < 2 * 1_300_000  # a response of each watch
     assert rig.hub.slow_watchers == 2
     rig.settle([slow, quick])
     assert slow.seen(0) == slow.seen(1) == quick.seen(0) == quick.seen(1)
