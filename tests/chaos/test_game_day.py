@@ -4,6 +4,7 @@ import json
 import shlex
 import shutil
 import signal
+from contextlib import closing
 
 import click
 import pytest
@@ -12,6 +13,7 @@ from click.testing import CliRunner
 from raftkv.client import BlockingClient
 from raftkv.client.transport.method import LEASE_LEASES
 from raftkv.pb import rpc
+from raftkv.testing.link import Link
 from raftkv_chaos.live import game_day
 from raftkv_chaos.live import run as steps
 from raftkv_chaos.live.command import run
@@ -89,6 +91,20 @@ def test_a_restore_from_an_old_backup_is_a_violation(member, play, tmp_path):
     assert code == 1
     assert verdicts["store"]["validity"] == "violation"
     assert "member " + member.endpoint in (tmp_path / "run" / "store.html").read_text()
+
+
+def test_a_member_that_stays_away_stops_the_commands_and_leaves_no_result(member, play, monkeypatch):
+    def cut():
+        link.cut(reset=True)
+        monkeypatch.setattr(game_day, "MEMBER_TIMEOUT_S", 0.2)
+
+    with closing(Link([member.endpoint])) as link:
+        (other,) = link.endpoints
+        options = f"--endpoints {member.endpoint},{other} --time 1 --workload none --fault 'true first' --fault true"
+        code, verdicts = play(options, {"fault: true first": cut})
+    assert code == 2
+    assert verdicts["faults"]["counts"] == {"commands": 1}
+    assert f"{other} served no read" in verdicts["healing"]["findings"][0]
 
 
 def test_the_printed_command_cleans_up_after_a_cluster_that_was_away(member, play, monkeypatch):

@@ -15,6 +15,7 @@ from dataclasses import replace
 
 from raftkv.clock import Clock
 from raftkv.errors import OutcomeUnknownError, PermissionDeniedError, RaftKVError
+from raftkv_chaos.live.change_recorder import SILENCE_S
 from raftkv_chaos.live.errors import LiveError
 from raftkv_chaos.live.figures import FaultSpan
 from raftkv_chaos.live.recording_client import NoResponseError, RecordingClient
@@ -22,6 +23,7 @@ from raftkv_chaos.live.run import Run, RunOptions, Worker, on_signals
 from raftkv_chaos.live.target import ETCD_WITH_KNOWN_VIOLATIONS, with_known_violations
 from raftkv_jepsen.verdict import Validity, judged
 
+MEMBER_TIMEOUT_S = 30.0
 CLEANUP_TIMEOUT_S = 15.0
 
 
@@ -66,17 +68,20 @@ class GameDay(Run):
         self._print_line(f"game day with the keys below {prefix}")
 
     async def _cause_faults(self) -> None:
-        """Spreads the commands evenly over the time. Each begins only after the last has succeeded, and a write as well."""
+        """Spreads the commands evenly over the time. Each begins only when the last has succeeded and all members respond."""
         begin, commands = self._recorder.now(), self._options.nemeses
         for number, command in enumerate(commands, 1):
             await self._wait_until(begin + self._options.seconds * number / (len(commands) + 1))
-            if not await self._write_last() or self._ending.is_set():
-                return
+            if not await self._recovers() or self._ending.is_set():
+                break
             if status := await self._run_command(command):
                 self._add_finding("faults", "failed", f"{command} exited with {status}", Validity.UNKNOWN)
-                return
+                break
             self._verdicts["faults"] = judged([], {"commands": number})
-        await self._wait_until(begin + self._options.seconds)
+        else:
+            await self._wait_until(begin + self._options.seconds)
+        if "healing" not in self._verdicts:
+            await self._recovers()  # under load, so that the figures include an outage that outlasts the time
 
     async def _wait_until(self, time: float) -> None:
         with suppress(TimeoutError):
@@ -98,14 +103,29 @@ class GameDay(Run):
         self._print_line(f"the command exited with {status}")
         return status
 
-    async def _heal(self) -> None:
-        """Reads all keys at each member, which `store` compares with the log. Their histories may have been compacted."""
+    async def _recovers(self) -> bool:
+        """Waits for a write, and for a read at each member. Returns False, with a finding, if one does not succeed in time."""
+        if not await self._write_last():
+            return False
+        served = await asyncio.gather(*map(self._read_all, self._access.members))
+        if silent := [endpoint for endpoint, ok in zip(self._access.members, served, strict=True) if not ok]:
+            text = f"{', '.join(silent)} served no read within {MEMBER_TIMEOUT_S:g} s"
+            self._add_finding("healing", "silent node", text, Validity.UNKNOWN)
+            self._print_line(text)
+        return not silent
+
+    async def _read_all(self, endpoint: str) -> bool:
+        """Reads all keys at a member, which `store` compares with the log. Returns whether that has succeeded in time."""
         key, end = self._access.keys()
-        for endpoint, client in self._access.members.items():
-            try:
-                await RecordingClient(endpoint, client, self._recorder, key).call("range", {"key": key, "range_end": end})
-            except NoResponseError as error:
-                self.outcome.skipped[f"the last read at {endpoint}"] = str(error)
+        client = RecordingClient(endpoint, self._access.members[endpoint], self._recorder, key)
+        with suppress(TimeoutError):
+            async with asyncio.timeout(MEMBER_TIMEOUT_S):
+                while True:
+                    with suppress(NoResponseError):
+                        await client.call("range", {"key": key, "range_end": end})
+                        return True
+                    await asyncio.sleep(SILENCE_S)
+        return False
 
     async def _stop(self) -> None:
         if not self._has_written:

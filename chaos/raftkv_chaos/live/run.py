@@ -125,8 +125,7 @@ class Run(ABC):
     async def _cause_faults(self) -> None:
         """Returns when the load should end."""
 
-    @abstractmethod
-    async def _heal(self) -> None:
+    async def _heal(self) -> None:  # noqa: B027  (optional)
         """Called after the load, before the last write."""
 
     async def _compare_members(self, last: int) -> None:  # noqa: B027  (optional)
