@@ -23,7 +23,7 @@ HEAD = """\
 FOOT = """\
 A bug counts for the first check that found it, although other checks may find it, too. The *simulator* runs its general workloads, and
 knows nothing of the bug. The *rigs* run Raft cores through random elections and messages that are too rare in whole clusters. The *tests*
-are those of `make test`; the record names the one that failed.
+are those of the test suite, and the record names the one that failed.
 """
 LINE_LENGTH = 140
 

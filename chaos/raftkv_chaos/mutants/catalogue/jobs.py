@@ -6,6 +6,7 @@ PREEMPTION = "raftkv.client.jobs.preemption"
 WORKER = "raftkv.server.stragglers.worker"
 BARRIERS = "raftkv.server.state.jobs.barriers"
 CHECKPOINTS = "raftkv.server.state.jobs.checkpoints"
+HANDOVERS = "raftkv.server.state.jobs.handovers"
 STATE_MACHINE = "raftkv.server.state.jobs.state_machine"
 STOPS = "raftkv.server.state.jobs.stops"
 JOB = "raftkv.server.state.jobs.job"
@@ -292,6 +293,46 @@ MUTANTS = (
         "",
         "nodes - nodes % (settings.node_multiple or 1)",
         "nodes",
+    ),
+    _one(
+        "J31",
+        "a survivor that is behind the others hands its state over",
+        HANDOVERS,
+        "_furthest",
+        "(each.origin, each.step, -each.rank, -each.worker)",
+        "(each.origin, -each.rank, -each.worker)",
+    ),
+    _one(
+        "J32",
+        "a state from an earlier world is offered as a new one",
+        HANDOVERS,
+        "Handovers._answer",
+        "request.origin or request.token",
+        "request.token",
+    ),
+    _one(
+        "J33",
+        "a world forms while the state is written for it",
+        HANDOVERS,
+        "Handovers.holds_round",
+        "return handover.phase != IDLE",
+        "return False",
+    ),
+    _one(
+        "J34",
+        "every survivor writes the state",
+        "raftkv.client.jobs.handover",
+        "Handover.granted",
+        "(writer.node, writer.worker) != (about.node, about.worker)",
+        "not writer.node",
+    ),
+    _one(
+        "J35",
+        "the agent stops the worker that writes the state",
+        "raftkv.client.jobs.agent",
+        "_needs_workers",
+        "handover.writer.node == node or (handover.stay and unanswered)",
+        "handover.stay and unanswered",
     ),
 )
 IMPOSSIBLE: tuple[Impossible, ...] = ()

@@ -5,6 +5,9 @@ from hypothesis import Phase, settings
 
 from raftkv_chaos.mutants.finders import FailedTestError
 
+TIMEOUT_S = 30
+"""Shorter than that of the suite, because many bugs make a test wait for ever."""
+
 
 class _Failures:
     """Records the first failed test."""
@@ -23,7 +26,18 @@ def find(path: str, seed: int) -> None:  # noqa: ARG001 (a finder takes a seed)
     settings.register_profile("mutants", phases=(Phase.explicit, Phase.generate), database=None, derandomize=True)
     settings.load_profile("mutants")
     failures = _Failures()
-    arguments = ["-q", "-x", "-p", "no:cacheprovider", "-p", "no:xdist", "--no-header", "--tb=no", path]
+    arguments = [
+        "-q",
+        "-x",
+        "-p",
+        "no:cacheprovider",
+        "-p",
+        "no:xdist",
+        "--no-header",
+        "--tb=no",
+        f"--timeout={TIMEOUT_S}",
+        path,
+    ]
     arguments.append("--assert=plain")  # to rewrite assertions, pytest would import its plugin raftkv without the planted bug
     try:
         status = pytest.main(arguments, plugins=[failures])
