@@ -14,7 +14,7 @@ import os
 import re
 import socket
 from collections.abc import Iterator
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
@@ -77,6 +77,31 @@ class Abort:
             for backend in backends:
                 backend.abort()
             backends[0]._group_end()
+
+
+@contextmanager
+def meeting_before_gloo_connects() -> Iterator[None]:
+    """Makes the members of a new group wait for each other in the store, where they can be interrupted.
+
+    Nothing interrupts gloo while it waits for a peer to connect. Without the meeting it would do so for as long as a new worker needs
+    to start, and a failure in that time would hold survivors until `stay_timeout`.
+    """
+    create = c10d._new_process_group_helper
+
+    def meet_and_create(size: int, rank: int | None, ranks: Any, backend: str, store: Any, name: str, **options: Any) -> Any:
+        if rank is not None and size > 1 and backend != dist.Backend.NCCL:
+            key = f"raftkv/meeting/{name}"
+            meeting, place = divmod(store.add(key, 1) - 1, size)  # a program may destroy its groups, and use their names again
+            if place == size - 1:
+                store.set(f"{key}/{meeting}", "")
+            store.wait([f"{key}/{meeting}"], options.get("timeout") or store.timeout)
+        return create(size, rank, ranks, backend, store, name, **options)
+
+    c10d._new_process_group_helper = meet_and_create
+    try:
+        yield
+    finally:
+        c10d._new_process_group_helper = create
 
 
 def _descriptors(kind: str) -> Iterator[int]:

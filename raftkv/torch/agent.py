@@ -223,6 +223,9 @@ class AgentHooks:
         staying = run_on_loop(node.hand_over(awaited, workers=workers.nprocs, timeout=self._stay_timeout_s))
         if kept is not None:
             kept.keep(workers, staying)
+        if (status := node.participant.status) is not None and hasattr(workers, "subprocess_handlers"):
+            for local_rank in _running(workers).keys() & status.handover_answers.blamed:  # a hung one may not react to SIGTERM
+                workers.subprocess_handlers[local_rank].close(signal.SIGKILL)
 
     def _stop_workers(self, *args: Any, **options: Any) -> None:
         """Called between two worlds. When the agent ends, torch calls `_shutdown` alone."""

@@ -199,8 +199,8 @@ class KeptState:
         for loop in list(self.loops):
             loop.close()
 
-    def offer(self) -> str:
-        """Copies the state, and reports its step to the cluster. Returns why this worker has no state; empty: it has one."""
+    def keep(self) -> str:
+        """Copies the state of the training that has ended. Returns why that was not possible; otherwise an empty text."""
         lack = ""
         if (watched := self._watched) is not None:
             try:
@@ -212,10 +212,13 @@ class KeptState:
                 if isinstance(holder, Module | Optimizer):
                     holder.zero_grad()  # those of the interrupted step
             self.unwatch()
+        return lack
+
+    def offer(self) -> None:
+        """Reports the step of the copy to the cluster."""
         if self._copy is None or not self._handover.offer(self._copy.label.job_step, self._copy.label.origin):
             self._copy = None
             self._handover.decline()
-        return lack
 
     def _counting_label(self) -> Label | None:
         """The cluster knows the furthest offer. The workers compare their labels as well, because that worker may have died since."""

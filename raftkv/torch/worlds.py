@@ -22,7 +22,7 @@ from typing import ParamSpec, TypeVar
 import torch.distributed as dist
 
 from raftkv.errors import ConfigError
-from raftkv.torch.abort import Abort
+from raftkv.torch.abort import Abort, meeting_before_gloo_connects
 from raftkv.torch.agent_link import END, STOPPED, Link, Message, connect_to_agent
 from raftkv.torch.kept_state import KEPT, KeptState
 from raftkv.torch.training import PlannedStop, in_job, log, this_program
@@ -61,6 +61,7 @@ def in_each_world(function: Callable[Arguments, Result]) -> Callable[Arguments, 
             return function(*args, **options)
         with ExitStack() as blocks:
             blocks.enter_context(closing(link))
+            blocks.enter_context(meeting_before_gloo_connects())
             KEPT.append(kept := KeptState())
             blocks.callback(KEPT.clear)
             blocks.callback(kept.unwatch)
@@ -103,15 +104,16 @@ class World:
         self._planned = isinstance(error, PlannedStop)
         if not self._planned and (isinstance(error, KeyboardInterrupt | SystemExit) or not is_peer_failure(error)):
             return False
+        if not self._dismissed and (lack := self._kept.keep()):  # while the cluster is still finding out what has happened
+            sys.stderr.write(f"raftkv: rank {os.environ['RANK']} has no state for the next world: {lack}\n")
         if not self._planned:
             self._heard.wait(END_WAIT_S)
         return self._planned or self._ended
 
     def move_on(self) -> None:
         """Offers the state, waits for the next world, and becomes a worker of it. Raises SystemExit if there is none."""
-        dismissed = self._heard.is_set() and not self._ended
-        if not dismissed and (lack := self._kept.offer()):
-            sys.stderr.write(f"raftkv: rank {os.environ['RANK']} has no state for the next world: {lack}\n")
+        if not self._dismissed:
+            self._kept.offer()
         if self._planned:
             self._link.send(STOPPED)
         self._left.set()
@@ -128,6 +130,10 @@ class World:
         """The thread ends when the link is closed."""
         self._left.set()
         self._handover.close()
+
+    @property
+    def _dismissed(self) -> bool:
+        return self._heard.is_set() and not self._ended
 
     def _abort_at_end(self) -> None:
         message = self._link.receive()

@@ -38,8 +38,7 @@ def at(moment):
         order.unlink()
         if fault == "raise":
             raise ValueError("a fault of the program")
-        if fault == "hang":
-            time.sleep(3600)
+        time.sleep({"hang": 3600, "late kill": 1}.get(fault, 0))
         os.kill(os.getpid(), signal.SIGKILL)
 
 

@@ -75,6 +75,11 @@ class Faults:
         self._job.order("start", other.rank)
         return self.anywhere(worker, None) | {other.rank}
 
+    def of_new_worker(self, worker, _other):
+        """The survivors are in `init_process_group` by then."""
+        self._job.order("start", worker.rank, "late kill")
+        return self.anywhere(worker, None)
+
     def of_receiver(self, worker, _other):
         self._job.order("receive", worker.rank)
         return self.anywhere(worker, None)
@@ -96,8 +101,8 @@ class Faults:
 
 
 OF_ANY_JOB = ["anywhere", "in_collective", "in_optimizer", "exception", "two_at_once", "with_leader", "of_node", "notice"]
-STAYING = [*OF_ANY_JOB, "while_forming", "of_receiver", "of_sender"]
-SHORT = ["with_leader", "of_sender", "in_optimizer", "two_at_once", "notice"]
+STAYING = [*OF_ANY_JOB, "while_forming", "of_new_worker", "of_receiver", "of_sender"]
+SHORT = ["with_leader", "of_sender", "of_new_worker", "two_at_once", "notice"]
 
 
 def undisturbed(job_of, steps):
