@@ -1,13 +1,14 @@
 """Measures how many of its steps a job of torchrun makes with one fault a minute, with c10d and with raftkv (needs torch).
 
-    python -m benchmarks.goodput --write                                      13 minutes
-    python -m benchmarks.goodput --faults 3 --interval 30 --targets raftkv    a short run
+    python -m benchmarks.goodput --write                                    12 minutes
+    python -m benchmarks.goodput --faults 3 --interval 20 --targets stay    a short run
 
 Two nodes train and a third is a spare. In turn, a node is killed, gets SIGTERM, or its worker hangs, always halfway between two
-checkpoints. The first agent is never hit, because it serves c10d's rendezvous. The first interval has no fault, and is the baseline.
+checkpoints. The first agent is never hit, because it serves c10d's rendezvous.
 
 The jobs of all targets run at the same time, because their steps need little CPU. Restarts need more, so each job has its own part of
-the interval: its fault comes at the start of that part, and a new spare replaces a node that has ended near its end.
+the interval: its fault comes at the start of that part, and a new spare replaces a node that has ended at its end. Agents and preloaded
+workers are forked from one process, so the imports of a new spare, which would have a machine of its own, slow no job down.
 """
 
 import argparse
@@ -18,34 +19,49 @@ import sys
 import tempfile
 import time
 from collections.abc import Sequence
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, closing, suppress
 from itertools import cycle, islice, pairwise
 from pathlib import Path
 
-from benchmarks.kills import CLOCK, DOCUMENT, LIMIT_S, TARGETS
+from benchmarks import kills
+from benchmarks.goodput_account import Account, account, worlds_in
+from benchmarks.kills import CLOCK, DOCUMENT, LIMIT_S
 from benchmarks.section import write_section
 from raftkv.client import BlockingClient
+from raftkv.clock import unix_time
+from raftkv.preloaded.server import PreloadedServer, worker_behind
 from raftkv.testing.ports import Ports
 from raftkv.testing.processes import Process
 from raftkv_chaos.rigs.raftkv import RaftkvCluster
 
 WORKER = str(Path(__file__).with_name("goodput_worker.py"))
+TARGETS = kills.TARGETS | {"save": "raftkv, survivors save", "stay": "raftkv, survivors stay"}
+"""All but the first two have preloaded workers."""
+MODULES = (
+    "torch._dynamo",
+    "torch.distributed.launcher",
+    "raftkv.torch.handler",
+    "raftkv.torch.checkpoint",
+    "raftkv.torch.worlds",
+)
+PRELOADED = ("-m", "raftkv.preloaded")
 FAULTS = ("kill", "notice", "hang")
 HANG_S = 3
 """The limit for a step: `hang_timeout` with raftkv, the timeout of the collective with c10d."""
 STEP_S = 0.1
 SAVE_EVERY = 50
-SPARE_START_S = 6
-"""The time that a new agent gets for its imports before the next fault."""
+SETTLE_S = 6
+"""From the start of the last job to the first fault."""
 
 
 class Job(ExitStack):
-    """The agents of one run, and for raftkv a cluster of three nodes."""
+    """The agents of one run, and for raftkv a cluster of three members."""
 
-    def __init__(self, target: str) -> None:
+    def __init__(self, target: str, checkpoints: Path | None) -> None:
         super().__init__()
         self._target = target
         self._folder = Path(self.enter_context(tempfile.TemporaryDirectory()))
+        self._checkpoints = self.enter_context(tempfile.TemporaryDirectory(dir=checkpoints))
         self._agents: list[Process] = []
         if target == "c10d":
             self._endpoints = f"127.0.0.1:{self.enter_context(Ports()).take()}"
@@ -56,28 +72,21 @@ class Job(ExitStack):
         """Starts agents until this many run."""
         for _ in range(agents - sum(agent.running for agent in self._agents)):
             name = f"agent-{len(self._agents)}"
-            environment = {"OMP_NUM_THREADS": "1", "TORCH_DISABLE_SHARE_RDZV_TCP_STORE": "1"}  # see kills.py
+            environment = {"TORCH_DISABLE_SHARE_RDZV_TCP_STORE": "1"}  # see kills.py
             agent = Process(name, self._command(), log=self._folder / f"{name}.log", environment=environment)
             agent.start()
             self.callback(_kill, agent)
             self._agents.append(agent)
 
     def _command(self) -> list[str]:
-        backend, conf, preloaded = "raftkv", f"hang_timeout={HANG_S},restart_hung=true", []
+        backend, conf = "raftkv", f"hang_timeout={HANG_S},save_timeout=60,restart_hung=true"
         if self._target == "c10d":
             backend, conf = "c10d", f"keep_alive_interval=1,is_host={int(not self._agents)}"
-        elif self._target == "preloaded":
-            conf, preloaded = f"{conf},preload=torch;raftkv.client.blocking", ["-m", "raftkv.preloaded"]
-        command = [sys.executable, "-m", "torch.distributed.run", "--nnodes=2", "--max-restarts=100", "--local-addr=127.0.0.1"]
+        command = [sys.executable, *PRELOADED, "-m", "torch.distributed.run"]
+        command += ["--nnodes=2", "--max-restarts=100", "--local-addr=127.0.0.1", f"--rdzv-conf=last_call_timeout=1,{conf}"]
         command += [f"--rdzv-backend={backend}", f"--rdzv-endpoint={self._endpoints}", "--rdzv-id=goodput"]
-        return [
-            *command,
-            f"--rdzv-conf=last_call_timeout=1,{conf}",
-            *preloaded,
-            WORKER,
-            str(self._folder / "step"),
-            *map(str, (HANG_S, STEP_S, SAVE_EVERY)),
-        ]
+        command += () if self._target in {"c10d", "raftkv"} else PRELOADED
+        return [*command, WORKER, self._checkpoints, self._target, *map(str, (HANG_S, STEP_S, SAVE_EVERY))]
 
     def step(self) -> int:
         """The highest step that was trained."""
@@ -91,19 +100,21 @@ class Job(ExitStack):
             time.sleep(max(0.0, until - CLOCK.now()))
 
     def wait_for_first_step(self) -> None:
-        """Raises TimeoutError, ProcessEndedError."""
+        """Raises TimeoutError, ProcessEndedError, and RuntimeError if a process could not be forked."""
         deadline = CLOCK.now() + LIMIT_S
         while not self.step():
             if CLOCK.now() > deadline:
-                raise TimeoutError(f"{self._target}: no step within {LIMIT_S:g} s")
+                raise TimeoutError(f"{self._target}: no step within {LIMIT_S:g} s\n{self._agents[0].log.read_text()[-3000:]}")
             self.wait(0.2)
             self._agents[0].check_running()
+        if refusals := re.findall(".*starts without preloaded modules.*", self._agents[0].log.read_text()):
+            raise RuntimeError(refusals[0])
 
     def inject(self, fault: str) -> None:
         """Hits a node that trains; none if the job has not recovered from the last fault."""
         self.wait((SAVE_EVERY // 2 - self.step()) % SAVE_EVERY * STEP_S)
         for agent in self._agents[1:]:
-            if _steps(agent) and (worker := _steps(agent)[-1][1]) in _descendants(agent.pid):
+            if agent.running and _steps(agent) and (worker := _steps(agent)[-1][1]) in _workers(agent):
                 if fault == "kill":
                     _kill(agent)
                 elif fault == "notice":
@@ -112,6 +123,11 @@ class Job(ExitStack):
                     os.kill(worker, signal.SIGUSR2)
                 return
         print(f"{self._target}: no {fault}, because the job has not recovered", file=sys.stderr)
+
+    def accounts(self, times: Sequence[float]) -> list[Account]:
+        """Of the spans between these times."""
+        worlds = worlds_in("".join(agent.log.read_text() for agent in self._agents))
+        return [account(worlds, begin, end, SAVE_EVERY) for begin, end in pairwise(times)]
 
     def print_causes(self) -> None:
         """Prints the cluster's own account of the rounds and of the lost time, the first start included."""
@@ -124,76 +140,114 @@ class Job(ExitStack):
 
 
 def _steps(agent: Process) -> list[tuple[int, int]]:
-    return [(int(step), int(pid)) for step, pid in re.findall(r"step (\d+) pid (\d+)\.", agent.log.read_text())]
+    return [(int(step), int(pid)) for step, pid in re.findall(r"step (\d+) at \S+ pid (\d+);", agent.log.read_text())]
 
 
-def _descendants(pid: int) -> list[int]:
+def _workers(agent: Process) -> list[int]:
     with suppress(OSError):  # it has just ended
-        children = [int(child) for task in Path(f"/proc/{pid}/task").glob("*/children") for child in task.read_text().split()]
-        return children + [each for child in children for each in _descendants(child)]
+        tasks = Path(f"/proc/{worker_behind(agent.pid)}/task").glob("*/children")
+        return [worker_behind(int(child)) for task in tasks for child in task.read_text().split()]
     return []
 
 
 def _kill(agent: Process) -> None:
-    started = _descendants(agent.pid) if agent.running else []
-    agent.end()
-    for pid in started:
+    for pid in [worker_behind(agent.pid), *_workers(agent)] if agent.running else []:
         with suppress(ProcessLookupError):
             os.kill(pid, signal.SIGKILL)
+    agent.end()
 
 
-def measure(targets: Sequence[str], faults: Sequence[str], interval_s: float) -> list[list[int]]:
-    """For each target: the new steps in the interval after each fault; an empty name is no fault."""
+def measure(targets: Sequence[str], faults: Sequence[str], interval_s: float, checkpoints: Path | None) -> list[list[Account]]:
+    """For each target: the account of the interval of each fault."""
     turn_s = interval_s / len(targets)
     with ExitStack() as stack:
-        jobs = [stack.enter_context(Job(target)) for target in targets]
+        # The imports read both. Workers are forked only if their agents pass on the same values.
+        os.environ.update(OMP_NUM_THREADS="1", TORCHINDUCTOR_CACHE_DIR=stack.enter_context(tempfile.TemporaryDirectory()))
+        stack.enter_context(closing(PreloadedServer(MODULES)))
+        jobs = [stack.enter_context(Job(target, checkpoints)) for target in targets]
         for job in jobs:
             job.fill(2)
             job.wait_for_first_step()
             job.fill(3)
-        reached: list[list[int]] = [[] for _ in jobs]
-        turn_at = CLOCK.now() + SPARE_START_S
+        turns: list[list[float]] = [[] for _ in jobs]
+        turn_at = CLOCK.now() + SETTLE_S
         for fault in [*faults, ""]:
-            for job, steps in zip(jobs, reached, strict=True):
+            for job, times in zip(jobs, turns, strict=True):
                 job.wait(turn_at - CLOCK.now())
-                steps.append(job.step())
+                times.append(unix_time())
+                turn_at += turn_s
                 if fault:
                     job.inject(fault)
-                    job.wait(turn_at + max(turn_s / 2, turn_s - SPARE_START_S) - CLOCK.now())
+                    job.wait(turn_at - CLOCK.now())
                     job.fill(3)
-                turn_at += turn_s
         for job in jobs:
             job.print_causes()
-    return [[after - before for before, after in pairwise(steps)] for steps in reached]
+        return [job.accounts(times) for job, times in zip(jobs, turns, strict=True)]
+
+
+def tables(measured: dict[str, list[Account]], faults: Sequence[str]) -> list[str]:
+    """The lines of two tables: by fault, and by what the time was spent on."""
+    kinds = list(dict.fromkeys(faults))
+    by_fault = [
+        [
+            "",
+            "of the undisturbed steps",
+            "seconds lost",
+            *(f"for each {kind}" for kind in kinds),
+            "steps repeated: mean",
+            "most",
+        ]
+    ]
+    by_part = [["seconds lost", "limit for a step", "between worlds", "imports", "restoring", "repeated steps", "rest"]]
+    for target, accounts in measured.items():
+        lost_s, repeated = sum(each.lost for each in accounts), [sum(each.repeated_steps) for each in accounts]
+        means = [
+            sum(each.lost for each in accounts[place :: len(FAULTS)]) / faults.count(kind) for place, kind in enumerate(kinds)
+        ]
+        share = 1 - lost_s / sum(each.span for each in accounts)
+        figures = [f"{each:.1f}" for each in (*means, sum(repeated) / len(faults))]
+        by_fault.append([TARGETS[target], f"{100 * share:.1f} %", f"{lost_s:.0f}", *figures, str(max(repeated))])
+        limits_s = HANG_S * faults.count("hang")
+        parts = [
+            limits_s,
+            sum(each.between_worlds for each in accounts) - limits_s,
+            sum(each.imports for each in accounts),
+            sum(each.restoring for each in accounts),
+            sum(repeated) * accounts[0].step,
+        ]
+        by_part.append([TARGETS[target], *(f"{each:z.1f}" for each in (*parts, lost_s - sum(parts)))])
+    return [*_table(by_fault), "", *_table(by_part)]
+
+
+def _table(rows: list[list[str]]) -> list[str]:
+    head, *body = (f"| {' | '.join(row)} |".replace("|  |", "| |") for row in rows)
+    return [head, f"|{'---|' * len(rows[0])}", *body]
 
 
 def main() -> None:
-    """Prints a table, and with --write inserts it into docs/torch.md."""
+    """Prints the tables, and with --write inserts them into docs/torch.md."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--faults", type=int, default=10, help="number of faults (10)")
     parser.add_argument("--interval", type=float, default=60, help="seconds from one fault to the next (60)")
     parser.add_argument("--targets", nargs="+", choices=TARGETS, default=list(TARGETS))
-    parser.add_argument("--write", action="store_true", help="insert the table into docs/torch.md")
+    parser.add_argument("--checkpoints", type=Path, help="folder for the checkpoints, 400 MB for each target (a temporary one)")
+    parser.add_argument("--write", action="store_true", help="insert the tables into docs/torch.md")
     options = parser.parse_args()
     faults = list(islice(cycle(FAULTS), options.faults))
-    kinds = FAULTS[: options.faults]
-    lines = [
-        f"{len(faults)} faults, {options.interval:g} s apart; {os.cpu_count()} CPUs, load {os.getloadavg()[0]:.1f} at the beginning.",
-        "",
-        f"| | of the undisturbed steps | seconds lost | {' | '.join(f'for each {kind}' for kind in kinds)} |",
-        f"|---|---|---|{'---|' * len(kinds)}",
-    ]
-    measured = measure(options.targets, ["", *faults], options.interval)
-    for target, (undisturbed, *made) in zip(options.targets, measured, strict=True):
-        print(f"{target}: {undisturbed} steps undisturbed, then {made}", file=sys.stderr)
-        lost_s = [options.interval * (1 - steps / undisturbed) for steps in made]
-        means = [f"{sum(lost_s[place :: len(FAULTS)]) / faults.count(kind):.1f}" for place, kind in enumerate(kinds)]
-        lines.append(
-            f"| {TARGETS[target]} | {100 * sum(made) / undisturbed / len(made):.1f} % | {sum(lost_s):.0f} | {' | '.join(means)} |"
+    place = "" if options.checkpoints is None else f"; checkpoints in {options.checkpoints}"
+    head = f"{len(faults)} faults, {options.interval:g} s apart{place}; {os.cpu_count()} CPUs, load {os.getloadavg()[0]:.1f} at the beginning."
+    measured = dict(zip(options.targets, measure(options.targets, faults, options.interval, options.checkpoints), strict=True))
+    for target, accounts in measured.items():
+        print(
+            f"{target}:",
+            *(f"{fault}: {each}" for fault, each in zip(faults, accounts, strict=True)),
+            sep="\n  ",
+            file=sys.stderr,
         )
-    print("\n".join(lines))
+    text = "\n".join([head, "", *tables(measured, faults)])
+    print(text)
     if options.write:
-        write_section(DOCUMENT, "goodput", "\n".join(lines))
+        write_section(DOCUMENT, "goodput", text)
 
 
 if __name__ == "__main__":

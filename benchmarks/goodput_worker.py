@@ -1,46 +1,119 @@
-"""The worker of goodput.py: steps that mostly wait, as on a GPU. The same file holds the checkpoint with every backend."""
+"""The worker of goodput.py: `goodput_worker.py FOLDER TARGET HANG_S STEP_S SAVE_EVERY`. SIGUSR2 makes it hang.
+
+It factorizes a matrix of ratings with DDP and Adam. The gradients of its embeddings are sparse, so a step needs little CPU and mostly
+waits, as it would for a GPU. The weights and Adam's moments have 100 MB, and every target saves them with torch.distributed.checkpoint.
+"""
+# ruff: noqa: E402 (the imports are timed)
+
+import time
+
+STARTED = [time.time()]  # noqa: TID251  # compared between processes
 
 import os
+import shutil
 import signal
 import sys
-import time
-from contextlib import ExitStack
+from collections.abc import Iterator
 from datetime import timedelta
 from itertools import count
 from pathlib import Path
+from typing import Any
 
 import torch
 import torch.distributed as dist
+import torch.distributed.checkpoint as dcp
+from torch.distributed.checkpoint.state_dict import get_state_dict, set_state_dict
+from torch.nn.parallel import DistributedDataParallel
+
+ROWS, WIDTH, BATCH = 65_536, 64, 64
+KEEP = 2
 
 
-def main(checkpoint: Path, *, hang_s: float, step_s: float, save_every: int) -> None:
-    """Trains until it is stopped. SIGUSR2 makes it hang."""
-    signal.signal(signal.SIGUSR2, lambda *_: time.sleep(3600))
+class Factorization(torch.nn.Module):  # type: ignore[misc]  # torch is not there when types are checked
+    """Predicts how a user rates an item."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.users, self.items = (torch.nn.Embedding(ROWS, WIDTH, sparse=True) for _ in range(2))
+
+    def forward(self, users: torch.Tensor, items: torch.Tensor) -> torch.Tensor:
+        """One rating for each pair."""
+        return (self.users(users) * self.items(items)).mean(1)
+
+
+def adam(model: torch.nn.Module) -> torch.optim.Optimizer:
+    """With its moments, which torch's checkpoints would otherwise create by a step with dense gradients."""
+    optimizer = torch.optim.SparseAdam(model.parameters())
+    for each in model.parameters():
+        optimizer.state[each] = {"step": 0, "exp_avg": torch.zeros_like(each), "exp_avg_sq": torch.zeros_like(each)}
+    return optimizer
+
+
+def steps_without_raftkv(model: torch.nn.Module, optimizer: torch.optim.Optimizer, folder: Path, every: int) -> Iterator[int]:
+    """As `checkpoint.steps`, without planned stops."""
+
+    def state() -> dict[str, Any]:
+        return dict(zip(("model", "optimizer"), get_state_dict(model, optimizer), strict=True))
+
+    first = max((int(each.parent.name) for each in folder.glob("*/.metadata")), default=0)
+    if first:
+        dcp.load(saved := state(), checkpoint_id=folder / str(first))
+        set_state_dict(model, optimizer, model_state_dict=saved["model"], optim_state_dict=saved["optimizer"])
+    for step in count(first):
+        yield step
+        if (step + 1) % every == 0:
+            dcp.save(state(), checkpoint_id=folder / str(step + 1))
+            if dist.get_rank() == 0:
+                shutil.rmtree(folder / str(step + 1 - KEEP * every), ignore_errors=True)
+            dist.barrier()
+
+
+def train(folder: Path, target: str, *, hang_s: float, step_s: float, save_every: int) -> None:
+    """Trains until it is stopped. The time at which a world is ready is also its name."""
+    entered = now()
+    started = STARTED.pop() if STARTED else entered
     dist.init_process_group("gloo")
-    with ExitStack() as blocks:
-        group = steps = notice = None
-        if "RAFTKV_JOB" in os.environ:
-            from raftkv.client import BlockingClient  # noqa: PLC0415  # c10d's workers do not pay for it
+    model = Factorization()
+    optimizer = adam(model)
+    if target == "c10d":
+        dist.barrier()
+        group = dist.new_group(timeout=timedelta(seconds=hang_s))  # its only way to detect a hang
+        steps = steps_without_raftkv(model, optimizer, folder, save_every)
+    else:
+        group, state = None, checkpoint.state_of(model, optimizer)
+        steps = checkpoint.steps(state, folder, total=10**9, every=save_every, keep=KEEP, survivors_save=target == "save")
+    wrapper, world = DistributedDataParallel(model, process_group=group), ""
+    for step in steps:
+        if not world:
+            dist.all_reduce(times := torch.tensor([started, entered, now()], dtype=torch.float64), dist.ReduceOp.MAX)
+            world = f"{times[2]:.3f}"
+            say(f"world {world} from {step} started {times[0]:.3f} imported {times[1]:.3f}")
+        time.sleep(step_s)
+        generator = torch.Generator().manual_seed(step * dist.get_world_size() + dist.get_rank())
+        users, items = torch.randint(ROWS, (2, BATCH), generator=generator)
+        torch.nn.functional.mse_loss(wrapper(users, items), users.sin() * items.cos()).backward()
+        optimizer.step()
+        optimizer.zero_grad()
+        say(f"world {world} step {step + 1} at {now():.3f} pid {os.getpid()}")
 
-            job = blocks.enter_context(BlockingClient()).job()
-            steps, notice = blocks.enter_context(job.steps()), blocks.enter_context(job.preemption())
-        else:
-            group = dist.new_group(timeout=timedelta(seconds=hang_s))  # its only way to detect a hang
-        first = int(checkpoint.read_text()) if checkpoint.exists() else 0
-        for step in count(first + 1):
-            time.sleep(step_s)
-            dist.all_reduce(torch.ones(1000), group=group)
-            print(f"step {step} pid {os.getpid()}.", flush=True)
-            if steps is not None:
-                steps.done(step)
-            stop = notice is not None and notice.stop_at(step)
-            if (stop or step % save_every == 0) and dist.get_rank() == 0:
-                checkpoint.with_suffix(".new").write_text(str(step))
-                checkpoint.with_suffix(".new").replace(checkpoint)
-            if stop:
-                break
-    dist.destroy_process_group()
+
+def now() -> float:
+    """Seconds since 1970."""
+    return time.time()  # noqa: TID251
+
+
+def say(text: str) -> None:
+    """In one write, so that lines do not mix."""
+    sys.stdout.write(f"{text};\n")
 
 
 if __name__ == "__main__":
-    main(Path(sys.argv[1]), hang_s=float(sys.argv[2]), step_s=float(sys.argv[3]), save_every=int(sys.argv[4]))
+    signal.signal(signal.SIGUSR2, lambda *_: time.sleep(3600))
+    folder, target, hang_s, step_s, save_every = sys.argv[1:]
+    if target != "c10d":  # whose workers do not pay for these imports
+        from raftkv.torch import checkpoint
+    if target == "stay":
+        from raftkv.torch.worlds import in_each_world
+
+        train = in_each_world(train)
+    train(Path(folder), target, hang_s=float(hang_s), step_s=float(step_s), save_every=int(save_every))
