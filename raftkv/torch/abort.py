@@ -88,14 +88,15 @@ def meeting_before_gloo_connects() -> Iterator[None]:
     """
     create = c10d._new_process_group_helper
 
-    def meet_and_create(size: int, rank: int | None, ranks: Any, backend: str, store: Any, name: str, **options: Any) -> Any:
+    def meet_and_create(*args: Any, **options: Any) -> Any:
+        size, rank, _ranks, backend, store, name, *_ = args
         if rank is not None and size > 1 and backend != dist.Backend.NCCL:
             key = f"raftkv/meeting/{name}"
             meeting, place = divmod(store.add(key, 1) - 1, size)  # a program may destroy its groups, and use their names again
             if place == size - 1:
                 store.set(f"{key}/{meeting}", "")
             store.wait([f"{key}/{meeting}"], options.get("timeout") or store.timeout)
-        return create(size, rank, ranks, backend, store, name, **options)
+        return create(*args, **options)
 
     c10d._new_process_group_helper = meet_and_create
     try:

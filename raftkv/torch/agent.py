@@ -239,12 +239,14 @@ class AgentHooks:
     def _shutdown(self, death_sig: signal.Signals = signal.SIGTERM, *args: Any, **options: Any) -> None:
         signalled = self._signalled = isinstance(sys.exception(), SignalException)
         if not self._restarting:
-            self.dismiss_workers()
+            self._handing_over = None
         status, received = self._round_status(), death_sig
         if signalled and received in self._signals.all and status is not None and status.stoppable and self._started:
             death_sig = self._stop_with_notice(received)
         elif self._node is not None and self._node.cut_off:
             death_sig = signal.SIGKILL  # SIGTERM would be a notice, after which they save
+        if not self._restarting:
+            self.dismiss_workers()
         self.interrupted = status is not None
         self._node, self._started = None, False
         self._stop(death_sig, *args, **options)
@@ -270,9 +272,10 @@ class AgentHooks:
             recorded = status.HasField("preemption")
             # torch's poll stops all workers if one has ended by a signal, and the others may still be saving.
             may_poll = not _running(workers) if self._signalled_workers else recorded
-            if may_poll and (result := workers.wait(0)) is not None:
+            result = workers.wait(0) if may_poll else None
+            if result is not None or self._have_stopped():
                 # The signal may have reached a handler of the program's own, which exits with 0 long before the end.
-                if recorded and not result.is_failed() and not self._signalled_workers:
+                if recorded and not (result is not None and result.is_failed()) and not self._signalled_workers:
                     _report(participant.succeed())  # counts only if the program has finished meanwhile
                 break
             if CLOCK.now() > deadline:

@@ -104,6 +104,8 @@ class World:
         self._planned = isinstance(error, PlannedStop)
         if not self._planned and (isinstance(error, KeyboardInterrupt | SystemExit) or not is_peer_failure(error)):
             return False
+        if self._planned:
+            self._link.send(STOPPED)
         if not self._dismissed and (lack := self._kept.keep()):  # while the cluster is still finding out what has happened
             sys.stderr.write(f"raftkv: rank {os.environ['RANK']} has no state for the next world: {lack}\n")
         if not self._planned:
@@ -114,8 +116,6 @@ class World:
         """Offers the state, waits for the next world, and becomes a worker of it. Raises SystemExit if there is none."""
         if not self._dismissed:
             self._kept.offer()
-        if self._planned:
-            self._link.send(STOPPED)
         self._left.set()
         self._thread.join()
         if self._ended:
