@@ -55,18 +55,15 @@ SETTLE_S = 6
 
 
 class Job(ExitStack):
-    """The agents of one run, and for raftkv a cluster of three members."""
+    """The agents of one target."""
 
-    def __init__(self, target: str, checkpoints: Path | None) -> None:
+    def __init__(self, target: str, endpoints: str, checkpoints: Path | None) -> None:
         super().__init__()
         self._target = target
         self._folder = Path(self.enter_context(tempfile.TemporaryDirectory()))
         self._checkpoints = self.enter_context(tempfile.TemporaryDirectory(dir=checkpoints))
         self._agents: list[Process] = []
-        if target == "c10d":
-            self._endpoints = f"127.0.0.1:{self.enter_context(Ports()).take()}"
-        else:
-            self._endpoints = ",".join(self.enter_context(RaftkvCluster(self._folder / "cluster", size=3)).endpoints)
+        self._endpoints = f"127.0.0.1:{self.enter_context(Ports()).take()}" if target == "c10d" else endpoints
 
     def fill(self, agents: int) -> None:
         """Starts agents until this many run."""
@@ -84,7 +81,7 @@ class Job(ExitStack):
             backend, conf = "c10d", f"keep_alive_interval=1,is_host={int(not self._agents)}"
         command = [sys.executable, *PRELOADED, "-m", "torch.distributed.run"]
         command += ["--nnodes=2", "--max-restarts=100", "--local-addr=127.0.0.1", f"--rdzv-conf=last_call_timeout=1,{conf}"]
-        command += [f"--rdzv-backend={backend}", f"--rdzv-endpoint={self._endpoints}", "--rdzv-id=goodput"]
+        command += [f"--rdzv-backend={backend}", f"--rdzv-endpoint={self._endpoints}", f"--rdzv-id={self._target}"]
         command += () if self._target in {"c10d", "raftkv"} else PRELOADED
         return [*command, WORKER, self._checkpoints, self._target, *map(str, (HANG_S, STEP_S, SAVE_EVERY))]
 
@@ -134,7 +131,7 @@ class Job(ExitStack):
         if self._target == "c10d":
             return
         with BlockingClient(self._endpoints) as client:
-            history = client.rendezvous("goodput").history()
+            history = client.rendezvous(self._target).history()
         lost = ", ".join(f"{field.name} {seconds:.1f} s" for field, seconds in history.lost_by_cause.ListFields())
         print(f"{self._target}: {lost}", *(ended.reason for ended in history.rounds), sep="\n  ", file=sys.stderr)
 
@@ -164,7 +161,8 @@ def measure(targets: Sequence[str], faults: Sequence[str], interval_s: float, ch
         # The imports read both. Workers are forked only if their agents pass on the same values.
         os.environ.update(OMP_NUM_THREADS="1", TORCHINDUCTOR_CACHE_DIR=stack.enter_context(tempfile.TemporaryDirectory()))
         stack.enter_context(closing(PreloadedServer(MODULES)))
-        jobs = [stack.enter_context(Job(target, checkpoints)) for target in targets]
+        cluster = stack.enter_context(RaftkvCluster(Path(stack.enter_context(tempfile.TemporaryDirectory())), size=3))
+        jobs = [stack.enter_context(Job(target, ",".join(cluster.endpoints), checkpoints)) for target in targets]
         for job in jobs:
             job.fill(2)
             job.wait_for_first_step()

@@ -7,7 +7,8 @@ waits, as it would for a GPU. The weights and Adam's moments have 100 MB, and ev
 
 import time
 
-STARTED = [time.time()]  # noqa: TID251  # compared between processes
+TIMES = [time.time()]  # noqa: TID251  # compared between processes
+"""When the process has started and done its imports; empty after its first world."""
 
 import os
 import shutil
@@ -41,12 +42,11 @@ class Factorization(torch.nn.Module):  # type: ignore[misc]  # torch is not ther
         return (self.users(users) * self.items(items)).mean(1)
 
 
-def adam(model: torch.nn.Module) -> torch.optim.Optimizer:
-    """With its moments, which torch's checkpoints would otherwise create by a step with dense gradients."""
-    optimizer = torch.optim.SparseAdam(model.parameters())
-    for each in model.parameters():
-        optimizer.state[each] = {"step": 0, "exp_avg": torch.zeros_like(each), "exp_avg_sq": torch.zeros_like(each)}
-    return optimizer
+def accept_dense_gradients(optimizer: torch.optim.Optimizer, *_: object) -> None:
+    """Before torch loads a checkpoint into a new optimizer, it runs a step with dense zeros, which SparseAdam would reject."""
+    for each in optimizer.param_groups[0]["params"]:
+        if not each.grad.is_sparse:
+            each.grad = each.grad[:0].to_sparse(1).sparse_resize_(each.shape, 1, 1)
 
 
 def steps_without_raftkv(model: torch.nn.Module, optimizer: torch.optim.Optimizer, folder: Path, every: int) -> Iterator[int]:
@@ -68,13 +68,20 @@ def steps_without_raftkv(model: torch.nn.Module, optimizer: torch.optim.Optimize
             dist.barrier()
 
 
-def train(folder: Path, target: str, *, hang_s: float, step_s: float, save_every: int) -> None:
+def train(
+    model: torch.nn.Module,
+    optimizer: torch.optim.Optimizer,
+    folder: Path,
+    target: str,
+    *,
+    hang_s: float,
+    step_s: float,
+    save_every: int,
+) -> None:
     """Trains until it is stopped. The time at which a world is ready is also its name."""
-    entered = now()
-    started = STARTED.pop() if STARTED else entered
+    started, imported = TIMES or (now(), now())
+    TIMES.clear()
     dist.init_process_group("gloo")
-    model = Factorization()
-    optimizer = adam(model)
     if target == "c10d":
         dist.barrier()
         group = dist.new_group(timeout=timedelta(seconds=hang_s))  # its only way to detect a hang
@@ -85,7 +92,7 @@ def train(folder: Path, target: str, *, hang_s: float, step_s: float, save_every
     wrapper, world = DistributedDataParallel(model, process_group=group), ""
     for step in steps:
         if not world:
-            dist.all_reduce(times := torch.tensor([started, entered, now()], dtype=torch.float64), dist.ReduceOp.MAX)
+            dist.all_reduce(times := torch.tensor([started, imported, now()], dtype=torch.float64), dist.ReduceOp.MAX)
             world = f"{times[2]:.3f}"
             say(f"world {world} from {step} started {times[0]:.3f} imported {times[1]:.3f}")
         time.sleep(step_s)
@@ -116,4 +123,8 @@ if __name__ == "__main__":
         from raftkv.torch.worlds import in_each_world
 
         train = in_each_world(train)
-    train(Path(folder), target, hang_s=float(hang_s), step_s=float(step_s), save_every=int(save_every))
+    TIMES.append(now())
+    model = Factorization()
+    optimizer = torch.optim.SparseAdam(model.parameters())
+    optimizer.register_step_pre_hook(accept_dense_gradients)
+    train(model, optimizer, Path(folder), target, hang_s=float(hang_s), step_s=float(step_s), save_every=int(save_every))
