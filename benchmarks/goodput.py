@@ -22,6 +22,7 @@ from collections.abc import Sequence
 from contextlib import ExitStack, closing, suppress
 from itertools import cycle, islice, pairwise
 from pathlib import Path
+from typing import NamedTuple
 
 from benchmarks import kills
 from benchmarks.goodput_account import Account, account, worlds_in
@@ -54,14 +55,22 @@ SETTLE_S = 6
 """From the start of the last job to the first fault."""
 
 
+class Folders(NamedTuple):
+    """None: a temporary one."""
+
+    checkpoints: Path | None
+    logs: Path | None
+
+
 class Job(ExitStack):
     """The agents of one target."""
 
-    def __init__(self, target: str, endpoints: str, checkpoints: Path | None) -> None:
+    def __init__(self, target: str, endpoints: str, folders: Folders) -> None:
         super().__init__()
         self._target = target
-        self._folder = Path(self.enter_context(tempfile.TemporaryDirectory()))
-        self._checkpoints = self.enter_context(tempfile.TemporaryDirectory(dir=checkpoints))
+        self._folder = (folders.logs or Path(self.enter_context(tempfile.TemporaryDirectory()))) / target
+        self._folder.mkdir(parents=True)
+        self._checkpoints = self.enter_context(tempfile.TemporaryDirectory(dir=folders.checkpoints))
         self._agents: list[Process] = []
         self._endpoints = f"127.0.0.1:{self.enter_context(Ports()).take()}" if target == "c10d" else endpoints
 
@@ -154,7 +163,7 @@ def _kill(agent: Process) -> None:
     agent.end()
 
 
-def measure(targets: Sequence[str], faults: Sequence[str], interval_s: float, checkpoints: Path | None) -> list[list[Account]]:
+def measure(targets: Sequence[str], faults: Sequence[str], interval_s: float, folders: Folders) -> list[list[Account]]:
     """For each target: the account of the interval of each fault."""
     turn_s = interval_s / len(targets)
     with ExitStack() as stack:
@@ -162,7 +171,7 @@ def measure(targets: Sequence[str], faults: Sequence[str], interval_s: float, ch
         os.environ.update(OMP_NUM_THREADS="1", TORCHINDUCTOR_CACHE_DIR=stack.enter_context(tempfile.TemporaryDirectory()))
         stack.enter_context(closing(PreloadedServer(MODULES)))
         cluster = stack.enter_context(RaftkvCluster(Path(stack.enter_context(tempfile.TemporaryDirectory())), size=3))
-        jobs = [stack.enter_context(Job(target, ",".join(cluster.endpoints), checkpoints)) for target in targets]
+        jobs = [stack.enter_context(Job(target, ",".join(cluster.endpoints), folders)) for target in targets]
         for job in jobs:
             job.fill(2)
             job.wait_for_first_step()
@@ -229,12 +238,14 @@ def main() -> None:
     parser.add_argument("--interval", type=float, default=60, help="seconds from one fault to the next (60)")
     parser.add_argument("--targets", nargs="+", choices=TARGETS, default=list(TARGETS))
     parser.add_argument("--checkpoints", type=Path, help="folder for the checkpoints, 400 MB for each target (a temporary one)")
+    parser.add_argument("--logs", type=Path, help="a new folder in which to keep the logs of the agents")
     parser.add_argument("--write", action="store_true", help="insert the tables into docs/torch.md")
     options = parser.parse_args()
     faults = list(islice(cycle(FAULTS), options.faults))
+    folders = Folders(options.checkpoints, options.logs)
     place = "" if options.checkpoints is None else f"; checkpoints in {options.checkpoints}"
     head = f"{len(faults)} faults, {options.interval:g} s apart{place}; {os.cpu_count()} CPUs, load {os.getloadavg()[0]:.1f} at the beginning."
-    measured = dict(zip(options.targets, measure(options.targets, faults, options.interval, options.checkpoints), strict=True))
+    measured = dict(zip(options.targets, measure(options.targets, faults, options.interval, folders), strict=True))
     for target, accounts in measured.items():
         print(
             f"{target}:",

@@ -49,6 +49,18 @@ def accept_dense_gradients(optimizer: torch.optim.Optimizer, *_: object) -> None
             each.grad = each.grad[:0].to_sparse(1).sparse_resize_(each.shape, 1, 1)
 
 
+def average_rows(group: dist.ProcessGroup, bucket: dist.GradBucket) -> torch.futures.Future[torch.Tensor]:
+    """DDP's hook for a sparse gradient. All workers have BATCH rows, so one collective is enough, where gloo's own needs three."""
+    gradient = bucket.buffer()
+    mine = torch.cat([gradient._indices().T, gradient._values()], 1)  # noqa: SLF001  # it is not coalesced
+    dist.all_gather(parts := [torch.empty_like(mine) for _ in range(dist.get_world_size())], mine, group)
+    rows, result = torch.cat(parts), torch.futures.Future()
+    result.set_result(
+        torch.sparse_coo_tensor(rows[:, :1].T.long(), rows[:, 1:] / len(parts), gradient.shape, check_invariants=True)
+    )
+    return result
+
+
 def steps_without_raftkv(model: torch.nn.Module, optimizer: torch.optim.Optimizer, folder: Path, every: int) -> Iterator[int]:
     """As `checkpoint.steps`, without planned stops."""
 
@@ -90,6 +102,7 @@ def train(
         group, state = None, checkpoint.state_of(model, optimizer)
         steps = checkpoint.steps(state, folder, total=10**9, every=save_every, keep=KEEP, survivors_save=target == "save")
     wrapper, world = DistributedDataParallel(model, process_group=group), ""
+    wrapper.register_comm_hook(group, average_rows)
     for step in steps:
         if not world:
             dist.all_reduce(times := torch.tensor([started, imported, now()], dtype=torch.float64), dist.ReduceOp.MAX)

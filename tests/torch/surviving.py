@@ -11,7 +11,6 @@ import signal
 import sys
 import time
 import weakref
-from contextlib import nullcontext
 from pathlib import Path
 
 import torch
@@ -91,8 +90,7 @@ def main():
     state = checkpoint.state_of(model, optimizer, scheduler=scheduler)
     saving = {"every": 10**6 if STEPS else 25, "keep": 2, "survivors_save": MODE == "save"}
     loop = checkpoint.steps(state, FOLDER / "checkpoints", total=STEPS or 10**6, loader=loader, **saving)
-    with loop if MODE == "save" else nullcontext():
-        train(loop, wrapper, optimizer, scheduler)
+    train(loop, wrapper, optimizer, scheduler)
     digest = hashlib.sha256(b"".join(each.detach().numpy().tobytes() for each in model.parameters())).hexdigest()
     say(f"weights {digest} after {scheduler.last_epoch}")
     dist.barrier()
