@@ -221,6 +221,9 @@ class Meddler(WireClient):
                     action(node)
 
     def _read(self, node: NodeInstance, activity: str, path: str, request: Message) -> None:
+        if not node.replica.has_state:  # the call waits for the first snapshot, and is no activity yet
+            self._send(node, path, request)
+            return
         requested = self._activities.requested
         reply: Any = node.methods[path].handler(request, Call(path, body=request.SerializeToString()))
         requested[node, activity] += 1
