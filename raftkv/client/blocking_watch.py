@@ -36,7 +36,7 @@ class BlockingWatch(BlockingBlock[Watch]):
 
     @property
     def revision(self) -> int:
-        """All changes up to this revision have been received; a new watch can continue from the next one."""
+        """All changes up to this revision have been read from the watch; a new watch can continue from the next one."""
         return self._inner.revision
 
     def next(self, *, timeout: float | None = None) -> WatchBatch | None:
@@ -55,7 +55,7 @@ class BlockingWatch(BlockingBlock[Watch]):
     def events(self) -> Iterator[kv.Event]:
         """Iterates over single events instead of batches."""
         for batch in self:
-            yield from batch.events
+            yield from self._inner._opened().one_by_one(batch)
 
 
 class BlockingLease(BlockingBlock[HeldLease]):

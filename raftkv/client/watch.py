@@ -106,7 +106,7 @@ class Watch:
 
     @property
     def revision(self) -> int:
-        """All changes up to this revision have been received; a new watch can continue from the next one."""
+        """All changes up to this revision have been read from the watch; a new watch can continue from the next one."""
         return self._opened().revision
 
     def request_progress(self) -> None:
@@ -137,7 +137,7 @@ class Watch:
     async def events(self) -> AsyncIterator[kv.Event]:
         """Iterates over single events instead of batches."""
         async for batch in self:
-            for event in batch.events:
+            for event in self._opened().one_by_one(batch):
                 yield event
 
     async def _newest(self) -> rpc.ResponseHeader:

@@ -60,6 +60,14 @@ def test_tree_cache_is_a_mapping_with_revisions(endpoint: str, prefix: str) -> N
             assert cache.revision >= cache.entry(key).mod_revision == revision
 
 
+def test_watch_keeps_the_events_that_an_iteration_has_left(endpoint: str, prefix: str) -> None:
+    with BlockingClient(endpoint, timeout=30.0) as client:
+        first, second = (client.put(f"{prefix}k", value).header.revision for value in "12")
+        with client.watch(f"{prefix}k", start_revision=first) as watch:
+            assert (next(watch.events()).kv.value, watch.revision < second) == (b"1", True)
+            assert [event.kv.value for event in watch.next(timeout=30.0).events] == [b"2"]
+
+
 def test_calls_return_responses_and_raise_errors(endpoint: str, prefix: str) -> None:
     with BlockingClient(endpoint, timeout=30.0) as client:
         client.put(f"{prefix}k", "v")

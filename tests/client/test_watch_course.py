@@ -1,6 +1,7 @@
 """Watches while streams break, nodes fail and readers are slow, under virtual time."""
 
 import asyncio
+from contextlib import aclosing
 
 import pytest
 
@@ -262,6 +263,38 @@ def test_lagging_node_is_not_taken_for_a_restored_backup() -> None:
             await asyncio.sleep(5.0)
             cluster.behind = 0
             cluster.change(b"k")
+            assert await revisions(watch, 1) == [3]
+
+    run(main())
+
+
+def test_new_watch_from_the_revision_of_a_watch_gets_its_unread_events() -> None:
+    async def main() -> None:
+        cluster = ClusterInMemory()
+        async with cluster.client() as client:
+            async with client.watch("k") as watch:
+                for key in (b"k", b"k", b"k", b"other"):
+                    cluster.change(key)
+                await asyncio.sleep(2 * PROGRESS_INTERVAL_S)
+                assert watch.revision == 1
+                assert (await revisions(watch, 1), watch.revision) == ([2], 2)
+            async with client.watch("k", start_revision=watch.revision + 1) as continued:
+                await asyncio.sleep(2 * PROGRESS_INTERVAL_S)
+                assert (await revisions(continued, 2), continued.revision) == ([3, 4], 5)
+
+    run(main())
+
+
+def test_events_that_an_iteration_leaves_of_a_batch_stay_unread() -> None:
+    async def main() -> None:
+        cluster = ClusterInMemory()
+        async with cluster.client() as client, client.watch("k") as watch:
+            cluster.change(b"k", count=3)
+            cluster.change(b"k")
+            for _ in range(2):
+                async with aclosing(watch.events()) as events:
+                    assert ((await anext(events)).kv.mod_revision, watch.revision) == (2, 1)
+            assert (await revisions(watch, 1), watch.revision) == ([2], 2)
             assert await revisions(watch, 1) == [3]
 
     run(main())

@@ -11,7 +11,7 @@ buffered. Until then the server's history keeps the events.
 
 import asyncio
 from collections import deque
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
 from enum import Enum
 from typing import NamedTuple
 
@@ -112,6 +112,13 @@ class WatchBatch(NamedTuple):
     """The header of the server's response. Its revision is that of the server's store, which may be ahead of this batch."""
 
 
+class _Buffered(NamedTuple):
+    batch: WatchBatch
+    size: int
+    revision: int
+    """The watch's position behind the batch. It is lower than the batch's revision if that was uncertain."""
+
+
 class SubscriptionState(Enum):
     """See the diagram at the top of the module."""
 
@@ -149,7 +156,12 @@ class Subscription:
         self._on_room = on_room
         self._position = WatchPosition(create.start_revision)
         self._buffer_bytes = buffer_bytes
-        self._batches: deque[tuple[WatchBatch, int]] = deque()
+        self._batches: deque[_Buffered] = deque()
+        self._read = create.start_revision - 1
+        """The position behind the batches that the reader has taken."""
+        self._begun: WatchBatch
+        self._rest: list[kv.Event] = []
+        """The events of `_begun` that `one_by_one` has not returned yet, the next one last."""
         self._size = 0
         self._updated = asyncio.Event()
         self._error: RaftKVError | None = None
@@ -185,6 +197,7 @@ class Subscription:
         """Called when the server has created the watch."""
         self.state = SubscriptionState.LIVE
         self._position.created(header.revision, cluster_id=header.cluster_id)
+        self._follow_position()
         self._was_created = True
         self.established.set()
 
@@ -202,6 +215,7 @@ class Subscription:
         """Called when the server has delivered everything up to the header's revision; see `WatchPosition.progress`."""
         if self._position.progress(header.revision, certain=certain) and not silent:
             self._put(WatchBatch(header.revision, [], header), header.ByteSize())
+        self._follow_position()
 
     def end(self, error: RaftKVError | None) -> None:
         """Ends the watch. The reader gets the buffered batches first, then the error or the end of the iteration."""
@@ -215,8 +229,9 @@ class Subscription:
 
     @property
     def revision(self) -> int:
-        """Everything up to this revision has been buffered or read; -1: the watch has not been created yet."""
-        return self._position.next - 1
+        """The reader has got every change up to this revision; -1: the watch has not been created yet. For any thread."""
+        unread = self._rest[-1:]
+        return unread[0].kv.mod_revision - 1 if unread else self._read
 
     def check_created(self) -> None:
         """Raises the error if the watch was never created. Later errors go to the reader, after the buffered batches."""
@@ -225,6 +240,10 @@ class Subscription:
 
     async def next(self) -> WatchBatch | None:
         """Returns the next batch, or None if the watch was closed. Raises the error that ended it. Cancellation loses no batch."""
+        if self._rest:
+            events = self._rest[::-1]
+            self._rest.clear()
+            return self._begun._replace(events=events)
         while not self._batches:
             if self.state is SubscriptionState.ENDED:
                 if self._error is not None:
@@ -232,15 +251,27 @@ class Subscription:
                 return None
             self._updated.clear()
             await self._updated.wait()
-        batch, size = self._batches.popleft()
+        batch, size, self._read = self._batches.popleft()
         self._size -= size
+        self._follow_position()
         if self.state is SubscriptionState.LAGGING and self._half_empty():
             self.state = SubscriptionState.WAITING
             self._on_room(self)
         return batch
 
+    def one_by_one(self, batch: WatchBatch) -> Iterator[kv.Event]:
+        """Iterates over the batch that `next` has just returned. The events that the reader leaves are the next batch."""
+        self._begun = batch
+        rest = self._rest = batch.events[::-1]
+        while rest:
+            yield rest.pop()
+
+    def _follow_position(self) -> None:
+        if not self._batches:
+            self._read = self._position.next - 1
+
     def _put(self, batch: WatchBatch, size: int) -> None:
-        self._batches.append((batch, size))
+        self._batches.append(_Buffered(batch, size, self._position.next - 1))
         self._size += size
         self._updated.set()
 
