@@ -1,4 +1,4 @@
-"""The workers of test_survivors.py: `surviving.py FOLDER {stay | stay-outside | save} [STEPS]`. DDP, Adam and a scheduler.
+"""The workers of test_survivors.py: `surviving.py FOLDER {stay | stay-outside | stay-async | save} [STEPS]`. DDP, Adam and a scheduler.
 
 A file `MOMENT-RANK` in the folder makes that rank fail once at that moment, in the way that the file names. Without STEPS the training
 goes on until there is a file `finish`.
@@ -15,6 +15,7 @@ from pathlib import Path
 
 import torch
 import torch.distributed as dist
+import torch.distributed.checkpoint as dcp
 from torch.nn.parallel import DistributedDataParallel
 from torch.utils.data import DataLoader, TensorDataset
 
@@ -23,6 +24,7 @@ from raftkv.torch.agreement import any_worker
 from raftkv.torch.worlds import in_each_world
 
 FOLDER, MODE, STEPS = Path(sys.argv[1]), sys.argv[2], int(sys.argv[3]) if sys.argv[3:] else None
+EVERY = 2 if MODE == "stay-async" else 25
 WRAPPERS = weakref.WeakSet()
 
 
@@ -37,6 +39,8 @@ def at(moment):
         order.unlink()
         if fault == "raise":
             raise ValueError("a fault of the program")
+        if fault == "barrier":  # with no other worker in it
+            dist.barrier()
         time.sleep({"hang": 3600, "late kill": 1}.get(fault, 0))
         os.kill(os.getpid(), signal.SIGKILL)
 
@@ -88,7 +92,12 @@ def main():
     data = TensorDataset(inputs, inputs.sum(1, keepdim=True).sin())
     loader = DataLoader(data, batch_sampler=checkpoint.ElasticSampler(data, global_batch=16))
     state = checkpoint.state_of(model, optimizer, scheduler=scheduler)
-    saving = {"every": 10**6 if STEPS else 25, "keep": 2, "survivors_save": MODE == "save"}
+    saving = {
+        "every": 10**6 if STEPS else EVERY,
+        "keep": 2,
+        "survivors_save": MODE == "save",
+        "async_save": MODE == "stay-async",
+    }
     loop = checkpoint.steps(state, FOLDER / "checkpoints", total=STEPS or 10**6, loader=loader, **saving)
     train(loop, wrapper, optimizer, scheduler)
     digest = hashlib.sha256(b"".join(each.detach().numpy().tobytes() for each in model.parameters())).hexdigest()
@@ -99,6 +108,7 @@ def main():
 
 gc.disable()  # an old DDP must not depend on the luck of a collection
 kept_state.Copy.send = before("send", kept_state.Copy.send)
+dcp.save = before("save", dcp.save)
 dist.recv = before("receive", dist.recv)
 OUTSIDE = build() if MODE == "stay-outside" else None
 (main if MODE == "save" else in_each_world(main))()

@@ -112,7 +112,9 @@ def undisturbed(job_of, steps):
 
 
 @pytest.mark.timeout(campaign(300, 1800))
-@pytest.mark.parametrize(("mode", "seed"), campaign([("stay-outside", 1)], [("stay-outside", 1), ("stay", 2), ("stay", 3)]))
+@pytest.mark.parametrize(
+    ("mode", "seed"), campaign([("stay-outside", 1)], [("stay-outside", 1), ("stay", 2), ("stay-async", 3)])
+)
 def test_survivors_stay_through_faults_and_end_with_the_weights_of_an_undisturbed_run(job_of, cluster, mode, seed):
     with job_of(mode=mode, options=TWO_BY_TWO) as job:
         job.start(2)
@@ -218,6 +220,25 @@ def test_without_a_survivor_in_time_the_last_checkpoint_counts(job_of):
         os.kill(old[1].pid, signal.SIGKILL)
         new = job.world(after=old[0].round)
         assert (set(pids(old)) & set(pids(new)), new[0].first % 25, new[0].first > 0) == (set(), 0, True)
+
+
+@in_full_campaign
+def test_survivors_repeat_the_last_save_if_a_failure_has_interrupted_it(job_of):
+    with job_of(mode="stay", options=TWO_BY_TWO, steps=3) as job:
+        job.order("save", 1)
+        job.start(2)
+        assert (job.finish()[1], job.said(r"after step (\d+) from memory"), job.rendezvous.latest().step) == (3, ["3"], 3)
+
+
+@in_full_campaign
+def test_model_that_is_ahead_of_every_state_is_not_taken_for_a_new_one(job_of):
+    with job_of(mode="stay-outside", options=TWO_BY_TWO, steps=3) as job:
+        for rank, fault in enumerate(["late kill", "barrier", "barrier", "barrier"]):
+            job.order("optimizer", rank, fault)
+        job.start(2)
+        result = job.finish()
+        assert len(job.said("step 1 was interrupted after optimizer.step")) == 3
+    assert undisturbed(job_of, 3) == result
 
 
 def test_program_and_command_of_the_guide(endpoints, environment, tmp_path):
