@@ -219,7 +219,7 @@ MUTANTS = (
         "RocksEngine.switch_generation",
         "self._sync()",
         "",
-        ("tests:tests/server/storage/test_engine_contract.py", "tests:tests/server/storage"),
+        ("tests:tests/server/storage/test_rocks.py",),  # test_power_loss.py runs RocksDB in a process without the planted bug
     ),
     _one(
         "D13",
