@@ -14,17 +14,7 @@ CASE = "case.json"
 
 
 def write_report(folder: Path, case: Case, result: SeedResult) -> None:
-    """Writes these files. `result` must have its history and its log (`Case.run(keep=True)`).
-
-    case.json       for `raftkv-chaos sim --case`
-    verdict.json    the violation, and statistics of the run
-    faults.txt      the schedule as text
-    history.jsonl   the clients' operations, for `raftkv-jepsen check`
-    log.jsonl       the committed log, for its `--log`
-    nodes.log       the log lines of nodes and clients, and the faults, in virtual time
-    messages.log    the messages of Raft, as they were sent
-    report.html     the operations, the leader and the faults on a time line, open at the failure
-    """
+    """Writes the files that docs/chaos.md describes. `result` must have its history and its log (`Case.run(keep=True)`)."""
     folder.mkdir(parents=True, exist_ok=True)
     (folder / CASE).write_text(case.to_json() + "\n", encoding="utf-8")
     (folder / "verdict.json").write_text(json.dumps(_verdict(case, result, folder), indent=1) + "\n", encoding="utf-8")

@@ -88,10 +88,10 @@ def request_message(f: str, fields: Fields) -> Message:  # noqa: PLR0911 (one fo
     raise AssertionError(f"unknown request {f}")
 
 
-def _compare(key: str, target: str, result: str, operand: Any) -> rpc.Compare:
+def _compare(key: str, target: str, result: str, operand: Any, range_end: str = "") -> rpc.Compare:
     number, field = _TARGET_NUMBERS[target]
     value = to_bytes(operand) if target == "value" else operand
-    operands: dict[str, Any] = {field: value}
+    operands: dict[str, Any] = {field: value, "range_end": to_bytes(range_end)}
     return rpc.Compare(key=to_bytes(key), target=number, result=_RESULT_NUMBERS[result], **operands)
 
 

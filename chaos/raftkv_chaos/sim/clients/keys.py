@@ -54,31 +54,29 @@ class KeyClient(Program):
         if found is None or "kvs" not in found:
             return
         mod = found["kvs"][0][3] if found["kvs"] else 0
-        await self.do(
-            "txn",
-            {
-                "compare": ((key, "mod", "=", mod),),
-                "success": (("put", {"key": key, "value": self.unique()}),),
-                "failure": (("range", {"key": key}),),
-            },
-        )
+        put, read = ("put", {"key": key, "value": self.unique()}), ("range", {"key": key})
+        compare = (key, "mod", "=", mod) if self.rng.random() < 0.7 else self._comparison()
+        await self.do("txn", {"compare": (compare,), "success": (put,), "failure": (read,)})
+
+    def _comparison(self) -> tuple[object, ...]:
+        """Returns one of any kind, about one key or all keys."""
+        rng = self.rng
+        operands = {"value": self.unique(), "version": rng.randint(0, 6), "lease": rng.randint(0, 1)}
+        target = rng.choice((*operands, "create", "mod"))
+        condition = target, rng.choice(("=", "!=", "<", ">")), operands.get(target, self.seen - rng.randrange(8))
+        return (self.key(), *condition) if rng.random() < 0.5 else (PREFIX, *condition, PREFIX_END)
 
     async def _transaction(self) -> None:
         keys = [f"{PREFIX}{number}" for number in range(self.traffic.keys)]
         chosen = self.rng.sample(keys, min(len(keys), self.rng.randint(1, 3)))
         first = chosen[0]
         success = tuple(("put", {"key": key, "value": self.unique()}) for key in chosen)
-        inner = ("txn", {"compare": ((first, "version", ">", 1),), "success": (("range", {"key": first}),), "failure": ()})
+        inner = ("txn", {"compare": (self._comparison(),), "success": (("range", {"key": first}),), "failure": ()})
         reads = (("range", {"key": PREFIX, "range_end": PREFIX_END}),)
         drop = (("delete", {"key": first}),) if self.rng.random() < 0.3 else reads
-        await self.do(
-            "txn",
-            {
-                "compare": ((first, "version", "<", self.rng.randint(0, 6)),),
-                "success": reads + success + ((inner,) if self.rng.random() < 0.3 else ()),
-                "failure": drop,
-            },
-        )
+        compare = tuple(self._comparison() for _ in range(self.rng.choice((1, 1, 2))))
+        steps = reads + success + ((inner,) if self.rng.random() < 0.3 else ())
+        await self.do("txn", {"compare": compare, "success": steps, "failure": drop})
 
     async def _delete(self) -> None:
         await self.do("delete", {"key": self.key()}, previous=self.rng.random() < 0.3)

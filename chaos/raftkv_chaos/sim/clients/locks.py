@@ -2,7 +2,7 @@
 
 two holders   programs never believe at the same moment that they hold what excludes each other. A paused program counts with
               what it would believe if it continued now
-queue         an item is never lost, never invented, and never claimed after it was done
+queue         an item is never lost, never invented, and never claimed after it was done or after its last attempt
 """
 
 import asyncio
@@ -28,7 +28,7 @@ CAMPAIGN = Method("/v3electionpb.Election/Campaign", election.CampaignResponse)
 PROCLAIM = Method("/v3electionpb.Election/Proclaim", election.ProclaimResponse)
 RESIGN = Method("/v3electionpb.Election/Resign", election.ResignResponse)
 MUTEX, OFFICE, RESOURCE, QUEUE = "mutex", "office", "resource", "queue"
-TTL_S = 2
+TTL_S, MAX_ATTEMPTS = 2, 2
 WAIT_TIMEOUT_S = 4.0
 """The timeout for acquiring a lock or winning an election."""
 HOLD_TIMES_S = (0.0, 0.1, 0.1, 1.0, 3.0)
@@ -197,7 +197,7 @@ class QueueWorker(Holder):
     kind = "queue"
 
     async def hold(self) -> None:
-        queue, shared = self.client.queue(QUEUE, ttl=TTL_S, max_attempts=2), self.holdings
+        queue, shared = self.client.queue(QUEUE, ttl=TTL_S, max_attempts=MAX_ATTEMPTS), self.holdings
         if self.rng.random() < 0.5:
             item = to_bytes(f"<{self.unique()}>")
             shared.items[item] = False
@@ -208,8 +208,10 @@ class QueueWorker(Holder):
         job = await queue.claim(timeout=1.0)
         if job.value not in shared.items or shared.done_at.get(job.value, began) < began:
             raise ViolationError("queue", f"{self.process} has claimed {job.value!r}, which was done or never put")
+        if job.attempt > MAX_ATTEMPTS:
+            raise ViolationError("queue", f"{job.value!r} gets attempt {job.attempt} of {MAX_ATTEMPTS}")
         await self.use(to_text(job.value), job)
-        if self.rng.random() < 0.3:
+        if self.rng.random() < 0.6:
             await self.rng.choice((job.failed, job.release))()
             return
         shared.done_at.setdefault(job.value, float("inf"))

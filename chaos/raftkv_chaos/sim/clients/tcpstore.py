@@ -169,7 +169,22 @@ class StoreUser(Program):
             one.send(Query.QUEUE_POP, [f"{key}q"])
             if not await one.number() or await one.value() != "first":
                 raise ViolationError("tcpstore wait", f"the queue {key}q has lost its first item after a wait")
+            await self._race(one, other, f"{key}r")
             await asyncio.sleep(self.rng.expovariate(1 / 3.0))
+
+    async def _race(self, one: StoreConnection, other: StoreConnection, key: str) -> None:
+        """Both add to a number at once. Then one reads keys while the other sets them together."""
+        one.send(Query.ADD, [key], number=1)
+        other.send(Query.ADD, [key], number=2)
+        if (sums := [await one.number(), await other.number()]) not in ([1, 3], [3, 2]):
+            raise ViolationError("tcpstore", f"adding 1 and 2 to the new key {key} returns {sums}")
+        keys = [key + each for each in KEYS]
+        for value in "1234":
+            other.send(Query.MULTI_SET, keys, [value] * len(keys))
+            await asyncio.sleep(self.rng.uniform(0.0, RACE_S))
+            one.send(Query.MULTI_GET, keys)
+            if len(values := {await one.value() for _ in keys}) > 1:
+                raise ViolationError("tcpstore", f"{keys} are only set together, but a read returns {sorted(values)}")
 
     async def _set_keys(self, connection: StoreConnection) -> None:
         shared, wanted = self.handovers, asyncio.Event()
