@@ -102,8 +102,9 @@ def test_a_wait_that_misses_a_put_is_found(monkeypatch):
         ),
         TRAINING,
     )
-    result = run_seed(seed, workload=TRAINING, nodes=1, kinds=(), duration_s=1.0)
+    result = run_seed(seed, workload=TRAINING, nodes=1, kinds=(), duration_s=1.0, keep=True)
     assert result.found_by == "program hangs", str(result)
+    assert re.search(r"waits in StoreUser._wait_for_keys:\d+ > StoreConnection.wait:", result.node_logs)
     assert "waits for the keys" in result.text
 
 

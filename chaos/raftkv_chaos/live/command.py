@@ -37,18 +37,8 @@ RATE, GAME_DAY_RATE = 100.0, 20.0
 CLIENT_SETTINGS = {"cacert", "cert", "key", "insecure_skip_tls_verify", "insecure_transport", "user", "password"}
 CLIENT_SETTINGS |= {"dial_timeout", "command_timeout"}
 """The options of `raftkv` that a game day takes, with their variables. RAFTKV_ENDPOINTS never starts a game day."""
-LOCAL_ONLY = {
-    "target",
-    "nodes",
-    "nemeses",
-    "seed",
-    "initial_state",
-    "server_options",
-    "schedule",
-    "network",
-    "rounds",
-    "keep_data",
-}
+LOCAL_ONLY = {"target", "nodes", "nemeses", "seed", "initial_state", "server_options", "schedule", "network", "rounds"}
+LOCAL_ONLY |= {"keep_data"}
 
 EXAMPLES = """
 \b

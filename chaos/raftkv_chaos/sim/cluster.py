@@ -10,6 +10,7 @@ import random
 from collections import Counter
 from collections.abc import Callable, Iterable
 from contextlib import suppress
+from traceback import format_exception
 from typing import Protocol
 
 from raftkv.config import ServerConfig
@@ -205,6 +206,7 @@ class SimCluster:
             self.end(instance.number, power=False)
             return
         if not isinstance(error, StorageError) or instance.number not in self.faulty_disks:
+            self.note("exception", "".join(format_exception(error)))
             self.report(ViolationError("node failed", f"node {instance.number}: {type(error).__name__}: {error}"))
             return
         self.injected["disk failed"] += 1

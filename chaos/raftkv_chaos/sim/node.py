@@ -88,11 +88,7 @@ class ProcessTasks(asyncio.TaskGroup):
         self._stopped = False
 
     def create_task(
-        self,
-        coro: Generator[Any, None, T] | Coroutine[Any, Any, T],
-        *,
-        name: str | None = None,
-        context: Any = None,
+        self, coro: Generator[Any, None, T] | Coroutine[Any, Any, T], *, name: str | None = None, context: Any = None
     ) -> asyncio.Task[T]:
         """Starts a task on this machine."""
         task = self._eventloop.create_task(coro, name=name, context=context or self._context.copy())
@@ -309,12 +305,7 @@ class _TrainingServices:
 
 
 def _methods(
-    replica: Replica,
-    time: MachineTime,
-    knobs: Knobs,
-    rng: random.Random,
-    *,
-    training: _TrainingServices,
+    replica: Replica, time: MachineTime, knobs: Knobs, rng: random.Random, *, training: _TrainingServices
 ) -> dict[str, RpcMethod]:
     """Returns all gRPC methods of a real node, by path."""
     tokens = SimpleTokenProvider(time.now, 300.0)

@@ -119,6 +119,16 @@ class ClientProcess(asyncio.AbstractEventLoop):
         task.add_done_callback(self._tasks.pop)
         return task
 
+    def note_waits(self) -> None:
+        """Logs where each task waits."""
+        for task in self._tasks:
+            awaited: Any = task.get_coro()
+            places = []
+            while frame := getattr(awaited, "cr_frame", None):
+                places.append(f"{frame.f_code.co_qualname}:{frame.f_lineno}")
+                awaited = awaited.cr_await
+            self._cluster.note(self.name, f"waits in {' > '.join(places)}")
+
     def get_debug(self) -> bool:
         return False
 

@@ -16,6 +16,7 @@ import zlib
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
+from traceback import format_exception, walk_tb
 from typing import Any
 
 from raftkv_chaos.faults import ClockFault
@@ -274,6 +275,7 @@ class _Run:
             while not program.finished:
                 if self._cluster.now() > deadline:
                     text = f"{program.process} still waits for {program.waits_for}, {FINISH_S:.0f} s after the cluster has recovered"
+                    program.loop.note_waits()
                     raise ViolationError("program hangs", text)
                 await asyncio.sleep(0.1)
 
@@ -383,10 +385,8 @@ class _Run:
         if isinstance(error, ViolationError):
             self._report(error)
         elif error is not None:
-            where = error.__traceback__
-            while where is not None and where.tb_next is not None:
-                where = where.tb_next
-            place = "" if where is None else f" in {where.tb_frame.f_code.co_qualname}"
+            self._cluster.note("exception", "".join(format_exception(error)))
+            place = "".join(f" in {frame.f_code.co_qualname}" for frame, _ in list(walk_tb(error.__traceback__))[-1:])
             self._report(ViolationError("exception", f"{type(error).__name__}: {error}{place}"))
 
     # --- the verdict -----------------------------------------------------------------------------------------------
@@ -463,8 +463,4 @@ class _Run:
         }
 
     def _figures(self) -> dict[str, float]:
-        return {
-            "virtual_s": self._now,
-            "recovery_s": self._cluster.recovery_s,
-            "longest_gap_s": self._recorder.longest_gap_s,
-        }
+        return {"virtual_s": self._now, "recovery_s": self._cluster.recovery_s, "longest_gap_s": self._recorder.longest_gap_s}

@@ -137,12 +137,7 @@ def _result_fields(f: str, response: Any) -> Fields:
     return result
 
 
-_NESTED = {
-    "response_range": "range",
-    "response_put": "put",
-    "response_delete_range": "delete",
-    "response_txn": "txn",
-}
+_NESTED = {"response_range": "range", "response_put": "put", "response_delete_range": "delete", "response_txn": "txn"}
 
 
 def _nested_responses(responses: Iterable[rpc.ResponseOp]) -> Iterator[Fields]:
