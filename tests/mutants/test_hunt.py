@@ -83,6 +83,12 @@ def test_a_failure_that_the_bug_has_not_caused_is_no_find(worker, result_of):
     assert search([mutant("R3")], SearchBudget(), {})[0].find is None
 
 
+def test_a_search_goes_on_after_a_seed_that_also_fails_without_the_bug(worker):
+    worker(lambda hunt: HuntResult(1, 1.0, "failed" if hunt.edits or hunt.first_seed == 0 else ""))
+    (outcome,) = search([replace(mutant("R3"), finders=("sim",))], SearchBudget(seeds=9), {})
+    assert (outcome.false_finds[0].seed, outcome.find.seed) == (0, 1)
+
+
 def test_an_interrupted_campaign_keeps_its_results_and_is_resumed(worker, monkeypatch, tmp_path):
     def result_of(hunt):
         if len(hunts) == 3:

@@ -12,6 +12,9 @@ from raftkv_chaos.mutants.finders import KINDS, TESTS, kind_of
 from raftkv_chaos.mutants.hunt import ROOT, Hunt, HuntResult
 from raftkv_chaos.mutants.mutant import Mutant
 
+MAX_FALSE_FINDS = 5
+"""A search goes on after a seed that also fails without the mutant, unless there are so many."""
+
 
 class CampaignError(Exception):
     """A worker process has failed."""
@@ -116,11 +119,14 @@ async def _search(worker: Process, hunt: Hunt, outcome: MutantOutcome, passes: d
     elif result.what:
         find = Find(hunt.finder, hunt.first_seed + result.seeds - 1, result.what)
         if (key := (find.finder, find.seed)) not in passes:
-            passes[key] = not (await _run(worker, Hunt((), *key, 1, hunt.seed_s, hunt.total_s))).what
+            passes[key] = not (await _run(worker, Hunt((), *key, 1, hunt.seed_s, hunt.seed_s))).what
         if passes[key]:
             outcome.find = find
         else:
             outcome.false_finds.append(find)
+            seeds, total_s = hunt.seeds - result.seeds, hunt.total_s - result.seconds
+            if seeds > 0 and total_s > 0 and len(outcome.false_finds) < MAX_FALSE_FINDS:
+                await _search(worker, replace(hunt, first_seed=find.seed + 1, seeds=seeds, total_s=total_s), outcome, passes)
 
 
 async def _run(worker: Process, hunt: Hunt) -> HuntResult:

@@ -2,7 +2,7 @@
 
 counter   no two additions return the same sum, and none counts twice
 copy      a tree cache equals a read at its revision; every kind of copy shows a program's own write in the end
-barrier   a wait does not return before the release; a double barrier is neither entered nor left alone
+barrier   a wait does not return before the release; a double barrier is neither entered nor left before the others
 """
 
 import asyncio
@@ -99,7 +99,8 @@ class Sharer(Holder):
             await asyncio.gather(waiting, return_exceptions=True)
 
     async def _meet(self) -> None:
-        barrier = self.client.double_barrier(self.unique(), 2, ttl=TTL_S, timeout=WAIT_TIMEOUT_S)
+        count = self.rng.randint(2, 4)
+        barrier = self.client.double_barrier(self.unique(), count, ttl=TTL_S, timeout=WAIT_TIMEOUT_S)
         arrived: list[None] = []
         inside: list[Held] = []
 
@@ -108,15 +109,15 @@ class Sharer(Holder):
             arrived.append(None)
             with suppress(RaftKVError, TimeoutError):
                 async with barrier as held:
-                    if len(arrived) < 2:
-                        raise ViolationError("barrier", f"{barrier} was entered alone")
+                    if len(arrived) < count:
+                        raise ViolationError("barrier", f"{barrier} was entered before all had arrived")
                     inside.append(held)
                     await asyncio.sleep(self.rng.uniform(0.0, 0.2))
                     inside.remove(held)
                 if any(each.remaining > self.clock_error_s(TTL_S) for each in inside):
                     raise ViolationError("barrier", f"{barrier} was left while {inside} is inside")
 
-        await asyncio.gather(take_part(), take_part())
+        await asyncio.gather(*(take_part() for _ in range(count)))
 
 
 async def _until(states: AsyncGenerator[T, None], condition: Callable[[T], bool]) -> None:
