@@ -132,7 +132,7 @@ def steps(  # keywords
         folder: A folder that all nodes share.
         total: The number of steps.
         every: Saves after each multiple of this many steps, after the last step, and at a planned stop.
-        keep: Deletes all but this many of the training's checkpoints from a folder that is no URL; None: keeps all.
+        keep: Deletes all but this many of the training's regular checkpoints from a folder that is no URL; None: keeps all.
         loader: A DataLoader whose `batch_sampler` is an `ElasticSampler`, for `Loop.batches`.
         name: Distinguishes trainings that share a folder; None: their order in the program does.
         resume_from: A job whose checkpoints count while this one has none; None: the variable RAFTKV_RESUME_FROM.
@@ -197,10 +197,8 @@ class _Training:
                 self._start_survivor(run, self._saving.survivor_timeout_s)
             self.run = run
             try:
-                if (
-                    run.step // every > saved_step // every or saved_step < run.step == total
-                ):  # the survivors have missed a save
-                    self._save(run)
+                if run.step // every > saved_step // every or saved_step < run.step == total:
+                    self._save(run)  # a failure has prevented this save, and survivors have passed their state on
                 for step in self.alone(total, run.step):
                     yield step
                     self.step_done(run, step + 1)
@@ -221,7 +219,7 @@ class _Training:
                 self._end_async(run)
 
     def _resume(self, run: TrainingRun, total: int) -> int:
-        """Returns the step of the latest checkpoint. Survivors that stay may be further."""
+        """Returns the step of the latest regular checkpoint. Survivors may be further."""
         saved = run.resume(self._saving.folder, trained=holders_of(self._state), limit=total, patterns=_PATTERNS)
         saved_step = 0 if saved is None else saved.step
         if (kept := KEPT[0].restore(run, self._state, saved) if KEPT else None) is not None:
@@ -233,9 +231,7 @@ class _Training:
             log(self.sampler.split.describe())
         run.section(None)
         run.begin_loop(saved_step if kept is None else kept.step)
-        if saved is not None and saved.survivor:
-            self._rotate(run)
-        return saved_step
+        return next((each.step for each in run.checkpoints if not each.survivor), 0)
 
     def _start_survivor(self, run: TrainingRun, timeout_s: float) -> None:
         state = self._state
@@ -258,9 +254,9 @@ class _Training:
         self._mark_whole(run)
 
     def _mark_whole(self, run: TrainingRun) -> None:
-        if self._whole is not None:
+        if self._whole is not None and self._whole.has_applied(run.step):
             self._whole.step_done(run.step)
-        elif self._survivor is not None:
+        elif self._survivor is not None and self._survivor.has_applied(run.step):
             self._survivor.step_done(self.progress(run.step))
 
     def progress(self, step: int) -> Progress:
@@ -306,7 +302,7 @@ class _Training:
 
     def _rotate(self, run: TrainingRun) -> None:
         if self._saving.keep is not None:
-            run.delete(run.checkpoints[self._saving.keep :])
+            run.delete([each for each in run.checkpoints if not each.survivor][self._saving.keep :])
 
     def _end_async(self, run: TrainingRun) -> None:
         if self._async is not None and self._async.close(sys.exception()):

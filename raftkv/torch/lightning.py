@@ -287,6 +287,8 @@ class RaftkvCallback(Callback):
             if self._run.should_stop():
                 self._save_and_stop()
         advance(fetcher)
+        if self._survivor is not None and self._stepped:
+            self._survivor.after_batch()
 
     def on_train_batch_start(self, *_: Any) -> None:
         self._run.section(None)

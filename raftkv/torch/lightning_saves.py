@@ -80,7 +80,7 @@ def _async_plugin(trainer: Trainer) -> Any:
 
 
 class LightningSurvivor(Callback):
-    """Keeps the Trainer's checkpoint of each step in memory, at the moment at which ModelCheckpoint would save it."""
+    """Keeps the Trainer's checkpoint of each step in memory, from the moment at which the step's hooks have run."""
 
     def __init__(self, trainer: Trainer, run: TrainingRun, progress: Callable[[], Progress], timeout_s: float) -> None:
         self._trainer, self._run, self._progress, self._timeout_s = trainer, run, progress, timeout_s
@@ -106,11 +106,15 @@ class LightningSurvivor(Callback):
         trainer.callbacks.insert(len(others), self)
         changes.callback(lambda: self in trainer.callbacks and trainer.callbacks.remove(self))
 
-    def on_train_batch_end(self, trainer: Trainer, module: LightningModule, *_: Any) -> None:
-        if trainer.global_step != self._step and self._survivor is not None:
-            self._step = trainer.global_step
+    def on_train_batch_end(self, _trainer: Trainer, module: LightningModule, *_: Any) -> None:
+        if not is_overridden("on_train_batch_end", module):  # that runs after all callbacks, and often averages the weights
+            self.after_batch()
+
+    def after_batch(self) -> None:
+        """The program's hooks have finished with this batch."""
+        if self._trainer.global_step != self._step and self._survivor is not None:
+            self._step, self.outdated = self._trainer.global_step, False
             self._survivor.step_done(self._progress())
-            self.outdated = is_overridden("on_train_batch_end", module)
 
     def on_validation_end(self, *_: Any) -> None:
         self.outdated = True

@@ -90,7 +90,7 @@ class Survivor:
         """Watches the round until the run ends. `write` gets a result of `capture`, and a location below `folder`."""
         end_survivors()
         if self.obstacle:
-            log(f"WARNING: survivors cannot save, because {self.obstacle}. After a failure the last regular checkpoint counts")
+            self._warn()
             self._whole.close()
             return
         self._blocks.callback(self._whole.close)
@@ -102,11 +102,20 @@ class Survivor:
         self._watch_uncaught()
         self._thread.start()
 
+    def _warn(self) -> None:
+        log(f"WARNING: survivors cannot save, because {self.obstacle}. After a failure the last regular checkpoint counts")
+
+    def has_applied(self, step: int) -> bool:
+        """As for `WholeState`."""
+        return self._whole.has_applied(step)
+
     def step_done(self, progress: manifest.Progress) -> None:
         """The state is that of a checkpoint of the run's last step, at this place in the data."""
-        if self._thread is not None and not self._ended:
+        if self._thread is not None and not self._ended and not self.obstacle:
             self._progress = progress
             self._whole.step_done(self._run.step)
+            if self.obstacle and not self._ended:
+                self._warn()
 
     def end(self, error: BaseException | None) -> None:
         """The training has ended, by this exception if there is one. Waits until this worker is not needed for a save."""

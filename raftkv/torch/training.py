@@ -397,8 +397,8 @@ class TrainingRun:
         self.delete_replaced()
 
     def delete_replaced(self) -> None:
-        """Deletes the checkpoints of survivors that a later step has replaced. The frameworks' limits do not count them."""
-        self.delete([each for each in self.checkpoints if each.survivor and each.step < self.checkpoints[0].step])
+        """Deletes the checkpoints of survivors that a later one has replaced. Limits on the number of checkpoints do not count them."""
+        self.delete([each for each in self.checkpoints[1:] if each.survivor and each.step <= self.checkpoints[0].step])
 
     def delete(self, old: Sequence[Manifest]) -> None:
         """Forgets checkpoints, and deletes those that this job has written, unless a later world uses the folder."""

@@ -310,6 +310,8 @@ class RaftkvCallback(TrainerCallback):
         if self._resumed is not None and self._resumed.progress.evaluation_due and self._run.checkpoints:
             self._run.section(self._run.steps.paused())
             self._interruptibly(self._repeat_evaluation)
+        if self._run.checkpoints and self._run.checkpoints[0].progress.save_due:  # its folder may be half written
+            self._save()
         if self._survivor_timeout_s is not None:
             self._survivor = start_survivor(self._trainer, self._run, self._folder, self._survivor_timeout_s)
         ended_early = bool(self._run.checkpoints) and self._run.checkpoints[0].ended == "early"
@@ -321,18 +323,18 @@ class RaftkvCallback(TrainerCallback):
     def on_step_end(self, _args: TrainingArguments, state: TrainerState, control: TrainerControl, **_: Any) -> None:
         self._run.step_done(state.global_step)
         self._stepped = True
-        self._keep_step(evaluation_due=control.should_evaluate)
+        self._keep_step(evaluation_due=control.should_evaluate, save_due=control.should_save)
         self._survivor_is_behind = control.should_evaluate or control.should_save
         if control.should_evaluate:
             self._run.section(self._run.steps.paused())
 
-    def _keep_step(self, *, evaluation_due: bool) -> None:
+    def _keep_step(self, *, evaluation_due: bool = False, save_due: bool = False) -> None:
         if self._survivor is not None:
-            self._survivor.step_done(replace(self._data.at(self._run.step), evaluation_due=evaluation_due))
+            self._survivor.step_done(replace(self._data.at(self._run.step), evaluation_due=evaluation_due, save_due=save_due))
 
     def on_epoch_end(self, _args: TrainingArguments, _state: TrainerState, control: TrainerControl, **_: Any) -> None:
         if self._stepped:
-            self._keep_step(evaluation_due=control.should_evaluate)
+            self._keep_step(evaluation_due=control.should_evaluate, save_due=control.should_save)
             self._survivor_is_behind = True
         if not self._stepped:  # the training had finished before: do not overwrite its last checkpoint
             control.should_save = control.should_evaluate = False
@@ -359,7 +361,7 @@ class RaftkvCallback(TrainerCallback):
         if trainer.control.should_training_stop:  # the Trainer checks this only after another step
             return [], None
         if self._survivor_is_behind:
-            self._keep_step(evaluation_due=False)
+            self._keep_step()
         if self._stepped and self._run.should_stop():
             self._save_and_stop()
         samples, items = get_batch_samples(batches, *args)
@@ -398,13 +400,17 @@ class RaftkvCallback(TrainerCallback):
                 trainer._save_checkpoint(trainer.model_wrapped, None)
 
     def _save_and_stop(self) -> NoReturn:
-        trainer, run = self._trainer, self._run
+        run = self._run
         if run.is_saved() and (self._evaluation_due or not self._evaluated_since_save):
             run.amend(progress=replace(run.checkpoints[0].progress, evaluation_due=self._evaluation_due))
         else:
-            trainer._save_checkpoint(trainer.model_wrapped, None)
-            trainer.control = trainer.callback_handler.on_save(trainer.args, trainer.state, trainer.control)
+            self._save()
         run.stop()
+
+    def _save(self) -> None:
+        trainer = self._trainer
+        trainer._save_checkpoint(trainer.model_wrapped, None)
+        trainer.control = trainer.callback_handler.on_save(trainer.args, trainer.state, trainer.control)
 
     def _save_checkpoint(self, save: Any, *args: Any, **options: Any) -> None:
         """Rotates only after the manifest is written, so that a complete checkpoint exists at all times."""

@@ -71,10 +71,12 @@ class FinishedStep:
     """The CUDA event after the step."""
 
     def check(self) -> None:
-        """Raises NotWholeError if a tensor has changed since the step."""
+        """Raises NotWholeError if a tensor has changed since the step, or if the training has diverged."""
         counted = any(tensor._version != version for tensor, version in self.versions)  # noqa: SLF001  # torch's only access
         if counted or not all(torch.cat(views).view(torch.uint8).equal(was.view(torch.uint8)) for views, was in self.samples):
             raise NotWholeError(f"the program has changed its parameters outside optimizer.step() since step {self.step}")
+        if any(was.isnan().any() for _, was in self.samples):  # one worker's bad gradient reaches all, and may be why it failed
+            raise NotWholeError(f"the parameters contain NaN after step {self.step}")
 
 
 class WholeState:
@@ -113,15 +115,24 @@ class WholeState:
             self._hooks.append(optimizer.register_step_pre_hook(self._before_step))
             self._hooks.append(optimizer.register_step_post_hook(self._after_step))
 
+    def has_applied(self, step: int) -> bool:
+        """Whether an optimizer has run in this step, if there is one. Otherwise gradients may accumulate, which no state holds."""
+        return self._stepping or not self._optimizers or (self._last is not None and self._last.step == step)
+
     def step_done(self, step: int) -> None:
-        """The state is now that after this step."""
+        """The state is now that after this step. Sets `obstacle` if it has a shard."""
         if self.obstacle:
             return
         trained = [each for optimizer in self._optimizers for group in optimizer.param_groups for each in group["params"]]
         parameters = {each.data_ptr(): each for each in (*self._parameters, *trained) if each.numel()}
         moments = {each.data_ptr() for optimizer in self._optimizers for each in _moments(optimizer)}
         last = FinishedStep(step, samples=self._sample(parameters))
-        last.state = _copy(self._capture(), moments.union(parameters), last.versions)
+        try:
+            last.state = _copy(self._capture(), moments.union(parameters), last.versions)
+        except NotWholeError as error:
+            self.obstacle = str(error)
+            self.close()
+            return
         if self._gpu is not None:
             last.computed = torch.cuda.current_stream(self._gpu).record_event()
         with self._changed:
@@ -231,9 +242,13 @@ def _sharding(modules: list[Module], optimizers: list[Optimizer], tensors: list[
     for module in (each for outer in modules for each in outer.modules()):
         if {kind.__name__ for kind in type(module).__mro__} & {"FullyShardedDataParallel", "FSDPModule"}:
             return "FSDP shards the state"
-    for tensor in (*tensors, *(each for module in modules for each in module.parameters())):
-        if type(tensor) not in {Tensor, Parameter} and (hasattr(tensor, "placements") or hasattr(tensor, "local_shards")):
-            return f"the state has a {type(tensor).__name__}, which may be sharded"
+    parameters = (each for module in modules for each in module.parameters())
+    return next(filter(None, map(_tensor_sharding, (*tensors, *parameters))), "")
+
+
+def _tensor_sharding(tensor: Tensor) -> str:
+    if type(tensor) not in {Tensor, Parameter} and (hasattr(tensor, "placements") or hasattr(tensor, "local_shards")):
+        return f"the state has a {type(tensor).__name__}, which may be sharded"
     return ""
 
 
@@ -250,10 +265,16 @@ def _view(parameter: Tensor) -> Tensor:
 
 
 def _copy(value: Any, shared: set[int], versions: list[tuple[Tensor, int]]) -> Any:
-    """A deep copy, except for the tensors at the `shared` addresses, which it adds to `versions`."""
+    """A deep copy, except for the tensors at the `shared` addresses, which it adds to `versions`.
+
+    Raises:
+        NotWholeError: It has a shard. torch would save that as the whole tensor, and load it without an error.
+    """
     if type(value) in _SCALARS:
         return value
     if isinstance(value, Tensor):
+        if sharding := _tensor_sharding(value):
+            raise NotWholeError(sharding)
         tensor = value.detach()
         if tensor.layout != torch.strided or not tensor.numel() or tensor.data_ptr() not in shared:
             return tensor.clone()

@@ -54,6 +54,8 @@ class Progress:
     """The fingerprint of the order of that epoch's samples; empty: unknown."""
     evaluation_due: bool = False
     """Whether the evaluation after this step has not finished."""
+    save_due: bool = False
+    """On the checkpoint of a survivor: whether the regular save of this step has not finished."""
 
 
 @dataclass(frozen=True, slots=True)

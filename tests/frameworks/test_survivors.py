@@ -137,13 +137,14 @@ def own_loop(before_optimizer, *, wrap=torch.nn.parallel.DistributedDataParallel
             after_optimizer()
 
 
-def test_keep_holds_when_each_world_ends_with_a_survivor_s_checkpoint(endpoints, tmp_path):
+def test_only_the_last_survivor_s_checkpoint_stays_beside_those_of_keep(endpoints, tmp_path):
     with Nodes(endpoints, tmp_path, own_loop, nodes=2, keep=1) as job:
         for step in (5, 6):
             job.world(Fault(step, "optimizer"))
         job.world(Fault(7, "error", ranks=(0, 1)), before_report=job.wait_for_all)
-    assert [path.name[:22] for path in tmp_path.glob("saved/s*")] == ["survivor-step-00000006"]
-    assert [each.step for each in job.checkpoints()] == [6]
+    kept = sorted(path.name.partition("-world")[0] for path in tmp_path.glob("saved/s*"))
+    assert kept == ["step-00000004", "survivor-step-00000006"]
+    assert [each.step for each in job.checkpoints()] == [6, 4]
 
 
 def test_after_the_optimizer_has_begun_the_regular_checkpoint_counts(endpoints, tmp_path):

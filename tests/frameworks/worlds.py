@@ -12,6 +12,8 @@ import uuid
 from collections import Counter
 from dataclasses import dataclass, replace
 
+import torch
+
 from raftkv.client import BlockingClient
 from raftkv.pb import rendezvous as pb
 from tests.frameworks import programs
@@ -118,6 +120,7 @@ class Job:
 
 def work(folder, variables, program, options):
     os.chdir(folder)
+    torch.set_num_threads(1)  # OpenMP hangs after a fork if an earlier test has used it
     os.environ.update({name: str(value) for name, value in variables.items()}, TORCHELASTIC_RUN_ID="test", OMP_NUM_THREADS="1")
     log = os.open("log", os.O_WRONLY | os.O_APPEND)
     os.dup2(log, 1)
