@@ -166,7 +166,7 @@ class Watcher(Program):
                             self._seen = batch.revision
                             if batch.events:
                                 note("events", revision=batch.revision, events=[_event(each) for each in batch.events])
-                            note("progress", revision=batch.revision)
+                            note("progress", revision=watch.revision)
                 finally:
                     note("cancelled")
 
