@@ -108,3 +108,28 @@ def test_the_last_member_continues_after_the_loss_of_the_quorum(tmp_path: Path) 
         cluster.wait_ready([nodes["b"]])
         assert nodes["b"].caller.ask(rpc.RangeRequest(key=b"k")).kvs[0].value == b"v"
         assert [member.name for member in nodes["b"].caller.ask(rpc.MemberListRequest()).members] == ["b"]
+
+
+def test_a_dead_member_is_replaced_by_one_at_another_address(tmp_path):
+    before, listing, remove, add, serve, after = commands("Replace a member")
+    with RaftkvCluster(tmp_path, size=3) as cluster:
+        a, b, c = cluster.nodes
+        d = cluster._node(4, tmp_path)
+        nodes = {"a": a, "b": b, "c": c, "d": d}
+
+        def type_in(command):
+            return run(here(command, nodes, tmp_path)[1:])
+
+        a.caller.ask(rpc.PutRequest(key=b"k", value=b"v"))
+        dead = c.caller.ask(rpc.StatusRequest()).header.member_id
+        c.kill()
+        assert (type_in(before), type_in(listing)) == (1, 0)
+        remove[remove.index("remove") + 1] = f"{dead:x}"
+        for command in (remove, add):  # refused while a member has not responded for a second
+            cluster.wait_until(lambda command=command: type_in(command) == 0, " ".join(command))
+        start(d, [word.replace("a=", f"{a.name}=").replace("b=", f"{b.name}=") for word in here(serve, nodes, tmp_path)])
+        cluster.nodes = [a, b, c, d]
+        cluster.wait_ready([d])
+        cluster.wait_until(lambda: type_in(after) == 0, "all three are healthy")
+        assert d.caller.ask(rpc.RangeRequest(key=b"k")).kvs[0].value == b"v"
+        assert {member.name for member in d.caller.ask(rpc.MemberListRequest()).members} == {a.name, b.name, "d"}

@@ -9,11 +9,12 @@ import pytest
 from raftkv.pb import rpc
 from raftkv_chaos.rigs.server_cluster import ServerNode
 from raftkv_cli.main import run
-from tests.docs.pages import ROOT, blocks
+from tests.docs.pages import FENCE, ROOT
 from tests.harness.raftkv import RaftkvCluster
 
 EXIT_S = 60.0
-GROW, SHRINK = (block.text for block in blocks(ROOT / "docs" / "operations.md") if "raftkv member" in block.text)
+SECTION = (ROOT / "docs" / "operations.md").read_text().partition("\n## Members\n")[2].partition("\n## ")[0]
+GROW, SHRINK = (found[3] for found in FENCE.finditer(SECTION))
 ADD, SERVE = (shlex.split(line) for line in GROW.replace("\\\n", " ").splitlines() if not line.startswith("#"))
 REMOVE = shlex.split(SHRINK)
 
