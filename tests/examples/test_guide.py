@@ -84,9 +84,11 @@ def test_the_table_for_users_of_other_clients_has_working_code(client: BlockingC
     client.put("app/x", "1")
     names = {"client": client, "work": work}
     for row in rows():
-        *others, (ours,) = map(CODE.findall, row)
+        *others, (ours, *decorated) = map(CODE.findall, row)
         assert all(ast.parse(code) for cell in others for code in cell)
         if ours.startswith("with "):
             exec(ours, names)
+        elif decorated:
+            assert eval(f"{ours.removeprefix('@')}({decorated[0]})()", names)
         else:
             assert eval(ours, names), ours

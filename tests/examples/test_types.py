@@ -34,6 +34,8 @@ def is_program(text: str) -> bool:
                 used.add(name)
             case ast.Name(name) | ast.FunctionDef(name) | ast.AsyncFunctionDef(name) | ast.arg(name):
                 made.add(name)
+            case ast.ClassDef(name) | ast.ExceptHandler(name=str(name)):
+                made.add(name)
             case ast.alias(name, other):
                 made.add(other or name)
     return used <= made
