@@ -26,7 +26,8 @@ SERVICE, METHOD = 6, 2  # field numbers in FileDescriptorProto and ServiceDescri
 PYTHON_API = """# The Python API
 
 The names on this page are public: a program that uses them keeps working with later versions. So are the messages and stubs in `raftkv.pb`
-that belong to the [gRPC services](grpc.md). **All other modules and names are internal**, and may change in any release.
+that belong to the [gRPC services](grpc.md), `raftkv.pb.get_include()`, and the command `-m raftkv.preloaded`.
+**All other modules and names are internal**, and may change in any release.
 
 The guides begin with [the Python client](../client.md) and [PyTorch](../torch.md).
 """

@@ -1,0 +1,48 @@
+"""What a reader pastes from a guide is a whole program, and uses only names that are public."""
+
+import ast
+import re
+from importlib import import_module
+
+import pytest
+
+from tests.docs.pages import PAGES, ROOT, blocks
+from tests.examples.test_types import is_program
+from tests.surface.surface import INTEGRATIONS, MODULES
+
+PUBLIC = MODULES | INTEGRATIONS
+EXAMPLES = sorted((ROOT / "examples").rglob("*.py"))
+
+
+def programs(page):
+    return [block.text for block in blocks(page) if block.language == "python"]
+
+
+@pytest.mark.parametrize("page", [page for page in PAGES if programs(page)], ids=lambda page: page.stem)
+def test_the_first_python_of_a_page_is_a_whole_program(page):
+    assert is_program(programs(page)[0])
+
+
+def is_public(module, name):
+    if module.startswith("raftkv.pb") or f"{module}.{name}" in PUBLIC:
+        return True
+    if module not in PUBLIC:
+        return False
+    if PUBLIC[module]:
+        return name in PUBLIC[module]
+    if module in MODULES:
+        return name in import_module(module).__all__
+    path = ROOT / module.replace(".", "/")  # it imports torch or jax
+    source = (path / "__init__.py" if path.is_dir() else path.with_suffix(".py")).read_text()
+    return name in ast.literal_eval(re.findall(r"(?ms)^__all__ = (\[.*?\])", source)[0])
+
+
+def test_guides_and_examples_import_only_what_the_reference_lists():
+    imports = {
+        (module, name.split()[0])
+        for path in (*PAGES, *EXAMPLES)
+        for module, names in re.findall(r"(?m)^ *from (raftkv[\w.]*) import (\w.*)", path.read_text())
+        for name in names.partition("#")[0].split(",")
+    }
+    assert ("raftkv.client", "Client") in imports
+    assert sorted(each for each in imports if not is_public(*each)) == []
