@@ -168,7 +168,7 @@ def main() -> None:
     if options.agents:
         lines += [
             "",
-            "| agents | formed, s | noticed, s | again, s | CPU of the nodes, s | CPU of the agents, s | CPU while it runs, % | memory, MiB |",
+            "| agents | formed, s | noticed, s | again, s | CPU of the members, s | CPU of the agents, s | CPU while it runs, % | memory, MiB |",
             "|---|---|---|---|---|---|---|---|",
         ]
     for size in options.agents:

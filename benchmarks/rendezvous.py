@@ -156,7 +156,7 @@ def main() -> None:
     lines = [
         f"Seconds until a round has formed; the median of {options.times}; {os.cpu_count()} CPUs, load {os.getloadavg()[0]:.1f} at the beginning.",
         "",
-        f"| members | {' | '.join(options.targets)} |",
+        f"| nodes | {' | '.join(options.targets)} |",
         f"|---|{'---|' * len(options.targets)}",
     ]
     for members in options.members:
