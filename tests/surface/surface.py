@@ -44,6 +44,7 @@ INTEGRATIONS = {
     "raftkv.torch.checkpoint": None,
     "raftkv.torch.lightning": ["attach", "RaftkvCallback", "RaftkvEnvironment"],
     "raftkv.torch.transformers": ["attach", "RaftkvCallback"],
+    "raftkv.torch.worlds": None,
 }
 """The same for the modules that import torch or jax, which are read from their source. docs/hooks.py makes the reference from both."""
 
