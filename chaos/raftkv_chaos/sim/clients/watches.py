@@ -48,7 +48,7 @@ class WatchClient(SimClient):
         self._name = f"stream {self.number}.{self.streams}"
         self._names, self._uncreated = {}, []
         stream = SimStream(self.caller, instance, WATCH, self._on_response)
-        for number in range(self.rng.randint(1, 3)):
+        for number in range(self.rng.choice((1, 2, 3, 7))):  # those that catch up share a scan
             self._create(stream, number)
         try:
             await self._use_stream(stream)
@@ -86,7 +86,7 @@ class WatchClient(SimClient):
         rng = self.rng
         whole = number == 0 or rng.random() < 0.5
         key, range_end = (PREFIX, PREFIX_END) if whole else (f"{PREFIX}{rng.randrange(self.traffic.keys)}", "")
-        start = self.seen + 1 if number == 0 and self.seen else rng.choice((0, 0, max(1, self.seen + rng.randint(-20, 8))))
+        start = self.seen + 1 if number == 0 and self.seen else rng.choice((0, max(1, self.seen + rng.randint(-30, 8))))
         filters = rng.choice(((), (), ("noput",), ("nodelete",)))
         request_fields: Fields = {
             "kind": "create",
