@@ -54,8 +54,11 @@ class Link:
                 return None
             self._received += data
         line, _, self._received = self._received.partition(b"\n")
-        message: Message = json.loads(line)
-        return message
+        with suppress(ValueError):
+            if isinstance(message := json.loads(line), dict) and "kind" in message:
+                return message
+        self.closed = True  # another program has connected
+        return None
 
     def close(self) -> None:
         """Also ends a `receive` of another thread, and the copies of the socket in forked processes."""
@@ -113,6 +116,9 @@ class WorkerLinks:
                 self._unnamed.remove(link)
                 self.drop(hello["local_rank"])
                 self.links[hello["local_rank"]] = link
+            elif link.closed:
+                self._unnamed.remove(link)
+                link.close()
         self.stopped |= {local_rank for local_rank, link in self.links.items() if link.receive(wait=False) is not None}
         for local_rank in [local_rank for local_rank, link in self.links.items() if link.closed]:
             self.drop(local_rank)

@@ -22,10 +22,11 @@ from torch.nn import Module
 from torch.optim import Optimizer
 
 from raftkv.client.jobs.blocking import BlockingHandover
-from raftkv.errors import RaftKVError
+from raftkv.client.jobs.worker import place_from
+from raftkv.errors import RaftKVError, RoundOverError
 from raftkv.torch.agreement import collective_device
 from raftkv.torch.sampler import world_rank, world_size
-from raftkv.torch.state import State, holders_of, load_state_dicts, state_dicts
+from raftkv.torch.state import State, holders_of, keys_of, load_state_dicts, state_dicts
 from raftkv.torch.training import TrainingRun, log
 from raftkv.torch.whole_state import NotWholeError, WholeState
 from raftkv.training.manifest import Manifest
@@ -107,7 +108,7 @@ def _as_bytes(tensor: Tensor) -> Tensor:
 
 class _Watched(NamedTuple):
     whole: WholeState
-    holders: list[object]
+    parts: list[object]
     label_of: Callable[[int], Label]
 
 
@@ -124,19 +125,24 @@ class KeptState:
         self._watched: _Watched | None = None
         self._sealed = False
         self._trained: list[weakref.ref[Any]] = []
-        """The objects that earlier worlds have trained."""
+        """The objects that earlier worlds have trained, and that no training has loaded since."""
+        self._has_loaded = False
+        """Whether a training of this world has got as far as its loop."""
+        self._overwritten = False
+        """Whether DDP may have copied the trained weights of another worker to this one, in a world that ended before that."""
 
     def begin_world(self, handover: BlockingHandover) -> None:
         """Before the program's function is called."""
-        self._handover, self._sealed, self._restored = handover, False, False
+        self._handover, self._sealed, self._restored, self._has_loaded = handover, False, False, False
 
     def restore(self, run: TrainingRun, state: State, saved: Manifest | None) -> Label | None:
         """Loads the furthest state of the survivors, unless the checkpoint is further. A collective call.
 
         Raises:
-            RaftKVError: There is neither, and the program has kept objects that an earlier world has trained.
+            RaftKVError: There is neither, and a worker may have weights that an earlier world has trained.
         """
-        labels, layouts = zip(*_gathered((self._counting_label(), _layout(state))), strict=True)
+        mine = self._counting_label(), _layout(state), self._is_trained(state)
+        labels, layouts, trained = zip(*_gathered(mine), strict=True)
         best: Label | None = max(filter(None, labels), default=None)
         if best is not None and best.training != (run.training.folder, run.training.name):
             best = None  # the copies are those of a later training of the program
@@ -146,8 +152,11 @@ class KeptState:
         elif best is None or (saved is not None and best.step < saved.step):
             best = self._copy = None
         if best is None:
-            if saved is None:
-                self._check_untrained(state)
+            if saved is None and any(trained):  # on all workers, because DDP has copied the weights of rank 0 to them
+                raise RaftKVError(
+                    "the training must start from nothing, but the workers may have trained weights, so new processes replace them."
+                    " To avoid that, build the model inside the function of in_each_world"
+                )
             return None
         run.section(run.steps.restoring())
         sources = [rank for rank, label in enumerate(labels) if label == best]
@@ -155,7 +164,9 @@ class KeptState:
         for place, rank in enumerate(lagging):
             source = sources[place % len(sources)]
             if rank == world_rank():
-                self._copy = Copy.receive(best, source)
+                received = Copy.receive(best, source)
+                self._check_not_aborted()
+                self._copy = received
             elif source == world_rank() and self._copy is not None:
                 self._copy.send(rank)
         assert self._copy is not None, "each worker is a source, or has received"
@@ -166,16 +177,27 @@ class KeptState:
         return best
 
     def watch(self, run: TrainingRun, state: State) -> WholeState:
-        """The training has loaded its state, and goes on after `run.step`. It reports each step to the result."""
+        """The training has loaded its state, and goes on after `run.step`. It reports each step to the result. A collective call.
+
+        Raises:
+            RaftKVError: The state came from the memory of a single worker, and each rank has keys of its own.
+        """
         self.unwatch()
-        holders = holders_of(state)
-        whole = WholeState(partial(state_dicts, state), holders)
-        if whole.obstacle:
-            log(f"{whole.obstacle}, so after a failure the workers load the last checkpoint")
+        parts = _parts(state)
+        loaded = set(map(id, parts))
+        self._trained = [each for each in self._trained if each() is not None and id(each()) not in loaded]
+        self._has_loaded, self._overwritten = True, False
+        whole = WholeState(partial(self._capture, state), holders_of(state))
         token, first, workers, layout = run.client.job().place.token, run.first_job_step, world_size(), _layout(state)
         training = run.training.folder, run.training.name
-        self._watched = _Watched(whole, holders, lambda step: Label(token, first + step, step, training, workers, layout))
+        self._watched = _Watched(whole, parts, lambda step: Label(token, first + step, step, training, workers, layout))
+        if len(set(_gathered(0 if whole.obstacle else _checksum(keys_of(state_dicts(state)))))) > 1:
+            if self._restored and self._copy is not None and self._copy.label.workers == 1:
+                raise RaftKVError("the state has keys that depend on the rank, so it does not fit a world of another size")
+            whole.obstacle = "the keys of the state differ between the workers"
         whole.step_done(run.step)
+        if whole.obstacle:
+            log(f"{whole.obstacle}, so after a failure the workers load the last checkpoint")
         if self._restored:
             self._copy, self._restored = None, False
         if self._sealed:
@@ -202,15 +224,16 @@ class KeptState:
     def keep(self) -> str:
         """Copies the state of the training that has ended. Returns why that was not possible; otherwise an empty text."""
         lack = ""
+        self._overwritten |= not self._has_loaded and dist.is_initialized() and place_from().restarts > 0
         if (watched := self._watched) is not None:
             try:
                 self._copy = self._copy or _copy_of(watched)
             except NotWholeError as error:
                 lack = str(error)
-            self._trained = [each for each in self._trained if each() is not None] + [*map(weakref.ref, watched.holders)]
-            for holder in watched.holders:
-                if isinstance(holder, Module | Optimizer):
-                    holder.zero_grad()  # those of the interrupted step
+            self._trained += map(weakref.ref, watched.parts)
+            for part in watched.parts:
+                if isinstance(part, Tensor) and part.is_leaf:
+                    part.grad = None  # that of the interrupted step
             self.unwatch()
         return lack
 
@@ -227,13 +250,20 @@ class KeptState:
         label = self._copy.label
         return label if (label.origin, label.job_step) <= (furthest.origin, furthest.step) else None
 
-    def _check_untrained(self, state: State) -> None:
+    def _is_trained(self, state: State) -> bool:
         trained = {id(each()) for each in self._trained}
-        if any(id(holder) in trained for holder in holders_of(state)):
-            raise RaftKVError(
-                "the training must start from nothing, but this process has already trained its model, so a new process replaces it."
-                " To avoid that, build the model inside the function of in_each_world"
-            )
+        return self._overwritten or any(id(part) in trained for part in _parts(state))
+
+    def _capture(self, state: State) -> State:
+        self._check_not_aborted()
+        return state_dicts(state)
+
+    def _check_not_aborted(self) -> None:
+        """An aborted collective of NCCL raises nothing, and leaves arbitrary values. `seal` comes before the abort."""
+        if torch.cuda.is_initialized():
+            torch.cuda.current_stream().synchronize()
+            if self._sealed:
+                raise RoundOverError("the round has ended, so the results of its last collectives do not count")
 
 
 KEPT: list[KeptState] = []
@@ -253,11 +283,33 @@ def _gathered(mine: Any) -> list[Any]:
     return everyone
 
 
+def _parts(state: State) -> list[object]:
+    """What a training changes: the objects of the state, their models and optimizers, and the parameters of those.
+
+    The program may build a wrapper in each world around parts that it keeps.
+    """
+    holders = holders_of(state)
+    attributes = [each for holder in holders for each in getattr(holder, "__dict__", {}).values()]
+    listed = [each for attribute in attributes if isinstance(attribute, list | tuple) for each in attribute]
+    owners = [each for each in (*holders, *attributes, *listed) if isinstance(each, Module | Optimizer)]
+    return [*holders, *(each for owner in owners for each in _parameters(owner) if each.requires_grad)]
+
+
+def _parameters(owner: Module | Optimizer) -> list[Tensor]:
+    if isinstance(owner, Module):
+        return [*owner.parameters()]
+    return [each for group in owner.param_groups for each in group["params"]]
+
+
 def _layout(state: State) -> int:
     """A checksum of names and shapes. They differ between the stages of a pipeline, or if keys contain the rank."""
     modules = [each for each in holders_of(state) if isinstance(each, Module)]
     shapes = [(name, tuple(each.shape)) for module in modules for name, each in module.named_parameters()]
-    return zlib.crc32(repr((_keys(state), shapes)).encode())
+    return _checksum((_keys(state), shapes))
+
+
+def _checksum(value: object) -> int:
+    return zlib.crc32(repr(value).encode())
 
 
 def _keys(state: State) -> list[Any]:

@@ -12,6 +12,7 @@ The function is never interrupted from outside, because that could tear its stat
 
 import gc
 import os
+import random
 import sys
 import threading
 from collections.abc import Callable
@@ -19,6 +20,7 @@ from contextlib import ExitStack, closing
 from functools import wraps
 from typing import ParamSpec, TypeVar
 
+import torch
 import torch.distributed as dist
 
 from raftkv.errors import ConfigError
@@ -35,13 +37,16 @@ Result = TypeVar("Result")
 END_WAIT_S = 30.0
 """How long a worker whose collective has failed waits for the end of its round. If it does not come, the failure is this worker's."""
 ABORT_INTERVAL_S = 0.1
+_HAS_CALLED = threading.Event()
+"""Set at the first call of a decorated function in a job."""
 
 
 def in_each_world(function: Callable[Arguments, Result]) -> Callable[Arguments, Result]:
     """Makes the process outlive the failures of other workers, and planned stops. Outside a job it only calls the function.
 
     The function creates the process group and all that depends on it or on the rank. In it, `checkpoint.steps` continues from the state
-    of the furthest survivor, and from the last checkpoint only if there is none.
+    of the furthest survivor, and from the last checkpoint only if there is none. Workers stay only in the first such call of
+    a program, because a new worker would begin with that one.
 
     The decorated function returns or raises what the function does in its last world. It raises ConfigError if a process group exists
     already, and SystemExit if the world has ended and this worker has no next one: with status 0 after a planned stop.
@@ -55,10 +60,9 @@ def in_each_world(function: Callable[Arguments, Result]) -> Callable[Arguments, 
             raise ConfigError(
                 "in_each_world: call init_process_group inside the function, because each world has its own group"
             )
-        if not in_job() or (link := connect_to_agent()) is None:
-            if in_job():
-                log("WARNING: workers stay only as programs under torchrun on Linux, so each world starts new processes")
+        if not in_job() or (link := _link_if_workers_can_stay()) is None:
             return function(*args, **options)
+        reset_generators = _generators_as_now()
         with ExitStack() as blocks:
             blocks.enter_context(closing(link))
             blocks.enter_context(meeting_before_gloo_connects())
@@ -73,8 +77,35 @@ def in_each_world(function: Callable[Arguments, Result]) -> Callable[Arguments, 
                         if not world.is_ended_by(error):
                             raise
                     world.move_on()
+                reset_generators()
 
     return stay
+
+
+def _link_if_workers_can_stay() -> Link | None:
+    if _HAS_CALLED.is_set() or this_program().trainings:
+        log(
+            "WARNING: workers stay only in the first call of in_each_world, and not after another training, so a failure now"
+            " restarts all of them. Move all trainings of the program into one function"
+        )
+        return None
+    _HAS_CALLED.set()
+    if (link := connect_to_agent()) is None:
+        log("WARNING: workers stay only as programs under torchrun on Linux, so each world starts new processes")
+    return link
+
+
+def _generators_as_now() -> Callable[[], None]:
+    """The result resets the global random generators, so that a survivor draws what a new worker does, as in `random_split`."""
+    states = [(random.setstate, random.getstate()), (torch.set_rng_state, torch.get_rng_state())]
+    if (numpy := sys.modules.get("numpy.random")) is not None:
+        states.append((numpy.set_state, numpy.get_state()))
+
+    def reset() -> None:
+        for set_state, state in states:
+            set_state(state)
+
+    return reset
 
 
 class World:

@@ -1,0 +1,86 @@
+"""What a staying worker keeps, and its link to the agent, without processes."""
+
+import os
+import socket
+from contextlib import closing
+from types import SimpleNamespace
+from unittest.mock import Mock
+
+import pytest
+import torch
+
+from raftkv.errors import RaftKVError, RoundOverError
+from raftkv.torch import checkpoint, kept_state
+from raftkv.torch.agent_link import ADDRESS, WorkerLinks, connect_to_agent
+from raftkv.torch.kept_state import KeptState
+
+
+@pytest.fixture
+def run():
+    run = Mock(step=0, first_job_step=0, training=SimpleNamespace(folder="folder", name="1"))
+    run.client.job().place.token = 1
+    return run
+
+
+@pytest.fixture
+def handover():
+    return Mock(**{"furthest.return_value": None})
+
+
+@pytest.fixture
+def kept(handover):
+    kept = KeptState()
+    kept.begin_world(handover)
+    return kept
+
+
+def new_state():
+    model = torch.nn.Linear(2, 1)
+    return checkpoint.state_of(model, torch.optim.SGD(model.parameters(), lr=0.1))
+
+
+def test_step_whose_collective_an_abort_has_ended_on_a_gpu_is_not_offered(kept, handover, run, monkeypatch):
+    weights = torch.zeros(1)
+    whole = kept.watch(run, {"weights": weights})
+    monkeypatch.setattr(torch.cuda, "is_initialized", lambda: True)
+    monkeypatch.setattr(torch.cuda, "current_stream", lambda: SimpleNamespace(synchronize=kept.seal))
+    weights += 1
+    with pytest.raises(RoundOverError):
+        whole.step_done(1)
+    kept.keep()
+    kept.offer()
+    handover.offer.assert_called_once_with(0, 1)
+
+
+def test_model_that_a_world_has_loaded_may_begin_the_next_training_of_the_program(kept, handover, run):
+    state = new_state()
+    kept.watch(run, state)
+    kept.keep()
+    kept.begin_world(handover)
+    with pytest.raises(RaftKVError, match="must start from nothing"):
+        kept.restore(run, state, None)
+    kept.watch(run, state)
+    assert kept.restore(run, state, None) is None
+
+
+def test_new_worker_whose_world_has_ended_before_it_had_the_state_does_not_start_from_nothing(kept, handover, run, monkeypatch):
+    with monkeypatch.context() as patch:
+        patch.setattr(kept_state, "place_from", lambda: SimpleNamespace(restarts=1))
+        patch.setattr(torch.distributed, "is_initialized", lambda: True)
+        kept.keep()
+    kept.begin_world(handover)
+    with pytest.raises(RaftKVError, match="must start from nothing"):
+        kept.restore(run, new_state(), None)
+
+
+@pytest.mark.parametrize("line", [b"GET / HTTP/1.1\n", b"\xff\n", b"[]\n", b"{}\n", b""])
+def test_agent_ignores_a_connection_that_is_not_from_a_worker(line):
+    with closing(WorkerLinks()) as links, socket.socket(socket.AF_UNIX) as other:
+        os.environ.update(links.environment(3))
+        other.connect("\0" + os.environ[ADDRESS].partition("/")[0])
+        other.sendall(line)
+        other.shutdown(socket.SHUT_WR)
+        with closing(connect_to_agent()):
+            links.poll()
+            other.setblocking(False)
+            assert (list(links.links), other.recv(1)) == ([3], b"")
