@@ -274,9 +274,13 @@ class AgentHooks:
             may_poll = not _running(workers) if self._signalled_workers else recorded
             result = workers.wait(0) if may_poll else None
             if result is not None or self._have_stopped():
-                # The signal may have reached a handler of the program's own, which exits with 0 long before the end.
-                if recorded and not (result is not None and result.is_failed()) and not self._signalled_workers:
-                    _report(participant.succeed())  # counts only if the program has finished meanwhile
+                # Without a stop the report would be a success. But a handler of the program's own may have exited with 0.
+                if (
+                    status.preemption.stopping
+                    and not (result is not None and result.is_failed())
+                    and not self._signalled_workers
+                ):
+                    _report(participant.succeed())
                 break
             if CLOCK.now() > deadline:
                 sys.stderr.write(

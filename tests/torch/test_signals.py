@@ -23,6 +23,17 @@ with BlockingClient().job().preemption():
     print("trains")
     time.sleep(600)
 """
+BETWEEN_LOOPS = """
+import os, signal, sys, time
+from raftkv.client import BlockingClient
+signal.signal(signal.SIGTERM, lambda *_: sys.exit(0))
+client = BlockingClient()
+with client.job().preemption() as notice:
+    while not notice.stop_at(1) and not client.rendezvous("between").status().stoppable:
+        time.sleep(0.01)
+print(f"pid {os.getpid()} evaluates")
+time.sleep(600)
+"""
 
 
 def torchrun(endpoints, job, folder, conf, *program):
@@ -101,3 +112,15 @@ def test_signal_during_the_start_of_the_workers_leaves_none_behind(endpoints, tm
         os.kill(pid, signal.SIGKILL)
     assert started
     assert left == []
+
+
+def test_handler_that_exits_with_0_between_two_loops_is_no_success(endpoints, tmp_path):
+    (tmp_path / "between.py").write_text(BETWEEN_LOOPS)
+    agent = torchrun(endpoints, "between", tmp_path, "requeue_exit_code=75", "between.py")
+    with agents(agent), BlockingClient(endpoints, timeout=20) as client:
+        job = client.rendezvous("between")
+        wait_until(lambda: agent.said(r"pid \d+ evaluates"), agent)
+        agent.process.terminate()
+        wait_until(lambda: job.status().HasField("preemption"), agent)
+        os.kill(int(agent.said(r"pid (\d+) evaluates")[0]), signal.SIGTERM)
+        assert (agent.wait(), job.status().phase != pb.CLOSED) == (75, True)
