@@ -534,20 +534,22 @@ class LookRequest(_message.Message):
     def __init__(self, job: _Optional[str] = ..., node: _Optional[str] = ...) -> None: ...
 
 class Preemption(_message.Message):
-    __slots__ = ("node", "reason", "agreed", "stop_step", "answers", "stopped")
+    __slots__ = ("node", "reason", "agreed", "stop_step", "answers", "stopped", "stopping")
     NODE_FIELD_NUMBER: _ClassVar[int]
     REASON_FIELD_NUMBER: _ClassVar[int]
     AGREED_FIELD_NUMBER: _ClassVar[int]
     STOP_STEP_FIELD_NUMBER: _ClassVar[int]
     ANSWERS_FIELD_NUMBER: _ClassVar[int]
     STOPPED_FIELD_NUMBER: _ClassVar[int]
+    STOPPING_FIELD_NUMBER: _ClassVar[int]
     node: str
     reason: str
     agreed: bool
     stop_step: int
     answers: int
     stopped: int
-    def __init__(self, node: _Optional[str] = ..., reason: _Optional[str] = ..., agreed: _Optional[bool] = ..., stop_step: _Optional[int] = ..., answers: _Optional[int] = ..., stopped: _Optional[int] = ...) -> None: ...
+    stopping: bool
+    def __init__(self, node: _Optional[str] = ..., reason: _Optional[str] = ..., agreed: _Optional[bool] = ..., stop_step: _Optional[int] = ..., answers: _Optional[int] = ..., stopped: _Optional[int] = ..., stopping: _Optional[bool] = ...) -> None: ...
 
 class Stack(_message.Message):
     __slots__ = ("text", "workers", "ranks", "nodes")
