@@ -111,10 +111,10 @@ class Survivor:
 
     def step_done(self, progress: manifest.Progress) -> None:
         """The state is that of a checkpoint of the run's last step, at this place in the data."""
-        if self._thread is not None and not self._ended and not self.obstacle:
+        if self._thread is not None and not self._ended and not self._whole.obstacle:
             self._progress = progress
             self._whole.step_done(self._run.step)
-            if self.obstacle and not self._ended:
+            if self.obstacle and self in _OPEN:  # it has found a shard
                 self._warn()
 
     def end(self, error: BaseException | None) -> None:
