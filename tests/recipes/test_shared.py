@@ -334,6 +334,19 @@ def test_a_tree_cache_shows_whole_revisions(*, compacts: bool) -> None:
     simulate(scenario)
 
 
+def test_a_tree_cache_drops_a_key_whose_deletion_was_compacted() -> None:
+    async def scenario(cluster: MemoryCluster) -> None:
+        cluster.txn(rpc.TxnRequest(success=[put(b"config/a", b"1")]))
+        async with client(cluster) as one, TreeCache(one, "config/") as cache:
+            cluster.delete(b"config/a")
+            cluster.txn(rpc.TxnRequest(success=[put(b"config/b", b"2")]))
+            cluster.compact()  # before the watch has begun
+            await cache.wait_for(cluster.store.revision)
+            assert dict(cache) == {b"config/b": b"2"}
+
+    simulate(scenario)
+
+
 def test_invalid_counts_are_rejected() -> None:
     async def scenario(cluster: MemoryCluster) -> None:
         async with client(cluster) as sessions:

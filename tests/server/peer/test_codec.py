@@ -1,6 +1,7 @@
 """Messages survive the wire; bytes that are no message are refused."""
 
 from contextlib import suppress
+from dataclasses import MISSING, fields
 
 import pytest
 from hypothesis import given
@@ -34,9 +35,9 @@ def appends(draw: st.DrawFn) -> m.Append:
     first = draw(st.integers(1, 2**60))
     rows = draw(st.lists(st.tuples(indexes, kinds, st.binary(max_size=20)), max_size=5))
     entries = tuple(m.Entry(first + i, term, kind, data) for i, (term, kind, data) in enumerate(rows))
-    fields = {name: draw(strategy) for name, strategy in head.items()}
+    drawn = {name: draw(strategy) for name, strategy in head.items()}
     return m.Append(
-        **fields,
+        **drawn,
         prev_index=first - 1,
         prev_term=draw(indexes),
         commit=draw(indexes),
@@ -60,6 +61,16 @@ messages = st.one_of(
     st.builds(PeerResponse, ids, ids, ids, st.binary(max_size=20), st.integers(0, 16), st.text(max_size=20)),
     st.builds(m.Propose, **head, proposals=st.lists(st.tuples(kinds, st.binary(max_size=20)), max_size=5).map(tuple)),
 )
+
+
+@pytest.mark.parametrize("kind", [m.Vote, m.VoteReply, m.Append, m.AppendReply, m.ReadIndexReply])
+def test_each_flag_of_a_message_survives_alone(kind: type[m.Message]) -> None:
+    required = {each.name: b"c" if each.type is bytes else 1 for each in fields(kind) if each.default is MISSING}
+    flags = {each.name: False for each in fields(kind) if each.type is bool}
+    assert flags
+    for flag in flags:
+        message = kind(**required | flags | {flag: True})
+        assert decode(encode(message)) == decode_with_protobuf(encode_with_protobuf(message)) == message
 
 
 ordinary = st.builds(

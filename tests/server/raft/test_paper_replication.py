@@ -144,6 +144,13 @@ def test_outdated_append_removes_no_entries() -> None:
     assert len(log_of(cluster[1])) == 3
 
 
+def test_append_before_the_commit_index_acknowledges_only_committed_entries() -> None:
+    """The later entries are those of an earlier leader, and may differ from this leader's."""
+    cluster = RaftCluster([1, 2, 3])
+    responses(cluster, 1, Append(2, 1, 1, 0, 0, 2, tuple(entry(i, 1) for i in (1, 2, 3))))
+    assert responses(cluster, 1, Append(3, 1, 2, 1, 1, 0)) == [AppendReply(1, 3, 2, 2)]
+
+
 def test_follower_commits_only_entries_that_the_append_matched() -> None:
     """Paper, Figure 2, step 5: commitIndex = min(leaderCommit, index of last new entry)."""
     cluster = RaftCluster([1, 2, 3])
