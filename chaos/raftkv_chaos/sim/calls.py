@@ -143,7 +143,9 @@ class _PendingCall:
         if isinstance(response, Reply):
             response.add_done_callback(self._on_done)
         else:
-            self._instance.tasks.create_task(self._wait(response))
+            task = self._instance.tasks.create_task(self._wait(response))
+            if asyncio.iscoroutine(response):  # never awaited if the node stops before the task starts
+                task.add_done_callback(lambda _: response.close())
 
     def _on_done(self, reply: Reply[Any]) -> None:
         error = reply.exception()
