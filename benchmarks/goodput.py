@@ -62,6 +62,15 @@ class Folders(NamedTuple):
     logs: Path | None
 
 
+class Result(NamedTuple):
+    """Of one target."""
+
+    accounts: list[Account]
+    """One for the interval of each fault."""
+    skipped_faults: int
+    """Those that were due while the job had not recovered."""
+
+
 class Job(ExitStack):
     """The agents of one target."""
 
@@ -72,6 +81,7 @@ class Job(ExitStack):
         self._folder.mkdir(parents=True)
         self._checkpoints = self.enter_context(tempfile.TemporaryDirectory(dir=folders.checkpoints))
         self._agents: list[Process] = []
+        self._skipped = 0
         self._endpoints = f"127.0.0.1:{self.enter_context(Ports()).take()}" if target == "c10d" else endpoints
 
     def fill(self, agents: int) -> None:
@@ -128,12 +138,13 @@ class Job(ExitStack):
                 else:
                     os.kill(worker, signal.SIGUSR2)
                 return
+        self._skipped += 1
         print(f"{self._target}: no {fault}, because the job has not recovered", file=sys.stderr)
 
-    def accounts(self, times: Sequence[float]) -> list[Account]:
+    def result(self, times: Sequence[float]) -> Result:
         """Of the spans between these times."""
         worlds = worlds_in("".join(agent.log.read_text() for agent in self._agents))
-        return [account(worlds, begin, end, SAVE_EVERY) for begin, end in pairwise(times)]
+        return Result([account(worlds, begin, end, SAVE_EVERY) for begin, end in pairwise(times)], self._skipped)
 
     def print_causes(self) -> None:
         """Prints the cluster's own account of the rounds and of the lost time, the first start included."""
@@ -163,8 +174,8 @@ def _kill(agent: Process) -> None:
     agent.end()
 
 
-def measure(targets: Sequence[str], faults: Sequence[str], interval_s: float, folders: Folders) -> list[list[Account]]:
-    """For each target: the account of the interval of each fault."""
+def measure(targets: Sequence[str], faults: Sequence[str], interval_s: float, folders: Folders) -> list[Result]:
+    """Runs the jobs of all targets at the same time."""
     turn_s = interval_s / len(targets)
     with ExitStack() as stack:
         # The imports read both. Workers are forked only if their agents pass on the same values.
@@ -189,10 +200,10 @@ def measure(targets: Sequence[str], faults: Sequence[str], interval_s: float, fo
                     job.fill(3)
         for job in jobs:
             job.print_causes()
-        return [job.accounts(times) for job, times in zip(jobs, turns, strict=True)]
+        return [job.result(times) for job, times in zip(jobs, turns, strict=True)]
 
 
-def tables(measured: dict[str, list[Account]], faults: Sequence[str]) -> list[str]:
+def tables(measured: dict[str, Result], faults: Sequence[str]) -> list[str]:
     """The lines of two tables: by fault, and by what the time was spent on."""
     kinds = list(dict.fromkeys(faults))
     by_fault = [
@@ -203,17 +214,30 @@ def tables(measured: dict[str, list[Account]], faults: Sequence[str]) -> list[st
             *(f"for each {kind}" for kind in kinds),
             "steps repeated: mean",
             "most",
+            "undisturbed step, ms",
         ]
     ]
     by_part = [["seconds lost", "limit for a step", "between worlds", "imports", "restoring", "repeated steps", "rest"]]
-    for target, accounts in measured.items():
+    notes = []
+    for target, (accounts, skipped) in measured.items():
+        if skipped:
+            notes += ["", f"{TARGETS[target]}: {skipped} of the faults were left out, because the job had not recovered."]
         lost_s, repeated = sum(each.lost for each in accounts), [sum(each.repeated_steps) for each in accounts]
         means = [
             sum(each.lost for each in accounts[place :: len(FAULTS)]) / faults.count(kind) for place, kind in enumerate(kinds)
         ]
         share = 1 - lost_s / sum(each.span for each in accounts)
         figures = [f"{each:.1f}" for each in (*means, sum(repeated) / len(faults))]
-        by_fault.append([TARGETS[target], f"{100 * share:.1f} %", f"{lost_s:.0f}", *figures, str(max(repeated))])
+        by_fault.append(
+            [
+                TARGETS[target],
+                f"{100 * share:.1f} %",
+                f"{lost_s:.0f}",
+                *figures,
+                str(max(repeated)),
+                f"{1000 * accounts[0].step:.0f}",
+            ]
+        )
         limits_s = HANG_S * faults.count("hang")
         parts = [
             limits_s,
@@ -223,7 +247,7 @@ def tables(measured: dict[str, list[Account]], faults: Sequence[str]) -> list[st
             sum(repeated) * accounts[0].step,
         ]
         by_part.append([TARGETS[target], *(f"{each:z.1f}" for each in (*parts, lost_s - sum(parts)))])
-    return [*_table(by_fault), "", *_table(by_part)]
+    return [*_table(by_fault), "", *_table(by_part), *notes]
 
 
 def _table(rows: list[list[str]]) -> list[str]:
@@ -246,7 +270,7 @@ def main() -> None:
     place = "" if options.checkpoints is None else f"; checkpoints in {options.checkpoints}"
     head = f"{len(faults)} faults, {options.interval:g} s apart{place}; {os.cpu_count()} CPUs, load {os.getloadavg()[0]:.1f} at the beginning."
     measured = dict(zip(options.targets, measure(options.targets, faults, options.interval, folders), strict=True))
-    for target, accounts in measured.items():
+    for target, (accounts, _) in measured.items():
         print(
             f"{target}:",
             *(f"{fault}: {each}" for fault, each in zip(faults, accounts, strict=True)),
