@@ -3,7 +3,7 @@
     0   the legacy rules, of 6135a4e
     1   d2c8063: pauses, history, machines, shards by worker, the settings from 14 to 19
     2   reopening, node_multiple, reasons of stops that name a missing checkpoint, advice when a node fails a job,
-        checkpoints from another cluster, handovers
+        checkpoints from another cluster, handovers, `stopping` in the status
 
 All members must apply an entry alike, also during an upgrade. So a cluster follows a version only when its leader has seen that all
 members know it, and has written that to the log (JobRules). Until then

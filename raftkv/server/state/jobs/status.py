@@ -72,7 +72,8 @@ def fill_job_status(status: Standing, job: Job) -> None:
                 node=node, reason=reason, agreed=job.agreed, stop_step=job.stop_step, answers=answers, stopped=len(job.stopped)
             )
         )
-        status.preemption.stopping = job.stopping
+        if job.rules >= 2:  # responses are recorded for retries, so they are part of the state
+            status.preemption.stopping = job.stopping
     if job.hang is not None:
         status.hang.CopyFrom(job.hang)
     if not job.legacy:
