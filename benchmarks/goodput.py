@@ -1,12 +1,12 @@
 """Measures how many of its steps a job of torchrun makes with one fault a minute, with c10d and with raftkv (needs torch).
 
-    python -m benchmarks.goodput --write                                    12 minutes
+    python -m benchmarks.goodput --write                                    22 minutes
     python -m benchmarks.goodput --faults 3 --interval 20 --targets stay    a short run
 
 Two nodes train and a third is a spare. In turn, a node is killed, gets SIGTERM, or its worker hangs, always halfway between two
 checkpoints. The first agent is never hit, because it serves c10d's rendezvous.
 
-The jobs of all targets run at the same time, because their steps need little CPU. Restarts need more, so each job has its own part of
+The jobs of a group run at the same time, because their steps need little CPU. Restarts need more, so each job has its own part of
 the interval: its fault comes at the start of that part, and a new spare replaces a node that has ended at its end. Agents and preloaded
 workers are forked from one process, so the imports of a new spare, which would have a machine of its own, slow no job down.
 """
@@ -37,7 +37,8 @@ from raftkv_chaos.rigs.raftkv import RaftkvCluster
 
 WORKER = str(Path(__file__).with_name("goodput_worker.py"))
 TARGETS = kills.TARGETS | {"save": "raftkv, survivors save", "stay": "raftkv, survivors stay"}
-"""All but the first two have preloaded workers."""
+IMPORTING = ("c10d", "raftkv")
+"""The targets without preloaded workers. They are a group of their own, because their imports would delay the others' recovery."""
 MODULES = (
     "torch._dynamo",
     "torch.distributed.launcher",
@@ -101,7 +102,7 @@ class Job(ExitStack):
         command = [sys.executable, *PRELOADED, "-m", "torch.distributed.run"]
         command += ["--nnodes=2", "--max-restarts=100", "--local-addr=127.0.0.1", f"--rdzv-conf=last_call_timeout=1,{conf}"]
         command += [f"--rdzv-backend={backend}", f"--rdzv-endpoint={self._endpoints}", f"--rdzv-id={self._target}"]
-        command += () if self._target in {"c10d", "raftkv"} else PRELOADED
+        command += () if self._target in IMPORTING else PRELOADED
         return [*command, WORKER, self._checkpoints, self._target, *map(str, (HANG_S, STEP_S, SAVE_EVERY))]
 
     def step(self) -> int:
@@ -175,7 +176,7 @@ def _kill(agent: Process) -> None:
 
 
 def measure(targets: Sequence[str], faults: Sequence[str], interval_s: float, folders: Folders) -> list[Result]:
-    """Runs the jobs of all targets at the same time."""
+    """Runs the jobs of these targets at the same time."""
     turn_s = interval_s / len(targets)
     with ExitStack() as stack:
         # The imports read both. Workers are forked only if their agents pass on the same values.
@@ -269,7 +270,10 @@ def main() -> None:
     folders = Folders(options.checkpoints, options.logs)
     place = "" if options.checkpoints is None else f"; checkpoints in {options.checkpoints}"
     head = f"{len(faults)} faults, {options.interval:g} s apart{place}; {os.cpu_count()} CPUs, load {os.getloadavg()[0]:.1f} at the beginning."
-    measured = dict(zip(options.targets, measure(options.targets, faults, options.interval, folders), strict=True))
+    measured: dict[str, Result] = {}
+    for imports in (True, False):
+        if group := [target for target in options.targets if (target in IMPORTING) == imports]:
+            measured.update(zip(group, measure(group, faults, options.interval, folders), strict=True))
     for target, (accounts, _) in measured.items():
         print(
             f"{target}:",
