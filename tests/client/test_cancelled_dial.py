@@ -15,7 +15,8 @@ async def test_no_descriptor_is_closed_while_the_event_loop_still_uses_it(tmp_pa
     context.set_alpn_protocols(["h2"])
     loop, accepted = asyncio.get_running_loop(), []
     async with await asyncio.start_server(lambda _, writer: accepted.append(writer), "127.0.0.1", 0, ssl=context) as server:
-        client = Client(f"127.0.0.1:{server.sockets[0].getsockname()[1]}", tls=TLSConfig(verify=False), dial_timeout=60)
+        endpoint = f"127.0.0.1:{server.sockets[0].getsockname()[1]}"
+        client = Client(endpoint, tls=TLSConfig(verify=False), dial_timeout=60, transport="builtin")
         steps = 0
         while not accepted:
             steps += 1
