@@ -10,7 +10,7 @@ from bisect import bisect_left
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from raftkv.server.state.mvcc.layout import CREATE, DELETE, REVISION_BYTES, decode_revision, escape, version_prefix
+from raftkv.server.state.mvcc.layout import CREATE, DELETE, REVISION_BYTES, escape, version_prefix
 from raftkv.server.state.mvcc.read_view import ReadView, after, get_at_revision, read_batches, take_rows
 from raftkv.server.state.mvcc.sliced_work import SLICE_BYTES, SLICE_ROWS, SlicedWork
 from raftkv.server.storage.engine import Table
@@ -41,24 +41,18 @@ class Changes(NamedTuple):
     """The number of keys at the revision."""
 
 
-def read_changes(
-    read_view: ReadView, first: bytes, end: bytes | None, revision: int, *, reads_all: bool
-) -> SlicedWork[Changes | None]:
-    """The changes of [first, end) after a revision. None: the store has had too many.
-
-    `reads_all`: the request reads all keys of the range. Then an estimate of the changes decides, because a wrong one costs little.
-    """
+def read_changes(read_view: ReadView, first: bytes, end: bytes | None, revision: int) -> SlicedWork[Changes | None]:
+    """The changes of [first, end) after a revision. None: the store has had too many."""
     count = read_view.index.count(first, end)
-    limit, revisions, read = CHANGES_PER_KEY * count + SLICE_ROWS, read_view.base_revision - revision, 0
-    if revisions > limit:
+    left = CHANGES_PER_KEY * count + SLICE_ROWS
+    if read_view.base_revision - revision > left:
         return None
     existed: dict[bytes, bool] = {}
     deleted: dict[bytes, None] = {}
     oldest, newest = [(number + 1).to_bytes(8, "big") for number in (revision, read_view.base_revision)]
     for batch in read_batches(read_view, Table.REVISIONS, oldest, newest):
-        read += len(batch)  # a revision may have any number of changes
-        expected = read * revisions // (decode_revision(batch[-1][0])[0] - revision) if reads_all else read
-        if expected > limit:
+        left -= len(batch)
+        if left < 0:  # a revision may have any number of changes
             return None
         for _, change in batch:
             kind, key = change[:1], change[1:]

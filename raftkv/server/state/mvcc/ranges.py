@@ -139,11 +139,10 @@ def _count(read_view: ReadView, selection: "_Selection", *, count_only: bool) ->
     first, end = selection.first, selection.end
     if selection.at == read_view.revision:
         return read_view.count(first, end)
-    reads_all = not selection.max_rows and not count_only
-    selection.changes = yield from read_changes(read_view, first, end, selection.at, reads_all=reads_all)
+    selection.changes = yield from read_changes(read_view, first, end, selection.at)
     if selection.changes is not None:
         return selection.changes.keys
-    if reads_all:
+    if not selection.max_rows and not count_only:
         return None
     count = 0
     for found in rows_from_history(read_view, first, end, selection.at, reverse=False):

@@ -186,4 +186,14 @@ def test_keys_with_many_versions_cost_two_rows_each(order):
     old.put(range(100, 110))
     work = old.measure()
     assert [kv.value for kv in run(old.store, get(b"k", b"l", revision=22, sort_order=order)).kvs] == [b"20"] * 100
-    assert work.rows < 2 * 110 + 250  # and the changes that show that there are too many
+    assert work.rows < 2 * 110 + 1500  # and the changes that show that there are too many
+
+
+def test_one_large_revision_among_small_ones_sends_no_read_over_the_tombstones(churned):
+    revision = churned.store.revision
+    churned.put(range(0, 2000, 100), b"later")
+    for _ in range(100):
+        churned.put([0])
+    work = churned.measure()
+    assert [kv.value for kv in run(churned.store, get(b"k", b"l", revision=revision)).kvs] == [b"value"] * 20
+    assert work.tombstones == 0
