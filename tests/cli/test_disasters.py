@@ -95,8 +95,9 @@ def test_the_last_member_continues_after_the_loss_of_the_quorum(tmp_path: Path) 
         own = [word.replace("10.0.0.2:", f"10.0.0.{'_abc'.index(name)}:") for word in usual[:place]] + usual[place:]
         node.process = cluster.process_type(name, [*cluster.program, *here(own, nodes, tmp_path)[2:]], log=node.log)
     with cluster:
-        nodes["a"].caller.ask(rpc.PutRequest(key=b"k", value=b"v"))
         nodes["a"].kill()
+        cluster.wait_ready([nodes["b"], nodes["c"]])
+        nodes["b"].caller.ask(rpc.PutRequest(key=b"k", value=b"v"))  # only now every quorum includes b
         follow(cluster, status)
         nodes["b"].kill()
         nodes["c"].kill()

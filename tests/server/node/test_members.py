@@ -122,10 +122,12 @@ def test_members_are_added_and_removed_under_load_without_losing_writes(cluster:
 
 def test_force_new_cluster_continues_with_the_last_member(cluster: Growing) -> None:
     survivor, *lost = cluster.nodes
+    lost[0].kill()  # otherwise the other two are a quorum, and the survivor can respond before its own disk has a write
+    cluster.wait_ready([survivor, lost[1]])
     for number in range(20):
         survivor.caller.ask(rpc.PutRequest(key=b"key%d" % number, value=b"v"))
-    for node in cluster.nodes:
-        node.kill()
+    survivor.kill()
+    lost[1].kill()
     alone = PreloadedProcess("alone", [*survivor.process.command, "--force-new-cluster"], log=survivor.log)
     survivor.process = alone
     survivor.start()
