@@ -21,7 +21,7 @@ from raftkv.client.transport.method import LEASE_GRANT, RANGE, READ_TXN, TXN
 from raftkv.client.watch import Watch
 from raftkv.errors import ClientClosedError, LostError, RaftKVError
 from raftkv.pb import rpc
-from raftkv.recipes.arguments import DEFAULT_TTL_S, MAX_ATTEMPTS, RETRY_DELAY_S, text
+from raftkv.recipes.arguments import DEFAULT_TTL_S, MAX_ATTEMPTS, RETRY_DELAY_S, text, whole_ttl
 from raftkv.recipes.sessions import Sessions
 from raftkv.recipes.signal import is_method_call
 
@@ -381,4 +381,4 @@ class TimeLimitedKV:
 
     async def grant(self, ttl: int) -> rpc.LeaseGrantResponse:
         """Grants a lease that is never renewed, so it expires."""
-        return await self._client.call(LEASE_GRANT, rpc.LeaseGrantRequest(TTL=ttl))
+        return await self._client.call(LEASE_GRANT, rpc.LeaseGrantRequest(TTL=whole_ttl("the pause", ttl)))

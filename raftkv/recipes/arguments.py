@@ -77,7 +77,10 @@ def ttl(name: str, value: float) -> float:
 
 def whole_ttl(name: str, value: float) -> int:
     """A TTL in whole seconds, as leases have it, rounded up. Raises ArgumentError."""
-    return ceil(ttl(name, value))
+    rounded = ceil(ttl(name, value))
+    if rounded > MAX_INT64:  # the request cannot hold it; the server rejects others that are too long
+        raise ArgumentError(f"{name} is too long for a lease: {value!r} seconds")
+    return rounded
 
 
 def whole(name: str, value: float, *, least: int = 0) -> int:

@@ -128,6 +128,12 @@ async def test_an_invalid_ttl_is_rejected(client: Client, ttl: object) -> None:
             await use(ttl)
 
 
+async def test_a_ttl_beyond_64_bits_is_an_argument_error(client: Client) -> None:
+    for use in (client.lease, client.lease_grant, lambda ttl: client.queue("x", ttl=ttl).get()):
+        with pytest.raises(ArgumentError, match="ttl is too long for a lease"):
+            await use(2**64)
+
+
 async def test_adopted_lease_stays_when_its_block_ends(client: Client) -> None:
     granted = await client.lease_grant(30)
     async with client.adopt_lease(granted.ID) as lease:
