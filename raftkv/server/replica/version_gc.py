@@ -49,8 +49,8 @@ class VersionGC:
         self._steps: Generator[None, None, None] | None = None
         self._began: float | None = None
         """The time at which the current deletion began."""
-        self._step_s = 0.0
-        """The duration of the last step."""
+        self._pause_s = PAUSE_S
+        """The pause before the next step."""
         self._timer: TimerHandle | None = None
         self._waiting: list[Future[None]] = []
         self._rejection: Callable[[], RequestError] | None = None
@@ -63,8 +63,7 @@ class VersionGC:
     def wake(self) -> None:
         """There may be versions to delete."""
         if self._timer is None and self._store.gc_pending and self._rejection is None:
-            pause_s = min(max(PAUSE_S, PAUSE_FACTOR * self._step_s), MAX_PAUSE_S)
-            self._timer = self._loop.call_later(pause_s, self._step)
+            self._timer = self._loop.call_later(min(self._pause_s, MAX_PAUSE_S), self._step)
 
     async def done(self) -> None:
         """Returns when all compacted versions are deleted."""
@@ -96,6 +95,8 @@ class VersionGC:
             except BaseException as error:  # noqa: BLE001 (a broken disk or a bug: the node must stop)
                 self._failed(error)
                 return
+        else:
+            self._pause_s += PAUSE_S  # the disk may hang for long
         self.wake()
 
     def _advance(self) -> None:
@@ -107,8 +108,8 @@ class VersionGC:
         except StopIteration:
             self._steps = None
         now = self._loop.time()
-        self._step_s = now - began
-        self._metrics.gc_step_s.observe(self._step_s)
+        self._pause_s = max(PAUSE_S, PAUSE_FACTOR * (now - began))
+        self._metrics.gc_step_s.observe(now - began)
         self._began = began if self._began is None else self._began
         self._changed()
         if not self._store.gc_pending:
