@@ -20,7 +20,7 @@ from pathlib import Path
 
 from raftkv_chaos.mutants.finders import FailedTestError, finder
 from raftkv_chaos.mutants.mutant import Edit, StaleEditError
-from raftkv_chaos.mutants.planting import plant
+from raftkv_chaos.mutants.planting import pass_to_children, plant
 
 ROOT = Path(__file__).parents[3]
 LIBRARIES = ("pytest", "pytest_asyncio", "hypothesis.strategies", "grpc.aio", "google.protobuf.json_format", "rocksdict")
@@ -103,6 +103,7 @@ def _responds(child: int, pipe: int, limit_s: float) -> bool:
 
 def _hunt(hunt: Hunt) -> HuntResult:
     plant(hunt.edits)
+    pass_to_children(hunt.edits)  # also none, because a test must not pass only for want of the hook
     signal.signal(signal.SIGPROF, _on_timeout)
     tried = 0
     try:

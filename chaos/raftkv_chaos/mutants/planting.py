@@ -3,8 +3,11 @@
 All of raftkv is then loaded from source, because compiled modules call each other directly.
 """
 
+import json
+import os
 import sys
 from collections.abc import Sequence
+from dataclasses import asdict
 from importlib.abc import MetaPathFinder
 from importlib.machinery import ModuleSpec, SourceFileLoader
 from importlib.util import spec_from_file_location
@@ -14,6 +17,8 @@ from types import CodeType, ModuleType
 from raftkv_chaos.mutants.mutant import Edit, edited
 
 PACKAGE = "raftkv"
+EDITS_VARIABLE = "RAFTKV_CHAOS_PLANTED"
+"""The edits as JSON, for child processes."""
 
 
 class _EditedLoader(SourceFileLoader):
@@ -60,3 +65,15 @@ def plant(edits: Sequence[Edit]) -> None:
     loaded = [name for name in sys.modules if name.startswith(PACKAGE + ".")]
     assert not loaded, f"{loaded[0]} is already imported"
     sys.meta_path.insert(0, _Planter(edits))
+
+
+def pass_to_children(edits: Sequence[Edit]) -> None:
+    """Applies the edits in all Python processes that inherit this one's environment."""
+    os.environ[EDITS_VARIABLE] = json.dumps([asdict(edit) for edit in edits])
+    folders = str(Path(__file__).with_name("children")), os.environ.get("PYTHONPATH", "")
+    os.environ["PYTHONPATH"] = os.pathsep.join(filter(None, folders))
+
+
+def plant_inherited() -> None:
+    """Called at the start of such a process."""
+    plant([Edit(**fields) for fields in json.loads(os.environ.get(EDITS_VARIABLE, "[]"))])

@@ -22,6 +22,7 @@ from raftkv.server.replica.bootstrap import bootstrap_cluster, cluster_id, find_
 from raftkv.server.state.command import CHANGE_MEMBER, body
 from raftkv.server.storage.identity import Identity
 from raftkv_chaos.sim.activities import STOPPING, Activities
+from raftkv_chaos.sim.costs import StepCosts
 from raftkv_chaos.sim.disk import SimEngine
 from raftkv_chaos.sim.invariants import SimInvariants
 from raftkv_chaos.sim.knobs import AFTER_RESPONSE, API, Setup
@@ -76,6 +77,7 @@ class SimCluster:
         self.invariants = SimInvariants(Recount() if setup.training_traffic is not None else None)
         self._reads = None if setup.workload == API else ReadIndexes()
         """Not beside a faulty peer, whose messages it does not see."""
+        self._costs = StepCosts()
         self.network = SimNetwork(loop, random.Random(rng.getrandbits(64)))
         self.environment = Environment(
             loop,
@@ -153,6 +155,7 @@ class SimCluster:
             if self._reads is not None:
                 self._reads.check(instance, self.invariants.last_committed)
             self.invariants.check(self._members[instance.member_id], self._members, self._loop.time())
+            self._costs.check(instance, self.invariants.committed)
         except ViolationError as error:
             self.report(error)
         except StorageError:
@@ -371,16 +374,19 @@ class SimCluster:
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
-    def transfer(self, choice: int) -> None:
-        """Transfers leadership to another voter. `choice` selects it."""
+    def transfer(self, choice: int) -> int | None:
+        """Transfers leadership to another voter, which `choice` selects. Returns its id, if there is one."""
         leader = self.leader()
         if leader is None or leader.instance is None:
-            return
+            return None
         raft = leader.instance.raft
         others = [voter for voter in raft.membership.voters if voter != leader.member_id]
-        if others and raft.leader == leader.member_id:
-            raft.transfer_leadership(others[choice % len(others)])
-            leader.instance.replica.wake()
+        if not others or raft.leader != leader.member_id:
+            return None
+        target = others[choice % len(others)]
+        raft.transfer_leadership(target)
+        leader.instance.replica.wake()
+        return target
 
     async def _operate(self, action: str, number: int) -> None:
         with suppress(TimeoutError):

@@ -17,7 +17,7 @@ from raftkv_chaos.schedule import KINDS
 from raftkv_chaos.sim.campaign import ExecutorError, make_executor, run_case, run_cases
 from raftkv_chaos.sim.case import Case
 from raftkv_chaos.sim.coverage import Reached, obstacle, run_measured
-from raftkv_chaos.sim.knobs import DURATION_S, STORE, WORKLOADS
+from raftkv_chaos.sim.knobs import DURATION_S, STORE, WORKLOADS, workload_in_turn
 from raftkv_chaos.sim.report import CASE, write_report
 from raftkv_chaos.sim.run import OK, UNKNOWN, VIOLATION, VOID, SeedResult
 from raftkv_chaos.sim.shrinking import Shrinker
@@ -126,8 +126,9 @@ def sim(  # noqa: PLR0917  (click passes them by name)
     """
     if coverage and obstacle():
         raise click.BadParameter(obstacle(), param_hint="--coverage")
-    workloads = WORKLOADS if workload == ALL else (workload,)
-    drawn = (Case(seed, kinds, nodes, duration_s, workload=workloads[seed % len(workloads)]) for seed in seeds)
+    drawn = (
+        Case(seed, kinds, nodes, duration_s, workload=workload_in_turn(seed) if workload == ALL else workload) for seed in seeds
+    )
     cases = list(drawn) if case_file is None else [_read_case(case_file)]
     run, reached = run_measured if coverage else run_case, Reached()
     progress = SeedProgress(len(cases))

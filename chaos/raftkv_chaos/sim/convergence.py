@@ -1,7 +1,7 @@
 """The checks of liveness after the faults have ended, each within a bounded virtual time.
 
     core   only a randomly chosen quorum is repaired; it must elect a leader, accept a write and converge
-    all    all nodes have restarted; they must reach the same state, and leases that no client renews must expire
+    all    all nodes have restarted; they must reach the same state, leases that no client renews must expire, and leadership can be transferred
 
 Without these checks, a cluster that never responds would pass. The two steps are those of TigerBeetle's simulator.
 """
@@ -34,6 +34,8 @@ MEMBERSHIP_TIMEOUT_S = 15.0
 """The bound for a membership change to end."""
 REPLACEMENT_TIMEOUT_S = 40.0
 """The bound for a member that has lost its volume to be removed, added again and started."""
+TRANSFER_ATTEMPTS, TRANSFER_TIMEOUT_S = 3, 3.0
+"""The first transfer may fail because a link to a restarted node is not up yet."""
 POLL_INTERVAL_S = 0.05
 POWERED_OFF = ("off",)
 OFF_OR_HANGING = ("off", "frozen", "hung")
@@ -122,6 +124,23 @@ class Convergence:
             )
             await self._check_recovery(self._sound_members(), "all")
         await self._wait_until(self._no_leases, LEASE_EXPIRY_TIMEOUT_S, "leases that no client renews did not expire")
+
+    async def check_transfer(self) -> None:
+        """Checks that a healthy cluster hands leadership to the requested voter, in a single election."""
+        cluster = self._cluster
+        for _ in range(TRANSFER_ATTEMPTS):
+            await self._wait_until(lambda: cluster.leader() is not None, self._bound_s, "transfer: no leader")
+            leader = cluster.leader()
+            assert leader is not None, "the wait has ended"
+            voters, term = leader.raft.membership.voters, leader.raft.term
+            if len(voters) < 2 or not {each.member_id for each in self._current_members(self._sound_members())} >= set(voters):
+                return
+            target = cluster.transfer(self._rng.randrange(len(voters)))
+            for _ in range(round(TRANSFER_TIMEOUT_S / POLL_INTERVAL_S)):
+                await asyncio.sleep(POLL_INTERVAL_S)
+                if (elected := cluster.invariants.elected.get(term + 1)) and elected[1] == target:
+                    return
+        raise ViolationError("transfer", f"{TRANSFER_ATTEMPTS} transfers of leadership have failed in a healthy cluster")
 
     def _heal(self) -> None:
         cluster = self._cluster

@@ -19,6 +19,7 @@ from sortedcontainers import SortedDict
 from raftkv.errors import StorageError
 from raftkv.pb import raft as pb
 from raftkv.server.raft.messages import HardState
+from raftkv.server.state.mvcc.layout import decode_key
 from raftkv.server.storage.engine import Batch, Rows, Table
 from raftkv.server.storage.memory import MemoryEngine, MemoryView
 from raftkv.server.storage.thread import DEFAULT_LIMIT, result_or_exception
@@ -81,10 +82,15 @@ class _CountedView(MemoryView):
     """A view that reports the size of each row that it reads."""
 
     on_row: Callable[[int], None]
+    has_tombstones: bool
 
     def scan(
         self, table: Table, first: bytes = b"", end: bytes | None = None, *, reverse: bool = False
     ) -> Iterator[tuple[bytes, bytes]]:
+        if self.has_tombstones and table is Table.LIVE:  # RocksDB steps over those of deleted keys
+            for key in {decode_key(row) for row in self._tables[Table.HISTORY]}.difference(self._tables[table]):
+                if key >= first and (end is None or key < end):
+                    self.on_row(0)
         return map(self._count, super().scan(table, first, end, reverse=reverse))
 
     def get_many(self, table: Table, keys: list[bytes], *, reverse: bool = False) -> Iterator[bytes]:
@@ -158,7 +164,7 @@ class SimEngine(MemoryEngine):
             return super().view()
         self._check_open()
         view = _CountedView(dict(self._tables))
-        view.on_row = self.on_row
+        view.on_row, view.has_tombstones = self.on_row, self._metered is not None
         self._views.add(view)
         return view
 

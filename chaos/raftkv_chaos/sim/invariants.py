@@ -6,6 +6,7 @@
     state machine safety    no two nodes commit different entries at an index
     durability              a committed entry is on the disks of a quorum
     messages are durable    a message claims nothing that is not on its sender's disk
+    acknowledgement         a follower acknowledges only entries that its leader has
     one state               stores with the same applied index have the same revisions
 
 This module also keeps the committed log, which is longer than any node's, for the checkers of histories.
@@ -216,6 +217,17 @@ class SimInvariants:
             self._vote_is_durable(message.source, message, hard_state)
         elif isinstance(message, AppendReply) and not message.reject and message.term == member.raft.term:
             self._ack_is_durable(message, member)
+            self._ack_is_true(message, member)
+
+    def _ack_is_true(self, message: AppendReply, member: InspectedNode) -> None:
+        """A wrong acknowledgement seldom commits a wrong entry, because other followers have the right one."""
+        leader, index = self._seen.get(message.target), message.index
+        if leader is None or not (leader.raft.term == message.term and leader.raft.leader == message.target):
+            return
+        own, leaders = member.raft._log, leader.raft._log
+        in_both = max(own.start_index, leaders.start_index) <= index <= own.last_index
+        if index > leaders.last_index or (in_both and own.term(index) != leaders.term(index)):
+            raise ViolationError("acknowledgement", f"{message} acknowledges an entry that the leader does not have")
 
     @staticmethod
     def _vote_is_durable(candidate: int, message: Message, hard_state: Any) -> None:

@@ -84,7 +84,7 @@ def judge(
         {
             "store": _check_store(Commits(log.steps, times, replay, recorded), requests, recorded),
             "reads": check_reads(requests, replay),
-            "watch": check_watches(recorded, replay),
+            "watch": _check_watches(recorded, replay),
             "lease": check_leases(leased, ends, grace_s=UNLIMITED_S),
             "lock": check_locks(locks, (), replay),
             "list-append": check_list_append(listed.operations, listed.events),
@@ -101,6 +101,15 @@ def _check_store(commits: Commits, requests: list[Operation], events: Sequence[E
         findings = [Finding(violation.found_by, violation.text, violation.operations) for violation in settled.violations]
         return Verdict(Validity.VIOLATION, findings)
     return check_linearizable(settled.operations, EtcdModel(), Budget(max_steps=MAX_STEPS))
+
+
+def _check_watches(events: Sequence[Event], replay: Replay) -> Verdict:
+    """The checker cannot know whether a watch that is behind at the end only needs more time. Here it had enough."""
+    verdict = check_watches(events, replay)
+    if verdict.validity is not Validity.UNKNOWN:
+        return verdict
+    text = f"{verdict.counts['behind']} open watches lack events, seconds after the cluster has recovered"
+    return Verdict(Validity.VIOLATION, [Finding("stalled", text)])
 
 
 def _without_ttl(operation: Operation) -> Operation:

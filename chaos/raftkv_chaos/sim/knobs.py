@@ -7,18 +7,21 @@ that receives one entry at a time always lags. Such settings find more bugs than
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from random import Random
+from typing import Any
 
 from raftkv.server.raft.config import Config
 from raftkv_chaos.faults import CLIENTS, LEADER, Crash, Fault, FrozenMachine, LostVolume, MemberChange, Pause
 from raftkv_chaos.schedule import KINDS, Schedule, draw_schedule
+from raftkv_chaos.sim.swarm import STORE_KINDS, TRAINING_KINDS, draw_clients
 from raftkv_chaos.sim.thresholds import draw_client_thresholds, draw_limits, draw_thresholds
 
 DURATION_S = 20.0
 
-STORE, TRAINING, USERS, LOAD, API = "store", "training", "users", "load", "api"
-WORKLOADS = (STORE, TRAINING, USERS, LOAD, API)
+STORE, TRAINING, USERS, LOAD, API, SWARM = "store", "training", "users", "load", "api", "swarm"
+WORKLOADS = (STORE, TRAINING, USERS, LOAD, API, SWARM)
 """Clients of the store (keys, watches, leases, locks); of training jobs (nodes of jobs, replica groups of torchft, tenants
-with quotas); with users whose permissions change; of the store beside impolite ones; of all methods, with random requests.
+with quotas); with users whose permissions change; of the store beside impolite ones; of all methods, with random requests; few of
+the first two workloads' clients, in a short run (raftkv_chaos.sim.swarm).
 """
 WIRE_CLIENTS = {LOAD: 5, API: 4}
 """The number of clients that use HTTP/2."""
@@ -169,6 +172,8 @@ class Setup:
     thresholds: Mapping[str, int]
     """The server's thresholds that are lowered, on all nodes."""
     limits: Mapping[str, int]
+    biased: bool = False
+    """Whether the clients favour some of their options."""
 
     @property
     def clients(self) -> int:
@@ -180,6 +185,11 @@ class Setup:
         return (self.training_traffic or self.traffic).clients + WIRE_CLIENTS.get(self.workload, 0)
 
 
+def workload_in_turn(seed: int) -> str:
+    """Returns the workload of a seed among all. Three of four seeds are SWARM's, which then takes about half of the time."""
+    return SWARM if seed % 4 else WORKLOADS[seed % WORKLOADS.index(SWARM)]
+
+
 def draw_setup(
     seed: int,
     *,
@@ -189,6 +199,8 @@ def draw_setup(
     workload: str = STORE,
 ) -> Setup:
     """Returns the setup that belongs to a seed."""
+    if workload == SWARM:
+        return _draw_swarm(seed, kinds, nodes, duration_s)
     rng = Random(f"raftkv-chaos {seed}")
     count = nodes or rng.choice((1, 2, 3, 3, 3, 3, 3, 4, 5, 5))
     tick_s, election_ticks = rng.choice(((0.1, 10), (0.03, 9), (0.1, 5), (0.05, 10)))
@@ -231,6 +243,43 @@ def draw_setup(
         thresholds=thresholds,
         limits=draw_limits(rng) if workload == API else draw_client_thresholds(rng),
     )
+
+
+def _draw_swarm(seed: int, kinds: Sequence[str], nodes: int | None, duration_s: float) -> Setup:
+    """Returns a setup of STORE or TRAINING with few kinds of clients, and with all its faults in a part of the time."""
+    rng = Random(f"raftkv-chaos swarm {seed}")
+    first = rng.choice(STORE_KINDS + TRAINING_KINDS)
+    workload, client_kinds = (STORE, STORE_KINDS) if first in STORE_KINDS else (TRAINING, TRAINING_KINDS)
+    clients = draw_clients(client_kinds, first, rng)
+    counts: dict[str, Any] = clients.counts
+    nodes = nodes or rng.choice((1, 1, 2, 3, 3, 3, 3, 5))
+    setup = draw_setup(seed, kinds=kinds, nodes=nodes, duration_s=duration_s, workload=workload)
+    traffic = replace(setup.traffic, think_s=rng.choice((0.02, 0.05)))
+    if workload == TRAINING:
+        setup = replace(setup, training_traffic=_draw_training_traffic(rng, **counts))
+    else:
+        traffic = replace(traffic, **counts, bound_leaseholders=traffic.bound_leaseholders if counts["leaseholders"] else 0)
+    knobs, newer = (replace(each, tick_s=0.1, election_ticks=5) for each in (setup.knobs, setup.newer))
+    schedule = _shortened(setup.schedule, clients.time_share, 2 * knobs.election_timeout_s, rng)
+    return replace(setup, knobs=knobs, newer=newer, traffic=traffic, schedule=schedule, biased=True)
+
+
+def _shortened(schedule: Schedule, share: float, first_s: float, rng: Random) -> Schedule:
+    """Moves the faults into a share of their time, which begins at `first_s`, after the first election.
+
+    Some faults keep their length, because they must outlast timeouts. If all did, the cluster would never work.
+    """
+    kept = rng.choice((0.2, 0.5, 1.0))
+    faults = [
+        replace(
+            fault,
+            at_s=round(first_s + fault.at_s * share, 3),
+            for_s=round(fault.for_s * rng.choice((share / 2, share, 1.0)), 3),
+        )
+        for fault in schedule.faults
+        if rng.random() < kept or getattr(fault, "node", None) == CLIENTS
+    ]
+    return Schedule(tuple(faults), first_s + schedule.duration_s * share)
 
 
 def needs_connections(schedule: Schedule) -> bool:
@@ -333,8 +382,9 @@ def _draw_traffic(rng: Random) -> Traffic:
     )
 
 
-def _draw_training_traffic(rng: Random) -> TrainingTraffic:
-    trainers, groups = rng.choice((0, 3, 4, 5)), rng.choice((0, 2, 3, 4))
+def _draw_training_traffic(rng: Random, **counts: int) -> TrainingTraffic:
+    """`counts` replace the numbers of clients that it would draw."""
+    trainers, groups = counts.get("trainers", rng.choice((0, 3, 4, 5))), counts.get("groups", rng.choice((0, 2, 3, 4)))
     min_nodes = rng.randint(1, max(1, trainers - 1))
     return TrainingTraffic(
         trainers=trainers,
@@ -344,9 +394,9 @@ def _draw_training_traffic(rng: Random) -> TrainingTraffic:
         rank_order=rng.randrange(3),
         groups=groups,
         min_replicas=rng.randint(1, max(1, groups - 1)),
-        tenants=rng.randint(1, 3),
+        tenants=counts.get("tenants", rng.randint(1, 3)),
         max_keys=rng.choice((2, 4, 8)),
         max_bytes=rng.choice((20, 60, 200)),
-        store_users=rng.choice((0, 2, 2, 3)),
+        store_users=counts.get("store_users", rng.choice((0, 2, 2, 3))),
         outage_s=rng.choice((0.0, 0.0, 6.0, 12.0)),
     )

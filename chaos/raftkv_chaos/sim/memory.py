@@ -25,8 +25,8 @@ from raftkv.server.storage.engine import Table
 from raftkv.server.storage.overlay import Overlay
 from raftkv_chaos.sim.clients.requests import RequestMaker
 from raftkv_chaos.sim.cluster import SimCluster
+from raftkv_chaos.sim.costs import check_read_cost, check_recorded_responses
 from raftkv_chaos.sim.node import NodeInstance
-from raftkv_chaos.sim.reads import check_read_cost
 from raftkv_chaos.sim.violation import ViolationError
 
 MEAN_INTERVAL_S = 1.0
@@ -59,7 +59,7 @@ async def check_memory_at_random(cluster: SimCluster, rng: Random) -> None:
                 request = maker.make(RangeRequest)
                 request.key = rng.choice((request.key or b"\0", b"\0", b"k", b"k3"))
                 request.range_end = rng.choice((request.range_end, b"\0", b"l"))
-                check_read_cost(instance, request)
+                check_read_cost(instance, request, rng)
 
 
 def _is_between_entries(instance: NodeInstance) -> bool:
@@ -79,6 +79,7 @@ def check_memory(instance: NodeInstance) -> None:
     try:
         fresh = StateMachine(Overlay(rows))
         finish(fresh.load())
+        check_recorded_responses(instance.number, fresh)
         for name, held, loaded in (("machine", instance.machine, fresh), *_cached(instance, fresh)):
             for difference in differences(name, held, loaded, set()):
                 raise ViolationError("memory", f"node {instance.number} differs from its rows in {difference}")

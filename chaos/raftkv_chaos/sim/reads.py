@@ -2,18 +2,12 @@
 
 read index   it is at least the last entry that any node knew to be committed when the read was requested
 read round   a leader ends a round only after a quorum has responded to the heartbeats of that round or a later one
-read cost    a range touches about as many rows and bytes as its response has; one with a filter or a sort target, as its range has
 """
 
-from raftkv.pb.rpc import RangeRequest
 from raftkv.server.raft.leader import Leader
 from raftkv.server.raft.messages import HeartbeatReply, Message, ReadIndexReply
-from raftkv.server.state.mvcc.sliced_work import finish
 from raftkv_chaos.sim.node import NodeInstance
 from raftkv_chaos.sim.violation import ViolationError
-
-SPARE_ROWS = 2
-"""A scan may look beyond its last key."""
 
 
 class ReadIndexes:
@@ -63,21 +57,3 @@ class ReadIndexes:
             ):
                 text = f"node {node.number} ends round {ended} of term {term}, to which only {sorted(responded)} have responded"
                 raise ViolationError("read round", text)
-
-
-def check_read_cost(node: NodeInstance, request: RangeRequest) -> None:
-    """Reads a range of the current revision on a node that is between two entries, and counts what that takes from its disk."""
-    request.ClearField("revision")
-    cache = node.machine._state._recent  # it would hide the rows that a large state has only on disk
-    cached = cache._old, cache._new, cache._size
-    cache._old, cache._new = {}, {}
-    with node.engine.metered() as sizes:
-        response = finish(node.machine.store.range(request))
-    cache._old, cache._new, cache._size = cached
-    rows, spare_bytes = len(response.kvs) + SPARE_ROWS, SPARE_ROWS * max(sizes, default=0)
-    is_plain = not any(field.name.endswith(("_revision", "sort_target")) for field, _ in request.ListFields())
-    if not is_plain:  # it reads the whole range, perhaps also to build an index
-        rows += 2 * response.count
-    if len(sizes) > rows or (is_plain and not request.keys_only and sum(sizes) > response.ByteSize() + spare_bytes):
-        text = f"node {node.number} reads {len(sizes)} rows of {sum(sizes)} bytes for {len(response.kvs)} keys"
-        raise ViolationError("read cost", f"{text}: {' '.join(str(request).split())}")

@@ -1,7 +1,8 @@
 """Checks the workload `api` against a state machine that applies the committed log undisturbed.
 
 The reference is the server's own code, with the real thresholds, and without restarts, snapshots, deleted versions or anything between two
-slices. So this finds every result that depends on those, for all commands and options; what they mean is left to the other workloads.
+slices. So this finds every result that depends on those, for all commands and options; the reference's own results for keys are compared
+with an independent model (raftkv_chaos.sim.key_model).
 """
 
 from collections import defaultdict
@@ -26,6 +27,7 @@ from raftkv.server.storage.overlay import Overlay
 from raftkv.server.storage.rocks import RocksEngine
 from raftkv_chaos.sim.clients.api import Exchange
 from raftkv_chaos.sim.cluster import SimCluster
+from raftkv_chaos.sim.key_model import KeyModel
 from raftkv_chaos.sim.memory import differences
 from raftkv_chaos.sim.node import SimMachine
 from raftkv_chaos.sim.violation import Violation
@@ -45,15 +47,21 @@ def judge_api(cluster: SimCluster, exchanges: Sequence[Exchange]) -> Iterator[Vi
     engine = MemoryEngine()
     bootstrap_cluster(engine, Identity(1, 1, "reference"), cluster.first_members)
     reference = _load(engine)
+    keys = KeyModel(reference)
     for index, entry in sorted(cluster.invariants.committed.items()):
+        command = Command.FromString(entry.data if entry.kind == EntryKind.NORMAL else b"")
+        request_id, body, before = command.request_id, command.WhichOneof("body") or "", keys.current()
+        is_new = reference.requests.find(request_id.client, request_id.sequence) is None
         outcome = finish(reference.apply(entry))
-        request_id = Command.FromString(entry.data if entry.kind == EntryKind.NORMAL else b"").request_id
+        if is_new and body in {"put", "delete_range", "txn"}:
+            yield from keys.check(before, getattr(command, body), outcome.error or outcome.build_response())
         if outcome.error is None:
             for request, response in writes.pop((request_id.client, request_id.sequence), ()):
                 yield from _compare(request, response, outcome.build_response())
         for request, response in reads.pop(reference.store.revision, ()):
             read: Any = reference.store.range if isinstance(request, rpc.RangeRequest) else reference.store.read_txn
             yield from _compare(request, response, finish(read(request)))
+            yield from keys.check(keys.current(), request, response)
         for machine in disks.pop(index, ()):
             yield from _compare_rows(machine, reference)
     for calls in (*writes.values(), *reads.values()):

@@ -69,6 +69,7 @@ from raftkv_chaos.sim.process import simulated_processes
 from raftkv_chaos.sim.python_time import simulated_time
 from raftkv_chaos.sim.recorder import SimRecorder
 from raftkv_chaos.sim.reference import judge_api
+from raftkv_chaos.sim.swarm import BiasedRandom
 from raftkv_chaos.sim.thresholds import lowered
 from raftkv_chaos.sim.training import TenantRows, drill, end_load, judge_training, make_clients, tenant_rows
 from raftkv_chaos.sim.translation import CommittedLogReader
@@ -76,7 +77,7 @@ from raftkv_chaos.sim.violation import Violation, ViolationError
 from raftkv_jepsen.history import Event, Operation
 
 MIN_ACKNOWLEDGED = 25
-"""A run with fewer acknowledged operations is void."""
+"""A run with fewer acknowledged operations is void. In a swarm, committed entries count, because most recipes record no operation."""
 WIND_DOWN_S = 3.0
 """The time for clients to finish, and for the last watch responses."""
 FINISH_S = 40.0
@@ -228,6 +229,9 @@ class _Run:
     def _fork(self) -> random.Random:
         return random.Random(self._rng.getrandbits(64))
 
+    def _client_rng(self) -> random.Random:
+        return BiasedRandom(self._rng.getrandbits(64), self._seed) if self._setup.biased else self._fork()
+
     async def _phases(self) -> None:
         self._clients = list(self._make_clients())
         loop = asyncio.get_running_loop()
@@ -255,14 +259,16 @@ class _Run:
         await convergence.restart_all()
         await self._wait_for_programs()
         await convergence.check_all()
+        revision = max(machine.state.store.revision for machine in self._cluster.running())
+        await convergence.check_transfer()
         await asyncio.sleep(WIND_DOWN_S)
         for machine in self._cluster.running():
             machine.engine.unreadable.clear()  # for the checks
         for client in self._clients:
-            if isinstance(client, Program):
+            if isinstance(client, Program | WatchClient):
                 client.check_end()
         self._tenant_rows = {} if self._setup.training_traffic is None else tenant_rows(self._cluster)
-        self._record_end()
+        self._recorder.note("receive", "end", "watch", {"kind": "final", "revision": revision})
         for task in client_tasks:
             task.cancel()
         if self._setup.workload == API:
@@ -279,11 +285,6 @@ class _Run:
                     raise ViolationError("program hangs", text)
                 await asyncio.sleep(0.1)
 
-    def _record_end(self) -> None:
-        """Marks the end of the history: every open watch has received its events, or never will."""
-        revision = max(machine.state.store.revision for machine in self._cluster.running())
-        self._recorder.note("receive", "end", "watch", {"kind": "final", "revision": revision})
-
     def _make_clients(self) -> Iterator[SimClient]:
         if self._setup.training_traffic is not None:
             clients = self._training_clients(self._setup.training_traffic)
@@ -296,7 +297,7 @@ class _Run:
         return (client for client in clients if self._client_numbers is None or client.number in self._client_numbers)
 
     def _training_clients(self, training_traffic: TrainingTraffic) -> Iterator[SimClient]:
-        return make_clients(training_traffic, self._cluster, self._recorder, self._setup.traffic, self._fork)
+        return make_clients(training_traffic, self._cluster, self._recorder, self._setup.traffic, self._client_rng)
 
     def _user_clients(self) -> Iterator[SimClient]:
         shared, traffic = SharedKnowledge(AccessChecker(self._cluster.invariants)), self._setup.traffic
@@ -326,7 +327,7 @@ class _Run:
             kinds += LOAD_CLIENTS
             health = Health(self._cluster)
         for number, kind in enumerate(kinds, 1):
-            client = kind(number, self._cluster, self._recorder, traffic, self._fork())
+            client = kind(number, self._cluster, self._recorder, traffic, self._client_rng())
             if isinstance(client, Appender):
                 client.lists = self._lists
             if isinstance(client, Holder):
@@ -413,7 +414,9 @@ class _Run:
             result.verdict, result.found_by, result.at_s = VIOLATION, first.found_by, first.at_s
             result.operations = first.operations
             result.text = with_node_numbers(first.text, self._cluster.network.numbers)
-        elif self._recorder.acknowledged < MIN_ACKNOWLEDGED:
+        elif (
+            self._cluster.invariants.last_committed if self._setup.biased else self._recorder.acknowledged
+        ) < MIN_ACKNOWLEDGED:
             result.verdict = VOID
         elif verdicts is not None and verdicts.unknown:
             result.verdict, result.text = UNKNOWN, ", ".join(verdicts.unknown)

@@ -40,6 +40,8 @@ LIMITS = {
 """Constants above which requests are rejected or old state is dropped, for clients that accept any rejection. Only in modules that are
 not compiled: the others have their values inlined.
 """
+RECORDED_RESPONSES = "replica.leader.recorded_responses"
+"""Its two limits only have an effect together."""
 
 CLIENT_THRESHOLDS = (
     "raftkv.tcpstore.key_watches.MANY_KEYS",
@@ -82,10 +84,12 @@ def draw_thresholds(seed: int) -> dict[str, int]:
 
 
 def draw_limits(rng: Random) -> dict[str, int]:
-    """Returns some of LIMITS with low values."""
-    return {
+    """Returns some of LIMITS with low values, and in half of the cases those of RECORDED_RESPONSES."""
+    limits = {
         f"{module}.{name}": rng.choice((1, 1, 2)) for module, names in LIMITS.items() for name in names if rng.random() < 0.3
     }
+    recorded = {f"{RECORDED_RESPONSES}.START_BYTES": 1, f"{RECORDED_RESPONSES}.MAX_BYTES": 1000}
+    return limits | recorded if len(limits) % 2 else limits
 
 
 def draw_client_thresholds(rng: Random) -> dict[str, int]:

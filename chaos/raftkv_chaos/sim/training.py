@@ -30,7 +30,7 @@ from raftkv_jepsen.checkers.lighthouse import check_lighthouse
 from raftkv_jepsen.checkers.quotas import CommittedEntry, QuotaChange, QuotaLimits, QuotaReplay, check_quotas
 from raftkv_jepsen.checkers.rendezvous import check_rendezvous
 from raftkv_jepsen.checkers.training import check_training
-from raftkv_jepsen.history import Event, freeze, pair
+from raftkv_jepsen.history import Event, Operation, freeze, pair
 from raftkv_jepsen.linearizability import check_linearizable
 from raftkv_jepsen.linearizability.budget import Budget
 from raftkv_jepsen.store import Row
@@ -167,12 +167,22 @@ def judge_training(
         ),
         "quotas": check_quotas(operations, replay, rows, below=ROOT_PREFIX),
     }
-    return [
+    return [*_repeated_rounds(operations)] + [
         Violation(f"{name}: {finding.name}", finding.text, operations=finding.operations)
         for name, verdict in verdicts.items()
         if verdict.validity is Validity.VIOLATION
         for finding in verdict.findings
     ]
+
+
+def _repeated_rounds(operations: Sequence[Operation]) -> Iterator[Violation]:
+    """A join of the real participant returns a new round. The checker of histories also accepts clients that repeat a join."""
+    joins: dict[object, Operation] = {}
+    for join in operations:
+        if join.f == "join" and isinstance(join.outcome, tuple):
+            number = dict(join.outcome)["round"]
+            if (first := joins.setdefault((join.key, join.process, number), join)) is not join:
+                yield Violation("rendezvous: same round", f"{join.process} gets round {number} twice", operations=(first, join))
 
 
 def _committed(invariants: SimInvariants) -> Iterator[CommittedEntry]:

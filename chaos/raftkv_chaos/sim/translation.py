@@ -223,7 +223,7 @@ def _step(f: str, request: Any) -> LoggedRequest:
             fields = _with_end({"key": to_text(request.key)}, request)
             return f, fields | {"limit": request.limit} if request.limit else fields
     return f, {
-        "compare": tuple(_condition(each) for each in request.compare),
+        "compare": tuple(to_condition(each) for each in request.compare),
         "success": tuple(_nested(each) for each in request.success),
         "failure": tuple(_nested(each) for each in request.failure),
     }
@@ -242,7 +242,8 @@ def _nested(operation: rpc.RequestOp) -> LoggedRequest:
     return _step(f, getattr(operation, name))
 
 
-def _condition(compare: rpc.Compare) -> tuple[Any, ...]:
+def to_condition(compare: rpc.Compare) -> tuple[Any, ...]:
+    """Returns a compare as the fields of the checkers' `Compare`."""
     name, field = _TARGETS[compare.target]
     operand = getattr(compare, field)
     found = (to_text(compare.key), name, _RESULTS[compare.result], to_text(operand) if name == "value" else operand)

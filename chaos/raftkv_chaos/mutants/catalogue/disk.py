@@ -219,7 +219,7 @@ MUTANTS = (
         "RocksEngine.switch_generation",
         "self._sync()",
         "",
-        ("tests:tests/server/storage/test_rocks.py",),  # test_power_loss.py runs RocksDB in a process without the planted bug
+        ("tests:tests/server/storage/test_power_loss.py",),
     ),
     _one(
         "D13",

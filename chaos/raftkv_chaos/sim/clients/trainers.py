@@ -155,6 +155,8 @@ class Trainer(Program):
             outcome = await self._supervise(agent, world)
             if outcome == "leave":
                 return
+            if outcome == "stopped" and self.rng.choice((False, False, True)):
+                outcome = "restart"  # a launcher that knows why its workers have ended joins again at once
             if outcome in {"finished", "stopped"} and await agent.finish():
                 if outcome == "stopped":
                     text = f"{self.node.node} exits as finished, but has only stopped in round {world.number}"

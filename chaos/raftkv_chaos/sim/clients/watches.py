@@ -1,5 +1,8 @@
 """Clients that watch from the current, a past or a future revision. WatchClient records each response of a node, requests progress,
 and sometimes does not read.
+
+prev_kv   an event has the previous value that its watch has requested, unless the node has compacted it by then
+stalled   when the cluster has recovered, each open watch gets all its events
 """
 
 import asyncio
@@ -12,11 +15,15 @@ from raftkv_chaos.sim.calls import SimStream
 from raftkv_chaos.sim.clients.client import SimClient
 from raftkv_chaos.sim.clients.keys import PREFIX, PREFIX_END
 from raftkv_chaos.sim.clients.program import Program
+from raftkv_chaos.sim.node import NodeInstance
 from raftkv_chaos.sim.translation import Fields, to_bytes, to_row, to_text
+from raftkv_chaos.sim.violation import ViolationError
 
 WATCH = "/etcdserverpb.Watch/Watch"
 MEAN_STREAM_S = 6.0
 """The average time for which a client keeps a working stream."""
+STREAM_FACTORS = (0.05, 0.2, 1.0, 100.0)
+"""Short streams catch up often. A watch that stalls shows only on a stream that is still open at the end."""
 
 
 class WatchClient(SimClient):
@@ -33,6 +40,12 @@ class WatchClient(SimClient):
         """The name of each watch in the history, by watch id."""
         self._uncreated: list[str] = []
         """The names of the requested watches that the node has not confirmed."""
+        self._with_previous: set[str] = set()
+        """The names of the watches that request previous values."""
+        self._instance: NodeInstance
+        self._stream: SimStream
+        self._stall_share = 0.0
+        """Of the responses after which it stops reading for a while."""
 
     async def run(self) -> None:
         while self.busy:
@@ -43,11 +56,12 @@ class WatchClient(SimClient):
                 continue
             await self._watch(instance)
 
-    async def _watch(self, instance: Any) -> None:
+    async def _watch(self, instance: NodeInstance) -> None:
+        self._instance = instance
         self.streams += 1
         self._name = f"stream {self.number}.{self.streams}"
-        self._names, self._uncreated = {}, []
-        stream = SimStream(self.caller, instance, WATCH, self._on_response)
+        self._stall_share = self.rng.choice((0.0, 0.0, 0.3))
+        stream = self._stream = SimStream(self.caller, instance, WATCH, self._on_response)
         for number in range(self.rng.choice((1, 2, 3, 7))):  # those that catch up share a scan
             self._create(stream, number)
         try:
@@ -56,15 +70,24 @@ class WatchClient(SimClient):
             stream.close()
             self._record_end()
 
+    def check_end(self) -> None:
+        """Excuses the watches at a node that has not recovered, because it was removed or has a damaged disk."""
+        if not (self._names or self._uncreated):
+            return
+        if self._instance.machine.store.revision < max(each.state.store.revision for each in self.cluster.running()):
+            self._record_end()
+        elif self._uncreated:
+            raise ViolationError("watch: stalled", f"node {self._instance.number} never responds to {self._uncreated}")
+
     def _record_end(self) -> None:
         """Records that these watches have ended."""
         for watch_id in self._names:
             self._note({"kind": "cancelled", "watch_id": watch_id})
-        self._names = {}
+        self._names, self._uncreated = {}, []
 
     async def _use_stream(self, stream: SimStream) -> None:
         loop = asyncio.get_running_loop()
-        until = loop.time() + self.rng.expovariate(1 / MEAN_STREAM_S)
+        until = loop.time() + self.rng.expovariate(1 / MEAN_STREAM_S) * self.rng.choice(STREAM_FACTORS)
         while stream.open and (loop.time() < until or not self.busy):
             await asyncio.wait([stream.ended], timeout=self.rng.uniform(0.1, 0.6))
             dice = self.rng.random()
@@ -86,7 +109,10 @@ class WatchClient(SimClient):
         rng = self.rng
         whole = number == 0 or rng.random() < 0.5
         key, range_end = (PREFIX, PREFIX_END) if whole else (f"{PREFIX}{rng.randrange(self.traffic.keys)}", "")
-        start = self.seen + 1 if number == 0 and self.seen else rng.choice((0, max(1, self.seen + rng.randint(-30, 8))))
+        store = self._instance.machine.store
+        kept = rng.randint(max(1, store.compact_revision, store.revision - 100), store.revision + 1)
+        near = max(1, self.seen + rng.randint(-30, 8))
+        start = self.seen + 1 if number == 0 and self.seen else rng.choice((0, near, kept, kept))
         filters = rng.choice(((), (), ("noput",), ("nodelete",)))
         request_fields: Fields = {
             "kind": "create",
@@ -100,6 +126,8 @@ class WatchClient(SimClient):
         }
         self.recorder.note("receive", self._name, "watch", request_fields)
         self._uncreated.append(request_fields["watch"])
+        if request_fields["prev_kv"]:
+            self._with_previous.add(request_fields["watch"])
         numbers = {"noput": rpc.WatchCreateRequest.NOPUT, "nodelete": rpc.WatchCreateRequest.NODELETE}
         create = rpc.WatchCreateRequest(
             key=to_bytes(key),
@@ -126,6 +154,8 @@ class WatchClient(SimClient):
             if response.compact_revision:
                 self.seen = max(self.seen, response.compact_revision)
         elif response.events:
+            self._check_previous(response)
+            self._stream.stalled |= self.busy and self.rng.random() < self._stall_share
             self._note(
                 {"kind": "events", **fields, "fragment": response.fragment, "events": [_event(e) for e in response.events]}
             )
@@ -137,14 +167,24 @@ class WatchClient(SimClient):
         else:
             self._note({"kind": "progress", **fields})
 
+    def _check_previous(self, response: rpc.WatchResponse) -> None:
+        """The checker of histories must excuse an event after any later compaction, because it knows no times."""
+        name, compacted = self._names.get(response.watch_id), self._instance.machine.store.compact_revision
+        for event in response.events if name in self._with_previous else ():
+            if event.kv.version != 1 and event.kv.mod_revision > compacted and not event.HasField("prev_kv"):
+                raise ViolationError("watch: prev_kv", f"{name}: the event {_event(event)} lacks its previous value")
+
     def _note(self, fields: Fields) -> None:
         self.recorder.note("receive", self._name, "watch", fields)
 
 
 class Watcher(Program):
-    """Uses the real client's watch, which moves between nodes by itself and must hide that."""
+    """Uses the real client's watch, which moves between nodes by itself and must hide that. Each watch ends with the program's own
+    write, so one that stalls is found as a program that hangs.
+    """
 
     kind = "watcher"
+    waits_for = "the event of its own write"
     _seen = 0
 
     async def act(self) -> None:
@@ -158,15 +198,22 @@ class Watcher(Program):
                 note("create", key=PREFIX, range_end=PREFIX_END, start_revision=start, prev_kv=True)
                 note("created", revision=watch.revision)
                 until = self.cluster.now() + self.rng.expovariate(1 / (2 * MEAN_STREAM_S))
+
+                async def receive(timeout_s: float | None) -> None:
+                    batch = await watch.next(timeout=timeout_s)
+                    assert batch is not None, "only this block closes the watch"
+                    self._seen = batch.revision
+                    if batch.events:
+                        note("events", revision=batch.revision, events=[_event(each) for each in batch.events])
+                    note("progress", revision=watch.revision)
+
                 try:
                     while self.busy and self.cluster.now() < until:
                         with suppress(TimeoutError):
-                            batch = await watch.next(timeout=1.0)
-                            assert batch is not None, "only this block closes the watch"
-                            self._seen = batch.revision
-                            if batch.events:
-                                note("events", revision=batch.revision, events=[_event(each) for each in batch.events])
-                            note("progress", revision=watch.revision)
+                            await receive(1.0)
+                    written = await self.do("put", {"key": f"{PREFIX}0", "value": self.unique()}) or {}
+                    while watch.revision < written.get("revision", 0):
+                        await receive(None)
                 finally:
                     note("cancelled")
 
