@@ -43,7 +43,7 @@ class ReadState(NamedTuple):
     index: int  # type: ignore[assignment] # hides tuple.index, which is not needed here
 
 
-@dataclass(frozen=True, slots=True, eq=False)
+@dataclass(slots=True, eq=False)
 class Persist:
     """Data to write to disk in one atomic batch, in this order: snapshot, entries, hard state."""
 
@@ -59,9 +59,9 @@ class Persist:
     """False if only the commit index changed, which may be lost."""
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class Ready:
-    """The work to do now; see the module's docstring."""
+    """The work to do now; see the module's docstring. Not frozen, because that makes the constructor several times slower."""
 
     messages: list[Message]
     persist: Persist | None

@@ -106,7 +106,7 @@ class MemoryEngine:
 
     def _apply(self, batch: Batch) -> None:
         undo: _Undo = []
-        views = list(self._views)
+        views = list(self._views) if self._views else []  # iterating a WeakSet is slow
         for table, first, end in batch.truncations:
             for key in list(self._tables[table].irange(first, end, inclusive=(True, False))):
                 self._change(table, key, None, undo, views)
@@ -156,7 +156,7 @@ class MemoryEngine:
         kept = chance.randint(0, len(self._unsynced)) if chance is not None else 0
         for undo in reversed(self._unsynced[kept:]):
             for table, key, value in reversed(undo):
-                self._store(table, key, value)
+                self._store(self._tables[table], key, self._tables[table].get(key), value)
         self._unsynced.clear()
         return self._successor()
 
@@ -187,17 +187,16 @@ class MemoryEngine:
         return successor
 
     def _change(self, table: Table, key: bytes, value: bytes | None, undo: _Undo, views: "list[MemoryView]") -> None:
-        before: bytes | None = self._tables[table].get(key)
+        rows = self._tables[table]
+        before: bytes | None = rows.get(key)
         if before is value:
             return
         undo.append((table, key, before))
         for view in views:
-            view.keep(self._tables[table], table, key, before)
-        self._store(table, key, value)
+            view.keep(rows, table, key, before)
+        self._store(rows, key, before, value)
 
-    def _store(self, table: Table, key: bytes, value: bytes | None) -> None:
-        rows = self._tables[table]
-        before: bytes | None = rows.get(key)
+    def _store(self, rows: SortedDict, key: bytes, before: bytes | None, value: bytes | None) -> None:
         if before is not None:
             self._size -= len(key) + len(before)
         if value is None:

@@ -184,6 +184,8 @@ class Overlay(_Layered):
         self._pending_changes = 0
         self._pending_size = 0
         self._sealed: deque[_Layer] = deque()
+        self._sealed_changes = 0
+        self._sealed_size = 0
         self.live_keys: Keys | None = None
         """All keys in LIVE, if the state machine has such a set: it answers reads of absent keys at a tenth of the cost of the
         disk.
@@ -208,12 +210,12 @@ class Overlay(_Layered):
     @property
     def pending_rows(self) -> int:
         """The number of changes that are not on disk yet, for flow control. A row that changed twice counts twice."""
-        return self._pending_changes + sum(layer.changes for layer in self._sealed)
+        return self._pending_changes + self._sealed_changes
 
     @property
     def pending_bytes(self) -> int:
         """The size of their keys and values."""
-        return self._pending_size + sum(layer.size for layer in self._sealed)
+        return self._pending_size + self._sealed_size
 
     def put(self, table: Table, key: bytes, value: bytes) -> None:
         """Puts a row."""
@@ -249,12 +251,16 @@ class Overlay(_Layered):
             self._stacks[table].insert(0, fresh)
             self._orders[table].insert(0, [])
         self._sealed.append(_Layer(rows, self._pending_changes, self._pending_size))
+        self._sealed_changes += self._pending_changes
+        self._sealed_size += self._pending_size
         self._pending_changes = self._pending_size = 0
         return rows.copy()
 
     def written(self) -> None:
         """The oldest sealed layer is on disk, and readable there."""
-        rows = self._sealed.popleft().rows
+        rows, changes, size = self._sealed.popleft()
+        self._sealed_changes -= changes
+        self._sealed_size -= size
         for table in rows:
             self._stacks[table].pop()
             self._orders[table].pop()
@@ -267,7 +273,7 @@ class Overlay(_Layered):
         self._sealed.clear()
         self._recent.clear()
         self.live_keys = None
-        self._pending_changes = self._pending_size = 0
+        self._pending_changes = self._pending_size = self._sealed_changes = self._sealed_size = 0
         for table in Table:
             fresh: Rows = {}
             self._pending[table] = fresh
