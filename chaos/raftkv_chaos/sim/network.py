@@ -170,7 +170,7 @@ class SimNetwork:
         return delay_s
 
     def arrived(self, link: Link, data: bytes) -> None:
-        """Records data that arrived over a connection."""
+        """Adds a delivery to the trace."""
         self.trace = zlib.crc32(data, zlib.crc32(_TRACE_HEADER.pack(self._loop.time(), *link), self.trace))
         self.delivered += 1
 
@@ -208,15 +208,14 @@ class SimNetwork:
         if link in self._clogs:
             self._clogged.setdefault(link, []).append((target, frame))
             return
-        for faults in self._faults_on(link):
+        active_faults = self._faults_on(link)
+        for faults in active_faults:
             if self._rng.random() < faults.loss:
                 return
-        self._schedule_delivery(link, target, frame)
-        if isinstance(message, Propose):
-            return
-        for faults in self._faults_on(link):
-            if self._rng.random() < faults.duplication:
-                self._schedule_delivery(link, target, frame)
+        self._schedule_delivery(link, target, frame, active_faults)
+        for faults in active_faults:
+            if not isinstance(message, Propose) and self._rng.random() < faults.duplication:
+                self._schedule_delivery(link, target, frame, active_faults)
 
     def _unreachable(self, message: PeerMessage) -> None:
         sender = self._nodes.get(message.source)
@@ -228,9 +227,8 @@ class SimNetwork:
             return []
         return [faults for links, faults in self._packet_faults if not links or link in links]
 
-    def _schedule_delivery(self, link: Link, target: int, frame: bytes) -> None:
+    def _schedule_delivery(self, link: Link, target: int, frame: bytes, active_faults: list[PacketFaults]) -> None:
         arrival = self._loop.time() + self._latency_s()
-        active_faults = self._faults_on(link)
         if active_faults:
             for faults in active_faults:
                 arrival += faults.delay_s + faults.jitter_s * self._rng.random()
@@ -246,8 +244,7 @@ class SimNetwork:
         node = self._nodes.get(target)
         if node is None or link in self._cuts:
             return
-        self.trace = zlib.crc32(frame, zlib.crc32(_TRACE_HEADER.pack(self._loop.time(), *link), self.trace))
-        self.delivered += 1
+        self.arrived(link, frame)
         node.time.deliver(self._deliver, node, frame)
 
     def _deliver(self, node: ConnectedNode, frame: bytes) -> None:
