@@ -805,7 +805,7 @@ class StepMemory(_message.Message):
     def __init__(self, step_seconds: _Optional[float] = ..., work_seconds: _Optional[float] = ..., usual_seconds: _Optional[float] = ...) -> None: ...
 
 class HeartbeatRequest(_message.Message):
-    __slots__ = ("job", "node", "token", "worker", "workers", "step", "step_seconds", "work_seconds", "paused", "memory", "section", "stack", "in_collective")
+    __slots__ = ("job", "node", "token", "worker", "workers", "step", "step_seconds", "work_seconds", "paused", "memory", "section", "stack", "in_collective", "still_seconds")
     JOB_FIELD_NUMBER: _ClassVar[int]
     NODE_FIELD_NUMBER: _ClassVar[int]
     TOKEN_FIELD_NUMBER: _ClassVar[int]
@@ -819,6 +819,7 @@ class HeartbeatRequest(_message.Message):
     SECTION_FIELD_NUMBER: _ClassVar[int]
     STACK_FIELD_NUMBER: _ClassVar[int]
     IN_COLLECTIVE_FIELD_NUMBER: _ClassVar[int]
+    STILL_SECONDS_FIELD_NUMBER: _ClassVar[int]
     job: str
     node: str
     token: int
@@ -832,7 +833,8 @@ class HeartbeatRequest(_message.Message):
     section: Section
     stack: str
     in_collective: bool
-    def __init__(self, job: _Optional[str] = ..., node: _Optional[str] = ..., token: _Optional[int] = ..., worker: _Optional[int] = ..., workers: _Optional[int] = ..., step: _Optional[int] = ..., step_seconds: _Optional[float] = ..., work_seconds: _Optional[float] = ..., paused: _Optional[bool] = ..., memory: _Optional[_Union[StepMemory, _Mapping]] = ..., section: _Optional[_Union[Section, str]] = ..., stack: _Optional[str] = ..., in_collective: _Optional[bool] = ...) -> None: ...
+    still_seconds: float
+    def __init__(self, job: _Optional[str] = ..., node: _Optional[str] = ..., token: _Optional[int] = ..., worker: _Optional[int] = ..., workers: _Optional[int] = ..., step: _Optional[int] = ..., step_seconds: _Optional[float] = ..., work_seconds: _Optional[float] = ..., paused: _Optional[bool] = ..., memory: _Optional[_Union[StepMemory, _Mapping]] = ..., section: _Optional[_Union[Section, str]] = ..., stack: _Optional[str] = ..., in_collective: _Optional[bool] = ..., still_seconds: _Optional[float] = ...) -> None: ...
 
 class HeartbeatResponse(_message.Message):
     __slots__ = ("again_ms", "memory", "relative_score", "individual_score", "send_stack")

@@ -41,7 +41,7 @@ class StepTimer:
         self._now = now
         self._lock = threading.Lock()
         self._step: int | None = None
-        self._finished_at = now()
+        self._finished_at = self._paused_at = now()
         self._steps = 0
         self._step_s = 0.0
         self._work_s = 0.0
@@ -63,6 +63,7 @@ class StepTimer:
         """The time from now on belongs to no step."""
         with self._lock:
             self._sections.append(section)
+            self._paused_at = self._now()
 
     def go_on(self, section: "pb.Section" = pb.STEP) -> None:
         """Ends the pause. The next step starts now."""
@@ -82,6 +83,7 @@ class StepTimer:
             if self._step is None:
                 return False
             request.step, request.paused = self._step, bool(self._sections)
+            request.still_seconds = self._now() - max(self._finished_at, self._paused_at)
             if self._steps:
                 request.step_seconds = self._step_s / self._steps
                 request.work_seconds = self._work_s / self._steps

@@ -1,7 +1,7 @@
 """Heartbeats of this node's clients, sent to the leader in batches."""
 
 from asyncio import AbstractEventLoop
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 from raftkv.errors import Code, RequestError, error_of_status
 from raftkv.pb.rendezvous import HeartbeatAnswers, HeartbeatRequest, HeartbeatResponse, Heartbeats
@@ -11,20 +11,29 @@ from raftkv.server.replica.replica import Replica
 from raftkv.server.threshold import Threshold
 
 BATCH_WINDOW_S = 0.02
-"""Clients do not wait for the responses, so the requests can wait for each other."""
+"""The least time between two batches. A heartbeat after a longer pause is sent at once, because a worker that enters a section waits."""
 MAX_BATCH: Threshold = 5_000
 MAX_WAITING = 100_000
 
 
 def heartbeats(replica: Replica, loop: AbstractEventLoop) -> LeaderRequestBatcher[HeartbeatRequest, HeartbeatResponse]:
     """A batcher for workers' heartbeats."""
+    next_at = loop.time()
+
+    def schedule(flush: Callable[[], None]) -> None:
+        nonlocal next_at
+        now = loop.time()
+        wait_s = max(0.0, next_at - now)
+        next_at = now + wait_s + BATCH_WINDOW_S
+        loop.call_later(wait_s, flush)
+
     return LeaderRequestBatcher(
         replica.call_leader,
         BatchSettings(
             kind=PeerMethod.HEARTBEATS,
             pack=lambda requests: Heartbeats(each=requests).SerializeToString(),
             unpack=_unpack,
-            schedule=lambda flush: loop.call_later(BATCH_WINDOW_S, flush),
+            schedule=schedule,
             max_batch=MAX_BATCH,
             max_waiting=MAX_WAITING,
             size=HeartbeatRequest.ByteSize,  # it may have a stack trace

@@ -27,9 +27,9 @@ SILENT_INTERVALS = 2.5
 def hang_of(heartbeats: JobHeartbeats, ranks: Mapping[str, int], now: float) -> JobHang:
     """Reports `heartbeats.hung`, and the workers that stand still with them. `ranks`: of all nodes of the world."""
     first = heartbeats.hung[0]
-    still_s = now - first.step_changed_at
+    still_s = first.still_for(now)
     watched = [worker for worker in heartbeats.workers.values() if worker.section != UNWATCHED]
-    still = list(dict.fromkeys([*heartbeats.hung, *(each for each in watched if now - each.step_changed_at > still_s / 2)]))
+    still = list(dict.fromkeys([*heartbeats.hung, *(each for each in watched if each.still_for(now) > still_s / 2)]))
     silent_since = now - SILENT_INTERVALS * heartbeats.again_ms / 1000
     suspects = next((some for some in _candidates(still, silent_since) if 0 < len(some) < len(still)), [])
     blamed = list(dict.fromkeys(worker.node for worker in suspects))

@@ -9,11 +9,14 @@
     UNWATCHED   never
 
 While a worker saves or restores under a limit, the time of the others does not count, because they may be waiting for it.
+
+The leader learns of a step up to one heartbeat interval late, so by its own clock a limit passes that much later. Heartbeats therefore
+carry the age of the step, and the worker that reaches its limit first sends one at that moment.
 """
 
 from collections.abc import Callable, Container, Iterable
 from heapq import nsmallest
-from math import inf
+from math import ceil, inf
 from statistics import median
 
 from raftkv.pb.rendezvous import (
@@ -52,6 +55,10 @@ class JobHeartbeats:
         """Median of the workers' work_s, as of the last `evaluate`."""
         self.hung: list[WorkerHeartbeats] = []
         """Hung workers as of the last `evaluate`, the lowest step first."""
+        self.overdue = False
+        """Whether a heartbeat has shown a new hang since the last `evaluate`."""
+        self._next_limit_at = now
+        """When the worker whose heartbeat is requested early reaches its limit."""
         self._summary = JobSteps()
         self.settings = JobSettings()
         """As of the last `evaluate`."""
@@ -94,11 +101,28 @@ class JobHeartbeats:
         self._take_stack(worker, request, now)
         return HeartbeatResponse(
             send_stack=now < self._stacks_until,
-            again_ms=self.again_ms,
+            again_ms=self.again_ms if worker.step_changed_at == now else self._watch_limit(worker, now),
             memory=worker.memory(),
             relative_score=worker.relative_score(self.median_s or worker.work_s),
             individual_score=worker.individual_score,
         )
+
+    def _watch_limit(self, worker: WorkerHeartbeats, now: float) -> int:
+        """For a worker that stands still. Returns the milliseconds until its next heartbeat."""
+        left_s = self._left_s(worker, self.settings)
+        if left_s < 0:
+            self.overdue = not self.hung
+        elif 1000 * left_s < self.again_ms and not now < self._next_limit_at <= now + left_s:
+            self._next_limit_at = now + left_s
+            return ceil(1000 * left_s) + 1
+        return self.again_ms
+
+    def _left_s(self, worker: WorkerHeartbeats, settings: JobSettings) -> float:
+        """Of the limit for its step, as of its last heartbeat. A short limit leaves the time in which stacks are collected."""
+        if worker.section != STEP:
+            return inf
+        limit_s = max(self._timeout_s(worker, settings), MIN_HANG_INTERVALS * self.again_ms / 1000)
+        return limit_s - min(worker.still_s, worker.last_heartbeat_at - self._excused_at)
 
     def _take_stack(self, worker: WorkerHeartbeats, request: HeartbeatRequest, now: float) -> None:
         """Stacks are collected before a limit passes, so that they delay no restart."""
@@ -124,7 +148,7 @@ class JobHeartbeats:
             self._stacks = {worker.stack: worker.stack for worker in workers if worker.stack}
         times = [worker.work_s for worker in workers if worker.work_s and not worker.paused]
         self.median_s = median(times) if times else 0.0
-        self.hung = self._hung(settings, now, workers)
+        self.hung, self.overdue = self._hung(settings, now, workers), False
         steps = [worker.step for worker in workers]
         step_times = [worker.step_s for worker in workers if worker.step_s]
         self._summary = JobSteps(
@@ -143,11 +167,15 @@ class JobHeartbeats:
 
     def _hung(self, settings: JobSettings, now: float, workers: list[WorkerHeartbeats]) -> list[WorkerHeartbeats]:
         shortest_s = min(MIN_HANG_INTERVALS * self.again_ms, settings.hang_timeout_ms or inf) / 1000
-        still = [worker for worker in workers if worker.section != STEP or now - worker.step_changed_at > shortest_s]
+        still = [each for each in workers if each.section != STEP or max(now - each.step_changed_at, each.still_s) > shortest_s]
         limits = [(worker, self._timeout_s(worker, settings)) for worker in still]
         if any(worker.section in {SAVING, RESTORING} and limit_s < inf for worker, limit_s in limits):
             self._excused_at = now
-        hung = [worker for worker, limit_s in limits if now - self._counted_from(worker) > limit_s]
+        hung = [
+            worker
+            for worker, limit_s in limits
+            if now - self._counted_from(worker) > limit_s or self._left_s(worker, settings) < 0
+        ]
         return sorted(hung, key=lambda worker: (worker.step, worker.step_changed_at, worker.node, worker.worker))
 
     def _counted_from(self, worker: WorkerHeartbeats) -> float:
@@ -205,6 +233,6 @@ class JobHeartbeats:
             individual_score=worker.individual_score,
             straggler=worker.straggles(self.median_s),
             hung=hung,
-            still_seconds=now - worker.step_changed_at,
+            still_seconds=worker.still_for(now),
             silent_seconds=now - worker.last_heartbeat_at,
         )

@@ -35,7 +35,7 @@ def check_heartbeat(request: HeartbeatRequest) -> None:
     """
     memory = request.memory
     times = (request.step_seconds, request.work_seconds, memory.step_seconds, memory.work_seconds, memory.usual_seconds)
-    if not all(0 <= seconds <= MAX_SECONDS for seconds in times):
+    if not all(0 <= seconds <= MAX_SECONDS for seconds in (*times, request.still_seconds)):
         raise InvalidArgumentError("raftkv: the times of a heartbeat are seconds, not below 0")
 
 
@@ -43,6 +43,7 @@ class WorkerHeartbeats:
     """One worker of a world."""
 
     __slots__ = (
+        "_changed_after",
         "_heartbeats",
         "in_collective",
         "last_heartbeat_at",
@@ -53,6 +54,7 @@ class WorkerHeartbeats:
         "step",
         "step_changed_at",
         "step_s",
+        "still_s",
         "usual_s",
         "work_s",
         "worker",
@@ -70,6 +72,9 @@ class WorkerHeartbeats:
         self.step = first.step
         self.step_changed_at = now
         """The time at which its step or section last changed, as far as this leader knows."""
+        self.still_s = 0.0
+        """How long neither had changed at its last heartbeat, by its own clock. Only time that this leader has watched counts."""
+        self._changed_after = now
         self.last_heartbeat_at = now
         self.paused = first.paused
         memory = first.memory
@@ -82,12 +87,19 @@ class WorkerHeartbeats:
             self.step_changed_at = now
         if request.section != self.section:
             self.section, self.step_changed_at = request.section, now
+        if self.step_changed_at == now:
+            self._changed_after = self.last_heartbeat_at
+        self.still_s = min(request.still_seconds, now - self._changed_after)
         self.step, self.paused, self.last_heartbeat_at = request.step, request.paused, now
         if request.step_seconds:
             self._heartbeats += 1
             self.step_s = _smoothed(self.step_s, request.step_seconds, SMOOTHING)
             self.work_s = _smoothed(self.work_s, request.work_seconds or request.step_seconds, SMOOTHING)
             self.usual_s = _smoothed(self.usual_s, self.work_s, FASTER if self.work_s < self.usual_s else SLOWER)
+
+    def still_for(self, now: float) -> float:
+        """Seconds since its step or section last changed."""
+        return max(now - self.step_changed_at, self.still_s + now - self.last_heartbeat_at)
 
     def memory(self) -> StepMemory:
         """Returns the state that the worker returns with its next heartbeat."""

@@ -74,6 +74,8 @@ class StragglerMonitor:
         self._proposed_at: dict[str, float] = {}
         """The time at which the last hang of each job was proposed."""
         self._proposed = False
+        self._overdue: list[str] = []
+        """The jobs in which a heartbeat has shown a hang. The next tick checks them."""
         self._workers = 0
         """The number of known workers of all jobs: counted at each check, and increased by new ones in between."""
         self.by_job: dict[str, JobProgress] = {}
@@ -92,7 +94,7 @@ class StragglerMonitor:
     def begin(self, term: int) -> None:
         """This node leads in `term` from now on; 0: it does not lead."""
         self._term, self._proposed = term, False
-        self.by_job, self._proposed_at, self._workers = {}, {}, 0
+        self.by_job, self._proposed_at, self._overdue, self._workers = {}, {}, [], 0
 
     # --- heartbeats --------------------------------------------------------------------------------------------------
 
@@ -129,6 +131,8 @@ class StragglerMonitor:
             self._workers += 1
         response = heartbeats.record(request, now)
         progress.update(now)
+        if heartbeats.overdue and job.name not in self._overdue:
+            self._overdue.append(job.name)
         return response
 
     def _progress_of(self, job: Job, now: float) -> JobProgress:
@@ -142,8 +146,21 @@ class StragglerMonitor:
 
     def tick(self, now: float) -> None:
         """Checks all jobs, if it is time. Only while this node leads. Raises StoppedError."""
-        if now - self._checked_at < POLL_INTERVAL_S:
-            return
+        if now - self._checked_at >= POLL_INTERVAL_S:
+            self._check_all(now)
+        elif self._overdue and not self._proposed:
+            self._check_overdue(now)
+
+    def _check_overdue(self, now: float) -> None:
+        message = JobTimeouts(term=self._term)
+        while self._overdue and len(message.hangs) < MAX_HANGS:
+            job = self._jobs.get(self._overdue.pop(0))
+            if job is not None and job.token:
+                self._check_job(self._progress_of(job, now), now, message)
+        if message.hangs:
+            self._propose(message)
+
+    def _check_all(self, now: float) -> None:
         self._checked_at = now
         for name in [name for name in self.by_job if name not in self._jobs or _has_ended(self._jobs[name])]:
             del self.by_job[name]
