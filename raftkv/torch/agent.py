@@ -18,11 +18,11 @@ tests/torch/test_job_life.py fails if torch renames what is used here; `make tes
 import asyncio
 import fcntl
 import os
+import queue
 import signal
 import socket
 import sys
 import threading
-import time
 from collections.abc import Callable, Coroutine, Iterator
 from contextlib import contextmanager, nullcontext, suppress
 from types import FrameType
@@ -47,11 +47,13 @@ REPORT_S = 30
 SHUTDOWN_TIMEOUT_S = 30
 """torch's default, which only its newer versions can change."""
 STAY_TIMEOUT_S = 30.0
-"""How long a worker that stays has to leave its world and copy its state."""
+"""How long a worker that stays has to leave its world and offer its state."""
 CONFIRM_S = 1.0
 """How long the cluster has to record a notice before the workers get the signal itself."""
 REPEAT_S = 5.0
 """The interval of that signal. Workers that have saved without the cluster wait for it, and the next signal ends them."""
+STOPPING_POLL_S = 0.01
+"""How often the workers are polled while they save for a planned stop, because the next world waits for their end."""
 CLOCK = SystemClock()
 
 
@@ -99,10 +101,12 @@ class AgentHooks:
         shutdown_timeout_s: float | None,
         *,
         stay_timeout_s: float = STAY_TIMEOUT_S,
+        leave: Callable[[], None] = lambda: None,
     ) -> None:
         """`after_signal` is called when a signal ends the agent and its workers have ended.
 
         `shutdown_timeout_s`: how long the workers have after such a signal; None: as torch decides.
+        `leave` is called before that if they have stopped and still have to exit, so that the next world need not wait.
         """
         if shutdown_timeout_s is None:
             shutdown_timeout_s = getattr(agent, "_shutdown_timeout", SHUTDOWN_TIMEOUT_S)
@@ -115,6 +119,13 @@ class AgentHooks:
         self._host = host
         self._signals = signals
         self._after_signal = after_signal
+        self._leave = leave
+        spec = agent.get_worker_group().spec
+        self._monitor_interval_s: float = spec.monitor_interval
+        spec.monitor_interval = 0  # torch reads it once, after the first start. `_pause` sleeps instead
+        self._news: queue.SimpleQueue[None] = queue.SimpleQueue()
+        """Has an item after a change of the job's status. Unlike an Event, it survives the exception of a signal handler."""
+        self._observed: NodeAgent | None = None
         self._node: NodeAgent | None = None
         """Set while workers run."""
         self._started = False
@@ -144,6 +155,20 @@ class AgentHooks:
     def begin_round(self, node: NodeAgent) -> None:
         """The agent is about to start workers."""
         self._node, self.failure, self.finished, self.interrupted = node, None, None, False
+        if self._observed is not node:
+            self._observed = node
+            node.participant.observe(self._on_status)
+
+    def _on_status(self, _status: pb.JobStatus) -> None:
+        if self._news.empty():
+            self._news.put(None)
+
+    def _pause(self, seconds: float) -> None:
+        """Waits between two polls, but not after news of the job."""
+        if (status := self._round_status()) is not None and status.preemption.stopping:
+            seconds = min(seconds, STOPPING_POLL_S)
+        with suppress(queue.Empty):
+            self._news.get(timeout=seconds)
 
     def dismiss_workers(self) -> None:
         """This node takes part in no further round, so workers that wait for one exit."""
@@ -186,6 +211,8 @@ class AgentHooks:
             self._agent._remaining_restarts += 1  # the end of the round made them fail, and would have cost no restart
 
     def _monitor_workers(self, group: Any) -> RunResult:
+        group.spec.monitor_interval = self._monitor_interval_s
+        self._pause(self._monitor_interval_s)
         result = self._monitor(group)
         if result.failures:
             self._report_failure(first_failure(result.failures, self._host))
@@ -281,6 +308,8 @@ class AgentHooks:
                     and not self._signalled_workers
                 ):
                     _report(participant.succeed())
+                    if result is None:
+                        self._leave()
                 break
             if CLOCK.now() > deadline:
                 sys.stderr.write(
@@ -290,7 +319,7 @@ class AgentHooks:
             if not recorded and CLOCK.now() > signal_at:
                 self._signal_workers(received)
                 signal_at = CLOCK.now() + REPEAT_S
-            time.sleep(POLL_S / 2)
+            self._pause(POLL_S / 2)
         return signal.SIGTERM
 
     def _signal_workers(self, received: signal.Signals) -> None:

@@ -218,6 +218,7 @@ class RaftkvRendezvous(RendezvousHandler):
                 self._after_signal,
                 self._shutdown_timeout_s,
                 stay_timeout_s=self._stay_timeout_s,
+                leave=self._leave,
             )
             self._program, self._max_hangs = program_of(agent), agent.get_worker_group().spec.max_restarts
             if self._requeue_code and under_torchrun():

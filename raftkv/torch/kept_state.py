@@ -7,13 +7,15 @@ drops its copy only when it has loaded a state, so a failure during the transfer
 """
 
 import io
+import os
 import pickle
+import sys
 import weakref
 import zlib
 from collections.abc import Callable, Generator
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, TypeVar
 
 import torch
 import torch.distributed as dist
@@ -30,6 +32,8 @@ from raftkv.torch.state import State, holders_of, keys_of, load_state_dicts, sta
 from raftkv.torch.training import TrainingRun, log
 from raftkv.torch.whole_state import NotWholeError, WholeState
 from raftkv.training.manifest import Manifest
+
+Result = TypeVar("Result")
 
 
 class Label(NamedTuple):
@@ -221,27 +225,30 @@ class KeptState:
         for loop in list(self.loops):
             loop.close()
 
-    def keep(self) -> str:
-        """Copies the state of the training that has ended. Returns why that was not possible; otherwise an empty text."""
-        lack = ""
+    def keep(self) -> None:
+        """Copies the state of the training that has ended, if it is whole and its offer was not rejected. Idempotent."""
+        if self._copy is None and self._watched is not None:
+            self._copy = _from_last_step(self._watched, Copy.of)
+        self._release()
+
+    def offer(self) -> None:
+        """Reports the last finished step to the cluster. It need not be copied yet, so the next world can form during the copying."""
+        label = None if self._copy is None else self._copy.label
+        if label is None and self._watched is not None:
+            label = _from_last_step(self._watched, lambda label, _: label)
+        if label is None or not self._handover.offer(label.job_step, label.origin):
+            self._copy = None
+            self._release()
+            self._handover.decline()
+
+    def _release(self) -> None:
         self._overwritten |= not self._has_loaded and dist.is_initialized() and place_from().restarts > 0
         if (watched := self._watched) is not None:
-            try:
-                self._copy = self._copy or _copy_of(watched)
-            except NotWholeError as error:
-                lack = str(error)
             self._trained += map(weakref.ref, watched.parts)
             for part in watched.parts:
                 if isinstance(part, Tensor) and part.is_leaf:
                     part.grad = None  # that of the interrupted step
             self.unwatch()
-        return lack
-
-    def offer(self) -> None:
-        """Reports the step of the copy to the cluster."""
-        if self._copy is None or not self._handover.offer(self._copy.label.job_step, self._copy.label.origin):
-            self._copy = None
-            self._handover.decline()
 
     def _counting_label(self) -> Label | None:
         """The cluster knows the furthest offer. The workers compare their labels as well, because that worker may have died since."""
@@ -270,9 +277,14 @@ KEPT: list[KeptState] = []
 """One while a function of `in_each_world` runs under an agent."""
 
 
-def _copy_of(watched: _Watched) -> Copy:
-    with watched.whole.held() as last:
-        return Copy.of(watched.label_of(last.step), last.state)
+def _from_last_step(watched: _Watched, make: Callable[[Label, State], Result]) -> Result | None:
+    """Returns None, and prints the reason, if the state is not whole."""
+    try:
+        with watched.whole.held() as last:
+            return make(watched.label_of(last.step), last.state)
+    except NotWholeError as error:
+        sys.stderr.write(f"raftkv: rank {os.environ['RANK']} has no state for the next world: {error}\n")
+        return None
 
 
 def _gathered(mine: Any) -> list[Any]:

@@ -137,9 +137,8 @@ class World:
             return False
         if self._planned:
             self._link.send(STOPPED)
-        if not self._dismissed and (lack := self._kept.keep()):  # while the cluster is still finding out what has happened
-            sys.stderr.write(f"raftkv: rank {os.environ['RANK']} has no state for the next world: {lack}\n")
-        if not self._planned:
+        elif not self._heard.is_set():
+            self._kept.keep()  # while the cluster is still finding out what has happened
             self._heard.wait(END_WAIT_S)
         return self._planned or self._ended
 
@@ -150,6 +149,7 @@ class World:
         self._left.set()
         self._thread.join()
         if self._ended:
+            self._kept.keep()  # at the latest now, while the next world forms and its new workers start
             self._abort.destroy()
             sys.excepthook = self._excepthook
             gc.collect()  # DDP has reference cycles, and its hooks stay on the parameters as long as it lives

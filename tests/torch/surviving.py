@@ -4,6 +4,7 @@ A file `MOMENT-RANK` in the folder makes that rank fail once at that moment, in 
 goes on until there is a file `finish`.
 """
 
+import atexit
 import gc
 import hashlib
 import os
@@ -109,6 +110,7 @@ def main():
 gc.disable()  # an old DDP must not depend on the luck of a collection
 kept_state.Copy.send = before("send", kept_state.Copy.send)
 dcp.save = before("save", dcp.save)
+atexit.register(at, "exit")
 dist.recv = before("receive", dist.recv)
 OUTSIDE = build() if MODE == "stay-outside" else None
 (main if MODE == "save" else in_each_world(main))()

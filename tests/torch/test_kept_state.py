@@ -52,6 +52,20 @@ def test_step_whose_collective_an_abort_has_ended_on_a_gpu_is_not_offered(kept, 
     handover.offer.assert_called_once_with(0, 1)
 
 
+@pytest.mark.parametrize(("counts", "expected"), [(True, 1), (False, 0)])
+def test_state_is_copied_after_its_offer_if_that_counts(kept, handover, run, counts, expected):
+    weights = torch.ones(1)
+    kept.watch(run, {"weights": weights})
+    handover.offer.return_value = counts
+    kept.offer()
+    kept.keep()
+    weights.zero_()
+    handover.furthest.return_value = SimpleNamespace(origin=1, step=0)
+    kept.begin_world(handover)
+    kept.restore(run, {"weights": (new := torch.zeros(1))}, None)
+    assert (new.item(), handover.decline.called) == (expected, not counts)
+
+
 def test_model_that_a_world_has_loaded_may_begin_the_next_training_of_the_program(kept, handover, run):
     state = new_state()
     kept.watch(run, state)

@@ -174,6 +174,17 @@ def test_growth_keeps_the_survivors_and_a_pause_ends_them_in_order(job_of, tmp_p
         )
 
 
+def test_next_world_does_not_wait_for_the_exit_of_a_worker_with_a_notice(job_of):
+    with job_of(mode="stay", options=["--nnodes=1:2"], conf="last_call_timeout=600,shutdown_timeout=600") as job:
+        job.start(2)
+        staying, leaving = job.world()
+        job.order("exit", leaving.rank, "hang")
+        job.signal(job.node_of(leaving), signal.SIGTERM)
+        assert (pids(job.world(after=staying.round)), job.repeated()) == ([staying.pid], [0])
+        job.wait_until(lambda: not (job.folder / f"exit-{leaving.rank}").exists())
+        os.kill(leaving.pid, signal.SIGKILL)
+
+
 @in_full_campaign
 def test_exception_of_the_program_uses_up_the_restarts_of_its_node_only(job_of):
     with job_of(mode="stay", options=["--nnodes=2", "--max-restarts=1"]) as job:
