@@ -28,6 +28,8 @@ from torch.nn.parallel import DistributedDataParallel
 
 ROWS, WIDTH, BATCH = 65_536, 64, 64
 KEEP = 2
+HANGS: list[bool] = []
+"""Has an item after SIGUSR2. The handler itself must not hang, because inside a collective it would look like a waiting worker."""
 
 
 class Factorization(torch.nn.Module):  # type: ignore[misc]  # torch is not there when types are checked
@@ -108,7 +110,7 @@ def train(
             dist.all_reduce(times := torch.tensor([started, imported, now()], dtype=torch.float64), dist.ReduceOp.MAX)
             world = f"{times[2]:.3f}"
             say(f"world {world} from {step} started {times[0]:.3f} imported {times[1]:.3f}")
-        time.sleep(step_s)
+        time.sleep(3600 if HANGS else step_s)
         generator = torch.Generator().manual_seed(step * dist.get_world_size() + dist.get_rank())
         users, items = torch.randint(ROWS, (2, BATCH), generator=generator)
         torch.nn.functional.mse_loss(wrapper(users, items), users.sin() * items.cos()).backward()
@@ -128,7 +130,7 @@ def say(text: str) -> None:
 
 
 if __name__ == "__main__":
-    signal.signal(signal.SIGUSR2, lambda *_: time.sleep(3600))
+    signal.signal(signal.SIGUSR2, lambda *_: HANGS.append(True))
     folder, target, hang_s, step_s, save_every = sys.argv[1:]
     if target != "c10d":  # whose workers do not pay for these imports
         from raftkv.torch import checkpoint
