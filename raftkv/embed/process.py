@@ -29,7 +29,9 @@ RAFTKV = (sys.executable, "-P", "-m", "raftkv_cli.main")
 SERVE = (*RAFTKV, "serve")
 TERMINATE_TIMEOUT_S = 30.0
 STACKS_S = 0.2
-"""The time that a node needs to write its stacks."""
+"""The time that a node needs to write its stacks, once it has begun."""
+STACKS_TIMEOUT_S = 5.0
+"""On a busy machine a node begins late, and a paused one never does."""
 _SETPRIV_IN_PYTHON = """
 import ctypes, os, signal, sys
 ctypes.CDLL(None).prctl(1, signal.SIGKILL)  # PR_SET_PDEATHSIG
@@ -139,9 +141,16 @@ class Process:
 
     def print_stacks(self) -> None:
         """Has a node of raftkv write the stacks of its threads to its log."""
-        if self.running:
-            self.send_signal(signal.SIGUSR1)
-            self.ended_within(STACKS_S)
+        if not self.running:
+            return
+        before = self.log.stat().st_size
+        self.send_signal(signal.SIGUSR1)
+        for _ in range(round(STACKS_TIMEOUT_S / STACKS_S)):
+            with self.log.open("rb") as log:
+                log.seek(before)
+                has_begun = b"most recent call first" in log.read()
+            if self.ended_within(STACKS_S) or has_begun:
+                return
 
     def end(self) -> None:
         """Kills the process if it exists."""

@@ -130,8 +130,9 @@ class Servers(Generic[AnyNode]):
         self.wait_ready()
 
     def wait_ready(self, nodes: Sequence[AnyNode] | None = None, *, timeout_s: float = READY_TIMEOUT_S) -> None:
-        """Waits until the nodes (default: all) are ready."""
-        for node in nodes or self.nodes:
+        """Waits until the nodes (default: all) are ready, and each has the client URLs of the others."""
+        nodes = nodes or self.nodes
+        for node in (*nodes, *nodes[:-1]):  # the second read of a node follows what the later ones have published
             self.wait_until(node.ready, f"{node.name} is ready", watched=node, timeout_s=timeout_s)
 
     def wait_until(
