@@ -83,10 +83,10 @@ def test_member_add_can_wait_until_the_member_has_joined(start_cluster: StartClu
         code, _, printed = waiting.end()
     assert code == 0, printed
     assert b"has joined: it has applied index" in printed
+    cluster.wait_until(lambda: "snapshot sent" in cluster.nodes[0].log.read_text(), "the leader has the member's response")
     log = node.log.read_text()
     assert "receiving snapshot" in log
     assert "snapshot installed" in log
-    assert "snapshot sent" in cluster.nodes[0].log.read_text()
 
 
 def test_promote_fails_or_waits_until_the_learner_is_in_sync(start_cluster: StartCluster) -> None:

@@ -1,6 +1,7 @@
 """The commands about members, snapshots and upkeep: beside etcdctl where it has them, and on a cluster of raftkv."""
 
 import io
+import json
 import re
 import subprocess
 import sys
@@ -124,6 +125,7 @@ def test_clients_that_request_no_format_get_etcds_snapshots(own, agent, bolt):
 def test_a_snapshot_is_saved_checked_and_restored(raftkv: Shell, own: ServerCluster, tmp_path: Path) -> None:
     for number in range(20):
         etcdctl(own, "put", f"key{number}", "value" * number)
+    revision = json.loads(etcdctl(own, "get", "k", "-w", "json"))["header"]["revision"]
     file, data = tmp_path / "saved", tmp_path / "data"
     assert raftkv.at(own, "snapshot", "save", str(file)) == f"Snapshot saved at {file}\n".encode()
     assert [path.name for path in tmp_path.iterdir()] == ["saved"]
@@ -139,7 +141,7 @@ def test_a_snapshot_is_saved_checked_and_restored(raftkv: Shell, own: ServerClus
     assert b"is not empty" in raftkv("snapshot", "restore", str(file), "--data-dir", str(data), code=2)
     with RaftkvCluster(tmp_path, options={"data-dir": str(data)}) as again:
         assert etcdctl(again, "get", "key3").endswith(b"valuevaluevalue\n")
-        assert b'"revision":10' in etcdctl(again, "get", "k", "-w", "json")
+        assert json.loads(etcdctl(again, "get", "k", "-w", "json"))["header"]["revision"] == revision + 1000
         names = [line.split(", ")[2] for line in etcdctl(again, "member", "list").decode().splitlines()]
         assert names == ["node1"]  # it tells its name anew
 

@@ -109,8 +109,7 @@ def test_interactive_watch_accepts_watch_and_progress_and_reports_errors(
         watching.read_until(b"PUT\nk 2\ntwo\n", b"changed\n")
         for line in (b"look", b"", b"watch", b"watch a b --prefix", b"watch 'a"):
             watching.send_line(line)
-        watching.send_line(b"watch k3 --rev 1")
-        client.put("k3", "three")
+        watching.send_line(b"watch k3 --rev %d" % client.put("k3", "three").header.revision)
         watching.read_until(b"PUT\nk3\nthree\n")
         _, _, error_texts = watching.end(signal.SIGINT)
     assert error_texts.splitlines()[:4] == [

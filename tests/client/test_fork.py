@@ -252,7 +252,7 @@ def test_watches_and_leases_stay_with_the_parent(endpoint: str, prefix: str) -> 
 
         client = BlockingClient({endpoint!r}, timeout=30.0)
         with client.lease(30) as lease, client.watch("{prefix}k") as watch:
-            client.put("{prefix}k", "v", lease=lease.id)
+            revision = client.put("{prefix}k", "v", lease=lease.id).header.revision
             child = os.fork()
             if child == 0:
                 assert lease.state is LeaseState.LOST and not lease.alive and lease.remaining == 0.0
@@ -264,7 +264,7 @@ def test_watches_and_leases_stay_with_the_parent(endpoint: str, prefix: str) -> 
                     os._exit(3)
                 watch.close()
                 lease.close()
-                with client.lease(30) as own, client.watch("{prefix}k", start_revision=1) as mine:
+                with client.lease(30) as own, client.watch("{prefix}k", start_revision=revision) as mine:
                     assert own.alive and next(mine).events
                 client.close()
                 os._exit(0)

@@ -38,7 +38,7 @@ class Formed(RaftkvCluster):
         self.wait_until(lambda: all(member.clientURLs for member in self.members()), "all are known to clients")
 
     def members(self) -> list[rpc.Member]:
-        return list(self.nodes[0].caller.ask(rpc.MemberListRequest()).members)
+        return list(self.nodes[0].caller.ask(rpc.MemberListRequest(linearizable=True)).members)
 
     def restart(self, node: ServerNode, state: str) -> None:
         """Starts a node with another --initial-cluster-state."""
@@ -123,6 +123,8 @@ def test_a_member_without_its_data_does_not_vote_when_all_start_at_once(cluster:
     assert "has run before" in first.process.log_tail()
     cluster.wait_ready(others)
     cluster.wait_until(lambda: all(map(has_all, others)), "the others have all keys")
+    cluster.restart(first, "auto")  # the other tests share the cluster, and may run later
+    cluster.wait_until_it_votes(first)
 
 
 def test_a_node_that_waits_for_others_stops_on_sigterm(tmp_path_factory: pytest.TempPathFactory) -> None:
