@@ -82,6 +82,7 @@ class ServerConnection(asyncio.Protocol):
         assert isinstance(transport, asyncio.Transport)
         self.transport = transport
         self._server.connections.append(self)
+        self._server.tell()
         if self._server.says_hello:
             self.h2.initiate_connection()
             self.flush()

@@ -14,6 +14,7 @@ from raftkv.client.transport.endpoint import parse_endpoint
 from raftkv.client.transport.http2 import DialOptions, Http2Channel
 from raftkv.errors import Code, ConnectionBrokenError
 from tests.client.scripted import HEADERS, Request, ScriptedServer
+from tests.server.gateway.running import pass_time
 
 PATH = "/test.Service/Method"
 
@@ -262,10 +263,12 @@ async def test_graceful_goaway_in_two_steps() -> None:
 
 
 async def test_concurrent_calls_share_one_connection_attempt_and_its_failure() -> None:
-    async with ScriptedServer(echo, says_hello=False) as server, channel_to(server.endpoint, dial=0.05) as channel:
+    async with ScriptedServer(echo, says_hello=False) as server, channel_to(server.endpoint, dial=30.0) as channel:
         async with asyncio.TaskGroup() as tasks:
             failures = [tasks.create_task(failure(channel)) for _ in range(20)]
-        assert {task.result().reason for task in failures} == {"no connection within 0.05 s"}
+            await server.until(lambda: bool(server.connections))
+            pass_time(30.0)
+        assert {task.result().reason for task in failures} == {"no connection within 30 s"}
         assert not any(task.result().sent for task in failures)
         assert len(server.connections) == 1
 

@@ -62,6 +62,8 @@ async def test_watch_gets_all_events_of_a_long_history(client: Client, endpoint:
 
 
 async def test_a_range_stream_that_stays_silent_ends_in_time() -> None:
-    async with ScriptedServer(lambda request: None) as server, Client(server.endpoint, timeout=0.2) as client:
+    async with ScriptedServer(lambda request: request.respond(b"")) as server, Client(server.endpoint, timeout=0.2) as client:
+        await client.get("k", timeout=60.0)  # connecting may take longer than the limit
+        server.script = lambda request: None
         with pytest.raises(DeadlineExceededError, match=r"no response within 0\.2 s"):
             await anext(client.range_stream("k", prefix=True))

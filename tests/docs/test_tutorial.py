@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from raftkv.client import BlockingClient
 from raftkv.testing.ports import Ports
 from tests.campaigns import FULL
 from tests.docs.pages import ROOT, Example, blocks, examples
@@ -59,7 +60,11 @@ def dev(raftkv: Path, folder: Path, environment: Mapping[str, str]) -> Iterator[
         running = Dev([str(raftkv), "dev", "--data-dir", "cluster", "--base-port", str(first)], folder, environment)
         try:
             running.wait_for_leader()
-            yield running.leader, [str(first + 2 * node) for node in range(3)]
+            client_ports = [str(first + 2 * node) for node in range(3)]
+            for port in client_ports:  # two members elect a leader while the third one still starts
+                with BlockingClient(f"127.0.0.1:{port}", timeout=TIMEOUT_S) as client:
+                    client.get("key")
+            yield running.leader, client_ports
         finally:
             running.stop()
 

@@ -6,7 +6,7 @@ import signal
 import subprocess
 import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from raftkv.clock import SystemClock
@@ -63,7 +63,8 @@ class Agent:
         """-9, with what it has started: workers have process groups of their own."""
         if self.process.poll() is None:
             for child in descendants(self.process.pid):
-                os.kill(child, signal.SIGKILL)
+                with suppress(ProcessLookupError):  # it has ended with its parent
+                    os.kill(child, signal.SIGKILL)
             self.process.kill()
             self.process.wait()
 
@@ -82,9 +83,12 @@ def registered(
 def descendants(pid: int) -> list[int]:
     """The processes that a process has started, and theirs."""
     found: list[int] = []
-    for task in Path(f"/proc/{pid}/task").glob("*/children"):
-        for child in map(int, task.read_text().split()):
-            found += [child, *descendants(child)]
+    ended = suppress(FileNotFoundError, ProcessLookupError)  # a process or a thread may end at any moment
+    with ended:
+        for task in Path(f"/proc/{pid}/task").iterdir():
+            with ended:
+                for child in map(int, (task / "children").read_text().split()):
+                    found += [child, *descendants(child)]
     return found
 
 

@@ -27,6 +27,8 @@ with job.steps() as steps, job.preemption() as notice:
             os._exit(3)
         steps.done(step)
         if notice.stop_at(step):
+            while Path(f"slow-disk-{job.place.node}").exists():
+                time.sleep(0.02)
             time.sleep(float(os.environ.get("SAVE_S", "0")))
             assert child.poll() is None
             job.announce(step, "nowhere", by_worker=True)

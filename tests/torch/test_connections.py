@@ -14,13 +14,14 @@ import torch.distributed as dist
 from torch.distributed.elastic.rendezvous import RendezvousClosedError, RendezvousParameters
 
 from raftkv.client import BlockingClient
+from raftkv.client.transport import http2
 from raftkv.pb import rendezvous as pb
 from raftkv.tcpstore import Namespace
 from raftkv.torch import StoreServer
 from raftkv.torch.background import Access
 from raftkv.torch.handler import RaftkvRendezvous, create_handler
 from raftkv_chaos.rigs.server_cluster import ServerCluster, ServerNode
-from tests.torch.agents import CLOCK, Agent, agents
+from tests.torch.agents import CLOCK, PATIENCE_S, Agent, agents
 
 ESTABLISHED = "01"
 LARGE = "x" * 1_000_000
@@ -47,6 +48,12 @@ def environment() -> Iterator[None]:
     """Agents leave word for their workers there."""
     with patch.dict(os.environ):
         yield
+
+
+@pytest.fixture(autouse=True)
+def _one_dial_at_a_time(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A client also dials a second member if the first one is slow, as on a busy machine."""
+    monkeypatch.setattr(http2, "HEAD_START_S", PATIENCE_S)
 
 
 def agent(endpoints: str, job: str, **options: str) -> RaftkvRendezvous:
@@ -112,7 +119,7 @@ def test_heartbeats_come_through_beside_large_values_and_waits(endpoints: str) -
 
 
 def test_store_and_server_close_in_any_order(cluster: ServerCluster, held: Callable[[], int]) -> None:
-    endpoints = cluster.leader().endpoint  # with several, a client opens a second connection if its first node is busy
+    endpoints = cluster.leader().endpoint
     for number, order in enumerate((("store", "server"), ("server", "store"), ("store", "store"))):
         server = StoreServer(Access(endpoints), Namespace("orders", str(number)))
         store = server.store()

@@ -59,9 +59,11 @@ def test_growth_a_notice_and_a_pause_lose_no_step_and_need_no_restart(job, start
     runs(job, first, 1)
     late = start("b", "--nnodes=1:2", conf=conf, SAVE_S="0.5")
     runs(job, late, 1)
+    (tmp_path / "slow-disk-b").touch()  # so that the second signal comes during the save
     late.process.send_signal(signal.SIGUSR1)
     wait_until(lambda: late.said("to finish their step"), late)
     late.process.send_signal(signal.SIGTERM)
+    (tmp_path / "slow-disk-b").unlink()
     assert late.wait() == 75
     runs(job, first, 3)
     job.preempt()

@@ -99,12 +99,12 @@ def test_who_asks_comes_from_the_environment_where_options_cannot_say_it(monkeyp
     store.close()
 
 
-def test_two_agents_with_one_node_name_do_not_both_train(endpoints):
+def test_two_agents_with_one_node_name_do_not_both_train(cluster, endpoints):
     first, second = (agent(endpoints, "twins", node="host-1") for _ in range(2))
     first.next_rendezvous()
     world = second.next_rendezvous()
     assert (world.rank, world.world_size) == (0, 1)
-    assert first.num_nodes_waiting() > 0, "its workers are to stop"
+    cluster.wait_until(lambda: first.num_nodes_waiting() > 0, "its watch reports that its workers are to stop")
     with pytest.raises(RendezvousStateError, match="give each node a name of its own"):
         first.next_rendezvous()
     first.shutdown()
