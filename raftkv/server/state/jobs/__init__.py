@@ -9,6 +9,7 @@ validation      checks of requests                        stops           notice
 admission       what a joining node must match            retention       which jobs are forgotten first
 history         why rounds ended                          rules           versions of the rules, for upgrades
 failures        limits and reasons of failed rounds       joins           what a request to join means
+exclusions      nodes that may not join                   round_timers    the timeouts of an open round
 """
 
 from raftkv.server.state.jobs.barriers import barrier_states, ranks_of

@@ -20,7 +20,6 @@ from raftkv.pb.rendezvous import (
     GATHERING,
     AcknowledgePreemptionRequest,
     Hang,
-    JobTimer,
     Outcome,
     PreemptRequest,
     Stack,
@@ -28,12 +27,14 @@ from raftkv.pb.rendezvous import (
 from raftkv.server.state.jobs import failures, history, stops
 from raftkv.server.state.jobs.barriers import Barriers
 from raftkv.server.state.jobs.checkpoints import Checkpoints
+from raftkv.server.state.jobs.exclusions import Exclusions
 from raftkv.server.state.jobs.handovers import Handovers
 from raftkv.server.state.jobs.history import MAX_WORLDS
-from raftkv.server.state.jobs.job import DIED, REPORTED, WORKER_FAILED, Cause, Exclusion, Job, JobNode, encode, world_of
-from raftkv.server.state.jobs.keys import excluded_key, head_key, member_key, succeeded_key, world_key
+from raftkv.server.state.jobs.job import DIED, REPORTED, WORKER_FAILED, Cause, Job, JobNode, encode, world_of
+from raftkv.server.state.jobs.keys import head_key, member_key, succeeded_key, world_key
 from raftkv.server.state.jobs.ranks import assign, choose
-from raftkv.server.state.jobs.timers import Timer, Timers
+from raftkv.server.state.jobs.round_timers import RoundTimers
+from raftkv.server.state.jobs.timers import Timers
 from raftkv.server.state.jobs.writer import JobWriter
 
 MAX_NAMED = 3
@@ -46,7 +47,7 @@ class JobStateMachine:
     def __init__(self, writer: JobWriter, timers: Timers, by_lease: dict[int, dict[tuple[str, str], None]]) -> None:
         """`by_lease`: the members attached to each lease; kept up to date here."""
         self._writer = writer
-        self._timers = timers
+        self._round_timers = RoundTimers(writer, timers)
         self._by_lease = by_lease
         self.checkpoints = Checkpoints(writer)
         self.stops = stops.Stops(writer, timers)
@@ -55,6 +56,7 @@ class JobStateMachine:
         self.affected: dict[tuple[str, str], None] = {}
         """Single nodes whose status has changed. An empty name stands for watches without a node, barrier_topic for waits at a barrier."""
         self.barriers = Barriers(writer, timers, self.affected)
+        self.exclusions = Exclusions(writer, timers, self.affected)
         self.handovers = Handovers(writer, timers, self.checkpoints, self.moved, self.affected)
 
     # --- members ---------------------------------------------------------------------------------------------------
@@ -112,7 +114,7 @@ class JobStateMachine:
         """Counts the failure of a node that does not stay until the next world forms, while its machine is still known."""
         if cause.node == node:
             job.cause = cause._replace(kind=REPORTED)
-            self._count_node(job, node)
+            self.exclusions.count_failure(job, node)
             self._save(job)
 
     def _lose(self, job: Job, node: str, why: str, *, failed: bool) -> None:
@@ -165,14 +167,12 @@ class JobStateMachine:
         """Detaches leases and timers of a job that is being removed."""
         for member in job.members.values():
             self._detach(job, member)
-        self._disarm_last_call(job)
-        self._disarm_gather(job)
+        self._round_timers.disarm(job)
         self.stops.disarm(job)
         self.handovers.disarm(job)
         self.stops.allow_growth(job)
         self.barriers.clear(job)
-        for node in job.excluded:
-            self._timers.disarm(cool_down(job, node))
+        self.exclusions.disarm(job)
 
     def _attach(self, job: Job, member: JobNode) -> None:
         self._by_lease.setdefault(member.lease, {})[job.name, member.node] = None
@@ -193,14 +193,13 @@ class JobStateMachine:
 
     def begin(self, job: Job) -> None:
         """Opens the first round of a new job."""
-        self._arm_gather(job)
+        self._round_timers.arm_gather(job)
         self.write(job)
 
     def gather_anew(self, job: Job) -> None:
         """Starts the open round anew: the job was paused, or has new settings."""
         job.paused = False
-        self._disarm_last_call(job)
-        self._disarm_gather(job)
+        self._round_timers.disarm(job)
         self.begin(job)
 
     def consider(self, job: Job) -> None:
@@ -210,13 +209,12 @@ class JobStateMachine:
         count, settings = len(job.ready), job.settings
         if count < settings.min_nodes:
             if job.last_call:
-                self._disarm_last_call(job)
+                self._round_timers.disarm_last_call(job)
                 self._save(job)
         elif not job.awaited and (count >= settings.max_nodes or job.returned):
             self.form(job)
         elif not job.last_call:
-            job.last_call = self._writer.revision
-            self._timers.arm(self._last_call(job), settings.last_call_ms)
+            self._round_timers.arm_last_call(job)
             self._save(job)
 
     def form(self, job: Job) -> None:
@@ -248,8 +246,7 @@ class JobStateMachine:
         if job.returned and job.settings.node_multiple:
             self._make_spares(job)
         self._clear(job)
-        self._disarm_last_call(job)
-        self._disarm_gather(job)
+        self._round_timers.disarm(job)
         self._writer.put(world_key(job.name, world.round), encode(world.row()))
         if world.round > MAX_WORLDS:
             self._writer.delete(world_key(job.name, world.round - MAX_WORLDS))
@@ -284,15 +281,11 @@ class JobStateMachine:
         """Excludes a newcomer that has failed. That counts for its machine, and for no limit of the job."""
         if job.cause is not None and job.cause.kind == WORKER_FAILED:
             failures.forgive_round(job)
-        self._count_node(job, node)
+        self.exclusions.count_failure(job, node)
         if node not in job.excluded:
-            self._bar(job, node, why, job.settings.cool_down_ms or failures.NEWCOMER_COOL_DOWN_MS)
+            self.exclusions.add(job, node, why, job.settings.cool_down_ms or failures.NEWCOMER_COOL_DOWN_MS)
         self._save(job)
         self.drop(job, node, f"is excluded: {why}", failed=False)
-
-    def _count_node(self, job: Job, node: str) -> None:
-        if name := failures.count_node(job, node):
-            self._bar(job, name, f"failed {job.settings.max_node_failures} times", job.settings.cool_down_ms)
 
     def restart(self, job: Job, reason: str, failure: Cause | None) -> None:
         """A member ends its world. Its failed worker does not count if other nodes are stopping theirs to let waiting nodes in."""
@@ -322,7 +315,7 @@ class JobStateMachine:
         history.record(self._writer, job, reason)
         self.handovers.end_world(job)
         if not paused:
-            self._arm_gather(job)
+            self._round_timers.arm_gather(job)
         self.write(job)
         self.consider(job)
 
@@ -335,10 +328,9 @@ class JobStateMachine:
         job.phase, job.outcome, job.reason, job.cause = CLOSED, outcome, reason, cause
         job.ready, job.awaited, job.returned = {}, {}, 0
         job.closed_at = self._writer.revision
-        self._disarm_last_call(job)
-        self._disarm_gather(job)
+        self._round_timers.disarm(job)
         for node in sorted(job.excluded):
-            self.readmit(job, node)
+            self.exclusions.readmit(job, node)
         self.write(job)
 
     def _exceed(self, job: Job, reason: str, cause: Cause) -> None:
@@ -412,7 +404,7 @@ class JobStateMachine:
 
     def exclude(self, job: Job, name: str, nodes: Sequence[str], reason: str, cool_down_ms: int) -> None:
         """Excludes a node or a machine, and removes these nodes."""
-        self._bar(job, name, reason, cool_down_ms)
+        self.exclusions.add(job, name, reason, cool_down_ms)
         for node in sorted(nodes, key=lambda node: node not in job.ready):  # or a round could form with the ready ones
             if node in job.members:
                 self.drop(job, node, f"is excluded: {reason}", failed=False)
@@ -420,24 +412,6 @@ class JobStateMachine:
     def exclude_failing(self, job: Job, name: str, node: str) -> None:
         """Excludes a node that has reached max_node_failures under this name."""
         self.exclude(job, name, [node, name], f"failed {job.settings.max_node_failures} times", job.settings.cool_down_ms)
-
-    def _bar(self, job: Job, node: str, reason: str, cool_down_ms: int) -> None:
-        if node in job.excluded:
-            self.readmit(job, node)
-        number = self._writer.revision
-        exclusion = Exclusion({"reason": reason, "cool_down_ms": cool_down_ms, "number": number})
-        job.excluded[node] = exclusion
-        self._writer.put(excluded_key(job.name, node), encode(exclusion.row()))
-        if cool_down_ms:
-            self._timers.arm(cool_down(job, node), cool_down_ms)
-        self.affected[job.name, node] = None
-
-    def readmit(self, job: Job, node: str) -> None:
-        """Ends the exclusion of a node."""
-        self._timers.disarm(cool_down(job, node))
-        del job.excluded[node]
-        self._writer.delete(excluded_key(job.name, node))
-        self.affected[job.name, node] = None
 
     def preempt(self, job: Job, request: PreemptRequest, nodes: Sequence[str]) -> None:
         """Records a notice of preemption for these nodes. The first one in a world starts the stop, and gives its reason."""
@@ -519,44 +493,11 @@ class JobStateMachine:
         self.barriers.clear(job)
         self.checkpoints.clear(job)
 
-    def _arm_gather(self, job: Job) -> None:
-        if job.settings.gather_timeout_ms:
-            job.gather = self._writer.revision
-            self._timers.arm(self._gather(job), job.settings.gather_timeout_ms)
-
-    def _disarm_gather(self, job: Job) -> None:
-        if job.gather:
-            self._timers.disarm(self._gather(job))
-            job.gather = 0
-
-    def _disarm_last_call(self, job: Job) -> None:
-        if job.last_call:
-            self._timers.disarm(self._last_call(job))
-            job.last_call = 0
-
     def resume(self, job: Job) -> None:
         """Starts the timers of a job that was read from the storage."""
         self.stops.resume(job)
         self.handovers.resume(job)
-        if job.last_call:
-            self._timers.arm(self._last_call(job), job.settings.last_call_ms)
-        if job.gather:
-            self._timers.arm(self._gather(job), job.settings.gather_timeout_ms)
+        self._round_timers.resume(job)
         for name, barrier in job.barriers.items():
             self.barriers.resume(job, name, barrier)
-        for node, exclusion in job.excluded.items():
-            if exclusion.cool_down_ms:
-                self._timers.arm(cool_down(job, node), exclusion.cool_down_ms)
-
-    @staticmethod
-    def _last_call(job: Job) -> Timer:
-        return Timer(job.name, JobTimer.LAST_CALL, "", job.last_call)
-
-    @staticmethod
-    def _gather(job: Job) -> Timer:
-        return Timer(job.name, JobTimer.GATHER, "", job.gather)
-
-
-def cool_down(job: Job, node: str) -> Timer:
-    """The timer that ends a node's exclusion."""
-    return Timer(job.name, JobTimer.COOL_DOWN, node, job.excluded[node].number)
+        self.exclusions.resume(job)

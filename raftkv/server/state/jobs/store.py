@@ -276,7 +276,7 @@ class JobStore:
         if timer.kind == JobTimer.LAST_CALL:
             self._machine.form(job)
         elif timer.kind == JobTimer.COOL_DOWN:
-            self._machine.readmit(job, timer.subject)
+            self._machine.exclusions.readmit(job, timer.subject)
         elif timer.kind == JobTimer.GROW:
             self._machine.stops.allow_growth(job)
             self._machine.write(job)
@@ -423,7 +423,7 @@ class JobStore:
     def _readmit(self, request: ReadmitRequest) -> Job:
         job = self._job(request.job)
         if request.node in job.excluded:
-            self._machine.readmit(job, request.node)
+            self._machine.exclusions.readmit(job, request.node)
         else:
             self._warn(job, f"{request.node} is not excluded from job {job.name}")
         return job
