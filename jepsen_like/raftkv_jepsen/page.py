@@ -75,7 +75,7 @@ class TimeScale:
 
 @dataclass(frozen=True, slots=True)
 class Failure:
-    """Where the first finding is in the history: its operations, and the position at which it shows, if that is known."""
+    """The location of the first finding in the history: its operations, and the position at which it shows, if that is known."""
 
     operations: list[Operation]
     place: int | None

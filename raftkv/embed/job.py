@@ -1,4 +1,4 @@
-"""What a node of a job does if the job runs its own members. Launchers call it around their own steps.
+"""The steps of a node whose job runs its own members. Launchers call them around their own steps.
 
 enter         starts the keepers of this host, waits for the cluster, and enters the run
 next_round    restores the list of checkpoints before the first workers start
@@ -42,9 +42,9 @@ BEGIN_S = 60.0
 TEND_S = 2.0
 HINT_S = 30.0
 LEAVE_S = 5.0
-"""How long a node that leaves waits to see whether the whole job ends."""
+"""A node that leaves waits this long to detect whether the whole job ends."""
 LAST_NODE_S = 300.0
-"""How long it then waits for the other nodes, which may still be saving."""
+"""If the job ends, it waits this long for the other nodes, which may still be saving."""
 CLOCK = SystemClock()
 
 

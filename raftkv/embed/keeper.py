@@ -39,13 +39,13 @@ from raftkv.pb import rendezvous as pb
 POLL_S = 0.25
 CALL_S = 2.0
 LINGER_S = 60.0
-"""How long a member without a node on its host waits for a quorum."""
+"""A member without a node on its host waits this long for a quorum."""
 UNUSED_S = 1.0
 """The same before its first run: the start was given up, and the next one needs the ports."""
 SILENT_S = 30.0
 """A member that has not responded for this long is started again: it may be trying to join a cluster that no longer exists."""
 FAREWELL_S = 10.0
-"""How long a member waits for the others to learn of the end."""
+"""A member waits this long for the others to apply the end of the run."""
 ATTEMPTS = 3
 BLOCKED = frozenset(
     {signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT, signal.SIGUSR1, signal.SIGUSR2, signal.SIGXCPU}

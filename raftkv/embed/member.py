@@ -82,7 +82,7 @@ class Member:
         self.endpoint = own.authority
         self.endpoints = [each.authority for each in members]
         self.tls = self._credentials(secret, tls, cluster, [each.host for each in members])
-        """What a client needs to connect; None: nothing."""
+        """The TLS settings for clients; None: the member uses no TLS."""
         flags = _flags(own, members, peer_port, cluster, self.data_dir / "data") | _tls_flags(self.tls)
         self._has_own_cluster = "initial-cluster" in as_flags(options)
         flags |= {"initial-cluster-token": cluster, "log-level": "warn"} | as_flags(options)

@@ -29,7 +29,7 @@ from raftkv.pb import rendezvous as pb
 from raftkv.training.manifest import HAS_MANIFEST
 
 ABSENT_S = 10.0
-"""How long the first node waits for members beyond the majority."""
+"""The first node waits this long for members beyond the majority."""
 CLOCK = SystemClock()
 
 

@@ -21,7 +21,7 @@ QUERIES = ((*FIELDS, *NEWER_FIELDS, RECOVERY), (*FIELDS, *NEWER_FIELDS), FIELDS)
 NOT_REPORTED = frozenset(
     {"n/a", "not supported", "insufficient permissions", "deprecated", "requested functionality has been deprecated"}
 )
-"""What nvidia-smi prints, mostly in brackets, for a value that a healthy GPU lacks or withholds."""
+"""The texts that nvidia-smi prints, mostly in brackets, for a value that a healthy GPU lacks or withholds."""
 UNKNOWN_FIELD = "is not a valid field"
 """nvidia-smi prints this if the driver is older than a field."""
 FLAGGED = {

@@ -38,7 +38,7 @@ class Batching(NamedTuple):
 
 
 class Position(NamedTuple):
-    """How far a training is in its data."""
+    """The position of a training in its data."""
 
     epoch: int
     """Counted from 0."""

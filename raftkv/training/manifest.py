@@ -39,7 +39,7 @@ _ZIP_START, _ZIP_END, _ZIP_END_BYTES = b"PK\x03\x04", b"PK\x05\x06", 22
 
 @dataclass(frozen=True, slots=True)
 class Progress:
-    """Where a training stands in its data."""
+    """The progress of a training through its data."""
 
     workers: int = 0
     """That have saved the checkpoint; 0: unknown."""
@@ -106,7 +106,7 @@ class Manifest:
         return os.path.realpath(self.folder) == os.path.realpath(folder)
 
     def damage(self) -> str:
-        """What is wrong with the checkpoint's files; empty: nothing."""
+        """Describes the damage to the checkpoint's files; empty if they are intact."""
         if not exists(self.location):
             return "it does not exist"
         for name in self.files or _names(self.location):

@@ -36,12 +36,12 @@ class Training:
     number: int
     """Its place in the program, from 0."""
     other_folders: Sequence[str] = ()
-    """Where the program also saves checkpoints."""
+    """Further folders in which the program saves checkpoints."""
 
 
 @dataclass(frozen=True, slots=True)
 class Record:
-    """What the cluster has about the checkpoints of a job."""
+    """The cluster's record of the checkpoints of a job."""
 
     steps: frozenset[int] = frozenset()
     latest: str = ""

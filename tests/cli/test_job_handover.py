@@ -1,4 +1,4 @@
-"""What operators see of a handover."""
+"""Handovers in the output of `raftkv job`."""
 
 import json
 

@@ -1,4 +1,4 @@
-"""What a person sees at a terminal of 80 by 24: users' text stays text, and the output fits."""
+"""Output at a terminal of 80 by 24: users' text stays text, and the output fits."""
 
 import fcntl
 import os

@@ -1,4 +1,4 @@
-"""What a reader pastes from a guide is a whole program, and uses only names that are public."""
+"""The first example of a guide is a whole program, and examples use only public names."""
 
 import ast
 import re

@@ -25,7 +25,7 @@ PATIENCE_S = 120
 
 @dataclass
 class World:
-    """What the workers of a round have done."""
+    """The recorded work of the workers of a round."""
 
     codes: list
     output: str
@@ -41,7 +41,7 @@ class World:
 
 
 def trained(*worlds):
-    """How often each sample was trained."""
+    """Counts the times that each sample was trained."""
     return Counter(sample for world in worlds for batch in world.of("samples") for sample in batch)
 
 

@@ -42,7 +42,7 @@ class NamedCluster(Cluster):
         self.hosts.write_text("127.0.0.1 localhost\n" + "".join(f"{address} {NAME}\n" for address in addresses))
 
     def renew(self, name="app", *, valid_for=timedelta(hours=1)):
-        """What `raftkv cert renew` does."""
+        """Renews a certificate, as `raftkv cert renew` does."""
         self._authority(valid_for).renew(name)
 
     def expire_client(self):

@@ -1,4 +1,4 @@
-"""Where the page of a verdict opens, and its lanes."""
+"""The position at which the page of a verdict opens, and its lanes."""
 
 import re
 

@@ -1,4 +1,4 @@
-"""What a staying worker keeps, and its link to the agent, without processes."""
+"""The state that a staying worker keeps, and its link to the agent, without processes."""
 
 import os
 import socket

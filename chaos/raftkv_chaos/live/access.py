@@ -1,4 +1,4 @@
-"""How a run reaches its cluster: clients, and raw gRPC streams, which resume and reorder nothing, so that the checkers see every fault."""
+"""The connections of a run to its cluster: clients, and raw gRPC streams, which resume and reorder nothing, so that the checkers see every fault."""
 
 import asyncio
 from collections.abc import AsyncIterator, Sequence

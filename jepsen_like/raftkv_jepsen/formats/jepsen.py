@@ -19,7 +19,7 @@ from raftkv_jepsen.history import Event, EventType, History, Operation, Process,
 LOG_LINE = re.compile(r"\bjepsen\.\S+.*?[-:]\s+(\S+)\s+:(invoke|ok|fail|info)\s+:(\S+)(?:[ \t]+(.*))?$")
 """`INFO  jepsen.util - 3<TAB>:invoke<TAB>:cas<TAB>[0 3]`. Later releases have a time before the level and a thread after it."""
 LIKE_LOG_LINE = re.compile(r"\bjepsen\.\S+.*?[-:]\s+\d+\s+:|\s:(?:invoke|ok|fail)\s+:")
-"""What is left of such a line after a typing error."""
+"""Matches such a line even if it has a typing error."""
 EDN_EVENT = re.compile(r"[\[(]?\s*(?:#\S*\s*)?\{[^{}]*:(?:type|process)\b")
 NANOSECONDS = 1e9
 TYPES: dict[str, EventType] = {"invoke": "invoke", "ok": "ok", "fail": "fail", "info": "info"}

@@ -24,7 +24,7 @@ from raftkv.recipes.arguments import optional_seconds, seconds
 
 HISTORY_TIMEOUT_S = 5.0
 WORKER_POLL_S = 0.02
-"""How often a handover checks which workers still run."""
+"""The interval at which a handover checks which workers still run."""
 
 _LOG = logging.getLogger(__name__)
 

@@ -18,7 +18,7 @@ from raftkv.client.transport.dispatcher import CallDispatcher
 from raftkv.errors import ClientClosedError, JobNotFoundError, RaftKVError, RoundOverError, TooManyCheckpointsError
 
 WAIT_S = 1.0
-"""How long a training loop waits for the cluster before it goes on."""
+"""A training loop continues after this time without a response from the cluster."""
 MAX_REPORTS = 10_000
 """Of at most 8 KiB each. With this many, the loop waits for the cluster."""
 RETRY_S = 0.5

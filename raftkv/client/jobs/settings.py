@@ -92,7 +92,7 @@ def reopens(given: Mapping[str, Any], label: Callable[[str], str] = str) -> bool
 
 
 def after_close(error: JobClosedError, reopen_option: str, name_option: str) -> str:
-    """What the user of a launcher can do about a closed job. The options are written as that launcher takes them."""
+    """Returns advice for the user of a launcher whose job is closed. The options are written as that launcher takes them."""
     if error.outcome == "SUCCEEDED":
         return f"A job that has ended stays ended: use another {name_option} for another run."
     option = f", or add {reopen_option}" if error.outcome == "FAILED" else ""

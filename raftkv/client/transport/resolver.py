@@ -23,7 +23,7 @@ from raftkv.client.transport.endpoint import ServerAddress, address_family, with
 from raftkv.client.transport.reconnecting_stream import BackgroundTasks
 
 RESOLVE_WAIT_S = 0.25
-"""How long calls wait for a resolution. After that they use what is known, so one slow name does not delay the other endpoints."""
+"""Calls wait this long for a resolution, then use the known addresses, so one slow name does not delay the other endpoints."""
 
 Addresses = Sequence[tuple[int, Any]]
 """Address families and socket addresses, in the order that the system prefers."""

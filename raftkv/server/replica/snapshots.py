@@ -49,7 +49,7 @@ would do so again in the next attempt.
 KEPT_BYTES = 1024 * 1024 * 1024
 """The log keeps so much for a follower with a snapshot, and as much again as that snapshot has sent."""
 ENTRY_BYTES = 200
-"""What a kept entry counts beside its data: its row, its offset in memory, and the time in which a start reads it."""
+"""The overhead of a kept entry, in addition to its data: its row, its offset in memory, and the time in which a start reads it."""
 LOG_INTERVAL_S = 5.0
 """How often the progress of a snapshot is logged."""
 
@@ -113,7 +113,7 @@ class _Need:
     index: int
     moved_s: float
     snapshot_bytes: int = 0
-    """What its snapshot has sent so far."""
+    """The bytes of its snapshot that have been sent."""
 
 
 class OutgoingSnapshots:

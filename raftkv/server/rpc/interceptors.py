@@ -38,7 +38,7 @@ LEARNER_METHODS = frozenset(
 """Methods that a learner serves in addition to serializable ranges."""
 
 STATE_WAIT_S = 1.0
-"""How long a call waits for the first snapshot. The reason must reach etcdctl within the two seconds in which it authenticates."""
+"""A call waits this long for the first snapshot. The reason must reach etcdctl within the two seconds in which it authenticates."""
 
 Check = Callable[[Any], None]
 """Raises an error if the request is invalid for every user."""

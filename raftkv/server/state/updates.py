@@ -90,7 +90,7 @@ class _Draft:
         self._written: dict[bytes, bytes | None] = {}
         """The changed keys with their values, in the order of their first change. Values that were only read are not kept."""
         self._appended: dict[bytes, list[bytes]] = {}
-        """What follows the value in `_written`. Joining at each append would copy the value each time."""
+        """The parts appended to each value in `_written`. Joining at each append would copy the value each time."""
         self._queues: dict[bytes, deque[bytes]] = {}
         """The keys of a queue's items. Some of them may have been popped or deleted."""
         self._items: dict[bytes, list[bytes]] = {}

@@ -24,7 +24,7 @@ from raftkv.server.threshold import Threshold
 CHUNK_BYTES: Threshold = 256 * 1024
 """The size of the keys and values in one message, unless a single row is larger."""
 ROW_BYTES = 64
-"""What a row counts beside its key and value, so that a chunk of tiny rows does not take much longer than others."""
+"""The overhead of a row, in addition to its key and value, so that a chunk of tiny rows does not take much longer than others."""
 
 SnapshotMessage = pb.SnapshotHead | pb.SnapshotRows
 

@@ -11,7 +11,7 @@ MAX_BYTES: Threshold = 16 * 1024 * 1024
 EVENT_BYTES = 200
 """The memory that an event needs in addition to its KeyValues."""
 UNREAD_BYTES = 1 << 40
-"""What a previous KeyValue counts that only history has. This exceeds every limit, so such an event is neither kept here nor sent at
+"""The size assumed for a previous KeyValue that only history has. It exceeds every limit, so such an event is neither kept here nor sent at
 once to a watcher that needs it.
 """
 SLICE_EVENTS: Threshold = 500

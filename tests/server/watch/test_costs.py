@@ -1,4 +1,4 @@
-"""What catching up costs, counted in bytes read from history, and which watchers fall behind."""
+"""The cost of catching up, counted in bytes read from history, and which watchers fall behind."""
 
 import pytest
 

@@ -16,7 +16,7 @@ from raftkv_chaos.live.workloads.workload import WorkloadContext
 HISTORY = "watch"
 WORKERS = 5
 STARTS = ("", "r/", "a/", "lock", "lease/", None)
-"""How the watched keys begin. None: the single key of the first register."""
+"""Prefixes of the watched keys. None: the single key of the first register."""
 FILTERS = {"noput": rpc.WatchCreateRequest.NOPUT, "nodelete": rpc.WatchCreateRequest.NODELETE}
 MAX_WATCHES_PER_STREAM = 3
 SILENCE_S = 0.4

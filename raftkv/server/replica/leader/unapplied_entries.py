@@ -1,4 +1,4 @@
-"""What the entries in the leader's log will do when they are applied.
+"""Tracks the effects of the entries in the leader's log that are not applied yet.
 
     applied state ---unapplied entries---> the state in which the next entry will be applied
 

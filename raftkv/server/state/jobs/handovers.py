@@ -25,9 +25,9 @@ from raftkv.server.state.jobs.timers import Timer, Timers
 from raftkv.server.state.jobs.writer import JobWriter
 
 FIRST_OFFER_MS = 10_000
-"""How long COLLECTING waits for an offer, unless the time for saving is shorter."""
+"""The timeout of COLLECTING for the first offer, unless the time for saving is shorter."""
 OTHER_OFFERS_MS = 1000
-"""How long it waits after the first one. Workers differ by a step at most, which is not worth a longer wait."""
+"""The timeout for further offers. Workers differ by a step at most, which is not worth a longer wait."""
 
 IDLE, COLLECTING, WRITING = HandoverStatus.IDLE, HandoverStatus.COLLECTING, HandoverStatus.WRITING
 

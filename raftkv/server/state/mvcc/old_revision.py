@@ -31,7 +31,7 @@ _LAST_REVISION = b"\xff" * REVISION_BYTES
 
 
 class Changes(NamedTuple):
-    """How a range has changed since a revision."""
+    """The changes of a range since a revision."""
 
     existed: dict[bytes, bool]
     """For each changed key, whether it existed at the revision."""

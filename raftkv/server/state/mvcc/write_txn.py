@@ -294,7 +294,7 @@ class WriteTxn(ReadView):
         self.events.append(Event(key, main, encoded, self._kept(before)))
 
     def _kept(self, previous: bytes | None) -> bytes | None:
-        """What an event keeps of its previous KeyValue."""
+        """Returns the previous KeyValue as an event keeps it."""
         if previous is None or not self.keeps_previous:
             return None
         if self.previous_bytes >= MAX_PREVIOUS_BYTES:
