@@ -1,12 +1,16 @@
 """A job succeeds only if its workers have, whatever ends the agent and whichever version of torch calls the handler."""
 
+import signal
 import subprocess
 import sys
+from types import SimpleNamespace
 from unittest.mock import patch
 
 import pytest
 from torch.distributed.elastic.agent.server.api import RunResult, WorkerState
 from torch.distributed.elastic.agent.server.local_elastic_agent import LocalElasticAgent
+from torch.distributed.elastic.metrics import api as metrics
+from torch.distributed.elastic.multiprocessing.api import SignalException, _terminate_process_handler
 from torch.distributed.elastic.multiprocessing.errors import ChildFailedError
 from torch.distributed.elastic.rendezvous import RendezvousClosedError
 from torch.distributed.launcher.api import LaunchConfig, elastic_launch
@@ -49,6 +53,17 @@ def test_sigterm_to_the_agent_of_a_plain_script_leaves_the_job_open_for_the_requ
     requeued = Agent("requeued", arguments, folder=tmp_path, environment={})
     with agents(requeued):
         assert (requeued.wait(), requeued.said("training"), job.status().outcome) == (0, ["training"], pb.SUCCEEDED)
+
+
+def test_sigterm_while_torch_begins_to_time_a_poll_leaves_the_job_open(job, launch):
+    def now():
+        if sys._getframe(1).f_locals.get("key", "").endswith("_monitor_workers"):
+            _terminate_process_handler(signal.SIGTERM, None)
+        return 0.0
+
+    with patch.object(metrics, "time", SimpleNamespace(time=now)), pytest.raises(SignalException):
+        launch("sleep", "600")
+    assert job.status().phase != pb.CLOSED
 
 
 def test_failed_worker_without_restarts_fails_the_job(job, launch):
