@@ -40,7 +40,7 @@ class WrongAnswerError(Exception):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Shape:
-    """What a store holds, and what it has held."""
+    """The current contents and the history of a store."""
 
     keys: int
     versions: int

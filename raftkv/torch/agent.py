@@ -89,6 +89,17 @@ def _signals_deferred() -> Iterator[None]:
             _terminate_process_handler(received[0], None)
 
 
+@contextmanager
+def _signal_unmasked() -> Iterator[None]:
+    """If a signal arrives while torch's `prof` reads its start time, its `finally` replaces the SignalException with another error."""
+    try:
+        yield
+    except UnboundLocalError as error:
+        if isinstance(error.__context__, SignalException):
+            raise error.__context__ from None
+        raise
+
+
 class AgentHooks:
     """The replaced methods of one agent."""
 
@@ -213,7 +224,8 @@ class AgentHooks:
     def _monitor_workers(self, group: Any) -> RunResult:
         group.spec.monitor_interval = self._monitor_interval_s
         self._pause(self._monitor_interval_s)
-        result = self._monitor(group)
+        with _signal_unmasked():
+            result = self._monitor(group)
         if result.failures:
             self._report_failure(first_failure(result.failures, self._host))
         elif result.state in {WorkerState.FAILED, WorkerState.UNHEALTHY}:  # such as a worker in uninterruptible sleep

@@ -21,6 +21,8 @@ OPTIONS = {"snapshot-count": "40", "snapshot-catchup-entries": "20", "bcrypt-cos
 """A member that restarts needs a snapshot, so snapshots pass between the versions."""
 PROGRESS = 20
 """Transactions between two steps of the upgrade."""
+WHILE_DOWN = 62
+"""Transactions while a member is down. The leader compacts its log past that member within 60 entries (OPTIONS)."""
 ALL_KEYS = rpc.RangeRequest(key=b"\0", range_end=b"\0")
 
 
@@ -99,8 +101,8 @@ class Load:
             async for batch in watch:
                 self.events += [event.kv.key for event in batch.events]
 
-    async def progress(self):
-        goal = len(self.revisions) + PROGRESS
+    async def progress(self, transactions=PROGRESS):
+        goal = len(self.revisions) + transactions
         while len(self.revisions) < goal:  # noqa: ASYNC110 (as above)
             await asyncio.sleep(0.05)
 
@@ -130,7 +132,7 @@ async def upgrade(cluster, load, upgraded):
     for node in nodes:
         await load.progress()
         assert await asyncio.to_thread(node.process.terminate) == 0
-        await load.progress()
+        await load.progress(WHILE_DOWN)
         node.process = upgraded[node]
         node.start()
         await root.answered([node], rpc.RangeRequest(key=b"/counter"))

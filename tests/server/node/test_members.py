@@ -35,6 +35,7 @@ class Growing(RaftkvCluster):
         node.start()
         self.started.add(node.name)
         self.wait_until(lambda: self._has_all(node), f"{node.name} has caught up", watched=node)
+        self.wait_until(lambda: node.name in self.names(), f"{node.name} has published its name", watched=node)
         return node
 
     def remove(self, node: ServerNode) -> None:

@@ -48,11 +48,12 @@ MUTANTS = (
         "a round starts although its last call waits for surviving nodes",
         STATE_MACHINE,
         "JobStateMachine.form",
+        "self._round_timers.disarm(job)",
         """
-        self._clear(job)
-        self._disarm_last_call(job)
+        last_call, job.last_call = job.last_call, 0
+        self._round_timers.disarm(job)
+        job.last_call = last_call
         """,
-        "self._clear(job)",
     ),
     _one(
         "J5",

@@ -10,6 +10,7 @@ COMPACTION = "raftkv.server.state.mvcc.compaction"
 HASHING = "raftkv.server.state.mvcc.hashing"
 LAYOUT = "raftkv.server.state.mvcc.layout"
 RANGES = "raftkv.server.state.mvcc.ranges"
+READABLE_STORE = "raftkv.server.state.mvcc.readable_store"
 STORE = "raftkv.server.state.mvcc.store"
 TRANSACTION = "raftkv.server.state.mvcc.write_txn"
 TXN = "raftkv.server.state.mvcc.txn"
@@ -236,8 +237,8 @@ ANSWERS = (
     _one(
         "K12",
         "a long read returns the revision at its end instead of its start",
-        STORE,
-        "MvccStore.range",
+        READABLE_STORE,
+        "ReadableStore.range",
         "return begin(_range(read_view, request, pieces))",
         """
         def labelled() -> SlicedWork[RangeResponse]:
