@@ -269,16 +269,12 @@ def _shortened(schedule: Schedule, share: float, first_s: float, rng: Random) ->
 
     Some faults keep their length, because they must outlast timeouts. If all did, the cluster would never work.
     """
-    kept = rng.choice((0.2, 0.5, 1.0))
-    faults = [
-        replace(
-            fault,
-            at_s=round(first_s + fault.at_s * share, 3),
-            for_s=round(fault.for_s * rng.choice((share / 2, share, 1.0)), 3),
-        )
-        for fault in schedule.faults
-        if rng.random() < kept or getattr(fault, "node", None) == CLIENTS
-    ]
+    kept, faults = rng.choice((0.2, 0.5, 1.0)), []
+    for fault in schedule.faults:
+        of_client = getattr(fault, "node", None) == CLIENTS
+        if of_client or rng.random() < kept:
+            factor = 1.0 if of_client else rng.choice((share / 2, share, 1.0))
+            faults.append(replace(fault, at_s=round(first_s + fault.at_s * share, 3), for_s=round(fault.for_s * factor, 3)))
     return Schedule(tuple(faults), first_s + schedule.duration_s * share)
 
 

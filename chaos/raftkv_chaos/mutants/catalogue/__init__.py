@@ -19,6 +19,7 @@ from raftkv_chaos.mutants.catalogue import (
     authorization,
     busy_nodes,
     clients,
+    costs,
     disk,
     jobs,
     keys,
@@ -31,6 +32,7 @@ from raftkv_chaos.mutants.catalogue import (
     quotas,
     raft,
     replica,
+    unseen,
     watches,
 )
 from raftkv_chaos.mutants.mutant import Impossible, Mutant
@@ -53,6 +55,8 @@ GROUPS = {
     "M": "machine",
     "B": "busy node",
     "C": "client",
+    "T": "cost",
+    "U": "chosen blind",
 }
 """The group of each first letter of an id."""
 
@@ -73,6 +77,8 @@ _PARTS = (
     machines,
     busy_nodes,
     clients,
+    costs,
+    unseen,
 )
 
 

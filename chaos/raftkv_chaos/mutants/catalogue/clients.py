@@ -37,6 +37,7 @@ MUTANTS = (
         "LeaseTerm.__init__",
         "self._suspended_s = suspended_s",
         "self._suspended_s = suspended_s = lambda: 0.0",
+        ("swarm",),
     ),
 )
 IMPOSSIBLE: tuple[Impossible, ...] = ()

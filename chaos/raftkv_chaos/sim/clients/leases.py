@@ -6,6 +6,7 @@ from typing import Any, Self
 
 from raftkv.errors import RaftKVError
 from raftkv.pb import rpc
+from raftkv.server.replica.leader import primary_lessor
 from raftkv.server.rpc.metadata import DISCONNECT_GRACE
 from raftkv_chaos.sim.calls import RefusedError, SimCaller, SimStream, UnknownOutcomeError
 from raftkv_chaos.sim.clients.program import Program
@@ -76,7 +77,8 @@ class Leaseholder(Program):
         if self.rng.random() < 0.5:
             await self._hold(lease)
         for _ in range(self.rng.randrange(4)):
-            await asyncio.sleep(result["ttl"] * self.rng.choice((0.2, 0.4, 0.9, self.rng.uniform(0.98, 1.08))))
+            ttl_s, late_s = result["ttl"], self.rng.uniform(0.0, 2 * primary_lessor.POLL_INTERVAL_S)  # while it expires
+            await asyncio.sleep(self.rng.choice((0.2 * ttl_s, 0.4 * ttl_s, self.rng.uniform(0.9, 1.1) * ttl_s, ttl_s + late_s)))
             if not self.busy or not await self.keep_alive(lease):
                 break
         if self.rng.random() < 0.2:

@@ -6,11 +6,12 @@ barrier   a wait does not return before the release; a double barrier is neither
 """
 
 import asyncio
-from collections.abc import AsyncGenerator, Callable
+from collections.abc import AsyncGenerator, Callable, Mapping
 from contextlib import aclosing, suppress
 from typing import TypeVar
 
 from raftkv.errors import RaftKVError
+from raftkv.pb.kv import KeyValue
 from raftkv.recipes.held import Held
 from raftkv_chaos.sim.clients.keys import PREFIX
 from raftkv_chaos.sim.clients.locks import OFFICE, TTL_S, WAIT_TIMEOUT_S, Holder
@@ -24,6 +25,28 @@ class Sharer(Holder):
     """Waits for its own writes without a limit, so a copy that misses one is found as a program that hangs."""
 
     kind = "sharer"
+
+    async def main(self) -> None:
+        async with asyncio.TaskGroup() as tasks:
+            following = tasks.create_task(self._keep_cache())
+            await super().main()
+            following.cancel()
+
+    async def _keep_cache(self) -> None:
+        """A copy is wrong after a fault only if it was open during that fault, so this one stays open."""
+        while self.number % 2:
+            with suppress(RaftKVError):
+                async with self.client.tree_cache(PREFIX) as cache, aclosing(cache.changes()) as snapshots:
+                    async for revision, entries in snapshots:
+                        with suppress(RaftKVError):
+                            await self._compare(revision, entries)
+                        await asyncio.sleep(self.traffic.think_s)
+            await asyncio.sleep(self.traffic.think_s)
+
+    async def _compare(self, revision: int, entries: Mapping[bytes, KeyValue]) -> None:
+        stored = {each.key: each for each in (await self.client.range(PREFIX, prefix=True, revision=revision)).kvs}
+        if stored != entries:
+            raise ViolationError("copy", f"at revision {revision} a tree cache has {entries}, and the store {stored}")
 
     async def hold(self) -> None:
         copies = self._cache, self._configure, self._configure_job, self._join, self._observe
@@ -43,10 +66,7 @@ class Sharer(Holder):
         async with self.client.tree_cache(PREFIX) as cache:
             with suppress(TimeoutError):
                 await cache.wait_for(cache.revision + self.rng.randrange(30), timeout=WAIT_TIMEOUT_S)
-            revision, entries = cache.snapshot()
-            stored = {each.key: each for each in (await self.client.range(PREFIX, prefix=True, revision=revision)).kvs}
-            if stored != entries:
-                raise ViolationError("copy", f"at revision {revision} a tree cache has {entries}, and the store {stored}")
+            await self._compare(*cache.snapshot())
 
     async def _configure(self) -> None:
         name, changed = self.unique(), asyncio.Event()

@@ -155,7 +155,7 @@ class Trainer(Program):
             outcome = await self._supervise(agent, world)
             if outcome == "leave":
                 return
-            if outcome == "stopped" and self.rng.choice((False, False, True)):
+            if outcome == "stopped" and self.rng.choice((False, True)):
                 outcome = "restart"  # a launcher that knows why its workers have ended joins again at once
             if outcome in {"finished", "stopped"} and await agent.finish():
                 if outcome == "stopped":
@@ -185,7 +185,8 @@ class Trainer(Program):
                 each.cancel()
 
     async def _poll(self, agent: NodeAgent, workers: list["asyncio.Task[str]"]) -> str:
-        event_at = self.loop.time() + self.rng.expovariate(1 / (5.0 if self.survivors.record.hands_over else 8.0))
+        mean_s = self.rng.choice((2.0, 5.0 if self.survivors.record.hands_over else 8.0))
+        event_at = self.loop.time() + self.rng.expovariate(1 / mean_s)
         while True:
             done, running = await asyncio.wait(workers, timeout=POLL_INTERVAL_S)
             outcomes = {each.result() for each in done}
