@@ -32,7 +32,7 @@ from raftkv_chaos.sim.network import SimNetwork
 from raftkv_chaos.sim.node import Environment, NodeInstance, SimMachine
 from raftkv_chaos.sim.reads import ReadIndexes
 from raftkv_chaos.sim.recount import Recount
-from raftkv_chaos.sim.sockets import Sockets
+from raftkv_chaos.sim.sockets import Host, Sockets
 from raftkv_chaos.sim.violation import ViolationError
 from raftkv_chaos.sim.volumes import Volumes, peer_url
 
@@ -45,6 +45,8 @@ MAX_MACHINES = 9
 
 class FaultyProcess(Protocol):
     """A client's process, as the nemesis sees it (raftkv_chaos.sim.process)."""
+
+    host: Host
 
     def pause(self, for_s: float, *, suspend: bool) -> None:
         """Pauses the process, or suspends its machine."""

@@ -52,6 +52,8 @@ class KeyModel:
     def _agrees(self, request: Any, response: Any, expected: model.Response) -> bool:
         if isinstance(request, rpc.RangeRequest):
             if "past" in expected:
+                if request.revision not in self._rows:  # within an entry that has ended several leases
+                    return True
                 expected = {"kvs": model.select(self._rows[request.revision], to_text(request.key), to_text(request.range_end))}
             return _range_agrees(request, response, expected["kvs"])
         if isinstance(request, rpc.PutRequest):

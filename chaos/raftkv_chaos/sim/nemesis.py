@@ -31,7 +31,7 @@ from raftkv_chaos.faults import (
 )
 from raftkv_chaos.schedule import Schedule
 from raftkv_chaos.sim.cluster import FaultyProcess, SimCluster
-from raftkv_chaos.sim.knobs import Knobs
+from raftkv_chaos.sim.knobs import STORE, Knobs
 from raftkv_chaos.sim.logs import LogDisks
 from raftkv_chaos.sim.node import NodeInstance, SimMachine
 from raftkv_chaos.sim.recorder import SimRecorder
@@ -161,6 +161,8 @@ class SimNemesis:
         if fault.node == CLIENTS:
             for process in self._client_process():
                 process.pause(fault.for_s, suspend=self._rng.random() < 0.5)
+                if self._cluster.setup.workload == STORE and self._rng.random() < 0.5:  # others have local connections
+                    self._cluster.sockets.disconnect(process.host, power=False)  # so it misses what happens meanwhile
         elif fault.point:
             self._cluster.failpoints.append((fault.node, fault.point, pause))
         else:

@@ -88,7 +88,7 @@ def draw_limits(rng: Random) -> dict[str, int]:
     limits = {
         f"{module}.{name}": rng.choice((1, 1, 2)) for module, names in LIMITS.items() for name in names if rng.random() < 0.3
     }
-    recorded = {f"{RECORDED_RESPONSES}.START_BYTES": 1, f"{RECORDED_RESPONSES}.MAX_BYTES": 1000}
+    recorded = {f"{RECORDED_RESPONSES}.START_BYTES": 1, f"{RECORDED_RESPONSES}.MAX_BYTES": 300}
     return limits | recorded if len(limits) % 2 else limits
 
 

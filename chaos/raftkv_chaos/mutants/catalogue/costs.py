@@ -15,11 +15,11 @@ MUTANTS = (
     ),
     _one(
         "T2",
-        "a transaction goes on reading after its response has exceeded the limit",
-        "raftkv.server.state.mvcc.write_txn",
-        "WriteTxn.range",
-        "if data.exceeded:",
-        "if False:",
+        "a transaction that only reads builds a response of any size",
+        "raftkv.server.state.mvcc.store",
+        "MvccStore.read_txn",
+        "ResponseData(limit)",
+        "ResponseData()",
     ),
     _one(
         "T3",
