@@ -35,6 +35,7 @@ from raftkv.errors import (
     PreemptedError,
     RaftKVError,
     RendezvousTimeoutError,
+    RoundOverError,
     UnimplementedError,
 )
 from raftkv.pb import rendezvous as pb
@@ -323,6 +324,8 @@ class Participant:
         standing = await self._opened_status_watch().until(
             lambda standing: standing.token != token or standing.preemption.agreed
         )
+        if standing.token != token:
+            raise RoundOverError
         return standing.preemption.stop_step
 
     def worker(self) -> Worker:

@@ -163,7 +163,7 @@ class Preemption:
         try:
             if kind is None:
                 await self.leave()
-            if ends_in_order(kind) and not self._inherited:
+            if ends_in_order(kind) and self._active_dispatcher is not None and not self._inherited:
                 await self._settle()
         finally:
             await self.close()
