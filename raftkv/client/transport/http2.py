@@ -25,7 +25,7 @@ from collections import deque
 from collections.abc import Callable, Coroutine, Sequence
 from contextlib import suppress
 from dataclasses import replace
-from functools import partial
+from functools import cache, partial
 from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
 
 from raftkv.client import forked
@@ -275,7 +275,7 @@ async def _uses_tls(endpoint: ServerAddress) -> bool | None:
 
     Only the handshake matters, so certificates are not verified.
     """
-    context = TLSConfig(verify=False).context()
+    context = _unverifying_context()
     try:
         raw_socket = await _connect_socket(endpoint)
         transport, _ = await asyncio.get_running_loop().create_connection(
@@ -288,6 +288,12 @@ async def _uses_tls(endpoint: ServerAddress) -> bool | None:
     encryption = transport.get_extra_info("ssl_object")
     transport.abort()
     return bool(encryption.selected_alpn_protocol() == "h2")
+
+
+@cache
+def _unverifying_context() -> ssl.SSLContext:
+    """Cached, because creating it blocks the loop for milliseconds, and each member that stops causes a probe."""
+    return TLSConfig(verify=False).context()
 
 
 # --- the channel
