@@ -28,7 +28,7 @@ from raftkv.client.transport.method import Method, Repeat, Response
 from raftkv.client.transport.options import Transport
 from raftkv.client.transport.retry import FailedAttempts
 from raftkv.clock import SystemClock
-from raftkv.errors import Code, ConnectionBrokenError, LostError, RaftKVError
+from raftkv.errors import Code, ConnectionBrokenError, LostError, RaftKVError, RequestError
 from raftkv.recipes.arguments import DEFAULT_TTL_S, check_function, seconds
 
 if TYPE_CHECKING:
@@ -115,7 +115,7 @@ class DirectClient(Client):
             try:
                 return method.response.FromString(outcome)
             except DecodeError as error:
-                outcome = RaftKVError(f"the response is not a valid {method.response.__name__}: {error}")
+                outcome = RequestError(f"the response is not a valid {method.response.__name__}: {error}", code=Code.INTERNAL)
         first = FirstAttempt(outcome, connection.endpoint, connection.identity, seconds)
         left = seconds - (CLOCK.now() - began)
         return run_on_loop(dispatcher.call(method, request, timeout=left, metadata=metadata, first=first))

@@ -24,7 +24,7 @@ from raftkv.client.transport import framing
 from raftkv.client.transport.channel import CallResult, Metadata, UnaryCall
 from raftkv.client.transport.credentials import reason_of
 from raftkv.client.transport.endpoint import ServerAddress
-from raftkv.client.transport.exchange import Exchange, Headers, StreamExchange, UnaryExchange, fail, rejection_text
+from raftkv.client.transport.exchange import Exchange, Headers, StreamExchange, UnaryExchange, fail
 from raftkv.client.transport.framing import (
     ACK,
     DATA,
@@ -152,6 +152,7 @@ class Connection(asyncio.Protocol):
         if self._forget(exchange.stream_id) is not None:
             self._reset(exchange.stream_id)
             self._flush_soon()
+            self._close_if_drained()
 
     async def close(self) -> None:
         """Ends all calls, and returns when the socket is closed."""
@@ -300,7 +301,7 @@ class Connection(asyncio.Protocol):
             exchange.on_data(data, size)
         except RequestError as error:
             self.cancel(exchange)
-            exchange.on_refused(rejection_text(error), error.code)
+            exchange.on_refused(error)
 
     def _on_ended(self, stream_id: int) -> None:
         exchange = self._forget(stream_id)

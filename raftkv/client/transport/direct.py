@@ -20,7 +20,7 @@ from raftkv.client import forked
 from raftkv.client.transport.channel import CallResult, Metadata, UnaryCall
 from raftkv.client.transport.dispatcher import MAX_REQUEST_BYTES
 from raftkv.client.transport.endpoint import ServerAddress
-from raftkv.client.transport.exchange import Headers, rejection_text, unary_result
+from raftkv.client.transport.exchange import Headers, refused_result, unary_result
 from raftkv.client.transport.framing import (
     ACK,
     DATA,
@@ -175,7 +175,7 @@ class DirectConnection:
                     messages += reader.feed(unpadded(payload, flags))
                 except RequestError as error:
                     self.close()
-                    return CallResult(error.code, rejection_text(error), b"", tuple(headers))
+                    return refused_result(headers, error)
             elif kind == HEADERS:
                 trailers = fields
                 headers = headers or trailers

@@ -233,9 +233,8 @@ class CallDispatcher:
         try:
             return method.response.FromString(result.body)
         except DecodeError as error:
-            raise RequestError(
-                f"the response is not a valid {method.response.__name__}: {error}", code=Code.INTERNAL
-            ) from error
+            invalid = RequestError(f"the response is not a valid {method.response.__name__}: {error}", code=Code.INTERNAL)
+            raise failures.rejected(invalid) from error
 
     def direct_target(self) -> tuple[ServerAddress, Metadata] | None:
         """The endpoint and authentication metadata for a call that a thread makes itself; None: the dispatcher must make the

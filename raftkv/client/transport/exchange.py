@@ -34,6 +34,11 @@ CODE_OF_HTTP_STATUS = {
 }
 """For responses without a gRPC status, for example from a proxy (grpc/doc/http-grpc-status-mapping.md)."""
 
+LIMIT_ADVICE = ": max_message_bytes sets the limit"
+"""Ends the text for a response that is too large for this client."""
+NO_VERDICT = re.compile(r"HTTP status 5|the server ended the call without a status|the response is not ")
+"""Begins the client's own texts for a response that does not show whether the request was executed."""
+
 _ESCAPED = re.compile(rb"%([0-9A-Fa-f]{2})")
 """`grpc-message` escapes all bytes except printable ASCII."""
 
@@ -120,7 +125,7 @@ class Exchange(ABC):
         """The connection was lost or the stream was reset."""
 
     @abstractmethod
-    def on_refused(self, text: str, code: Code) -> None:
+    def on_refused(self, error: RequestError) -> None:
         """This client has ended the call, because it rejects the response."""
 
     @property
@@ -159,8 +164,8 @@ class UnaryExchange(Exchange):
         if not self.outcome.done():
             fail(self.outcome, error)
 
-    def on_refused(self, text: str, code: Code) -> None:
-        self._settle(CallResult(code, text, b"", tuple(self._headers)))
+    def on_refused(self, error: RequestError) -> None:
+        self._settle(refused_result(self._headers, error))
 
     @property
     def sent(self) -> bool:
@@ -222,7 +227,8 @@ class StreamExchange(Exchange):
     def cancel(self) -> None:
         if self._broken is None and self.result is None:
             self._connection.cancel(self)
-            self.on_refused("the stream was cancelled", Code.CANCELLED)
+            self.result = CallResult(Code.CANCELLED, "the stream was cancelled", b"", tuple(self._headers))
+            self._wake_all()
 
     def on_data(self, data: bytes, credit: int) -> None:
         self._unread += credit
@@ -242,8 +248,8 @@ class StreamExchange(Exchange):
         self._broken = error
         self._wake_all()
 
-    def on_refused(self, text: str, code: Code) -> None:
-        self.result = CallResult(code, text, b"", tuple(self._headers))
+    def on_refused(self, error: RequestError) -> None:
+        self.result = refused_result(self._headers, error)
         self._wake_all()
 
     def _credit(self) -> None:
@@ -304,6 +310,12 @@ def _foreign_status(headers: Headers) -> tuple[int, str]:
     return CODE_OF_HTTP_STATUS.get(status, Code.UNKNOWN), f"HTTP status {status.decode('ascii', 'replace')}"
 
 
-def rejection_text(error: RequestError) -> str:
-    """The text for a message that the client rejects."""
-    return f"{error}: max_message_bytes sets the limit" if isinstance(error, MessageTooLargeError) else str(error)
+def refused_result(headers: Headers, error: RequestError) -> CallResult:
+    """The result for data that the client rejects. A proxy's error page is no message, so its HTTP status counts."""
+    if not dict(headers).get(b"content-type", b"").startswith(b"application/grpc"):
+        code, text = _foreign_status(headers)
+    elif isinstance(error, MessageTooLargeError):
+        code, text = error.code, f"{error}{LIMIT_ADVICE}"
+    else:
+        code, text = error.code, f"the response is not valid: {error}"
+    return CallResult(code, text, b"", tuple(headers))

@@ -22,7 +22,7 @@ import grpc.aio
 from raftkv.client.transport.channel import CallResult, Metadata, UnaryCall
 from raftkv.client.transport.credentials import TLSConfig
 from raftkv.client.transport.endpoint import ServerAddress
-from raftkv.client.transport.exchange import SEND_BUFFER_BYTES
+from raftkv.client.transport.exchange import LIMIT_ADVICE, SEND_BUFFER_BYTES
 from raftkv.client.transport.options import DialOptions, GrpcioOptions
 from raftkv.client.transport.ping import MIN_PING_INTERVAL_S
 from raftkv.errors import Code, ConnectionBrokenError
@@ -167,7 +167,8 @@ class GrpcioConnection:
             code, text = error.code().value[0], error.details() or ""
             headers = _from_grpcio(error.initial_metadata() or error.trailing_metadata())
             if "larger than max" in text:  # begins like a broken stream, but no retry helps
-                return CallResult(code, text, b"", headers)
+                is_response = "Received message" in text and "SERVER" not in text  # a server in Go writes "received"
+                return CallResult(code, text + LIMIT_ADVICE if is_response else text, b"", headers)
             if BROKEN_STREAM.match(text) or (code == Code.UNAVAILABLE and not text.startswith(SERVER_TEXTS)):
                 raise self.broken(text) from error
             return CallResult(code, text, b"", headers)

@@ -8,6 +8,8 @@
     connection broke after the request was sent    retry        in doubt
     "request timed out", any other Unavailable     retry        in doubt
     deadline passed at the server                  retry        in doubt
+    HTTP status 500, an incomplete response        final        final: the outcome is unknown
+    the response is too large for the client       final        final: the write was applied
     any other status                               final        final, if no earlier attempt is in doubt
 
 A write in doubt may have been applied. It is sent again, with the same request id, only to raftkv, which applies a request id
@@ -23,6 +25,7 @@ from enum import Enum
 from random import Random
 
 from raftkv.client.transport.channel import UnaryCall
+from raftkv.client.transport.exchange import LIMIT_ADVICE, NO_VERDICT
 from raftkv.client.transport.method import Repeat
 from raftkv.errors import (
     AnswerNotKeptError,
@@ -133,7 +136,14 @@ class FailedAttempts:
         return kind(f"{OutcomeUnknownError.text}: {self._doubt}", code=code)
 
     def rejected(self, failure: RaftKVError) -> RaftKVError:
-        """The error for a call whose last attempt was rejected for good."""
+        """The error for a call whose last attempt has failed for good."""
+        if self._repeat is not Repeat.ALWAYS and isinstance(failure, RequestError):
+            if NO_VERDICT.match(str(failure)):
+                return OutcomeUnknownError(f"{OutcomeUnknownError.text}: {failure}", code=failure.code)
+            if str(failure).endswith(LIMIT_ADVICE):
+                return AnswerNotKeptError(
+                    f"raftkv: request was applied, but its response is too large: {failure}", code=failure.code
+                )
         if self._doubt is None or _ends_doubt(failure):
             return failure
         return OutcomeUnknownError(f"{OutcomeUnknownError.text}: {self._doubt}; when repeated: {failure}")
