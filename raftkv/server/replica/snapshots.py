@@ -311,7 +311,7 @@ class IncomingSnapshot:
 
     async def receive(self, message: InstallSnapshot, frames: AsyncIterator[bytes]) -> None:
         """Stages the rows, passes the message to Raft, and returns when the snapshot is installed."""
-        if self._receiving:
+        if self._receiving or self._components.raft.pending_snapshot is not None:
             if message.term > self._term:
                 self._give_up()
             raise PeerError("another snapshot is being received")
@@ -336,12 +336,10 @@ class IncomingSnapshot:
 
     def _give_up(self) -> None:
         """Gives up the current snapshot for one from the leader of a later term, which will send it again. The earlier leader's
-        machine may be frozen with its connection still open.
+        machine may be frozen with its connection still open. A snapshot that has arrived whole is installed all the same.
         """
         if self._stalled is not None and not self._stalled.expired():
             self._stalled.reschedule(0.0)
-        else:
-            self._refuse()
 
     @property
     def receiving(self) -> bool:
@@ -382,10 +380,12 @@ class IncomingSnapshot:
         )
 
     async def _offer(self, message: InstallSnapshot, receiver: SnapshotReceiver) -> None:
-        """Passes the message to Raft. If Raft accepts it, the replica's next turn calls `install`."""
+        """Passes the message to Raft. If Raft accepts it, the replica's next turn calls `install`.
+
+        There is no way back then, because Raft has dropped its log: the rows must stay even if this is cancelled.
+        """
         self._staged = receiver
         self._done = self._loop.create_future()
-        timer = self._loop.call_later(INSTALL_TIMEOUT_S, self._refuse)
         try:
             self._components.raft.step(message)
             self._wake()
@@ -394,15 +394,10 @@ class IncomingSnapshot:
                 raise PeerError("this node does not need the snapshot")
             await self._done
         finally:
-            timer.cancel()
             self._done = None
-            if self._staged is receiver:  # Raft did not need it
+            if self._staged is receiver and self._components.raft.pending_snapshot != message.snapshot:
                 self._staged = None
                 await self._run(receiver.abandon)
-
-    def _refuse(self) -> None:
-        if self._done is not None and not self._done.done() and not self.installing:
-            self._done.set_exception(PeerError("this node does not need the snapshot"))
 
     def install(self, persist: Persist, done: Callable[[], None]) -> None:
         """Replaces the tables by the staged rows, which Raft has accepted, loads the state machine, and calls `done`."""

@@ -61,6 +61,29 @@ def test_the_snapshot_of_a_later_leader_takes_the_place_of_one_that_is_on_its_wa
     simulate(scenario)
 
 
+@pytest.mark.parametrize("cause", ["later leader", "cancelled"])
+def test_a_snapshot_that_raft_has_accepted_is_installed_whatever_becomes_of_its_sender(cause):
+    """Raft has dropped its log by then. The installation may have to wait for an earlier write."""
+
+    async def scenario(cluster):
+        leader, follower = await cluster.leader(), await cluster.follower()
+        follower.crash()
+        for number in range(30):
+            await leader.put("key", str(number))
+        follower.start()
+        incoming, accepted = follower.replica.incoming_snapshots, asyncio.get_running_loop().create_future()
+        incoming._wake = lambda: accepted.set_result(asyncio.current_task())
+        receiving = await accepted
+        if cause == "cancelled":
+            receiving.cancel()
+            await asyncio.sleep(0)
+        with pytest.raises(PeerError, match="another snapshot"):
+            await follower.replica.receive_snapshot(offer(leader.node_id, follower.node_id), silence())
+        await until(lambda: follower.replica.store.revision == leader.replica.store.revision)
+
+    simulate(scenario, snapshot_count=5, catch_up_entries=2)
+
+
 def test_an_unnecessary_snapshot_is_rejected_at_once() -> None:
     """Only one is received at a time, so waiting for its installation would delay one that is necessary."""
 
