@@ -9,8 +9,8 @@ from collections.abc import Sequence
 from random import Random
 from typing import Any, NamedTuple
 
-FACTORS = (0.03, 0.03, 1.0, 1.0, 5.0)
-"""For the weights of options. None is 0, because a program may wait until it draws a certain one."""
+WEIGHTS = (0.03, 0.03, 1.0, 1.0, 5.0)
+"""Of options. None is 0, because a program may wait until it draws a certain one."""
 SECOND_KIND_SHARE = 0.25
 
 
@@ -49,7 +49,10 @@ def draw_clients(kinds: Sequence[ClientKind], first: ClientKind, rng: Random) ->
 
 
 class BiasedRandom(Random):
-    """Favours some positions in `choice` and `choices`. Generators with the same bias favour the same ones."""
+    """Favours some positions in `choice` and `choices`. Generators with the same bias favour the same ones.
+
+    It ignores weights other than 0, so that a rare option is frequent in some runs.
+    """
 
     def __init__(self, seed: int, bias: int) -> None:
         super().__init__(seed)
@@ -63,8 +66,8 @@ class BiasedRandom(Random):
     def choices(self, population: Any, weights: Any = None, *, k: int = 1) -> Any:  # type: ignore[override] # without cum_weights
         count = len(population)
         if count not in self._factors:
-            self._factors[count] = Random(f"raftkv-chaos bias {self._bias} {count}").choices(FACTORS, k=count)
+            self._factors[count] = Random(f"raftkv-chaos bias {self._bias} {count}").choices(WEIGHTS, k=count)
         factors = self._factors[count]
         if weights is not None:
-            factors = [weight * factor for weight, factor in zip(weights, factors, strict=True)]
+            factors = [factor if weight else 0.0 for weight, factor in zip(weights, factors, strict=True)]
         return super().choices(population, factors, k=k)

@@ -132,6 +132,15 @@ MUTANTS = (
         ("tests:tests/server/replica/test_snapshot_streams.py",),
     ),
     _one(
+        "R35d",
+        "the rows of a snapshot that Raft has accepted are dropped when its stream ends (found in raftkv)",
+        SNAPSHOTS,
+        "IncomingSnapshot._offer",
+        "if self._staged is receiver and self._components.raft.pending_snapshot != message.snapshot:",
+        "if self._staged is receiver:",
+        ("tests:tests/server/replica/test_snapshot_streams.py",),
+    ),
+    _one(
         "R32e",
         "a node serves a partly loaded snapshot (found in raftkv)",
         "raftkv.server.replica.state_work",
