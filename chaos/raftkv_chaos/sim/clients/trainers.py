@@ -278,10 +278,12 @@ class Trainer(Program):
                     self._note("step", step, place)
                     if steps.stop != ENDLESS and place.worker == 0:
                         await self._between_steps(world, worker, step)
-                    if step % 10 == 5 or step == steps[-1]:
+                    if saved := step % 10 == 5 or step == steps[-1]:
                         await self._save(world, worker, step)
                     if await notice.stop_at(step):
                         self._note("stop", step, place)
+                        if saved:  # the checkpoint is whole, so the world may end during the second save
+                            self.stopped_in = world.token
                         with timer.saving():
                             await asyncio.sleep(self.rng.choice(SAVE_TIMES_S))
                             await self._save(world, worker, step)
