@@ -1,9 +1,13 @@
 """The campaign: its worker, the order of its hunts, its record, and bugs from a file."""
 
 import asyncio
+import os
 import re
+import subprocess
+import sys
 import tomllib
 from dataclasses import replace
+from unittest.mock import patch
 
 import pytest
 from click.testing import CliRunner
@@ -13,7 +17,8 @@ from raftkv_chaos.mutants.campaign import Find, MutantOutcome, SearchBudget, cam
 from raftkv_chaos.mutants.catalogue import MUTANTS, mutant
 from raftkv_chaos.mutants.finders import ALIASES, RIG_FINDERS, finder, kind_of
 from raftkv_chaos.mutants.hunt import ROOT, HuntResult
-from raftkv_chaos.mutants.mutant import load_mutants
+from raftkv_chaos.mutants.mutant import Edit, load_mutants
+from raftkv_chaos.mutants.planting import pass_to_children
 from raftkv_chaos.mutants.table import FOUND, load_record, page, save_record
 from tests import campaigns
 
@@ -150,3 +155,10 @@ def test_a_bug_from_a_file_is_hunted_in_all_workloads():
 def test_a_mistake_in_a_file_of_bugs_is_named(text, reason):
     with pytest.raises(ValueError, match=re.escape(reason)):
         load_mutants(text)
+
+
+def test_a_bug_is_planted_into_child_processes():
+    edit = Edit("raftkv.server.threshold", "", "Threshold: TypeAlias", "PLANTED = True\nThreshold: TypeAlias")
+    with patch.dict(os.environ):
+        pass_to_children([edit])
+        subprocess.run([sys.executable, "-c", "from raftkv.server.threshold import PLANTED"], check=True)

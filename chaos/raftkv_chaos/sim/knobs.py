@@ -187,7 +187,9 @@ class Setup:
 
 def workload_in_turn(seed: int) -> str:
     """Returns the workload of a seed among all. Three of four seeds are SWARM's, which then takes about half of the time."""
-    return SWARM if seed % 4 else WORKLOADS[seed % WORKLOADS.index(SWARM)]
+    turn, place = divmod(seed, 4)
+    others = [each for each in WORKLOADS if each != SWARM]
+    return SWARM if place else others[turn % len(others)]
 
 
 def draw_setup(

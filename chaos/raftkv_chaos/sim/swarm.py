@@ -27,7 +27,7 @@ STORE_KINDS = (
     ClientKind({"key_clients": 3}, 0.2),
     ClientKind({"appenders": 3}, 0.2),
     ClientKind({"watchers": 3, "key_clients": 1}, 0.25),
-    ClientKind({"sharers": 4, "key_clients": 1}, 0.25),
+    ClientKind({"sharers": 2, "key_clients": 2}, 0.25),
     ClientKind({"leaseholders": 10}, 0.6),
     ClientKind({"lockers": 3}, 0.4),
     ClientKind({"campaigners": 3}, 0.5),

@@ -76,6 +76,7 @@ MUTANTS = (
         "Follower._on_append",
         "AppendReply(node.node_id, append.source, node.term, log.commit)",
         "AppendReply(node.node_id, append.source, node.term, log.last_index)",
+        ("echoes", "all"),  # our leader hardly ever sends such an append to a follower with other entries
     ),
     _one(
         "U10",

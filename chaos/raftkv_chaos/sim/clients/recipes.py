@@ -20,6 +20,8 @@ from raftkv_chaos.sim.violation import ViolationError
 
 T = TypeVar("T")
 
+COMPARE_INTERVAL_S = 0.5
+
 
 class Sharer(Holder):
     """Waits for its own writes without a limit, so a copy that misses one is found as a program that hangs."""
@@ -30,18 +32,19 @@ class Sharer(Holder):
         async with asyncio.TaskGroup() as tasks:
             following = tasks.create_task(self._keep_cache())
             await super().main()
+            await asyncio.sleep(WAIT_TIMEOUT_S)  # for the copy that the last fault leaves
             following.cancel()
 
     async def _keep_cache(self) -> None:
         """A copy is wrong after a fault only if it was open during that fault, so this one stays open."""
-        while self.number % 2:
+        while True:
             with suppress(RaftKVError):
                 async with self.client.tree_cache(PREFIX) as cache, aclosing(cache.changes()) as snapshots:
                     async for revision, entries in snapshots:
                         with suppress(RaftKVError):
                             await self._compare(revision, entries)
-                        await asyncio.sleep(self.traffic.think_s)
-            await asyncio.sleep(self.traffic.think_s)
+                        await asyncio.sleep(COMPARE_INTERVAL_S)
+            await asyncio.sleep(COMPARE_INTERVAL_S)
 
     async def _compare(self, revision: int, entries: Mapping[bytes, KeyValue]) -> None:
         stored = {each.key: each for each in (await self.client.range(PREFIX, prefix=True, revision=revision)).kvs}
