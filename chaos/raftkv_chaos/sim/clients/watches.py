@@ -68,7 +68,7 @@ class WatchClient(SimClient):
             await self._use_stream(stream)
         finally:
             stream.close()
-            self._record_end()
+        self._record_end()  # not at the end of the run, when the open watches must be complete
 
     def check_end(self) -> None:
         """Excuses the watches at a node that has not recovered, because it was removed or has a damaged disk."""
