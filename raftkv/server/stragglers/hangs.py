@@ -5,6 +5,7 @@ Of the workers that stand still, the suspects are given by the first of these th
     no heartbeats any more      its process is stopped, or a call holds the interpreter's lock
     not in a collective         by its stack
     a rare stack                more than half of the workers share another one
+    a late heartbeat            it has stopped shortly before the limit
     the lowest step
 
 If none does, no worker is blamed.
@@ -27,11 +28,10 @@ SILENT_INTERVALS = 2.5
 def hang_of(heartbeats: JobHeartbeats, ranks: Mapping[str, int], now: float) -> JobHang:
     """Reports `heartbeats.hung`, and the workers that stand still with them. `ranks`: of all nodes of the world."""
     first = heartbeats.hung[0]
-    still_s = first.still_for(now)
+    still_s, least_s = first.still_for(now), heartbeats.unexcused_for(first, now) / 2
     watched = [worker for worker in heartbeats.workers.values() if worker.section != UNWATCHED]
-    still = list(dict.fromkeys([*heartbeats.hung, *(each for each in watched if each.still_for(now) > still_s / 2)]))
-    silent_since = now - SILENT_INTERVALS * heartbeats.again_ms / 1000
-    suspects = next((some for some in _candidates(still, silent_since) if 0 < len(some) < len(still)), [])
+    still = list(dict.fromkeys([*heartbeats.hung, *(each for each in watched if each.still_for(now) > least_s)]))
+    suspects = next((some for some in _candidates(heartbeats, still, now) if 0 < len(some) < len(still)), [])
     blamed = list(dict.fromkeys(worker.node for worker in suspects))
     if first.section == STARTUP and not blamed and all(worker.in_collective for worker in still):
         heard = {node for node, _ in heartbeats.workers}
@@ -55,13 +55,15 @@ def silent_startup(nodes: Sequence[str], still_s: float) -> JobHang:
     return JobHang(hang=hang)
 
 
-def _candidates(still: Sequence[WorkerHeartbeats], silent_since: float) -> Iterator[list[WorkerHeartbeats]]:
+def _candidates(heartbeats: JobHeartbeats, still: Sequence[WorkerHeartbeats], now: float) -> Iterator[list[WorkerHeartbeats]]:
+    silent_since = now - SILENT_INTERVALS * heartbeats.again_ms / 1000
     yield [worker for worker in still if worker.last_heartbeat_at < silent_since]
     if any(worker.in_collective for worker in still):
         yield [worker for worker in still if worker.stack and not worker.in_collective]
     usual, count = Counter(worker.stack for worker in still).most_common(1)[0]
     if usual and 2 * count > len(still):
         yield [worker for worker in still if worker.stack not in {"", usual}]
+    yield [worker for worker in still if heartbeats.is_late(worker, now)]
     lowest = min(worker.step for worker in still)
     yield [worker for worker in still if worker.step == lowest]
 

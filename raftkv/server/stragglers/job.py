@@ -11,7 +11,8 @@
 While a worker saves or restores under a limit, the time of the others does not count, because they may be waiting for it.
 
 The leader learns of a step up to one heartbeat interval late, so by its own clock a limit passes that much later. Heartbeats therefore
-carry the age of the step, and the worker that reaches its limit first sends one at that moment.
+carry the age of the step, and the worker that reaches its limit first sends one at that moment. For the same reason a step or
+section may have ended since the last heartbeat, so the time after that counts only once the next one is late.
 """
 
 from collections.abc import Callable, Container, Iterable
@@ -37,6 +38,8 @@ WORKERS_PER_MS = 2
 """Limits the heartbeats of one job: larger jobs get a longer interval."""
 MIN_HANG_INTERVALS = 3
 """A hang lasts at least this many heartbeat intervals before it is reported."""
+LATE_INTERVALS = 1.5
+"""A heartbeat is late after so many intervals."""
 MAX_STACKS = 64
 """Different stacks that are kept for a job."""
 
@@ -174,9 +177,18 @@ class JobHeartbeats:
         hung = [
             worker
             for worker, limit_s in limits
-            if now - self._counted_from(worker) > limit_s or self._left_s(worker, settings) < 0
+            if (now if self.is_late(worker, now) else worker.last_heartbeat_at) - self._counted_from(worker) > limit_s
+            or self._left_s(worker, settings) < 0
         ]
         return sorted(hung, key=lambda worker: (worker.step, worker.step_changed_at, worker.node, worker.worker))
+
+    def is_late(self, worker: WorkerHeartbeats, now: float) -> bool:
+        """Whether its next heartbeat should have arrived."""
+        return now - worker.last_heartbeat_at > LATE_INTERVALS * self.again_ms / 1000
+
+    def unexcused_for(self, worker: WorkerHeartbeats, now: float) -> float:
+        """As `still_for`, without the time in which it may have waited for a worker that saved or restored."""
+        return min(worker.still_for(now), inf if worker.section in {SAVING, RESTORING} else now - self._excused_at)
 
     def _counted_from(self, worker: WorkerHeartbeats) -> float:
         return (

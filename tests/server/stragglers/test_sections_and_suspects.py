@@ -34,10 +34,10 @@ def reason(found):
 @pytest.mark.parametrize(
     ("section", "expected"),
     [
-        (pb.STEP, "all workers did not move on from step 60 for 10.5 s"),
+        (pb.STEP, "all workers did not move on from step 60 for 11.5 s"),
         (pb.STARTUP, "all workers did not start up in 20.5 s"),
-        (pb.RESTORING, "all workers did not finish restoring in 30.5 s"),
-        (pb.SAVING, "all workers did not finish saving in 40.5 s"),
+        (pb.RESTORING, "all workers did not finish restoring in 31.5 s"),
+        (pb.SAVING, "all workers did not finish saving in 41.5 s"),
         (pb.UNWATCHED, None),
     ],
 )
@@ -46,7 +46,7 @@ def test_each_section_has_its_limit_and_equal_workers_are_not_blamed(section, ex
 
 
 def test_workers_that_wait_for_a_saving_one_have_its_limit():
-    assert reason(first_hang(a={"section": pb.SAVING, "stack": "write"}, b=WAITS)) == "a did not finish saving in 40.5 s"
+    assert reason(first_hang(a={"section": pb.SAVING, "stack": "write"}, b=WAITS)) == "a did not finish saving in 41.5 s"
 
 
 @pytest.mark.parametrize(

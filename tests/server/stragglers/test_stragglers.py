@@ -86,6 +86,7 @@ def test_worker_without_progress_for_hang_timeout_hangs_even_if_it_sends_heartbe
         heartbeats.record(beat("a", second), float(second))
         heartbeats.record(beat("b", 9, 0.0), float(second))
     assert hung(heartbeats, 39.0, hang_timeout_ms=30_000) == []
+    heartbeats.record(beat("b", 9, 0.0), 39.1)
     assert hung(heartbeats, 39.1, hang_timeout_ms=30_000) == ["b"]
     assert hung(heartbeats, 39.1) == []
 

@@ -9,6 +9,7 @@ from raftkv.client.jobs.steps import StepTimer
 from raftkv.errors import RequestError
 from raftkv.pb import rendezvous as pb
 from raftkv.server.replica.heartbeats import heartbeats
+from raftkv.server.stragglers.hangs import hang_of
 from raftkv.server.stragglers.job import JobHeartbeats
 from raftkv_chaos.rigs.replicas import simulate
 from tests.server.state.jobs.agents import JOB, Training
@@ -101,3 +102,42 @@ def test_worker_that_waits_for_a_saving_one_is_not_overdue():
         assert not job.overdue
         job.evaluate(pb.JobSettings(hang_timeout_ms=4000, save_timeout_ms=60_000), second)
         assert not job.hung
+
+
+@pytest.mark.parametrize("section", [pb.STEP, pb.SAVING])
+def test_limit_that_passes_between_two_heartbeats_is_no_hang_unless_the_second_is_late(section):
+    job = watching()
+    for now in (0, 1, 1.5, 2.5, 3.5):
+        beat(job, now, section=section)
+    assert (hung_at(job, 4.4), hung_at(job, 5.1)) == ([], ["a"])
+
+
+def test_job_whose_heartbeats_are_further_apart_than_its_limit_does_not_hang(monkeypatch):
+    monkeypatch.setattr("raftkv.server.stragglers.job.HEARTBEAT_MS", 5000)  # as with 10,000 workers
+    job = watching()
+    for now in (0, 5, 10):
+        beat(job, now, step=now, still_seconds=0.5)
+        assert hung_at(job, now + 4.9) == []
+
+
+def suspects_at(job, now):
+    assert hung_at(job, now)
+    return [each.rank for each in hang_of(job, {"a": 0, "b": 1}, now).suspects]
+
+
+def test_worker_that_freezes_late_in_its_step_is_blamed():
+    job = watching()
+    for now in (0, 1, 2):
+        beat(job, now, node="b", still_seconds=now)
+    for now in (0, 1, 2, 3, 4.01):
+        beat(job, now, still_seconds=now, stack="all_reduce", in_collective=True)
+    assert suspects_at(job, 4.01) == [1]
+
+
+def test_worker_that_hangs_after_its_long_save_is_blamed():
+    job = watching()
+    for now in range(24):
+        beat(job, now + 0.5, node="b", section=pb.SAVING if now < 20 else pb.STEP, stack="sleep")
+        job.evaluate(LIMITS, now + 0.6)
+        beat(job, now + 0.7, still_seconds=now, stack="all_reduce", in_collective=True)
+    assert suspects_at(job, 23.7) == [1]
