@@ -9,6 +9,7 @@ Machine 3 has the name `n3`, and CLUSTER_NAME has the addresses of all machines.
 
 import asyncio
 import errno
+import io
 import os
 import socket
 from collections import deque
@@ -49,6 +50,8 @@ class ClientProcess(asyncio.AbstractEventLoop):
         self.paused = False
         self.accept: Callable[[], Any]
         """Creates the protocol for a connection to the server that this process has started."""
+        self.proxies: dict[int, Any] = {}
+        """By port (raftkv_chaos.sim.proxy). All other ports lead to the member itself."""
         self._cluster = cluster
         self._loop = cluster.sockets.loop
         self._suspended_s = 0.0
@@ -57,7 +60,7 @@ class ClientProcess(asyncio.AbstractEventLoop):
         """Callbacks that came due during a pause."""
         self._tasks: dict[asyncio.Task[Any], None] = {}
         self._task_numbers = count()
-        self._dialled: dict[socket.socket, int] = {}
+        self._dialled: dict[socket.socket, tuple[int, int]] = {}
 
     # --- time and callbacks ----------------------------------------------------------------------------------------
 
@@ -150,15 +153,21 @@ class ClientProcess(asyncio.AbstractEventLoop):
 
     async def sock_connect(self, sock: socket.socket, address: Any) -> None:
         sock.close()
-        number = self._dialled[sock] = int(address[0].removeprefix(_SUBNET))
+        number = int(address[0].removeprefix(_SUBNET))
+        self._dialled[sock] = number, address[1]
         await self._cluster.sockets.reach(CLIENTS, number)
         self._listener(number)
 
-    async def create_connection(self, make: Any, *, sock: socket.socket, ssl: object, **_options: Any) -> Any:  # type: ignore[override] # as the client calls it
-        instance = self._listener(self._dialled.pop(sock))
+    async def create_connection(self, make: Any, *, sock: socket.socket, ssl: object, **options: Any) -> Any:  # type: ignore[override] # as the client calls it
+        number, port = self._dialled.pop(sock)
+        instance = self._listener(number)
+        protocol, server = make(), Host(instance.number, instance.time)
+        if port in self.proxies:
+            relay = self.proxies[port].connect(self, protocol, ssl, options["server_hostname"])
+            self._cluster.sockets.establish(self.host, relay, server, instance.accept_client())
+            return relay, protocol
         if ssl is not None:  # the client probes for TLS after a connection has ended early
             raise ConnectionResetError(errno.ECONNRESET, "reset")
-        protocol, server = make(), Host(instance.number, instance.time)
         return self._cluster.sockets.establish(self.host, protocol, server, instance.accept_client()), protocol
 
     def _listener(self, number: int) -> Any:
@@ -216,6 +225,7 @@ def simulated_processes() -> Iterator[None]:
     try:
         with (
             patch("os.urandom", urandom),
+            patch("raftkv.client.environment.sys", SimpleNamespace(stderr=io.StringIO())),
             patch("raftkv.client.jobs.steps.stack_of", lambda _thread: ("train", False)),
             patch.multiple("raftkv.client.owners", os=system, socket=system, _program=lambda: "program"),
             patch.multiple(HELD_LEASES, _held=set(), _handles_signals=True, _has_finalizer=True),

@@ -17,6 +17,7 @@ from raftkv.client.jobs.settings import SETTINGS, job_settings
 from raftkv.errors import RaftKVError
 from raftkv_chaos.sim.clients.program import Program
 from raftkv_chaos.sim.clients.requests import KEYS, USUAL
+from raftkv_chaos.sim.process import CLUSTER_NAME
 from raftkv_chaos.sim.violation import ViolationError
 
 _BY_NAMES: dict[str, Sequence[Any]] = {
@@ -28,7 +29,7 @@ _BY_NAMES: dict[str, Sequence[Any]] = {
     "blocking from_key prev_kv keys_only count_only serializable": (True, False),
     "puts deletes keep_last_good revoke fatal reopen": (True, False),
     "callback listener work on_lost on_started_leading on_stopped_leading": (lambda *_: None, lambda *_: asyncio.sleep(0.2)),
-    "endpoint": ("n1", "N2:2379", "http://n1:2379/", "dns:///n3", "[n2]", ("n1", 2379), "n1:0", "u@n1", "n1/v3", "1:2:3"),
+    "endpoint": ("n1", "n2", "n3", CLUSTER_NAME, "n1:0"),
     "prefix": ("a/", "x/"),
     "order": ("ascend", "descend"),
     "sort_by": ("key", "create", "value"),

@@ -2,23 +2,28 @@
 
 import asyncio
 from math import inf
+from random import Random
 from typing import Any, TypeVar
 
 from google.protobuf.message import Message
 
 from raftkv.client import Client
+from raftkv.client.transport.endpoint import DEFAULT_PORT
 from raftkv.client.transport.method import Method
 from raftkv.errors import AnswerNotKeptError, OutcomeUnknownError, RaftKVError
 from raftkv_chaos.faults import ClockFault
 from raftkv_chaos.sim.clients.client import SimClient
 from raftkv_chaos.sim.cluster import MAX_MACHINES
+from raftkv_chaos.sim.knobs import STORE
 from raftkv_chaos.sim.process import CLUSTER_NAME, ClientProcess
+from raftkv_chaos.sim.proxy import Proxy
 from raftkv_chaos.sim.translation import METHODS, Fields, request_message, response_fields
 
 T = TypeVar("T", bound=Message)
 
 RESTART_DELAYS_S = (0.1, 0.1, 1.0, 5.0)
 POLL_INTERVAL_S = 0.1
+PROXIED_SHARE = 0.08
 REJECTIONS = {
     "CompactedError": "compacted",
     "FutureRevisionError": "future revision",
@@ -56,6 +61,9 @@ class Program(SimClient):
             await asyncio.sleep(self.rng.choice(RESTART_DELAYS_S) if self.cluster.has_faults() else POLL_INTERVAL_S)
 
     async def _run_process(self) -> None:
+        rng = Random(sum(self.rng.getstate()[1]))  # a source of its own, so that runs without a proxy do not depend on it
+        if self.cluster.setup.workload == STORE and rng.random() < PROXIED_SHARE:
+            self.loop.proxies[DEFAULT_PORT] = Proxy(self.cluster.has_faults, as_etcd=rng.random() < 0.5)
         self.client = Client(
             self._endpoints(),
             timeout=inf if self.waits_without_limit else self.traffic.timeout_s,
