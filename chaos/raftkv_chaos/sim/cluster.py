@@ -25,7 +25,7 @@ from raftkv_chaos.sim.activities import STOPPING, Activities
 from raftkv_chaos.sim.costs import StepCosts
 from raftkv_chaos.sim.disk import SimEngine
 from raftkv_chaos.sim.invariants import SimInvariants
-from raftkv_chaos.sim.knobs import AFTER_RESPONSE, API, Setup
+from raftkv_chaos.sim.knobs import AFTER_RESPONSE, API, CLIENT, Setup
 from raftkv_chaos.sim.logs import Journal
 from raftkv_chaos.sim.loop import VirtualLoop
 from raftkv_chaos.sim.network import SimNetwork
@@ -88,7 +88,7 @@ class SimCluster:
             on_send=self._on_send,
             on_exit=self._on_exit,
             on_failpoint=self._on_failpoint,
-            training=setup.training_traffic is not None or setup.workload == API,
+            training=setup.training_traffic is not None or setup.workload in {API, CLIENT},
         )
         self.machines: dict[int, SimMachine] = {}
         """By number."""

@@ -72,10 +72,11 @@ class Seeds(click.ParamType):  # type: ignore[type-arg]  # not generic in click 
 )
 @click.option(
     "--workload",
-    type=click.Choice([*WORKLOADS, ALL]),
+    "workloads",
+    type=Names([*WORKLOADS, ALL], "workloads"),
     default=STORE,
     show_default=True,
-    help="What the clients do; with all, the seeds take turns.",
+    help=f"What the clients do: {', '.join(WORKLOADS)}. With several, comma-separated, or with all, the seeds take turns.",
 )
 @click.option("--nodes", type=click.IntRange(1, 7), help="Number of members.  [default: from the seed]")
 @click.option(
@@ -107,7 +108,7 @@ def sim(  # noqa: PLR0917  (click passes them by name)
     seeds: range,
     jobs: int,
     kinds: tuple[str, ...],
-    workload: str,
+    workloads: tuple[str, ...],
     nodes: int | None,
     duration_s: float,
     case_file: Path | None,
@@ -126,9 +127,10 @@ def sim(  # noqa: PLR0917  (click passes them by name)
     """
     if coverage and obstacle():
         raise click.BadParameter(obstacle(), param_hint="--coverage")
-    drawn = (
-        Case(seed, kinds, nodes, duration_s, workload=workload_in_turn(seed) if workload == ALL else workload) for seed in seeds
-    )
+    if not workloads:
+        raise click.BadParameter("name at least one", param_hint="--workload")
+    in_turn = workload_in_turn if ALL in workloads else lambda seed: workloads[seed % len(workloads)]
+    drawn = (Case(seed, kinds, nodes, duration_s, workload=in_turn(seed)) for seed in seeds)
     cases = list(drawn) if case_file is None else [_read_case(case_file)]
     run, reached = run_measured if coverage else run_case, Reached()
     progress = SeedProgress(len(cases))

@@ -13,16 +13,17 @@ from raftkv.server.raft.config import Config
 from raftkv_chaos.faults import CLIENTS, LEADER, Crash, Fault, FrozenMachine, LostVolume, MemberChange, Pause
 from raftkv_chaos.schedule import KINDS, Schedule, draw_schedule
 from raftkv_chaos.sim.swarm import STORE_KINDS, TRAINING_KINDS, draw_clients
-from raftkv_chaos.sim.thresholds import draw_client_thresholds, draw_limits, draw_thresholds
+from raftkv_chaos.sim.thresholds import draw_client_thresholds, draw_limits, draw_script_thresholds, draw_thresholds
 
 DURATION_S = 20.0
 
-STORE, TRAINING, USERS, LOAD, API, SWARM = "store", "training", "users", "load", "api", "swarm"
-WORKLOADS = (STORE, TRAINING, USERS, LOAD, API, SWARM)
+STORE, TRAINING, USERS, LOAD, API, SWARM, CLIENT = "store", "training", "users", "load", "api", "swarm", "client"
+WORKLOADS = (STORE, TRAINING, USERS, LOAD, API, SWARM, CLIENT)
 """Clients of the store (keys, watches, leases, locks); of training jobs (nodes of jobs, replica groups of torchft, tenants
 with quotas); with users whose permissions change; of the store beside impolite ones; of all methods, with random requests; few of
-the first two workloads' clients, in a short run (raftkv_chaos.sim.swarm).
+the first two workloads' clients, in a short run (raftkv_chaos.sim.swarm); scripts for the real client (raftkv_chaos.sim.scripts).
 """
+SCRIPT_RUNNERS = 2
 WIRE_CLIENTS = {LOAD: 5, API: 4}
 """The number of clients that use HTTP/2."""
 
@@ -180,6 +181,8 @@ class Setup:
         """The number of clients."""
         if self.workload == API:
             return WIRE_CLIENTS[API] + self.traffic.sharers
+        if self.workload == CLIENT:
+            return SCRIPT_RUNNERS
         if self.workload == USERS:
             return self.traffic.key_clients + 4
         return (self.training_traffic or self.traffic).clients + WIRE_CLIENTS.get(self.workload, 0)
@@ -214,7 +217,7 @@ def draw_setup(
     )
     if grows:
         schedule = _grow_and_shrink(schedule, Random(f"raftkv-chaos growth {seed}"))
-    if workload in {STORE, TRAINING}:
+    if workload in {STORE, TRAINING, CLIENT}:
         schedule = _with_faults_for_clients(schedule, kinds, count, Random(f"raftkv-chaos clients {seed}"))
     thresholds = draw_thresholds(seed)
     if workload == LOAD:
@@ -224,6 +227,8 @@ def draw_setup(
     if workload == API:
         knobs, newer, traffic = _with_features(knobs, rng), _with_features(newer, rng), replace(traffic, think_s=0.05)
         knobs = replace(knobs, knows_job_rules=rng.random() < 0.75)
+    if workload == CLIENT:
+        knobs, thresholds = replace(knobs, knows_job_rules=rng.random() < 0.75), thresholds | draw_script_thresholds(rng)
     connected = needs_connections(schedule) or (workload == LOAD and rng.random() < 0.7)
     if connected:  # else a report of a lost connection can overtake the keepalives before it, which TCP rules out
         traffic = replace(traffic, bound_leaseholders=Random(f"raftkv-chaos connections {seed}").randint(0, 2))

@@ -50,6 +50,7 @@ from raftkv_chaos.sim.health import Health
 from raftkv_chaos.sim.judge import Verdicts, judge
 from raftkv_chaos.sim.knobs import (
     API,
+    CLIENT,
     DURATION_S,
     LOAD,
     STORE,
@@ -69,6 +70,7 @@ from raftkv_chaos.sim.process import simulated_processes
 from raftkv_chaos.sim.python_time import simulated_time
 from raftkv_chaos.sim.recorder import SimRecorder
 from raftkv_chaos.sim.reference import judge_api
+from raftkv_chaos.sim.scripts.runner import ScriptRunner
 from raftkv_chaos.sim.swarm import BiasedRandom
 from raftkv_chaos.sim.thresholds import lowered
 from raftkv_chaos.sim.training import TenantRows, drill, end_load, judge_training, make_clients, tenant_rows
@@ -77,7 +79,7 @@ from raftkv_chaos.sim.violation import Violation, ViolationError
 from raftkv_jepsen.history import Event, Operation
 
 MIN_ACKNOWLEDGED = 25
-"""A run with fewer acknowledged operations is void. In a swarm, committed entries count, because most recipes record no operation."""
+"""A run with fewer acknowledged operations is void. In a swarm and for scripts, which record few, committed entries count."""
 WIND_DOWN_S = 3.0
 """The time for clients to finish, and for the last watch responses."""
 FINISH_S = 40.0
@@ -292,6 +294,9 @@ class _Run:
             clients = self._user_clients()
         elif self._setup.workload == API:
             clients = self._api_clients()
+        elif self._setup.workload == CLIENT:
+            shared = self._cluster, self._recorder, self._setup.traffic
+            clients = (ScriptRunner(1 + each, *shared, self._fork()) for each in range(self._setup.clients))
         else:
             clients = self._store_clients()
         return (client for client in clients if self._client_numbers is None or client.number in self._client_numbers)
@@ -406,7 +411,7 @@ class _Run:
             )
         elif checkers and self._violation is None and self._setup.workload == API:
             violations = list(judge_api(self._cluster, self._api.exchanges))
-        elif checkers and self._violation is None and self._setup.workload != USERS:  # users are checked during the run
+        elif checkers and self._violation is None and self._setup.workload not in {USERS, CLIENT}:  # checked during the run
             verdicts = self._judge()
             violations = verdicts.violations
         first = self._violation or (violations[0] if violations else None)
@@ -415,7 +420,9 @@ class _Run:
             result.operations = first.operations
             result.text = with_node_numbers(first.text, self._cluster.network.numbers)
         elif (
-            self._cluster.invariants.last_committed if self._setup.biased else self._recorder.acknowledged
+            self._cluster.invariants.last_committed
+            if self._setup.biased or self._setup.workload == CLIENT
+            else self._recorder.acknowledged
         ) < MIN_ACKNOWLEDGED:
             result.verdict = VOID
         elif verdicts is not None and verdicts.unknown:
@@ -428,7 +435,7 @@ class _Run:
             result.history = with_leaders(
                 self._recorder.events, self._cluster.invariants.elected, self._cluster.network.numbers
             )
-            result.log = [] if self._setup.workload == API else self._log()  # the checkers' format lacks its options
+            result.log = [] if self._setup.workload in {API, CLIENT} else self._log()  # the checkers' format lacks options
         return result
 
     def _judge(self) -> Verdicts:

@@ -51,6 +51,17 @@ CLIENT_THRESHOLDS = (
     "raftkv.tcpstore.keyspace.MAX_READ_BATCHES",
     "raftkv.tcpstore.connection.MAX_INBOX",
 )
+SCRIPT_THRESHOLDS = {
+    "raftkv.client.transport.connection.CREDIT_BYTES": 100,
+    "raftkv.client.transport.connection.MAX_CALLS_PER_WRITE": 2,
+    "raftkv.client.transport.exchange.SEND_BUFFER_BYTES": 1,
+    "raftkv.client.transport.framing.LAST_STREAM": 63,
+    "raftkv.client.transport.subscription.BUFFER_BATCHES": 2,
+    "raftkv.client.jobs.outbox.MAX_REPORTS": 2,
+    "raftkv.client.owners.BATCH_KEYS": 2,
+    "raftkv.recipes.acquisition.FRONT": 1,
+    "raftkv.tcpstore.connection.MAX_UNSETTLED": 4,
+}
 
 _DECLARATION = re.compile(r"^(\w+): Threshold = ", re.MULTILINE)
 _IMPORT = re.compile(r"^from raftkv\.server\.([\w.]+) import (\([^)]*\)|.*)", re.MULTILINE)
@@ -97,6 +108,11 @@ def draw_client_thresholds(rng: Random) -> dict[str, int]:
     return {name: rng.choice((1, 2, 3)) for name in CLIENT_THRESHOLDS if rng.random() < 0.6}
 
 
+def draw_script_thresholds(rng: Random) -> dict[str, int]:
+    """Returns some of SCRIPT_THRESHOLDS."""
+    return {name: value for name, value in SCRIPT_THRESHOLDS.items() if rng.random() < 0.4}
+
+
 @contextmanager
 def lowered(thresholds: Mapping[str, int]) -> Iterator[None]:
     """Within the block, these thresholds or limits of the whole process are at most these values."""
@@ -117,4 +133,4 @@ def lowered(thresholds: Mapping[str, int]) -> Iterator[None]:
 
 def _module_of(name: str) -> ModuleType:
     module = name.rpartition(".")[0]
-    return import_module(module if name in CLIENT_THRESHOLDS else f"raftkv.server.{module}")
+    return import_module(module if name.startswith("raftkv.") else f"raftkv.server.{module}")
