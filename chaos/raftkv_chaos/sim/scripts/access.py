@@ -1,4 +1,4 @@
-"""Scripts for the way to the cluster: endpoints, variables, TLS and tokens."""
+"""Scripts for the way to the cluster: endpoints, variables, TLS, tokens, and servers that are not raftkv."""
 
 import asyncio
 import copy
@@ -12,7 +12,7 @@ from typing import Any
 from unittest.mock import patch
 
 from raftkv import errors
-from raftkv.client import Client, TLSConfig
+from raftkv.client import Client, Leadership, TLSConfig
 from raftkv.client.environment import wait_until_reached
 from raftkv.client.transport.endpoint import ServerAddress
 from raftkv_chaos.sim.scripts.script import TTL_S, Stage, eventually, raises, same
@@ -149,3 +149,30 @@ async def rejected_streams(stage: Stage) -> None:
     proxy.rejections["MemberRemove"] = [errors.UnhealthyClusterError()] * 100
     with raises(errors.UnhealthyClusterError):
         await client.member_remove(1)
+
+
+async def unreachable(stage: Stage) -> None:
+    """Without a cluster, calls raise ConnectError, and settings have their defaults."""
+    client = stage.connect("nowhere", timeout=0.3, wait_for_ready=stage.rng.choice((True, False)))
+    for call in (client.watch("key").open, lambda: client.lease_keep_alive(1), lambda: client.elect("x", Leadership.verify)):
+        with raises((errors.ConnectError, errors.DeadlineExceededError)):
+            await call()
+    async with client.live_config("x/", {"n": 1}, timeout=0.1) as config, client.elector("x") as elector:
+        await asyncio.sleep(2.0)
+        same((config.get_int("n"), config.connected, elector.is_leader), (1, False, False))
+
+
+async def etcd(stage: Stage) -> None:
+    """Without request ids, a write is applied once or reported as unknown. Recipes work without raftkv's services."""
+    client, known, unknown = stage.connect(stage.proxy(as_etcd=True)[1]), 0, 0
+    for _ in range(10):
+        try:
+            await client.put(stage.name, "")
+            known += 1
+        except errors.OutcomeUnknownError:
+            unknown += 1
+    applied = sum(each.version for each in (await stage.other.range(stage.name)).kvs)
+    same(applied, min(max(applied, known), known + unknown))
+    lock = client.lock(stage.name, ttl=TTL_S)
+    async with lock as held:
+        same([(each.key, each.host) for each in await lock.contenders()], [(held.key, None)])

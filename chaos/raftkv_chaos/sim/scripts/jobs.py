@@ -169,3 +169,20 @@ async def two_loops(stage: Stage) -> None:
 
     if await _rules(stage):
         same(len(set(await asyncio.gather(*(stage.start(train(node)) for node in nodes)))), 1)
+
+
+async def older_members(stage: Stage) -> None:
+    """What needs upgraded members is rejected or has no effect, and only then."""
+    (node,) = await _world(stage, 1, startup_timeout="1h")
+    rules, place = await _rules(stage), node.worker().place
+    worker = stage.client.job(Place(place.job, place.node, place.token, workers=2))
+    try:
+        await worker.announce(1, "folder", by_worker=True)
+    except errors.UnimplementedError:
+        same(rules, 0)
+    same(await worker.latest(), None)
+    proxy, endpoint = stage.proxy()
+    proxy.rejections["HandOver"] = [errors.UnimplementedError()] * 100
+    async with stage.connect(endpoint).job(place).handover() as handover:
+        await eventually(lambda: handover.supported, expected=False)
+        same((await handover.offer(1), await handover.granted()), (False, False))

@@ -1,4 +1,4 @@
-"""Scripts for keys, copies of keys, and the client itself."""
+"""Scripts for keys, watches, leases and copies of keys."""
 
 import asyncio
 from contextlib import suppress
@@ -6,7 +6,7 @@ from math import inf
 from typing import Any
 
 from raftkv import errors
-from raftkv.client import Token, Value, Version
+from raftkv.client import Put, Token, Value, Version
 from raftkv.client.transport.method import RANGE
 from raftkv.client.transport.retry import WINDOW
 from raftkv.pb import rpc
@@ -42,6 +42,23 @@ async def large(stage: Stage) -> None:
     same((await client.range(key)).count, 0)
 
 
+async def slow_reader(stage: Stage) -> None:
+    """A watch delivers each event once and in order, however late and in whatever portions the program reads."""
+    keys = [f"{stage.name}/{number:02}".encode() for number in range(12)]
+    with suppress(errors.WatchCompactedError):
+        async with stage.client.watch(f"{stage.name}/", prefix=True) as watch:
+            same(f"'{stage.name}/'..." in repr(watch), expected=True)
+            for first in range(0, len(keys), 2):
+                await stage.other.txn(success=[Put(key, "") for key in keys[first : first + 2]])
+                watch.request_progress()
+            seen = [(await anext(watch.events())).kv.key]
+            async for batch in watch:
+                seen += [event.kv.key for event in batch.events]
+                if len(seen) >= len(keys):
+                    watch.close()
+            same(seen, keys)
+
+
 async def wrong_arguments(stage: Stage) -> None:
     """They are rejected before anything is sent."""
     client: Any = stage.client
@@ -63,6 +80,27 @@ async def wrong_arguments(stage: Stage) -> None:
     with raises(ValueError, "not a fencing token"):
         Token.decode("7")
     same(client.connection.state.value, "idle")
+
+
+async def lost_lease(stage: Stage) -> None:
+    """A lease is lost when any client revokes it, with what it holds. A lost lease cannot be opened or adopted."""
+    async with stage.client.lease(TTL_S, disconnect_grace=TTL_S) as lease:
+        await stage.client.put(stage.name, "", lease=lease)
+        await stage.client.lease_revoke(lease)
+        same((lease.alive, lease.loss is None, await stage.other.get(stage.name)), (False, False, None))
+    with raises(RuntimeError, "only once"):
+        await lease.open()
+    with raises(errors.LeaseLostError, "no such lease"):
+        await stage.other.adopt_lease(lease).open()
+    lease, lock = stage.client.lease(3, disconnect_grace=1), stage.client.lock(stage.name, ttl=3, disconnect_grace=1)
+    await lease.open()
+    with suppress(errors.LostError, errors.LeaseNotFoundError):  # faults may end these leases earlier
+        held = await lock.acquire()
+        await asyncio.gather(stage.other.lease_revoke(lease), stage.other.lease_revoke(held.lease))
+        await asyncio.gather(lease.wait_lost(), held.lost.wait(), asyncio.sleep(1.5))
+        with raises(errors.LostError):
+            await held.txn(success=[Put(stage.name, "")])
+        same(("lost" in repr(held), await stage.other.get(stage.name)), (True, None))
 
 
 async def closed_client(stage: Stage) -> None:

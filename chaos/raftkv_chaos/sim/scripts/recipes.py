@@ -1,6 +1,7 @@
 """Scripts for the recipes. Keys of other programs lie among those of the recipes, and an operator deletes some."""
 
-from contextlib import aclosing
+import asyncio
+from contextlib import aclosing, suppress
 from typing import Any
 
 from raftkv import errors
@@ -94,3 +95,23 @@ async def leaders(stage: Stage) -> None:
     same((await work("result"), len(terms), len(losses)), ("result", 2, 1))
     same([each for each in seen if each != b"1"], [b"2", b"3"])
     await eventually(election.leader, None)
+
+
+async def elector(stage: Stage) -> None:
+    """Its callbacks alternate, also if one fails, and it stops only after the last one has returned."""
+    calls: list[str] = []
+
+    async def started(leadership: Leadership) -> None:
+        calls.append("started")
+        if len(calls) == 1:
+            raise stage.rng.choice((ValueError(), errors.LostError(leadership.name, "by the callback")))
+
+    async def stopped() -> None:
+        await asyncio.sleep(0.2)
+        calls.append("stopped")
+
+    async with stage.client.elector(stage.name, ttl=TTL_S, on_started_leading=started, on_stopped_leading=stopped) as candidate:
+        await eventually(lambda: len(calls), 3)
+        with suppress(TimeoutError):
+            await candidate.stop(timeout=0.05)
+    same(calls, ["started", "stopped"] * 2)
