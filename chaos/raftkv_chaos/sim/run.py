@@ -79,7 +79,7 @@ from raftkv_chaos.sim.violation import Violation, ViolationError
 from raftkv_jepsen.history import Event, Operation
 
 MIN_ACKNOWLEDGED = 25
-"""A run with fewer acknowledged operations is void. In a swarm and for scripts, which record few, committed entries count."""
+"""A run with fewer acknowledged operations is void. In a swarm and for scripts, which record few, committed entries count, too."""
 WIND_DOWN_S = 3.0
 """The time for clients to finish, and for the last watch responses."""
 FINISH_S = 40.0
@@ -420,7 +420,7 @@ class _Run:
             result.operations = first.operations
             result.text = with_node_numbers(first.text, self._cluster.network.numbers)
         elif (
-            self._cluster.invariants.last_committed
+            max(self._recorder.acknowledged, self._cluster.invariants.last_committed)
             if self._setup.biased or self._setup.workload == CLIENT
             else self._recorder.acknowledged
         ) < MIN_ACKNOWLEDGED:

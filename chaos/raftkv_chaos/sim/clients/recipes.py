@@ -53,7 +53,7 @@ class Sharer(Holder):
 
     async def hold(self) -> None:
         copies = self._cache, self._configure, self._configure_job, self._join, self._observe
-        action = self.rng.choice((self._count, self._count, self._wait, self._meet, *copies))
+        action = self.rng.choice((self._count, self._count_anew, self._wait, self._meet, *copies))
         self.waits_for = action.__name__
         await action()
 
@@ -64,6 +64,13 @@ class Sharer(Holder):
         if total in shared.sums or total > shared.additions:
             raise ViolationError("counter", f"the sum {total} after {shared.additions} additions with {sorted(shared.sums)}")
         shared.sums.add(total)
+
+    async def _count_anew(self) -> None:
+        """The key of the shared counter is created only once in a run."""
+        name = self.unique()
+        results = await asyncio.gather(*(self.client.counter(name).add() for _ in range(3)), return_exceptions=True)
+        if (sums := [each for each in results if not isinstance(each, RaftKVError)]) and len({1, 2, 3} & set(sums)) < len(sums):
+            raise ViolationError("counter", f"three additions to a new counter return {results}")
 
     async def _cache(self) -> None:
         async with self.client.tree_cache(PREFIX) as cache:
