@@ -156,13 +156,15 @@ class NodeAgent:
         node = self.participant
         token = 0 if node.round is None else node.round.token
         try:
-            await node.succeed()
+            reported = await node._report(pb.ReportRequest.SUCCESS)
         except RoundOverError:
             return (await node.until(lambda status: status.token != token)).outcome == pb.SUCCEEDED
+        # Only the response is sure to describe this round: a node that is suspended or cut off may next see a much later one.
+        stopped = reported.role != pb.DONE if reported.token == token else reported.planned_stop
         with suppress(TimeoutError):
             async with asyncio.timeout(optional_seconds("timeout", timeout)):
                 status = await node.until(lambda status: status.token != token)
-                return not status.planned_stop and not status.paused
+                return not (status.planned_stop or status.paused or (stopped and status.outcome != pb.SUCCEEDED))
         return node.status is not None and node.status.role == pb.DONE
 
     def _outage_is_too_long(self, now: float) -> bool:

@@ -151,6 +151,27 @@ async def test_a_node_that_has_finished_is_released_when_the_round_ends(endpoint
         assert await finishing
 
 
+@pytest.mark.parametrize("reports_last", [False, True])
+async def test_a_stopped_node_that_misses_the_end_of_its_round_has_not_finished(endpoint, monkeypatch, reports_last):
+    async with pair(endpoint, f"suspended-{reports_last}") as (client, a, b):
+        await a.until(lambda status: status.rules)
+        await a.preempt()
+        await asyncio.gather(a.acknowledge_preemption(1), b.acknowledge_preemption(1))
+        if reports_last:
+            await b.succeed()
+        until = a.until
+
+        async def after_a_suspension(condition):
+            if not reports_last:
+                await b.succeed()
+            await client.rendezvous(a.job).close(outcome=pb.FAILED)
+            await until(lambda status: status.phase == pb.CLOSED)
+            return await until(condition)
+
+        monkeypatch.setattr(a, "until", after_a_suspension)
+        assert not await NodeAgent(a).finish()
+
+
 async def test_the_first_failure_is_the_reason_whatever_the_clocks(endpoint, monkeypatch):
     async with pair(endpoint, "clocks") as (_, a, b):
         now = unix_time()
