@@ -459,7 +459,9 @@ class Participant:
             self._lease = lease
         return self._lease.id
 
-    async def _report(self, kind: "pb.ReportRequest.Kind", *, step: int = 0, reason: str = "", failed_at_ms: int = 0) -> None:
+    async def _report(
+        self, kind: "pb.ReportRequest.Kind", *, step: int = 0, reason: str = "", failed_at_ms: int = 0
+    ) -> pb.JobStatus:
         token = 0 if self.round is None else self.round.token
         request = pb.ReportRequest(
             job=self._join.job,
@@ -471,13 +473,14 @@ class Participant:
             failed_at_ms=failed_at_ms,
             incarnation=self._join.incarnation,
         )
-        await self._request("Report", request)
+        return await self._request("Report", request)
 
-    async def _request(self, name: str, request: Message) -> None:
+    async def _request(self, name: str, request: Message) -> pb.JobStatus:
         self._check_process()
         response = await call_change(self._calls, name, request)
         if self._status_watch is not None:
             self._status_watch.take(response)
+        return response.standing
 
 
 def _settled(standing: pb.JobStatus, before: int) -> bool:
