@@ -14,7 +14,7 @@ from math import isinf
 from types import MappingProxyType, TracebackType
 from typing import NamedTuple, Self, TypeVar, overload
 
-from raftkv.errors import CompactedError, RaftKVError
+from raftkv.errors import ClientClosedError, CompactedError, RaftKVError
 from raftkv.pb import kv, rpc
 from raftkv.recipes.arguments import data, optional_seconds
 from raftkv.recipes.protocol import KV, UnaryKV
@@ -56,6 +56,7 @@ class TreeCache(KeysAndValues):
         self._calls: UnaryKV = sessions.calls
         self._entries: dict[bytes, kv.KeyValue] = {}
         self._following: asyncio.Task[None] | None = None
+        self._opening = False
         self._changed: asyncio.Future[None]
         self._limit = sessions.limit
         self._open_in: int | None = None
@@ -72,11 +73,14 @@ class TreeCache(KeysAndValues):
         """Reads all keys, and starts to follow the changes. Raises ConnectError, DeadlineExceededError if the cluster is
         unreachable.
         """
-        if self._following is not None and not self._following.done():
+        if self._opening or (self._following is not None and not self._following.done()):
             raise RuntimeError("the cache is open")
         loop = asyncio.get_running_loop()
-        self._changed = loop.create_future()
-        await self._read(self._calls)
+        self._changed, self._opening = loop.create_future(), True
+        try:
+            await self._read(self._calls)
+        finally:
+            self._opening = False
         self._following = loop.create_task(self._follow())
         self._open_in = os.getpid()
 
@@ -168,7 +172,9 @@ class TreeCache(KeysAndValues):
                 except CompactedError:
                     await self._read(self._store)
                     self._notify()
-        except RaftKVError:
+        except RaftKVError as error:
+            if isinstance(error, ClientClosedError) and self._following is not None:
+                self._following.add_done_callback(asyncio.Task.exception)  # an orderly end, which asyncio must not log
             self._notify()
             raise
 

@@ -1,0 +1,41 @@
+"""The start and the end of a tree cache, under virtual time."""
+
+import asyncio
+import gc
+
+from raftkv_chaos.sim.loop import run
+from tests.client.cluster_in_memory import ClusterInMemory, Node
+
+
+def test_the_close_of_its_client_ends_it_without_a_traceback_in_the_log():
+    reported = []
+
+    async def main():
+        asyncio.get_running_loop().set_exception_handler(lambda _, context: reported.append(context["message"]))
+        async with ClusterInMemory().client() as client:
+            await client.tree_cache("a/").open()
+            await asyncio.sleep(1.0)
+        await asyncio.sleep(1.0)
+
+    run(main())
+    gc.collect()
+    assert reported == []
+
+
+def test_of_two_opens_at_once_one_is_rejected_so_that_close_ends_all_following(monkeypatch):
+    unary = Node.unary
+
+    async def slowly(node, call):
+        await asyncio.sleep(0.1)
+        return await unary(node, call)
+
+    monkeypatch.setattr(Node, "unary", slowly)
+
+    async def main():
+        async with ClusterInMemory().client() as client:
+            cache = client.tree_cache("a/")
+            outcomes = await asyncio.gather(cache.open(), cache.open(), return_exceptions=True)
+            await cache.close()
+            assert [type(each) for each in outcomes] == [type(None), RuntimeError]
+
+    run(main())
