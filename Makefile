@@ -235,8 +235,8 @@ LIVE_ROUND = 75# a minute under faults, and what starting, healing and judging t
 SIM_JOBS ?= 2
 chaos: chaos-sim chaos-live  ## an hour of faults: make chaos CHAOS_TIME=600 SEED=7
 
-chaos-sim: $(VENV)/.dev  ## the other half in virtual time: a seed takes a core about four seconds
-	$(BIN)/raftkv-chaos sim --seeds $(SEED)..$$(( $(SEED) + $(CHAOS_TIME) / 8 * $(SIM_JOBS) )) --jobs $(SIM_JOBS)
+chaos-sim: $(VENV)/.dev  ## the other half in virtual time: a seed takes a core about two seconds
+	$(BIN)/raftkv-chaos sim --workload all --seeds $(SEED)..$$(( $(SEED) + $(CHAOS_TIME) / 4 * $(SIM_JOBS) )) --jobs $(SIM_JOBS)
 
 chaos-live: $(VENV)/.dev  ## half of that time on real processes, with reports in chaos-*/
 	$(BIN)/raftkv-chaos run --time 60 --seed $(SEED) --rounds $$(( $(CHAOS_TIME) / 2 / $(LIVE_ROUND) + 1 ))
