@@ -135,30 +135,34 @@ class TreeCache(KeysAndValues):
         return Snapshot(self.revision, MappingProxyType(dict(self._followed())))
 
     async def wait_for(self, revision: int, *, timeout: float | None = None) -> None:
-        """Returns when the copy shows the writes of that revision. Raises TimeoutError."""
+        """Returns when the copy shows the writes of that revision. Raises TimeoutError; RuntimeError if the cache is closed."""
         async with within(optional_seconds("timeout", timeout), lambda: f"the copy has not reached revision {revision}"):
             while self.revision < revision:
-                await self._next_change()
+                if not await self._wait_for_change():
+                    raise RuntimeError("the cache is closed")
 
     async def changes(self) -> AsyncGenerator[Snapshot, None]:
-        """Yields the current state, and that after each change. A slow reader gets only the newest. Close it after use
-        (`contextlib.aclosing`).
+        """Yields the current state, and that after each change, until the cache is closed. A slow reader gets only the newest. Close
+        it after use (`contextlib.aclosing`).
         """
         while True:
             seen = self.revision
             yield self.snapshot()
             while self.revision == seen:
-                await self._next_change()
+                if not await self._wait_for_change():
+                    return
 
-    async def _next_change(self) -> None:
-        """Returns after the next change. Raises the error that has ended the watch."""
+    async def _wait_for_change(self) -> bool:
+        """Waits for the next change or the end. Returns False if the cache was closed before. Raises the error that has ended the watch."""
         self._followed()
         if self._following is None:
             raise RuntimeError("the cache is not open: use it in its `with` block")
+        if self._following.cancelled():
+            return False
         if self._following.done():
-            self._following.result()
-            raise RuntimeError("the cache is closed")
-        await asyncio.shield(self._changed)
+            self._following.result()  # raises
+        await asyncio.wait([self._changed, self._following], return_when=asyncio.FIRST_COMPLETED)
+        return True
 
     async def _follow(self) -> None:
         try:

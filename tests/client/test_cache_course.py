@@ -39,3 +39,33 @@ def test_of_two_opens_at_once_one_is_rejected_so_that_close_ends_all_following(m
             assert [type(each) for each in outcomes] == [type(None), RuntimeError]
 
     run(main())
+
+
+def test_a_wait_ends_with_an_error_and_not_as_cancelled_when_the_cache_is_closed():
+    async def main():
+        async with ClusterInMemory().client() as client:
+            async with client.tree_cache("a/") as cache:
+                before = asyncio.get_running_loop().create_task(cache.wait_for(100))
+                await asyncio.sleep(1.0)
+            after = asyncio.get_running_loop().create_task(cache.wait_for(100))
+            await asyncio.wait([before, after], timeout=1.0)
+            assert [str(each.exception()) for each in (before, after)] == ["the cache is closed"] * 2
+
+    run(main())
+
+
+def test_the_changes_end_when_the_cache_is_closed():
+    async def sizes(cache):
+        return [len(snapshot.entries) async for snapshot in cache.changes()]
+
+    async def main():
+        cluster = ClusterInMemory()
+        async with cluster.client() as client:
+            async with client.tree_cache("a/") as cache:
+                reading = asyncio.get_running_loop().create_task(sizes(cache))
+                await asyncio.sleep(1.0)
+                cluster.change(b"a/1")
+                await asyncio.sleep(1.0)
+            assert await asyncio.wait_for(reading, 1.0) == [0, 1]
+
+    run(main())
