@@ -1,11 +1,13 @@
 """The workload `client`: its scripts hold for the real client, and its checks find bugs in it."""
 
+import asyncio
+
 import pytest
 
 from raftkv.client.transport.connection import Connection
 from raftkv_chaos.sim.knobs import CLIENT
 from raftkv_chaos.sim.run import VIOLATION, run_seed
-from raftkv_chaos.sim.scripts import access, jobs, runner
+from raftkv_chaos.sim.scripts import access, jobs, keys, runner
 
 
 def run_script(monkeypatch, script):
@@ -13,7 +15,7 @@ def run_script(monkeypatch, script):
     return run_seed(1, kinds=(), nodes=1, duration_s=1.0, workload=CLIENT, clients=frozenset({1}))
 
 
-@pytest.mark.parametrize("script", [jobs.end_of_a_round, jobs.misuse])
+@pytest.mark.parametrize("script", [jobs.end_of_a_round, jobs.misuse, keys.copies])
 def test_waits_end_with_their_round_and_unopened_objects_can_be_closed(monkeypatch, script):
     result = run_script(monkeypatch, script)
     assert (result.found_by, result.counts["acknowledged"] > 0) == ("", True), str(result)
@@ -28,5 +30,15 @@ def test_random_keys_and_handshakes_do_not_change_a_trace(monkeypatch):
 def test_a_client_that_ignores_the_limit_of_streams_is_found(monkeypatch):
     monkeypatch.setattr(Connection, "_free_streams", lambda _: 1)
     monkeypatch.setattr("raftkv_chaos.sim.scripts.script.PROXIED_SHARE", 1.0)
-    result = run_script(monkeypatch, runner.keys.crowd)
+    result = run_script(monkeypatch, keys.crowd)
     assert (result.verdict, result.found_by) == (VIOLATION, "http2")
+
+
+def test_a_cancellation_that_the_program_has_not_caused_is_a_violation(monkeypatch):
+    async def cancelled(stage):
+        task = stage.start(asyncio.sleep(1.0))
+        task.cancel()
+        await task
+
+    result = run_script(monkeypatch, cancelled)
+    assert (result.verdict, result.found_by) == (VIOLATION, "exception")

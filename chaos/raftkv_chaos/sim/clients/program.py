@@ -76,7 +76,7 @@ class Program(SimClient):
             await self.main()
             await self.client.close()
             self.finished = not self.busy
-        except Exception as error:  # noqa: BLE001 (it fails the run)
+        except (Exception, asyncio.CancelledError) as error:  # noqa: BLE001 (it fails the run, unless the process was killed)
             self.loop.call_exception_handler({"exception": error})
         finally:
             self.loop.kill()
