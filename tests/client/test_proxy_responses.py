@@ -5,7 +5,9 @@ import asyncio
 import pytest
 
 from raftkv.client import BlockingClient, Client
-from raftkv.errors import AnswerNotKeptError, Code, OutcomeUnknownError, RequestError
+from raftkv.client.transport.method import Repeat
+from raftkv.client.transport.retry import FailedAttempts
+from raftkv.errors import AnswerNotKeptError, Code, OutcomeUnknownError, RequestError, UnavailableError
 from raftkv.pb import rpc
 from tests.client.scripted import HEADERS, ScriptedServer
 from tests.client.test_channel import ask, channel_to, ignore
@@ -53,20 +55,39 @@ async def test_a_thread_retries_its_own_read_after_such_a_page():
     "respond",
     [
         page(b"500"),
-        page(b"200"),
+        lambda request: request.raw_response([(b":status", b"200"), (b"content-type", b"text/html")]),
         lambda request: request.raw_response(HEADERS),
         lambda request: request.raw_response([*HEADERS, (b"grpc-status", b"0")]),
         lambda request: request.respond(b"\xff"),
     ],
     ids=["500", "200", "no status", "no message", "invalid message"],
 )
-async def test_the_outcome_of_a_write_is_unknown_after_an_incomplete_response(respond):
-    async with ScriptedServer(respond) as server, Client(server.endpoint, transport="builtin") as client:
+@pytest.mark.parametrize("transport", ["builtin", "grpcio"])
+async def test_the_outcome_of_a_write_is_unknown_after_an_incomplete_response(respond, transport):
+    async with ScriptedServer(respond) as server, Client(server.endpoint, transport=transport) as client:
         with pytest.raises(OutcomeUnknownError):
             await client.put("key", "value")
         with pytest.raises(RequestError) as raised:
             await client.get("key")
         assert type(raised.value) is RequestError
+
+
+@pytest.mark.parametrize("status", [b"200", b"500"])
+async def test_the_outcome_of_a_threads_own_write_is_unknown_after_a_page(status):
+    def read_and_write(endpoint):
+        with BlockingClient(endpoint, transport="builtin") as client:
+            client.range("key")
+            client.put("key", "value")
+
+    async with in_turn(found, page(status)) as server:
+        with pytest.raises(OutcomeUnknownError):
+            await asyncio.to_thread(read_and_write, server.endpoint)
+
+
+def test_a_write_in_doubt_is_not_described_as_unsent_at_its_deadline():
+    failures = FailedAttempts(Repeat.BY_ID, 5.0)
+    failures.add(UnavailableError("HTTP status 502"), in_doubt=True)
+    assert "not sent again within 5 s" in str(failures.timed_out(None, "proxy:2379"))
 
 
 @pytest.mark.parametrize("transport", ["builtin", "grpcio"])

@@ -36,8 +36,11 @@ CODE_OF_HTTP_STATUS = {
 
 LIMIT_ADVICE = ": max_message_bytes sets the limit"
 """Ends the text for a response that is too large for this client."""
-NO_VERDICT = re.compile(r"HTTP status 5|the server ended the call without a status|the response is not ")
-"""Begins the client's own texts for a response that does not show whether the request was executed."""
+NO_VERDICT = re.compile(
+    r"HTTP status 5|the server ended the call without a status|the response is not "
+    r"|Received http2 header with status: 5|No status received|Compression bit set"
+)
+"""Begins the texts for a response that does not show whether the request was executed: the client's own, then those of grpcio."""
 
 _ESCAPED = re.compile(rb"%([0-9A-Fa-f]{2})")
 """`grpc-message` escapes all bytes except printable ASCII."""

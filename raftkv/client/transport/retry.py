@@ -158,7 +158,8 @@ class FailedAttempts:
             self._unreachable.setdefault(endpoint, f"no connection within {self._timeout:g} s")
         if self._unreachable and not sent and self._doubt is None:
             return ConnectError(self._unreachable)
-        waited = f"no response from {endpoint}" if sent else "not sent"
+        unsent = "not sent" if self._doubt is None else "not sent again"
+        waited = f"no response from {endpoint}" if sent else unsent
         text = f"{DeadlineExceededError.text}: {waited} within {self._timeout:g} s"
         if queued:
             text += f", because this client sends {WINDOW} writes at a time: begin fewer at once, or raise the timeout"
