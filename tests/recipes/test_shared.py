@@ -148,6 +148,18 @@ def test_clients_enter_and_leave_a_double_barrier_together_in_every_round(seed: 
     simulate(scenario, seed=seed)
 
 
+def test_a_client_that_arrives_during_a_round_of_a_double_barrier_does_not_enter_it() -> None:
+    async def scenario(cluster: MemoryCluster) -> None:
+        async with client(cluster) as one, client(cluster) as late:
+            async with DoubleBarrier(one, "step", 1):
+                with pytest.raises(TimeoutError):
+                    await DoubleBarrier(late, "step", 1, timeout=3).enter()
+            async with DoubleBarrier(late, "step", 1, timeout=3):
+                pass
+
+    simulate(scenario)
+
+
 def test_a_double_barrier_does_not_wait_for_dead_clients() -> None:
     async def scenario(cluster: MemoryCluster) -> None:
         async with client(cluster) as one, client(cluster) as other:
