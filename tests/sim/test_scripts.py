@@ -8,6 +8,8 @@ from raftkv.client.transport.connection import Connection
 from raftkv_chaos.sim.knobs import CLIENT
 from raftkv_chaos.sim.run import VIOLATION, run_seed
 from raftkv_chaos.sim.scripts import access, jobs, keys, runner
+from raftkv_chaos.sim.scripts.script import raises, same
+from raftkv_chaos.sim.violation import ViolationError
 
 
 def run_script(monkeypatch, script):
@@ -42,3 +44,12 @@ def test_a_cancellation_that_the_program_has_not_caused_is_a_violation(monkeypat
 
     result = run_script(monkeypatch, cancelled)
     assert (result.verdict, result.found_by) == (VIOLATION, "exception")
+
+
+def test_a_wrong_result_names_the_line_of_its_script():
+    with pytest.raises(ViolationError, match=r"names_the_line_of_its_script, line \d+: 1 instead of 2"):
+        same(1, 2)
+    with pytest.raises(ViolationError, match=r"names_the_line_of_its_script, line \d+: no .*KeyError"), raises(KeyError):
+        pass
+    with pytest.raises(ViolationError, match="lacks 'advice'"), raises(KeyError, "advice"):
+        raise KeyError
