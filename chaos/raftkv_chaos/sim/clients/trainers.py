@@ -40,6 +40,8 @@ TTL_S = 4
 HANG_TIMEOUT_MS = 3000
 POLL_INTERVAL_S = 0.2
 SAVE_TIMES_S = (0.0, 0.1, 1.0)
+LATE_S = 0.2
+"""One node enters each barrier this much later. Otherwise all would enter at the same moment, and none could pass too early."""
 ENDLESS = 1 << 30
 _FAULT = re.compile("died|failed|anew|excluded|did not (start|move|finish)|not all nodes")
 """In the reason of a round that may lose steps."""
@@ -281,7 +283,7 @@ class Trainer(Program):
                     if saved := step % 10 == 5 or step == steps[-1]:
                         await self._save(world, worker, step)
                     if await notice.stop_at(step):
-                        self._note("stop", step, place)
+                        self._note_stop(step, place, voted=not world.token % 3)
                         if saved:  # the checkpoint is whole, so the world may end during the second save
                             self.stopped_in = world.token
                         with timer.saving():
@@ -297,6 +299,7 @@ class Trainer(Program):
 
     async def _between_steps(self, world: Round, worker: Worker, step: int) -> None:
         if step % 7 == 3:
+            await asyncio.sleep(LATE_S if world.rank == step % world.world_size else 0.0)
             process, name = self.unique(), f"b{step}"
             argument = {"node": self.node.node, "round": world.number, "name": name, "world_size": world.world_size}
             self.recorder.note("invoke", process, "barrier", argument, key=self.node.job)
@@ -321,6 +324,12 @@ class Trainer(Program):
             await report
             accepted = True
         self.recorder.note("ok", process, "act", accepted, key=self.node.job)
+
+    def _note_stop(self, step: int, place: Place, *, voted: bool) -> None:
+        """Also records the step that the cluster has chosen, unless the workers have voted instead."""
+        self._note("stop", step, place)
+        if not voted and (status := self.node.status) is not None and status.token == place.token and status.preemption.agreed:
+            self._note("agreed", status.preemption.stop_step, place)
 
     def _note_checkpoint(self, what: str, found: pb.Checkpoint | None, **more: object) -> pb.Checkpoint:
         latest = found or pb.Checkpoint()
