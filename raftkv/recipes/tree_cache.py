@@ -56,7 +56,7 @@ class TreeCache(KeysAndValues):
         self._calls: UnaryKV = sessions.calls
         self._entries: dict[bytes, kv.KeyValue] = {}
         self._following: asyncio.Task[None] | None = None
-        self._opening = False
+        self._opening = self._closed = False
         self._changed: asyncio.Future[None]
         self._limit = sessions.limit
         self._open_in: int | None = None
@@ -76,13 +76,15 @@ class TreeCache(KeysAndValues):
         if self._opening or (self._following is not None and not self._following.done()):
             raise RuntimeError("the cache is open")
         loop = asyncio.get_running_loop()
-        self._changed, self._opening = loop.create_future(), True
+        self._changed, self._opening, self._closed = loop.create_future(), True, False
         try:
             await self._read(self._calls)
         finally:
             self._opening = False
         self._following = loop.create_task(self._follow())
         self._open_in = os.getpid()
+        if self._closed:  # during the read
+            await self.close()
 
     def _followed(self) -> dict[bytes, kv.KeyValue]:
         """Returns the entries; starts to follow them in a forked child. Raises InheritedError if that has no running event loop."""
@@ -100,7 +102,7 @@ class TreeCache(KeysAndValues):
 
     async def close(self) -> None:
         """Stops following the changes in this process; the copy stays."""
-        self._open_in, self._behind = None, False
+        self._open_in, self._behind, self._closed = None, False, True
         if self._following is not None and self._following.get_loop() is asyncio.get_running_loop():
             self._following.cancel()
             await asyncio.wait([self._following])

@@ -3,6 +3,8 @@
 import asyncio
 import gc
 
+import pytest
+
 from raftkv_chaos.sim.loop import run
 from tests.client.cluster_in_memory import ClusterInMemory, Node
 
@@ -22,7 +24,8 @@ def test_the_close_of_its_client_ends_it_without_a_traceback_in_the_log():
     assert reported == []
 
 
-def test_of_two_opens_at_once_one_is_rejected_so_that_close_ends_all_following(monkeypatch):
+@pytest.fixture
+def slow_calls(monkeypatch):
     unary = Node.unary
 
     async def slowly(node, call):
@@ -31,6 +34,21 @@ def test_of_two_opens_at_once_one_is_rejected_so_that_close_ends_all_following(m
 
     monkeypatch.setattr(Node, "unary", slowly)
 
+
+def test_a_close_during_the_first_read_leaves_no_watch(slow_calls):
+    async def main():
+        cluster = ClusterInMemory()
+        async with cluster.client() as client:
+            cache = client.tree_cache("a/")
+            await asyncio.gather(cache.open(), cache.close())
+            cluster.change(b"a/1")
+            await asyncio.sleep(1.0)
+            assert len(cache) == 0
+
+    run(main())
+
+
+def test_of_two_opens_at_once_one_is_rejected_so_that_close_ends_all_following(slow_calls):
     async def main():
         async with ClusterInMemory().client() as client:
             cache = client.tree_cache("a/")
