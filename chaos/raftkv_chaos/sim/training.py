@@ -122,6 +122,7 @@ async def _drill_trainers(trainers: Sequence[Trainer], traffic: TrainingTraffic,
         if tokens() != world:
             raise ViolationError("outage", f"healthy nodes have lost their world in {traffic.outage_s} s: {statuses()}")
     members = [each for each in trainers if each.endless_world]
+    await asyncio.sleep(members[0].rng.uniform(0.0, 1.0))  # any moment of a step
     members[0].give_notice()
     await _until(lambda: all(each.stopped_in == world[0] for each in members), lambda: f"not all have stopped: {statuses()}")
 

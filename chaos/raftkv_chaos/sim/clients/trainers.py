@@ -41,7 +41,7 @@ HANG_TIMEOUT_MS = 3000
 POLL_INTERVAL_S = 0.2
 SAVE_TIMES_S = (0.0, 0.1, 1.0)
 LATE_S = 0.2
-"""One node enters each barrier this much later. Otherwise all would enter at the same moment, and none could pass too early."""
+"""One node enters a barrier or ends a step this much later. In exact lockstep, none could pass or stop too early."""
 ENDLESS = 1 << 30
 _FAULT = re.compile("died|failed|anew|excluded|did not (start|move|finish)|not all nodes")
 """In the reason of a round that may lose steps."""
@@ -273,8 +273,11 @@ class Trainer(Program):
                 with timer.restoring():
                     steps = await restored
                 for step in steps:
+                    self._note("answer", step, place)  # what it would answer to a notice now
                     await asyncio.sleep(self.rng.uniform(0.05, 0.15) if steps.stop != ENDLESS else 0.3)
                     voted = await self.collectives.any(world.token, step, world.world_size * place.workers, flag=notice.pending)
+                    if steps.stop == ENDLESS and world.rank == 0:
+                        await asyncio.sleep(LATE_S)
                     timer.done(step)
                     self.survivors.states[place.worker] = State(world.token, step)
                     self._note("step", step, place)
