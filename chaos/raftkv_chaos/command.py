@@ -21,14 +21,14 @@ class Names(click.ParamType):  # type: ignore[type-arg]  # not generic in click 
     """Comma-separated names from a fixed set; `none` is the empty list."""
 
     def __init__(self, known: Iterable[str], name: str = "names") -> None:
-        self._known = list(known)
+        self.choices = list(known)
         self.name = name
 
     def convert(self, value: object, param: click.Parameter | None, ctx: click.Context | None) -> tuple[str, ...]:
         """Parses the option; drops duplicates."""
         names = tuple(dict.fromkeys(name.strip() for name in str(value).split(",") if name.strip() not in {"", "none"}))
-        if unknown := [name for name in names if name not in self._known]:
-            self.fail(f"unknown: {', '.join(unknown)}. Choose from {', '.join(self._known)}", param, ctx)
+        if unknown := [name for name in names if name not in self.choices]:
+            self.fail(f"unknown: {', '.join(unknown)}. Choose from {', '.join(self.choices)}", param, ctx)
         return names
 
 
