@@ -45,7 +45,7 @@ PYTEST = $(SCRATCH) $(BIN)/pytest -n $(JOBS) --dist worksteal --durations=10
 # $(call pytest_on,FOLDER): with the packages of a folder in place of the checkout's, also in the processes that tests start.
 pytest_on = PYTHONSAFEPATH=1 PYTHONPATH=$1 $(PYTEST) -o pythonpath="$1 ."
 
-CHAOS_TESTS = tests/chaos tests/mutants/test_hunt.py $(filter-out %/test_seeds.py,$(wildcard tests/sim/test_*.py))
+CHAOS_TESTS = tests/chaos tests/mutants/test_hunt.py tests/sim
 unit: $(VENV)/.dev $(VENV)/clients/.done
 	$(PYTEST) $(addprefix --ignore ,$(CHAOS_TESTS))
 
