@@ -47,13 +47,13 @@ REPORT_S = 30
 SHUTDOWN_TIMEOUT_S = 30
 """torch's default, which only its newer versions can change."""
 STAY_TIMEOUT_S = 30.0
-"""How long a worker that stays has to leave its world and offer its state."""
+"""A worker that stays has this long to leave its world and offer its state."""
 CONFIRM_S = 1.0
 """How long the cluster has to record a notice before the workers get the signal itself."""
 REPEAT_S = 5.0
 """The interval of that signal. Workers that have saved without the cluster wait for it, and the next signal ends them."""
 STOPPING_POLL_S = 0.01
-"""How often the workers are polled while they save for a planned stop, because the next world waits for their end."""
+"""The interval of polls while the workers save for a planned stop. It is short, because the next world waits for their end."""
 CLOCK = SystemClock()
 
 

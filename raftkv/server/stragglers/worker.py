@@ -73,7 +73,7 @@ class WorkerHeartbeats:
         self.step_changed_at = now
         """The time at which its step or section last changed, as far as this leader knows."""
         self.still_s = 0.0
-        """How long neither had changed at its last heartbeat, by its own clock. Only time that this leader has watched counts."""
+        """The age of its step or section at its last heartbeat, by its own clock. Only time that this leader has watched counts."""
         self._changed_after = now
         self.last_heartbeat_at = now
         self.paused = first.paused

@@ -172,7 +172,7 @@ async def two_loops(stage: Stage) -> None:
 
 
 async def older_members(stage: Stage) -> None:
-    """What needs upgraded members is rejected or has no effect, and only then."""
+    """Features that need upgraded members are rejected or have no effect exactly while the cluster has older rules."""
     (node,) = await _world(stage, 1, startup_timeout="1h")
     rules, place = await _rules(stage), node.worker().place
     worker = stage.client.job(Place(place.job, place.node, place.token, workers=2))

@@ -1,4 +1,4 @@
-"""What a script works with.
+"""The client, keys and checks that a script uses.
 
 A script is a coroutine function. It has keys of its own, its calls have no timeout, and its leases outlast the run. So faults may
 delay it, but must not change any of its results.
