@@ -75,14 +75,15 @@ class LeaseKeeper:
         while not self._stopped:
             await asyncio.sleep(due - self._loop.time())
             self.term.renewal_sent(self._loop.time())
-            deadline = self.term.ends_at if self._ends_by_clock else self._loop.time() + self.term.ttl * 2 / 3
+            known_ttl = max(1, self.term.ttl)  # with a TTL of 0, renewals would time out and be repeated without a pause
+            deadline = self.term.ends_at if self._ends_by_clock else self._loop.time() + known_ttl * 2 / 3
             try:
                 async with asyncio.timeout_at(deadline):
                     ttl = await self._renew()
             except (RaftKVError, TimeoutError) as error:
                 self.term.renewal_failed()
                 self.failure = error if isinstance(error, RaftKVError) else self.failure
-                due = self._loop.time() + self.term.ttl / RETRIES_PER_TTL
+                due = self._loop.time() + known_ttl / RETRIES_PER_TTL
                 continue
             if ttl <= 0:
                 self._owner.on_lease_not_found()
