@@ -379,6 +379,8 @@ class LeaseMethods(ClientPart):
         except LeaseExistsError:
             pass  # an earlier attempt succeeded, but its response was lost
         found = await self.lease_time_to_live(random_id, timeout=timeout)
+        if found.grantedTTL <= 0:  # it has expired since
+            return await self.lease_grant(seconds, timeout=timeout)
         return rpc.LeaseGrantResponse(header=found.header, ID=random_id, TTL=found.grantedTTL)
 
     async def lease_revoke(self, lease_id: LeaseId, *, timeout: float | None = None) -> rpc.LeaseRevokeResponse:
