@@ -20,6 +20,8 @@ from raftkv_chaos.mutants.hunt import ROOT, HuntResult
 from raftkv_chaos.mutants.mutant import Edit, load_mutants
 from raftkv_chaos.mutants.planting import pass_to_children
 from raftkv_chaos.mutants.table import FOUND, load_record, page, save_record
+from raftkv_chaos.rigs.raft_cluster import RaftCluster
+from raftkv_chaos.rigs.raft_server import Server
 from tests import campaigns
 
 RECORD = load_record()
@@ -64,6 +66,7 @@ def test_a_rig_a_test_and_the_simulator_find_bugs_that_the_same_seeds_lack_witho
 @pytest.mark.parametrize("name", RIG_FINDERS)
 def test_the_rigs_find_nothing_in_the_unchanged_code(name, seed):
     finder(name)(seed)
+    assert type(RaftCluster([1]).servers[1]) is Server, "the rig has changed the clusters of other tests"
 
 
 def test_the_recorded_seed_comes_first_then_its_finder_then_the_cheapest(worker):

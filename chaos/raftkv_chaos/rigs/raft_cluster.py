@@ -28,7 +28,17 @@ from raftkv_chaos.rigs.raft_server import Server
 class RaftCluster:
     """The servers and the messages in flight."""
 
-    def __init__(self, voters: Iterable[int], *, learners: Iterable[int] = (), seed: int = 0, **options: int) -> None:
+    def __init__(
+        self,
+        voters: Iterable[int],
+        server: type[Server] = Server,
+        /,
+        *,
+        learners: Iterable[int] = (),
+        seed: int = 0,
+        **options: int,
+    ) -> None:
+        self._server = server
         self.options = options
         self.rng = random.Random(seed)
         self.servers: dict[int, Server] = {}
@@ -48,7 +58,7 @@ class RaftCluster:
         """Adds a server. Without a membership it waits until it is added."""
         config = Config(node_id=node_id, **self.options)  # type: ignore[arg-type] # all of these options are integers
         rng = random.Random(self.rng.getrandbits(32) ^ node_id)
-        self.servers[node_id] = Server(config, membership or Membership(), rng)
+        self.servers[node_id] = self._server(config, membership or Membership(), rng)
 
     def __getitem__(self, node_id: int) -> Raft:
         return self.servers[node_id].raft

@@ -7,6 +7,7 @@ from collections.abc import Callable, Sequence
 from raftkv.errors import ReadDroppedError, TransferDroppedError
 from raftkv.server.raft.messages import ChangeKind
 from raftkv_chaos.rigs.raft_cluster import RaftCluster
+from raftkv_chaos.rigs.raft_server import Server
 
 NODES = (1, 2, 3, 4, 5)
 MAX_MESSAGES = 150
@@ -27,9 +28,16 @@ class Chaos:
     """A cluster of five servers, some of which are the first voters, and the faults that happen to it."""
 
     def __init__(
-        self, voters: Sequence[int] = (1, 2, 3), *, learners: Sequence[int] = (), seed: int = 0, **options: int
+        self,
+        voters: Sequence[int] = (1, 2, 3),
+        server: type[Server] = Server,
+        /,
+        *,
+        learners: Sequence[int] = (),
+        seed: int = 0,
+        **options: int,
     ) -> None:
-        self.cluster = RaftCluster(voters, learners=learners, seed=seed, **{**SMALL, **options})
+        self.cluster = RaftCluster(voters, server, learners=learners, seed=seed, **{**SMALL, **options})
         for node_id in NODES:
             if node_id not in self.cluster.servers:
                 self.cluster.boot(node_id)

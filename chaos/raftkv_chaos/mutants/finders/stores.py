@@ -20,7 +20,6 @@ from raftkv.server.storage.overlay import Overlay
 from raftkv.server.storage.snapshot import SnapshotReceiver
 from raftkv.server.storage.thread import InlineExecutor
 from raftkv_chaos.mutants.finders.raft import VARIANTS
-from raftkv_chaos.rigs import raft_cluster as cluster
 from raftkv_chaos.rigs.raft_faults import NODES, Chaos, walk
 from raftkv_chaos.rigs.raft_server import Server
 
@@ -102,14 +101,11 @@ def _fail(error: BaseException) -> None:
     raise error
 
 
-cluster.Server = StoredServer  # type: ignore[attr-defined] # replaces the servers of all clusters
-
-
 def find(seed: int) -> None:
     """Runs one cluster, with random operations and snapshots alternately."""
     rng = random.Random(seed)  # noqa: S311 (to be repeated)
     voters = NODES[: rng.choice((3, 5))]
-    chaos = Chaos(voters, learners=(), seed=seed, **VARIANTS[seed % len(VARIANTS)])
+    chaos = Chaos(voters, StoredServer, learners=(), seed=seed, **VARIANTS[seed % len(VARIANTS)])
     for _ in range(SNAPSHOTS):
         walk(chaos, rng, rng.randrange(STEPS))
         _catch_up_by_snapshot(chaos, rng, rng.choice(voters))
