@@ -6,7 +6,7 @@ signals, and sockets are simulated. If all tasks wait and no timer is set, it ra
 
 import asyncio
 import selectors
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Callable, Coroutine
 from contextvars import Context, copy_context
 from heapq import heappop, heappush
@@ -14,6 +14,12 @@ from itertools import count
 from typing import Any, Protocol, TypeVar
 
 T = TypeVar("T")
+
+BUSY_TURNS, BUSY_S = 10_000, 0.001
+"""So many turns of the loop within so little virtual time are a busy loop. Heavy load makes turns long, not many."""
+SAMPLED_TURNS = 100
+SKIPPED_S = 10.0
+"""The clock jumps by this much after a busy loop, because the timers that end the run would never come due."""
 
 
 class Connector(Protocol):
@@ -92,6 +98,8 @@ class VirtualLoop(asyncio.SelectorEventLoop):
 
     connector: Connector
     """Must be set before a node opens connections."""
+    on_busy_loop: Callable[[str], None] | None = None
+    """Called with the names of the tasks and callbacks that keep the clock from advancing."""
     _stopping: bool
 
     def __init__(self) -> None:
@@ -134,10 +142,21 @@ class VirtualLoop(asyncio.SelectorEventLoop):
     ) -> Any:
         return self.connector.serve(accept)
 
-    def _run_once(self) -> None:  # noqa: C901 (the innermost loop of the simulator)
-        """Runs iterations like the base class until the loop stops, without the handling of sockets and of debugging."""
+    def _run_once(self) -> None:
+        began = self.time()
+        self._run_turns(BUSY_TURNS)
+        if self.on_busy_loop is not None and not self._stopping and self.time() - began < BUSY_S:
+            names: Counter[str] = Counter()
+            for _ in range(SAMPLED_TURNS):
+                names.update(_name(each.callback, each.args) for each in self._due or self._timers[:1] if each.callback)
+                self._run_turns(1)
+            self.on_busy_loop(", ".join(name for name, _ in names.most_common(3)))
+            self._virtual.elapsed += SKIPPED_S
+
+    def _run_turns(self, turns: int) -> None:  # noqa: C901 (the innermost loop of the simulator)
+        """Runs iterations like the base class, without the handling of sockets and of debugging."""
         due, timers, virtual = self._due, self._timers, self._virtual
-        while True:
+        for _ in range(turns):
             if not due:
                 while timers and timers[0].callback is None:
                     heappop(timers)
@@ -158,6 +177,18 @@ class VirtualLoop(asyncio.SelectorEventLoop):
                     self.call_exception_handler({"message": f"Exception in callback {timer.callback}", "exception": error})
             if self._stopping:
                 return
+
+
+def _name(callback: object, args: tuple[Any, ...]) -> str:
+    """Names a callback, or the task that it continues."""
+    owner = getattr(callback, "__self__", None)
+    if args and isinstance(args[0], Timer):  # a client's process passes its callbacks on
+        return f"{_name(args[0].callback, args[0].args)} of {getattr(owner, 'name', owner)}"
+    named: Any = owner.get_coro() if isinstance(owner, asyncio.Task) else callback
+    names = [getattr(named, "__qualname__", type(named).__name__)]
+    while hasattr(named := getattr(named, "cr_await", None), "__qualname__"):
+        names.append(named.__qualname__)
+    return " > ".join(names)
 
 
 class LoopClock:

@@ -166,6 +166,7 @@ def run_seed(
     loop = VirtualLoop()
     journal = Journal(loop) if keep else None
     run = _Run(seed, setup, clients, journal)
+    loop.on_busy_loop = run.on_busy_loop
     with _one_at_a_time, captured_logs(journal), _without_garbage_collection(), lowered(setup.limits):
         with lowered(setup.thresholds), seeded_secrets(seed), simulated_time(loop), simulated_processes():
             runner = asyncio.Runner(loop_factory=lambda: loop)
@@ -373,6 +374,10 @@ class _Run:
         if self._violation is None:
             self._violation = Violation(error.found_by, error.text, asyncio.get_running_loop().time())
             self._violation_found.set_result(None)
+
+    def on_busy_loop(self, names: str) -> None:
+        """Called by the event loop."""
+        self._report(ViolationError("busy loop", f"virtual time stands still in {names}"))
 
     def _on_client_end(self, task: "asyncio.Task[None]") -> None:
         if not task.cancelled():
