@@ -77,10 +77,10 @@ class LeaseTerm:
 
     def state(self, now: float) -> LeaseState:
         """ALIVE, AT_RISK or LOST."""
-        age = now - self._begun
-        if age >= self.ttl:
+        begun = self._begun
+        if now >= begun + self.ttl:  # rounded as in `next_change_at`, or a timer for that time would be set again and again
             return LeaseState.LOST
-        return LeaseState.AT_RISK if age >= self.ttl * 2 / 3 else LeaseState.ALIVE
+        return LeaseState.AT_RISK if now >= begun + self.ttl * 2 / 3 else LeaseState.ALIVE
 
     def next_change_at(self, now: float) -> float:
         """The time of the next change of state, unless the lease is renewed before."""

@@ -44,3 +44,10 @@ def test_the_server_may_change_the_ttl() -> None:
 def test_state_changes_at_two_thirds_and_at_the_end() -> None:
     term = LeaseTerm(sent_at=0.0, ttl=30)
     assert [term.next_change_at(now) for now in (0.0, 19.9, 20.0, 29.0)] == [20.0, 20.0, 30.0, 30.0]
+
+
+def test_the_state_has_changed_at_the_time_of_its_next_change_despite_rounding() -> None:
+    for sent_at in (thousandths / 1000 for thousandths in range(1000)):
+        term = LeaseTerm(sent_at=sent_at, ttl=4, suspended_s=lambda: 0.0)
+        at_risk = term.next_change_at(sent_at)
+        assert (term.state(at_risk), term.state(term.next_change_at(at_risk))) == (LeaseState.AT_RISK, LeaseState.LOST)
