@@ -26,7 +26,6 @@ from raftkv.client.transport.method import (
 )
 from raftkv.client.transport.reconnecting_stream import NEEDS_LEADER
 from raftkv.client.transport.retry import backoff
-from raftkv.clock import suspended_s
 from raftkv.errors import (
     ClientClosedError,
     ConnectError,
@@ -39,7 +38,7 @@ from raftkv.errors import (
 from raftkv.pb import rpc
 from raftkv.recipes.arguments import LeaseId, optional_grace, whole, whole_ttl
 from raftkv.recipes.arguments import lease_id as id_of
-from raftkv.recipes.lease_keeper import LeaseKeeper
+from raftkv.recipes.lease_keeper import LeaseKeeper, LeaseResponse, request_lease
 from raftkv.recipes.lease_term import LeaseState
 from raftkv.recipes.log import ClientLogger
 from raftkv.recipes.session import EXITING, INHERITED, LOOP_ENDED, REVOKED_AT_EXIT
@@ -138,15 +137,7 @@ class HeldLease:
         if self._revoke:
             HELD_LEASES.handle_signals()  # before the wait for the cluster, in which process 1 would ignore SIGTERM
         dispatcher = self._dispatcher = self._make_dispatcher()
-        sent_at = dispatcher.loop.time() + suspended_s()
-        response: rpc.LeaseKeepAliveResponse | rpc.LeaseGrantResponse
-        if self._adopt:
-            response = await self._calls.renew(self.id)
-            if response.TTL <= 0:
-                raise LeaseLostError(self.id, "there is no such lease")
-        else:
-            response = await self._calls.grant(self.ttl, self.id)
-        sent_at -= suspended_s()  # the machine may have been suspended during the call
+        response, sent_at = await self._grant_or_adopt()
         self.id, self.ttl = response.ID, response.TTL
         self._renewer = LeaseRenewer(self.id, self.ttl, dispatcher.keepalives(), dispatcher.loop)
         try:
@@ -160,6 +151,20 @@ class HeldLease:
         if self._revoke:
             self._calls.revoke_at_exit(self.id)
         self._renewing = dispatcher.background.start(self._keeper.run(), f"lease {self.id:x}")
+
+    async def _grant_or_adopt(self) -> tuple[LeaseResponse, float]:
+        """Returns the same as `request_lease`."""
+        if self._adopt:
+            response, sent_at = await request_lease(partial(self._calls.renew, self.id))
+            if response.TTL <= 0:
+                raise LeaseLostError(self.id, "there is no such lease")
+            return response, sent_at
+        # A chosen id cannot be granted again, and a renewal would prove nothing: another client may have granted it by now.
+        may_repeat = self._ends_by_clock and not self.id
+        response, sent_at = await request_lease(partial(self._calls.grant, self.ttl, self.id), may_repeat=may_repeat)
+        if self._ends_by_clock and asyncio.get_running_loop().time() >= sent_at + response.TTL:
+            raise LeaseLostError(response.ID, f"its grant took longer than its TTL of {response.TTL} s")
+        return response, sent_at
 
     async def close(self, *, timeout: float | None = None) -> None:
         """Stops the renewals and revokes the lease, which deletes its keys. An adopted lease is revoked only if that was
@@ -373,14 +378,15 @@ class LeaseMethods(ClientPart):
         seconds = whole_ttl("ttl", ttl)
         if whole("lease_id", lease_id):
             return await self.call(LEASE_GRANT, rpc.LeaseGrantRequest(TTL=seconds, ID=lease_id), timeout=timeout)
-        random_id = int.from_bytes(os.urandom(8)) >> 1 or 1
+        clock = asyncio.get_running_loop().time
+        began, random_id = clock(), int.from_bytes(os.urandom(8)) >> 1 or 1
         try:
             return await self.call(NAMED_LEASE_GRANT, rpc.LeaseGrantRequest(TTL=seconds, ID=random_id), timeout=timeout)
-        except LeaseExistsError:
-            pass  # an earlier attempt succeeded, but its response was lost
-        found = await self.lease_time_to_live(random_id, timeout=timeout)
+        except LeaseExistsError:  # an earlier attempt succeeded, but its response was lost
+            deadline = began + (self._timeout if timeout is None else timeout)
+        found = await self.lease_time_to_live(random_id, timeout=max(0.0, deadline - clock()))
         if found.grantedTTL <= 0:  # it has expired since
-            return await self.lease_grant(seconds, timeout=timeout)
+            return await self.lease_grant(seconds, timeout=max(0.0, deadline - clock()))
         return rpc.LeaseGrantResponse(header=found.header, ID=random_id, TTL=found.grantedTTL)
 
     async def lease_revoke(self, lease_id: LeaseId, *, timeout: float | None = None) -> rpc.LeaseRevokeResponse:

@@ -11,12 +11,35 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Protocol
 
+from raftkv.clock import suspended_s
 from raftkv.errors import RaftKVError
+from raftkv.pb import rpc
 from raftkv.recipes.lease_term import LeaseState, LeaseTerm
 from raftkv.recipes.suspension import on_resume
 
 RETRIES_PER_TTL = 20
 """After a failed renewal, the next one follows after a twentieth of the TTL."""
+
+LeaseResponse = rpc.LeaseGrantResponse | rpc.LeaseKeepAliveResponse
+
+
+async def request_lease(
+    request: Callable[[], Awaitable[LeaseResponse]], *, delay: int = 0, may_repeat: bool = True
+) -> tuple[LeaseResponse, float]:
+    """Grants or adopts a lease with `request`. Returns the response and the `sent_at` for a `LeaseKeeper` with this `delay`.
+
+    The TTL counts from the first attempt, so after a call that has waited for an election the lease may be at risk or lost from the
+    start. Then the request is repeated once. A lease that is left over has no keys, and expires.
+    """
+    clock = asyncio.get_running_loop().time
+    while True:
+        sent_at = clock() + suspended_s()
+        response = await request()
+        sent_at -= suspended_s()  # the machine may have been suspended during the call
+        term = LeaseTerm(sent_at=sent_at, ttl=response.TTL - delay)
+        if not may_repeat or response.TTL <= 0 or term.state(clock()) is LeaseState.ALIVE:
+            return response, sent_at
+        may_repeat = False
 
 
 class LeaseOwner(Protocol):

@@ -17,10 +17,10 @@ from functools import partial
 from math import ceil, inf, isinf
 from typing import Any, NamedTuple, TypeVar
 
-from raftkv.clock import suspended_s
 from raftkv.errors import ClientClosedError, ConnectError, DeadlineExceededError, LostError, OutcomeUnknownError, RaftKVError
+from raftkv.pb import rpc
 from raftkv.recipes.contenders import Owners
-from raftkv.recipes.lease_keeper import LeaseKeeper
+from raftkv.recipes.lease_keeper import LeaseKeeper, request_lease
 from raftkv.recipes.lease_term import LeaseState
 from raftkv.recipes.protocol import KV, SessionKV, UnaryKV
 from raftkv.recipes.signal import Signal
@@ -253,13 +253,16 @@ async def open_session(store: SessionKV, calls: UnaryKV, limit: float, options: 
         DeadlineExceededError: No lease was granted within `limit` seconds.
     """
     delay = ceil(options.delay)
-    sent = asyncio.get_running_loop().time() + suspended_s()
-    try:
-        async with asyncio.timeout(None if isinf(limit) else limit + GRANT_MARGIN_S):
-            granted = await store.grant(ceil(options.ttl) + delay)
-    except TimeoutError:
-        raise DeadlineExceededError(f"the cluster has granted no lease within {limit:g} s") from None
-    session = Session(store, calls, limit, granted.ID, max(1, granted.TTL - delay), sent - suspended_s(), delay)
+
+    async def grant() -> rpc.LeaseGrantResponse:
+        try:
+            async with asyncio.timeout(None if isinf(limit) else limit + GRANT_MARGIN_S):
+                return await store.grant(ceil(options.ttl) + delay)
+        except TimeoutError:
+            raise DeadlineExceededError(f"the cluster has granted no lease within {limit:g} s") from None
+
+    granted, sent = await request_lease(grant, delay=delay)
+    session = Session(store, calls, limit, granted.ID, max(1, granted.TTL - delay), sent, delay)
     if options.disconnect_grace is not None:
         store.end_with_connection(granted.ID, options.disconnect_grace + delay, session.expired)
     return session
