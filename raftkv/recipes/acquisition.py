@@ -19,6 +19,7 @@ from raftkv.recipes.session import LeaseOptions, Session, retry_until_known
 from raftkv.recipes.sessions import Sessions
 from raftkv.recipes.signal import call_back
 from raftkv.recipes.waiters import (
+    CONFIRM_AFTER_S,
     FRONT,
     EnterResult,
     Position,
@@ -80,14 +81,17 @@ async def _wait_for_turn(
     blocking: bool,
     waiting_for: WaitingFor | None,
 ) -> Position:
+    clock = asyncio.get_running_loop().time
+    began = clock()
     entry = await session.wait(name, entering)
-    if entry.before is None:
+    late = clock() - began >= CONFIRM_AFTER_S  # a retry gets the response to the first attempt, even if the key is gone by now
+    if entry.before is None and not late:
         return entry.place
     if blocking:
         session.owners.add(entry.place.key, holds=False)
-        if not await session.run(name, wait_at_front(session.store, ahead, entry, waiting_for)):
+        if late or not await session.run(name, wait_at_front(session.store, ahead, entry, waiting_for)):
             await session.run(name, wait_for_turn(session.store, ahead, entry.place, waiting_for=waiting_for))
-    elif await session.run(name, must_wait(session.calls, ahead, entry)):
+    elif await session.run(name, must_wait(session.calls, ahead, entry, late=late)):
         raise NotAcquiredError(name)
     return entry.place
 

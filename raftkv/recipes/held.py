@@ -80,6 +80,7 @@ class Held:
     _LOG, _LEVEL, _BEGUN, _ENDED = ClientLogger("lock"), logging.DEBUG, "acquired", "released"
 
     def __init__(self, name: str, session: Session, place: Position) -> None:
+        session.check(name)  # the response may be late, and a block that begins after the loss would never be cancelled
         self.name = name
         self.key = place.key
         self.token = Token(place.revision, place.key)

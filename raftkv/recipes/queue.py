@@ -20,7 +20,7 @@ from contextlib import asynccontextmanager
 from math import ceil, inf
 from typing import NamedTuple
 
-from raftkv.errors import ArgumentError, LostError
+from raftkv.errors import ArgumentError, LeaseNotFoundError, LostError
 from raftkv.pb import kv, rpc
 from raftkv.recipes import arguments
 from raftkv.recipes.acquisition import Block, take_turn
@@ -114,7 +114,10 @@ class Job(Held):
                 await self._drop_claim()  # the item was changed in the meantime, so it counts as another one
             return
         pause = await _grant_lease(queue.calls, queue.retries.pause_after(self.attempt))
-        await calls.txn(txn([self.guard()], [put(self.key, b"%x" % pause, pause)]))
+        try:
+            await calls.txn(txn([self.guard()], [put(self.key, b"%x" % pause, pause)]))
+        except LeaseNotFoundError:  # a call was late, and the pause has passed
+            await self._drop_claim()
 
     async def _drop_claim(self) -> None:
         await self._session.store.txn(txn([self.guard()], [delete(self.key)]))
@@ -243,7 +246,8 @@ class Queue(Cancellable):
             job = await self._wait_and_claim(session, waiting)
             try:
                 await waiting.release()
-            except BaseException:  # the caller was cancelled, and never gets the job
+                job.check()
+            except BaseException:  # the caller never gets the job
                 await job.release()
                 raise
         finally:
@@ -284,6 +288,7 @@ class Queue(Cancellable):
                 unclaimed = created_at(self._claims + item.key.removeprefix(self._items), 0)
                 await calls.txn(self.make_dead_letter(Item(item.key, item.value, item.mod_revision), [unclaimed]))
                 continue
+            session.check(self.name)  # a claim counts as an attempt
             claim, own = self._claims + item.key.removeprefix(self._items), session.key(b"")
             claiming = session.start(self._put_claim(session, calls, item, claim, own))
             try:

@@ -35,7 +35,7 @@ LIMIT_GROWTH = 32
 FRONT = 5
 """The number of keys that `wait_at_front` may watch. So a deletion wakes fewer than this number of clients."""
 CONFIRM_AFTER_S = 0.5
-"""After a longer wait, a read confirms the turn: the events may be old, because of a pause or a reconnection."""
+"""After a longer wait, a read confirms the turn: responses and events may be old, because of a pause or a reconnection."""
 
 WaitingFor = Callable[[bytes], object]
 """Called with the key of the client that this one waits for, and again when that changes."""
@@ -137,9 +137,9 @@ async def enter(store: UnaryKV, waiters: Waiters, key: bytes, lease: int, value:
     return EnterResult(place, response.header, before, None if is_first else oldest, response.responses[1].response_range.kvs)
 
 
-async def must_wait(store: UnaryKV, waiters: Waiters, entry: EnterResult) -> bool:
-    """Whether a client that has just entered must wait."""
-    if entry.before is None or waiters.has(entry.before):
+async def must_wait(store: UnaryKV, waiters: Waiters, entry: EnterResult, *, late: bool = False) -> bool:
+    """Whether a client that has just entered must wait. `late`: `entry` may be old."""
+    if not late and (entry.before is None or waiters.has(entry.before)):
         return entry.before is not None
     return (await _look_ahead(store, waiters, entry.place))[1] is not None
 

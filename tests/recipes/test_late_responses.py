@@ -1,0 +1,121 @@
+"""Responses that arrive after what they report has ended, as the recorded response to a retry does. Under virtual time."""
+
+import asyncio
+
+import pytest
+
+from raftkv.errors import LostError
+from raftkv.recipes.barrier import DoubleBarrier
+from raftkv.recipes.lock import Lock
+from raftkv.recipes.party import Party
+from raftkv.recipes.queue import Queue
+from raftkv.recipes.semaphore import Semaphore
+from tests.recipes.memory_cluster import client, kv_of, settle, simulate
+
+TTL = 4
+BLOCKS = {
+    "lock": lambda sessions: Lock(sessions, "x", ttl=TTL),
+    "semaphore": lambda sessions: Semaphore(sessions, "x", 1, ttl=TTL),
+    "party": lambda sessions: Party(sessions, "x", ttl=TTL).join(),
+    "double barrier": lambda sessions: DoubleBarrier(sessions, "x", 1, ttl=TTL),
+    "queue": lambda sessions: Queue(sessions, "x", ttl=TTL).take(),
+}
+
+
+def delay(sessions, method, *, before=0.0, after=0.0, skip=0, times=1):
+    """Delays some calls of a method, `before` or `after` the cluster executes them."""
+    store, calls = kv_of(sessions), []
+    prompt = getattr(store, method)
+
+    async def delayed(request):
+        calls.append(request)
+        late = skip < len(calls) <= skip + times
+        await asyncio.sleep(before * late)
+        response = await prompt(request)
+        await asyncio.sleep(after * late)
+        return response
+
+    setattr(store, method, delayed)
+
+
+@pytest.mark.parametrize("late", [{"before": TTL + 1}, {"after": TTL + 1}], ids=["request", "response"])
+@pytest.mark.parametrize("block", BLOCKS.values(), ids=BLOCKS)
+def test_a_block_holds_also_if_the_grant_took_longer_than_the_ttl(block, late):
+    async def scenario(cluster):
+        async with client(cluster) as producer, client(cluster) as sessions:
+            await Queue(producer, "x").put("work")
+            delay(sessions, "grant", **late)
+            async with block(sessions) as held:
+                await settle(3 * TTL)
+                assert await held.verify()
+
+    simulate(scenario)
+
+
+@pytest.mark.parametrize("block", BLOCKS.values(), ids=BLOCKS)
+def test_no_block_begins_if_all_grants_take_longer_than_the_ttl(block):
+    async def scenario(cluster):
+        async with client(cluster) as producer, client(cluster) as sessions:
+            await Queue(producer, "x").put("work")
+            delay(sessions, "grant", before=TTL + 1, times=100)
+            with pytest.raises(LostError):
+                async with block(sessions):
+                    pytest.fail("the block has begun")
+
+    simulate(scenario)
+
+
+def test_a_worker_claims_nothing_if_its_session_was_lost_while_it_read_the_items():
+    async def scenario(cluster):
+        async with client(cluster) as producer, client(cluster) as worker:
+            await Queue(producer, "x").put("work")
+            delay(worker, "keep_alive", after=TTL)  # the cluster keeps the lease for longer than the worker relies on it
+            delay(worker, "txn", after=TTL + 0.5)
+            with pytest.raises(LostError):
+                async with Queue(worker, "x", ttl=TTL).take():
+                    pytest.fail("the block has begun")
+            assert (await Queue(producer, "x").claim(0)).attempt == 1
+
+    simulate(scenario)
+
+
+def test_a_worker_gets_no_item_whose_claim_was_lost_while_it_left_the_line():
+    async def scenario(cluster):
+        async with client(cluster) as producer, client(cluster) as worker:
+            delay(worker, "keep_alive", before=2 * TTL)
+            claiming = asyncio.get_running_loop().create_task(Queue(worker, "x", ttl=TTL).claim())
+            await settle()
+            delay(worker, "txn", after=2 * TTL, skip=2)  # after the read and the claim
+            await Queue(producer, "x").put("work")
+            with pytest.raises(LostError):
+                await claiming
+
+    simulate(scenario)
+
+
+def test_a_failed_item_returns_if_its_pause_has_passed_before_the_grant_returns():
+    async def scenario(cluster):
+        async with client(cluster) as worker:
+            queue = Queue(worker, "x", retry_delay=2)
+            await queue.put("work")
+            job = await queue.claim()
+            delay(worker, "grant", after=3)
+            await job.failed()
+            assert (await queue.claim(0)).attempt == 2
+
+    simulate(scenario)
+
+
+@pytest.mark.parametrize("blocking", [True, False])
+def test_a_lock_is_not_acquired_by_a_late_response_if_another_client_holds_it_by_then(blocking):
+    async def scenario(cluster):
+        async with client(cluster) as first, client(cluster) as second:
+            delay(first, "txn", after=2)
+            acquiring = asyncio.get_running_loop().create_task(Lock(first, "x").acquire(blocking))
+            await settle()
+            cluster.revoke(*cluster.leases)  # as disconnect_grace does, when the connection breaks before the response
+            await Lock(second, "x").acquire()
+            with pytest.raises(LostError):
+                await acquiring
+
+    simulate(scenario)
