@@ -68,14 +68,13 @@ def test_nohup_survives_the_end_of_its_terminal(node: ServerCluster, words: tupl
 
 
 def test_a_snapshot_goes_through_a_named_pipe(node: ServerCluster, tmp_path: Path) -> None:
-    pipe = tmp_path / "pipe"
+    pipe, copy = tmp_path / "pipe", tmp_path / "copy"
     os.mkfifo(pipe)
-    with subprocess.Popen(["cat", pipe], stdout=subprocess.PIPE) as reader:
+    with copy.open("wb") as output, subprocess.Popen(["cat", pipe], stdout=output):
         saved = run_raftkv("--endpoints", node.endpoints[0], "snapshot", "save", pipe)
-        content = reader.communicate()[0]
     assert (saved.returncode, saved.stdout, saved.stderr) == (0, b"", f"Snapshot saved at {pipe}\n".encode())
     assert pipe.is_fifo()
-    assert raftkv(node, "snapshot", "status", "-", input=content).returncode == 0
+    assert raftkv(node, "snapshot", "status", "-", input=copy.read_bytes()).returncode == 0
 
 
 def test_a_snapshot_goes_from_standard_output_to_standard_input(node: ServerCluster, tmp_path: Path) -> None:

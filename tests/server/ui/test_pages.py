@@ -127,17 +127,13 @@ def test_no_path_reads_other_files(cluster: ServerCluster) -> None:
 # --- questions ---------------------------------------------------------------------------------------------------------
 
 
-def test_a_nested_lock_is_not_an_owner_of_the_outer_one(cluster: ServerCluster) -> None:
-    below, own = (int(post(cluster, "/v3/lease/grant", {"TTL": 600})["ID"]) for _ in range(2))
-    post(cluster, "/v3/kv/put", {"key": b64(f"outer/7/{below:x}"), "lease": below})
-    post(cluster, "/v3/kv/put", {"key": b64(f"outer/{own:x}"), "lease": own})
-    try:
-        lines = {line["name"]: line for line in get(cluster, "/ui/api/locks?find=outer").json["locks"]}
-        assert lines[b64("outer/")]["holder"]["lease"] == f"{own:x}"
-        assert lines[b64("outer/7/")]["holder"]["lease"] == f"{below:x}"
-    finally:
-        for lease in (below, own):
-            post(cluster, "/v3/lease/revoke", {"ID": lease})
+def test_a_nested_lock_is_not_an_owner_of_the_outer_one(raftkv_node: ServerCluster) -> None:
+    below, own = (int(post(raftkv_node, "/v3/lease/grant", {"TTL": 600})["ID"]) for _ in range(2))
+    post(raftkv_node, "/v3/kv/put", {"key": b64(f"outer/7/{below:x}"), "lease": below})
+    post(raftkv_node, "/v3/kv/put", {"key": b64(f"outer/{own:x}"), "lease": own})
+    lines = {line["name"]: line for line in get(raftkv_node, "/ui/api/locks?find=outer").json["locks"]}
+    assert lines[b64("outer/")]["holder"]["lease"] == f"{own:x}"
+    assert lines[b64("outer/7/")]["holder"]["lease"] == f"{below:x}"
 
 
 def test_every_query_returns_its_data(cluster: ServerCluster) -> None:
@@ -174,8 +170,8 @@ def test_a_quorum_has_the_addresses_and_steps_of_its_groups(cluster: ServerClust
     assert get(cluster, "/ui/api/job?name=j").json["job"]["quorum"] == 1
 
 
-def test_a_quorum_whose_key_was_changed_has_only_id_and_groups(cluster: ServerCluster) -> None:
-    ask(cluster.endpoints[0], "g", raftkv_job="changed")
+def test_a_quorum_whose_key_was_changed_has_only_id_and_groups(raftkv_node: ServerCluster) -> None:
+    ask(raftkv_node.endpoints[0], "g", raftkv_job="changed")
     written = [
         "no json",
         "[]",
@@ -185,8 +181,8 @@ def test_a_quorum_whose_key_was_changed_has_only_id_and_groups(cluster: ServerCl
     ]
     for value in written:
         for key in ("quorum", "options"):
-            post(cluster, "/v3/kv/put", {"key": b64(f"/raftkv/lighthouse/changed/{key}"), "value": b64(value)})
-        quorum = get(cluster, "/ui/api/quorum?name=changed").json["quorum"]
+            post(raftkv_node, "/v3/kv/put", {"key": b64(f"/raftkv/lighthouse/changed/{key}"), "value": b64(value)})
+        quorum = get(raftkv_node, "/ui/api/quorum?name=changed").json["quorum"]
         assert (quorum["quorum_id"], quorum["created"], quorum["settings"]["min_replicas"]) == (1, None, 1)
         assert [(member["group"], member["step"]) for member in quorum["members"]] == [("g", None)]
 

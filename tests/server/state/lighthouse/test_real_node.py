@@ -36,13 +36,13 @@ def raftkv(cluster: ServerCluster, *arguments: str) -> tuple[int, str]:
     return done.returncode, (done.stdout + done.stderr).decode()
 
 
-def test_job_is_named_in_the_address_or_in_metadata(cluster: ServerCluster) -> None:
-    (address,) = cluster.endpoints
+def test_job_is_named_in_the_address_or_in_metadata(raftkv_node: ServerCluster) -> None:
+    (address,) = raftkv_node.endpoints
     assert ask(address, "a") == (1, ["a"])
     assert ask(address, "b", authority=f"one@{address}") == (1, ["b"])
     assert ask(address, "c", raftkv_job="two%20words") == (1, ["c"])
     assert ask(address, "d", authority=f"three@{address}", room_id="four") == (1, ["d"])
-    code, shown = raftkv(cluster, "lighthouse", "show")
+    code, shown = raftkv(raftkv_node, "lighthouse", "show")
     assert code == 0
     assert re.findall(r"^(.*): quorum 1, formed 20", shown, re.MULTILINE) == ["default", "four", "one", "two words"]
 
