@@ -28,6 +28,7 @@ class Relay:
         threading.Thread(target=self._accept, daemon=True).start()
 
     def close(self):
+        self._listener.shutdown(socket.SHUT_RDWR)  # close alone does not end a waiting accept
         self._listener.close()
 
     def _accept(self):

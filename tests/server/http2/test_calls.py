@@ -2,7 +2,6 @@
 
 import asyncio
 import gzip
-import threading
 from collections.abc import AsyncIterator
 from typing import Any
 
@@ -390,7 +389,6 @@ async def test_blocking_grpcio_clients_are_served(start: StartServer) -> None:
 
     await asyncio.to_thread(work)
     assert len(responses) == 8
-    assert threading.active_count() >= 1
 
 
 # --- hooks ----------------------------------------------------------------------------------------------------------
