@@ -391,10 +391,12 @@ class HandOverRequest(_message.Message):
         OFFER: _ClassVar[HandOverRequest.Kind]
         DECLINE: _ClassVar[HandOverRequest.Kind]
         SAVED: _ClassVar[HandOverRequest.Kind]
+        COLLECTIVE_FAILED: _ClassVar[HandOverRequest.Kind]
     OPT_IN: HandOverRequest.Kind
     OFFER: HandOverRequest.Kind
     DECLINE: HandOverRequest.Kind
     SAVED: HandOverRequest.Kind
+    COLLECTIVE_FAILED: HandOverRequest.Kind
     JOB_FIELD_NUMBER: _ClassVar[int]
     NODE_FIELD_NUMBER: _ClassVar[int]
     TOKEN_FIELD_NUMBER: _ClassVar[int]
@@ -1056,6 +1058,7 @@ class JobTimer(_message.Message):
         STOP: _ClassVar[JobTimer.Kind]
         GROW: _ClassVar[JobTimer.Kind]
         HANDOVER: _ClassVar[JobTimer.Kind]
+        DISCONNECTED: _ClassVar[JobTimer.Kind]
     LAST_CALL: JobTimer.Kind
     GATHER: JobTimer.Kind
     COOL_DOWN: JobTimer.Kind
@@ -1063,6 +1066,7 @@ class JobTimer(_message.Message):
     STOP: JobTimer.Kind
     GROW: JobTimer.Kind
     HANDOVER: JobTimer.Kind
+    DISCONNECTED: JobTimer.Kind
     JOB_FIELD_NUMBER: _ClassVar[int]
     KIND_FIELD_NUMBER: _ClassVar[int]
     SUBJECT_FIELD_NUMBER: _ClassVar[int]

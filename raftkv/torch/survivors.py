@@ -126,6 +126,7 @@ class Survivor:
         over = False
         if is_peer_failure(error) and not self._ended:
             with suppress(RaftKVError):
+                self._handover.collective_failed()
                 over = self._handover.round_over(ROUND_END_WAIT_S)
         with self._lock:
             waits = over or self._handing_over

@@ -138,6 +138,7 @@ class World:
         if self._planned:
             self._link.send(STOPPED)
         elif not self._heard.is_set():
+            self._handover.collective_failed()
             self._kept.keep()  # while the cluster is still finding out what has happened
             self._heard.wait(END_WAIT_S)
         return self._planned or self._ended

@@ -182,7 +182,7 @@ class NodeInstance:
             self.time,  # type: ignore[arg-type] # as above
             LeaseSettings(election_timeout_s=knobs.election_timeout_s, checkpoint_interval_s=knobs.checkpoint_interval_s),
         )
-        self.training = _TrainingServices(self.replica, self.time)
+        self.training = _TrainingServices(self.replica, self.time, self.primary_lessor)
         self.methods = _methods(self.replica, self.time, knobs, replica_rng, training=self.training)
         self._http2: ServerContext | None = None
 
@@ -289,9 +289,9 @@ def _settings(cluster_id: int, member_id: int, knobs: Knobs) -> ReplicaSettings:
 class _TrainingServices:
     """The components for training jobs. Their timers stop with the machine's time."""
 
-    def __init__(self, replica: Replica, time: MachineTime) -> None:
+    def __init__(self, replica: Replica, time: MachineTime, lessor: PrimaryLessor) -> None:
         loop: Any = time  # the part of a loop that they use
-        self.jobs = JobTimers(replica, time, loop, max_jobs=rules.MAX_JOBS)
+        self.jobs = JobTimers(replica, time, loop, max_jobs=rules.MAX_JOBS, is_disconnected=lessor.is_disconnected)
         self.lighthouse = QuorumCoordinator(replica, time, loop, time.now)
         self.pending_calls = PendingQuorumCalls(replica, time, loop)
 

@@ -1,7 +1,7 @@
 """The training workload: its clients, a final drill without faults, and its checks.
 
-In the drill only one replica group stays dead. All nodes must form one world, keep it through an outage of the whole cluster, get a
-preemption notice and stop together, and all other groups must form one quorum.
+In the drill only one replica group stays dead. All nodes must form one world, in some runs again after a failed collective, keep it through
+an outage of the whole cluster, get a preemption notice and stop together, and all other groups must form one quorum.
 """
 
 import asyncio
@@ -107,12 +107,19 @@ async def _drill_trainers(trainers: Sequence[Trainer], traffic: TrainingTraffic,
             "\n", " "
         )
 
+    may_break = size > 1 and bool(trainers[0].traffic.bound_leaseholders)
     while True:  # the last faults may still end a world
         await _until(lambda: len(tokens()) == size and len(set(tokens())) == 1, lambda: f"no world of {size}: {statuses()}")
         world = tokens()
         await asyncio.sleep(TTL_S if traffic.outage_s else 0.5)
-        if tokens() == world:
+        if tokens() != world:
+            continue
+        member = next(each for each in trainers if each.endless_world)
+        if not (may_break and member.survivors.record.hands_over):
             break
+        may_break = False
+        await asyncio.sleep(TTL_S)  # a closed connection does not shorten what an earlier leader has promised
+        await member.break_world()
     if traffic.outage_s and not any(map(cluster.is_corrupted, cluster.machines)):
         cluster.injected["outage in the drill"] += 1
         for machine in cluster.running():

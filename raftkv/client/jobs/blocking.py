@@ -107,6 +107,7 @@ class BlockingHandover(BlockingBlock[Handover]):
 
     open = blocking(Handover.open)
     close = closing(Handover.close)
+    collective_failed = blocking(Handover.collective_failed)
     round_over = blocking(Handover.round_over)
     offer = blocking(Handover.offer)
     decline = blocking(Handover.decline)

@@ -39,6 +39,7 @@ class Handover:
         self._opened_with: CallDispatcher | None = None
         self._status_watch: JobStatusWatch | None = None
         self._opting_in: asyncio.Task[None] | None = None
+        self._reporting: asyncio.Task[None] | None = None
         self._granted_step: int | None = None
 
     async def open(self) -> None:
@@ -52,8 +53,9 @@ class Handover:
         """Stops following the job. An offer still counts."""
         if self._opened_with is None or self._opened_with.inherited:
             return
-        if self._opting_in is not None:
-            self._opting_in.cancel()
+        for task in (self._opting_in, self._reporting):
+            if task is not None:
+                task.cancel()
         self._watch().end()
 
     async def __aenter__(self) -> Self:
@@ -70,6 +72,14 @@ class Handover:
         """Whether the round is known to have ended. Any thread may read it."""
         status = None if self._status_watch is None else self._status_watch.standing
         return status is not None and status.token != self._about.token
+
+    async def collective_failed(self) -> None:
+        """Reports that this worker cannot go on in its round, without waiting for the cluster.
+
+        Another node whose connection has closed then counts as dead at once, and not after its `disconnect_grace`.
+        """
+        if self._reporting is None and self._opened_with is not None and not self.over:
+            self._reporting = self._opened_with.background.start(self._report(), f"failed collective of {self._about.node}")
 
     async def round_over(self, timeout: float | None = None) -> bool:
         """Waits until the round has ended. Returns False after `timeout`.
@@ -147,6 +157,10 @@ class Handover:
                 await self._send(pb.HandOverRequest.OPT_IN)
         except RaftKVError as error:
             _LOG.warning("raftkv: after a failure, the job resumes from its last checkpoint: %s", error)
+
+    async def _report(self) -> None:
+        with suppress(RaftKVError):  # the round then ends with the lease of the dead node
+            await self._send(pb.HandOverRequest.COLLECTIVE_FAILED)
 
     async def _send(
         self, kind: "pb.HandOverRequest.Kind", *, step: int = 0, origin: int = 0, location: str = "", data: str = ""

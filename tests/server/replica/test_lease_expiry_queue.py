@@ -55,6 +55,21 @@ def test_only_the_node_that_renewed_a_lease_last_cuts_it_short() -> None:
     assert made.due(10.95, 10) == [1]
 
 
+def test_a_lease_is_disconnected_while_only_its_grace_period_keeps_it_alive() -> None:
+    made = times(Lease(1, 10))
+    made.renew([1], 0.0, 2)
+    made.shorten(1, 11.0, 2)
+    assert not made.is_disconnected(1)
+    made.renew([1], 1.0, 2)
+    made.shorten(1, 1.5, 2)
+    assert made.is_disconnected(1)
+    made.renew([1], 1.2, 3)
+    assert not made.is_disconnected(1)
+    made.renew([1], 1.3, 2)
+    made.shorten(1, 1.8, 2)
+    assert not made.is_disconnected(1)
+
+
 def test_a_lease_that_was_cut_short_can_be_renewed_and_is_never_made_longer() -> None:
     made = times(Lease(1, 10))
     made.renew([1], 0.0, 3)

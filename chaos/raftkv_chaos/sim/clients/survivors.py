@@ -5,8 +5,10 @@
     not had         the saved step, and the one that a world continues from, is the state of that worker in that process
     outdated        a state never wins over a later checkpoint
     lost steps      no offer that came in time is better than the chosen one, and an agent does not stop a worker that is needed
+    no witness      a node whose lease lives counts as dead only if a collective has failed on another node
 
 Some survivors are a step behind or in the middle of a step, some die or stay silent, and some write for too long.
+Collectives fail when a peer is killed, and in some worlds without a reason.
 """
 
 import asyncio
@@ -61,6 +63,10 @@ class JobRecord:
     found: defaultdict[int, list[State]] = field(default_factory=lambda: defaultdict(list))
     """The latest checkpoints that the nodes of a world have read, by token."""
     discarded: set[int] = field(default_factory=set)
+    broken: set[int] = field(default_factory=set)
+    """The tokens of the worlds whose collectives fail."""
+    witnesses: defaultdict[int, set[str]] = field(default_factory=lambda: defaultdict(set))
+    """The nodes that have reported that, by round."""
 
     @property
     def hands_over(self) -> bool:
@@ -92,6 +98,8 @@ class Survivors:
         """By worker."""
         self._last_offers: dict[int, Offer] = {}
         """Those of the round before."""
+        self._leases: dict[int, int] = {}
+        """The node's lease at the start of each of its rounds."""
 
     # --- the launcher ----------------------------------------------------------------------------------------------
 
@@ -150,7 +158,9 @@ class Survivors:
         await self._node.until(lambda status: status.rules >= 2)
         async with self._handover(place) as handover:
             while not await handover.round_over(timeout=0.1) and not (self.record.stays and self._stopping.is_set()):
-                pass
+                if place.token in self.record.broken and self._node.round is not None:
+                    self.record.witnesses[self._node.round.number].add(place.node)
+                    await handover.collective_failed()
             await self._stopping.wait()  # so that the launcher finds the outcome of the training as it was
             training.cancel()
             fate = self._rng.choices(("whole", "behind", "torn", "slow", "silent", "dies"), (10, 6, 2, 1, 1, 1))[0]
@@ -219,6 +229,15 @@ class Survivors:
             if stayed and offer.state > start and (furthest is not None or not record.discarded):
                 raise _violation("lost steps", f"{place} has stayed with {offer.state}, but continues from {start}")
         return None if furthest is None else furthest.step
+
+    def check_deaths(self, world: Round, rounds: Sequence[pb.RoundEnd]) -> None:
+        """At the start of a world. `rounds`: the job's history."""
+        node, lease = self._node.node, self._lease()
+        self._leases[world.number] = lease
+        for ended in rounds:
+            outlived = ended.round < world.number and lease and self._leases.get(ended.round) == lease
+            if outlived and ended.reason.startswith(f"{node} died") and not self.record.witnesses[ended.round] - {node}:
+                raise _violation("no witness", f"round {ended.round} has ended with '{ended.reason}', but its lease lives")
 
     def _lease(self) -> int:
         lease = self._node._lease  # another lease shows that the node was cut off

@@ -201,13 +201,21 @@ class Trainer(Program):
                 if outcome := await self._disturb(workers):
                     return outcome
 
-    async def _disturb(self, workers: list["asyncio.Task[str]"]) -> str:
-        """Lets something happen to the node. Returns the outcome of its round, if that ends."""
+    def _draw_event(self) -> str:
         event = self.rng.choice(("notice", "notice", "pause", "killed", "failed", "fatal", "restart", "leave"))
         if self.survivors.record.hands_over and self.rng.random() < 0.3:
             event = "failed"
+        if self.survivors.record.hands_over and self.traffic.bound_leaseholders and self.rng.random() < 0.3:
+            event = self.rng.choice(("killed", "disconnected"))
+        return event
+
+    async def _disturb(self, workers: list["asyncio.Task[str]"]) -> str:
+        """Lets something happen to the node. Returns the outcome of its round, if that ends."""
+        event = self._draw_event()
         if event in {"failed", "fatal", "restart", "leave"}:
             self._note("disturbed", 0)
+        if self.node.round is not None and (event == "killed" or self.node.round.token % 2):
+            self.survivors.record.broken.add(self.node.round.token)
         with suppress(RoundOverError):
             match event:
                 case "notice":
@@ -216,6 +224,8 @@ class Trainer(Program):
                     await self.client.rendezvous(self.node.job).preempt()
                 case "killed":
                     self.loop.kill(power=self.rng.random() < 0.5)
+                case "disconnected":  # as when a proxy restarts
+                    self.cluster.sockets.disconnect(self.loop.host, power=False)
                 case "fatal":
                     await self.node.fail("no restarts", fatal=True)
                 case "failed" if self.survivors.record.hands_over:
@@ -230,6 +240,20 @@ class Trainer(Program):
     async def _fail_worker(self) -> None:
         with suppress(RoundOverError):
             await self.node.fail("a worker failed", failed_at=unix_time())
+
+    async def break_world(self) -> None:
+        """Makes the collectives of its endless world fail, and ends that. The node is killed, or loses its connections for a moment."""
+        world, loop = self.endless_world, self.loop
+        if world is None:
+            return
+        self.survivors.record.broken.add(world.token)
+        if self.rng.random() < 0.5:
+            loop.pause(DISCONNECT_GRACE_S / 2, suspend=False)
+            self.cluster.sockets.disconnect(loop.host, power=False)
+            await asyncio.sleep(2 * DISCONNECT_GRACE_S)
+        if self.endless_world is world:
+            loop.kill()
+        await asyncio.sleep(TTL_S)
 
     def give_notice(self) -> None:
         """As a signal to a worker does."""
@@ -248,7 +272,9 @@ class Trainer(Program):
         hangs = self.rng.random() < 0.04
         while hangs and not self.calm:  # noqa: ASYNC110 (virtual time passes)
             await asyncio.sleep(POLL_INTERVAL_S)
-        faultless = [ended.round for ended in (await job.history()).rounds if not _FAULT.search(ended.reason)]
+        rounds = (await job.history()).rounds
+        self.survivors.check_deaths(world, rounds)
+        faultless = [ended.round for ended in rounds if not _FAULT.search(ended.reason)]
         latest = self._note_checkpoint("restore", await job.latest(), faultless=faultless)
         stayed = await self.survivors.restore(world, place, latest)
         first = 1 + (latest.step if stayed is None else stayed)

@@ -7,7 +7,7 @@ term only. The leader also moves the cluster to newer rules (raftkv.server.state
 from asyncio import AbstractEventLoop
 from collections.abc import Callable
 from heapq import heappop, heappush
-from itertools import count
+from itertools import count, islice
 
 from raftkv.clock import Clock
 from raftkv.pb.rendezvous import JobRules, JobTimeouts
@@ -48,8 +48,10 @@ class JobTimers:
         unix_time: Callable[[], float] | None = None,
         *,
         max_jobs: int = rules.MAX_JOBS,
+        is_disconnected: Callable[[int], bool] = lambda _: False,
     ) -> None:
-        """`unix_time`: for goodput; None: `clock`."""
+        """`unix_time`: for goodput; None: `clock`. `is_disconnected`: that of the PrimaryLessor."""
+        self._is_disconnected = is_disconnected
         self._max_jobs = max_jobs
         self._replica = replica
         self._task = LeaderTask(replica, clock, loop, interval_s=POLL_INTERVAL_S, begin=self._begin, tick=self._tick)
@@ -115,7 +117,8 @@ class JobTimers:
             timer = heappop(self._queue)[2]
             if timer in self._timers.running:
                 expired.append(timer)
-        return expired
+        disconnected = self._replica.machine.rendezvous.disconnected(self._is_disconnected)
+        return [*expired, *islice(disconnected, MAX_EXPIRED - len(expired))]
 
     def _propose(self, expired: list[Timer], now: float) -> None:
         term = self._task.term

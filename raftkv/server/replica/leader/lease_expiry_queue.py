@@ -17,7 +17,7 @@ expires early, and one may expire late only by the duration of the slices.
 
 from collections.abc import Hashable, Iterable, Mapping, Sequence
 from heapq import heapify, heappop, heappush
-from math import ceil
+from math import ceil, inf
 from typing import NamedTuple
 
 from raftkv.server.state.lease import Lease
@@ -39,7 +39,7 @@ _EARLIER_LEADERS = "earlier leaders"
 class _LeaseTimer:
     """The timer of one lease."""
 
-    __slots__ = ("checkpoint", "checkpoint_row", "deadline", "ending", "others", "renewed_by", "row", "ttl_s")
+    __slots__ = ("checkpoint", "checkpoint_row", "deadline", "ending", "others", "renewed_by", "row", "shortened_to", "ttl_s")
 
     def __init__(self, ttl_s: int, deadline: float) -> None:
         self.ttl_s = ttl_s
@@ -53,6 +53,8 @@ class _LeaseTimer:
         """The node that sent the last renewal, which lasts until `deadline`. None: there is none, or its client's connection closed."""
         self.others: dict[Hashable, float] | None = None
         """The ends of earlier renewals, by the nodes that sent them. None: there were none, as for most leases."""
+        self.shortened_to = -inf
+        """The end of its last grace period. A `deadline` after it comes from a renewal."""
         self.checkpoint = 0
         """The number of the checkpoint by which the log may have less than the whole TTL; 0: there is none."""
 
@@ -217,8 +219,14 @@ class LeaseExpiryQueue:
         end = timed.shorten(sender, deadline)
         if end < timed.deadline:
             timed.deadline = timed.row = end
+            timed.shortened_to = deadline
             heappush(self._heap, (end, lease_id))
             self._clean()
+
+    def is_disconnected(self, lease_id: int) -> bool:
+        """Whether only the grace period of a closed connection keeps a lease alive."""
+        timed = self._timed.get(lease_id)
+        return timed is not None and timed.deadline <= timed.shortened_to
 
     def checkpoint_number(self) -> int:
         """The number of the latest checkpoint, for `restated`."""

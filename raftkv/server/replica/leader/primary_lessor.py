@@ -360,6 +360,10 @@ class PrimaryLessor:
 
     # --- queries -----------------------------------------------------------------------------------------------------
 
+    def is_disconnected(self, lease_id: int) -> bool:
+        """Whether this node leads, and only the grace period of a closed connection keeps the lease alive."""
+        return self._task.leads() and self._times.is_disconnected(lease_id)
+
     def _time_to_live(self, data: bytes, _source: int) -> Reply[bytes]:
         """The remaining time of a lease, for a node: an encoded LeaseTimeToLiveResponse without its header."""
         if len(data) != _question.size:

@@ -10,6 +10,9 @@
 The next world forms only in IDLE, so it starts from the writer's checkpoint, or that checkpoint is never accepted.
 If the workers stay, their offers count until the next world forms, and that world gets the furthest one among its nodes.
 The offers of a node end with its membership, so a node that was cut off has none.
+
+A closed connection alone may be a short outage, so a node's lease has a grace period. If a collective has failed on another node as well,
+the world cannot go on anyway, and the node is dropped at once. Its lease keeps its time.
 """
 
 from collections.abc import Container, Mapping, Sequence
@@ -69,6 +72,8 @@ class Handovers:
             raise RoundOverError
         elif request.kind == HandOverRequest.SAVED:
             self._saved(job, job.handover, request)
+        elif request.kind == HandOverRequest.COLLECTIVE_FAILED:
+            self._collective_failed(job, job.handover, request.node)
         else:
             self._answer(job, job.handover, request)
 
@@ -81,6 +86,11 @@ class Handovers:
             handover.save_timeout_ms = max(handover.save_timeout_ms, request.timeout_ms)
             job.handover = handover
             self._write(job, handover)
+
+    def _collective_failed(self, job: Job, handover: Handover, node: str) -> None:
+        if job.token and not handover.witness:
+            handover.witness = node
+            self._writer.put(handover_key(job.name), encode(handover.row()))
 
     def _answer(self, job: Job, handover: Handover, request: HandOverRequest) -> None:
         node, worker, workers = request.node, request.worker, max(1, request.workers)
@@ -252,6 +262,12 @@ class Handovers:
         handover.nodes[node] = offers
         self._writer.put(offers_key(job.name, node), encode(offers.row()))
         self._affected[job.name, node] = None
+
+
+def is_suspect(job: Job, node: str) -> bool:
+    """Whether a node of the running world counts as dead as soon as its connection has closed."""
+    witness = "" if job.handover is None else job.handover.witness
+    return witness not in {"", node} and job.works(node) and node in job.members and node not in job.ready
 
 
 def _timer(job: Job, handover: Handover) -> Timer:

@@ -68,6 +68,8 @@ class Handover:
     """Whether a hang has ended the world."""
     failed_node: str = ""
     """A node that has reported its own failure, without naming a worker."""
+    witness: str = ""
+    """The first node whose worker has reported a failed collective while the world ran."""
     writer: Survivor | None = None
     """Set while WRITING."""
     furthest: Survivor | None = None
@@ -94,4 +96,16 @@ class Handover:
         return handover
 
 
-_STORED = ("token", "stay", "save_timeout_ms", "timer", "timer_ms", "offered", "hung", "failed_node", "writer", "furthest")
+_STORED = (
+    "token",
+    "stay",
+    "save_timeout_ms",
+    "timer",
+    "timer_ms",
+    "offered",
+    "hung",
+    "failed_node",
+    "witness",
+    "writer",
+    "furthest",
+)

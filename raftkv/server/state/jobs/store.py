@@ -53,7 +53,7 @@ from raftkv.pb.rendezvous import (
     RoundEnd,
     Standing,
 )
-from raftkv.server.state.jobs import admission, failures, history, retention, rules, stops
+from raftkv.server.state.jobs import admission, failures, handovers, history, retention, rules, stops
 from raftkv.server.state.jobs.job import REPORTED, WORKER_FAILED, Cause, Job, World, encode, read_settings
 from raftkv.server.state.jobs.joins import Joins
 from raftkv.server.state.jobs.keys import goodput_key, head_key, world_key
@@ -182,6 +182,15 @@ class JobStore:
             rounds[-1].reason = job.reason  # it may change until the next world forms
         return rounds
 
+    def disconnected(self, is_disconnected: Callable[[int], bool]) -> Iterator[Timer]:
+        """For the leader, which knows that of each lease: yields the nodes to drop before their leases end, one for each job."""
+        for job in self._jobs.values():
+            if job.handover is not None and job.handover.witness and job.token:
+                for node, member in job.members.items():
+                    if is_disconnected(member.lease) and handovers.is_suspect(job, node):
+                        yield Timer(job.name, JobTimer.DISCONNECTED, node, job.token)
+                        break
+
     # --- changes, in the log's order -------------------------------------------------------------------------------
 
     def set_rules(self, request: JobRules) -> tuple[None, Sequence[Event]]:
@@ -263,6 +272,8 @@ class JobStore:
             timer = Timer(message.job, message.kind, message.subject, message.number)
             if timer in self.timers.running:
                 self._expire(timer)
+            elif timer.kind == JobTimer.DISCONNECTED:
+                self._drop_disconnected(timer)
         for found in request.hangs:
             job = self._jobs.get(found.job)
             if job is not None and job.token and job.token == found.token:
@@ -270,6 +281,11 @@ class JobStore:
                     self._machine.handovers.blame(job, found.suspects)
                 self._machine.hang(job, found.hang, found.stacks)
         return None, self._flush()
+
+    def _drop_disconnected(self, timer: Timer) -> None:
+        job = self._jobs.get(timer.job)
+        if job is not None and job.token == timer.number and handovers.is_suspect(job, timer.subject):
+            self._machine.drop(job, timer.subject, "died", failed=True)
 
     def _expire(self, timer: Timer) -> None:
         job = self._jobs[timer.job]

@@ -41,7 +41,7 @@ def check_change(request: Any) -> None:
     if type(request) is JoinRequest:
         _check_join(request)
     elif type(request) is HandOverRequest and (
-        request.origin > request.token or request.kind > HandOverRequest.SAVED or request.kind < 0
+        request.origin > request.token or request.kind > HandOverRequest.COLLECTIVE_FAILED or request.kind < 0
     ):
         raise InvalidArgumentError("raftkv: a handover needs a known kind, and an origin that is not after its round")
     if "workers" in fields and (request.worker >= max(1, request.workers) or request.workers > MAX_WORKERS_OF_NODE):

@@ -214,13 +214,45 @@ def test_a_world_that_has_not_opted_in_takes_no_offers_and_earlier_rules_take_no
     assert not jobs.look().HasField("handover")
 
 
+def drop_disconnected(world, *nodes):
+    """Does what a leader does for which the connections of these nodes have closed."""
+    leases = {world.leases[node] for node in nodes}
+    timers = [timer._asdict() for timer in world.rendezvous.disconnected(leases.__contains__)]
+    return lambda: world.log.apply(rendezvous_timeouts=pb.JobTimeouts(term=3, timers=timers))
+
+
+@pytest.mark.parametrize(
+    ("witnesses", "disconnected", "reason"),
+    [("a", "c", "c died"), ("ab", "ac", "c died"), ("", "abc", ""), ("a", "", ""), ("a", "a", "")],
+)
+def test_a_node_without_a_connection_dies_at_once_only_if_a_collective_of_another_has_failed(witnesses, disconnected, reason):
+    world = World(stay=True, timeout_ms=0)
+    for node in witnesses:
+        world.send(node, "COLLECTIVE_FAILED")
+    drop_disconnected(world := world.restarted(), *disconnected)()
+    assert (world.look().reason, bool(world.look().token)) == (reason, not reason)
+    assert all(map(world.log.machine.lessor.exists, world.leases.values()))
+
+
+def test_a_failed_collective_counts_in_its_own_world_only():
+    world = World(stay=True, timeout_ms=0)
+    world.send("a", "COLLECTIVE_FAILED")
+    late = drop_disconnected(world, "c")
+    world.offer("a", 14)
+    world.next_world("a", "b", "c")
+    drop_disconnected(world, "c")()
+    world.send("a", "COLLECTIVE_FAILED")
+    late()
+    assert (world.look().token, world.world()) == (world.token, ["a", "b", "c"])
+
+
 class RandomHandovers(RandomLog):
     def step(self):
         job = self.log.machine.rendezvous.jobs.get(self.name)
         if job is None or not (job.token or job.handover) or self.chance(0.4 if job.phase == pb.GATHERING else 0.6):
             super().step()
             return
-        kind = self.rng.choice(("OFFER", "OFFER", "OFFER", "OFFER", "DECLINE", "OPT_IN")) if job.handover else "OPT_IN"
+        kind = self.rng.choice((*["OFFER"] * 4, "DECLINE", "OPT_IN", "COLLECTIVE_FAILED")) if job.handover else "OPT_IN"
         request = pb.HandOverRequest(job=self.name, token=job.last_token, kind=kind, workers=self.workers, stay=self.chance())
         request.node, request.worker = self.rng.choice(job.world.nodes), self.rng.randrange(self.workers or 1)
         request.timeout_ms, request.step, request.origin = (

@@ -1,7 +1,7 @@
 """Workers and agents in a handover, against a real node."""
 
 import asyncio
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager, closing
 
 import pytest
 
@@ -10,6 +10,7 @@ from raftkv.client.jobs.worker import Place
 from raftkv.clock import unix_time
 from raftkv.errors import UnimplementedError
 from raftkv.pb import rendezvous as pb
+from raftkv.testing.link import Link
 from tests.harness.raftkv import RaftkvCluster
 
 
@@ -23,6 +24,12 @@ def endpoint(tmp_path_factory):
 async def client(endpoint):
     async with Client(endpoint, timeout=20) as client:
         yield client
+
+
+@pytest.fixture
+def link(endpoint):
+    with closing(Link([endpoint])) as link:
+        yield link
 
 
 @asynccontextmanager
@@ -79,6 +86,25 @@ async def test_workers_that_have_answered_stay_and_the_next_round_names_the_furt
         async with client.job(Place("stays", "a", world.token, 2, 3)).handover(save_timeout=None, stay=True) as handover:
             furthest = await handover.furthest()
         assert (furthest.node, furthest.worker, furthest.step) == ("a", 1, 8)
+
+
+async def test_a_failed_collective_ends_the_grace_period_of_a_node_whose_connection_has_closed(client, link):
+    settings = pb.JobSettings(min_nodes=2, max_nodes=2)
+    async with (
+        Client(link.endpoints, timeout=20) as other,
+        client.rendezvous("cut").participant("a", settings) as node,
+        other.rendezvous("cut").participant("b", settings, ttl=7200, disconnect_grace=3600) as cut,
+    ):
+        await asyncio.gather(node.next_round(), cut.next_round())
+        while not other._get_dispatcher().keepalives(3600).raft_term:  # noqa: ASYNC110 (until the first keepalive has a response)
+            await asyncio.sleep(0.01)
+        async with node.worker().handover(save_timeout=None, stay=True) as handover:
+            await node.until(lambda status: status.HasField("handover"))
+            await handover.collective_failed()
+            link.cut(reset=True)
+            assert await node.round_over() == "b died"
+        link.heal()
+        assert [each.number for each in await asyncio.gather(node.next_round(), cut.next_round())] == [2, 2]
 
 
 async def test_a_cluster_without_handovers_costs_one_warning(client, monkeypatch, caplog):
