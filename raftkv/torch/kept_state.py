@@ -6,14 +6,11 @@ The copy is independent of the model, so the program may build that anew, and DD
 drops its copy only when it has loaded a state, so a failure during the transfer loses nothing.
 """
 
-import io
 import os
-import pickle
 import sys
 import weakref
 import zlib
 from collections.abc import Callable, Generator
-from dataclasses import dataclass
 from functools import partial
 from typing import Any, NamedTuple, TypeVar
 
@@ -26,88 +23,14 @@ from torch.optim import Optimizer
 from raftkv.client.jobs.blocking import BlockingHandover
 from raftkv.client.jobs.worker import place_from
 from raftkv.errors import RaftKVError, RoundOverError
-from raftkv.torch.agreement import collective_device
 from raftkv.torch.sampler import world_rank, world_size
 from raftkv.torch.state import State, holders_of, keys_of, load_state_dicts, state_dicts
+from raftkv.torch.state_copy import Copy, Label
 from raftkv.torch.training import TrainingRun, log
 from raftkv.torch.whole_state import NotWholeError, WholeState
 from raftkv.training.manifest import Manifest
 
 Result = TypeVar("Result")
-
-
-class Label(NamedTuple):
-    """What a copy contains. Labels order as the cluster orders offers."""
-
-    origin: int
-    """The token of the world that has trained or loaded it last."""
-    job_step: int
-    step: int
-    training: tuple[str, str]
-    """Folder and name."""
-    workers: int
-    """The size of that world."""
-    layout: int
-
-
-@dataclass(slots=True)
-class Copy:
-    """A result of `state_dicts`, as a pickle whose tensors are kept beside it."""
-
-    label: Label
-    pickled: bytes
-    tensors: list[Tensor]
-
-    @classmethod
-    def of(cls, label: Label, values: State) -> "Copy":
-        """Copies the tensors to host memory."""
-        tensors: list[Tensor] = []
-
-        class Pickler(pickle.Pickler):
-            def persistent_id(self, value: Any) -> tuple[int, str] | None:
-                if type(value) is not Tensor or value.layout != torch.strided or value.is_quantized:
-                    return None
-                tensors.append(value.to("cpu", copy=True, memory_format=torch.contiguous_format))
-                return len(tensors) - 1, value.device.type
-
-        Pickler(pickled := io.BytesIO()).dump(values)
-        return cls(label, pickled.getvalue(), tensors)
-
-    def values(self) -> State:
-        """A tensor that was on an accelerator goes to this worker's current one."""
-        tensors = self.tensors
-
-        class Unpickler(pickle.Unpickler):
-            def persistent_load(self, place: tuple[int, str]) -> Tensor:
-                number, device_type = place
-                return tensors[number].to(device_type)
-
-        values: State = Unpickler(io.BytesIO(self.pickled)).load()
-        return values
-
-    def send(self, rank: int) -> None:
-        """Returns when that worker has called `receive`."""
-        dist.send_object_list([self.pickled, [(each.shape, each.dtype) for each in self.tensors]], rank)
-        for tensor in self.tensors:
-            if tensor.numel():
-                dist.send(_as_bytes(tensor).to(collective_device()), rank)
-
-    @classmethod
-    def receive(cls, label: Label, rank: int) -> "Copy":
-        """From a worker that calls `send`."""
-        header: list[Any] = [None, None]
-        dist.recv_object_list(header, rank)
-        pickled, kinds = header
-        tensors = [torch.empty(shape, dtype=dtype, device="cpu") for shape, dtype in kinds]
-        for tensor in tensors:
-            if tensor.numel():
-                dist.recv(received := _as_bytes(tensor).to(collective_device()), rank)
-                _as_bytes(tensor).copy_(received)
-        return cls(label, pickled, tensors)
-
-
-def _as_bytes(tensor: Tensor) -> Tensor:
-    return tensor.view(-1).view(torch.uint8)
 
 
 class _Watched(NamedTuple):
@@ -145,6 +68,7 @@ class KeptState:
         Raises:
             RaftKVError: There is neither, and a worker may have weights that an earlier world has trained.
         """
+        self._drop_if_changed()
         mine = self._counting_label(), _layout(state), self._is_trained(state)
         labels, layouts, trained = zip(*_gathered(mine), strict=True)
         best: Label | None = max(filter(None, labels), default=None)
@@ -228,11 +152,12 @@ class KeptState:
     def keep(self) -> None:
         """Copies the state of the training that has ended, if it is whole and its offer was not rejected. Idempotent."""
         if self._copy is None and self._watched is not None:
-            self._copy = _from_last_step(self._watched, Copy.of)
+            self._copy = _from_last_step(self._watched, partial(Copy.of, optimizers=self._watched.whole.optimizers))
         self._release()
 
     def offer(self) -> None:
         """Reports the last finished step to the cluster. It need not be copied yet, so the next world can form during the copying."""
+        self._drop_if_changed()
         label = None if self._copy is None else self._copy.label
         if label is None and self._watched is not None:
             label = _from_last_step(self._watched, lambda label, _: label)
@@ -240,6 +165,11 @@ class KeptState:
             self._copy = None
             self._release()
             self._handover.decline()
+
+    def _drop_if_changed(self) -> None:
+        if self._copy is not None and not self._copy.is_intact:
+            _say_no_state("the program has changed the state of its optimizer outside checkpoint.steps")
+            self._copy = None
 
     def _release(self) -> None:
         self._overwritten |= not self._has_loaded and dist.is_initialized() and place_from().restarts > 0
@@ -283,8 +213,12 @@ def _from_last_step(watched: _Watched, make: Callable[[Label, State], Result]) -
         with watched.whole.held() as last:
             return make(watched.label_of(last.step), last.state)
     except NotWholeError as error:
-        sys.stderr.write(f"raftkv: rank {os.environ['RANK']} has no state for the next world: {error}\n")
+        _say_no_state(str(error))
         return None
+
+
+def _say_no_state(reason: str) -> None:
+    sys.stderr.write(f"raftkv: rank {os.environ['RANK']} has no state for the next world: {reason}\n")
 
 
 def _gathered(mine: Any) -> list[Any]:

@@ -96,8 +96,8 @@ class WholeState:
         self.obstacle = _sharding(modules, optimizers, [each for each in parts if isinstance(each, Tensor)])
         """Why this worker never has the whole state; empty: it can have it."""
         self._capture = capture
-        self._optimizers = [each for each in optimizers if "_optimizer_step_pre_hooks" in vars(each)]  # not their wrappers
-        self._parameters = [each for module in modules for each in module.parameters()] if self._optimizers else []
+        self.optimizers = [each for each in optimizers if "_optimizer_step_pre_hooks" in vars(each)]  # not their wrappers
+        self._parameters = [each for module in modules for each in module.parameters()] if self.optimizers else []
         self._views: dict[int, Tensor] = {}
         """By the address of the parameter."""
         self._gpu = next((each.device for each in self._parameters if each.is_cuda), None)
@@ -111,21 +111,21 @@ class WholeState:
         self._readers = 0
         self._thread = threading.get_ident()
         self._hooks = []
-        for optimizer in () if self.obstacle else self._optimizers:
+        for optimizer in () if self.obstacle else self.optimizers:
             self._hooks.append(optimizer.register_step_pre_hook(self._before_step))
             self._hooks.append(optimizer.register_step_post_hook(self._after_step))
 
     def has_applied(self, step: int) -> bool:
         """Whether an optimizer has run in this step, if there is one. Otherwise gradients may accumulate, which no state holds."""
-        return self._stepping or not self._optimizers or (self._last is not None and self._last.step == step)
+        return self._stepping or not self.optimizers or (self._last is not None and self._last.step == step)
 
     def step_done(self, step: int) -> None:
         """The state is now that after this step. Sets `obstacle` if it has a shard."""
         if self.obstacle:
             return
-        trained = [each for optimizer in self._optimizers for group in optimizer.param_groups for each in group["params"]]
+        trained = [each for optimizer in self.optimizers for group in optimizer.param_groups for each in group["params"]]
         parameters = {each.data_ptr(): each for each in (*self._parameters, *trained) if each.numel()}
-        moments = {each.data_ptr() for optimizer in self._optimizers for each in _moments(optimizer)}
+        moments = {each.data_ptr() for optimizer in self.optimizers for each in moments_of(optimizer)}
         last = FinishedStep(step, samples=self._sample(parameters))
         try:
             last.state = _copy(self._capture(), moments.union(parameters), last.versions)
@@ -185,7 +185,7 @@ class WholeState:
             self._hooks.pop().remove()
         with self._changed:
             self.obstacle = self.obstacle or "the training has ended"
-            self._capture, self._optimizers, self._parameters, self._gpu = dict, [], [], None
+            self._capture, self.optimizers, self._parameters, self._gpu = dict, [], [], None
             self._last, self._stepping, self._views = None, False, {}
             self._changed.notify_all()
 
@@ -252,7 +252,8 @@ def _tensor_sharding(tensor: Tensor) -> str:
     return ""
 
 
-def _moments(optimizer: Optimizer) -> Iterator[Tensor]:
+def moments_of(optimizer: Optimizer) -> Iterator[Tensor]:
+    """The dense tensors of an optimizer's state."""
     for state in optimizer.state.values():
         if isinstance(state, dict):
             yield from (each for each in state.values() if isinstance(each, Tensor) and each.layout == torch.strided)

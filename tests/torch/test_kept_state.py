@@ -1,5 +1,6 @@
 """The state that a staying worker keeps, and its link to the agent, without processes."""
 
+import copy
 import os
 import socket
 from contextlib import closing
@@ -13,6 +14,7 @@ from raftkv.errors import RaftKVError, RoundOverError
 from raftkv.torch import checkpoint, kept_state
 from raftkv.torch.agent_link import ADDRESS, WorkerLinks, connect_to_agent
 from raftkv.torch.kept_state import KeptState
+from raftkv.torch.state import state_dicts
 
 
 @pytest.fixture
@@ -64,6 +66,59 @@ def test_state_is_copied_after_its_offer_if_that_counts(kept, handover, run, cou
     kept.begin_world(handover)
     kept.restore(run, {"weights": (new := torch.zeros(1))}, None)
     assert (new.item(), handover.decline.called) == (expected, not counts)
+
+
+class Kept:
+    """A model with Adam whose world has ended after a step."""
+
+    def __init__(self, kept, handover, run):
+        self.model = torch.nn.Linear(2, 1)
+        self.optimizer = torch.optim.Adam(self.model.parameters())
+        self.state = checkpoint.state_of(self.model, self.optimizer)
+        self.step()
+        self.values, self.address = copy.deepcopy(state_dicts(self.state)), self.moment().data_ptr()
+        kept.watch(run, self.state)
+        kept.keep()
+        handover.furthest.return_value = SimpleNamespace(origin=1, step=0)
+        kept.begin_world(handover)
+
+    def moment(self):
+        return self.optimizer.state[self.model.weight]["exp_avg"]
+
+    def step(self):
+        self.model(torch.ones(2)).backward()
+        self.optimizer.step()
+
+    def load_in_place(self):
+        """As `torch.distributed.checkpoint.load` does."""
+        self.state["training"].state_dict()["optimizer"]["state"]["weight"]["exp_avg"].fill_(7)
+
+    def overwrite_weights(self):
+        self.model.weight.data.fill_(7)
+
+
+@pytest.mark.parametrize(("use", "is_copied"), [(Kept.overwrite_weights, False), (Kept.step, True), (Kept.load_in_place, True)])
+def test_moments_are_copied_only_if_the_program_uses_its_optimizer_before_they_are_restored(
+    kept, handover, run, use, is_copied
+):
+    old = Kept(kept, handover, run)
+    use(old)
+    assert kept.restore(run, old.state, None) is not None
+    kept.watch(run, old.state)
+    kept.unwatch()
+    for now, before in zip(state_dicts(old.state)["training"], old.values["training"], strict=True):
+        torch.testing.assert_close(now.get("state", now), before.get("state", before), rtol=0, atol=0)
+    assert (old.moment().data_ptr() != old.address) == is_copied
+    assert not old.optimizer._optimizer_step_pre_hooks
+
+
+def test_moments_that_the_program_has_changed_directly_are_not_restored(kept, handover, run, capsys, monkeypatch):
+    monkeypatch.setenv("RANK", "0")
+    old = Kept(kept, handover, run)
+    old.moment().zero_()
+    old.step()
+    assert kept.restore(run, old.state, SimpleNamespace(step=0)) is None
+    assert "has changed the state of its optimizer" in capsys.readouterr().err
 
 
 def test_model_that_a_world_has_loaded_may_begin_the_next_training_of_the_program(kept, handover, run):

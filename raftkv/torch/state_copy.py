@@ -1,0 +1,139 @@
+"""A worker's state in host memory, apart from the objects that it has trained, and its transfer to another worker.
+
+Most of the time of a copy goes into the page faults of new memory. So the moments of torch's optimizers on the CPU, which are two thirds of
+a state with Adam, are copied only if the program is about to change them.
+"""
+# ruff: noqa: SLF001 (torch has no public access to version counters)
+
+import io
+import pickle
+import weakref
+from collections.abc import Container, Sequence
+from dataclasses import dataclass, field
+from typing import Any, NamedTuple
+
+import torch
+import torch.distributed as dist
+from torch import Tensor
+from torch.optim import Optimizer
+
+from raftkv.torch.agreement import collective_device
+from raftkv.torch.state import State
+from raftkv.torch.whole_state import moments_of
+
+
+class Label(NamedTuple):
+    """What a copy contains. Labels order as the cluster orders offers."""
+
+    origin: int
+    """The token of the world that has trained or loaded it last."""
+    job_step: int
+    step: int
+    training: tuple[str, str]
+    """Folder and name."""
+    workers: int
+    """The size of that world."""
+    layout: int
+
+
+@dataclass(slots=True, weakref_slot=True)
+class Copy:
+    """A result of `state_dicts`, as a pickle whose tensors are kept beside it."""
+
+    label: Label
+    pickled: bytes
+    tensors: list[Tensor]
+    shared: dict[int, int] = field(default_factory=dict)
+    """The version counters of the tensors that an optimizer still has, by their places."""
+
+    @classmethod
+    def of(cls, label: Label, values: State, optimizers: Sequence[Optimizer] = ()) -> "Copy":
+        """Copies the tensors to host memory. Moments of the optimizers that are there already stay shared with them."""
+        optimizers = [each for each in optimizers if type(each).__module__.startswith("torch.optim.")]  # they call their hooks
+        moments = {each.data_ptr() for optimizer in optimizers for each in moments_of(optimizer)}
+        pickler = _Pickler(pickled := io.BytesIO(), moments)
+        pickler.dump(values)
+        copy = cls(label, pickled.getvalue(), pickler.tensors, pickler.shared)
+        for optimizer in optimizers if copy.shared else ():
+            copy._unshare_before_use_of(optimizer)
+        return copy
+
+    @property
+    def is_intact(self) -> bool:
+        """False if the program has written to a shared tensor without its optimizer."""
+        return all(self.tensors[place]._version == version for place, version in self.shared.items())
+
+    def values(self) -> State:
+        """For loading, after which the optimizers have these tensors. One that was on an accelerator goes to this worker's current one."""
+        self.shared = {}
+        values: State = _Unpickler(self).load()
+        return values
+
+    def send(self, rank: int) -> None:
+        """Returns when that worker has called `receive`."""
+        dist.send_object_list([self.pickled, [(each.shape, each.dtype) for each in self.tensors]], rank)
+        for tensor in self.tensors:
+            if tensor.numel():
+                dist.send(_as_bytes(tensor).to(collective_device()), rank)
+
+    @classmethod
+    def receive(cls, label: Label, rank: int) -> "Copy":
+        """From a worker that calls `send`."""
+        header: list[Any] = [None, None]
+        dist.recv_object_list(header, rank)
+        pickled, kinds = header
+        tensors = [torch.empty(shape, dtype=dtype, device="cpu") for shape, dtype in kinds]
+        for tensor in tensors:
+            if tensor.numel():
+                dist.recv(received := _as_bytes(tensor).to(collective_device()), rank)
+                _as_bytes(tensor).copy_(received)
+        return cls(label, pickled, tensors)
+
+    def _unshare_before_use_of(self, optimizer: Optimizer) -> None:
+        """A step changes the moments, and so does the loading of a checkpoint into a `state_dict`. The hooks end with the copy."""
+        reference = weakref.ref(self)
+
+        def unshare(*_: object) -> None:
+            if (copy := reference()) is not None and copy.is_intact:
+                while copy.shared:
+                    place, _version = copy.shared.popitem()
+                    copy.tensors[place] = _on_host(copy.tensors[place])
+
+        for hook in (optimizer.register_step_pre_hook(unshare), optimizer.register_state_dict_pre_hook(unshare)):
+            weakref.finalize(self, hook.remove)
+
+
+class _Pickler(pickle.Pickler):
+    def __init__(self, file: io.BytesIO, shareable: Container[int]) -> None:
+        """`shareable`: addresses of tensors."""
+        super().__init__(file)
+        self._shareable = shareable
+        self.tensors: list[Tensor] = []
+        self.shared: dict[int, int] = {}
+
+    def persistent_id(self, value: Any) -> tuple[int, str] | None:
+        if type(value) is not Tensor or value.layout != torch.strided or value.is_quantized:
+            return None
+        place = len(self.tensors)
+        if value.is_cpu and value.is_contiguous() and value.numel() and value.data_ptr() in self._shareable:
+            self.shared[place] = value._version
+        self.tensors.append(value if place in self.shared else _on_host(value))
+        return place, value.device.type
+
+
+class _Unpickler(pickle.Unpickler):
+    def __init__(self, copy: Copy) -> None:
+        super().__init__(io.BytesIO(copy.pickled))
+        self._tensors = copy.tensors
+
+    def persistent_load(self, reference: tuple[int, str]) -> Tensor:
+        place, device_type = reference
+        return self._tensors[place].to(device_type)
+
+
+def _on_host(tensor: Tensor) -> Tensor:
+    return tensor.to("cpu", copy=True, memory_format=torch.contiguous_format)
+
+
+def _as_bytes(tensor: Tensor) -> Tensor:
+    return tensor.view(-1).view(torch.uint8)
