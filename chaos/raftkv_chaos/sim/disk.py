@@ -84,6 +84,11 @@ class _CountedView(MemoryView):
     on_row: Callable[[int], None]
     has_tombstones: bool
 
+    def get(self, table: Table, key: bytes) -> bytes | None:
+        if (value := super().get(table, key)) is not None:
+            self.on_row(len(value))
+        return value
+
     def scan(
         self, table: Table, first: bytes = b"", end: bytes | None = None, *, reverse: bool = False
     ) -> Iterator[tuple[bytes, bytes]]:
@@ -92,11 +97,6 @@ class _CountedView(MemoryView):
                 if key >= first and (end is None or key < end):
                     self.on_row(0)
         return map(self._count, super().scan(table, first, end, reverse=reverse))
-
-    def get_many(self, table: Table, keys: list[bytes], *, reverse: bool = False) -> Iterator[bytes]:
-        for value in super().get_many(table, keys, reverse=reverse):
-            self.on_row(len(value))
-            yield value
 
     def _count(self, row: tuple[bytes, bytes]) -> tuple[bytes, bytes]:
         self.on_row(len(row[1]))
@@ -111,7 +111,7 @@ class SimEngine(MemoryEngine):
         self.at: Callable[[str], None] = no_failpoint
         """Called at each failpoint; may raise PowerLossError."""
         self.on_row: Callable[[int], None] | None = None
-        """Called with the size of each row that is scanned by sliced work: in a view, or while a snapshot is loaded."""
+        """Called with the size of each row that is read by sliced work: in a view, or while a snapshot is loaded."""
         self._metered: list[int] | None = None
         self.is_loading: Callable[[], bool] = bool
         self.full = False

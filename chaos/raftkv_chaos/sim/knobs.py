@@ -13,7 +13,13 @@ from raftkv.server.raft.config import Config
 from raftkv_chaos.faults import CLIENTS, LEADER, Crash, Fault, FrozenMachine, LostVolume, MemberChange, Pause
 from raftkv_chaos.schedule import KINDS, Schedule, draw_schedule
 from raftkv_chaos.sim.swarm import STORE_KINDS, TRAINING_KINDS, draw_clients
-from raftkv_chaos.sim.thresholds import draw_client_thresholds, draw_limits, draw_script_thresholds, draw_thresholds
+from raftkv_chaos.sim.thresholds import (
+    draw_client_thresholds,
+    draw_large_state,
+    draw_limits,
+    draw_script_thresholds,
+    draw_thresholds,
+)
 
 DURATION_S = 20.0
 
@@ -221,7 +227,7 @@ def draw_setup(
         schedule = _with_faults_for_clients(schedule, kinds, count, Random(f"raftkv-chaos clients {seed}"))
     thresholds = draw_thresholds(seed)
     if workload == LOAD:
-        thresholds["state.mvcc.sliced_work.SLICE_ROWS"] = rng.choice((1, 1, 2, 4))  # so that its keys are a large state
+        thresholds |= draw_large_state(rng)
         schedule, traffic = _with_calm_periods(schedule, rng), replace(traffic, think_s=0.5)
         knobs = replace(knobs, watch_backlog_bytes=rng.choice((knobs.watch_backlog_bytes, 2000)))
     if workload == API:
@@ -312,7 +318,7 @@ def _with_faults_for_clients(schedule: Schedule, kinds: Sequence[str], nodes: in
 
 def _with_calm_periods(schedule: Schedule, rng: Random) -> Schedule:
     """Returns a part of the faults, because the checks of load need a healthy quorum."""
-    kept = rng.choice((0.1, 0.3, 1.0))
+    kept = rng.choice((0.0, 0.1, 0.3, 1.0))
     return replace(schedule, faults=tuple(fault for fault in schedule.faults if rng.random() < kept))
 
 

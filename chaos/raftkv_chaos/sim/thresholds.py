@@ -94,6 +94,16 @@ def draw_thresholds(seed: int) -> dict[str, int]:
     return drawn
 
 
+def draw_large_state(rng: Random) -> dict[str, int]:
+    """Returns the thresholds that make a few dozen keys a large state. Only together do they make reads and snapshots take long."""
+    return {
+        "state.mvcc.sliced_work.SLICE_ROWS": rng.choice((1, 1, 2, 4)),
+        "storage.overlay.RECENT_BYTES": 1,  # rows in memory cost no time
+        "storage.snapshot.CHUNK_BYTES": 256,
+        "peer.snapshot_frames.MAX_BYTES_AHEAD": 256,
+    }
+
+
 def draw_limits(rng: Random) -> dict[str, int]:
     """Returns some of LIMITS with low values, and in half of the cases those of RECORDED_RESPONSES."""
     limits = {

@@ -100,14 +100,17 @@ class ImpoliteClient(WireClient):
     kind = "impolite"
 
     async def act(self) -> None:
-        await asyncio.sleep(self.rng.uniform(1.0, 8.0))
+        await asyncio.sleep(self.rng.uniform(1.0, 3.0))
+        latest = self.cluster.now() + self.rng.uniform(0.0, 8.0)
+        while self.cluster.now() < min(latest, self.health.quorum_since() + 1.0):  # noqa: ASYNC110 (virtual time passes)
+            await asyncio.sleep(0.1)  # only a healthy quorum promises other clients anything
         instance = (self.rng.choice((self.cluster.leader(), None)) or self.target()).instance
         if instance is None or not self.busy:
             return
         connection = self.connect(instance)
         share = self.rng.choice((0.05, 1.0, 1.0))
         calls = self._flood(connection, share)
-        manner = self.rng.choice(("floods", "never reads", "gives up"))
+        manner = self.rng.choice(("floods", "floods", "never reads", "gives up"))
         self.cluster.injected[f"client {manner}"] += 1
         if manner == "never reads":
             connection.transport.pause_reading()
