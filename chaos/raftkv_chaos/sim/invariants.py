@@ -4,6 +4,7 @@
     log matching            an index and a term identify one entry and all entries before it
     leader completeness     committed entries are in the logs of all later leaders
     state machine safety    no two nodes commit different entries at an index
+    at most once            no proposal is committed twice, even if a request id would hide that from its client
     durability              a committed entry is on the disks of a quorum
     messages are durable    a message claims nothing that is not on its sender's disk
     acknowledgement         a follower acknowledges only entries that its leader has
@@ -15,7 +16,7 @@ This module also keeps the committed log, which is longer than any node's, for t
 from collections.abc import Collection, Mapping
 from typing import Any, Protocol
 
-from raftkv.server.raft.messages import NO_NODE, AppendReply, Entry, Message, Vote, VoteReply
+from raftkv.server.raft.messages import NO_NODE, AppendReply, Entry, EntryKind, Message, Vote, VoteReply
 from raftkv.server.raft.raft import Raft
 from raftkv.server.state.machine import StateMachine
 from raftkv_chaos.sim.disk import SimEngine
@@ -69,6 +70,8 @@ class SimInvariants:
         self.committed_at: dict[int, float] = {}
         """The time at which the first node learned that the entry is committed."""
         self.last_committed = 0
+        self._proposals: dict[bytes, int] = {}
+        """The index of each committed command. Its data includes its proposer and its number."""
         self._seen_in_term: dict[int, int] = {}
         """Index: the lowest term in which a node knew the entry to be committed."""
         self._leaders: dict[int, int] = {}
@@ -153,6 +156,7 @@ class SimInvariants:
             if known is None:
                 if leads:
                     self._check_durable(entry, raft, members)
+                self._check_once(entry)
                 self.committed[entry.index] = entry
                 self.committed_at[entry.index] = now
                 self._seen_in_term[entry.index] = raft.term
@@ -162,6 +166,12 @@ class SimInvariants:
             else:
                 self._seen_in_term[entry.index] = min(self._seen_in_term[entry.index], raft.term)
         seen.commit = raft.commit
+
+    def _check_once(self, entry: Entry) -> None:
+        if entry.kind == EntryKind.NORMAL and entry.data:
+            first = self._proposals.setdefault(entry.data, entry.index)
+            if first != entry.index:
+                raise ViolationError("at most once", f"one proposal is committed at {first} and at {entry.index}")
 
     def _check_durable(self, entry: Entry, raft: Raft, members: Mapping[int, InspectedNode]) -> None:
         voters = raft.membership.voters
