@@ -1,6 +1,6 @@
 """The checks of liveness after the faults have ended, each within a bounded virtual time.
 
-    core   only a randomly chosen quorum is repaired; it must elect a leader, accept a write and converge
+    core   only a randomly chosen quorum is repaired; it must elect a leader, accept a write and converge, and a client must find it
     all    all nodes have restarted; they must reach the same state, leases that no client renews must expire, and leadership can be transferred
 
 Without these checks, a cluster that never responds would pass. The two steps are those of TigerBeetle's simulator.
@@ -12,7 +12,8 @@ import zlib
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 
-from raftkv.errors import RequestError
+from raftkv.client import Client
+from raftkv.errors import DeadlineExceededError, RaftKVError, RequestError
 from raftkv.pb import rpc
 from raftkv.server.state.auth.store import ROOT, AuthInfo
 from raftkv.server.state.command import ALARM, PUT, body
@@ -23,6 +24,7 @@ from raftkv_chaos.sim.clients.api import disarming
 from raftkv_chaos.sim.cluster import SimCluster
 from raftkv_chaos.sim.knobs import API
 from raftkv_chaos.sim.node import SimMachine
+from raftkv_chaos.sim.process import CLUSTER_NAME, ClientProcess
 from raftkv_chaos.sim.violation import ViolationError
 
 MAX_RECOVERY_ELECTION_TIMEOUTS = 40
@@ -36,6 +38,8 @@ REPLACEMENT_TIMEOUT_S = 40.0
 """The bound for a member that has lost its volume to be removed, added again and started."""
 TRANSFER_ATTEMPTS, TRANSFER_TIMEOUT_S = 3, 3.0
 """The first transfer may fail because a link to a restarted node is not up yet."""
+FAILOVER_S, READ_TIMEOUT_S = 40.0, 2.0
+"""The bound for a new client to get a response from the quorum, and the timeout of each of its reads."""
 POLL_INTERVAL_S = 0.05
 POWERED_OFF = ("off",)
 OFF_OR_HANGING = ("off", "frozen", "hung")
@@ -77,9 +81,25 @@ class Convergence:
                 await self._wait_until(
                     lambda: self._is_led_by(core), self._bound_s, "core: a node outside the quorum is still the leader"
                 )
+                await self._check_failover()
         except ViolationError:
             if set(cluster.memberships()) <= set(believed):
                 raise  # otherwise a membership change was in progress, and `core` is no longer a quorum
+
+    async def _check_failover(self) -> None:
+        """Other programs would only wait until the hanging members have returned, and so could stay with one of them unnoticed."""
+        listed = [f"n{machine.number}:2379" for machine in self._cluster.reachable()]
+        process = ClientProcess(self._cluster, "reader", random.Random(self._cluster.now()))  # type: ignore[abstract] # a part of a loop
+        reads = {
+            ",".join(each): process.create_task(_read_until_served(each, process.rng))
+            for each in (listed, [f"{CLUSTER_NAME}:2379"])
+        }
+        try:
+            for endpoints, read in reads.items():
+                await self._wait_until(read.done, FAILOVER_S, f"core: a client of {endpoints} gets no response")
+                read.result()
+        finally:
+            process.kill()
 
     def _is_led_by(self, numbers: frozenset[int]) -> bool:
         leader = self._cluster.leader()
@@ -269,6 +289,19 @@ class Convergence:
         hashes = {machine.number: state_hash(machine) for machine in machines}
         if len(set(hashes.values())) > 1:
             raise ViolationError("state hash", f"equal logs, but different states: {hashes}")
+
+
+async def _read_until_served(endpoints: list[str], rng: random.Random) -> None:
+    """A final rejection, such as that of a client without a user, is a response, too."""
+    async with Client(endpoints, timeout=READ_TIMEOUT_S, rng=rng, transport="builtin") as client:
+        while True:
+            try:
+                await client.range("healed")
+            except RaftKVError as error:
+                if error.retryable or isinstance(error, DeadlineExceededError):
+                    await asyncio.sleep(POLL_INTERVAL_S)
+                    continue
+            return
 
 
 def state_hash(machine: SimMachine) -> int:
