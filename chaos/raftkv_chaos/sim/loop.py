@@ -186,7 +186,7 @@ def _name(callback: object, args: tuple[Any, ...]) -> str:
         return f"{_name(args[0].callback, args[0].args)} of {getattr(owner, 'name', owner)}"
     named: Any = owner.get_coro() if isinstance(owner, asyncio.Task) else callback
     names = [getattr(named, "__qualname__", type(named).__name__)]
-    while hasattr(named := getattr(named, "cr_await", None), "__qualname__"):
+    while (named := getattr(named, "cr_await", None)) is not None and hasattr(named, "__qualname__"):
         names.append(named.__qualname__)
     return " > ".join(names)
 

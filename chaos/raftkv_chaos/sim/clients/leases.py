@@ -72,20 +72,32 @@ class Leaseholder(Program):
         result = await self.do("lease_grant", {"id": lease, "ttl": self.ttl_s + self.rng.randrange(3)})
         if result is None or "ttl" not in result:
             return
+        renewed_at = self.cluster.now()
         for _ in range(self.rng.randrange(3)):
             await self.do("put", {"key": f"leased{self.rng.randrange(4)}", "value": self.unique(), "lease": lease})
         if self.rng.random() < 0.5:
             await self._hold(lease)
         for _ in range(self.rng.randrange(4)):
-            ttl_s, late_s = result["ttl"], self.rng.uniform(0.0, 2 * primary_lessor.POLL_INTERVAL_S)  # while it expires
-            await asyncio.sleep(self.rng.choice((0.2 * ttl_s, 0.4 * ttl_s, self.rng.uniform(0.9, 1.1) * ttl_s, ttl_s + late_s)))
+            if share := self.rng.choice((0.2, 0.4, self.rng.uniform(0.9, 1.1), None)):
+                await asyncio.sleep(share * result["ttl"])
+            else:
+                await self._wait_until_ending(lease, renewed_at + result["ttl"])
             if not self.busy or not await self.keep_alive(lease):
                 break
+            renewed_at = self.cluster.now()
         if self.rng.random() < 0.2:
             await self.do("lease_revoke", {"id": lease})
         elif self.rng.random() < 0.5:
             await asyncio.sleep(result["ttl"] * self.rng.uniform(0.5, 1.5))
             await self.observe(lease)
+
+    async def _wait_until_ending(self, lease: int, deadline: float) -> None:
+        """Returns when the leader has proposed the expiry. Its commit takes milliseconds, which a random wait hardly ever hits."""
+        await asyncio.sleep(deadline - primary_lessor.POLL_INTERVAL_S - self.cluster.now())
+        while self.cluster.now() < deadline + 2 * primary_lessor.POLL_INTERVAL_S:
+            if any(each.instance and lease in each.instance.primary_lessor._ending for each in self.cluster.running()):
+                return
+            await asyncio.sleep(0.001)
 
     async def _hold(self, lease: int) -> None:
         """Lets the client renew the lease. What that promises about the lease counts as the response to a keepalive."""

@@ -2,7 +2,8 @@
 
 counter   no two additions return the same sum, and none counts twice
 copy      a tree cache equals a read at its revision; every kind of copy shows a program's own write in the end
-barrier   a wait does not return before the release; a double barrier is neither entered nor left before the others
+barrier   a wait does not return before the release; a double barrier is neither entered nor left before the others,
+          and a late client does not enter its running round
 """
 
 import asyncio
@@ -12,6 +13,7 @@ from typing import TypeVar
 
 from raftkv.errors import RaftKVError
 from raftkv.pb.kv import KeyValue
+from raftkv.recipes.barrier import DoubleBarrier
 from raftkv.recipes.held import Held
 from raftkv_chaos.sim.clients.keys import PREFIX
 from raftkv_chaos.sim.clients.locks import OFFICE, TTL_S, WAIT_TIMEOUT_S, Holder
@@ -143,11 +145,19 @@ class Sharer(Holder):
                         raise ViolationError("barrier", f"{barrier} was entered before all had arrived")
                     inside.append(held)
                     await asyncio.sleep(self.rng.uniform(0.0, 0.2))
+                    if self.rng.random() < 0.2:
+                        await self._arrive_late(barrier, held)
                     inside.remove(held)
                 if any(each.remaining > self.clock_error_s(TTL_S) for each in inside):
                     raise ViolationError("barrier", f"{barrier} was left while {inside} is inside")
 
         await asyncio.gather(*(take_part() for _ in range(count)))
+
+    async def _arrive_late(self, barrier: DoubleBarrier, inside: Held) -> None:
+        with suppress(RaftKVError, TimeoutError):
+            async with asyncio.timeout(0.2), barrier:
+                if inside.remaining > self.clock_error_s(TTL_S):  # an exception would wait for the others to leave
+                    self.cluster.report(ViolationError("barrier", f"{barrier} was entered late, while {inside} is inside"))
 
 
 async def _until(states: AsyncGenerator[T, None], condition: Callable[[T], bool]) -> None:
