@@ -7,7 +7,7 @@
     lost steps      no offer that came in time is better than the chosen one, and an agent does not stop a worker that is needed
     no witness      a node whose lease lives counts as dead only if a collective has failed on another node
 
-Some survivors are a step behind or in the middle of a step, some die or stay silent, and some write for too long.
+Some survivors are some steps behind or in the middle of a step, some die or stay silent, and some write for too long.
 Collectives fail when a peer is killed, and in some worlds without a reason.
 """
 
@@ -163,12 +163,12 @@ class Survivors:
                     await handover.collective_failed()
             await self._stopping.wait()  # so that the launcher finds the outcome of the training as it was
             training.cancel()
-            fate = self._rng.choices(("whole", "behind", "torn", "slow", "silent", "dies"), (10, 6, 2, 1, 1, 1))[0]
+            fate = self._rng.choices(("whole", "behind", "torn", "slow", "silent", "dies"), (8, 12, 2, 1, 1, 1))[0]
             if fate == "dies":
                 return
             await asyncio.sleep({"slow": self._rng.uniform(0.2, 1.5), "silent": 60.0}.get(fate, 0.0))
             if fate == "behind" and (state := self.states.get(place.worker)) and state.origin == place.token and state.step:
-                self.states[place.worker] = state._replace(step=state.step - 1)  # its last collective has not returned
+                self.states[place.worker] = state._replace(step=max(0, state.step - self._rng.randint(1, 2)))
             if fate == "torn" or place.worker not in self.states:
                 self.states.pop(place.worker, None)
                 await handover.decline()

@@ -133,7 +133,7 @@ class Trainer(Program):
             temporary_name=temporary,
             reopen=True,
         )
-        record = JobRecord(saves=self.rng.random() < 0.5, stays=self.rng.random() < 0.4)  # the first node decides
+        record = JobRecord(saves=self.rng.random() < 0.5, stays=self.rng.random() < 0.6)  # the first node decides
         self.survivors = Survivors(self.client, self.node, self.collectives.records.setdefault(self.node.job, record), self.rng)
         async with self.node:
             try:
