@@ -22,6 +22,8 @@ import torch
 import torch.distributed as dist
 from torch.distributed import distributed_c10d as c10d
 
+from raftkv.torch.agreement import VOTES
+
 _TIMEVAL_BYTES = 16
 
 
@@ -84,13 +86,13 @@ def meeting_before_gloo_connects() -> Iterator[None]:
     """Makes the members of a new group wait for each other in the store, where they can be interrupted.
 
     Nothing interrupts gloo while it waits for a peer to connect. Without the meeting it would do so for as long as a new worker needs
-    to start, and a failure in that time would hold survivors until `stay_timeout`.
+    to start, and a failure in that time would hold survivors until `stay_timeout`. The members of the group for votes have just met.
     """
     create = c10d._new_process_group_helper
 
     def meet_and_create(*args: Any, **options: Any) -> Any:
         size, rank, _ranks, backend, store, name, *_ = args
-        if rank is not None and size > 1 and backend != dist.Backend.NCCL:
+        if rank is not None and size > 1 and backend != dist.Backend.NCCL and options.get("group_desc") != VOTES:
             key = f"raftkv/meeting/{name}"
             meeting, place = divmod(store.add(key, 1) - 1, size)  # a program may destroy its groups, and use their names again
             if place == size - 1:

@@ -19,6 +19,8 @@ Result = TypeVar("Result")
 MAX_GLOO_WORKERS = 128
 """gloo connects each pair of workers, and reduces in a ring. Larger worlds vote in the program's group."""
 CONNECT_TIMEOUT = timedelta(seconds=60)
+VOTES = "raftkv_votes"
+"""The description of their group."""
 ALONE = object()
 """In place of a process group: the worker decides for itself."""
 
@@ -36,7 +38,7 @@ def prepare_votes() -> None:
     any_worker(False)  # the time for connecting begins when all have arrived
     group = None
     try:
-        group = dist.new_group(backend="gloo", timeout=CONNECT_TIMEOUT)
+        group = dist.new_group(backend="gloo", timeout=CONNECT_TIMEOUT, group_desc=VOTES)
     except RuntimeError as error:  # NCCL also works where gloo finds no route
         sys.stderr.write(f"raftkv: gloo cannot connect, so each step waits for the device. Set GLOO_SOCKET_IFNAME ({error})\n")
     if not any_worker(group is None)[0]:

@@ -2,7 +2,7 @@
 
     training --world ends--> copy in host memory --next world--> sent to those that lag --> loaded by all --> training
 
-The copy is independent of the model, so the program may build that anew, and DDP may overwrite it with the weights of rank 0. A worker
+The copy (state_copy.py) is independent of the model, so the program may build that anew, and DDP may overwrite it with the weights of rank 0. A worker
 drops its copy only when it has loaded a state, so a failure during the transfer loses nothing.
 """
 
@@ -35,6 +35,7 @@ Result = TypeVar("Result")
 
 class _Watched(NamedTuple):
     whole: WholeState
+    state: State
     parts: list[object]
     label_of: Callable[[int], Label]
 
@@ -48,7 +49,7 @@ class KeptState:
         self._handover: BlockingHandover
         self._copy: Copy | None = None
         self._restored = False
-        """Whether the current training has loaded the copy."""
+        """Whether the current training has begun to load the copy. They have tensors in common then."""
         self._watched: _Watched | None = None
         self._sealed = False
         self._trained: list[weakref.ref[Any]] = []
@@ -56,7 +57,7 @@ class KeptState:
         self._has_loaded = False
         """Whether a training of this world has got as far as its loop."""
         self._overwritten = False
-        """Whether DDP may have copied the trained weights of another worker to this one, in a world that ended before that."""
+        """Whether DDP or a transfer may have copied the trained weights of another worker to this one, in a world that ended before that."""
 
     def begin_world(self, handover: BlockingHandover) -> None:
         """Before the program's function is called."""
@@ -86,20 +87,22 @@ class KeptState:
                     " To avoid that, build the model inside the function of in_each_world"
                 )
             return None
-        run.section(run.steps.restoring())
+        if saved is None:  # otherwise the section has begun, and beginning it again would wait for two heartbeats
+            run.section(run.steps.restoring())
         sources = [rank for rank, label in enumerate(labels) if label == best]
         lagging = [rank for rank, label in enumerate(labels) if label != best]
         for place, rank in enumerate(lagging):
             source = sources[place % len(sources)]
             if rank == world_rank():
-                received = Copy.receive(best, source)
+                self._overwritten = True
+                received = Copy.receive(best, source, state)
                 self._check_not_aborted()
                 self._copy = received
             elif source == world_rank() and self._copy is not None:
                 self._copy.send(rank)
         assert self._copy is not None, "each worker is a source, or has received"
-        load_state_dicts(state, self._copy.values())
         self._restored = True
+        load_state_dicts(state, self._copy.values())
         instead = "" if saved is None else " instead"
         log(f"continuing after step {best.step} from memory{instead}: {len(sources)} of {len(labels)} workers had that state")
         return best
@@ -118,7 +121,7 @@ class KeptState:
         whole = WholeState(partial(self._capture, state), holders_of(state))
         token, first, workers, layout = run.client.job().place.token, run.first_job_step, world_size(), _layout(state)
         training = run.training.folder, run.training.name
-        self._watched = _Watched(whole, parts, lambda step: Label(token, first + step, step, training, workers, layout))
+        self._watched = _Watched(whole, state, parts, lambda step: Label(token, first + step, step, training, workers, layout))
         if len(set(_gathered(0 if whole.obstacle else _checksum(keys_of(state_dicts(state)))))) > 1:
             if self._restored and self._copy is not None and self._copy.label.workers == 1:
                 raise RaftKVError("the state has keys that depend on the rank, so it does not fit a world of another size")
@@ -151,8 +154,10 @@ class KeptState:
 
     def keep(self) -> None:
         """Copies the state of the training that has ended, if it is whole and its offer was not rejected. Idempotent."""
-        if self._copy is None and self._watched is not None:
-            self._copy = _from_last_step(self._watched, partial(Copy.of, optimizers=self._watched.whole.optimizers))
+        if self._copy is None and (watched := self._watched) is not None:
+            self._copy = _from_last_step(watched, partial(Copy.of, state=watched.state, optimizers=watched.whole.optimizers))
+        elif self._copy is not None and self._restored:  # the world has ended before its first step
+            self._copy, self._restored = self._copy.cloned(), False
         self._release()
 
     def offer(self) -> None:

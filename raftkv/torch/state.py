@@ -1,6 +1,7 @@
 """The state of a loop of your own: a dictionary of tensors, and of objects with `state_dict` and `load_state_dict`."""
 
 import copy
+from collections.abc import Iterator
 from typing import Any
 
 import torch
@@ -49,6 +50,19 @@ def holders_of(state: object) -> list[object]:
     if isinstance(state, dict):
         return [holder for value in state.values() for holder in holders_of(value)]
     return [state] if type(state).__weakrefoffset__ else []
+
+
+def models_of(state: State) -> dict[str, Module]:
+    """The models of a state, by their keys."""
+    holders = {key: each.both[0] if isinstance(each, ModelAndOptimizer) else each for key, each in state.items()}
+    return {key: each for key, each in holders.items() if isinstance(each, Module)}
+
+
+def weights_in(state: State, values: State) -> Iterator[tuple[tuple[str, str], object]]:
+    """What those models have in a result of `state_dicts`, each with the model's key and its name."""
+    for key in models_of(state).keys() & values.keys():
+        of_model = values[key][0] if isinstance(state[key], ModelAndOptimizer) else values[key]
+        yield from (((key, name), each) for name, each in of_model.items())
 
 
 def state_dicts(state: State) -> State:

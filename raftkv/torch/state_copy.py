@@ -1,24 +1,27 @@
 """A worker's state in host memory, apart from the objects that it has trained, and its transfer to another worker.
 
-Most of the time of a copy goes into the page faults of new memory. So the moments of torch's optimizers on the CPU, which are two thirds of
-a state with Adam, are copied only if the program is about to change them.
+Most of the time of a copy or a transfer goes into the page faults of new memory. So the moments of torch's optimizers on the CPU, which are
+two thirds of a state with Adam, are copied only if the program is about to change them, and a model on the CPU receives its weights in place.
 """
 # ruff: noqa: SLF001 (torch has no public access to version counters)
 
 import io
+import mmap
 import pickle
 import weakref
-from collections.abc import Container, Sequence
+from collections.abc import Container, Mapping, Sequence
 from dataclasses import dataclass, field
+from itertools import pairwise
 from typing import Any, NamedTuple
 
 import torch
 import torch.distributed as dist
 from torch import Tensor
+from torch.nn import Parameter
 from torch.optim import Optimizer
 
 from raftkv.torch.agreement import collective_device
-from raftkv.torch.state import State
+from raftkv.torch.state import State, models_of, weights_in
 from raftkv.torch.whole_state import moments_of
 
 
@@ -43,17 +46,20 @@ class Copy:
     label: Label
     pickled: bytes
     tensors: list[Tensor]
+    weights: Mapping[int, tuple[str, str]]
+    """For the tensors of models, by their places: the model's key in the state, and their names in it."""
     shared: dict[int, int] = field(default_factory=dict)
     """The version counters of the tensors that an optimizer still has, by their places."""
 
     @classmethod
-    def of(cls, label: Label, values: State, optimizers: Sequence[Optimizer] = ()) -> "Copy":
-        """Copies the tensors to host memory. Moments of the optimizers that are there already stay shared with them."""
+    def of(cls, label: Label, values: State, state: State, optimizers: Sequence[Optimizer]) -> "Copy":
+        """Copies values of that state to host memory. Moments of its optimizers that are there already stay shared with them."""
         optimizers = [each for each in optimizers if type(each).__module__.startswith("torch.optim.")]  # they call their hooks
         moments = {each.data_ptr() for optimizer in optimizers for each in moments_of(optimizer)}
         pickler = _Pickler(pickled := io.BytesIO(), moments)
         pickler.dump(values)
-        copy = cls(label, pickled.getvalue(), pickler.tensors, pickler.shared)
+        weights = {pickler.places[id(each)]: name for name, each in weights_in(state, values) if id(each) in pickler.places}
+        copy = cls(label, pickled.getvalue(), pickler.tensors, weights, pickler.shared)
         for optimizer in optimizers if copy.shared else ():
             copy._unshare_before_use_of(optimizer)
         return copy
@@ -69,25 +75,34 @@ class Copy:
         values: State = _Unpickler(self).load()
         return values
 
+    def cloned(self) -> "Copy":
+        """The same with tensors of its own, after a state has loaded these."""
+        return Copy(self.label, self.pickled, [*map(_on_host, self.tensors)], self.weights)
+
     def send(self, rank: int) -> None:
         """Returns when that worker has called `receive`."""
-        dist.send_object_list([self.pickled, [(each.shape, each.dtype) for each in self.tensors]], rank)
+        dist.send_object_list([self.pickled, [(each.shape, each.dtype) for each in self.tensors], self.weights], rank)
         for tensor in self.tensors:
             if tensor.numel():
                 dist.send(_as_bytes(tensor).to(collective_device()), rank)
 
     @classmethod
-    def receive(cls, label: Label, rank: int) -> "Copy":
-        """From a worker that calls `send`."""
-        header: list[Any] = [None, None]
+    def receive(cls, label: Label, rank: int, state: State) -> "Copy":
+        """From a worker that calls `send`. It may overwrite the weights of `state`, also if it fails."""
+        header: list[Any] = [None, None, None]
         dist.recv_object_list(header, rank)
-        pickled, kinds = header
-        tensors = [torch.empty(shape, dtype=dtype, device="cpu") for shape, dtype in kinds]
-        for tensor in tensors:
-            if tensor.numel():
-                dist.recv(received := _as_bytes(tensor).to(collective_device()), rank)
-                _as_bytes(tensor).copy_(received)
-        return cls(label, pickled, tensors)
+        pickled, kinds, weights = header
+        own = {(key, name): each for key, model in models_of(state).items() for name, each in model.named_parameters()}
+        tensors = [_place_for(shape, dtype, own.get(weights.get(place))) for place, (shape, dtype) in enumerate(kinds)]
+        buffers = [_as_bytes(each) for each in tensors if each.numel()]
+        for buffer, following in pairwise([*buffers, None]):
+            received = buffer if (device := collective_device()).type == "cpu" else torch.empty_like(buffer, device=device)
+            receiving = dist.irecv(received, rank)
+            if following is not None:
+                following[:: mmap.PAGESIZE].zero_()  # its page faults, on this thread, while gloo's receives
+            receiving.wait()
+            buffer.copy_(received)
+        return cls(label, pickled, tensors, weights)
 
     def _unshare_before_use_of(self, optimizer: Optimizer) -> None:
         """A step changes the moments, and so does the loading of a checkpoint into a `state_dict`. The hooks end with the copy."""
@@ -110,11 +125,13 @@ class _Pickler(pickle.Pickler):
         self._shareable = shareable
         self.tensors: list[Tensor] = []
         self.shared: dict[int, int] = {}
+        self.places: dict[int, int] = {}
+        """By the ids of the originals."""
 
     def persistent_id(self, value: Any) -> tuple[int, str] | None:
         if type(value) is not Tensor or value.layout != torch.strided or value.is_quantized:
             return None
-        place = len(self.tensors)
+        place = self.places[id(value)] = len(self.tensors)
         if value.is_cpu and value.is_contiguous() and value.numel() and value.data_ptr() in self._shareable:
             self.shared[place] = value._version
         self.tensors.append(value if place in self.shared else _on_host(value))
@@ -133,6 +150,14 @@ class _Unpickler(pickle.Unpickler):
 
 def _on_host(tensor: Tensor) -> Tensor:
     return tensor.to("cpu", copy=True, memory_format=torch.contiguous_format)
+
+
+def _place_for(shape: torch.Size, dtype: torch.dtype, own: Tensor | None) -> Tensor:
+    """The memory of the receiver's own parameter if that fits, otherwise new memory."""
+    is_plain = own is not None and type(own) is Parameter and own.is_cpu and own.layout == torch.strided
+    if own is not None and is_plain and (own.shape, own.dtype) == (shape, dtype) and own.is_contiguous():
+        return own.detach()
+    return torch.empty(shape, dtype=dtype, device="cpu")
 
 
 def _as_bytes(tensor: Tensor) -> Tensor:

@@ -36,6 +36,8 @@ Arguments = ParamSpec("Arguments")
 Result = TypeVar("Result")
 END_WAIT_S = 30.0
 """How long a worker whose collective has failed waits for the end of its round. If it does not come, the failure is this worker's."""
+PROMPT_END_S = 0.2
+"""After a kill the end comes within this time. Copying the state meanwhile would delay the offer, and so the next world."""
 ABORT_INTERVAL_S = 0.1
 _HAS_CALLED = threading.Event()
 """Set at the first call of a decorated function in a job."""
@@ -131,17 +133,17 @@ class World:
 
     def is_ended_by(self, error: BaseException) -> bool:
         """Whether the function's exception is an effect of the world's end, and no failure of this worker."""
-        self._kept.end_loops()
         self._planned = isinstance(error, PlannedStop)
-        if not self._planned and (isinstance(error, KeyboardInterrupt | SystemExit) or not is_peer_failure(error)):
-            return False
+        by_peer = not isinstance(error, KeyboardInterrupt | SystemExit) and is_peer_failure(error)
+        if by_peer and not self._heard.is_set():
+            self._handover.collective_failed()
+        self._kept.end_loops()
         if self._planned:
             self._link.send(STOPPED)
-        elif not self._heard.is_set():
-            self._handover.collective_failed()
+        elif by_peer and not self._heard.wait(PROMPT_END_S):
             self._kept.keep()  # while the cluster is still finding out what has happened
             self._heard.wait(END_WAIT_S)
-        return self._planned or self._ended
+        return self._planned or (by_peer and self._ended)
 
     def move_on(self) -> None:
         """Offers the state, waits for the next world, and becomes a worker of it. Raises SystemExit if there is none."""

@@ -111,6 +111,6 @@ gc.disable()  # an old DDP must not depend on the luck of a collection
 kept_state.Copy.send = before("send", kept_state.Copy.send)
 dcp.save = before("save", dcp.save)
 atexit.register(at, "exit")
-dist.recv = before("receive", dist.recv)
+dist.irecv = before("receive", dist.irecv)
 OUTSIDE = build() if MODE == "stay-outside" else None
 (main if MODE == "save" else in_each_world(main))()

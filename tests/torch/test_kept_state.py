@@ -11,10 +11,11 @@ import pytest
 import torch
 
 from raftkv.errors import RaftKVError, RoundOverError
-from raftkv.torch import checkpoint, kept_state
+from raftkv.torch import checkpoint, kept_state, state_copy
 from raftkv.torch.agent_link import ADDRESS, WorkerLinks, connect_to_agent
 from raftkv.torch.kept_state import KeptState
 from raftkv.torch.state import state_dicts
+from raftkv.torch.state_copy import Copy
 
 
 @pytest.fixture
@@ -85,6 +86,10 @@ class Kept:
     def moment(self):
         return self.optimizer.state[self.model.weight]["exp_avg"]
 
+    def assert_restored(self):
+        for now, before in zip(state_dicts(self.state)["training"], self.values["training"], strict=True):
+            torch.testing.assert_close(now.get("state", now), before.get("state", before), rtol=0, atol=0)
+
     def step(self):
         self.model(torch.ones(2)).backward()
         self.optimizer.step()
@@ -106,8 +111,7 @@ def test_moments_are_copied_only_if_the_program_uses_its_optimizer_before_they_a
     assert kept.restore(run, old.state, None) is not None
     kept.watch(run, old.state)
     kept.unwatch()
-    for now, before in zip(state_dicts(old.state)["training"], old.values["training"], strict=True):
-        torch.testing.assert_close(now.get("state", now), before.get("state", before), rtol=0, atol=0)
+    old.assert_restored()
     assert (old.moment().data_ptr() != old.address) == is_copied
     assert not old.optimizer._optimizer_step_pre_hooks
 
@@ -119,6 +123,41 @@ def test_moments_that_the_program_has_changed_directly_are_not_restored(kept, ha
     old.step()
     assert kept.restore(run, old.state, SimpleNamespace(step=0)) is None
     assert "has changed the state of its optimizer" in capsys.readouterr().err
+
+
+def test_world_that_ends_between_the_loading_and_the_first_step_leaves_a_copy_of_its_own(kept, handover, run):
+    old = Kept(kept, handover, run)
+    kept.restore(run, old.state, None)
+    kept.keep()
+    old.step()
+    kept.begin_world(handover)
+    kept.restore(run, old.state, None)
+    old.assert_restored()
+
+
+def test_transfer_uses_the_memory_of_the_weights_that_fit_and_delivers_all_values(monkeypatch):
+    def build(seed):
+        torch.manual_seed(seed)
+        model = torch.nn.Sequential(torch.nn.Linear(64, 64), torch.nn.Linear(64, 64), torch.nn.BatchNorm1d(64))
+        model[1].weight = model[0].weight
+        model.transposed, model.empty = map(torch.nn.Parameter, (torch.randn(3, 2).T, torch.empty(0)))
+        return {"model": model, "alias": {"bias": model[0].bias.detach()}}
+
+    def receive(buffer, _rank):
+        buffer.copy_(wire.pop(0))
+        return Mock()
+
+    source, new, wire = build(1), build(2), []
+    monkeypatch.setattr(state_copy, "collective_device", lambda: torch.device("cpu"))
+    monkeypatch.setattr(torch.distributed, "send", lambda sent, _rank: wire.append(sent))
+    monkeypatch.setattr(torch.distributed, "send_object_list", torch.distributed.send)
+    monkeypatch.setattr(torch.distributed, "recv_object_list", lambda into, _rank: into.__setitem__(slice(None), wire.pop(0)))
+    monkeypatch.setattr(torch.distributed, "irecv", receive)
+    Copy.of(None, state_dicts(source), source, ()).send(1)
+    values = Copy.receive(None, 0, new).values()
+    torch.testing.assert_close(values, state_dicts(source), rtol=0, atol=0)
+    assert values["model"]["0.weight"].data_ptr() == new["model"][0].weight.data_ptr()
+    assert values["alias"]["bias"].data_ptr() != new["model"][0].bias.data_ptr()
 
 
 def test_model_that_a_world_has_loaded_may_begin_the_next_training_of_the_program(kept, handover, run):
