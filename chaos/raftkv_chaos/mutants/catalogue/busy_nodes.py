@@ -98,6 +98,7 @@ MUTANTS = (
         "TcpTransport.send_snapshot",
         "allow_closed_window(writer.transport)",
         "pass",
+        ("tests:tests/server/peer/test_silent_links.py", "load"),
     ),
     Mutant(
         "B8",

@@ -267,12 +267,21 @@ ANSWERS = (
     ),
     _one(
         "K13d",
-        "a descending range with a limit reads all of its rows",
+        "a descending range with a limit reads a whole slice of rows",
+        RANGES,
+        "_Selection.wanted",
+        "if self.passes is None else",
+        "if self.passes is None and not self.reverse else",
+        ("sim",),
+    ),
+    _one(
+        "K13e",
+        "a descending range with a limit at an old revision counts only the rows that it has read",
         RANGES,
         "_select",
         "max_rows=limit + 1 if limit and",
         "max_rows=limit + 1 if limit and order != RangeRequest.DESCEND and",
-        ("sim",),
+        ("tests:tests/server/state/mvcc", "api"),
     ),
     _one(
         "K13c",

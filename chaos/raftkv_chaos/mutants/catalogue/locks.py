@@ -225,5 +225,14 @@ MUTANTS = (
         "if self.retries.is_last(item.version - 1):",
         "if self.retries.is_last(0):",
     ),
+    _one(
+        "E21",
+        "a late client enters a running round of a double barrier",
+        "raftkv.recipes.barrier",
+        "DoubleBarrier._enter_round",
+        "txn([created_at(self._ready, 0)], [put(key",
+        "txn([], [put(key",
+        ("sim",),
+    ),
 )
 IMPOSSIBLE: tuple[Impossible, ...] = ()

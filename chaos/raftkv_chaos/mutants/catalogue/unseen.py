@@ -46,7 +46,7 @@ MUTANTS = (
     _one("U12", "a lease is renewed while its expiry is being committed",
          "raftkv.server.replica.leader.primary_lessor", "PrimaryLessor._renew_now",
          "if renewed.ending:", "if renewed.ending and not self._proposed:",
-         ("tests:tests/server/replica/test_leases.py", "all")),  # the simulator did not find it in five minutes
+         ("tests:tests/server/replica/test_leases.py", "swarm")),
     _one("U13", "a compare of a range holds if one key satisfies it",
          "raftkv.server.state.mvcc.txn", "_holds",
          "if not all(_holds_for(", "if not any(_holds_for("),
