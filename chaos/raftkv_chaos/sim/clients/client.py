@@ -59,8 +59,12 @@ class SimClient:
     def target(self) -> SimMachine:
         """Returns the node for the next request."""
         if self._target is None or self._target.retired or self.rng.random() < 0.02:
-            self._target = self.rng.choice(self.cluster.reachable())
+            self._target = self.any_node()
         return self._target
+
+    def any_node(self) -> SimMachine:
+        """Draws a node, which may not be running."""
+        return self.rng.choice(self.cluster.reachable())
 
     def switch_node(self) -> None:
         """Chooses another node for the next request."""

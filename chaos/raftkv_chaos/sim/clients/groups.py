@@ -14,6 +14,7 @@ from raftkv.pb import torchft as pb
 from raftkv_chaos.sim.calls import RefusedError, UnknownOutcomeError
 from raftkv_chaos.sim.clients.client import SimClient
 from raftkv_chaos.sim.knobs import TrainingTraffic
+from raftkv_chaos.sim.node import SimMachine
 
 SERVICE = "/torchft.LighthouseService/"
 JOB = "ft"
@@ -41,6 +42,11 @@ class ReplicaGroup(SimClient):
     def name(self) -> str:
         """The replica id."""
         return f"g{self.number}"
+
+    def any_node(self) -> SimMachine:
+        """In the drill all nodes are equally likely, because a swarm may favour those that never run."""
+        nodes = self.cluster.reachable()
+        return nodes[self.rng.randrange(len(nodes))] if self.calm else super().any_node()
 
     async def run(self) -> None:
         while self.busy and not await self._set_options():
@@ -82,7 +88,7 @@ class ReplicaGroup(SimClient):
         while True:
             with suppress(RequestError, RefusedError, UnknownOutcomeError):
                 await self.caller.call(
-                    self.rng.choice(self.cluster.reachable()),
+                    self.any_node(),
                     SERVICE + "Heartbeat",
                     request,
                     pb.LighthouseHeartbeatResponse,
