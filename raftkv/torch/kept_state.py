@@ -53,11 +53,11 @@ class KeptState:
         self._watched: _Watched | None = None
         self._sealed = False
         self._trained: list[weakref.ref[Any]] = []
-        """The objects that earlier worlds have trained, and that no training has loaded since."""
+        """The objects that earlier worlds have trained or begun to receive, and that no training has loaded since."""
         self._has_loaded = False
         """Whether a training of this world has got as far as its loop."""
         self._overwritten = False
-        """Whether DDP or a transfer may have copied the trained weights of another worker to this one, in a world that ended before that."""
+        """Whether DDP may have copied the trained weights of another worker to this one, in a world that ended before that."""
 
     def begin_world(self, handover: BlockingHandover) -> None:
         """Before the program's function is called."""
@@ -94,7 +94,7 @@ class KeptState:
         for place, rank in enumerate(lagging):
             source = sources[place % len(sources)]
             if rank == world_rank():
-                self._overwritten = True
+                self._trained += map(weakref.ref, _parts(state))
                 received = Copy.receive(best, source, state)
                 self._check_not_aborted()
                 self._copy = received

@@ -24,6 +24,9 @@ from raftkv.torch.agreement import collective_device
 from raftkv.torch.state import State, models_of, weights_in
 from raftkv.torch.whole_state import moments_of
 
+SAMPLED_VALUES = 64
+"""Of each shared tensor."""
+
 
 class Label(NamedTuple):
     """What a copy contains. Labels order as the cluster orders offers."""
@@ -39,6 +42,18 @@ class Label(NamedTuple):
     layout: int
 
 
+class _Mark(NamedTuple):
+    """Shows a write to a tensor. Its version counter does not count those through `.data`, or those of a collective."""
+
+    version: int
+    sample: list[int]
+
+    @classmethod
+    def of(cls, tensor: Tensor) -> "_Mark":
+        sample = tensor.view(-1)[:: max(1, tensor.numel() // SAMPLED_VALUES)]
+        return cls(tensor._version, _as_bytes(_on_host(sample)).tolist())
+
+
 @dataclass(slots=True, weakref_slot=True)
 class Copy:
     """A result of `state_dicts`, as a pickle whose tensors are kept beside it."""
@@ -46,10 +61,11 @@ class Copy:
     label: Label
     pickled: bytes
     tensors: list[Tensor]
+    """Each is contiguous, with its dimensions in the order that they had in memory."""
     weights: Mapping[int, tuple[str, str]]
-    """For the tensors of models, by their places: the model's key in the state, and their names in it."""
-    shared: dict[int, int] = field(default_factory=dict)
-    """The version counters of the tensors that an optimizer still has, by their places."""
+    """For the trained weights of models, by their places: the model's key in the state, and their names in it."""
+    shared: dict[int, _Mark] = field(default_factory=dict)
+    """For the tensors that an optimizer still has, by their places."""
 
     @classmethod
     def of(cls, label: Label, values: State, state: State, optimizers: Sequence[Optimizer]) -> "Copy":
@@ -58,7 +74,12 @@ class Copy:
         moments = {each.data_ptr() for optimizer in optimizers for each in moments_of(optimizer)}
         pickler = _Pickler(pickled := io.BytesIO(), moments)
         pickler.dump(values)
-        weights = {pickler.places[id(each)]: name for name, each in weights_in(state, values) if id(each) in pickler.places}
+        own = _plain_weights(state)
+        weights = {  # not those that `state_dict` has converted, because loading would convert them back in the receiver's copy
+            pickler.places[id(each)]: name
+            for name, each in weights_in(state, values)
+            if id(each) in pickler.places and name in own and own[name].is_set_to(each)
+        }
         copy = cls(label, pickled.getvalue(), pickler.tensors, weights, pickler.shared)
         for optimizer in optimizers if copy.shared else ():
             copy._unshare_before_use_of(optimizer)
@@ -67,7 +88,7 @@ class Copy:
     @property
     def is_intact(self) -> bool:
         """False if the program has written to a shared tensor without its optimizer."""
-        return all(self.tensors[place]._version == version for place, version in self.shared.items())
+        return all(_Mark.of(self.tensors[place]) == mark for place, mark in self.shared.items())
 
     def values(self) -> State:
         """For loading, after which the optimizers have these tensors. One that was on an accelerator goes to this worker's current one."""
@@ -88,11 +109,11 @@ class Copy:
 
     @classmethod
     def receive(cls, label: Label, rank: int, state: State) -> "Copy":
-        """From a worker that calls `send`. It may overwrite the weights of `state`, also if it fails."""
+        """From a worker that calls `send`. It may overwrite the trained weights of `state`, also if it fails."""
         header: list[Any] = [None, None, None]
         dist.recv_object_list(header, rank)
         pickled, kinds, weights = header
-        own = {(key, name): each for key, model in models_of(state).items() for name, each in model.named_parameters()}
+        own = _plain_weights(state)
         tensors = [_place_for(shape, dtype, own.get(weights.get(place))) for place, (shape, dtype) in enumerate(kinds)]
         buffers = [_as_bytes(each) for each in tensors if each.numel()]
         for buffer, following in pairwise([*buffers, None]):
@@ -111,7 +132,7 @@ class Copy:
         def unshare(*_: object) -> None:
             if (copy := reference()) is not None and copy.is_intact:
                 while copy.shared:
-                    place, _version = copy.shared.popitem()
+                    place, _mark = copy.shared.popitem()
                     copy.tensors[place] = _on_host(copy.tensors[place])
 
         for hook in (optimizer.register_step_pre_hook(unshare), optimizer.register_state_dict_pre_hook(unshare)):
@@ -124,18 +145,22 @@ class _Pickler(pickle.Pickler):
         super().__init__(file)
         self._shareable = shareable
         self.tensors: list[Tensor] = []
-        self.shared: dict[int, int] = {}
+        self.shared: dict[int, _Mark] = {}
         self.places: dict[int, int] = {}
         """By the ids of the originals."""
 
-    def persistent_id(self, value: Any) -> tuple[int, str] | None:
+    def persistent_id(self, value: Any) -> tuple[int, str, list[int]] | None:
         if type(value) is not Tensor or value.layout != torch.strided or value.is_quantized:
             return None
         place = self.places[id(value)] = len(self.tensors)
+        order = [*range(value.dim())]
+        if not value.is_contiguous():  # fused optimizers on the CPU assume, unchecked, that moments lie as their parameters do
+            order.sort(key=value.stride, reverse=True)
+            value = value.permute(order)
         if value.is_cpu and value.is_contiguous() and value.numel() and value.data_ptr() in self._shareable:
-            self.shared[place] = value._version
+            self.shared[place] = _Mark.of(value)
         self.tensors.append(value if place in self.shared else _on_host(value))
-        return place, value.device.type
+        return place, value.device.type, order
 
 
 class _Unpickler(pickle.Unpickler):
@@ -143,19 +168,32 @@ class _Unpickler(pickle.Unpickler):
         super().__init__(io.BytesIO(copy.pickled))
         self._tensors = copy.tensors
 
-    def persistent_load(self, reference: tuple[int, str]) -> Tensor:
-        place, device_type = reference
-        return self._tensors[place].to(device_type)
+    def persistent_load(self, reference: tuple[int, str, list[int]]) -> Tensor:
+        place, device_type, order = reference
+        return self._tensors[place].to(device_type).permute([*map(order.index, range(len(order)))])
 
 
 def _on_host(tensor: Tensor) -> Tensor:
     return tensor.to("cpu", copy=True, memory_format=torch.contiguous_format)
 
 
+def _plain_weights(state: State) -> dict[tuple[str, str], Tensor]:
+    """The parameters that a transfer may overwrite, by the model's key and their names.
+
+    The program may rely on a frozen one before it has loaded a state, so an interrupted transfer must leave that as it was.
+    """
+    return {
+        (key, name): each
+        for key, model in models_of(state).items()
+        for name, each in model.named_parameters()
+        if type(each) is Parameter and each.requires_grad and each.is_cpu
+        if each.layout == torch.strided and each.is_contiguous()
+    }
+
+
 def _place_for(shape: torch.Size, dtype: torch.dtype, own: Tensor | None) -> Tensor:
     """The memory of the receiver's own parameter if that fits, otherwise new memory."""
-    is_plain = own is not None and type(own) is Parameter and own.is_cpu and own.layout == torch.strided
-    if own is not None and is_plain and (own.shape, own.dtype) == (shape, dtype) and own.is_contiguous():
+    if own is not None and (own.shape, own.dtype) == (shape, dtype):
         return own.detach()
     return torch.empty(shape, dtype=dtype, device="cpu")
 

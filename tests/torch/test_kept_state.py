@@ -14,8 +14,8 @@ from raftkv.errors import RaftKVError, RoundOverError
 from raftkv.torch import checkpoint, kept_state, state_copy
 from raftkv.torch.agent_link import ADDRESS, WorkerLinks, connect_to_agent
 from raftkv.torch.kept_state import KeptState
-from raftkv.torch.state import state_dicts
-from raftkv.torch.state_copy import Copy
+from raftkv.torch.state import load_state_dicts, state_dicts
+from raftkv.torch.state_copy import Copy, Label
 
 
 @pytest.fixture
@@ -116,10 +116,13 @@ def test_moments_are_copied_only_if_the_program_uses_its_optimizer_before_they_a
     assert not old.optimizer._optimizer_step_pre_hooks
 
 
-def test_moments_that_the_program_has_changed_directly_are_not_restored(kept, handover, run, capsys, monkeypatch):
+@pytest.mark.parametrize("through_data", [False, True])
+def test_moments_that_the_program_has_changed_directly_are_not_restored(
+    kept, handover, run, capsys, *, monkeypatch, through_data
+):
     monkeypatch.setenv("RANK", "0")
     old = Kept(kept, handover, run)
-    old.moment().zero_()
+    (old.moment().data if through_data else old.moment()).zero_()
     old.step()
     assert kept.restore(run, old.state, SimpleNamespace(step=0)) is None
     assert "has changed the state of its optimizer" in capsys.readouterr().err
@@ -135,7 +138,26 @@ def test_world_that_ends_between_the_loading_and_the_first_step_leaves_a_copy_of
     old.assert_restored()
 
 
-def test_transfer_uses_the_memory_of_the_weights_that_fit_and_delivers_all_values(monkeypatch):
+@pytest.fixture
+def wire(monkeypatch):
+    """What has been sent, and not received yet."""
+
+    def receive(buffer, _rank):
+        if not wire:
+            raise torch.distributed.DistError("the sender has died")
+        buffer.copy_(wire.pop(0))
+        return Mock()
+
+    wire = []
+    monkeypatch.setattr(state_copy, "collective_device", lambda: torch.device("cpu"))
+    monkeypatch.setattr(torch.distributed, "send", lambda sent, _rank: wire.append(sent))
+    monkeypatch.setattr(torch.distributed, "send_object_list", torch.distributed.send)
+    monkeypatch.setattr(torch.distributed, "recv_object_list", lambda into, _rank: into.__setitem__(slice(None), wire.pop(0)))
+    monkeypatch.setattr(torch.distributed, "irecv", receive)
+    return wire
+
+
+def test_transfer_uses_the_memory_of_the_weights_that_fit_and_delivers_all_values(wire):
     def build(seed):
         torch.manual_seed(seed)
         model = torch.nn.Sequential(torch.nn.Linear(64, 64), torch.nn.Linear(64, 64), torch.nn.BatchNorm1d(64))
@@ -143,21 +165,73 @@ def test_transfer_uses_the_memory_of_the_weights_that_fit_and_delivers_all_value
         model.transposed, model.empty = map(torch.nn.Parameter, (torch.randn(3, 2).T, torch.empty(0)))
         return {"model": model, "alias": {"bias": model[0].bias.detach()}}
 
-    def receive(buffer, _rank):
-        buffer.copy_(wire.pop(0))
-        return Mock()
-
-    source, new, wire = build(1), build(2), []
-    monkeypatch.setattr(state_copy, "collective_device", lambda: torch.device("cpu"))
-    monkeypatch.setattr(torch.distributed, "send", lambda sent, _rank: wire.append(sent))
-    monkeypatch.setattr(torch.distributed, "send_object_list", torch.distributed.send)
-    monkeypatch.setattr(torch.distributed, "recv_object_list", lambda into, _rank: into.__setitem__(slice(None), wire.pop(0)))
-    monkeypatch.setattr(torch.distributed, "irecv", receive)
+    source, new = build(1), build(2)
     Copy.of(None, state_dicts(source), source, ()).send(1)
     values = Copy.receive(None, 0, new).values()
     torch.testing.assert_close(values, state_dicts(source), rtol=0, atol=0)
     assert values["model"]["0.weight"].data_ptr() == new["model"][0].weight.data_ptr()
     assert values["alias"]["bias"].data_ptr() != new["model"][0].bias.data_ptr()
+
+
+def test_fused_optimizer_goes_on_exactly_with_weights_whose_channels_are_last(wire):
+    def build():
+        model = torch.nn.Conv2d(2, 3, 4).to(memory_format=torch.channels_last)
+        return checkpoint.state_of(model, torch.optim.Adam(model.parameters(), fused=True))
+
+    def step(state):
+        model, optimizer = state["training"].both
+        optimizer.zero_grad()
+        model(torch.arange(32.0).view(1, 2, 4, 4)).square().sum().backward()
+        optimizer.step()
+        return model.weight
+
+    step(source := build())
+    Copy.of(None, state_dicts(source), source, ()).send(1)
+    load_state_dicts(new := build(), Copy.receive(None, 0, new).values())
+    assert step(new).equal(step(source))
+
+
+def test_received_copy_stays_as_it_was_sent_if_the_model_converts_its_weights_while_loading(wire):
+    def negate(_model, values, *_):
+        values["weight"] = -values["weight"]
+
+    source, new = ({"model": torch.nn.Linear(2, 1)} for _ in range(2))
+    source["model"].register_state_dict_post_hook(negate)
+    new["model"].register_load_state_dict_pre_hook(negate)
+    Copy.of(None, state_dicts(source), source, ()).send(1)
+    received = Copy.receive(None, 0, new)
+    load_state_dicts(new, received.values())
+    torch.testing.assert_close(received.cloned().values(), state_dicts(source), rtol=0, atol=0)
+
+
+def test_interrupted_transfer_leaves_frozen_weights_alone(wire):
+    source, new = ({"model": torch.nn.Linear(2, 1).requires_grad_(False)} for _ in range(2))
+    before = copy.deepcopy(state_dicts(new))
+    Copy.of(None, state_dicts(source), source, ()).send(1)
+    wire.pop()
+    with pytest.raises(torch.distributed.DistError):
+        Copy.receive(None, 0, new)
+    torch.testing.assert_close(state_dicts(new), before, rtol=0, atol=0)
+
+
+def test_model_of_an_interrupted_transfer_does_not_start_from_nothing_after_an_earlier_training(
+    kept, handover, run, wire, monkeypatch
+):
+    source, new = new_state(), new_state()
+    label = Label(1, 5, 5, ("folder", "1"), 2, kept_state._layout(source))
+    Copy.of(label, state_dicts(source), source, ()).send(0)
+    wire.pop()
+    with monkeypatch.context() as patch:
+        patch.setattr(kept_state, "_gathered", lambda mine: [mine, (label, label.layout, True)])
+        patch.setattr(kept_state, "world_rank", lambda: 0)
+        with pytest.raises(torch.distributed.DistError):
+            kept.restore(run, new, None)
+    kept.keep()
+    kept.begin_world(handover)
+    kept.watch(run, new_state())
+    kept.unwatch()
+    with pytest.raises(RaftKVError, match="must start from nothing"):
+        kept.restore(run, new, None)
 
 
 def test_model_that_a_world_has_loaded_may_begin_the_next_training_of_the_program(kept, handover, run):
