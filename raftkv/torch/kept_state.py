@@ -58,6 +58,8 @@ class KeptState:
         """Whether a training of this world has got as far as its loop."""
         self._overwritten = False
         """Whether DDP may have copied the trained weights of another worker to this one, in a world that ended before that."""
+        self._continued_later: set[tuple[str, str]] = set()
+        """The same for later trainings of the program: survivors have had their states, and this worker has not loaded them yet."""
 
     def begin_world(self, handover: BlockingHandover) -> None:
         """Before the program's function is called."""
@@ -70,10 +72,12 @@ class KeptState:
             RaftKVError: There is neither, and a worker may have weights that an earlier world has trained.
         """
         self._drop_if_changed()
-        mine = self._counting_label(), _layout(state), self._is_trained(state)
+        training = run.training.folder, run.training.name
+        mine = self._counting_label(), _layout(state), self._is_trained(state) or training in self._continued_later
         labels, layouts, trained = zip(*_gathered(mine), strict=True)
         best: Label | None = max(filter(None, labels), default=None)
-        if best is not None and best.training != (run.training.folder, run.training.name):
+        if best is not None and best.training != training:
+            self._continued_later.add(best.training)
             best = None  # the copies are those of a later training of the program
         elif best is not None and set(layouts) != {best.layout}:
             log("WARNING: the workers have different states, so none can get that of a survivor")
@@ -121,6 +125,7 @@ class KeptState:
         whole = WholeState(partial(self._capture, state), holders_of(state))
         token, first, workers, layout = run.client.job().place.token, run.first_job_step, world_size(), _layout(state)
         training = run.training.folder, run.training.name
+        self._continued_later.discard(training)
         self._watched = _Watched(whole, state, parts, lambda step: Label(token, first + step, step, training, workers, layout))
         if len(set(_gathered(0 if whole.obstacle else _checksum(keys_of(state_dicts(state)))))) > 1:
             if self._restored and self._copy is not None and self._copy.label.workers == 1:

@@ -234,6 +234,25 @@ def test_model_of_an_interrupted_transfer_does_not_start_from_nothing_after_an_e
         kept.restore(run, new, None)
 
 
+def test_later_training_does_not_start_from_nothing_if_its_survivors_die_before_it_is_restored(
+    kept, handover, run, monkeypatch
+):
+    """DDP may have copied their weights by then."""
+    survivor = Label(1, 5, 5, ("folder", "2"), 2, 0), 0, False
+    with monkeypatch.context() as patch:
+        patch.setattr(kept_state, "_gathered", lambda mine: [mine, survivor])
+        assert kept.restore(run, new_state(), SimpleNamespace(step=9)) is None
+    kept.watch(run, new_state())
+    kept.unwatch()
+    kept.keep()
+    kept.begin_world(handover)
+    kept.watch(run, new_state())
+    kept.unwatch()
+    run.training.name = "2"
+    with pytest.raises(RaftKVError, match="must start from nothing"):
+        kept.restore(run, new_state(), None)
+
+
 def test_model_that_a_world_has_loaded_may_begin_the_next_training_of_the_program(kept, handover, run):
     state = new_state()
     kept.watch(run, state)
