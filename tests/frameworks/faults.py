@@ -126,8 +126,8 @@ class Nodes(Job):
     def __exit__(self, *_):
         self._blocks.close()
 
-    def world(self, fault=None, *, before_report=lambda: None, **options):
-        """One round. `before_report` runs between the first failure of a worker and its report."""
+    def world(self, fault=None, *, before_report=lambda: None, before_stop=lambda: None, **options):
+        """One round. `before_report` runs between the first failure of a worker and its report, `before_stop` after the handover."""
         log, events, size = self.folder / "log", self.folder / "events", len(self._nodes)
         log.write_text("")
         events.write_text("")
@@ -147,6 +147,7 @@ class Nodes(Job):
                 processes[-1].start()
             with ThreadPoolExecutor(size) as threads:
                 list(threads.map(lambda *each: self._supervise(*each, once), self._nodes, processes))
+            before_stop()
         finally:
             for process in processes:
                 process.kill()
@@ -156,7 +157,7 @@ class Nodes(Job):
         )
 
     def wait_for_all(self):
-        """For `before_report`. A worker that took itself for a survivor would wait longer."""
+        """For `before_report` or `before_stop`. A worker that took itself for a survivor would wait longer."""
         for process in self._processes:
             process.join(ROUND_END_WAIT_S / 2)
             assert process.exitcode is not None

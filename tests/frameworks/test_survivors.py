@@ -62,7 +62,8 @@ def test_a_world_of_another_size_goes_on_from_the_survivor_s_step(endpoints, tmp
     options = SURVIVING | {"global_batch": 8, "adam": False}
     calm = Job(endpoints, tmp_path / "calm", program, **options).run(2)
     with Nodes(endpoints, tmp_path / "shaken", program, nodes=2, **options) as job:
-        first = job.world(Fault(3, "forward"))
+        # Without the cluster's record, only the survivor's last write to its manifest shows that the checkpoint was accepted.
+        first = job.world(Fault(3, "forward"), before_stop=job.wait_for_all)
     job.forget()
     second = job.run(3)
     assert "resuming after step 3 from" in second.output, first.output
