@@ -111,7 +111,7 @@ async def _drill_trainers(trainers: Sequence[Trainer], traffic: TrainingTraffic,
     while True:  # the last faults may still end a world
         await _until(lambda: len(tokens()) == size and len(set(tokens())) == 1, lambda: f"no world of {size}: {statuses()}")
         world = tokens()
-        await asyncio.sleep(TTL_S if traffic.outage_s else 0.5)
+        await asyncio.sleep(TTL_S)
         if tokens() != world:
             continue
         member = next(each for each in trainers if each.endless_world)
