@@ -219,6 +219,22 @@ def test_prev_kv_is_the_value_before_the_revision() -> None:
         assert not events[0].HasField("prev_kv")
 
 
+@pytest.mark.interpreted
+@pytest.mark.parametrize("wishes", [(False, True), (True, False)])
+def test_watches_that_catch_up_together_get_prev_kv_as_each_has_asked(wishes, monkeypatch) -> None:
+    monkeypatch.setattr("raftkv.server.watch.recent_events.MAX_EVENTS", 0)  # so the events are read from the store
+    rig = Rig()
+    for value in (b"1", b"2"):
+        rig.turn(put(b"a", value))
+    client = rig.client()
+    client.watch(b"b", start_revision=3)  # its scan begins at once, so the others share the next one
+    watches = {client.watch(b"a", prev_kv=wish, start_revision=3): wish for wish in wishes}
+    rig.settle([client])
+    for watch_id, wish in watches.items():
+        (event,) = [event for response in client.of(watch_id) for event in response.events]
+        assert event.prev_kv.value == (b"1" if wish else b"")
+
+
 def test_compacted_prev_kv_is_omitted() -> None:
     rig = Rig()
     for value in (b"1", b"2"):

@@ -310,6 +310,7 @@ MUTANTS = (
         "Handovers._answer",
         "request.origin or request.token",
         "request.token",
+        ("tests:tests/server/state/jobs/test_handovers.py", *SIM),
     ),
     _one(
         "J33",

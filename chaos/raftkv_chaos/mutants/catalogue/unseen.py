@@ -65,7 +65,7 @@ MUTANTS = (
          "event.revision > catch_up_group.position", "event.revision >= catch_up_group.position"),
     _one("U18", "the first watcher of a scan decides for all about the previous value",
          "raftkv.server.watch.catch_up", "CatchUp._selector",
-         "needed = False", "return False"),
+         "needed = False", "return False", ("tests:tests/server/watch/test_hub.py", "swarm")),
     _one("U19", "a transaction that only reads and has no compares is served locally",
          "raftkv.server.rpc.kv", "KVService._read_txn",
          "serializable=is_serializable(request)", "serializable=is_serializable(request) or not request.compare"),
