@@ -20,7 +20,7 @@ up: $(VENV)/.run $(if $(NATIVE),native)  ## a cluster of three members on this m
 help:  ## this list
 	@awk -F ':.*  ## ' '/^[a-z][a-z-]*:.*  ## / { printf "make %-16s %s\n", $$1, $$2 }' Makefile
 
-test: lint contracts  ## everything that must pass before a change lands
+test: lint contracts  ## the linter, the types and the product's tests; .ci/run runs these and the longer ones
 	$(MAKE) --no-print-directory --jobs=2 types unit
 
 lint: $(VENV)/.dev
@@ -45,12 +45,16 @@ PYTEST = $(SCRATCH) $(BIN)/pytest -n $(JOBS) --dist worksteal --durations=10
 # $(call pytest_on,FOLDER): with the packages of a folder in place of the checkout's, also in the processes that tests start.
 pytest_on = PYTHONSAFEPATH=1 PYTHONPATH=$1 $(PYTEST) -o pythonpath="$1 ."
 
-CHAOS_TESTS = tests/chaos tests/mutants/test_hunt.py tests/sim
+CHAOS_TESTS = tests/chaos tests/jepsen tests/mutants/test_hunt.py tests/sim
+MANUAL_TESTS = tests/benchmarks tests/deploy tests/docs tests/examples tests/packaging
 unit: $(VENV)/.dev $(VENV)/clients/.done
-	$(PYTEST) $(addprefix --ignore ,$(CHAOS_TESTS))
+	$(PYTEST) $(addprefix --ignore ,$(CHAOS_TESTS) $(MANUAL_TESTS))
 
 test-chaos: $(VENV)/.dev $(VENV)/clients/.done  ## the simulator's faults and checks, live runs, and the search for planted bugs
 	$(PYTEST) $(CHAOS_TESTS)
+
+test-manual: $(VENV)/.dev $(VENV)/clients/.done  ## what the manual describes: its programs, the examples, deployments, packages and benchmarks
+	$(PYTEST) $(MANUAL_TESTS)
 
 test-grpcio: $(VENV)/.dev  ## the client's tests on its other transport
 	RAFTKV_TRANSPORT=grpcio $(PYTEST) tests/client
@@ -71,7 +75,7 @@ compilable: $(VENV)/.dev  ## whether mypyc takes the hot path; `make native` com
 	$(BIN)/python hatch_build.py --check
 
 test-all: lint types contracts  ## the same with every campaign in its full length, then each environment and every planted bug (hours)
-	RAFTKV_CAMPAIGNS=full $(MAKE) unit test-chaos PYTEST_ADDOPTS=--timeout=1800
+	RAFTKV_CAMPAIGNS=full $(MAKE) unit test-chaos test-manual PYTEST_ADDOPTS=--timeout=1800
 	RAFTKV_CAMPAIGNS=full $(MAKE) test-torch
 	$(MAKE) test-released test-site test-client test-grpcio test-wheel test-lowest test-oldest-torch test-torchft test-frameworks test-jax test-ui applications mutants
 
@@ -220,7 +224,7 @@ test-lowest:  ## the last commit from its git URL, with the lowest version of ea
 # The newest for which rocksdict has wheels. conda-forge has it: micromamba create -p FOLDER -c conda-forge python=3.14
 NEWEST_PYTHON ?= python3.14
 test-newest:  ## both builds on the newest Python, with the newest version of each dependency
-	$(MAKE) unit test-chaos test-installed test-wheel PYTHON=$(NEWEST_PYTHON) CLIENTS_PYTHON=$(PYTHON) VENV=build/newest/venv DIST=build/newest/dist
+	$(MAKE) unit test-chaos test-manual test-installed test-wheel PYTHON=$(NEWEST_PYTHON) CLIENTS_PYTHON=$(PYTHON) VENV=build/newest/venv DIST=build/newest/dist
 
 MUTANT_JOBS ?= 4
 mutants: $(VENV)/.dev  ## every planted bug of the catalogue, and what found it (an hour on 4 cores): build/mutants.md
