@@ -29,6 +29,7 @@ from raftkv.errors import ConfigError
 from raftkv.torch.agreement import ALONE, any_worker, from_first_worker
 from raftkv.torch.async_saves import AsyncSaves, copied, group_for_saves
 from raftkv.torch.kept_state import KEPT
+from raftkv.torch.loading import load_checkpoint
 from raftkv.torch.records import find_checkpoint, read_record, record_checkpoint
 from raftkv.torch.sampler import ElasticSampler, world_rank, world_size
 from raftkv.torch.state import ModelAndOptimizer, State, as_checkpoint, holders_of, keys_of, state_dicts
@@ -59,9 +60,9 @@ _BY_HAND = -1
 
 
 def state_of(model: Module, optimizer: Optimizer, **others: Any) -> State:
-    """The state of a training; `others`: a scheduler and the like.
+    """The state of a training; `others`: a scheduler, a second optimizer, and the like.
 
-    torch loads only what a state already has, so the plain `state_dict` of a new optimizer would lose its moments.
+    The model and the optimizer are saved under the names of the parameters, which are the same with and without DDP or FSDP.
     """
     return {"training": ModelAndOptimizer(model, optimizer), **others}
 
@@ -108,7 +109,7 @@ def load(state: State, *, folder: Folder | None = None, resume_from: str | None 
         return 0
     if folder is None and program.loads > 1:
         log("WARNING: this is the job's latest checkpoint. If the program has begun another training, pass its folder= to load")
-    dcp.load(state, checkpoint_id=choice.usable[0].location, **options)
+    load_checkpoint(state, choice.usable[0].location, **options)
     return choice.usable[0].step
 
 
@@ -226,7 +227,7 @@ class _Training:
             self._check(Progress(kept.workers))
         elif saved is not None:
             self._check(saved.progress)
-            dcp.load(self._state, checkpoint_id=saved.location)
+            load_checkpoint(self._state, saved.location)
         if self.sampler is not None and self.sampler.split.placeholders:
             log(self.sampler.split.describe())
         run.section(None)

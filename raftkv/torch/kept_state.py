@@ -24,7 +24,7 @@ from raftkv.client.jobs.blocking import BlockingHandover
 from raftkv.client.jobs.worker import place_from
 from raftkv.errors import RaftKVError, RoundOverError
 from raftkv.torch.sampler import world_rank, world_size
-from raftkv.torch.state import State, holders_of, keys_of, load_state_dicts, state_dicts
+from raftkv.torch.state import State, holders_of, keys_of, load_state_dicts, parts_of, state_dicts
 from raftkv.torch.state_copy import Copy, Label
 from raftkv.torch.training import TrainingRun, log
 from raftkv.torch.whole_state import NotWholeError, WholeState
@@ -245,9 +245,7 @@ def _parts(state: State) -> list[object]:
     The program may build a wrapper in each world around parts that it keeps.
     """
     holders = holders_of(state)
-    attributes = [each for holder in holders for each in getattr(holder, "__dict__", {}).values()]
-    listed = [each for attribute in attributes if isinstance(attribute, list | tuple) for each in attribute]
-    owners = [each for each in (*holders, *attributes, *listed) if isinstance(each, Module | Optimizer)]
+    owners = parts_of(holders, Module | Optimizer)
     return [*holders, *(each for owner in owners for each in _parameters(owner) if each.requires_grad)]
 
 

@@ -49,7 +49,16 @@ def holders_of(state: object) -> list[object]:
         return [*state.both]
     if isinstance(state, dict):
         return [holder for value in state.values() for holder in holders_of(value)]
+    if isinstance(state, list | tuple) and not isinstance(state, Stateful):  # its tensors may be a history, which grows
+        return [holder for value in state for holder in holders_of(value) if isinstance(holder, Stateful)]
     return [state] if type(state).__weakrefoffset__ else []
+
+
+def parts_of(holders: list[object], kind: Any) -> list[Any]:
+    """The objects of a class among these, their attributes, and the items of those."""
+    attributes = [each for holder in holders for each in getattr(holder, "__dict__", {}).values()]
+    listed = [each for attribute in attributes if isinstance(attribute, list | tuple) for each in attribute]
+    return [*{id(each): each for each in (*holders, *attributes, *listed) if isinstance(each, kind)}.values()]
 
 
 def models_of(state: State) -> dict[str, Module]:
@@ -95,12 +104,30 @@ def load_state_dicts(state: State, values: State) -> None:
                 each.load_state_dict(value)
         elif isinstance(holder, Stateful) and not isinstance(values[key], Stateful):
             holder.load_state_dict(values[key])
-        elif isinstance(holder, torch.Tensor):
-            holder.detach().copy_(values[key])
-        elif isinstance(holder, dict) and holder.keys() == values[key].keys():
-            load_state_dicts(holder, values[key])
         else:
-            state[key] = values[key]
+            state[key] = filled(holder, values[key])
+
+
+def filled(own: Any, loaded: Any) -> Any:
+    """Moves the values of a copy into the objects and tensors of `own`, because the program refers to those. Returns what to keep."""
+    if own is loaded:
+        return own
+    if isinstance(own, ModelAndOptimizer):
+        filled(own.both, loaded.both)
+    elif isinstance(own, Stateful) and isinstance(loaded, Stateful):
+        own.load_state_dict(loaded.state_dict())
+    elif isinstance(own, torch.Tensor) and isinstance(loaded, torch.Tensor) and own.shape == loaded.shape and not own.is_meta:
+        own.detach().copy_(loaded)
+    elif isinstance(own, dict) and isinstance(loaded, dict):
+        values = {key: filled(own.get(key), each) for key, each in loaded.items()}
+        own.clear()
+        for key, each in values.items():  # a Counter's `update` adds
+            own[key] = each
+    elif type(own) in {list, tuple} and type(loaded) is type(own) and len(own) == len(loaded):
+        return type(own)(map(filled, own, loaded))
+    else:
+        return loaded
+    return own
 
 
 def as_checkpoint(state: State, values: State) -> State:

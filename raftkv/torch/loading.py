@@ -1,0 +1,138 @@
+"""Loads a checkpoint of torch.distributed.checkpoint into the objects of a state.
+
+torch fills the entries that the state has now. That is not enough to continue a training:
+
+    the state has                                  torch alone
+    a new optimizer                                loads no moments, or demands those of a parameter that never had a gradient
+    keys that are no strings, as in MultiStepLR    adds each again as a string, after which the next save fails
+    an object in a list or a dictionary            replaces it by a copy, which the program does not use
+"""
+
+import copy
+import io
+from collections import defaultdict
+from collections.abc import Iterator, Mapping
+from contextlib import ExitStack
+from typing import Any
+
+import torch
+import torch.distributed.checkpoint as dcp
+from torch import Tensor
+from torch.distributed.checkpoint._traverse import set_element
+from torch.distributed.checkpoint.stateful import Stateful
+from torch.optim import Optimizer
+
+from raftkv.torch.state import State, filled, holders_of, parts_of
+from raftkv.torch.training import log
+
+Keys = tuple[str | int, ...]
+"""The path to an entry. torch writes the keys of dictionaries as strings, so only the indices of lists are integers."""
+
+
+def load_checkpoint(state: State, location: str, **options: Any) -> None:
+    """A collective call. `options` go to torch's `load`."""
+    loaded = {key: _in_new_containers(each) for key, each in state.items()}
+    with ExitStack() as afterwards:
+        planner = options.pop("planner", None) or _Planner(state, afterwards)
+        dcp.load(loaded, checkpoint_id=location, planner=planner, **options)
+    filled(state, loaded)
+
+
+def _in_new_containers(value: Any) -> Any:
+    """For torch, which removes the program's objects from the dictionaries and lists that it gets."""
+    if isinstance(value, dict) and not isinstance(value, Stateful):
+        copied = copy.copy(value)
+        for key, each in value.items():
+            copied[key] = _in_new_containers(each)
+        return copied
+    return [*map(_in_new_containers, value)] if type(value) is list else value
+
+
+class _Planner(dcp.DefaultLoadPlanner):
+    def __init__(self, state: State, afterwards: ExitStack) -> None:
+        super().__init__()
+        self._holders = {str(key): each for key, each in state.items()}
+        self._afterwards = afterwards
+        self._saved: dict[Keys, Any] = {}
+        """torch's descriptions of the checkpoint's entries."""
+
+    def set_up_planner(self, state_dict: State, metadata: Any = None, *args: Any, **options: Any) -> None:
+        paths = metadata.planner_data or {}
+        self._saved = {paths[name]: each for name, each in metadata.state_dict_metadata.items() if name in paths}
+        for path, values in _optimizer_dicts(state_dict, ()) if self._saved else ():
+            self._expect_saved_moments(path, values)
+        super().set_up_planner(state_dict, metadata, *args, **options)
+
+    def create_global_plan(self, plans: list[Any]) -> Any:
+        """Runs on the first worker, with the plans of all."""
+        paths = self.metadata.planner_data or {}
+        loaded = {*self.state_dict, *(item.storage_index.fqn for plan in plans for item in plan.items)}
+        if lost := sorted(name for name, path in paths.items() if name not in loaded and path[0] in self._holders):
+            log(
+                f"WARNING: {len(lost)} of the checkpoint's entries are not loaded, such as {lost[0]}, because the state does not"
+                " have them yet. Create them before the training begins"
+            )
+        return super().create_global_plan(plans)
+
+    def load_bytes(self, read_item: Any, value: io.BytesIO) -> None:
+        path = self.mappings[read_item.dest_index.fqn]
+        container = self.original_state_dict
+        for key in path[:-1]:
+            container = container[_own_key(container, key)]
+        container[_own_key(container, path[-1])] = torch.load(value, weights_only=False)
+
+    def _expect_saved_moments(self, path: Keys, values: State) -> None:
+        """Gives an optimizer's `state_dict` moments for exactly those parameters that have some in the checkpoint."""
+        saved: dict[object, dict[Keys, Any]] = defaultdict(dict)
+        prefix, depth = (*path, "state"), len(path) + 1
+        for keys, description in self._saved.items():
+            if keys[:depth] == prefix and len(keys) > depth + 1:
+                saved[keys[depth]][keys[depth + 1 :]] = description
+        moments = values["state"]
+        for name, parameter in self._parameters(path, values).items():
+            if str(name) not in saved:
+                is_trained = parameter is not None and parameter.requires_grad
+                if isinstance(moments.get(name), dict) or (saved and is_trained):
+                    moments[name] = {}  # `set_state_dict` demands an entry
+                continue
+            if not moments.get(name):
+                moments[name] = {}
+                for keys, description in saved[str(name)].items():
+                    set_element(moments[name], keys, _place_for(description, parameter))
+            if parameter is not None and not parameter.requires_grad:  # `set_state_dict` would skip it
+                self._afterwards.callback(parameter.requires_grad_().requires_grad_, False)
+
+    def _parameters(self, path: Keys, values: State) -> dict[object, Tensor | None]:
+        """By their names in an optimizer's `state_dict`. None: an object of the program hides the optimizer."""
+        names = [name for group in values["param_groups"] for name in group.get("params", ())]
+        optimizers = parts_of(holders_of(self._holders.get(str(path[0])) if path else None), Optimizer)
+        candidates = [[each for group in optimizer.param_groups for each in group["params"]] for optimizer in optimizers]
+        fitting = [each for each in candidates if len(each) == len(names)]
+        return dict(zip(names, fitting[0], strict=True)) if len(fitting) == 1 else dict.fromkeys(names)
+
+
+def _optimizer_dicts(values: Any, path: Keys) -> Iterator[tuple[Keys, State]]:
+    if isinstance(values, list):
+        for index, each in enumerate(values):
+            yield from _optimizer_dicts(each, (*path, index))
+    elif isinstance(values, dict):
+        if isinstance(values.get("state"), dict) and isinstance(values.get("param_groups"), list):
+            yield path, values
+        else:
+            for key, each in values.items():
+                yield from _optimizer_dicts(each, (*path, str(key)))
+
+
+def _place_for(description: Any, parameter: Tensor | None) -> Tensor | None:
+    """A moment is sharded, and lies in memory, as its parameter."""
+    if not isinstance(description, dcp.TensorStorageMetadata):
+        return None
+    if parameter is not None and parameter.dim() and parameter.shape == description.size:
+        return torch.empty_like(parameter, dtype=description.properties.dtype)
+    return torch.empty(description.size, dtype=description.properties.dtype, device="cpu")
+
+
+def _own_key(container: Any, key: str | int) -> Any:
+    if isinstance(container, Mapping) and key not in container:
+        return next(each for each in container if str(each) == key)
+    return key

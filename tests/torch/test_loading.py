@@ -1,0 +1,90 @@
+"""A new process that has got a state, from a checkpoint or from a survivor, trains as the old one would have."""
+
+import copy
+
+import pytest
+import torch
+import torch.distributed.checkpoint as dcp
+
+from raftkv.torch.checkpoint import _write_async, state_of
+from raftkv.torch.loading import load_checkpoint
+from raftkv.torch.state import load_state_dicts, state_dicts
+
+pytestmark = pytest.mark.filterwarnings("ignore:torch.distributed is", "ignore:TypedStorage")
+
+
+class Wrapper:
+    def __init__(self, *parts):
+        self.parts = parts
+
+    def state_dict(self):
+        return {"parts": [each.state_dict() for each in self.parts]}
+
+    def load_state_dict(self, state):
+        for each, values in zip(self.parts, state["parts"], strict=True):
+            each.load_state_dict(values)
+
+
+class Training:
+    def __init__(self, habit):
+        torch.manual_seed(0)
+        model = self.model = torch.nn.Conv2d(2, 3, 4).to(memory_format=torch.channels_last)
+        if habit == "unused parameter":
+            model.unused = torch.nn.Parameter(torch.ones(1))
+        model.bias.requires_grad_(habit != "frozen at first")
+        optimizer = self.optimizer = torch.optim.Adam(model.parameters(), 0.1, fused=True)
+        rate = self.rate = torch.optim.lr_scheduler.MultiStepLR(optimizer, [3] if habit == "integer keys" else [])
+        self.sums = [torch.zeros(3)]
+        self.state = {
+            "plain optimizer": {"model": model, "optimizer": optimizer},
+            "wrapper": {"all": Wrapper(model, optimizer)},
+            "list": {"all": [model, optimizer]},
+            "dictionary": {"generator": state_of(model, optimizer)},
+        }.get(habit, state_of(model, optimizer)) | {"rate": rate, "sums": self.sums}
+
+    def train(self):
+        self.model.requires_grad_()
+        for _ in range(2):
+            self.model(torch.arange(32.0).view(1, 2, 4, 4)).square().sum().backward()
+            self.optimizer.step()
+            self.optimizer.zero_grad()
+            self.rate.step()
+            self.sums[0] += self.model.bias.detach()
+        return [each.tolist() for each in (*self.model.parameters(), *self.sums)], self.rate.state_dict()
+
+
+@pytest.mark.parametrize("source", ["checkpoint", "background", "survivor"])
+@pytest.mark.parametrize(
+    "habit", ["plain optimizer", "wrapper", "list", "dictionary", "integer keys", "unused parameter", "frozen at first"]
+)
+def test_training_continues_exactly(tmp_path, capsys, habit, source):
+    old, new = Training(habit), Training(habit)
+    old.train()
+    if source == "checkpoint":
+        dcp.save(old.state, checkpoint_id=tmp_path)
+        load_checkpoint(new.state, str(tmp_path))
+    elif source == "background":
+        _write_async(old.state, str(tmp_path))()
+        load_checkpoint(new.state, str(tmp_path))
+    else:
+        load_state_dicts(new.state, copy.deepcopy(state_dicts(old.state)))
+    assert new.model.bias.requires_grad == (habit != "frozen at first")
+    assert new.train() == old.train()
+    assert "WARNING" not in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(("habit", "is_trained"), [("plain optimizer", False), ("unused parameter", True)])
+def test_survivor_goes_back_to_the_moments_of_a_checkpoint(tmp_path, habit, is_trained):
+    training = Training(habit)
+    if is_trained:
+        training.train()
+    dcp.save(training.state, checkpoint_id=tmp_path)
+    wanted = training.train()
+    load_checkpoint(training.state, str(tmp_path))
+    assert training.train() == wanted
+
+
+def test_entries_that_the_state_does_not_have_yet_are_reported(tmp_path, capsys):
+    dcp.save({"averages": {"weight": torch.ones(1)}, "step": 1, "unwanted": 1}, checkpoint_id=tmp_path)
+    load_checkpoint({"averages": {}, "step": 0}, str(tmp_path))
+    assert "1 of the checkpoint's entries are not loaded, such as averages.weight" in capsys.readouterr().err
