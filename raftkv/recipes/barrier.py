@@ -121,7 +121,7 @@ class DoubleBarrier(Cancellable):
                 await session.undo(delete_after(entering, session, key), error)
                 raise
             calls, limit = session.store, inf  # from here on it waits even while the cluster is unreachable
-            await session.run(self.name, changed(session.store, self._ready, b"", entered, DELETES))
+            await session.run(self.name, self._wait_until_empty(entered, calls, limit))
 
     async def leave(self, held: Held) -> None:
         """Returns when all clients of the round have left. Raises TimeoutError."""
@@ -134,7 +134,7 @@ class DoubleBarrier(Cancellable):
             self._unless_cancelled(),
             within(self._timeout, lambda: f"{self.name}: not all {self._count} clients have left"),
         ):
-            await self._wait_until_empty(began)
+            await self._wait_until_empty(began, self._sessions.calls, self._sessions.limit)
 
     async def __aenter__(self) -> Held:
         held = await self.enter()
@@ -147,17 +147,16 @@ class DoubleBarrier(Cancellable):
         await self.leave(self._blocks.leave(asyncio.current_task()))
 
     async def _enter_round(self, calls: UnaryKV, limit: float, lease: int, key: bytes) -> Position | int:
-        """Enters the next round. If the previous one has not ended yet, returns the revision at which this was found."""
-        request = txn([created_at(self._ready, 0)], [put(key, b"", lease)], [get(one(self._ready)), get(one(key))])
+        """Enters the next round. If the previous one has not ended yet, returns the revision at which it began."""
+        read = get(one(key))  # also after the put, because an earlier attempt may have created the key
+        request = txn([created_at(self._ready, 0)], [put(key, b"", lease), read], [get(one(self._ready)), read])
         while True:
             response = await retry_until_known(lambda: calls.txn(request), within=limit)
-            if response.succeeded:
-                return Position(key, response.header.revision)
             own = found(response, 1)
             if own is not None:
                 return Position(key, own.create_revision)
             if not await self._end_round(calls, limit):
-                return response.header.revision
+                return response.responses[0].response_range.kvs[0].create_revision
 
     async def _end_round(self, calls: UnaryKV, limit: float) -> bool:
         """Ends a round that no client is in any more."""
@@ -175,23 +174,23 @@ class DoubleBarrier(Cancellable):
     async def _wait_until_full(self, place: Position) -> int:
         """Returns the revision at which the round began, as soon as all clients have entered."""
         store = self._sessions.store
+        begin = txn([created_at(self._ready, 0), created_at(*place)], [put(self._ready, b"")])
         while True:
             response = await store.txn(txn([], [get(one(self._ready)), get(self._clients.all())]))
             ready, keys = (each.response_range.kvs for each in response.responses)
             inside = self._clients.members(keys)
-            if ready:
-                return ready[0].create_revision
             if not any(each.key == place.key and each.create_revision == place.revision for each in inside):
                 raise LostError(self.name, "its key was deleted while it waited")
+            if ready:
+                return ready[0].create_revision
             if len(inside) >= self._count:
-                await retry_until_known(lambda: store.txn(txn([created_at(self._ready, 0)], [put(self._ready, b"")])))
+                await retry_until_known(lambda: store.txn(begin))
             else:
-                await changed(store, self._ready, b"", place.revision, PUTS)
+                await changed(store, self._ready, b"", response.header.revision, PUTS)
 
-    async def _wait_until_empty(self, began: int) -> None:
+    async def _wait_until_empty(self, began: int, calls: UnaryKV, limit: float) -> None:
         """Returns when all clients that were in the round at its beginning have left."""
         store, further = self._sessions.store, 1
-        calls, limit = self._sessions.calls, self._sessions.limit
         while not await self._end_round(calls, limit):
             request = txn([created_at(self._ready, began)], [get(self._clients.youngest_before(began, further))])
             response = await calls.txn(request)

@@ -119,3 +119,60 @@ def test_a_lock_is_not_acquired_by_a_late_response_if_another_client_holds_it_by
                 await acquiring
 
     simulate(scenario)
+
+
+def test_clients_enter_a_double_barrier_after_all_clients_of_its_round_have_died():
+    async def scenario(cluster):
+        async with client(cluster) as dead, client(cluster) as restarted:
+            await asyncio.gather(*(DoubleBarrier(dead, "x", 2, ttl=TTL).enter() for _ in range(2)))
+            kv_of(dead).stop()
+            asyncio.get_running_loop().call_later(3 * TTL, kv_of(dead).resume)
+            await asyncio.gather(*(DoubleBarrier(restarted, "x", 2, timeout=2 * TTL).enter() for _ in range(2)))
+
+    simulate(scenario)
+
+
+def test_a_wait_at_a_double_barrier_does_not_poll_after_a_compaction():
+    async def scenario(cluster):
+        async with client(cluster) as sessions, client(cluster) as other:
+            entering = asyncio.get_running_loop().create_task(DoubleBarrier(sessions, "x", 2).enter())
+            await settle()
+            kv_of(sessions).stop()
+            for _ in range(3):
+                await Queue(other, "y").put("work")
+            cluster.compact()
+            kv_of(sessions).resume()
+            await settle(5)
+            await asyncio.gather(entering, DoubleBarrier(other, "x", 2).enter())
+            assert kv_of(sessions).calls < 10
+
+    simulate(scenario)
+
+
+def test_a_client_keeps_waiting_at_a_double_barrier_if_the_response_to_its_entry_is_lost():
+    async def scenario(cluster):
+        async with client(cluster) as sessions, client(cluster) as other:
+            kv_of(sessions).lose_answers = 1
+            entering = asyncio.get_running_loop().create_task(DoubleBarrier(sessions, "x", 2).enter())
+            await settle()
+            held, _ = await asyncio.gather(entering, DoubleBarrier(other, "x", 2, timeout=TTL).enter())
+            assert await held.verify()
+
+    simulate(scenario)
+
+
+def test_a_late_request_of_an_earlier_round_does_not_open_a_double_barrier():
+    async def scenario(cluster):
+        async with client(cluster) as first, client(cluster) as slow, client(cluster) as alone:
+            waiting = asyncio.get_running_loop().create_task(DoubleBarrier(first, "x", 2, timeout=2).enter())
+            await settle()
+            delay(slow, "txn", before=3, skip=2)
+            opening = asyncio.get_running_loop().create_task(DoubleBarrier(slow, "x", 2, ttl=60).enter())
+            await settle(2)
+            cluster.delete(*cluster.keys())
+            results = await asyncio.gather(
+                waiting, opening, DoubleBarrier(alone, "x", 2, timeout=TTL).enter(), return_exceptions=True
+            )
+            assert [type(each) for each in results] == [TimeoutError, LostError, TimeoutError]
+
+    simulate(scenario)
