@@ -4,7 +4,7 @@ Values must be unique, so that they identify the write:
 
 * an open write that is in the log took place at its revision, with an unknown response;
 * an open write that is not in the log did not take place;
-* revisions without a client's request (locks, expired leases) are the cluster's own.
+* revisions without a client's request (locks, expired leases) are the cluster's own, but see `unmatched_writes`.
 
 The revision in a response fixes the position of a request. A write that is only known from the log ended before the next write
 with a response did.
@@ -19,6 +19,7 @@ from raftkv_jepsen.history import Operation, freeze
 from raftkv_jepsen.replay import Replay
 from raftkv_jepsen.settle import CLUSTER
 from raftkv_jepsen.store import LeaseGrant
+from raftkv_jepsen.verdict import Finding
 
 Writers = Mapping[tuple[str, str], list[int]]
 """For each (key, value) the revisions that wrote it."""
@@ -34,6 +35,26 @@ def settle_observed(operations: Sequence[Operation], replay: Replay) -> list[Ope
     claimed = {revision_of(each) for each in (*answered, *opened) if writes(each)}
     own = (_with_end(each, ends, last) for each in _operations_of_cluster(replay, claimed))
     return sorted((*answered, *opened, *own, *_grants(replay)), key=lambda operation: operation.call)
+
+
+def unmatched_writes(operations: Sequence[Operation], replay: Replay) -> Iterator[Finding]:
+    """Yields acknowledged writes that the log lacks, and changes of the clients' keys that neither a request nor a lease explains."""
+    writers = writers_of(replay)
+    requested: set[tuple[int, str]] = set()
+    for operation in operations:
+        settled = _with_response_from_log(operation, writers) if operation.end is None else operation
+        if settled is not None and writes(settled):
+            revision = revision_of(settled)
+            requested.update((revision, key) for key, _ in puts(settled))
+            if any(revision not in writers.get(put, ()) for put in puts(settled)):
+                yield Finding("lost write", f"{operation} is not in the log at revision {revision}", (operation,))
+    senders = {put: (operation,) for operation in operations for put in puts(operation)}
+    keys = {key for key, _ in senders}
+    for change in replay.changes:
+        row = change.row or change.previous
+        if row and change.key in keys and (change.revision, change.key) not in requested and (change.row or not row.lease):
+            text = f"revision {change.revision} {'puts' if change.row else 'deletes'} {change.key!r} = {row.value!r:.60}"
+            yield Finding("unrequested write", text, senders.get((change.key, row.value), ()))
 
 
 def writers_of(replay: Replay) -> Writers:

@@ -13,19 +13,21 @@ from raftkv_chaos.live.committed_log import CommittedLog
 from raftkv_chaos.live.compactions import judge_past_reads, locate_compactions
 from raftkv_chaos.live.figures import FaultSpan, measure
 from raftkv_chaos.live.recorder import STORE, HistoryRecorder
-from raftkv_chaos.live.responses import lost_writes, stale_responses
+from raftkv_chaos.live.responses import stale_responses
 from raftkv_chaos.live.verdicts import Evidence, judge, read
 from raftkv_jepsen.checkers import check_etcd
 from raftkv_jepsen.history import Event, History, Operation, freeze, pair
 from raftkv_jepsen.linearizability.budget import Budget
 from raftkv_jepsen.replay import Replay, read_log
+from raftkv_jepsen.settle_observed import unmatched_writes
 from raftkv_jepsen.verdict import Validity
 
 
-def put(key: str, value: str, revision: int, *, create: int | None = None, version: int = 1) -> kv.Event:
+def put(key: str, value: str, revision: int, *, create: int | None = None, version: int = 1, lease: int = 0) -> kv.Event:
     row = kv.KeyValue(
         key=key.encode(), value=value.encode(), create_revision=create or revision, mod_revision=revision, version=version
     )
+    row.lease = lease
     return kv.Event(type=kv.Event.PUT, kv=row)
 
 
@@ -33,11 +35,11 @@ def delete(key: str, revision: int) -> kv.Event:
     return kv.Event(type=kv.Event.DELETE, kv=kv.KeyValue(key=key.encode(), mod_revision=revision))
 
 
-CHANGES: Changes = {2: [put("a", "1", 2)], 3: [put("a", "2", 3, create=2, version=2)], 4: [delete("a", 4)]}
+CHANGES: Changes = {2: [put("a", "1", 2)], 3: [put("a", "2", 3, create=2, version=2, lease=7)], 4: [delete("a", 4)]}
 
 
 def row(value: str, create: int, mod: int, version: int) -> list[Any]:
-    return ["a", value, create, mod, version, 0]
+    return ["a", value, create, mod, version, 7 if value == "2" else 0]
 
 
 def history(*events: tuple[str, str, str, Any]) -> History:
@@ -49,7 +51,7 @@ def history(*events: tuple[str, str, str, Any]) -> History:
 
 
 WRITE_1 = ("invoke", "p", "put", {"key": "a", "value": "1"}), ("ok", "p", "put", {"revision": 2})
-WRITE_2 = ("invoke", "q", "put", {"key": "a", "value": "2"}), ("info", "q", "put", None)
+WRITE_2 = ("invoke", "q", "put", {"key": "a", "value": "2", "lease": 7}), ("info", "q", "put", None)
 
 
 def judged(found: History) -> Validity:
@@ -64,7 +66,7 @@ def test_unacknowledged_write_and_deletion_by_no_client_are_resolved_from_the_lo
 
 
 def test_the_log_file_settles_a_transaction_without_a_response(tmp_path):
-    swap = {"compare": [["a", "value", "=", "1"]], "success": [["put", {"key": "a", "value": "2"}]]}
+    swap = {"compare": [["a", "value", "=", "1"]], "success": [["put", {"key": "a", "value": "2", "lease": 7}]]}
     seen = {"kvs": [row("2", 2, 3, 2)], "count": 1, "revision": 3}
     later = ("invoke", "p", "range", {"key": "a"}), ("ok", "p", "range", seen)
     found = history(*WRITE_1, ("invoke", "q", "txn", swap), ("info", "q", "txn", None), *later)
@@ -84,7 +86,18 @@ def test_stale_read_is_found() -> None:
 def test_acknowledged_write_that_is_missing_from_the_log_is_found() -> None:
     lost = ("invoke", "p", "put", {"key": "b", "value": "9"}), ("ok", "p", "put", {"revision": 3})
     found = history(*WRITE_1, *lost).operations
-    assert [finding.name for finding in lost_writes(found, CommittedLog(CHANGES, 4))] == ["lost write"]
+    assert [finding.name for finding in unmatched_writes(found, CommittedLog(CHANGES, 2).replay)] == ["lost write"]
+
+
+@pytest.mark.parametrize(
+    "change",
+    [put("a", "1", 3, create=2, version=2), put("a", "2", 3, create=2, version=2), delete("a", 3)],
+    ids=["applied twice", "reported as failed", "deleted without a lease"],
+)
+def test_a_change_that_no_request_explains_is_found(change):
+    found = history(*WRITE_1, WRITE_2[0], ("fail", "q", "put", None))
+    verdict = check_etcd(found.operations, Budget(), CommittedLog({2: CHANGES[2], 3: [change]}, 3).replay)
+    assert [finding.name for finding in verdict.findings] == ["unrequested write"]
 
 
 def test_unacknowledged_write_cannot_take_effect_before_its_call() -> None:
@@ -163,6 +176,7 @@ def test_traceback_in_a_log_is_found_and_too_few_operations_are_inconclusive(tmp
     recorder = HistoryRecorder(tmp_path / "history", SystemClock())
     recorder.note(STORE, "invoke", "p", "put", {"key": "a", "value": "1"})
     recorder.note(STORE, "ok", "p", "put", {"revision": 2})
+    recorder.note(STORE, *WRITE_2[0])
     recorder.close()
     verdicts = judge(evidence(tmp_path, {}, "Traceback (most recent call last):\n"))
     assert verdicts["output"].validity is Validity.VIOLATION

@@ -1,23 +1,10 @@
-"""Checks the responses of the whole store without a search: against the log, and against earlier responses."""
+"""Checks the responses of the whole store without a search, against earlier responses."""
 
 from collections.abc import Iterator, Sequence
 
-from raftkv_chaos.live.committed_log import CommittedLog
 from raftkv_jepsen.history import Operation
-from raftkv_jepsen.settle_observed import puts, revision_of, writers_of, writes
+from raftkv_jepsen.settle_observed import revision_of, writes
 from raftkv_jepsen.verdict import Finding
-
-
-def lost_writes(operations: Sequence[Operation], committed: CommittedLog) -> list[Finding]:
-    """Returns acknowledged writes that are not in the log at their revision."""
-    found, writers = [], writers_of(committed.replay)
-    for operation in operations:
-        if operation.end is None or not writes(operation):
-            continue
-        revision = revision_of(operation)
-        if any(revision not in writers.get(put, ()) for put in puts(operation)):
-            found.append(Finding("lost write", f"{operation} is not in the log at revision {revision}", (operation,)))
-    return found
 
 
 def stale_responses(operations: Sequence[Operation]) -> list[Finding]:

@@ -10,14 +10,13 @@ from raftkv.clock import Clock
 from raftkv_chaos.live.change_recorder import Changes
 from raftkv_chaos.live.committed_log import CommittedLog
 from raftkv_chaos.live.compactions import judge_past_reads
-from raftkv_chaos.live.responses import lost_writes, stale_responses
-from raftkv_jepsen.checkers import check_leases, check_list_append, check_locks, check_reads, check_watches
+from raftkv_chaos.live.responses import stale_responses
+from raftkv_jepsen.checkers import check_etcd, check_leases, check_list_append, check_locks, check_reads, check_watches
 from raftkv_jepsen.errors import JepsenError
 from raftkv_jepsen.history import Event, History, pair, read_events
 from raftkv_jepsen.linearizability import check_linearizable
 from raftkv_jepsen.linearizability.budget import Budget
-from raftkv_jepsen.models import MODELS, EtcdModel
-from raftkv_jepsen.settle_observed import settle_observed
+from raftkv_jepsen.models import MODELS
 from raftkv_jepsen.verdict import Finding, Validity, Verdict, judged
 
 MIN_RESPONSES = 10
@@ -154,13 +153,11 @@ def _budget(evidence: Evidence) -> Budget:
 
 def _store(history: History, evidence: Evidence) -> Verdict:
     """Checks the linearizability of the whole store with its revisions, and compares reads with the log."""
-    reported = [*lost_writes(history.operations, evidence.committed), *stale_responses(history.operations)]
-    seconds = BROKEN_TIMEOUT_S if reported else evidence.timeout_s  # proving that no order exists can take very long
-    budget = Budget(timeout_s=seconds, clock=evidence.clock)
-    replay = evidence.committed.replay
-    verdict = check_linearizable(settle_observed(history.operations, replay), EtcdModel(replay.gaps), budget)
+    stale, replay = stale_responses(history.operations), evidence.committed.replay
+    seconds = BROKEN_TIMEOUT_S if stale else evidence.timeout_s  # proving that no order exists can take very long
+    verdict = check_etcd(history.operations, Budget(timeout_s=seconds, clock=evidence.clock), replay)
     reads = check_reads(history.operations, replay)
-    findings = [*reported, *reads.findings]
+    findings = [*stale, *reads.findings]
     if findings:
         verdict.validity = Validity.VIOLATION
     verdict.findings += findings

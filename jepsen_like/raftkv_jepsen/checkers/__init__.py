@@ -19,10 +19,10 @@ from raftkv_jepsen.linearizability.budget import Budget
 from raftkv_jepsen.models import MODELS, EtcdModel, Model
 from raftkv_jepsen.replay import Replay, read_log
 from raftkv_jepsen.settle import settle, with_expiries
-from raftkv_jepsen.settle_observed import settle_observed
+from raftkv_jepsen.settle_observed import settle_observed, unmatched_writes
 from raftkv_jepsen.store import KINDS
 from raftkv_jepsen.transactions import check_list_append
-from raftkv_jepsen.verdict import Verdict
+from raftkv_jepsen.verdict import Verdict, judged
 
 __all__ = [
     "CHECKERS",
@@ -72,6 +72,8 @@ def check_etcd(operations: list[Operation], budget: Budget, replay: Replay | Non
     if replay is None:
         return check_linearizable(with_expiries(requests), EtcdModel(), budget)
     if any(entry.observed for entry in replay.entries):
+        if unmatched := list(unmatched_writes(requests, replay)):
+            return judged(unmatched, {})
         return check_linearizable(settle_observed(requests, replay), EtcdModel(replay.gaps), budget)
     settled = settle(requests, replay)
     verdict = check_linearizable(settled.operations, EtcdModel(), budget)
