@@ -1,5 +1,6 @@
 """`raftkv-chaos run --endpoints` on clusters that the tests start, and that other clients use."""
 
+import asyncio
 import json
 import shlex
 import shutil
@@ -16,6 +17,7 @@ from raftkv.pb import rpc
 from raftkv.testing.link import Link
 from raftkv_chaos.live import game_day
 from raftkv_chaos.live import run as steps
+from raftkv_chaos.live.access import MessageStream
 from raftkv_chaos.live.command import run
 from raftkv_chaos.live.committed_log import CommittedLog
 from raftkv_cli.root import raftkv
@@ -128,6 +130,7 @@ def test_the_printed_command_cleans_up_after_a_cluster_that_was_away(member, pla
         ("--endpoints= --nemesis kill", "--nemesis is for a cluster that the run starts"),
         ("--endpoints= --workload register,compaction", "never compacts"),
         ("--fault true", "--fault needs --endpoints"),
+        ("--endpoints= --rate nan", "must be numbers"),
         ("--user me:secret", "--user needs --endpoints"),
     ],
 )
@@ -135,6 +138,13 @@ def test_options_that_make_no_sense_are_rejected_in_one_line(options, message):
     done = CliRunner().invoke(run, options.split())
     assert (done.exit_code, done.stderr.count("\n")) == (2, 1)
     assert message in done.stderr
+
+
+def test_a_schedule_for_more_members_is_rejected(tmp_path):
+    path = tmp_path / "schedule.json"
+    path.write_text(json.dumps({"duration_s": 1, "faults": [{"kind": "pause", "at_s": 0, "for_s": 1, "node": 5}]}))
+    done = CliRunner().invoke(run, ["--schedule", str(path), "--folder", str(tmp_path / "run")])
+    assert (done.exit_code, "--nodes 3 does not have" in done.stderr) == (2, True)
 
 
 BASE = 5_000_000_000
@@ -155,3 +165,38 @@ def test_reads_between_the_writes_of_other_clients_are_checked(value, revision, 
     )
     replay = CommittedLog(changes, BASE + 9, shared=True).replay
     assert check_etcd(found.operations, Budget(), replay).validity == validity
+
+
+def test_several_commands_need_an_endpoint_for_each_member(member, play, tmp_path):
+    with BlockingClient(member.endpoint, timeout=60) as other, closing(Link([member.endpoint])) as link:
+        absent = other.member_add([f"http://{link.endpoints[0]}"]).member.ID
+        options = f"--endpoints {member.endpoint} --folder {tmp_path / 'run'} --time 1 --workload none --fault true"
+        done = CliRunner().invoke(run, [*options.split(), "--fault", "true"])
+        assert (done.exit_code, "fault: " in done.stdout) == (2, False)
+        assert f"{absent:x}" in done.stderr
+        play(options, {"game day with": lambda: signal.raise_signal(signal.SIGTERM)})
+    assert f"{absent:x}" in (tmp_path / "run" / "report.html").read_text()
+
+
+def test_a_member_that_reports_other_changes_than_the_rest_is_a_violation(member, play, monkeypatch):
+    responses = MessageStream.responses
+
+    async def without_first_change(stream, silence_s):
+        """The first stream gets the real changes, and the others get theirs later, without the first."""
+        if not (faulty := bool(streams)):
+            streams.append(stream)
+        async for response in responses(stream, silence_s):
+            if faulty and response is not None and response.events:
+                await reported.wait()
+                del response.events[0]
+                faulty = False
+            yield response
+            if response is not None and response.events:
+                reported.set()
+
+    streams, reported = [], asyncio.Event()
+    monkeypatch.setattr(MessageStream, "responses", without_first_change)
+    with closing(Link([member.endpoint])) as link:
+        code, verdicts = play(f"--endpoints {member.endpoint},{link.endpoints[0]} --time 1 --workload register", {})
+    assert code == 1
+    assert "another history" in verdicts["changes"]["findings"][0]

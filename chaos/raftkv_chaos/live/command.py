@@ -8,6 +8,7 @@ import secrets
 from collections import Counter
 from dataclasses import replace
 from datetime import UTC, datetime
+from math import isnan
 from pathlib import Path
 
 import click
@@ -143,13 +144,15 @@ def run(  # noqa: PLR0917  (click passes them by name)
     --prefix, never compacts or changes members, and removes its keys and leases at the end.
     """
     _reject_unsuitable_options(workloads or (), game_day=endpoints is not None)
+    if isnan(seconds + (rate or 0)):
+        raise NoResultError("--time and --rate must be numbers")
     if endpoints is None and not AVAILABLE:
         raise NoResultError("this command needs Linux, because it reads /proc to identify connections")
     name = f"{target}-{seed}" if endpoints is None else "game-day"
     folder = (folder or Path(f"chaos-{name}-{datetime.fromtimestamp(unix_time(), UTC):%Y%m%d-%H%M%S}")).resolve()
     if folder.exists() and any(folder.iterdir()):
         raise NoResultError(f"{folder} is not empty")
-    given_schedule = None if schedule is None else _schedule(schedule)
+    given_schedule = None if schedule is None else _schedule(schedule, nodes)
     try:
         if endpoints is None:
             system = TARGETS[target]()
@@ -225,8 +228,11 @@ async def _run(options: RunOptions, *, keep_data: bool) -> RunOutcome:
     return outcome
 
 
-def _schedule(path: Path) -> Schedule:
+def _schedule(path: Path, nodes: int) -> Schedule:
     try:
-        return Schedule.from_json(path.read_text(encoding="utf-8"))
+        schedule = Schedule.from_json(path.read_text(encoding="utf-8"))
     except ValueError as error:
         raise NoResultError(f"{path}: {error}") from error
+    if beyond := [fault for fault in schedule.faults if getattr(fault, "node", 0) not in range(-1, nodes + 1)]:
+        raise NoResultError(f"{path}: {beyond[0]} names a member that --nodes {nodes} does not have")
+    return schedule

@@ -46,14 +46,16 @@ class GameDay(Run):
         self._print_line("interrupted: finishing, checking and cleaning up; interrupt again to wait for less")
 
     async def _start(self, tasks: asyncio.TaskGroup) -> None:  # noqa: ARG002  (it starts no process)
-        prefix, clusters = self._access.prefix, set()
+        prefix, clusters, reached = self._access.prefix, set(), set()
         try:
             for endpoint in self._access.endpoints:
                 async with self._access.client([endpoint], wait_for_ready=False) as client:
                     header = (await client.range(prefix, prefix=True)).header
                 clusters.add(header.cluster_id)
+                reached.add(header.member_id)
             if len(clusters) > 1:
                 raise LiveError("the endpoints belong to different clusters")
+            await self._check_members(endpoint, reached)
             self._has_written = True
             await self._access.members[endpoint].put(f"{prefix}last", "")
         except RaftKVError as error:
@@ -66,6 +68,18 @@ class GameDay(Run):
                     self._options, target=replace(with_known_violations(self._options.target), skipped_workloads={})
                 )
         self._print_line(f"game day with the keys below {prefix}")
+
+    async def _check_members(self, endpoint: str, reached: set[int]) -> None:
+        """A voter without an endpoint could still be down when the next command stops another one."""
+        try:
+            voters = [each for each in (await self._access.members[endpoint].members()).members if not each.isLearner]
+            missing = ", ".join(each.name or f"{each.ID:x}" for each in voters if each.ID not in reached)
+        except PermissionDeniedError:
+            missing = "unknown, because this user may not list the members"
+        if missing and len(self._options.nemeses) > 1:
+            raise LiveError(f"more than one --fault needs an endpoint for each member; missing: {missing}")
+        if missing:
+            self.outcome.skipped["members without an endpoint"] = missing
 
     async def _cause_faults(self) -> None:
         """Spreads the commands evenly over the time. Each begins only when the last has succeeded and all members respond."""

@@ -312,6 +312,8 @@ class Run(ABC):
             cause = f", and another client compacted at {compacted}" if compacted > reached else ""
             text = f"the log ends early, at revision {reached}{cause}: only the checks that need no log have run"
             self._add_finding("log", "unfinished", text, Validity.UNKNOWN)
+        if self._change_recorder.difference:
+            self._add_finding("changes", "another history", self._change_recorder.difference)
         self._print_line("checking")
         outcome.verdicts = {**self._verdicts, **judge(self._evidence(folder, outcome.figures))}
         for name in self._options.workloads if self._last else ():
