@@ -2,8 +2,8 @@
 (server/etcdserver/api/v3rpc/key.go).
 """
 
+from bisect import bisect_left, bisect_right
 from collections.abc import Sequence
-from typing import NamedTuple
 
 from raftkv.errors import (
     DuplicateKeyError,
@@ -174,17 +174,31 @@ def _check_operations(request: TxnRequest, max_operations: int, max_depth: int) 
     return total
 
 
-class _Span(NamedTuple):
-    """A deleted range. As in etcd, one without an end (a range_end of one zero byte) does not conflict with puts."""
+class _DeletedRanges:
+    """The union of deleted ranges. As in etcd, one without an end (a range_end of one zero byte) does not conflict with puts."""
 
-    first: bytes
-    end: bytes
+    def __init__(self) -> None:
+        self.bounds: list[bytes] = []
+        """First keys and ends alternate, in ascending order."""
 
-    def contains(self, key: bytes) -> bool:
-        return self.first <= key < self.end
+    def add(self, first: bytes, end: bytes) -> None:
+        if first < end:
+            low, high = bisect_left(self.bounds, first), bisect_right(self.bounds, end)
+            self.bounds[low:high] = ([] if low % 2 else [first]) + ([] if high % 2 else [end])
+
+    def take(self, other: "_DeletedRanges") -> None:
+        """Adds the ranges of `other`, which must not be used again. The smaller of the two determines the cost."""
+        added = other.bounds
+        if len(added) > len(self.bounds):
+            added, self.bounds = self.bounds, added
+        for at in range(0, len(added), 2):
+            self.add(added[at], added[at + 1])
+
+    def contains_any(self, keys: set[bytes]) -> bool:
+        return bool(self.bounds) and any(bisect_right(self.bounds, key) % 2 for key in keys)
 
 
-def _changed_keys(operations: Sequence[RequestOp]) -> tuple[set[bytes], list[_Span]]:
+def _changed_keys(operations: Sequence[RequestOp]) -> tuple[set[bytes], _DeletedRanges]:
     """Returns the keys that a branch puts and the ranges that it deletes, with its nested transactions. Raises
     DuplicateKeyError if two changes conflict.
 
@@ -192,7 +206,11 @@ def _changed_keys(operations: Sequence[RequestOp]) -> tuple[set[bytes], list[_Sp
     transaction nested before it or below it. The two branches of a nested transaction may put the same key, because only one of
     them runs.
     """
-    deletes = [_span(operation) for operation in operations if operation.HasField("request_delete_range")]
+    deletes = _DeletedRanges()
+    for operation in operations:
+        if operation.HasField("request_delete_range"):
+            request = operation.request_delete_range
+            deletes.add(request.key, request.range_end or request.key + b"\0")
     puts: set[bytes] = set()
     for operation in operations:
         if operation.HasField("request_txn"):
@@ -201,7 +219,8 @@ def _changed_keys(operations: Sequence[RequestOp]) -> tuple[set[bytes], list[_Sp
             _check_conflicts(then_puts, puts, deletes)
             _check_conflicts(else_puts, puts, deletes)
             puts |= then_puts | else_puts
-            deletes += then_deletes + else_deletes
+            deletes.take(then_deletes)
+            deletes.take(else_deletes)
     own = [operation.request_put.key for operation in operations if operation.HasField("request_put")]
     own_puts = set(own)
     if len(own_puts) < len(own):
@@ -210,11 +229,6 @@ def _changed_keys(operations: Sequence[RequestOp]) -> tuple[set[bytes], list[_Sp
     return puts | own_puts, deletes
 
 
-def _span(operation: RequestOp) -> _Span:
-    request = operation.request_delete_range
-    return _Span(request.key, request.range_end or request.key + b"\0")
-
-
-def _check_conflicts(new: set[bytes], puts: set[bytes], deletes: list[_Span]) -> None:
-    if not new.isdisjoint(puts) or any(span.contains(key) for span in deletes for key in new):
+def _check_conflicts(new: set[bytes], puts: set[bytes], deletes: _DeletedRanges) -> None:
+    if not new.isdisjoint(puts) or deletes.contains_any(new):
         raise DuplicateKeyError

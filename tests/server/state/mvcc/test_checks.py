@@ -1,3 +1,6 @@
+from contextlib import nullcontext
+from cProfile import Profile
+from itertools import product
 from typing import Any
 
 import pytest
@@ -178,3 +181,26 @@ def test_a_transaction_that_only_compares_is_linearizable() -> None:
     compares = txn(compare=[rpc.Compare(key=b"a")])
     assert is_read_only(compares)
     assert not is_serializable(compares)
+
+
+def test_a_put_conflicts_with_exactly_the_deleted_ranges_that_contain_it():
+    names = [b"a", b"b", b"c", b"d"]
+    for ranges in product(product(names, names), repeat=2):
+        deletes = [txn(delete(first, end)) for first, end in ranges]
+        for key in names:
+            with pytest.raises(DuplicateKeyError) if any(first <= key < end for first, end in ranges) else nullcontext():
+                check_txn(txn(*deletes, put(key)))
+
+
+def test_the_search_for_conflicts_does_not_compare_each_put_with_each_delete():
+    def calls(groups):
+        parts = [
+            txn(*[change(b"%d/%d/%d" % (change is put, group, number)) for number in range(40)])
+            for change in (delete, put)
+            for group in range(groups)
+        ]
+        request, profile = txn(*parts), Profile()
+        profile.runcall(check_txn, request)
+        return sum(entry.callcount for entry in profile.getstats())
+
+    assert calls(10) < 15 * calls(1)
