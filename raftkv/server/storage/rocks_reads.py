@@ -72,22 +72,38 @@ class RocksView:
 class _Cursor:
     """The only iterator of a view for a table. Scans may interleave: each detects that another one has moved the iterator, and
     moves it back.
+
+    The iterator has no bounds, so the lookup of an absent row passes all tombstones before it. If two such lookups end at the same row,
+    the cursor finds the next row, too, and needs no seek for further lookups between the two.
     """
 
     def __init__(self, rows: RdictIter) -> None:
         self._rows = rows
         self._user: object = None
+        self._gap_first: bytes | None = None
+        self._gap_end: bytes | None = None
+        """The range [_gap_first, _gap_end) has no rows."""
 
     def first_row(self, first: bytes, end: bytes | None, *, reverse: bool) -> Row | None:
+        if self._gap_first is not None and self._gap_first <= first and _ends_by(end, self._gap_end):
+            return None
         rows, self._user = self._rows, None
         try:
             key = _seek_before(rows, end) if reverse else _seek(rows, first)
-            if key is None:
-                rows.status()
-                return None
-            return (key, rows.value()) if first <= key and (end is None or key < end) else None
+            if key is not None and first <= key and (end is None or key < end):
+                return key, rows.value()
+            rows.status()
+            if reverse:
+                self._remember_gap(b"" if key is None else key + b"\0", end)
         except Exception as error:
             raise storage_error("scan", error) from error
+        return None
+
+    def _remember_gap(self, first: bytes, end: bytes | None) -> None:
+        if first == self._gap_first and end is not None:
+            end = _seek(self._rows, end)
+            self._rows.status()
+        self._gap_first, self._gap_end = first, end
 
     def forward(self, first: bytes, end: bytes | None) -> Iterator[tuple[bytes, bytes]]:
         user = object()
@@ -191,6 +207,10 @@ def first_row(source: Rdict, first: bytes, end: bytes | None, *, reverse: bool) 
         if next(scan(source, first, end, reverse=False), None) is None:
             return None
     return next(scan(source, first, end, reverse=reverse), None)
+
+
+def _ends_by(end: bytes | None, limit: bytes | None) -> bool:
+    return limit is None or (end is not None and end <= limit)
 
 
 def _seek(rows: RdictIter, first: bytes) -> bytes | None:

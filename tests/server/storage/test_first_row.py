@@ -1,6 +1,8 @@
 """`first_row` returns what a scan begins with."""
 
 import random
+from contextlib import closing
+from unittest.mock import Mock
 
 import pytest
 
@@ -41,3 +43,15 @@ def test_an_empty_range_is_not_read_backwards_through_the_tombstones_before_it(t
     monkeypatch.setattr(rocks_reads, "_backward", None)
     assert engine.first_row(Table.HISTORY, b"a", b"b", reverse=True) is None
     engine.close()
+
+
+def test_lookups_of_absent_rows_in_a_view_do_not_each_pass_the_same_tombstones(tmp_path):
+    with closing(rocks.RocksEngine(tmp_path / "data")) as engine:
+        engine.write(Batch({Table.HISTORY: {**dict.fromkeys(KEYS), b"0": b"first", b"z": b"last"}}), sync=False)
+        view = engine.view()
+        cursor = view._cursors[Table.HISTORY]
+        cursor._rows = Mock(wraps=cursor._rows)
+        assert not any(view.first_row(Table.HISTORY, key, key + b"\0", reverse=True) for key in KEYS)
+        assert cursor._rows.seek_for_prev.call_count + cursor._rows.seek.call_count <= 3
+        assert view.first_row(Table.HISTORY, b"0", b"z", reverse=True) == (b"0", b"first")
+        assert view.first_row(Table.HISTORY, b"1", b"z\0", reverse=True) == (b"z", b"last")

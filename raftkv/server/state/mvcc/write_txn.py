@@ -49,6 +49,9 @@ _UNREAD = b""
 MAX_PREVIOUS_BYTES: Threshold = 16 * 1024 * 1024
 """Previous KeyValues that the events of one write keep for watchers."""
 
+OLD_READS_PER_SLICE = 8
+"""Reads at an old revision in one slice. Each may pass many of RocksDB's tombstones, which cannot be counted."""
+
 LeaseExists = Callable[[int], bool]
 
 
@@ -195,7 +198,10 @@ class WriteTxn(ReadView):
         """Reads, with the staged changes."""
         if data.exceeded:
             response.SetInParent()
-        elif not request.range_end:
+            return
+        if request.revision > 0:
+            self.charge(SLICE_ROWS // OLD_READS_PER_SLICE)
+        if not request.range_end:
             read_key(self, request, response, data)
         elif not read_few(self, request, response, data):
             yield from read_range(self, request, response, data)

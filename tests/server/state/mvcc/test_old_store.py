@@ -197,3 +197,14 @@ def test_one_large_revision_among_small_ones_sends_no_read_over_the_tombstones(c
     work = churned.measure()
     assert [kv.value for kv in run(churned.store, get(b"k", b"l", revision=revision)).kvs] == [b"value"] * 20
     assert work.tombstones == 0
+
+
+def test_a_slice_of_a_transaction_passes_the_same_tombstones_only_a_few_times(churned):
+    revision = churned.store.revision
+    for _ in range(600):
+        churned.put([0])
+    work = churned.measure()
+    steps = churned.store.read_txn(txn(*[get(b"k00001", b"k00100", revision=revision)] * 100))
+    in_first_slice = work.tombstones
+    finish(steps)
+    assert 0 < in_first_slice <= work.tombstones / 10
