@@ -4,13 +4,13 @@ Handlers check what needs no state, then propose the request's own bytes or read
 need no tasks.
 """
 
-from collections.abc import Callable, Generator
+from collections.abc import Awaitable, Callable, Generator
 from dataclasses import dataclass
 from typing import Any
 
 from google.protobuf.message import Message
 
-from raftkv.errors import RequestTooLargeError, StoppedError, StorageError, TooStaleError, WriteTooCostlyError
+from raftkv.errors import NotAllowedError, RequestTooLargeError, StoppedError, StorageError, TooStaleError, WriteTooCostlyError
 from raftkv.pb import rpc
 from raftkv.reply import Reply
 from raftkv.server.encoding.kv import is_plain_get
@@ -20,7 +20,7 @@ from raftkv.server.replica.replica import Replica
 from raftkv.server.rpc.authorizer import Authorizer
 from raftkv.server.rpc.metadata import max_staleness_s, request_id
 from raftkv.server.rpc.method import Call, Kind, RpcMethod
-from raftkv.server.rpc.write_costs import check_txn_cost, is_retry
+from raftkv.server.rpc.write_costs import Search, check_txn_cost, is_retry, measure_searches
 from raftkv.server.state.command import COMPACT, DELETE_RANGE, PUT, TXN, CommandType, body
 from raftkv.server.state.mvcc.checks import (
     MAX_VALUE_BYTES,
@@ -107,23 +107,47 @@ class KVService:
         check_delete_range(request)
         return self._write(DELETE_RANGE, call)
 
-    def txn(self, request: rpc.TxnRequest, call: Call) -> Reply[Any]:
+    def txn(self, request: rpc.TxnRequest, call: Call) -> Awaitable[Any]:
         """Runs a transaction. One that only reads does not go through the log."""
         if not self._is_plain_txn(call.body):  # a plain one is valid, and writes
             check_txn(request, self._limits.max_txn_ops)
             if is_read_only(request):
                 return self._read_txn(request, call)
-            self._check_cost(request, call)
+            if searches := self._check_cost(request, call):
+                return self._write_measured(request, searches, call)
         self._quota.check_txn(request, len(call.body))
         return self._write(TXN, call)
 
-    def _check_cost(self, request: rpc.TxnRequest, call: Call) -> None:
+    def _check_cost(self, request: rpc.TxnRequest, call: Call) -> list[Search]:
         try:
-            try:
-                check_txn_cost(request, self._replica.store)
-            except WriteTooCostlyError:
-                if not is_retry(self._replica, call):
-                    raise
+            return check_txn_cost(request, self._replica.store)
+        except WriteTooCostlyError:
+            if not self._is_retry(call):
+                raise
+            return []
+        except StorageError as error:
+            self._replica.fail(error)
+            raise StoppedError from error
+
+    async def _write_measured(self, request: rpc.TxnRequest, searches: list[Search], call: Call) -> Any:
+        """The measurement is a linearizable read, so it sees the current permissions, and a member that lags first catches up."""
+
+        def measure() -> Generator[None, None, None]:
+            if self._auth.enabled:
+                self._authorizer.check(call, request)
+            return measure_searches(searches, self._replica.store)
+
+        try:
+            await self._replica.read(measure)
+        except (WriteTooCostlyError, NotAllowedError):
+            if not self._is_retry(call):
+                raise
+        self._quota.check_txn(request, len(call.body))
+        return await self._write(TXN, call)
+
+    def _is_retry(self, call: Call) -> bool:
+        try:
+            return is_retry(self._replica, call)
         except StorageError as error:
             self._replica.fail(error)
             raise StoppedError from error

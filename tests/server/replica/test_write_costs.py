@@ -15,7 +15,7 @@ from raftkv.server.rpc.kv import KVService, Limits
 from raftkv.server.rpc.metadata import REQUEST_ID
 from raftkv.server.rpc.method import Call
 from raftkv_chaos.rigs.replicas import simulate
-from raftkv_chaos.rigs.requests import get, put, txn
+from raftkv_chaos.rigs.requests import delete, get, put, txn
 
 KEYS = [b"k%02d" % number for number in range(11)]
 VALUE = b"x" * 100
@@ -131,3 +131,49 @@ def test_a_refused_retry_leaves_the_outcome_of_the_first_attempt_unknown():
     attempts.add(errors.DeadlineExceededError(), in_doubt=True)
     refusal = errors.error_of_status(errors.WriteTooCostlyError.code, errors.WriteTooCostlyError.text)
     assert isinstance(attempts.rejected(refusal), errors.OutcomeUnknownError)
+
+
+def test_the_keys_that_a_write_puts_count_for_its_searches():
+    async def scenario(cluster):
+        node, puts, search = await cluster.leader(), [put(key) for key in KEYS], get(b"k", b"l", max_mod_revision=1)
+        with pytest.raises(errors.WriteTooCostlyError):
+            await call(node, txn(*puts, *[search] * 4))
+        await call(node, txn(*puts, *[search] * 3))
+
+    simulate(scenario, count=1)
+
+
+def test_deleted_keys_count_for_a_read_at_an_old_revision():
+    async def scenario(cluster):
+        node = await filled(cluster)
+        search = get(b"k", b"l", revision=node.replica.store.revision, count_only=True)
+        request = txn(delete(b"k", b"l"), *[search] * 3)
+        await call(node, request)
+        with pytest.raises(errors.WriteTooCostlyError):
+            await call(node, txn(put(b"new"), *[search] * 4))
+        await call(node, txn(put(b"new"), failure=[get(b"x", b"y", revision=1000)] * 4))
+
+    simulate(scenario, count=1)
+
+
+@pytest.mark.parametrize(
+    "search",
+    [
+        get(b"k", b"l", keys_only=True),
+        get(b"k", count_only=True),
+        txn(compare=[rpc.Compare(key=b"k", range_end=b"l")]),
+        txn(compare=[rpc.Compare(key=b"k")]),
+    ],
+    ids=["only keys", "only the count", "compare of a range", "compare of a key"],
+)
+def test_large_values_that_a_write_reads_without_returning_them_count_by_their_size(search):
+    async def scenario(cluster):
+        node = await cluster.leader()
+        await call(node, txn(put(b"elsewhere", bytes(20_000))))
+        request = txn(*[search] * 8, put(b"k", bytes(20_000)))
+        first = await call(node, request, ID)
+        with pytest.raises(errors.WriteTooCostlyError):
+            await call(node, request)
+        assert await call(node, request, ID) == first
+
+    simulate(scenario, count=1)

@@ -112,6 +112,22 @@ class ReadView:
             self._view = None
 
 
+class MeteredView(ReadView):
+    """A view that adds up the work of its reads."""
+
+    __slots__ = ("read_bytes", "read_rows")
+
+    def __init__(self, state: Viewable, index: LiveKeyIndex, base_revision: int, compact_revision: int) -> None:
+        super().__init__(state, index, base_revision, compact_revision)
+        self.read_rows = 0
+        self.read_bytes = 0
+
+    def charge(self, rows: int, size: int = 0) -> None:
+        super().charge(rows, size)
+        self.read_rows += rows
+        self.read_bytes += size
+
+
 def read_batches(
     read_view: ReadView, table: Table, first: bytes, end: bytes | None, *, reverse: bool = False
 ) -> Iterator[list[Row]]:

@@ -22,8 +22,8 @@ from raftkv.server.state.mvcc.layout import METADATA_ROW, Event, StoreMetadata, 
 from raftkv.server.state.mvcc.operation_counts import OperationCounts
 from raftkv.server.state.mvcc.quota_accounting import measure
 from raftkv.server.state.mvcc.ranges import read_few, read_key, read_range
-from raftkv.server.state.mvcc.read_view import ReadView, take_rows
-from raftkv.server.state.mvcc.response_data import ResponseData
+from raftkv.server.state.mvcc.read_view import MeteredView, ReadView, take_rows
+from raftkv.server.state.mvcc.response_data import UNLIMITED, ResponseData
 from raftkv.server.state.mvcc.sliced_work import SLICE_ROWS, SlicedWork, begin
 from raftkv.server.storage.engine import Table
 from raftkv.server.storage.overlay import Overlay
@@ -114,6 +114,17 @@ class ReadableStore:
         first, end = bounds(request.key, request.range_end)
         count = self._index.count(first, end)
         return min(count, request.limit) if request.limit > 0 else count
+
+    def range_cost(self, request: RangeRequest) -> SlicedWork[tuple[int, int]]:
+        """Executes a Range request, and returns the rows and bytes that it has read instead of a response."""
+        view = MeteredView(self._state, self._index, self.revision, self.compact_revision)
+        data = ResponseData(UNLIMITED - 1)  # with a limit, a large response is only measured
+        if request.range_end:
+            view.pin()  # as in a long transaction, which has no index by create revision
+            yield from _released(view, read_range(view, request, RangeResponse(), data))
+        else:
+            read_key(view, request, RangeResponse(), data)
+        return view.read_rows, view.read_bytes
 
     def get_plain(self, key: bytes) -> bytes:
         """Executes a Range request that has only a key. Returns the encoded response without its header."""
