@@ -37,6 +37,7 @@ class _Watched(NamedTuple):
     whole: WholeState
     state: State
     parts: list[object]
+    reset: Callable[[], None]
     label_of: Callable[[int], Label]
 
 
@@ -126,7 +127,9 @@ class KeptState:
         token, first, workers, layout = run.client.job().place.token, run.first_job_step, world_size(), _layout(state)
         training = run.training.folder, run.training.name
         self._continued_later.discard(training)
-        self._watched = _Watched(whole, state, parts, lambda step: Label(token, first + step, step, training, workers, layout))
+        self._watched = _Watched(
+            whole, state, parts, _modes_as_now(state), lambda step: Label(token, first + step, step, training, workers, layout)
+        )
         if len(set(_gathered(0 if whole.obstacle else _checksum(keys_of(state_dicts(state)))))) > 1:
             if self._restored and self._copy is not None and self._copy.label.workers == 1:
                 raise RaftKVError("the state has keys that depend on the rank, so it does not fit a world of another size")
@@ -185,9 +188,7 @@ class KeptState:
         self._overwritten |= not self._has_loaded and dist.is_initialized() and place_from().restarts > 0
         if (watched := self._watched) is not None:
             self._trained += map(weakref.ref, watched.parts)
-            for part in watched.parts:
-                if isinstance(part, Tensor) and part.is_leaf:
-                    part.grad = None  # that of the interrupted step
+            watched.reset()
             self.unwatch()
 
     def _counting_label(self) -> Label | None:
@@ -247,6 +248,26 @@ def _parts(state: State) -> list[object]:
     holders = holders_of(state)
     owners = parts_of(holders, Module | Optimizer)
     return [*holders, *(each for owner in owners for each in _parameters(owner) if each.requires_grad)]
+
+
+def _modes_as_now(state: State) -> Callable[[], None]:
+    """The result undoes what an interrupted step has changed outside any `state_dict`, so that a survivor trains as a new worker."""
+    holders = holders_of(state)
+    modules = {each: each.training for model in parts_of(holders, Module) for each in model.modules()}
+    parameters = [each for owner in parts_of(holders, Module | Optimizer) for each in _parameters(owner)]
+    leaves = {each: each.requires_grad for each in (*holders, *parameters) if isinstance(each, Tensor) and each.is_leaf}
+
+    def reset() -> None:
+        for module, training in modules.items():
+            module.training = training
+        for leaf, requires_grad in leaves.items():
+            if leaf.is_leaf:  # a sum of losses in the state may have become part of a graph
+                leaf.grad, leaf.requires_grad = None, requires_grad
+        for scaler in parts_of(holders, torch.amp.GradScaler):
+            if scaler.is_enabled():  # it would take the next gradients for unscaled. Its `update` also changes the scale
+                scaler._per_optimizer_states.clear()  # noqa: SLF001
+
+    return reset
 
 
 def _parameters(owner: Module | Optimizer) -> list[Tensor]:

@@ -69,6 +69,36 @@ def test_state_is_copied_after_its_offer_if_that_counts(kept, handover, run, cou
     assert (new.item(), handover.decline.called) == (expected, not counts)
 
 
+def test_scaler_of_an_interrupted_step_unscales_the_gradients_of_the_next_one(kept, run):
+    state = new_state() | {"scaler": (scaler := torch.amp.GradScaler("cpu"))}
+    model, optimizer = state["training"].both
+
+    def step():
+        scaler.scale(model(torch.ones(2))).backward()
+        scaler.step(optimizer)
+
+    kept.watch(run, state)
+    kept.seal()
+    with pytest.raises(RoundOverError):
+        step()
+    kept.keep()
+    step()
+    assert model.bias.grad.item() == 1
+
+
+def test_model_returns_to_the_modes_in_which_its_loop_began(kept, run):
+    model = torch.nn.Sequential(torch.nn.Linear(2, 1), torch.nn.Linear(1, 1).eval().requires_grad_(False))
+    kept.watch(run, {"model": model})
+    model[0].eval().requires_grad_(False)
+    model[1].train().requires_grad_()
+    model(torch.ones(2)).backward()
+    kept.keep()
+    assert [(each.training, each.bias.requires_grad, each.bias.grad) for each in model] == [
+        (True, True, None),
+        (False, False, None),
+    ]
+
+
 class Kept:
     """A model with Adam whose world has ended after a step."""
 
