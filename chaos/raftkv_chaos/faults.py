@@ -7,7 +7,8 @@ JSON, removed from a schedule and replayed.
 
 from collections.abc import Iterable, Mapping
 from dataclasses import asdict, dataclass
-from typing import Any, ClassVar
+from math import isfinite
+from typing import Any, ClassVar, get_args, get_type_hints
 
 LEADER = 0
 """Instead of a node: the leader at the start of the fault."""
@@ -36,6 +37,8 @@ FAILPOINTS = (
     "beforeSendWatchResponse",  # before watch responses are sent
 )
 """The points at which a node can be made to crash or pause. The names are those of etcd's failpoints."""
+AFTER_RESPONSE = "afterResponse"
+"""A failpoint that only the simulator has: a client has just got the response to a write."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -220,6 +223,14 @@ FAULTS: dict[str, type[Fault]] = {
     )
 }
 """By kind, as in JSON and `--nemesis`."""
+_WORDS: dict[tuple[type[Fault], str], tuple[str, ...]] = {
+    (Crash, "point"): ("", AFTER_RESPONSE, *FAILPOINTS),
+    (Pause, "point"): ("", AFTER_RESPONSE, *FAILPOINTS),
+    (DiskFault, "damage"): DAMAGES,
+    (MemberChange, "action"): ACTIONS,
+    (Admin, "action"): ("compact", "defragment", "transfer"),
+}
+"""The values of these fields. With any other, a run would pass without the fault."""
 
 
 def to_json(fault: Fault) -> dict[str, Any]:
@@ -237,10 +248,24 @@ def from_json(fields: Mapping[str, Any]) -> Fault:
     kind = FAULTS.get(named.pop("kind", ""))
     if kind is None:
         raise ValueError(f"unknown fault: {fields.get('kind')!r}")
+    for name, annotation in get_type_hints(kind).items():
+        if name in named and not _is_of_type(named[name], annotation):
+            raise ValueError(f"{fields}: {name} cannot be {fields[name]!r}")
+        if (words := _WORDS.get((kind, name))) and name in named and named[name] not in words:
+            raise ValueError(f"unknown {name} {named[name]!r}. Choose from {', '.join(filter(None, words))}")
     try:
         return kind(**named)
     except TypeError as error:
         raise ValueError(f"{fields}: {error}") from error
+
+
+def _is_of_type(value: Any, annotation: Any) -> bool:
+    if items := get_args(annotation):  # a tuple whose items have one type
+        has_length = isinstance(value, tuple) and (items[-1] is ... or len(value) == len(items))
+        return has_length and all(_is_of_type(each, items[0]) for each in value)
+    if annotation is float:
+        return isinstance(value, int | float) and isfinite(value)
+    return isinstance(value, int if annotation is bool else annotation)
 
 
 def _frozen(value: Any) -> Any:

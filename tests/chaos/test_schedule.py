@@ -36,6 +36,23 @@ def test_a_fault_can_be_left_out() -> None:
     assert schedule.without(frozenset({0})).faults == (Crash(at_s=2, node=2),)
 
 
+@pytest.mark.parametrize(
+    ("fields", "cause"),
+    [
+        ({"kind": "disk", "node": 1, "damage": "Slow"}, "Choose from slow"),
+        ({"kind": "crash", "node": 1, "point": "beforeSave"}, "unknown point"),
+        ({"kind": "crash", "node": "1"}, "node cannot be '1'"),
+        ({"kind": "crash", "node": 1, "power": "false"}, "power cannot"),
+        ({"kind": "logs", "for_s": float("nan")}, "for_s cannot"),
+        ({"kind": "partition", "links": [1, 2]}, "links cannot"),
+        ({"kind": "partition", "links": [[1, 2, 3]]}, "links cannot"),
+    ],
+)
+def test_a_mistyped_fault_is_rejected_instead_of_having_no_effect(fields, cause):
+    with pytest.raises(ValueError, match=cause):
+        from_json({"at_s": 1, **fields})
+
+
 def test_unknown_faults_are_rejected() -> None:
     with pytest.raises(ValueError, match="unknown fault"):
         from_json({"kind": "earthquake", "at_s": 1})

@@ -153,6 +153,7 @@ def test_a_bug_from_a_file_is_hunted_in_all_workloads():
         (BUG.replace("read_index", "reads"), "is not a module of the package raftkv"),
         (BUG.replace("<= applied", "< applied"), "contains 0 times"),
         (BUG.replace("if index:", "if index"), "early-read: expected ':'"),
+        (BUG.replace("if index <= applied:", ""), "early-read: old has no code"),
     ],
 )
 def test_a_mistake_in_a_file_of_bugs_is_named(text, reason):

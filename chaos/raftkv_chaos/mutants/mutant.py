@@ -41,6 +41,8 @@ class Edit:
         """
         lines = source.splitlines(keepends=True)
         wanted = [token.text for token in _tokens(_plain(self.old))]
+        if not wanted:
+            raise StaleEditError("old has no code")
         found = [
             (part[0].begin, part[-1].end)
             for first, last in _scopes(source, self.scope)
