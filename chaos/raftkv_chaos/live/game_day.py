@@ -63,7 +63,8 @@ class GameDay(Run):
             raise LiveError(f"cannot use the keys below {prefix} at {endpoint}: {error}") from error
         self._change_recorder.revision = self._watches.progress.newest = header.revision
         with suppress(RaftKVError):  # some versions of etcd permit Status only to root
-            if (await self._access.members[endpoint].status()).version == ".".join(map(str, ETCD_WITH_KNOWN_VIOLATIONS)):
+            versions = [(await self._access.members[each].status()).version for each in self._access.endpoints]
+            if ".".join(map(str, ETCD_WITH_KNOWN_VIOLATIONS)) in versions:
                 self._options = replace(
                     self._options, target=replace(with_known_violations(self._options.target), skipped_workloads={})
                 )
