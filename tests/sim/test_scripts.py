@@ -7,7 +7,7 @@ import pytest
 from raftkv.client.transport.connection import Connection
 from raftkv_chaos.sim.knobs import CLIENT
 from raftkv_chaos.sim.run import VIOLATION, run_seed
-from raftkv_chaos.sim.scripts import access, jobs, keys, runner
+from raftkv_chaos.sim.scripts import access, jobs, keys, runner, waits
 from raftkv_chaos.sim.scripts.script import raises, same
 from raftkv_chaos.sim.violation import ViolationError
 
@@ -17,7 +17,7 @@ def run_script(monkeypatch, script):
     return run_seed(1, kinds=(), nodes=1, duration_s=1.0, workload=CLIENT, clients=frozenset({1}))
 
 
-@pytest.mark.parametrize("script", [jobs.end_of_a_round, jobs.misuse, keys.copies])
+@pytest.mark.parametrize("script", [jobs.end_of_a_round, jobs.misuse, keys.copies, jobs.restarted_node, waits.wakeups])
 def test_waits_end_with_their_round_and_unopened_objects_can_be_closed(monkeypatch, script):
     result = run_script(monkeypatch, script)
     assert (result.found_by, result.counts["acknowledged"] > 0) == ("", True), str(result)

@@ -21,11 +21,12 @@ from raftkv.server.raft.messages import Message
 from raftkv.server.replica.bootstrap import bootstrap_cluster, cluster_id, find_added_member, first_members, join_cluster
 from raftkv.server.state.command import CHANGE_MEMBER, body
 from raftkv.server.storage.identity import Identity
+from raftkv_chaos.faults import AFTER_RESPONSE
 from raftkv_chaos.sim.activities import STOPPING, Activities
 from raftkv_chaos.sim.costs import StepCosts
 from raftkv_chaos.sim.disk import SimEngine
 from raftkv_chaos.sim.invariants import SimInvariants
-from raftkv_chaos.sim.knobs import AFTER_RESPONSE, API, CLIENT, Setup
+from raftkv_chaos.sim.knobs import API, CLIENT, Setup
 from raftkv_chaos.sim.logs import Journal
 from raftkv_chaos.sim.loop import VirtualLoop
 from raftkv_chaos.sim.network import SimNetwork

@@ -86,7 +86,7 @@ def judge(
             "reads": check_reads(requests, replay),
             "watch": _check_watches(recorded, replay),
             "lease": check_leases(leased, ends, grace_s=UNLIMITED_S),
-            "lock": check_locks(locks, (), replay),
+            "lock": check_locks(locks, recorded, replay),
             "list-append": check_list_append(listed.operations, listed.events),
         },
         replay,

@@ -10,9 +10,9 @@ from random import Random
 from typing import Any
 
 from raftkv.server.raft.config import Config
-from raftkv_chaos.faults import CLIENTS, LEADER, Crash, Fault, FrozenMachine, LostVolume, MemberChange, Pause
+from raftkv_chaos.faults import AFTER_RESPONSE, CLIENTS, LEADER, Crash, Fault, FrozenMachine, LostVolume, MemberChange, Pause
 from raftkv_chaos.schedule import KINDS, Schedule, draw_schedule
-from raftkv_chaos.sim.swarm import STORE_KINDS, TRAINING_KINDS, draw_clients
+from raftkv_chaos.sim.swarm import SCRIPTS_KIND, SCRIPTS_SHARE, STORE_KINDS, TRAINING_KINDS, draw_clients
 from raftkv_chaos.sim.thresholds import (
     draw_client_thresholds,
     draw_large_state,
@@ -27,14 +27,11 @@ STORE, TRAINING, USERS, LOAD, API, SWARM, CLIENT = "store", "training", "users",
 WORKLOADS = (STORE, TRAINING, USERS, LOAD, API, SWARM, CLIENT)
 """Clients of the store (keys, watches, leases, locks); of training jobs (nodes of jobs, replica groups of torchft, tenants
 with quotas); with users whose permissions change; of the store beside impolite ones; of all methods, with random requests; few of
-the first two workloads' clients, in a short run (raftkv_chaos.sim.swarm); scripts for the real client (raftkv_chaos.sim.scripts).
+the other workloads' clients, in a short run (raftkv_chaos.sim.swarm); scripts for the real client (raftkv_chaos.sim.scripts).
 """
 SCRIPT_RUNNERS = 2
 WIRE_CLIENTS = {LOAD: 5, API: 4}
 """The number of clients that use HTTP/2."""
-
-AFTER_RESPONSE = "afterResponse"
-"""A failpoint that only the simulator has: a client has just got the response to a write."""
 
 MAX_GROWN_NODES = 5
 """The largest size of a cluster that starts with one node. Other faults name these nodes, too."""
@@ -259,18 +256,20 @@ def draw_setup(
 
 
 def _draw_swarm(seed: int, kinds: Sequence[str], nodes: int | None, duration_s: float) -> Setup:
-    """Returns a setup of STORE or TRAINING with few kinds of clients, and with all its faults in a part of the time."""
+    """Returns a setup of STORE, TRAINING or CLIENT with few kinds of clients, and with all its faults in a part of the time."""
     rng = Random(f"raftkv-chaos swarm {seed}")
     first = rng.choice(STORE_KINDS + TRAINING_KINDS)
     workload, client_kinds = (STORE, STORE_KINDS) if first in STORE_KINDS else (TRAINING, TRAINING_KINDS)
     clients = draw_clients(client_kinds, first, rng)
+    if Random(f"raftkv-chaos scripts {seed}").random() < SCRIPTS_SHARE:
+        workload, clients = CLIENT, SCRIPTS_KIND
     counts: dict[str, Any] = clients.counts
     nodes = nodes or rng.choice((1, 1, 2, 3, 3, 3, 3, 5))
     setup = draw_setup(seed, kinds=kinds, nodes=nodes, duration_s=duration_s, workload=workload)
     traffic = replace(setup.traffic, think_s=rng.choice((0.02, 0.05)))
     if workload == TRAINING:
         setup = replace(setup, training_traffic=_draw_training_traffic(rng, **counts))
-    else:
+    elif workload == STORE:
         traffic = replace(traffic, **counts, bound_leaseholders=traffic.bound_leaseholders if counts["leaseholders"] else 0)
     knobs, newer = (replace(each, tick_s=0.1, election_ticks=5) for each in (setup.knobs, setup.newer))
     schedule = _shortened(setup.schedule, clients.time_share, 2 * knobs.election_timeout_s, rng)

@@ -39,6 +39,9 @@ TRAINING_KINDS = (
     ClientKind({"tenants": 3}, 0.2),
     ClientKind({"store_users": 2}, 0.2),
 )
+SCRIPTS_KIND = ClientKind({}, 0.4)
+SCRIPTS_SHARE = 0.12
+"""Of the seeds. Scripts run without other clients."""
 
 
 def draw_clients(kinds: Sequence[ClientKind], first: ClientKind, rng: Random) -> ClientKind:

@@ -102,7 +102,7 @@ class Program(SimClient):
     def clock_error_s(self, ttl_s: float) -> float:
         """Returns by how much the clocks of the nodes may shorten a lease, against which no client can protect itself."""
         cluster = self.cluster
-        drift = max((abs(each.drift) for each in cluster.setup.schedule.faults if isinstance(each, ClockFault)), default=0.0)
+        drift = max((0.0, *(each.drift for each in cluster.setup.schedule.faults if isinstance(each, ClockFault))))
         ahead_s = [each.instance.time.most_spent_s for each in cluster.running() if each.instance is not None]
         return ttl_s * drift + max((cluster.environment.ahead_s, *ahead_s))
 

@@ -14,10 +14,11 @@ from typing import TypeVar
 from raftkv.errors import RaftKVError
 from raftkv.pb.kv import KeyValue
 from raftkv.recipes.barrier import DoubleBarrier
+from raftkv.recipes.candidacy import observe
 from raftkv.recipes.held import Held
 from raftkv_chaos.sim.clients.keys import PREFIX
 from raftkv_chaos.sim.clients.locks import OFFICE, TTL_S, WAIT_TIMEOUT_S, Holder
-from raftkv_chaos.sim.translation import to_bytes
+from raftkv_chaos.sim.translation import to_bytes, to_text
 from raftkv_chaos.sim.violation import ViolationError
 
 T = TypeVar("T")
@@ -109,12 +110,13 @@ class Sharer(Holder):
             await _until(states, lambda members: all(each.data != data for each in members))
 
     async def _observe(self) -> None:
-        token = 0
-        async with asyncio.timeout(WAIT_TIMEOUT_S), aclosing(self.client.election(OFFICE).observe()) as leaders:
+        """Uses the function behind `Election.observe`, because the checker needs the leaders' keys."""
+        election, process = self.client.election(OFFICE), self.unique()
+        async with asyncio.timeout(WAIT_TIMEOUT_S), aclosing(observe(election._sessions.store, election._prefix)) as leaders:
             async for leader in leaders:
-                if leader.token < token:
-                    raise ViolationError("copy", f"an observer gets the leader with token {leader.token} after {token}")
-                token = leader.token
+                found = leader.key_value
+                seen = {"key": to_text(found.key), "create": found.create_revision, "mod": found.mod_revision}
+                self.recorder.note("receive", process, "observe", {"name": OFFICE, **seen})
 
     async def _wait(self) -> None:
         barrier = self.client.barrier(self.unique())

@@ -82,7 +82,7 @@ class StoreConnection:
 
 
 class StoreUser(Program):
-    """An endpoint and its clients: one uses a few keys at random, one waits for new keys, one sets those, and two meet."""
+    """An endpoint and its clients: three use a few keys at random, one waits for new keys, one sets those, and two meet."""
 
     kind = "tcpstore"
     waits_without_limit = True
@@ -90,14 +90,18 @@ class StoreUser(Program):
 
     async def main(self) -> None:
         async with serve(self.client, Namespace("store", "1")), asyncio.TaskGroup() as tasks:
-            self._connection = StoreConnection(self)
+            self._connections = [StoreConnection(self) for _ in range(3)]
             tasks.create_task(self._wait_for_keys(StoreConnection(self)))
             tasks.create_task(self._set_keys(StoreConnection(self)))
             tasks.create_task(self._meet(StoreConnection(self), StoreConnection(self)))
             await super().main()
 
     async def act(self) -> None:
-        rng, connection = self.rng, self._connection
+        """Requests that arrive together share a batch of the endpoint."""
+        await asyncio.gather(*map(self._use, self._connections[: self.rng.choice((1, 1, 3))]))
+
+    async def _use(self, connection: StoreConnection) -> None:
+        rng, process = self.rng, self.unique()
         keys = tuple(rng.sample(KEYS, rng.randint(1, len(KEYS))))
         values = tuple(self.unique() for _ in keys)
         unsettled = None
@@ -111,17 +115,16 @@ class StoreUser(Program):
         keys = tuple(rng.sample(KEYS, rng.randint(1, len(KEYS)) if query in {Query.MULTI_GET, Query.CHECK} else 1))
         keys = (OWN_KEYS[query],) if query in OWN_KEYS else keys
         values = (rng.choice(("", values[0])), self.unique()) if query is Query.COMPARE_SET else ()
-        self.recorder.note("invoke", self.process, "tcpstore", (query.name, keys, values))
-        result = await self._request(query, keys, values)
+        self.recorder.note("invoke", process, "tcpstore", (query.name, keys, values))
+        result = await self._request(connection, query, keys, values)
         if result is None:
             await connection.settle()
-        self.recorder.note("fail" if result is None else "ok", self.process, "tcpstore", result)
+        self.recorder.note("fail" if result is None else "ok", process, "tcpstore", result)
         if unsettled is not None:
             self.recorder.note("ok", unsettled, "tcpstore")
 
-    async def _request(self, query: Query, keys: Sequence[str], values: Sequence[str]) -> object:
+    async def _request(self, connection: StoreConnection, query: Query, keys: Sequence[str], values: Sequence[str]) -> object:
         """Returns None if a get has timed out."""
-        connection = self._connection
         if query is Query.MULTI_GET and self.rng.random() < 0.7 and not await connection.wait(keys, GET_TIMEOUT_S):
             return None
         connection.send(query, keys, values, number=1)
@@ -173,11 +176,16 @@ class StoreUser(Program):
             await asyncio.sleep(self.rng.expovariate(1 / 3.0))
 
     async def _race(self, one: StoreConnection, other: StoreConnection, key: str) -> None:
-        """Both add to a number at once. Then one reads keys while the other sets them together."""
+        """Both add to a number at once, also beside a write. Then one reads keys while the other sets them together."""
         one.send(Query.ADD, [key], number=1)
         other.send(Query.ADD, [key], number=2)
         if (sums := [await one.number(), await other.number()]) not in ([1, 3], [3, 2]):
             raise ViolationError("tcpstore", f"adding 1 and 2 to the new key {key} returns {sums}")
+        one.send(Query.ADD, [key], number=0)
+        other.send(self.rng.choice((Query.SET, Query.APPEND)), [key], ["70"])
+        other.send(Query.ADD, [key], number=1)
+        if (sums := [await one.number(), await other.number()])[1] not in {71, 371}:
+            raise ViolationError("tcpstore", f"an addition to {key} has overtaken its client's earlier write: {sums}")
         keys = [key + each for each in KEYS]
         for value in "1234":
             other.send(Query.MULTI_SET, keys, [value] * len(keys))

@@ -88,6 +88,16 @@ async def end_of_a_round(stage: Stage) -> None:
                 await asyncio.sleep(0.1)
 
 
+async def restarted_node(stage: Stage) -> None:
+    """A process that was replaced cannot end the round of its successor."""
+    (earlier,) = await _world(stage, 1)
+    (successor,) = await _world(stage, 1)
+    for late in (earlier.fail, earlier.close):
+        with suppress(errors.RoundOverError, errors.NodeReplacedError):
+            await late("too late")
+    await successor.barrier("still in its round")
+
+
 async def spare(stage: Stage) -> None:
     """A spare waits beyond its timeout, an excluded node is rejected, and a node without peers gives up."""
     (member,), job = await _world(stage, 1), stage.other.rendezvous(stage.name)

@@ -43,13 +43,15 @@ async def large(stage: Stage) -> None:
 
 
 async def slow_reader(stage: Stage) -> None:
-    """A watch delivers each event once and in order, however late and in whatever portions the program reads."""
+    """A watch delivers each event once and in order, however late and in whatever portions the program reads. The values
+    are large enough for fragments.
+    """
     keys = [f"{stage.name}/{number:02}".encode() for number in range(12)]
     with suppress(errors.WatchCompactedError):
         async with stage.client.watch(f"{stage.name}/", prefix=True) as watch:
             same(f"'{stage.name}/'..." in repr(watch), expected=True)
             for first in range(0, len(keys), 2):
-                await stage.other.txn(success=[Put(key, "") for key in keys[first : first + 2]])
+                await stage.other.txn(success=[Put(key, key * 20) for key in keys[first : first + 2]])
                 watch.request_progress()
             seen = [(await anext(watch.events())).kv.key]
             async for batch in watch:

@@ -3,13 +3,13 @@
 import inspect
 
 from raftkv_chaos.sim.clients.program import Program
-from raftkv_chaos.sim.scripts import access, jobs, keys, recipes, tcpstore
+from raftkv_chaos.sim.scripts import access, jobs, keys, recipes, tcpstore, waits
 from raftkv_chaos.sim.scripts.script import EXCUSED, Stage
 from raftkv_chaos.sim.tls import certificates
 
 SCRIPTS = [
     script
-    for module in (access, jobs, keys, recipes, tcpstore)
+    for module in (access, jobs, keys, recipes, tcpstore, waits)
     for name, script in inspect.getmembers(module, inspect.iscoroutinefunction)
     if script.__module__ == module.__name__ and not name.startswith("_")
 ]
