@@ -68,6 +68,7 @@ RUN_BY = {
     "survivors": "torch/test_survivors.py",
     "testing": "testing/test_cluster.py",
     "torch": "torch/test_guides.py",
+    "torchft": "torchft/test_guide.py",
     "training": "server/state/jobs/test_rendezvous_guide.py",
     "tutorial": "docs/test_tutorial.py",
     "watches": "client/test_guide.py",

@@ -1,0 +1,29 @@
+"""The first job of docs/torchft.md."""
+
+import os
+import subprocess
+import sys
+from contextlib import contextmanager
+
+from tests.docs.pages import ROOT, blocks
+from tests.harness.raftkv import RaftkvCluster
+
+
+@contextmanager
+def group(folder, endpoint):
+    command = [sys.executable, "-m", "torch.distributed.run", "--standalone", "group.py"]
+    environment = os.environ | {"TORCHFT_LIGHTHOUSE": f"http://first-job@{endpoint}"}
+    with subprocess.Popen(command, cwd=folder, env=environment, stdout=subprocess.PIPE, text=True) as process:
+        try:
+            yield process.stdout
+        finally:
+            process.terminate()
+
+
+def test_two_groups_train_together_and_one_goes_on_alone(tmp_path):
+    program = next(block.text for block in blocks(ROOT / "docs" / "torchft.md") if block.language == "python")
+    (tmp_path / "group.py").write_text(program)
+    with RaftkvCluster(tmp_path) as cluster, group(tmp_path, cluster.endpoints[0]) as lines:
+        with group(tmp_path, cluster.endpoints[0]):
+            assert any("groups: 2" in line for line in lines)
+        assert any("groups: 1" in line for line in lines)
