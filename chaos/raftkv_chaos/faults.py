@@ -59,6 +59,8 @@ class Fault:
     def describe(self) -> str:
         """Returns the fault as one line of text."""
         fields = {name: value for name, value in asdict(self).items() if name not in {"at_s", "for_s"} and value}
+        if getattr(self, "node", None) == LEADER:
+            fields["node"] = "leader"
         shown = " ".join(f"{name}={value}" for name, value in fields.items())
         until = f" for {self.for_s:.2f} s" if self.for_s else ""
         return f"{self.at_s:7.2f} s  {self.kind}{until}  {shown}".rstrip()

@@ -89,9 +89,8 @@ class SimNemesis:
             return
         self.begun += 1
         name = f"{fault.kind} {position}"
-        self._cluster.note(
-            "nemesis", f"{name}: {fault.describe().strip()}  (node 0, the leader, is {self._cluster.resolve(LEADER)})"
-        )
+        leader = f"  (the leader is node {self._cluster.resolve(LEADER)})"
+        self._cluster.note("nemesis", f"{name}: {fault.describe().strip()}{leader}")
         undo = self._begin[type(fault)](fault)
         self._cluster.injected[_counter_name(fault)] += 1
         self._recorder.note("fault", "nemesis", name, "start" if fault.for_s else "moment")

@@ -21,6 +21,7 @@ def write_report(folder: Path, case: Case, result: SeedResult) -> None:
     assert result.setup is not None, "a result has its setup"
     lines = [repr(result.setup.knobs), repr(result.setup.traffic), f"window_bytes = {result.setup.window_bytes}"]
     lines += [f"{name} = {value}" for name, value in {**result.setup.thresholds, **result.setup.limits}.items()]
+    lines.append(f"clients that ran: {', '.join(result.clients)}")
     lines += [fault.describe() for fault in result.setup.schedule.faults]
     (folder / "faults.txt").write_text("\n".join(lines) + "\n", encoding="utf-8")
     history = folder / "history.jsonl"

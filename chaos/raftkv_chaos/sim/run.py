@@ -127,6 +127,8 @@ class SeedResult:
     """How often two long activities overlapped on a node."""
     arcs: dict[str, list[tuple[int, int]]] = field(default_factory=dict)
     """The jumps between lines in each file of the server, only from raftkv_chaos.sim.coverage."""
+    clients: list[str] = field(default_factory=list)
+    """Kind and number of those that took part."""
 
     def __str__(self) -> str:
         line = f"seed {self.seed}: {self.verdict}"
@@ -407,6 +409,7 @@ class _Run:
         result = SeedResult(
             self._seed, OK, trace=self._trace(), counts=self._counts(), figures=self._figures(), setup=self._setup
         )
+        result.clients = [f"{client.kind} {client.number}" for client in self._clients]
         result.injected = dict(self._cluster.injected)
         result.overlaps = dict(self._cluster.activities.overlaps) if self._cluster.activities else {}
         verdicts, violations = None, []
