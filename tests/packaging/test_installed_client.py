@@ -26,7 +26,7 @@ def test_it_installs_two_other_packages_in_the_versions_of_the_full_one():
         tomllib.loads((folder / "pyproject.toml").read_text())["project"] for folder in (ROOT, ROOT / "raftkv-client")
     )
     assert set(client["dependencies"]) < set(full["dependencies"])
-    assert client["requires-python"] == full["requires-python"]
+    assert client["requires-python"] == full["requires-python"].partition(",")[0]  # only the server has an upper bound
 
 
 def test_a_program_leads_an_election_and_can_import_every_name_of_the_client():
