@@ -55,7 +55,7 @@ class WriteTooCostlyError(RequestError):
     """With the data that is stored now, the write would occupy every member for too long. It was not proposed."""
 
     code = Code.RESOURCE_EXHAUSTED
-    text = "raftkv: a write may rewrite at most 64 MiB of stored values, and search at most 5,000,000 keys: split it"
+    text = "raftkv: a write may rewrite at most 64 MiB of stored values, and search at most 5,000,000 keys or 10 GB: split it"
 
 
 class ResponseTooLargeError(RequestError):
