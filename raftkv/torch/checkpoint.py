@@ -32,7 +32,7 @@ from raftkv.torch.kept_state import KEPT
 from raftkv.torch.loading import load_checkpoint
 from raftkv.torch.records import find_checkpoint, read_record, record_checkpoint
 from raftkv.torch.sampler import ElasticSampler, world_rank, world_size
-from raftkv.torch.state import ModelAndOptimizer, State, as_checkpoint, holders_of, keys_of, state_dicts
+from raftkv.torch.state import ModelAndOptimizer, State, as_checkpoint, holders_of, keys_of, parts_of, state_dicts
 from raftkv.torch.survivors import Survivor, end_survivors, write_timeout
 from raftkv.torch.training import (
     TrainingRun,
@@ -45,7 +45,7 @@ from raftkv.torch.training import (
     this_program,
     training_run,
 )
-from raftkv.torch.whole_state import WholeState
+from raftkv.torch.whole_state import TrainedWeights, WholeState
 from raftkv.training.batches import Batching, Position
 from raftkv.training.manifest import Manifest, Progress
 from raftkv.training.resume import Training, free_location, last_serial
@@ -173,6 +173,8 @@ class _Training:
         self._survivor: Survivor | None = None
         self._whole: WholeState | None = None
         """In place of that, if the survivors stay."""
+        self._weights: TrainedWeights
+        self._has_replaced_weights = False
         self.loop: Callable[[], Loop | None] = lambda: None
         self.closing: list[BaseException | None] = []
         """Has one item when `Loop` closes the generator: the exception of its block."""
@@ -196,13 +198,14 @@ class _Training:
                 self._whole = KEPT[0].watch(run, self._state)
             elif self._saving.survivor_timeout_s is not None:
                 self._start_survivor(run, self._saving.survivor_timeout_s)
-            self.run = run
+            self.run, self._weights = run, TrainedWeights(parts_of(holders_of(self._state), Optimizer))
             try:
                 if run.step // every > saved_step // every or saved_step < run.step == total:
                     self._save(run)  # a failure has prevented this save, and survivors have passed their state on
                 for step in self.alone(total, run.step):
                     yield step
-                    self.step_done(run, step + 1)
+                    run.step_done(step + 1)
+                    self._mark_whole(run)
                     self._collect(run, wait=False)
                     if run.step < total and run.should_stop():
                         self.save_and_stop(run)
@@ -217,6 +220,7 @@ class _Training:
                 run.on_end = lambda _: on_end(error)
             finally:
                 self.run = None
+                self._weights.close()
                 self._end_async(run)
 
     def _resume(self, run: TrainingRun, total: int) -> int:
@@ -250,9 +254,20 @@ class _Training:
         if (loop := self.loop()) is not None:
             loop.__exit__(None, error, None)
 
-    def step_done(self, run: TrainingRun, step: int) -> None:
-        run.step_done(step)
-        self._mark_whole(run)
+    def begin_evaluation(self, run: TrainingRun) -> None:
+        run.step_done(self.step + 1)
+        if not self._weights.are_replaced():
+            self._mark_whole(run)
+
+    def can_save_in_evaluation(self) -> bool:
+        """A collective call."""
+        replaced = any_worker(self._weights.are_replaced())[0]
+        if replaced and not self._has_replaced_weights:
+            self._has_replaced_weights = True
+            log(
+                "the weights have changed since optimizer.step(), so neither a notice nor a failure saves during this evaluation"
+            )
+        return not replaced
 
     def _mark_whole(self, run: TrainingRun) -> None:
         if self._whole is not None and self._whole.has_applied(run.step):
@@ -362,14 +377,19 @@ class Loop:
     def evaluating(self, batches: Iterable[Batch]) -> Iterator[Batch]:
         """Yields the batches of an evaluation in a pause that a notice interrupts. All workers call it, at the end of a step.
 
+        If the program has changed the weights since `optimizer.step`, for example to their averages, a notice waits for the step's end.
+
         Raises:
             SystemExit: With status 0, after a checkpoint in which the current step counts as finished.
         """
         if (run := self._training.run) is None:
             yield from batches
             return
-        self._training.step_done(run, self._training.step + 1)
+        self._training.begin_evaluation(run)
         with run.steps.paused():
+            if not self._training.can_save_in_evaluation():
+                yield from batches
+                return
             for batch in batches:
                 if run.should_interrupt():
                     self._training.save_and_stop(run)

@@ -32,6 +32,8 @@ from raftkv.errors import RoundOverError
 
 SAMPLED_VALUES = 16
 """Of each parameter."""
+SAMPLED_PARAMETERS = 8
+"""Of each optimizer, for `TrainedWeights`."""
 _SCALARS = frozenset({int, float, bool, str, bytes, type(None)})
 _GLOO_TRANSPORT = re.compile(r"gloo/transport/|Gloo connectFullMesh")
 """gloo raises plain RuntimeErrors, whose texts begin with the file of its source."""
@@ -232,6 +234,36 @@ class WholeState:
         last.computed.synchronize()
         stream: AbstractContextManager[object] = torch.cuda.stream(torch.cuda.Stream(self._gpu))
         return stream
+
+
+class TrainedWeights:
+    """Notices weights that the program has put in place of its optimizers' results, such as averages. They may be sharded."""
+
+    def __init__(self, optimizers: Iterable[Optimizer]) -> None:
+        optimizers = [each for each in optimizers if "_optimizer_step_post_hooks" in vars(each)]  # not their wrappers
+        self._parameters: list[Tensor] = []
+        for optimizer in optimizers:
+            trained = [each for group in optimizer.param_groups for each in group["params"] if each.requires_grad]
+            self._parameters += trained[:: max(1, len(trained) // SAMPLED_PARAMETERS)]
+        self._after_step()
+        self._hooks = [each.register_step_post_hook(torch.compiler.disable(self._after_step)) for each in optimizers]
+
+    def are_replaced(self) -> bool:
+        """Whether a sample of the values has changed since the last `optimizer.step`."""
+        return [each.tolist() for each in self._sample()] != [each.tolist() for each in self._trained]
+
+    def close(self) -> None:
+        """Removes the hooks."""
+        for hook in self._hooks:
+            hook.remove()
+
+    def _after_step(self, *_: object) -> None:
+        self._trained = self._sample()
+
+    def _sample(self) -> list[Tensor]:
+        local = [each.detach().to_local() if hasattr(each, "to_local") else each for each in self._parameters]
+        plain = [each for each in local if type(each) in {Tensor, Parameter} and each.layout == torch.strided]
+        return [_view(each).clone() for each in plain if each.numel()]
 
 
 def _sharding(modules: list[Module], optimizers: list[Optimizer], tensors: list[Tensor]) -> str:

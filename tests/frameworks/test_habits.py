@@ -1,6 +1,7 @@
 """Survivors save the right state, or none, in programs with common habits."""
 
 import os
+import signal
 from pathlib import Path
 
 import pytest
@@ -18,6 +19,7 @@ from torch.distributed.checkpoint.state_dict import get_model_state_dict, set_mo
 from raftkv.torch import checkpoint
 from tests.frameworks import programs, tiny
 from tests.frameworks.faults import Fault, Nodes, die
+from tests.frameworks.worlds import Job
 
 pytestmark = pytest.mark.filterwarnings("ignore")
 
@@ -71,6 +73,44 @@ def test_a_loop_resumes_after_the_last_step_of_its_optimizers(endpoints, tmp_pat
     calm, first, second = calm_and_shaken(endpoints, tmp_path, busy_loop, Fault(7, "forward"), **options)
     assert second.weights == calm.weights != [], first.output + second.output
     assert f"resuming after step {resumed} " in second.output
+
+
+def evaluates_other_weights(before_optimizer, *, notice=0):
+    dist.init_process_group("gloo")
+    model = torch.nn.parallel.DistributedDataParallel(tiny.network())
+    optimizer = torch.optim.Adam(model.parameters(), 0.1)
+
+    def swap():
+        model.train(not model.training)
+        for each in model.parameters():
+            each.data.neg_()
+
+    with checkpoint.steps(checkpoint.state_of(model, optimizer), "saved", total=8, every=4, survivors_save=not notice) as loop:
+        for step in loop:
+            optimizer.zero_grad()
+            loss_of(model, step).backward()
+            before_optimizer(step + 1)
+            optimizer.step()
+            swap()
+            if step + 1 == notice:
+                signal.raise_signal(signal.SIGTERM)
+            for row in loop.evaluating(range(2)):
+                dist.all_reduce(loss_of(model.module, row).detach())
+            swap()
+    note_weights(model)
+
+
+def test_a_survivor_does_not_save_the_weights_of_an_evaluation(endpoints, tmp_path):
+    calm, first, second = calm_and_shaken(endpoints, tmp_path, evaluates_other_weights, Fault(6, "evaluation"))
+    assert second.weights == calm.weights != [], first.output + second.output
+
+
+def test_a_planned_stop_does_not_save_the_weights_of_an_evaluation(endpoints, tmp_path):
+    calm, job = (
+        Job(endpoints, tmp_path / name, evaluates_other_weights, before_optimizer=Fault(0, "")) for name in ("calm", "stopped")
+    )
+    assert "stopped after step 6" in job.run(2, notice=6).output
+    assert job.run(2).weights == calm.run(2).weights != []
 
 
 class Parts:
