@@ -5,7 +5,7 @@ import pytest
 from raftkv.pb import rpc
 from raftkv.server.watch.backlog_limit import BacklogLimit
 from raftkv.server.watch.hub import MAX_IDLE_POLLS
-from raftkv_chaos.rigs.watch_hub import Rig, WatchingClient
+from tests.server.watch.rig import Rig, WatchingClient
 
 LIMIT = 1_000_000
 VALUE = bytes(20_000)

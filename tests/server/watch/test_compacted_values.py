@@ -2,7 +2,7 @@
 
 from raftkv.pb.rpc import CompactionRequest
 from raftkv_chaos.rigs.requests import put, run
-from raftkv_chaos.rigs.watch_hub import Rig
+from tests.server.watch.rig import Rig
 
 
 def test_a_compacted_previous_value_is_not_sent_although_it_is_in_memory():

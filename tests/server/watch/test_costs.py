@@ -7,7 +7,7 @@ from raftkv.server.storage.engine import Table
 from raftkv.server.storage.overlay import OverlayView
 from raftkv.server.watch.backlog_limit import BacklogLimit
 from raftkv_chaos.rigs.requests import compact, delete, put, txn
-from raftkv_chaos.rigs.watch_hub import Rig
+from tests.server.watch.rig import Rig
 
 VALUE = bytes(50_000)
 MIB = 1024 * 1024

@@ -7,7 +7,7 @@ from raftkv.server.state.mvcc import Event
 from raftkv.server.watch.encoding import MAX_SEND_BYTES, event_piece
 from raftkv.server.watch.hub import MAX_BACKLOG_BYTES
 from raftkv_chaos.rigs.requests import compact, delete, put, txn
-from raftkv_chaos.rigs.watch_hub import INTERVAL_S, Rig
+from tests.server.watch.rig import INTERVAL_S, Rig
 
 NOPUT, NODELETE = rpc.WatchCreateRequest.NOPUT, rpc.WatchCreateRequest.NODELETE
 

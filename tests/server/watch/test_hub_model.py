@@ -5,7 +5,7 @@ The guarantees are etcd's (learning/api_guarantees): ordered, unique, reliable, 
 
 import pytest
 
-from raftkv_chaos.rigs.watch_model import RANGES, World
+from tests.server.watch.model import RANGES, World
 
 SEEDS = 40
 STEPS = 120

@@ -5,7 +5,7 @@ import pytest
 from raftkv.server.state.mvcc import Event
 from raftkv.server.watch.recent_events import RecentEvents, events_bytes
 from raftkv_chaos.rigs.requests import put
-from raftkv_chaos.rigs.watch_hub import Rig
+from tests.server.watch.rig import Rig
 
 
 def event(revision: int) -> Event:

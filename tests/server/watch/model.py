@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from raftkv.pb import rpc
 from raftkv_chaos.rigs.requests import compact, delete, put, txn
-from raftkv_chaos.rigs.watch_hub import Rig, WatchingClient
+from tests.server.watch.rig import Rig, WatchingClient
 
 KEYS = (b"a", b"a/1", b"a/2", b"b", b"b/1", b"c")
 RANGES = ((b"a", b""), (b"a/", b"a0"), (b"b", b"\0"), (b"", b"\0"), (b"a/1", b"b/1"))
