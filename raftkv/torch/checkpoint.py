@@ -32,7 +32,7 @@ from raftkv.torch.kept_state import KEPT
 from raftkv.torch.loading import load_checkpoint
 from raftkv.torch.records import find_checkpoint, read_record, record_checkpoint
 from raftkv.torch.sampler import ElasticSampler, world_rank, world_size
-from raftkv.torch.state import ModelAndOptimizer, State, as_checkpoint, holders_of, keys_of, parts_of, state_dicts
+from raftkv.torch.state import ModelAndOptimizer, State, as_checkpoint, for_saving, holders_of, keys_of, parts_of, state_dicts
 from raftkv.torch.survivors import Survivor, end_survivors, write_timeout
 from raftkv.torch.training import (
     TrainingRun,
@@ -70,7 +70,7 @@ def state_of(model: Module, optimizer: Optimizer, **others: Any) -> State:
 def save(state: State, folder: Folder, step: int, **options: Any) -> str:
     """Saves a checkpoint below `folder`, records it if this is a job, and returns its location. `options` go to torch's `save`."""
     location = _location(folder, step, "1")
-    dcp.save(state, checkpoint_id=location, **options)
+    dcp.save(for_saving(state), checkpoint_id=location, **options)
     if in_job():
         writes, job, folder = world_rank() == 0, place_from().job, absolute(folder)
         serial = last_serial(folder) + 1 if writes else 0
@@ -304,12 +304,12 @@ class _Training:
             run.claim_folder()
             location, progress = _location(self._saving.folder, run.step, run.training.name), self.progress(run.step)
             if self._async is None:
-                dcp.save(self._state, checkpoint_id=location)
+                dcp.save(for_saving(self._state), checkpoint_id=location)
                 run.saved(location, progress)
                 self._rotate(run)
             else:
                 self._async.add(location, progress, _write_async(self._state, location), is_new_folder=True)
-        self._mark_whole(run)  # torch runs a step of an optimizer that has no state
+        self._mark_whole(run)  # a program's own `get_state_dict` runs a step of an optimizer that has no state
 
     def _collect(self, run: TrainingRun, *, wait: bool) -> None:
         if self._async is not None and self._async.collect(wait=wait):
@@ -414,7 +414,7 @@ def _location(folder: Folder, step: int, training: str) -> str:
 
 def _write_async(state: State, location: str) -> Callable[[], object]:
     """Returns when the state is copied. The result waits until all workers have written their parts."""
-    values = {key: each.state_dict() if isinstance(each, Stateful) else each for key, each in state.items()}
+    values = {key: each.state_dict() if isinstance(each, Stateful) else each for key, each in for_saving(state).items()}
     if is_older(torch.__version__, "2.13"):  # torch 2.6 copies only what it moves to the CPU
         values = copied(values, on_devices=False)
     written: Callable[[], object] = dcp.async_save(values, checkpoint_id=location, process_group=group_for_saves()).result

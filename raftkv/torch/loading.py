@@ -6,10 +6,12 @@ torch fills the entries that the state has now. That is not enough to continue a
     a new optimizer                                loads no moments, or demands those of a parameter that never had a gradient
     keys that are no strings, as in MultiStepLR    adds each again as a string, after which the next save fails
     an object in a list or a dictionary            replaces it by a copy, which the program does not use
+    None, a number or [] in place of tensors       fails
 """
 
 import copy
 import io
+import re
 from collections import defaultdict
 from collections.abc import Iterator, Mapping
 from contextlib import ExitStack
@@ -18,6 +20,7 @@ from typing import Any
 import torch
 import torch.distributed.checkpoint as dcp
 from torch import Tensor
+from torch.distributed.checkpoint._nested_dict import flatten_state_dict
 from torch.distributed.checkpoint._traverse import set_element
 from torch.distributed.checkpoint.stateful import Stateful
 from torch.optim import Optimizer
@@ -27,6 +30,8 @@ from raftkv.torch.training import log
 
 Keys = tuple[str | int, ...]
 """The path to an entry. torch writes the keys of dictionaries as strings, so only the indices of lists are integers."""
+_NO_STRING = re.compile(r"-?[\d.]+|\(.*\)|True|False|None")
+"""A saved key that probably had another type."""
 
 
 def load_checkpoint(state: State, location: str, **options: Any) -> None:
@@ -61,6 +66,7 @@ class _Planner(dcp.DefaultLoadPlanner):
         self._saved = {paths[name]: each for name, each in metadata.state_dict_metadata.items() if name in paths}
         for path, values in _optimizer_dicts(state_dict, ()) if self._saved else ():
             self._expect_saved_moments(path, values)
+        self._expect_saved_values(state_dict)
         super().set_up_planner(state_dict, metadata, *args, **options)
 
     def create_global_plan(self, plans: list[Any]) -> Any:
@@ -75,11 +81,24 @@ class _Planner(dcp.DefaultLoadPlanner):
         return super().create_global_plan(plans)
 
     def load_bytes(self, read_item: Any, value: io.BytesIO) -> None:
-        path = self.mappings[read_item.dest_index.fqn]
-        container = self.original_state_dict
-        for key in path[:-1]:
-            container = container[_own_key(container, key)]
-        container[_own_key(container, path[-1])] = torch.load(value, weights_only=False)
+        _replace(self.original_state_dict, self.mappings[read_item.dest_index.fqn], torch.load(value, weights_only=False))
+
+    def _expect_saved_values(self, values: State) -> None:
+        """Replaces each placeholder by the structure that the checkpoint has there, unless that has lost shards or types of keys."""
+        flat, paths = flatten_state_dict(values)
+        below: dict[Keys, dict[Keys, Any]] = {paths[name]: {} for name, each in flat.items() if _is_placeholder(each)}
+        for keys, description in self._saved.items():
+            for depth in range(1, len(keys) + 1):
+                if keys[:depth] in below:
+                    below[keys[:depth]][keys[depth:]] = description
+        for path, saved in below.items():
+            is_sharded = any(len(getattr(each, "chunks", ())) > 1 for each in saved.values())
+            has_lost_keys = any(isinstance(key, str) and _NO_STRING.fullmatch(key) for keys in saved for key in keys)
+            if saved and not (is_sharded or has_lost_keys or isinstance(saved.get(()), dcp.BytesStorageMetadata)):
+                root: State = {}
+                for keys, description in saved.items():
+                    set_element(root, ("value", *keys), _place_for(description, None))
+                _replace(values, path, root["value"])
 
     def _expect_saved_moments(self, path: Keys, values: State) -> None:
         """Gives an optimizer's `state_dict` moments for exactly those parameters that have some in the checkpoint."""
@@ -89,6 +108,9 @@ class _Planner(dcp.DefaultLoadPlanner):
             if keys[:depth] == prefix and len(keys) > depth + 1:
                 saved[keys[depth]][keys[depth + 1 :]] = description
         moments = values["state"]
+        if not any(keys[:depth] == prefix for keys in self._saved):
+            self._expect_no_step(path, values)
+            return
         for name, parameter in self._parameters(path, values).items():
             if str(name) not in saved:
                 is_trained = parameter is not None and parameter.requires_grad
@@ -101,6 +123,14 @@ class _Planner(dcp.DefaultLoadPlanner):
                     set_element(moments[name], keys, _place_for(description, parameter))
             if parameter is not None and not parameter.requires_grad:  # `set_state_dict` would skip it
                 self._afterwards.callback(parameter.requires_grad_().requires_grad_, False)
+
+    def _expect_no_step(self, path: Keys, values: State) -> None:
+        """The optimizer was saved before its first step, which may also add a counter to its groups."""
+        if values["state"] and (*path, "param_groups", 0, "params") in self._saved:
+            values["state"] = {}
+            for index, group in enumerate(values["param_groups"]):
+                if (*path, "param_groups", index, "step") not in self._saved:
+                    group.pop("step", None)
 
     def _parameters(self, path: Keys, values: State) -> dict[object, Tensor | None]:
         """By their names in an optimizer's `state_dict`. None: an object of the program hides the optimizer."""
@@ -130,6 +160,16 @@ def _place_for(description: Any, parameter: Tensor | None) -> Tensor | None:
     if parameter is not None and parameter.dim() and parameter.shape == description.size:
         return torch.empty_like(parameter, dtype=description.properties.dtype)
     return torch.empty(description.size, dtype=description.properties.dtype, device="cpu")
+
+
+def _is_placeholder(value: Any) -> bool:
+    return value is None or isinstance(value, int | float) or (isinstance(value, list) and not value)
+
+
+def _replace(container: Any, path: Keys, value: Any) -> None:
+    for key in path[:-1]:
+        container = container[_own_key(container, key)]
+    container[_own_key(container, path[-1])] = value
 
 
 def _own_key(container: Any, key: str | int) -> Any:

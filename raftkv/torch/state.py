@@ -43,6 +43,15 @@ def _twin(original: object, **attributes: Any) -> Any:
     return twin
 
 
+def for_saving(state: State) -> State:
+    """Keeps torch from running a step of an optimizer that has no state, which Adam would count (pytorch#164929)."""
+    return state | {
+        key: ModelAndOptimizer(each.both[0], _twin(each.both[1], step=lambda **_: None))
+        for key, each in state.items()
+        if isinstance(each, ModelAndOptimizer) and isinstance(each.both[1], Optimizer) and not each.both[1].state
+    }
+
+
 def holders_of(state: object) -> list[object]:
     """The tensors, models and other objects of a state."""
     if isinstance(state, ModelAndOptimizer):
@@ -123,8 +132,10 @@ def filled(own: Any, loaded: Any) -> Any:
         own.clear()
         for key, each in values.items():  # a Counter's `update` adds
             own[key] = each
-    elif type(own) in {list, tuple} and type(loaded) is type(own) and len(own) == len(loaded):
-        return type(own)(map(filled, own, loaded))
+    elif type(own) is type(loaded) is list:
+        own[:] = map(filled, own, loaded) if len(own) == len(loaded) else loaded
+    elif type(own) is type(loaded) is tuple and len(own) == len(loaded):
+        return tuple(map(filled, own, loaded))
     else:
         return loaded
     return own

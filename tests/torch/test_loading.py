@@ -6,7 +6,7 @@ import pytest
 import torch
 import torch.distributed.checkpoint as dcp
 
-from raftkv.torch.checkpoint import _write_async, state_of
+from raftkv.torch.checkpoint import _write_async, save, state_of
 from raftkv.torch.loading import load_checkpoint
 from raftkv.torch.state import load_state_dicts, state_dicts
 
@@ -88,3 +88,33 @@ def test_entries_that_the_state_does_not_have_yet_are_reported(tmp_path, capsys)
     dcp.save({"averages": {"weight": torch.ones(1)}, "step": 1, "unwanted": 1}, checkpoint_id=tmp_path)
     load_checkpoint({"averages": {}, "step": 0}, str(tmp_path))
     assert "1 of the checkpoint's entries are not loaded, such as averages.weight" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(("first", "saved"), [([torch.zeros(1)], [torch.ones(1)]), ([], [0.5, 0.25])])
+def test_list_of_the_program_stays_part_of_the_state(tmp_path, first, saved):
+    state = {"losses": first}
+    load_checkpoint(state, save({"losses": saved}, tmp_path, 1))
+    assert state["losses"] is first
+    assert first == saved
+
+
+@pytest.mark.parametrize(
+    ("first", "saved"),
+    [(None, torch.ones(1)), (0.0, torch.tensor(2)), (None, {"0.bias": torch.ones(1)}), ([], [{"loss": 0.5}, {"loss": 0.25}])],
+)
+def test_placeholder_gets_the_saved_value(tmp_path, first, saved):
+    state = {"best": first, "inner": {7: copy.copy(first)}}
+    load_checkpoint(state, save({"best": saved, "inner": {7: saved}}, tmp_path, 1))
+    assert state == {"best": saved, "inner": {7: saved}}
+
+
+def test_placeholder_gets_no_keys_whose_type_is_lost(tmp_path):
+    with pytest.raises(dcp.CheckpointException, match="Missing key"):
+        load_checkpoint({"counts": None}, save({"counts": {7: 1}}, tmp_path, 1))
+
+
+def test_save_before_the_first_step_of_an_optimizer_changes_nothing(tmp_path):
+    calm, old, new = (Training("") for _ in range(3))
+    new.optimizer.register_step_post_hook(lambda optimizer, *_: optimizer.param_groups[0].update(step=1))  # as apex does
+    load_checkpoint(new.state, save(old.state, tmp_path, 1))
+    assert calm.train() == old.train() == new.train()
