@@ -161,7 +161,9 @@ def remove_orphans(folder: str) -> None:
 
 def remove(location: str) -> None:
     """Deletes a checkpoint and its manifest, as far as that is possible."""
-    for path in (location, f"{location}.{NAME}"):
+    folder, name = posixpath.split(location)
+    temporary = [] if is_url(location) else matches(folder, f"{glob.escape(name)}.{NAME}.*.tmp")  # of a killed writer
+    for path in (location, f"{location}.{NAME}", *temporary):
         with suppress(OSError):
             if is_url(path):
                 _remote(path).rm(path, recursive=True)

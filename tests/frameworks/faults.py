@@ -11,6 +11,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass
+from multiprocessing.connection import wait
 
 import torch
 from torch.optim.optimizer import register_optimizer_step_pre_hook
@@ -159,8 +160,7 @@ class Nodes(Job):
     def wait_for_all(self):
         """For `before_report` or `before_stop`. A worker that took itself for a survivor would wait longer."""
         for process in self._processes:
-            process.join(ROUND_END_WAIT_S / 2)
-            assert process.exitcode is not None
+            assert wait([process.sentinel], ROUND_END_WAIT_S / 2)  # `exitcode` is None while another thread reaps the process
 
     def _supervise(self, node, process, once):
         deadline = SystemClock().now() + PATIENCE_S

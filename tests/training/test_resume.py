@@ -180,3 +180,10 @@ def test_urls_have_manifests_too(tmp_path):
     files.pipe_file(f"{folder}/10/weights", b"w")
     with pytest.raises(ConfigError, match="has 1 of 7 bytes"):
         chosen(folder)
+
+
+def test_removal_includes_the_temporary_manifest_of_a_killed_writer(tmp_path):
+    for name in ("a[1].ckpt", "a[1].ckpt.raftkv.json", "a[1].ckpt.raftkv.json.0f.tmp", "a1.ckpt.raftkv.json.0f.tmp"):
+        (tmp_path / name).touch()
+    manifest.remove(str(tmp_path / "a[1].ckpt"))
+    assert [each.name for each in tmp_path.iterdir()] == ["a1.ckpt.raftkv.json.0f.tmp"]
