@@ -46,9 +46,8 @@ class AsyncPlugin:
         self.saves.add(location, progress, partial(self._wait, self._last_write))
 
     def _save(self, save: Any, checkpoint: dict[str, Any], *args: Any, **options: Any) -> None:
-        if is_older(lightning.__version__, "2.6"):  # Lightning 2.5.0 writes the tensors while the training changes them
-            checkpoint = copied(checkpoint, on_devices=True)
-        save(checkpoint, *args, **options)
+        """Lightning 2.5.0 copies nothing, and 2.6 only tensors."""
+        save(copied(checkpoint, on_devices=is_older(lightning.__version__, "2.6")), *args, **options)
         self._last_write = self._plugin._executor.submit(lambda: None)
 
     def _wait(self, write: Any) -> None:

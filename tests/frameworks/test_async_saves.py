@@ -2,6 +2,7 @@
 
 import os
 import signal
+import threading
 import time
 from pathlib import Path
 
@@ -134,3 +135,25 @@ def test_an_error_of_the_write_ends_the_training(endpoints, tmp_path, program):
     world = job.run(2, fails=True)
     assert "no space left on the disk" in world.output
     assert (world.weights, job.checkpoints()) == ([], [])
+
+
+def counting_in_numpy():
+    counts, changed = torch.zeros(1).numpy(), threading.Event()
+
+    class LateIO(TorchCheckpointIO):
+        def save_checkpoint(self, checkpoint, *args, **options):
+            assert changed.wait(PATIENCE_S)
+            programs.note("count", checkpoint["counts"].item())
+            super().save_checkpoint(checkpoint, *args, **options)
+
+    def count(step):
+        counts[0] = step
+        if step == 5:
+            changed.set()
+
+    programs.Module.on_save_checkpoint = lambda _, checkpoint: checkpoint.update(counts=counts)
+    programs.Script(max_steps=5, plugin=lambda: AsyncCheckpointIO(LateIO()), before_optimizer=count).run("lightning")
+
+
+def test_lightning_writes_a_copy_of_values_that_are_no_tensors(endpoints, tmp_path):
+    assert Job(endpoints, tmp_path, counting_in_numpy).run().of("count") == [4]
