@@ -173,8 +173,6 @@ class _Training:
         self._survivor: Survivor | None = None
         self._whole: WholeState | None = None
         """In place of that, if the survivors stay."""
-        self._weights: TrainedWeights
-        self._has_replaced_weights = False
         self.loop: Callable[[], Loop | None] = lambda: None
         self.closing: list[BaseException | None] = []
         """Has one item when `Loop` closes the generator: the exception of its block."""
@@ -198,7 +196,8 @@ class _Training:
                 self._whole = KEPT[0].watch(run, self._state)
             elif self._saving.survivor_timeout_s is not None:
                 self._start_survivor(run, self._saving.survivor_timeout_s)
-            self.run, self._weights = run, TrainedWeights(parts_of(holders_of(self._state), Optimizer))
+            weights = TrainedWeights(parts_of(holders_of(self._state), Optimizer))
+            self.run, run.has_replaced_weights = run, weights.are_replaced
             try:
                 if run.step // every > saved_step // every or saved_step < run.step == total:
                     self._save(run)  # a failure has prevented this save, and survivors have passed their state on
@@ -220,7 +219,7 @@ class _Training:
                 run.on_end = lambda _: on_end(error)
             finally:
                 self.run = None
-                self._weights.close()
+                weights.close()
                 self._end_async(run)
 
     def _resume(self, run: TrainingRun, total: int) -> int:
@@ -256,18 +255,8 @@ class _Training:
 
     def begin_evaluation(self, run: TrainingRun) -> None:
         run.step_done(self.step + 1)
-        if not self._weights.are_replaced():
+        if not run.has_replaced_weights():
             self._mark_whole(run)
-
-    def can_save_in_evaluation(self) -> bool:
-        """A collective call."""
-        replaced = any_worker(self._weights.are_replaced())[0]
-        if replaced and not self._has_replaced_weights:
-            self._has_replaced_weights = True
-            log(
-                "the weights have changed since optimizer.step(), so neither a notice nor a failure saves during this evaluation"
-            )
-        return not replaced
 
     def _mark_whole(self, run: TrainingRun) -> None:
         if self._whole is not None and self._whole.has_applied(run.step):
@@ -387,9 +376,6 @@ class Loop:
             return
         self._training.begin_evaluation(run)
         with run.steps.paused():
-            if not self._training.can_save_in_evaluation():
-                yield from batches
-                return
             for batch in batches:
                 if run.should_interrupt():
                     self._training.save_and_stop(run)

@@ -10,7 +10,7 @@ resumed training enters its epoch as a new one, and then moves to the step that 
 import os
 import posixpath
 import signal
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from dataclasses import replace
 from functools import partial, wraps
 from typing import Any, NoReturn
@@ -36,6 +36,7 @@ from raftkv.torch.training import (
     training_run,
     unattached,
 )
+from raftkv.torch.whole_state import TrainedWeights
 from raftkv.training import manifest
 from raftkv.training.manifest import Progress
 from raftkv.training.resume import free_location
@@ -44,6 +45,8 @@ OLDEST = "2.5"
 _PATTERNS = ("*.ckpt", "*/checkpoints/*.ckpt")
 _METRICS = "raftkv_callback_metrics"
 """A key of checkpoints. The end of an epoch may need metrics from before the restart."""
+_PLATEAU_DUE = "raftkv_plateau_due"
+"""Another key: saved at the end of a validation, before a ReduceLROnPlateau with the interval "step" has got its result."""
 
 
 def attach(  # keywords
@@ -133,7 +136,7 @@ class RaftkvCallback(Callback):
         """The checkpoint to load."""
         self._async: AsyncPlugin | None = None
         self._survivor: LightningSurvivor | None = None
-        self._chosen = self._started = self._stepped = self._validation_due = False
+        self._chosen = self._started = self._stepped = self._validation_due = self._plateau_due = False
 
     def connect(self, changes: ExitStack, survivor_timeout_s: float | None = None) -> None:
         """Connects to the Trainer until `changes` ends. With `survivor_timeout_s`, survivors save."""
@@ -189,9 +192,10 @@ class RaftkvCallback(Callback):
 
     def on_save_checkpoint(self, trainer: Trainer, _module: Any, checkpoint: dict[str, Any]) -> None:
         checkpoint[_METRICS] = dict(trainer._logger_connector._callback_metrics)
+        checkpoint[_PLATEAU_DUE] = trainer.validating and not (self._validation_due or trainer.fit_loop._should_accumulate())
 
     def on_load_checkpoint(self, _trainer: Trainer, _module: Any, checkpoint: dict[str, Any]) -> None:
-        self._metrics = checkpoint.get(_METRICS, {})
+        self._metrics, self._plateau_due = checkpoint.get(_METRICS, {}), checkpoint.get(_PLATEAU_DUE, False)
 
     def _run_loop(self, run_loop: Any) -> None:
         trainer, loop = self._trainer, self._trainer.fit_loop
@@ -204,6 +208,7 @@ class RaftkvCallback(Callback):
             self._leave_restart(self._data.resumed)
         self._data.check_schedulers()
         self._run.begin_loop(trainer.global_step)
+        self._run.has_replaced_weights = self._changes.enter_context(closing(TrainedWeights(trainer.optimizers))).are_replaced
         self._started = True
         if self._survivor is not None:
             self._survivor.start(self._own_folder(), self._changes)
@@ -253,6 +258,8 @@ class RaftkvCallback(Callback):
         if resumed.evaluation_due:
             self._validation_due = True
             loop.on_advance_end(fetcher)
+        elif self._plateau_due:
+            loop.update_lr_schedulers("step", update_plateau_schedulers=True)
         if loop.done:
             self._excuse_epoch_end(trainer.lightning_module)
 

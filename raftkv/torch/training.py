@@ -192,6 +192,9 @@ class TrainingRun:
         self._notice: BlockingPreemption | None = None
         self.serial = self._serial_at_start = 0
         self._evaluating = self._any_evaluating = False
+        self.has_replaced_weights: Callable[[], bool] = lambda: False
+        """Whether the model has other weights than those to train on, such as their averages."""
+        self._stop_is_deferred = False
         self.training = Training(self._job.place.job, "", "", 0)
         self.writes = world_rank() == 0
         """Whether this worker writes manifests."""
@@ -314,10 +317,10 @@ class TrainingRun:
         return self._notice is not None and self.step > 0 and self._notice.stop_at(self._program.steps)
 
     def should_interrupt(self) -> bool:
-        """As `should_stop`, for each batch of an evaluation."""
+        """As `should_stop`, for each batch of an evaluation. False while the weights are replaced."""
         self._evaluating = True
         try:
-            return self._can_vote and self.should_stop()
+            return self._can_vote and self._stops_in_evaluation()
         finally:
             self._evaluating = False
 
@@ -326,9 +329,17 @@ class TrainingRun:
         self._any_evaluating = self._can_vote
         while self._any_evaluating:
             self._any_evaluating = False
-            if self.should_stop():
+            if self._stops_in_evaluation():
                 return True
         return False
+
+    def _stops_in_evaluation(self) -> bool:
+        if self._stop_is_deferred or not self.should_stop():
+            return False
+        self._stop_is_deferred = any_worker(self.has_replaced_weights())[0]
+        if self._stop_is_deferred:
+            log("the weights have changed since optimizer.step(), so the planned stop waits for the end of this evaluation")
+        return not self._stop_is_deferred
 
     @property
     def _can_vote(self) -> bool:

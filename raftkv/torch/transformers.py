@@ -7,7 +7,7 @@ another size, because each step keeps its samples (raftkv.training.batches).
 
 import posixpath
 from collections.abc import Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from dataclasses import replace
 from functools import partial, wraps
 from pathlib import Path
@@ -15,14 +15,16 @@ from typing import Any, NoReturn
 
 import transformers
 from accelerate.data_loader import BatchSamplerShard, DataLoaderDispatcher, DataLoaderShard
+from torch.optim import Optimizer
 from torch.utils.data import BatchSampler, IterableDataset
-from transformers import Trainer, TrainerCallback, TrainerControl, TrainerState, TrainingArguments
+from transformers import DefaultFlowCallback, Trainer, TrainerCallback, TrainerControl, TrainerState, TrainingArguments
 from transformers.trainer import TRAINER_STATE_NAME
 from transformers.trainer_utils import PREFIX_CHECKPOINT_DIR, get_last_checkpoint, has_length
 
 from raftkv.errors import ConfigError
 from raftkv.torch.agreement import any_worker
 from raftkv.torch.sampler import EpochOrder, SplitBatches, with_batches
+from raftkv.torch.state import parts_of
 from raftkv.torch.survivors import Survivor, write_timeout
 from raftkv.torch.training import (
     TrainingRun,
@@ -37,6 +39,7 @@ from raftkv.torch.training import (
     unattached,
 )
 from raftkv.torch.transformers_survivor import start_survivor
+from raftkv.torch.whole_state import TrainedWeights
 from raftkv.training.batches import Batching, Split, ceil_div
 from raftkv.training.manifest import Manifest, Progress
 
@@ -269,11 +272,14 @@ class RaftkvCallback(TrainerCallback):
         self._data = _Data(trainer, None, global_batch)
         self._resumed: Manifest | None = None
         self._folder = ""
+        self._changes = ExitStack()
+        self._epoch_end = TrainerControl()
+        """What is due from the last step of an epoch until its end. A Trainer that resumes there begins with the next epoch."""
         self._stepped = self._interruptible = self._evaluation_due = self._evaluated_since_save = False
 
     def resume(self, named: str | bool | None, trial: Any, changes: ExitStack) -> str | bool | None:  # noqa: FBT001  # the Trainer's argument
         """Connects to the Trainer until `changes` ends, and returns its `resume_from_checkpoint`."""
-        trainer, run = self._trainer, self._run
+        trainer, run, self._changes = self._trainer, self._run, changes
         limit = trainer.args.max_steps if trainer.args.max_steps > 0 else trainer.args.num_train_epochs
         folder = trainer._get_output_dir(trial)
         self._resumed = run.resume(folder, trained=[trainer], limit=limit, patterns=_PATTERNS, named=bool(named))
@@ -297,6 +303,8 @@ class RaftkvCallback(TrainerCallback):
         }
         if hasattr(trainer, "get_batch_samples"):  # since transformers 4.46
             methods["get_batch_samples"] = partial(self._get_batch_samples, trainer.get_batch_samples)
+        if hasattr(trainer, "_load_callback_state"):
+            methods["_load_callback_state"] = partial(self._load_callback_state, trainer._load_callback_state)
         changes.enter_context(replaced(trainer, **methods))
         changes.enter_context(replaced(trainer.accelerator, backward=partial(data.backward, trainer.accelerator.backward)))
         changes.enter_context(replaced(trainer.args, gradient_accumulation_steps=trainer.args.gradient_accumulation_steps))
@@ -304,9 +312,17 @@ class RaftkvCallback(TrainerCallback):
         changes.callback(trainer.remove_callback, self)
         return named
 
+    def _load_callback_state(self, load: Any) -> None:
+        """The Trainer appends the callbacks that it restores, but a step is finished only after their hooks."""
+        load()
+        self._trainer.remove_callback(self)
+        self._trainer.add_callback(self)
+
     def on_train_begin(self, _args: TrainingArguments, state: TrainerState, control: TrainerControl, **_: Any) -> None:
         self._data.begin(state.global_step)
         self._run.begin_loop(state.global_step)
+        weights = TrainedWeights(parts_of([self._trainer.optimizer], Optimizer))
+        self._run.has_replaced_weights = self._changes.enter_context(closing(weights)).are_replaced
         if self._resumed is not None and self._resumed.progress.evaluation_due and self._run.checkpoints:
             self._run.section(self._run.steps.paused())
             self._interruptibly(self._repeat_evaluation)
@@ -320,19 +336,25 @@ class RaftkvCallback(TrainerCallback):
     def on_step_begin(self, *_args: Any, **_: Any) -> None:
         self._run.section(None)
 
-    def on_step_end(self, _args: TrainingArguments, state: TrainerState, control: TrainerControl, **_: Any) -> None:
+    def on_step_end(self, args: TrainingArguments, state: TrainerState, control: TrainerControl, **_: Any) -> None:
         self._run.step_done(state.global_step)
         self._stepped = True
+        steps = self._data.progress.epoch_steps
+        if control.should_training_stop or (steps and state.global_step % steps == 0 and not args.ignore_data_skip):
+            DefaultFlowCallback().on_epoch_end(args, state, self._epoch_end)
         self._keep_step(evaluation_due=control.should_evaluate, save_due=control.should_save)
         self._survivor_is_behind = control.should_evaluate or control.should_save
         if control.should_evaluate:
             self._run.section(self._run.steps.paused())
 
     def _keep_step(self, *, evaluation_due: bool = False, save_due: bool = False) -> None:
-        if self._survivor is not None:
+        if self._survivor is not None and not (evaluation_due and self._run.has_replaced_weights()):
+            evaluation_due |= self._epoch_end.should_evaluate
+            save_due |= self._epoch_end.should_save
             self._survivor.step_done(replace(self._data.at(self._run.step), evaluation_due=evaluation_due, save_due=save_due))
 
     def on_epoch_end(self, _args: TrainingArguments, _state: TrainerState, control: TrainerControl, **_: Any) -> None:
+        self._epoch_end = TrainerControl()
         if self._stepped:
             self._keep_step(evaluation_due=control.should_evaluate, save_due=control.should_save)
             self._survivor_is_behind = True
@@ -420,7 +442,8 @@ class RaftkvCallback(TrainerCallback):
         with replaced(trainer.args, save_total_limit=None):
             save(*args, **options)
         any_worker(False)  # waits until all have written
-        progress = replace(self._data.at(step), evaluation_due=self._evaluation_due)
+        before_evaluation = self._epoch_end.should_evaluate and not trainer.control.should_training_stop
+        progress = replace(self._data.at(step), evaluation_due=self._evaluation_due or before_evaluation)
         self._run.saved(f"{self._folder}/{PREFIX_CHECKPOINT_DIR}-{step}", progress)
         self._evaluated_since_save = False
         if trainer.args.should_save:

@@ -250,20 +250,22 @@ class TrainedWeights:
 
     def are_replaced(self) -> bool:
         """Whether a sample of the values has changed since the last `optimizer.step`."""
-        return [each.tolist() for each in self._sample()] != [each.tolist() for each in self._trained]
+        return any(each.tolist() != self._trained[key].tolist() for key, each in self._sample().items() if key in self._trained)
 
     def close(self) -> None:
-        """Removes the hooks."""
+        """Removes the hooks, and frees the parameters."""
+        self._parameters = []
         for hook in self._hooks:
             hook.remove()
 
     def _after_step(self, *_: object) -> None:
         self._trained = self._sample()
 
-    def _sample(self) -> list[Tensor]:
+    def _sample(self) -> dict[object, Tensor]:
+        """The keys have the shapes, because FSDP may leave a parameter gathered after a forward pass."""
         local = [each.detach().to_local() if hasattr(each, "to_local") else each for each in self._parameters]
         plain = [each for each in local if type(each) in {Tensor, Parameter} and each.layout == torch.strided]
-        return [_view(each).clone() for each in plain if each.numel()]
+        return {(index, each.shape): _view(each).clone() for index, each in enumerate(plain) if each.numel()}
 
 
 def _sharding(modules: list[Module], optimizers: list[Optimizer], tensors: list[Tensor]) -> str:

@@ -1,0 +1,171 @@
+"""With callbacks and schedulers that act between the steps, a disturbed training ends with the weights of an undisturbed one."""
+
+import copy
+import signal
+
+import pytest
+
+pytest.importorskip("transformers", reason="make test-frameworks")
+pytest.importorskip("lightning", reason="make test-frameworks")
+
+
+import lightning.pytorch as pl
+import torch
+import transformers
+from torch.utils.data import DataLoader
+from transformers.trainer_callback import ExportableState
+
+import raftkv.torch.lightning
+import raftkv.torch.transformers
+from tests.frameworks import programs, tiny
+from tests.frameworks.faults import Fault, Nodes
+
+pytestmark = pytest.mark.filterwarnings("ignore")
+
+HALVING = {"factor": 0.5, "patience": 0, "threshold": 0.99}
+"""ReduceLROnPlateau then halves the rate at each call after its first."""
+
+
+class Disturbance(Fault):
+    def _in_notice(self):
+        signal.raise_signal(signal.SIGTERM)
+
+
+def rows():
+    """Two workers train them in three steps."""
+    return [{"ids": 0, "inputs": inputs, "labels": labels} for inputs, labels in zip(*tiny.samples()[:24], strict=True)]
+
+
+def note_weights(model):
+    programs.note("weights", torch.cat([each.flatten() for each in model.state_dict().values()]).tolist())
+
+
+class Module(pl.LightningModule):
+    def __init__(self, habit, before_optimizer):
+        super().__init__()
+        self.network, self.habit, self.before_optimizer = programs.Network(programs.Script()), habit, before_optimizer
+        self.automatic_optimization = habit != "manual"
+
+    def training_step(self, batch):
+        loss = self.network(**batch)["loss"]
+        if self.automatic_optimization:
+            return loss
+        self.manual_backward(loss)
+        for optimizer in self.optimizers():
+            optimizer.step()
+            optimizer.zero_grad()
+        return None
+
+    def validation_step(self, batch):
+        self.log("loss", self.network(**batch)["loss"], batch_size=1, sync_dist=True)
+
+    def on_before_optimizer_step(self, _optimizer):
+        self.before_optimizer(self.global_step + 1)
+
+    def configure_optimizers(self):
+        if self.habit == "manual":
+            return [torch.optim.Adam(each.parameters(), 0.1) for each in self.network.layers[::2]]
+        optimizer = torch.optim.Adam(self.parameters(), 0.1)
+        if "plateau" not in self.habit:
+            return [optimizer], [torch.optim.lr_scheduler.StepLR(optimizer, 1, 0.5)]
+        when = {"interval": "step", "frequency": 6} if self.habit == "plateau by step" else {}
+        scheduler = torch.optim.lr_scheduler.ReduceLROnPlateau(optimizer, **HALVING)
+        return [optimizer], [{"scheduler": scheduler, "monitor": "loss", **when}]
+
+
+def with_lightning(before_optimizer, habit):
+    callbacks = [pl.callbacks.ModelCheckpoint("saved", save_on_train_epoch_end=habit != "plateau by step")]
+    if habit == "averages":
+        callbacks.append(pl.callbacks.WeightAveraging())
+    if habit == "SWA":
+        callbacks.append(pl.callbacks.StochasticWeightAveraging(0.01, 2, annealing_epochs=3))
+    quiet = {"logger": False, "enable_progress_bar": False, "enable_model_summary": False}
+    length = {"max_epochs": 4, "accumulate_grad_batches": 1 if habit == "manual" else 2}
+    trainer = pl.Trainer(accelerator="cpu", strategy="ddp", devices=1, callbacks=callbacks, **length, **quiet)
+    module = Module(habit, before_optimizer)
+    raftkv.torch.lightning.attach(trainer, survivors_save=True)
+    trainer.fit(module, DataLoader(rows(), 2), DataLoader(rows(), 4))
+    note_weights(module)
+
+
+class Decay(transformers.TrainerCallback, ExportableState):
+    steps = 0
+
+    def on_step_end(self, *_, model, **__):
+        self.steps += 1
+        model.layers[0].bias.data.mul_(1 - self.steps / 100)
+
+    def state(self):
+        return {"args": {}, "attributes": {"steps": self.steps}}
+
+
+class Swap(transformers.TrainerCallback):
+    """Evaluates other weights."""
+
+    trained = None
+
+    def on_epoch_end(self, *_, model, **__):
+        self.trained = copy.deepcopy(model.state_dict())
+        for each in model.parameters():
+            each.data.neg_()
+
+    def on_evaluate(self, *_, model, **__):
+        if self.trained is not None:
+            model.load_state_dict(self.trained)
+
+
+def with_transformers(before_optimizer, habit):
+    arguments = transformers.TrainingArguments(
+        "saved",
+        use_cpu=True,
+        ddp_backend="gloo",
+        num_train_epochs=4,
+        per_device_train_batch_size=2,
+        gradient_accumulation_steps=2,
+        optim="adamw_torch",
+        learning_rate=0.1,
+        lr_scheduler_type="reduce_lr_on_plateau",
+        lr_scheduler_kwargs=HALVING,
+        logging_steps=1,
+        eval_strategy="epoch",
+        save_strategy="steps" if habit == "saves by step" else "epoch",
+        save_steps=3,
+        restore_callback_states_from_checkpoint=habit == "stateful",
+        disable_tqdm=True,
+        report_to="none",
+    )
+    script = programs.Script(before_optimizer=before_optimizer)
+    callbacks = [programs.Hooks(script), *{"stateful": [Decay()], "averages": [Swap()]}.get(habit, [])]
+    trainer = transformers.Trainer(
+        programs.Network(script), arguments, train_dataset=rows(), eval_dataset=rows(), callbacks=callbacks
+    )
+    raftkv.torch.transformers.attach(trainer, survivors_save=True).train()
+    note_weights(trainer.model)
+
+
+@pytest.mark.parametrize(
+    ("program", "habit", "faults", "resumed"),
+    [
+        (with_lightning, "averages", [(6, "notice")], 6),
+        (with_lightning, "SWA", [(6, "evaluation")], 6),
+        (with_lightning, "manual", [(16, "forward")], 16),
+        (with_lightning, "plateau", [(6, "evaluation")], 6),
+        (with_lightning, "plateau by step", [(7, "error", (0, 1))], 6),
+        (with_transformers, "averages", [(6, "notice")], 6),
+        (with_transformers, "averages", [(6, "evaluation")], 3),
+        (with_transformers, "plateau", [(6, "optimizer")], 6),
+        (with_transformers, "saves by step", [(6, "evaluation")], 6),
+        (with_transformers, "stateful", [(4, "forward"), (7, "forward")], 7),
+    ],
+)
+def test_training_continues_exactly(endpoints, tmp_path, *, program, habit, faults, resumed):
+    if (program, habit) == (with_lightning, "averages") and not hasattr(pl.callbacks, "WeightAveraging"):
+        pytest.skip("needs Lightning 2.6")
+    with Nodes(endpoints, tmp_path / "calm", program, nodes=2, habit=habit) as job:
+        calm = job.world()
+    with Nodes(endpoints, tmp_path / "shaken", program, nodes=2, habit=habit) as job:
+        for fault in faults:
+            job.world(Disturbance(*fault), before_report=job.wait_for_all if "error" in fault else lambda: None)
+        last = job.world()
+    assert last.weights == calm.weights != [], last.output
+    assert f"resuming after step {resumed} " in last.output
