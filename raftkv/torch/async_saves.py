@@ -20,7 +20,7 @@ from torch.utils._pytree import tree_map
 from raftkv.torch.agreement import any_worker
 from raftkv.torch.records import announce_checkpoint, confirm_checkpoint
 from raftkv.torch.training import TrainingRun
-from raftkv.training.manifest import Manifest, Progress
+from raftkv.training.manifest import Manifest
 
 _GROUPS: "weakref.WeakKeyDictionary[Any, weakref.ref[Any]]" = weakref.WeakKeyDictionary()
 """By default group. The references are weak, so that `destroy_process_group` ends both."""
@@ -57,16 +57,11 @@ class AsyncSaves:
         self.step: int | None = None
         """Of the checkpoints in flight; None: there are none."""
 
-    def add(self, location: str, progress: Progress, written: Callable[[], object], *, is_new_folder: bool = False) -> None:
-        """Records a checkpoint of the last step when `written` has returned, which waits until it is on disk.
-
-        `is_new_folder`: if a failure interrupts the write, the next world deletes the folder.
-        """
-        run, saved = self._run, self._run.describe(location, progress)
+    def add(self, saved: Manifest, written: Callable[[], object]) -> None:
+        """Records a checkpoint of the last step when `written` has returned, which waits until it is on disk."""
+        run = self._run
 
         def record() -> tuple[Manifest, bool]:
-            if is_new_folder and run.writes:
-                saved.write_ahead(is_folder=True)
             written()
             return announce_checkpoint(run.client, saved, writes=run.writes)
 

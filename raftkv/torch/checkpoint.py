@@ -297,7 +297,10 @@ class _Training:
                 run.saved(location, progress)
                 self._rotate(run)
             else:
-                self._async.add(location, progress, _write_async(self._state, location), is_new_folder=True)
+                saved = run.describe(location, progress)
+                if run.writes:  # not in the background, where a failure could leave files that the next world does not delete
+                    saved.write_ahead(is_folder=True)
+                self._async.add(saved, _write_async(self._state, location))
         self._mark_whole(run)  # a program's own `get_state_dict` runs a step of an optimizer that has no state
 
     def _collect(self, run: TrainingRun, *, wait: bool) -> None:

@@ -43,7 +43,7 @@ class AsyncPlugin:
 
     def saved(self, location: str, progress: Progress) -> None:
         """The Trainer has passed a checkpoint of the last step to the plugin, on the workers that write."""
-        self.saves.add(location, progress, partial(self._wait, self._last_write))
+        self.saves.add(self._run.describe(location, progress), partial(self._wait, self._last_write))
 
     def _save(self, save: Any, checkpoint: dict[str, Any], *args: Any, **options: Any) -> None:
         """Lightning 2.5.0 copies nothing, and 2.6 only tensors."""

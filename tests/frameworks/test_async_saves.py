@@ -20,6 +20,7 @@ from torch.distributed.checkpoint import FileSystemWriter
 from raftkv.client import BlockingClient
 from raftkv.clock import SystemClock
 from raftkv.torch import checkpoint
+from raftkv.training import manifest
 from tests.frameworks import programs, tiny
 from tests.frameworks.worlds import PATIENCE_S, Job
 
@@ -89,6 +90,22 @@ def test_a_checkpoint_has_its_own_step_and_counts_when_it_is_on_disk(endpoints, 
     assert second.of("write") == ["begins", "ends"] * 2
     assert [each.step for each in job.checkpoints()] == [12, 8]
     assert len(list(job.folder.glob("saved/step-*"))) == 2
+
+
+def dying_in_the_first_write():
+    def write(_state, checkpoint_id, **_):
+        Path(checkpoint_id).mkdir(parents=True, exist_ok=True)
+        os._exit(1)
+
+    torch.distributed.checkpoint.async_save = write
+    own_loop()
+
+
+def test_the_manifest_precedes_the_files_so_that_the_next_world_can_delete_them(endpoints, tmp_path):
+    job = Job(endpoints, tmp_path, dying_in_the_first_write)
+    job.run(1)
+    (interrupted,) = job.folder.glob("saved/step-*")
+    assert manifest.read(str(interrupted)).unfinished
 
 
 def test_a_planned_stop_and_a_break_wait_for_the_write(endpoints, tmp_path):
