@@ -8,6 +8,7 @@ It runs in the program's process and ends TLS there, so the network carries the 
 """
 
 import asyncio
+import errno
 import ssl
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
@@ -47,9 +48,19 @@ class Proxy:
     is_grpc: bool = True
     rejections: dict[str, list[RequestError]] = field(default_factory=dict)
     """By the name of a method: the responses to its next calls, which reach no member."""
+    is_down: bool = False
+    relays: list["Relay"] = field(default_factory=list)
+
+    def crash(self) -> None:
+        """Closes its connections, and refuses new ones."""
+        self.is_down = True
+        for relay in self.relays:
+            relay.close()
 
     def connect(self, loop: ClientProcess, client: Any, context: ssl.SSLContext | None, host: str | None) -> "Relay":
-        """Raises ssl.SSLError."""
+        """Raises ssl.SSLError and ConnectionRefusedError."""
+        if self.is_down:
+            raise ConnectionRefusedError(errno.ECONNREFUSED, "refused")
         relay = Relay(self, loop, client)
         if context is not None:
             relay.encryption, relay.alert = handshake(context, host, self.tls or HTTP1_ERROR)
@@ -84,6 +95,7 @@ class Relay(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = transport
+        self._proxy.relays.append(self)
         self._client.connection_made(self)  # type: ignore[arg-type] # the part of a transport that it uses
         if self.alert is not None or (self._proxy.tls is not None and self.encryption is None):
             self._loop.call_soon(self._transport.abort)

@@ -10,7 +10,7 @@ from raftkv.client import Put, Token, Value, Version
 from raftkv.client.transport.method import RANGE
 from raftkv.client.transport.retry import WINDOW
 from raftkv.pb import rpc
-from raftkv_chaos.sim.scripts.script import TTL_S, Stage, eventually, raises, same
+from raftkv_chaos.sim.scripts.script import EXCUSED, TTL_S, Stage, eventually, raises, same
 
 
 async def crowd(stage: Stage) -> None:
@@ -24,6 +24,21 @@ async def crowd(stage: Stage) -> None:
     }
     same(dict.fromkeys(given_up, 1) | found, dict.fromkeys(range(len(puts)), 1))
     await stage.other.delete(f"{stage.name}/", prefix=True)
+
+
+async def last_endpoint(stage: Stage) -> None:
+    """The only endpoint goes away while writes are at different stages. One that is reported as failed has no effect."""
+    proxy, endpoint = stage.proxy()
+    client, puts = stage.connect(endpoint, timeout=1.0, wait_for_ready=stage.rng.random() < 0.3), {}
+    for pause_s in (0.1, 0.004, 0.001, 0.0):
+        key = f"{stage.name}/{pause_s}"
+        puts[key] = stage.start(client.put(key, ""))
+        await asyncio.sleep(pause_s)
+    proxy.crash()
+    await asyncio.wait(puts.values())
+    for key, put in puts.items():
+        if not isinstance(error := put.exception(), EXCUSED):
+            same((error, await stage.other.get(key) is None), (error, error is not None))
 
 
 async def large(stage: Stage) -> None:
