@@ -103,7 +103,7 @@ def dying_in_the_first_write():
 
 def test_the_manifest_precedes_the_files_so_that_the_next_world_can_delete_them(endpoints, tmp_path):
     job = Job(endpoints, tmp_path, dying_in_the_first_write)
-    job.run(1)
+    job.run(1, fails=True)
     (interrupted,) = job.folder.glob("saved/step-*")
     assert manifest.read(str(interrupted)).unfinished
 
