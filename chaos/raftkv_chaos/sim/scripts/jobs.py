@@ -89,13 +89,16 @@ async def end_of_a_round(stage: Stage) -> None:
 
 
 async def restarted_node(stage: Stage) -> None:
-    """A process that was replaced cannot end the round of its successor."""
+    """A process that was replaced cannot end the round of its successor, which can."""
     (earlier,) = await _world(stage, 1)
     (successor,) = await _world(stage, 1)
     for late in (earlier.fail, earlier.close):
         with suppress(errors.RoundOverError, errors.NodeReplacedError):
             await late("too late")
     await successor.barrier("still in its round")
+    await successor.leave()
+    with raises(errors.RoundOverError):
+        await successor.barrier("after leaving")
 
 
 async def spare(stage: Stage) -> None:

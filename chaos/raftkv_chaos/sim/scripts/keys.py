@@ -29,10 +29,11 @@ async def crowd(stage: Stage) -> None:
 async def last_endpoint(stage: Stage) -> None:
     """The only endpoint goes away while writes are at different stages. One that is reported as failed has no effect."""
     proxy, endpoint = stage.proxy()
-    client, puts = stage.connect(endpoint, timeout=1.0, wait_for_ready=stage.rng.random() < 0.3), {}
+    clients, puts = [stage.connect(endpoint, timeout=1.0, wait_for_ready=waits) for waits in (True, False)], {}
     for pause_s in (0.1, 0.004, 0.001, 0.0):
-        key = f"{stage.name}/{pause_s}"
-        puts[key] = stage.start(client.put(key, ""))
+        for client in clients:
+            key = stage.program.unique()
+            puts[key] = stage.start(client.put(key, ""))
         await asyncio.sleep(pause_s)
     proxy.crash()
     await asyncio.wait(puts.values())
