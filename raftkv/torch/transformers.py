@@ -274,7 +274,7 @@ class RaftkvCallback(TrainerCallback):
         self._folder = ""
         self._changes = ExitStack()
         self._epoch_end = TrainerControl()
-        """What is due from the last step of an epoch until its end. A Trainer that resumes there begins with the next epoch."""
+        """The evaluation and save that are due after an epoch's last step. A Trainer that resumes there would skip them."""
         self._stepped = self._interruptible = self._evaluation_due = self._evaluated_since_save = False
 
     def resume(self, named: str | bool | None, trial: Any, changes: ExitStack) -> str | bool | None:  # noqa: FBT001  # the Trainer's argument
