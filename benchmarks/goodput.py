@@ -42,7 +42,7 @@ IMPORTING = ("c10d", "raftkv")
 MODULES = (
     "torch._dynamo",
     "torch.distributed.launcher",
-    "raftkv.torch.handler",
+    "raftkv.torch._launch.handler",
     "raftkv.torch.checkpoint",
     "raftkv.torch.worlds",
 )

@@ -30,7 +30,7 @@ from benchmarks.blob_backend import BlobBackend
 from benchmarks.section import write_section
 from benchmarks.stores import own_server
 from raftkv.clock import SystemClock
-from raftkv.torch.handler import create_handler
+from raftkv.torch._launch.handler import create_handler
 from raftkv_chaos.rigs.etcd import EtcdCluster
 from raftkv_chaos.rigs.raftkv import RaftkvCluster
 

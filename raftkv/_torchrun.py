@@ -22,7 +22,7 @@ def get_handler() -> Callable[[Any], Any]:
 
 
 def _create_handler(parameters: Any) -> Any:
-    from raftkv.torch.handler import create_handler  # noqa: PLC0415  # see the module's docstring
+    from raftkv.torch._launch.handler import create_handler  # noqa: PLC0415  # see the module's docstring
 
     return create_handler(parameters)
 

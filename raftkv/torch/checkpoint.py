@@ -26,15 +26,22 @@ from torch.utils.data import DataLoader
 
 from raftkv.client.jobs.worker import place_from
 from raftkv.errors import ConfigError
-from raftkv.torch.agreement import ALONE, any_worker, from_first_worker
-from raftkv.torch.async_saves import AsyncSaves, copied, group_for_saves
-from raftkv.torch.kept_state import KEPT
-from raftkv.torch.loading import load_checkpoint
-from raftkv.torch.records import find_checkpoint, read_record, record_checkpoint
-from raftkv.torch.sampler import ElasticSampler, world_rank, world_size
-from raftkv.torch.state import ModelAndOptimizer, State, as_checkpoint, for_saving, holders_of, keys_of, parts_of, state_dicts
-from raftkv.torch.survivors import Survivor, end_survivors, write_timeout
-from raftkv.torch.training import (
+from raftkv.torch._loop.agreement import ALONE, any_worker, from_first_worker
+from raftkv.torch._loop.async_saves import AsyncSaves, copied, group_for_saves
+from raftkv.torch._loop.load_planner import load_checkpoint
+from raftkv.torch._loop.records import find_checkpoint, read_record, record_checkpoint
+from raftkv.torch._loop.sampler import ElasticSampler, world_rank, world_size
+from raftkv.torch._loop.state import (
+    ModelAndOptimizer,
+    State,
+    as_checkpoint,
+    for_saving,
+    holders_of,
+    keys_of,
+    parts_of,
+    state_dicts,
+)
+from raftkv.torch._loop.training import (
     TrainingRun,
     absolute,
     first_batching,
@@ -45,7 +52,9 @@ from raftkv.torch.training import (
     this_program,
     training_run,
 )
-from raftkv.torch.whole_state import TrainedWeights, WholeState
+from raftkv.torch._survival.finished_step import TrainedWeights, WholeState
+from raftkv.torch._survival.handover import KEPT
+from raftkv.torch._survival.survivors import Survivor, end_survivors, write_timeout
 from raftkv.training.batches import Batching, Position
 from raftkv.training.manifest import Manifest, Progress
 from raftkv.training.resume import Training, free_location, last_serial

@@ -22,10 +22,9 @@ from lightning.pytorch.strategies import ParallelStrategy
 
 from raftkv.client.jobs.worker import place_from
 from raftkv.errors import ConfigError
-from raftkv.torch.lightning_data import TrainingData, finished_steps
-from raftkv.torch.lightning_saves import AsyncPlugin, LightningSurvivor
-from raftkv.torch.survivors import write_timeout
-from raftkv.torch.training import (
+from raftkv.torch._adapters.lightning_data import TrainingData, finished_steps
+from raftkv.torch._adapters.lightning_saves import AsyncPlugin, LightningSurvivor
+from raftkv.torch._loop.training import (
     TrainingRun,
     absolute,
     in_job,
@@ -36,7 +35,8 @@ from raftkv.torch.training import (
     training_run,
     unattached,
 )
-from raftkv.torch.whole_state import TrainedWeights
+from raftkv.torch._survival.finished_step import TrainedWeights
+from raftkv.torch._survival.survivors import write_timeout
 from raftkv.training import manifest
 from raftkv.training.manifest import Progress
 from raftkv.training.resume import free_location

@@ -22,11 +22,11 @@ from transformers.trainer import TRAINER_STATE_NAME
 from transformers.trainer_utils import PREFIX_CHECKPOINT_DIR, get_last_checkpoint, has_length
 
 from raftkv.errors import ConfigError
-from raftkv.torch.agreement import any_worker
-from raftkv.torch.sampler import EpochOrder, SplitBatches, with_batches
-from raftkv.torch.state import parts_of
-from raftkv.torch.survivors import Survivor, write_timeout
-from raftkv.torch.training import (
+from raftkv.torch._adapters.transformers_survivor import start_survivor
+from raftkv.torch._loop.agreement import any_worker
+from raftkv.torch._loop.sampler import EpochOrder, SplitBatches, with_batches
+from raftkv.torch._loop.state import parts_of
+from raftkv.torch._loop.training import (
     TrainingRun,
     first_batching,
     in_job,
@@ -38,8 +38,8 @@ from raftkv.torch.training import (
     training_run,
     unattached,
 )
-from raftkv.torch.transformers_survivor import start_survivor
-from raftkv.torch.whole_state import TrainedWeights
+from raftkv.torch._survival.finished_step import TrainedWeights
+from raftkv.torch._survival.survivors import Survivor, write_timeout
 from raftkv.training.batches import Batching, Split, ceil_div
 from raftkv.training.manifest import Manifest, Progress
 

@@ -24,11 +24,11 @@ import torch
 import torch.distributed as dist
 
 from raftkv.errors import ConfigError
-from raftkv.torch.abort import Abort, meeting_before_gloo_connects
-from raftkv.torch.agent_link import END, STOPPED, Link, Message, connect_to_agent
-from raftkv.torch.kept_state import KEPT, KeptState
-from raftkv.torch.training import PlannedStop, in_job, log, this_program
-from raftkv.torch.whole_state import is_peer_failure
+from raftkv.torch._launch.agent_link import END, STOPPED, Link, Message, connect_to_agent
+from raftkv.torch._loop.training import PlannedStop, in_job, log, this_program
+from raftkv.torch._survival.abort import Abort, meeting_before_gloo_connects
+from raftkv.torch._survival.finished_step import is_peer_failure
+from raftkv.torch._survival.handover import KEPT, KeptState
 
 __all__ = ["in_each_world"]
 

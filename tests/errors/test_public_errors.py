@@ -11,7 +11,7 @@ DEFINITION = re.compile(r"^class ([A-Z]\w*)\([^)]*(?:Error|Exception)\b", re.MUL
 CAUGHT_INSIDE = {
     "client/transport/framing.py: FramingError",  # the connection fails its calls with ConnectionBrokenError
     "tcpstore/protocol.py: ProtocolError",  # the endpoint closes the connection
-    "torch/whole_state.py: NotWholeError",  # the survivor declines, and logs the reason
+    "torch/_survival/finished_step.py: NotWholeError",  # the survivor declines, and logs the reason
 }
 
 

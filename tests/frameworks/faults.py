@@ -22,7 +22,7 @@ from raftkv.client.loop_thread import run_on_loop
 from raftkv.clock import SystemClock, unix_time
 from raftkv.errors import RoundOverError
 from raftkv.pb import rendezvous as pb
-from raftkv.torch.survivors import ROUND_END_WAIT_S
+from raftkv.torch._survival.survivors import ROUND_END_WAIT_S
 from raftkv.training import manifest
 from tests.frameworks import programs
 from tests.frameworks.worlds import FORKS, PATIENCE_S, Job, World, work

@@ -8,7 +8,7 @@ import pytest
 import torch
 import torch.distributed as dist
 
-from raftkv.torch import agreement
+from raftkv.torch._loop import agreement
 
 pytestmark = pytest.mark.filterwarnings("ignore")
 

@@ -11,7 +11,8 @@ from torch.utils.data import DataLoader
 from raftkv.client import BlockingClient
 from raftkv.errors import ConfigError
 from raftkv.pb import rendezvous as pb
-from raftkv.torch import checkpoint, training
+from raftkv.torch import checkpoint
+from raftkv.torch._loop import training
 
 pytestmark = pytest.mark.filterwarnings("ignore")
 

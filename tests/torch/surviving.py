@@ -20,8 +20,9 @@ import torch.distributed.checkpoint as dcp
 from torch.nn.parallel import DistributedDataParallel
 from torch.utils.data import DataLoader, TensorDataset
 
-from raftkv.torch import checkpoint, kept_state
-from raftkv.torch.agreement import any_worker
+from raftkv.torch import checkpoint
+from raftkv.torch._loop.agreement import any_worker
+from raftkv.torch._survival import handover
 from raftkv.torch.worlds import in_each_world
 
 FOLDER, MODE, STEPS = Path(sys.argv[1]), sys.argv[2], int(sys.argv[3]) if sys.argv[3:] else None
@@ -108,7 +109,7 @@ def main():
 
 
 gc.disable()  # an old DDP must not depend on the luck of a collection
-kept_state.Copy.send = before("send", kept_state.Copy.send)
+handover.Copy.send = before("send", handover.Copy.send)
 dcp.save = before("save", dcp.save)
 atexit.register(at, "exit")
 dist.irecv = before("receive", dist.irecv)

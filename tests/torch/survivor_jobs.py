@@ -17,7 +17,7 @@ PROGRAM = str(Path(__file__).with_name("surviving.py"))
 MODULES = [
     "torch._dynamo",
     "torch.distributed.launcher",
-    "raftkv.torch.handler",
+    "raftkv.torch._launch.handler",
     "raftkv.torch.checkpoint",
     "raftkv.torch.worlds",
 ]

@@ -18,8 +18,8 @@ from raftkv.client.transport import http2
 from raftkv.pb import rendezvous as pb
 from raftkv.tcpstore import Namespace
 from raftkv.torch import StoreServer
+from raftkv.torch._launch.handler import RaftkvRendezvous, create_handler
 from raftkv.torch.background import Access
-from raftkv.torch.handler import RaftkvRendezvous, create_handler
 from raftkv_chaos.rigs.server_cluster import ServerCluster, ServerNode
 from tests.torch.agents import CLOCK, PATIENCE_S, Agent, agents
 

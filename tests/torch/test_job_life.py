@@ -12,7 +12,7 @@ from torch.distributed.elastic.rendezvous import RendezvousParameters
 
 from raftkv.client import BlockingClient
 from raftkv.pb import rendezvous as pb
-from raftkv.torch import handler
+from raftkv.torch._launch import handler
 from tests.torch.agents import CLOCK, EXAMPLES, Agent, agents, descendants, wait_until
 
 PROGRAM = str(Path(__file__).with_name("light.py"))

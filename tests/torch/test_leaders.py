@@ -9,7 +9,7 @@ from torch.distributed.elastic.rendezvous import RendezvousInfo, RendezvousParam
 
 from raftkv.client import BlockingClient
 from raftkv.pb import rendezvous as pb
-from raftkv.torch.handler import RaftkvRendezvous, create_handler
+from raftkv.torch._launch.handler import RaftkvRendezvous, create_handler
 from raftkv_chaos.rigs.server_cluster import ServerCluster
 from tests.torch.agents import PATIENCE_S, agents, kill_leader, losses, registered, wait_until
 

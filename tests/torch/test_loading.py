@@ -6,9 +6,9 @@ import pytest
 import torch
 import torch.distributed.checkpoint as dcp
 
+from raftkv.torch._loop.load_planner import load_checkpoint
+from raftkv.torch._loop.state import load_state_dicts, state_dicts
 from raftkv.torch.checkpoint import _write_async, save, state_of
-from raftkv.torch.loading import load_checkpoint
-from raftkv.torch.state import load_state_dicts, state_dicts
 
 pytestmark = pytest.mark.filterwarnings("ignore:torch.distributed is", "ignore:TypedStorage")
 

@@ -12,9 +12,9 @@ from raftkv.client.jobs.settings import SETTINGS
 from raftkv.errors import ConfigError
 from raftkv.tcpstore import Namespace
 from raftkv.torch import Store
-from raftkv.torch.handler import create_handler
+from raftkv.torch._launch.handler import create_handler
+from raftkv.torch._launch.rdzv_conf import KNOWN
 from raftkv.torch.init_method import rendezvous
-from raftkv.torch.rdzv_conf import KNOWN
 from tests.docs.pages import ROOT
 
 

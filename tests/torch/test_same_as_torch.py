@@ -24,8 +24,8 @@ from raftkv.errors import ConfigError
 from raftkv.pb import rendezvous as pb
 from raftkv.tcpstore import Namespace
 from raftkv.torch import Store
+from raftkv.torch._launch.handler import RaftkvRendezvous, create_handler
 from raftkv.torch.background import Access
-from raftkv.torch.handler import RaftkvRendezvous, create_handler
 from raftkv.torch.init_method import rendezvous
 from raftkv_chaos.rigs.server_cluster import ServerCluster
 from raftkv_chaos.rigs.store_endpoint import endpoint

@@ -9,7 +9,7 @@ import pytest
 from raftkv.client import BlockingClient
 from raftkv.errors import ConfigError
 from raftkv.pb import rendezvous as pb
-from raftkv.torch.signals import NoticeSignals
+from raftkv.torch._launch.signals import NoticeSignals
 from tests.harness.raftkv import RaftkvCluster
 from tests.torch.agents import Agent, agents, descendants, wait_until
 

@@ -7,9 +7,9 @@ import pytest
 import torch
 
 from raftkv.errors import RoundOverError
+from raftkv.torch._loop.state import as_checkpoint, holders_of, load_state_dicts, state_dicts
+from raftkv.torch._survival.finished_step import NotWholeError, WholeState
 from raftkv.torch.checkpoint import state_of
-from raftkv.torch.state import as_checkpoint, holders_of, load_state_dicts, state_dicts
-from raftkv.torch.whole_state import NotWholeError, WholeState
 
 
 class Generator:

@@ -13,8 +13,8 @@ from lightning.pytorch.callbacks import GradientAccumulationScheduler
 from torch.utils.data import BatchSampler, DataLoader, DistributedSampler, IterableDataset
 
 from raftkv.errors import ConfigError
-from raftkv.torch.sampler import EpochOrder, Skipping, SplitBatches, with_batches
-from raftkv.torch.training import (
+from raftkv.torch._loop.sampler import EpochOrder, Skipping, SplitBatches, with_batches
+from raftkv.torch._loop.training import (
     first_batching,
     in_replicas,
     log,

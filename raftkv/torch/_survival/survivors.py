@@ -20,8 +20,8 @@ from typing import Any
 
 from raftkv.clock import SystemClock
 from raftkv.errors import ConfigError, RaftKVError
-from raftkv.torch.training import TrainingRun, log
-from raftkv.torch.whole_state import FinishedStep, NotWholeError, WholeState, is_peer_failure
+from raftkv.torch._loop.training import TrainingRun, log
+from raftkv.torch._survival.finished_step import FinishedStep, NotWholeError, WholeState, is_peer_failure
 from raftkv.training import manifest
 from raftkv.training.manifest import ACCEPTED, HAS_MANIFEST, OFFERED, Manifest
 from raftkv.training.resume import free_location

@@ -15,7 +15,7 @@ from typing import Any
 from torch.distributed.elastic.multiprocessing import api as processes
 
 from raftkv.clock import SystemClock
-from raftkv.torch.agent_link import END, WORLD, WorkerLinks
+from raftkv.torch._launch.agent_link import END, WORLD, WorkerLinks
 
 CLOCK = SystemClock()
 

@@ -38,9 +38,9 @@ from raftkv.clock import SystemClock, unix_time
 from raftkv.errors import RaftKVError
 from raftkv.pb import rendezvous as pb
 from raftkv.preloaded.server import worker_behind
-from raftkv.torch.kept_workers import KeptWorkers
-from raftkv.torch.launcher import POLL_S, WorkerFailure, first_failure
-from raftkv.torch.signals import NoticeSignals
+from raftkv.torch._launch.kept_workers import KeptWorkers
+from raftkv.torch._launch.launcher import POLL_S, WorkerFailure, first_failure
+from raftkv.torch._launch.signals import NoticeSignals
 
 REPORT_S = 30
 """How long an agent tries to report an event. If it ends after that, its lease expires."""

@@ -22,7 +22,7 @@ import torch
 import torch.distributed as dist
 from torch.distributed import distributed_c10d as c10d
 
-from raftkv.torch.agreement import VOTES
+from raftkv.torch._loop.agreement import VOTES
 
 _TIMEVAL_BYTES = 16
 

@@ -16,8 +16,8 @@ from transformers.trainer import OPTIMIZER_NAME, SCHEDULER_NAME, TRAINER_STATE_N
 from transformers.trainer_callback import ExportableState
 from transformers.utils import WEIGHTS_NAME
 
-from raftkv.torch.survivors import Survivor
-from raftkv.torch.training import TrainingRun
+from raftkv.torch._loop.training import TrainingRun
+from raftkv.torch._survival.survivors import Survivor
 
 _SCALER_NAME = "scaler.pt"
 _OWN_FORMAT = ("_load_from_checkpoint", "_load_optimizer_and_scheduler")

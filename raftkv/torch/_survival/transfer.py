@@ -20,9 +20,9 @@ from torch import Tensor
 from torch.nn import Parameter
 from torch.optim import Optimizer
 
-from raftkv.torch.agreement import collective_device
-from raftkv.torch.state import State, models_of, weights_in
-from raftkv.torch.whole_state import moments_of
+from raftkv.torch._loop.agreement import collective_device
+from raftkv.torch._loop.state import State, models_of, weights_in
+from raftkv.torch._survival.finished_step import moments_of
 
 SAMPLED_VALUES = 64
 """Of each shared tensor."""

@@ -25,8 +25,8 @@ from torch.distributed.checkpoint._traverse import set_element
 from torch.distributed.checkpoint.stateful import Stateful
 from torch.optim import Optimizer
 
-from raftkv.torch.state import State, filled, holders_of, parts_of
-from raftkv.torch.training import log
+from raftkv.torch._loop.state import State, filled, holders_of, parts_of
+from raftkv.torch._loop.training import log
 
 Keys = tuple[str | int, ...]
 """The path to an entry. torch writes the keys of dictionaries as strings, so only the indices of lists are integers."""

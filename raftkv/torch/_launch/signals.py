@@ -9,7 +9,7 @@ from types import FrameType
 from torch.distributed.elastic.multiprocessing.api import _terminate_process_handler
 
 from raftkv.client.jobs.signals import NOTICE_SIGNALS, parse_signals
-from raftkv.torch.rdzv_conf import label
+from raftkv.torch._launch.rdzv_conf import label
 
 SIGNALS_TO_HANDLE = "TORCHELASTIC_SIGNALS_TO_HANDLE"
 """Has the value of --signals-to-handle, in the versions of torch that have this flag."""

@@ -27,9 +27,9 @@ from raftkv.client import BlockingClient
 from raftkv.client.jobs.blocking import BlockingPreemption
 from raftkv.client.jobs.worker import JOB, TOKEN, Place, place_from
 from raftkv.errors import ConfigError, RaftKVError, RoundOverError
-from raftkv.torch.agreement import any_worker, from_first_worker, prepare_votes
-from raftkv.torch.records import find_checkpoint, read_record, record_checkpoint
-from raftkv.torch.sampler import world_rank, world_size
+from raftkv.torch._loop.agreement import any_worker, from_first_worker, prepare_votes
+from raftkv.torch._loop.records import find_checkpoint, read_record, record_checkpoint
+from raftkv.torch._loop.sampler import world_rank, world_size
 from raftkv.training import manifest
 from raftkv.training.batches import Batching
 from raftkv.training.fence import Fence

@@ -17,9 +17,9 @@ import torch
 import torch.distributed as dist
 from torch.utils._pytree import tree_map
 
-from raftkv.torch.agreement import any_worker
-from raftkv.torch.records import announce_checkpoint, confirm_checkpoint
-from raftkv.torch.training import TrainingRun
+from raftkv.torch._loop.agreement import any_worker
+from raftkv.torch._loop.records import announce_checkpoint, confirm_checkpoint
+from raftkv.torch._loop.training import TrainingRun
 from raftkv.training.manifest import Manifest
 
 _GROUPS: "weakref.WeakKeyDictionary[Any, weakref.ref[Any]]" = weakref.WeakKeyDictionary()

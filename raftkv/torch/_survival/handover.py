@@ -2,7 +2,7 @@
 
     training --world ends--> copy in host memory --next world--> sent to those that lag --> loaded by all --> training
 
-The copy (state_copy.py) is independent of the model, so the program may build that anew, and DDP may overwrite it with the weights of rank 0. A worker
+The copy (transfer.py) is independent of the model, so the program may build that anew, and DDP may overwrite it with the weights of rank 0. A worker
 drops its copy only when it has loaded a state, so a failure during the transfer loses nothing.
 """
 
@@ -23,11 +23,11 @@ from torch.optim import Optimizer
 from raftkv.client.jobs.blocking import BlockingHandover
 from raftkv.client.jobs.worker import place_from
 from raftkv.errors import RaftKVError, RoundOverError
-from raftkv.torch.sampler import world_rank, world_size
-from raftkv.torch.state import State, holders_of, keys_of, load_state_dicts, parts_of, state_dicts
-from raftkv.torch.state_copy import Copy, Label
-from raftkv.torch.training import TrainingRun, log
-from raftkv.torch.whole_state import NotWholeError, WholeState
+from raftkv.torch._loop.sampler import world_rank, world_size
+from raftkv.torch._loop.state import State, holders_of, keys_of, load_state_dicts, parts_of, state_dicts
+from raftkv.torch._loop.training import TrainingRun, log
+from raftkv.torch._survival.finished_step import NotWholeError, WholeState
+from raftkv.torch._survival.transfer import Copy, Label
 from raftkv.training.manifest import Manifest
 
 Result = TypeVar("Result")

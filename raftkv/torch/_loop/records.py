@@ -7,7 +7,7 @@ from typing import Any
 
 from raftkv.client import BlockingClient
 from raftkv.errors import ConfigError, JobNotFoundError
-from raftkv.torch.agreement import any_worker, from_first_worker
+from raftkv.torch._loop.agreement import any_worker, from_first_worker
 from raftkv.training import manifest
 from raftkv.training.manifest import HAS_MANIFEST, Manifest, Progress
 from raftkv.training.resume import RESUME_FROM, Choice, Record, Training, choose, warning_about

@@ -1,0 +1,1 @@
+"""Runs in workers: the parts of `raftkv.torch.lightning` and `raftkv.torch.transformers`."""

@@ -1,0 +1,1 @@
+"""Runs in torchrun's agent: the rendezvous handler, and the hooks that start, keep and end workers."""

@@ -1,0 +1,394 @@
+"""torchrun's rendezvous over the cluster: `torchrun --rdzv-backend raftkv --rdzv-endpoint h1:2379,h2:2379,h3:2379`.
+
+next_rendezvous   joins, waits for the world, and starts this node's endpoint of the round's store
+num_nodes_waiting reads the status that the cluster has pushed; the agent calls it ten times a second, and no request is sent
+shutdown          reports the failure that ends the job, if there is one, and leaves. torch 2.6 and 2.7 also call it after a signal, so
+                  under an agent it never reports success: agent.py does that, from the workers' exit codes
+
+If this node's round has ended, num_nodes_waiting returns at least 1, which makes the agent restart its workers. agent.py has
+what this interface lacks for planned stops.
+
+One client, and so one connection to the cluster, carries the node's lease, its status and the rounds' stores. Streams have their own
+flow-control windows, so neither a slow watch nor a long response delays a heartbeat.
+"""
+
+import asyncio
+import os
+import signal
+import socket
+import sys
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
+from contextlib import asynccontextmanager, contextmanager
+from functools import partial
+from typing import Any, NamedTuple
+
+from torch.distributed.elastic.multiprocessing.api import SignalException
+from torch.distributed.elastic.multiprocessing.errors import ChildFailedError
+from torch.distributed.elastic.rendezvous import (
+    RendezvousClosedError,
+    RendezvousConnectionError,
+    RendezvousHandler,
+    RendezvousInfo,
+    RendezvousParameters,
+    RendezvousStateError,
+    RendezvousStoreInfo,
+    RendezvousTimeoutError,
+)
+
+from raftkv import errors
+from raftkv.client import Client, Place, Round
+from raftkv.client.environment import Access, access_from, split_user, tls_from
+from raftkv.client.jobs import settings
+from raftkv.client.jobs.address import address_towards, is_local_only
+from raftkv.client.jobs.agent import NodeAgent
+from raftkv.client.jobs.participant import DISCONNECT_GRACE_S, Participant
+from raftkv.client.jobs.rendezvous import CHECK_COOL_DOWN_S, unique_node_name
+from raftkv.client.loop_thread import run_on_loop
+from raftkv.client.transport.endpoint import parse_endpoints
+from raftkv.clock import SystemClock, unix_time
+from raftkv.embed.job import job_members
+from raftkv.errors import (
+    ConfigError,
+    JobClosedError,
+    NodeExcludedError,
+    NodeReplacedError,
+    NodeUnfitError,
+    PreemptedError,
+    RaftKVError,
+)
+from raftkv.pb import rendezvous as pb
+from raftkv.preloaded.server import PreloadedServer
+from raftkv.tcpstore import Namespace
+from raftkv.torch._launch.agent import REPORT_S, STAY_TIMEOUT_S, AgentHooks
+from raftkv.torch._launch.launcher import WorkerFailure, calling_agent, program_of, under_torchrun
+from raftkv.torch._launch.rdzv_conf import RdzvConf, check_names, label
+from raftkv.torch._launch.signals import NoticeSignals
+from raftkv.torch.background import Resident, connected
+from raftkv.torch.server import StoreServer
+
+BACKEND = "raftkv"
+JOIN_TIMEOUT_S = 600
+TTL_S = 10
+STORE_TTL_S = 120
+LOCAL = "127.0.0.1"
+TORCHRUNS_DEFAULT = "none"
+"""The --rdzv-id if none is given. Unrelated jobs would join each other under it."""
+MASTERS = frozenset({"LOCAL", "RANK0"})
+"""Values of master_addr: MASTER_ADDR and MASTER_PORT name the node's own endpoint, or that of rank 0 for all nodes."""
+CLOCK = SystemClock()
+
+
+def create_handler(parameters: RendezvousParameters) -> "RaftkvRendezvous":
+    """Makes the handler for torchrun's options; docs/torch.md lists those of --rdzv-conf.
+
+    Raises ConfigError for invalid options, before anything is sent.
+    """
+    check_names(parameters.config)
+    if parameters.run_id == TORCHRUNS_DEFAULT:
+        raise ConfigError(
+            "--rdzv-id is not set: every job needs an id of its own, such as --rdzv-id resnet-1. "
+            "If your launcher has no such flag (accelerate, Kubeflow), set PET_RDZV_ID=resnet-1 in its environment"
+        )
+    if "/" in parameters.run_id:
+        raise ConfigError(f"--rdzv-id {parameters.run_id}: an id has no slashes: write {parameters.run_id.replace('/', '-')}")
+    access = _access(parameters)
+    parse_endpoints(access.endpoints, tls=access.tls is not None)
+    return RaftkvRendezvous(parameters, access)
+
+
+class Agent(NamedTuple):
+    """This process as a node of a job."""
+
+    client: Client
+    """Carries all requests of the agent."""
+    participant: Participant
+    node: NodeAgent
+
+
+class RaftkvRendezvous(RendezvousHandler):
+    """torch's interface to the rendezvous, for one agent."""
+
+    def __init__(self, parameters: RendezvousParameters, access: Access) -> None:
+        self._job: str = parameters.run_id
+        self._members = job_members(self._job, access, parameters.config, label)
+        """With embed=true."""
+        self._access = access if self._members is None else self._members.access
+        self._host: str = parameters.local_addr or socket.getfqdn()
+        options = RdzvConf(parameters.config)
+        serves_all = options.choice("master_addr", MASTERS, "local") == "RANK0"
+        address = self._host
+        if serves_all and not parameters.local_addr and is_local_only(address):
+            address = address_towards(parse_endpoints(access.endpoints, tls=access.tls is not None)) or address
+        self._bound = _bound(address) if serves_all else None
+        """The address of this node's endpoint if it becomes rank 0. The port is bound before the node joins, because joining announces it."""
+        self._take_part = _participation(parameters, address, "" if self._bound is None else str(self._bound.getsockname()[1]))
+        self._join_timeout_s = options.seconds("join_timeout", JOIN_TIMEOUT_S)
+        self._store_ttl_s = options.number("store_ttl", STORE_TTL_S)
+        self._modules = options.modules("preload")
+        self._requeue_code = settings.requeue_exit_code(parameters.config, label)
+        self._shutdown_timeout_s = options.optional_seconds("shutdown_timeout")
+        self._stay_timeout_s = options.seconds("stay_timeout", STAY_TIMEOUT_S)
+        self._outage_timeout_s = options.optional_seconds("outage_timeout")
+        self._signals = NoticeSignals(options.text("notice_signals"))
+        self._hooks: AgentHooks | None = None
+        self._program = ""
+        self._max_hangs = 0
+        self._left = False
+        self._outer_error: BaseException | None = None
+        """An exception that the caller was already handling when it joined, and that is therefore no failure of the job."""
+        self._resident: Resident[Agent] | None = None
+        self._server: StoreServer | None = None
+        self._preloaded: PreloadedServer | None = None
+
+    def get_backend(self) -> str:
+        return BACKEND
+
+    @property
+    def use_agent_store(self) -> bool:
+        """True: workers connect to the store at MASTER_ADDR and MASTER_PORT, and rank 0 does not serve it."""
+        return True
+
+    def next_rendezvous(self) -> RendezvousInfo:
+        if self._resident is None:
+            self._outer_error = sys.exception()
+            os.environ.update(self._signals.environment())
+        self._close_store()
+        if self._modules and self._preloaded is None:
+            self._preloaded = PreloadedServer(self._modules)  # imports them while this node waits for the others
+        self._hook_agent()
+        with _translated():
+            world = self._next_round()
+            client, participant, node = self._joined().value
+            namespace = Namespace(self._job, f"{world.number}.{world.token}", self._store_ttl_s)
+            bound = self._bound if world.rank == 0 else None
+            self._server = StoreServer(self._access, namespace, host=LOCAL, bound=bound, client=client)
+        if self._hooks is not None:
+            self._hooks.begin_round(node)
+        place = Place(self._job, participant.node, world.token, round=world.number, restarts=world.restarts)
+        os.environ.update(self._access.environment() | place.environment())  # the workers inherit these
+        address = RendezvousStoreInfo(self._server.host, self._server.port)
+        if self._bound is not None:
+            if not world.master_data:
+                raise RendezvousStateError(f"{world.master_node} has no master_addr=rank0: all agents of a job need it")
+            address = RendezvousStoreInfo(world.master_address, int(world.master_data))
+        return RendezvousInfo(self._server.store(), world.rank, world.world_size, address)
+
+    def is_closed(self) -> bool:
+        standing = self._standing()
+        return standing is not None and standing.phase == pb.CLOSED
+
+    def set_closed(self) -> None:
+        with _translated():
+            agent = self._joined()
+            agent.run(agent.value.client.rendezvous(self._job).close("closed by an agent"))
+
+    def num_nodes_waiting(self) -> int:
+        if self._members is not None:
+            self._members.check()
+        standing = self._standing()
+        if standing is None:
+            return 0
+        stopped = self._hooks is not None and self._hooks.finished is False
+        return max(1, standing.waiting) if stopped or self._joined().value.node.must_restart() else 0
+
+    def get_run_id(self) -> str:
+        return self._job
+
+    def shutdown(self) -> bool:
+        """Leaves the job. For a program that calls the handler without an agent, this reports success, unless it is raising an error."""
+        raised = None if sys.exception() is self._outer_error else sys.exception()
+        only_leaves = isinstance(raised, SignalException | KeyboardInterrupt | RendezvousTimeoutError)  # the others go on
+        try:
+            if self._resident is not None and not self._left and not only_leaves:
+                self._resident.run(self._report(self._resident.value.participant, raised))
+        except (RaftKVError, TimeoutError):
+            return False  # the lease will expire
+        finally:
+            self._leave()
+        return True
+
+    # --- implementation
+
+    def _hook_agent(self) -> None:
+        if self._hooks is None and (agent := calling_agent()) is not None:
+            self._hooks = AgentHooks(
+                agent,
+                self._host,
+                self._signals,
+                self._after_signal,
+                self._shutdown_timeout_s,
+                stay_timeout_s=self._stay_timeout_s,
+                leave=self._leave,
+            )
+            self._program, self._max_hangs = program_of(agent), agent.get_worker_group().spec.max_restarts
+            if self._requeue_code and under_torchrun():
+                self._hooks.catch_sigterm()
+
+    def _next_round(self) -> Round:
+        began, hooks = CLOCK.now(), self._hooks
+        agent = self._joined()
+        left_s = max(0.0, round(self._join_timeout_s - (CLOCK.now() - began), 1))  # the error message has this number
+        text, at_ms = ("", 0) if hooks is None or hooks.failure is None else hooks.failure
+        try:
+            return self._wait_for(
+                agent.value.node.next_round(timeout=left_s, failure=text, failed_at=at_ms / 1000, max_hangs=self._max_hangs)
+            )
+        except PreemptedError as error:
+            if hooks is not None and hooks.interrupted:
+                return self._wait_for(agent.value.participant.next_round(timeout=left_s))
+            self._leave()
+            if not under_torchrun():
+                raise RendezvousClosedError(str(error)) from None
+            sys.stderr.write(f"{error}\n")
+            raise SystemExit(self._requeue_code) from None
+
+    def _wait_for(self, joining: Coroutine[Any, Any, Round]) -> Round:
+        agent = self._joined()
+        return agent.run(joining if self._members is None else self._members.next_round(agent.value.participant.node, joining))
+
+    def _after_signal(self, received: signal.Signals) -> None:
+        self._leave()
+        self._signals.pass_on(received)
+        if self._requeue_code and under_torchrun():
+            raise SystemExit(self._requeue_code)
+
+    def _leave(self) -> None:
+        """Leaves the job first, because the other nodes wait for that. Idempotent."""
+        self._left = True
+        self._close_store()
+        if self._resident is not None:
+            self._resident.close()
+        if self._hooks is not None:
+            self._hooks.dismiss_workers()
+        if self._preloaded is not None:
+            self._preloaded.close()
+            self._preloaded = None
+        if self._bound is not None:
+            self._bound.close()
+        if self._members is not None:
+            run_on_loop(self._members.leave())
+
+    async def _report(self, participant: Participant, raised: BaseException | None) -> None:
+        if participant.round is None or (self._hooks is not None and self._hooks.finished):
+            return
+        async with asyncio.timeout(REPORT_S):
+            if (failure := self._final_failure(raised)) is not None:
+                await participant.fail(failure.text, fatal=True, failed_at=failure.at_ms / 1000)
+            elif self._hooks is None and not self.is_closed():
+                await participant.succeed()
+
+    def _final_failure(self, raised: BaseException | None) -> WorkerFailure | None:
+        of_workers = None if self._hooks is None else self._hooks.failure
+        if raised is None or (of_workers is not None and isinstance(raised, ChildFailedError)):
+            return of_workers
+        return WorkerFailure(f"{type(raised).__name__}: {raised}".strip().splitlines()[0], round(1000 * unix_time()))
+
+    def _joined(self) -> Resident[Agent]:
+        if self._resident is None:
+            if self._members is not None:
+                run_on_loop(self._members.enter(self._join_timeout_s))
+            take_part = partial(self._take_part, self._program)
+            agent = partial(_agent, self._access, take_part, self._join_timeout_s, outage_timeout_s=self._outage_timeout_s)
+            self._resident = Resident(agent, f"agent of {self._job}")
+        return self._resident
+
+    def _standing(self) -> pb.Standing | None:
+        return None if self._resident is None else self._resident.value.participant.standing
+
+    def _close_store(self) -> None:
+        if self._server is not None:
+            self._server.close()
+            self._server = None
+
+
+@asynccontextmanager
+async def _agent(
+    access: Access, take_part: Callable[[Client], Participant], timeout_s: float, *, outage_timeout_s: float | None
+) -> AsyncIterator[Agent]:
+    async with connected(access, timeout=timeout_s) as client, take_part(client) as participant:
+        yield Agent(client, participant, NodeAgent(participant, outage_timeout=outage_timeout_s))
+
+
+def _bound(host: str) -> socket.socket:
+    """Binds a free port of this node's address, without listening yet."""
+    try:
+        family, kind, protocol, _, address = socket.getaddrinfo(host, 0, type=socket.SOCK_STREAM)[0]
+        bound = socket.socket(family, kind, protocol)
+        bound.bind(address)
+    except OSError as error:
+        raise ConfigError(
+            f"master_addr=rank0: cannot bind a port of {host} ({error}): set --local-addr to an address of this node"
+        ) from None
+    return bound
+
+
+def _participation(parameters: RendezvousParameters, address: str, data: str) -> Callable[[str, Client], Participant]:
+    """Parses the node's options at once, so that an invalid one fails before anything is sent."""
+    options = RdzvConf(parameters.config)
+    of_job = job_settings(parameters)
+    node = options.text("node") or unique_node_name(address)
+    segments = [segment for segment in options.text("segments").split("/") if segment]
+    slot, ttl = options.number("slot", 0), options.number("ttl", TTL_S)
+    grace = options.seconds("disconnect_grace", DISCONNECT_GRACE_S)
+    checks, cool_down = options.text("health_check"), options.seconds("health_check_cool_down", CHECK_COOL_DOWN_S)
+    reopen = settings.reopens(parameters.config, label)
+
+    def take_part(program: str, client: Client) -> Participant:
+        job = client.rendezvous(parameters.run_id)
+        return job.participant(
+            node,
+            of_job,
+            machine=options.text("machine") or socket.gethostname(),
+            temporary_name=not options.text("node"),
+            program=program,
+            address=address,
+            data=data,
+            segments=segments,
+            slot=slot,
+            ttl=ttl,
+            disconnect_grace=grace,
+            checks=checks,
+            check_cool_down=cool_down,
+            reopen=reopen,
+        )
+
+    return take_part
+
+
+def job_settings(parameters: RendezvousParameters) -> pb.JobSettings:
+    """The settings of the job. Times in --rdzv-conf are in seconds."""
+    return settings.job_settings(parameters.min_nodes, parameters.max_nodes, parameters.config, label)
+
+
+def _access(parameters: RendezvousParameters) -> Access:
+    """Options take precedence over the environment, which can hold a password with a comma."""
+    options = RdzvConf(parameters.config)
+    given = access_from()
+    user, password = given.user, given.password
+    if options.text("user"):
+        user, password = split_user(options.text("user"), options.text("password") or password)
+    elif options.text("password"):
+        password = options.text("password")
+    tls = tls_from(*(options.text(name) for name in ("ca_file", "cert_file", "key_file"))) or given.tls
+    return Access(parameters.endpoint or given.endpoints, user, password, tls)
+
+
+@contextmanager
+def _translated() -> Iterator[None]:
+    """Raises torch's errors in place of raftkv's. Without the cause, because the agent prints its own traceback."""
+    try:
+        yield
+    except JobClosedError as error:
+        text = f"{error}. {settings.after_close(error, label('reopen=true'), '--rdzv-id')}"
+        if error.outcome == "SUCCEEDED" and under_torchrun():
+            sys.stderr.write(f"{text}\n")
+            raise SystemExit(
+                0
+            ) from error  # after a RendezvousGracefulExitError the launcher fails, because the agent returns no result
+        raise RendezvousClosedError(text) from None
+    except errors.RendezvousTimeoutError as error:
+        raise RendezvousTimeoutError(str(error)) from None
+    except (NodeExcludedError, NodeReplacedError, NodeUnfitError) as error:
+        raise RendezvousStateError(str(error)) from None
+    except RaftKVError as error:
+        raise RendezvousConnectionError(str(error)) from None

@@ -1,0 +1,1 @@
+"""Runs in each worker: checkpoints, samples and planned stops of a training, for any framework."""

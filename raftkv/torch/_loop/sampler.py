@@ -1,0 +1,215 @@
+"""Batch samplers that continue an epoch on any number of workers. raftkv.training.batches has the arithmetic."""
+
+import copy
+import os
+import random
+import sys
+import zlib
+from collections.abc import Callable, Iterable, Iterator, Sized
+from contextlib import contextmanager
+from itertools import chain, count, islice
+from typing import Any
+
+import torch
+import torch.distributed as dist
+from torch.utils.data import DataLoader
+
+from raftkv.errors import ConfigError
+from raftkv.training.batches import Position, Split
+from raftkv.training.manifest import Progress
+
+FINGERPRINTED = 1000
+"""The first samples of an epoch, by which its order is recognized."""
+
+
+class EpochOrder:
+    """A sampler's order of all samples, as a function of the epoch alone: the same on all workers, and after a restart."""
+
+    def __init__(self, sampler: Any, seed: int, epoch: Callable[[], int], resumed: Progress | None = None) -> None:
+        """`resumed`: iterating raises ConfigError if the order of that epoch has changed."""
+        self._sampler = sampler
+        self._seed = seed
+        self._epoch = epoch
+        self._resumed = resumed
+        self.fingerprint = ""
+        """Of the latest iteration."""
+
+    def __len__(self) -> int:
+        return len(self._sampler)
+
+    def __iter__(self) -> Iterator[Any]:
+        epoch = self._epoch()
+        if hasattr(self._sampler, "set_epoch"):
+            self._sampler.set_epoch(epoch)
+        if isinstance(generator := getattr(self._sampler, "generator", None), torch.Generator):
+            generator.manual_seed(self._seed + epoch)
+        with _seeded(self._seed + epoch):  # samplers shuffle when they are asked for their first index
+            rest = iter(self._sampler)
+            first = list(islice(rest, FINGERPRINTED))
+        self.fingerprint = f"{len(self)} {zlib.crc32(repr(first).encode()):08x}"
+        resumed = self._resumed
+        if resumed and resumed.order and resumed.epoch_step and resumed.epoch == epoch and resumed.order != self.fingerprint:
+            raise ConfigError(
+                f"cannot resume after step {resumed.epoch_step} of epoch {epoch}: the order of its samples has changed, so some"
+                " would be repeated and others skipped. Use the same data and seed, and a sampler that depends only on set_epoch()"
+            )
+        return chain(first, rest)
+
+
+@contextmanager
+def _seeded(seed: int) -> Iterator[None]:
+    """Seeds the global generators of torch, Python and NumPy for a block."""
+    numpy = sys.modules.get("numpy")
+    of_torch, of_python, of_numpy = torch.get_rng_state(), random.getstate(), numpy and numpy.random.get_state()
+    torch.default_generator.manual_seed(seed)
+    random.seed(seed)
+    if numpy:
+        numpy.random.seed(seed % 2**32)
+    try:
+        yield
+    finally:
+        torch.set_rng_state(of_torch)
+        random.setstate(of_python)
+        if numpy:
+            numpy.random.set_state(of_numpy)
+
+
+class SplitBatches:
+    """The batch sampler of a `Split`."""
+
+    def __init__(self, order: EpochOrder, split: Split) -> None:
+        self.sampler = order
+        self.batch_size = split.batch_size
+        self._split = split
+
+    def __len__(self) -> int:
+        return len(self._split)
+
+    def __iter__(self) -> Iterator[list[Any]]:
+        return self._split.batches(self.sampler)
+
+
+class Skipping:
+    """A batch sampler whose iterations leave out the first `skip` batches, without reading their samples."""
+
+    def __init__(self, batches: Any) -> None:
+        self._batches = batches
+        self.skip = 0
+
+    def __len__(self) -> int:
+        return len(self._batches)
+
+    def __iter__(self) -> Iterator[list[Any]]:
+        return islice(self._batches, self.skip, None)
+
+
+def with_batches(loader: Any, batches: Iterable[list[Any]]) -> Any:
+    """A copy of a DataLoader with another batch sampler. Calling its class instead would need the arguments of subclasses."""
+    other = copy.copy(loader)
+    vars(other).update(batch_sampler=batches, _iterator=None)
+    return other
+
+
+class ElasticSampler:
+    """A `batch_sampler` for a loop of your own, with which each step trains the same samples on any number of workers.
+
+        sampler = ElasticSampler(data, global_batch=256, batch_size=32)
+        loader = DataLoader(data, batch_sampler=sampler)
+
+    Pass the loader to `raftkv.torch.checkpoint.steps`, or read it with `read`.
+    """
+
+    def __init__(  # as DistributedSampler
+        self,
+        dataset: Sized,
+        *,
+        global_batch: int,
+        batch_size: int | None = None,
+        shuffle: bool = True,
+        seed: int = 0,
+        drop_last: bool = False,
+        num_replicas: int | None = None,
+        rank: int | None = None,
+    ) -> None:
+        """Makes no collective call.
+
+        Args:
+            dataset: Has a length, and is read by index.
+            global_batch: The samples of a step, on all workers together.
+            batch_size: The most samples that a worker takes at once; None: its whole part of a step.
+            shuffle: Whether each epoch has a random order.
+            seed: Of that order; the same on all workers.
+            drop_last: Leaves out the last step of an epoch if it is not full.
+            num_replicas: The workers that share the data; None: all.
+            rank: This worker's number among them.
+        """
+        if isinstance(dataset, torch.utils.data.IterableDataset) or not isinstance(dataset, Sized):
+            raise ConfigError("ElasticSampler needs a dataset with a length and indices: keep a stream's position in the state")
+        if global_batch < 1 or (batch_size is not None and batch_size < 1):
+            raise ConfigError(f"global_batch={global_batch}, batch_size={batch_size}: write at least 1")
+        samples = len(dataset) - (len(dataset) % global_batch if drop_last else 0)
+        if not samples:
+            raise ConfigError(f"a dataset of {len(dataset)} samples has no step with global_batch={global_batch}")
+        workers = world_size() if num_replicas is None else num_replicas
+        rank = world_rank() if rank is None else rank
+        if not 0 <= rank < workers:
+            raise ConfigError(f"rank={rank}, num_replicas={workers}: the rank must be at least 0, and below num_replicas")
+        self.split = Split(samples, global_batch, batch_size or global_batch, workers, rank)
+        self.fingerprint = f"{len(dataset)} samples, shuffle={shuffle}, seed={seed}, drop_last={drop_last}"
+        """Everything that decides about the order."""
+        self._length, self._seed = len(dataset), seed if shuffle else None
+        self._step = 0
+
+    @property
+    def steps_per_epoch(self) -> int:
+        """The same on any number of workers."""
+        return self.split.steps
+
+    def position(self, step: int) -> Position:
+        """The position after this many steps."""
+        epoch, steps = divmod(step, self.steps_per_epoch)
+        return Position(epoch, steps * self.split.global_batch)
+
+    def seek(self, position: Position) -> None:
+        """Iterations begin at this position from now on, and end with its epoch."""
+        steps, rest = divmod(position.samples, self.split.global_batch)
+        if rest or not 0 <= steps < self.steps_per_epoch:
+            raise ConfigError(f"no step of {self.split.global_batch} samples begins at {position}")
+        self._step = position.epoch * self.steps_per_epoch + steps
+
+    def set_epoch(self, epoch: int) -> None:
+        """As DistributedSampler's. Keeps a position within that epoch."""
+        if epoch != self.position(self._step).epoch:
+            self.seek(Position(epoch, 0))
+
+    def read(self, loader: DataLoader, first_step: int = 0) -> Iterator[list[tuple[Any, float]]]:
+        """Yields this worker's batches of each step, epoch after epoch, each with the factor for its mean loss."""
+        for epoch in count(self.position(first_step).epoch):
+            first = max(0, first_step - epoch * self.steps_per_epoch)
+            self.seek(Position(epoch, first * self.split.global_batch))
+            batches = iter(loader)
+            for step in range(first, self.steps_per_epoch):
+                yield [(next(batches), weight) for weight in self.split.weights(step)]
+
+    def __len__(self) -> int:
+        return len(self.split) - self._skipped()
+
+    def __iter__(self) -> Iterator[list[int]]:
+        order: Iterable[int] = range(self._length)
+        if self._seed is not None:
+            generator = torch.Generator().manual_seed(self._seed + self.position(self._step).epoch)
+            order = torch.randperm(self._length, generator=generator, device="cpu").tolist()
+        return islice(self.split.batches(order), self._skipped(), None)
+
+    def _skipped(self) -> int:
+        return self._step % self.steps_per_epoch * self.split.accumulation
+
+
+def world_size() -> int:
+    """The number of workers, also before there is a process group."""
+    return int(dist.get_world_size() if dist.is_initialized() else os.environ.get("WORLD_SIZE", "1"))
+
+
+def world_rank() -> int:
+    """This worker's rank, also before there is a process group."""
+    return int(dist.get_rank() if dist.is_initialized() else os.environ.get("RANK", "0"))

@@ -1,0 +1,1 @@
+"""Runs in workers that save or stay after another worker has failed."""
