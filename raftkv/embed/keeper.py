@@ -5,8 +5,9 @@
     the run has ended, and no node of this host waits    exits; with `ended` it deletes the data first
     no quorum, and no node on this host                  exits after LINGER_S, and keeps the data
     the same, and it has never seen a run                exits after UNUSED_S
-    a quorum has other data than this member             deletes the data, and joins them
-    a quorum works, and this member stays silent         the same
+    a quorum has other data than this member             sets the data aside, and joins them
+    this member stays silent                             starts it again, with its data
+    a quorum has removed this member                     deletes the data, and joins them
     another run has taken over the list                  fails the job
 
 Schedulers signal all processes of a job at once, and the workers then need the cluster to agree on their last step. So keeper and
@@ -195,7 +196,9 @@ class Keeper:
             if (state := await _state(self._own)) is not None:
                 await self._attend(state)
             elif await self._is_left_over(local):
-                await self._start_anew()
+                self._member.stop(0)
+                kept = (self._folder.path / "data").rename(self._folder.path / f"data-{os.urandom(4).hex()}")
+                await self._start_anew(f"a quorum has another history; the data is now in {kept}")
             if self._run_seen and not local.run and not local.nodes and not is_locked(self._folder.path):
                 await self._until_others(lambda other: not other.run)
                 return await self._leave()
@@ -258,11 +261,19 @@ class Keeper:
             return
         else:
             self._silent_s *= 2  # a start from a slow file system may take longer
-            if any(await asyncio.gather(*map(_state, self._views.values()))):  # it was removed, or its data is damaged
-                await self._start_anew()
-                return
         self._member.stop(0)
-        await self._start()
+        if await self._is_removed():
+            await self._start_anew("a quorum has removed this member")
+        else:
+            await self._start()
+
+    async def _is_removed(self) -> bool:
+        for view in self._views.values():
+            with suppress(RaftKVError):
+                await view.state()  # only with a quorum
+                members = (await view.client.members()).members
+                return all(self._member.flags["initial-advertise-peer-urls"] not in each.peerURLs for each in members)
+        return False
 
     async def _delete_data(self) -> bool:
         await self._until_others(lambda other: other.ended or not other.history)
@@ -270,10 +281,11 @@ class Keeper:
         if await self._leave():
             shutil.rmtree(self._folder.path, ignore_errors=True)
             return True
-        await self._start_anew()
+        await self._start_anew("a quorum has ended the run")
         return False
 
-    async def _start_anew(self) -> None:
+    async def _start_anew(self, why: str) -> None:
+        _LOG.warning("starting the member without its data: %s", why)
         self._member.stop(0)
         shutil.rmtree(self._folder.path / "data", ignore_errors=True)
         self._run_seen = False

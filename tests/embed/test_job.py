@@ -1,5 +1,6 @@
 """Members inside a job, with real keepers and members. tests/torch/test_embedded_hosts.py has torchrun on several hosts."""
 
+import asyncio
 import os
 import shutil
 import signal
@@ -12,9 +13,9 @@ import pytest
 
 from raftkv.client import BlockingClient, TLSConfig
 from raftkv.client.environment import Access
-from raftkv.embed import checkpoint_list
+from raftkv.embed import Member, checkpoint_list
 from raftkv.embed.job import is_this_host
-from raftkv.embed.keeper import Folder, lock
+from raftkv.embed.keeper import Folder, Keeper, lock
 from raftkv.embed.process import RAFTKV
 from raftkv.embed.settings import SECRET, embed_settings
 from raftkv.errors import ConfigError
@@ -267,3 +268,31 @@ def test_folder_of_a_member_that_belongs_to_another_user_is_not_used(tmp_path, m
     monkeypatch.setattr(os, "getuid", lambda: tmp_path.stat().st_uid + 1)
     with pytest.raises(ConfigError, match="belongs to another user"):
         Folder(tmp_path).use()
+
+
+def test_member_that_was_silent_for_long_keeps_its_data(tmp_path):
+    """The others respond again a moment before it does, as after a pause of all hosts."""
+
+    async def wake_up():
+        keeper = Keeper(settings, settings.endpoints[0])
+        await keeper._start()
+        stack.callback(keeper._member.stop, 0)
+        await asyncio.to_thread(keeper._member.wait_ready)
+        (data / "mark").touch()
+        os.kill(keeper._member.pid, signal.SIGSTOP)
+        await asyncio.to_thread(others[0].wait_ready)
+        keeper._responded_at -= 3600
+        await keeper._revive()
+
+    with Ports() as ports, ExitStack() as stack:
+        endpoints = ",".join(f"127.0.0.1:{ports.take_row(2)}" for _ in range(3))
+        settings = embed_settings("job", Access(endpoints), {"embed": "1", "embed_dir": tmp_path}, str)
+        data = settings.folder(settings.endpoints[0]) / "data"
+        others = [
+            Member(each, endpoints, data_dir=settings.folder(each), cluster=settings.cluster) for each in settings.endpoints[1:]
+        ]
+        for each in others:
+            each.start()
+            stack.callback(each.stop, 0)
+        asyncio.run(wake_up())
+        assert (data / "mark").exists()
