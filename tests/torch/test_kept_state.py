@@ -14,7 +14,8 @@ from raftkv.errors import RaftKVError, RoundOverError
 from raftkv.torch import checkpoint
 from raftkv.torch._launch.agent_link import ADDRESS, WorkerLinks, connect_to_agent
 from raftkv.torch._loop.state import load_state_dicts, state_dicts
-from raftkv.torch._survival import handover, transfer
+from raftkv.torch._survival import handover as handover_module
+from raftkv.torch._survival import transfer
 from raftkv.torch._survival.handover import KeptState
 from raftkv.torch._survival.transfer import Copy, Label
 
@@ -249,12 +250,12 @@ def test_model_of_an_interrupted_transfer_does_not_start_from_nothing_after_an_e
     kept, handover, run, wire, monkeypatch
 ):
     source, new = new_state(), new_state()
-    label = Label(1, 5, 5, ("folder", "1"), 2, handover._layout(source))
+    label = Label(1, 5, 5, ("folder", "1"), 2, handover_module._layout(source))
     Copy.of(label, state_dicts(source), source, ()).send(0)
     wire.pop()
     with monkeypatch.context() as patch:
-        patch.setattr(handover, "_gathered", lambda mine: [mine, (label, label.layout, True)])
-        patch.setattr(handover, "world_rank", lambda: 0)
+        patch.setattr(handover_module, "_gathered", lambda mine: [mine, (label, label.layout, True)])
+        patch.setattr(handover_module, "world_rank", lambda: 0)
         with pytest.raises(torch.distributed.DistError):
             kept.restore(run, new, None)
     kept.keep()
@@ -271,7 +272,7 @@ def test_later_training_does_not_start_from_nothing_if_its_survivors_die_before_
     """DDP may have copied their weights by then."""
     survivor = Label(1, 5, 5, ("folder", "2"), 2, 0), 0, False
     with monkeypatch.context() as patch:
-        patch.setattr(handover, "_gathered", lambda mine: [mine, survivor])
+        patch.setattr(handover_module, "_gathered", lambda mine: [mine, survivor])
         assert kept.restore(run, new_state(), SimpleNamespace(step=9)) is None
     kept.watch(run, new_state())
     kept.unwatch()
@@ -297,7 +298,7 @@ def test_model_that_a_world_has_loaded_may_begin_the_next_training_of_the_progra
 
 def test_new_worker_whose_world_has_ended_before_it_had_the_state_does_not_start_from_nothing(kept, handover, run, monkeypatch):
     with monkeypatch.context() as patch:
-        patch.setattr(handover, "place_from", lambda: SimpleNamespace(restarts=1))
+        patch.setattr(handover_module, "place_from", lambda: SimpleNamespace(restarts=1))
         patch.setattr(torch.distributed, "is_initialized", lambda: True)
         kept.keep()
     kept.begin_world(handover)
