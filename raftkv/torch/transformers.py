@@ -1,9 +1,4 @@
-"""Hugging Face's Trainer in a job: `raftkv.torch.transformers.attach(trainer)`. The guide is docs/frameworks.md.
-
-The Trainer derives its position in the data and its learning rate from the number of the step. That stays right in a world of
-another size, because each step keeps its samples (raftkv.training.batches).
-"""
-# ruff: noqa: SLF001 (the Trainer has no hooks for its loader, its saves and the time between two steps)
+"""Hugging Face's Trainer in a job: `raftkv.torch.transformers.attach(trainer)`. The guide is docs/trainer.md."""
 
 import posixpath
 from collections.abc import Iterator
@@ -14,23 +9,21 @@ from pathlib import Path
 from typing import Any, NoReturn
 
 import transformers
-from accelerate.data_loader import BatchSamplerShard, DataLoaderDispatcher, DataLoaderShard
 from torch.optim import Optimizer
-from torch.utils.data import BatchSampler, IterableDataset
 from transformers import DefaultFlowCallback, Trainer, TrainerCallback, TrainerControl, TrainerState, TrainingArguments
 from transformers.trainer import TRAINER_STATE_NAME
-from transformers.trainer_utils import PREFIX_CHECKPOINT_DIR, get_last_checkpoint, has_length
+from transformers.trainer_utils import PREFIX_CHECKPOINT_DIR, get_last_checkpoint
 
 from raftkv.errors import ConfigError
+from raftkv.torch._adapters import transformers_private as private
+from raftkv.torch._adapters.transformers_data import OLDEST, TrainerData
 from raftkv.torch._adapters.transformers_survivor import start_survivor
+from raftkv.torch._adapters.transformers_weights import converting_weights
 from raftkv.torch._loop.agreement import any_worker
-from raftkv.torch._loop.sampler import EpochOrder, SplitBatches, with_batches
 from raftkv.torch._loop.state import parts_of
 from raftkv.torch._loop.training import (
     TrainingRun,
-    first_batching,
     in_job,
-    in_replicas,
     is_older,
     log,
     manifest_of,
@@ -40,13 +33,9 @@ from raftkv.torch._loop.training import (
 )
 from raftkv.torch._survival.finished_step import TrainedWeights
 from raftkv.torch._survival.survivors import Survivor, write_timeout
-from raftkv.training.batches import Batching, Split, ceil_div
 from raftkv.training.manifest import Manifest, Progress
 
-OLDEST = "4.57"
-"""Earlier releases count the steps of an epoch in other ways, so they train at a fixed size only."""
 _PATTERNS = (f"{PREFIX_CHECKPOINT_DIR}-*/{TRAINER_STATE_NAME}",)
-_OPT_OUT = "Resume with the earlier size and data, or set ignore_data_skip=True to begin the epoch anew"
 
 
 def attach(
@@ -90,168 +79,6 @@ def attach(
     return trainer
 
 
-class _Data:
-    """Gives each step the samples that it has in the training's first world."""
-
-    def __init__(self, trainer: Trainer, resumed: Manifest | None, global_batch: int | None) -> None:
-        self._trainer = trainer
-        self._resumed = resumed
-        self._global_batch = global_batch
-        self._accumulation = trainer.args.gradient_accumulation_steps
-        """As the program has set it."""
-        self._order: EpochOrder | None = None
-        self._split: Split | None = None
-        self._epoch_step = 0
-        self._weights: list[float] = []
-        """Of the remaining batches of this step."""
-        self.progress = Progress()
-
-    def loader(self, get_train_dataloader: Any) -> Any:
-        """Replaces the Trainer's method."""
-        trainer, args = self._trainer, self._trainer.args
-        if is_older(transformers.__version__, OLDEST):
-            self._keep_size()
-            return get_train_dataloader()
-        args.gradient_accumulation_steps = self._accumulation  # the order of group_by_length depends on it
-        loader, size = get_train_dataloader(), trainer._train_batch_size
-        workers = trainer.get_total_train_batch_size(args) // (size * self._accumulation)
-        current = Batching(1 if trainer.accelerator.split_batches else workers, size, self._accumulation)
-        resumed = None if self._resumed is None else in_replicas(self._resumed.progress, workers)
-        if resumed is not None and resumed.batching is None and trainer.accelerator.split_batches:
-            resumed = replace(resumed, workers=1)
-        first = first_batching(current, resumed, self._global_batch)
-        if first != current and trainer.is_deepspeed_enabled:
-            raise ConfigError(f"DeepSpeed cannot change its batching from {first} to {current}: give the job a fixed size")
-        self._order = self._split = None
-        if (batches := _plain_batches(loader, current.workers)) is not None:
-            self._cut(loader, batches, first, current)
-        elif first != current:
-            self._accumulate(loader, first, current)
-        steps = ceil_div(len(loader), args.gradient_accumulation_steps) if has_length(loader) else 0
-        self.progress = Progress(current.workers, first, epoch_steps=steps)
-        if resumed is not None and not args.ignore_data_skip:
-            self._check(loader, resumed)
-        return loader
-
-    def _keep_size(self) -> None:
-        args, upgrade = self._trainer.args, f"transformers {OLDEST} or later, and this is {transformers.__version__}"
-        if self._global_batch is not None:
-            raise ConfigError(f"global_batch needs {upgrade}")
-        workers = 0 if self._resumed is None else self._resumed.progress.workers
-        if workers not in {0, args.world_size} and not args.ignore_data_skip:
-            raise ConfigError(f"resuming on {args.world_size} workers instead of {workers} needs {upgrade}. {_OPT_OUT}")
-        first = None if self._resumed is None else self._resumed.progress.batching
-        if first is not None and first.global_batch != args.world_size * args.train_batch_size * self._accumulation:
-            raise ConfigError(f"keeping the global batch of {first.global_batch} needs {upgrade}")
-        log(f"WARNING: this job cannot change its size. That needs {upgrade}")
-        self.progress = Progress(args.world_size)
-
-    def _cut(self, loader: Any, batches: BatchSampler, first: Batching, current: Batching) -> None:
-        args, length = self._trainer.args, len(batches.sampler)
-        resumed = None if self._resumed is None or args.ignore_data_skip else self._resumed.progress
-        seed = args.seed if args.data_seed is None else args.data_seed
-        self._order = batches.sampler = EpochOrder(batches.sampler, seed, lambda: self.progress.epoch, resumed)
-        if first == current:
-            return
-        samples = length - length % (first.workers * first.batch_size) if batches.drop_last else length
-        rank = getattr(loader.batch_sampler, "process_index", 0)
-        self._split = split = Split(samples, first.global_batch, current.batch_size, current.workers, rank)
-        loader.base_dataloader = with_batches(loader.base_dataloader, SplitBatches(self._order, split))
-        args.gradient_accumulation_steps = split.accumulation
-        log(split.describe())
-
-    def _accumulate(self, loader: Any, first: Batching, current: Batching) -> None:
-        accumulation, rest = divmod(first.global_batch, current.workers * current.batch_size)
-        if rest:
-            raise ConfigError(
-                f"cannot keep the global batch of {first.global_batch} with {current.workers} workers and batches of"
-                f" {current.batch_size}: the batches of {_kind(loader)} cannot be cut anew. Use a number of workers that divides it"
-            )
-        self._trainer.args.gradient_accumulation_steps = accumulation
-        log(f"the global batch stays {first.global_batch}: workers={current.workers}, accumulation={accumulation}")
-
-    def _check(self, loader: Any, resumed: Progress) -> None:
-        assert self._resumed is not None
-        now, step = self.progress, self._resumed.step
-        if resumed.epoch_steps not in {0, now.epoch_steps}:
-            raise ConfigError(
-                f"cannot resume: an epoch had {resumed.epoch_steps} steps, and now has {now.epoch_steps}. {_OPT_OUT}"
-            )
-        if not now.epoch_steps and resumed.epoch:
-            raise ConfigError(f"cannot resume: the Trainer finds its place only in the first pass over a stream. {_OPT_OUT}")
-        within_epoch = not now.epoch_steps or step % now.epoch_steps
-        if within_epoch and resumed.workers not in {0, now.workers} and self._order is None and not _is_one_stream(loader):
-            raise ConfigError(
-                f"cannot resume within an epoch on {now.workers} workers instead of {resumed.workers}: it is unknown which samples"
-                f" {_kind(loader)} has given to each. {_OPT_OUT}"
-            )
-
-    def begin(self, step: int) -> None:
-        """The training begins after this step."""
-        epoch, epoch_step = divmod(step, self.progress.epoch_steps) if self.progress.epoch_steps else (0, 0)
-        self.progress = replace(self.progress, epoch=epoch)
-        self._epoch_step = 0 if self._trainer.args.ignore_data_skip else epoch_step
-
-    def end_epoch(self) -> None:
-        """The next iteration of the loader is of the next epoch."""
-        self.progress, self._epoch_step = replace(self.progress, epoch=self.progress.epoch + 1), 0
-
-    def at(self, step: int) -> Progress:
-        """The progress after a step."""
-        if not self.progress.epoch_steps:
-            return self.progress
-        epoch, epoch_step = divmod(step, self.progress.epoch_steps)
-        order = self._order.fingerprint if self._order is not None and epoch_step else ""
-        return replace(self.progress, epoch=epoch, epoch_step=epoch_step, order=order)
-
-    def weigh(self, *, by_items: bool) -> None:
-        """Sets the factors for the losses of the next step; `by_items`: whether the Trainer divides them by the step's tokens."""
-        if (split := self._split) is None:
-            return
-        weights, samples = split.weights(self._epoch_step), split.samples_of(self._epoch_step)
-        self._epoch_step += 1
-        if by_items:  # only the tokens of placeholders have to be taken out
-            self._weights = [max(1, len(weights) * split.workers / samples) if weight else 0 for weight in weights]
-        else:
-            self._weights = [weight * len(weights) for weight in weights]
-
-    def backward(self, backward: Any, loss: Any, **options: Any) -> None:
-        """Replaces the Accelerator's method."""
-        backward(loss * self._weights[0] if self._weights else loss, **options)
-
-    def training_step(self, training_step: Any, *args: Any, **options: Any) -> Any:
-        """Replaces the Trainer's method."""
-        loss = training_step(*args, **options)
-        return loss * self._weights.pop(0) if self._weights else loss
-
-
-def _plain_batches(loader: Any, workers: int) -> BatchSampler | None:
-    """The loader's batch sampler, if it cuts one order of all samples, whose batches accelerate deals to the workers in turn."""
-    if not isinstance(loader, DataLoaderShard) or isinstance(loader.dataset, IterableDataset):
-        return None
-    if getattr(loader, "use_stateful_dataloader", True):  # before accelerate 0.34 it has no loader inside
-        return None
-    batches = loader.batch_sampler
-    if isinstance(batches, BatchSamplerShard):
-        if batches.split_batches or batches.num_processes != workers:
-            return None
-        batches = batches.batch_sampler
-    elif workers > 1:
-        return None
-    return batches if type(batches) is BatchSampler and has_length(batches.sampler) else None
-
-
-def _is_one_stream(loader: Any) -> bool:
-    """Whether the workers take their batches in turn from one sequence, which does not depend on their number."""
-    return isinstance(loader, DataLoaderDispatcher) or bool(
-        getattr(getattr(loader, "batch_sampler", None), "split_batches", False)
-    )
-
-
-def _kind(loader: Any) -> str:
-    return "an iterable dataset" if isinstance(getattr(loader, "dataset", None), IterableDataset) else "this loader"
-
-
 class _InterruptedEvaluation(BaseException):
     """Unwinds an evaluation, also through a program's `except Exception`."""
 
@@ -269,19 +96,20 @@ class RaftkvCallback(TrainerCallback):
         self._trainer = trainer
         self._run = run
         self._global_batch = global_batch
-        self._data = _Data(trainer, None, global_batch)
+        self._data = TrainerData(trainer, None, global_batch)
         self._resumed: Manifest | None = None
         self._folder = ""
         self._changes = ExitStack()
         self._epoch_end = TrainerControl()
         """The evaluation and save that are due after an epoch's last step. A Trainer that resumes there would skip them."""
+        self._in_epochs = False
         self._stepped = self._interruptible = self._evaluation_due = self._evaluated_since_save = False
 
     def resume(self, named: str | bool | None, trial: Any, changes: ExitStack) -> str | bool | None:  # noqa: FBT001  # the Trainer's argument
         """Connects to the Trainer until `changes` ends, and returns its `resume_from_checkpoint`."""
         trainer, run, self._changes = self._trainer, self._run, changes
         limit = trainer.args.max_steps if trainer.args.max_steps > 0 else trainer.args.num_train_epochs
-        folder = trainer._get_output_dir(trial)
+        folder = private.output_folder(trainer, trial)
         self._resumed = run.resume(folder, trained=[trainer], limit=limit, patterns=_PATTERNS, named=bool(named))
         self._folder = run.training.folder
         if self._resumed is not None:
@@ -293,24 +121,43 @@ class RaftkvCallback(TrainerCallback):
         elif run.shares_folder:
             self._folder = run.own_subfolder()
             log(f"the checkpoints of this training go to {self._folder}")
-        data = self._data = _Data(trainer, self._resumed, self._global_batch)
-        methods = {
-            "get_train_dataloader": partial(data.loader, trainer.get_train_dataloader),
-            "training_step": partial(data.training_step, trainer.training_step),
-            "_maybe_log_save_evaluate": partial(self._after_step, trainer._maybe_log_save_evaluate),
-            "_save_checkpoint": partial(self._save_checkpoint, trainer._save_checkpoint),
-            "_get_output_dir": lambda *_, **__: self._folder,
+        self._data = TrainerData(trainer, self._resumed, self._global_batch)
+        self._connect()
+        return named
+
+    def _connect(self) -> None:
+        trainer, data, changes = self._trainer, self._data, self._changes
+        wrappers: dict[str, Any] = {
+            "get_train_dataloader": data.loader,
+            "get_batch_samples": self._get_batch_samples,  # since transformers 4.46
+            "training_step": data.training_step,
+            private.AFTER_STEP: self._after_step,
+            private.SAVE: self._save_checkpoint,
+            private.OUTPUT_FOLDER: lambda *_, **__: self._folder,
+            private.LOAD_WEIGHTS: self._load_weights,
+            private.LOAD_BEST_WEIGHTS: self._load_best_weights,
+            private.LOAD_CALLBACKS: self._load_callback_state,
         }
-        if hasattr(trainer, "get_batch_samples"):  # since transformers 4.46
-            methods["get_batch_samples"] = partial(self._get_batch_samples, trainer.get_batch_samples)
-        if hasattr(trainer, "_load_callback_state"):
-            methods["_load_callback_state"] = partial(self._load_callback_state, trainer._load_callback_state)
+        methods = {name: partial(each, getattr(trainer, name)) for name, each in wrappers.items() if hasattr(trainer, name)}
         changes.enter_context(replaced(trainer, **methods))
+        changes.enter_context(
+            replaced(
+                transformers.trainer,
+                skip_first_batches=partial(data.skip_batches, vars(transformers.trainer).get("skip_first_batches")),
+            )
+        )
         changes.enter_context(replaced(trainer.accelerator, backward=partial(data.backward, trainer.accelerator.backward)))
         changes.enter_context(replaced(trainer.args, gradient_accumulation_steps=trainer.args.gradient_accumulation_steps))
         trainer.add_callback(self)
         changes.callback(trainer.remove_callback, self)
-        return named
+
+    def _load_weights(self, load: Any, resume_from_checkpoint: str, *args: Any, **options: Any) -> None:
+        with converting_weights(self._trainer, resume_from_checkpoint):
+            load(resume_from_checkpoint, *args, **options)
+
+    def _load_best_weights(self, load: Any) -> None:
+        with converting_weights(self._trainer, str(self._trainer.state.best_model_checkpoint)):
+            load()
 
     def _load_callback_state(self, load: Any) -> None:
         """The Trainer appends the callbacks that it restores, but a step is finished only after their hooks."""
@@ -320,6 +167,7 @@ class RaftkvCallback(TrainerCallback):
 
     def on_train_begin(self, _args: TrainingArguments, state: TrainerState, control: TrainerControl, **_: Any) -> None:
         self._data.begin(state.global_step)
+        self._in_epochs = False
         self._run.begin_loop(state.global_step)
         weights = TrainedWeights(parts_of([self._trainer.optimizer], Optimizer))
         self._run.has_replaced_weights = self._changes.enter_context(closing(weights)).are_replaced
@@ -338,6 +186,7 @@ class RaftkvCallback(TrainerCallback):
 
     def on_step_end(self, args: TrainingArguments, state: TrainerState, control: TrainerControl, **_: Any) -> None:
         self._run.step_done(state.global_step)
+        self._data.step_done()
         self._stepped = True
         steps = self._data.progress.epoch_steps
         if control.should_training_stop or (steps and state.global_step % steps == 0 and not args.ignore_data_skip):
@@ -370,8 +219,9 @@ class RaftkvCallback(TrainerCallback):
             raise _InterruptedEvaluation
 
     def on_epoch_begin(self, *_args: Any, **_: Any) -> None:
-        if self._stepped:
+        if self._in_epochs:  # the rest of a stream's resumed pass may have had no step
             self._data.end_epoch()
+        self._in_epochs = True
 
     def on_save(self, *_args: Any, **_: Any) -> None:
         self._run.accept_changes()  # the program's callbacks come before this one
@@ -395,7 +245,7 @@ class RaftkvCallback(TrainerCallback):
     def _after_step(self, log_save_evaluate: Any, *args: Any, **options: Any) -> None:
         """Only an evaluation that can be repeated is interrupted, and not a prediction that a callback starts."""
         trainer = self._trainer
-        if trainer.control.should_evaluate and hasattr(trainer, "_determine_best_metric"):  # since transformers 4.47
+        if trainer.control.should_evaluate and private.can_repeat_evaluation(trainer):
             self._interruptibly(log_save_evaluate, *args, **options)
         else:
             log_save_evaluate(*args, **options)
@@ -415,11 +265,11 @@ class RaftkvCallback(TrainerCallback):
 
     def _repeat_evaluation(self) -> None:
         trainer, saved = self._trainer, self._run.checkpoints[0]
-        if trainer._determine_best_metric(metrics=trainer._evaluate(None, None), trial=None):
+        if private.evaluate(trainer):
             trainer.state.best_model_checkpoint = saved.location
             if saved.survivor:  # that one is deleted after the next save
                 trainer.state.best_model_checkpoint = f"{self._folder}/{PREFIX_CHECKPOINT_DIR}-{saved.step}"
-                trainer._save_checkpoint(trainer.model_wrapped, None)
+                private.save(trainer)
 
     def _save_and_stop(self) -> NoReturn:
         run = self._run
@@ -431,7 +281,7 @@ class RaftkvCallback(TrainerCallback):
 
     def _save(self) -> None:
         trainer = self._trainer
-        trainer._save_checkpoint(trainer.model_wrapped, None)
+        private.save(trainer)
         trainer.control = trainer.callback_handler.on_save(trainer.args, trainer.state, trainer.control)
 
     def _save_checkpoint(self, save: Any, *args: Any, **options: Any) -> None:
@@ -447,15 +297,7 @@ class RaftkvCallback(TrainerCallback):
         self._run.saved(f"{self._folder}/{PREFIX_CHECKPOINT_DIR}-{step}", progress)
         self._evaluated_since_save = False
         if trainer.args.should_save:
-            _rotate(trainer, self._folder)
-
-
-def _rotate(trainer: Trainer, folder: str) -> None:
-    if hasattr(trainer, "_rotate_checkpoints"):  # before transformers 5
-        trainer._rotate_checkpoints(use_mtime=not is_older(transformers.__version__, OLDEST), output_dir=folder)
-    else:
-        limit, best = trainer.args.save_total_limit, trainer.state.best_model_checkpoint
-        transformers.trainer_utils.rotate_checkpoints(folder, limit, best, use_mtime=True)
+            private.rotate(trainer, self._folder, by_time=not is_older(transformers.__version__, OLDEST))
 
 
 def _named_checkpoint(location: str | None) -> Manifest | None:

@@ -124,7 +124,7 @@ def test_a_checkpoint_of_an_earlier_version_resumes_at_another_size(job, split_b
 
 @pytest.mark.parametrize("program", ["transformers"])
 def test_an_older_trainer_resumes_at_its_size_only(job, monkeypatch):
-    monkeypatch.setattr("raftkv.torch.transformers.OLDEST", "999.0")
+    monkeypatch.setattr("raftkv.torch._adapters.transformers_data.OLDEST", "999.0")
     fixed = job()
     first = fixed.run(2, notice=2)
     assert "this job cannot change its size" in first.output

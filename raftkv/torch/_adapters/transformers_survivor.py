@@ -16,11 +16,12 @@ from transformers.trainer import OPTIMIZER_NAME, SCHEDULER_NAME, TRAINER_STATE_N
 from transformers.trainer_callback import ExportableState
 from transformers.utils import WEIGHTS_NAME
 
+from raftkv.torch._adapters import transformers_private as private
 from raftkv.torch._loop.training import TrainingRun
 from raftkv.torch._survival.survivors import Survivor
 
 _SCALER_NAME = "scaler.pt"
-_OWN_FORMAT = ("_load_from_checkpoint", "_load_optimizer_and_scheduler")
+_OWN_FORMAT = (private.LOAD_WEIGHTS, private.LOAD_OPTIMIZER)
 """A subclass with one of these methods may need other files."""
 
 
@@ -39,12 +40,12 @@ def start_survivor(trainer: Trainer, run: TrainingRun, folder: str, timeout_s: f
 def _obstacle(trainer: Trainer) -> str:
     if trainer.is_deepspeed_enabled or trainer.is_fsdp_enabled:
         return f"{'DeepSpeed' if trainer.is_deepspeed_enabled else 'FSDP'} shards the state"
-    if not hasattr(trainer, "_determine_best_metric"):
+    if not private.can_repeat_evaluation(trainer):
         return "transformers before 4.47 cannot repeat an interrupted evaluation"
     if trainer.args.save_on_each_node:
         return "save_on_each_node=True means that the nodes share no folder"
     for name in _OWN_FORMAT:
-        if getattr(type(trainer), name) is not getattr(Trainer, name):
+        if private.overrides(trainer, name):
             return f"{type(trainer).__name__} loads its checkpoints with its own {name}"
     if getattr(trainer.model, "is_quantized", False) and not hasattr(trainer.model, "peft_config"):
         return "the model is quantized"

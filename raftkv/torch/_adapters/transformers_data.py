@@ -1,0 +1,280 @@
+"""The samples of each step of Hugging Face's Trainer, in worlds of any size.
+
+The Trainer derives its position in the data and its learning rate from the number of the step. That stays right in a world of
+another size, because each step keeps its samples (raftkv.training.batches).
+
+    loader                                      in a world of another size
+    cuts one order of all samples               its batches are cut anew
+    deals one stream to all workers             the accumulation changes, so the workers must divide a step's batches
+    gives each worker a part of its own         the same, but only between epochs
+    has batches that the trainer rearranges     refused, because the samples of a step are unknown
+"""
+
+from collections import deque
+from dataclasses import replace
+from functools import partial
+from typing import Any
+
+import transformers
+from accelerate.data_loader import BatchSamplerShard, DataLoaderDispatcher, DataLoaderShard
+from torch.utils.data import BatchSampler, IterableDataset
+from transformers import Trainer
+from transformers.trainer_utils import has_length
+
+from raftkv.errors import ConfigError
+from raftkv.torch._adapters import transformers_private as private
+from raftkv.torch._loop.sampler import EpochOrder, SplitBatches, with_batches
+from raftkv.torch._loop.training import (
+    first_batching,
+    in_replicas,
+    is_older,
+    log,
+)
+from raftkv.training.batches import Batching, Split, ceil_div
+from raftkv.training.manifest import Manifest, Progress
+
+OLDEST = "4.57"
+"""Earlier releases count the steps of an epoch in other ways, so they train at a fixed size only."""
+_OPT_OUT = "Resume with the earlier size and data, or set ignore_data_skip=True to begin the epoch anew"
+
+
+class TrainerData:
+    """Gives each step the samples that it has in the training's first world."""
+
+    def __init__(self, trainer: Trainer, resumed: Manifest | None, global_batch: int | None) -> None:
+        self._trainer = trainer
+        self._resumed = resumed
+        self._global_batch = global_batch
+        self._accumulation = trainer.args.gradient_accumulation_steps
+        """As the program has set it."""
+        self._order: EpochOrder | None = None
+        self._split: Split | None = None
+        self._epoch_step = 0
+        self._weights: list[float] = []
+        """Of the remaining batches of this step."""
+        self._stream: Any = None
+        """The loader, if it has no length."""
+        self._after_last_step = Progress()
+        """The position in that stream."""
+        self._must_skip = False
+        self.progress = Progress()
+        self.sizes: list[int] = []
+        """The numbers of workers on which this training can continue; empty: any."""
+        self.sizes_reason = ""
+
+    def loader(self, get_train_dataloader: Any) -> Any:
+        """Replaces the Trainer's method."""
+        trainer, args = self._trainer, self._trainer.args
+        if is_older(transformers.__version__, OLDEST):
+            self._keep_size()
+            return get_train_dataloader()
+        args.gradient_accumulation_steps = self._accumulation  # the order of group_by_length depends on it
+        loader, size = get_train_dataloader(), private.batch_size(trainer)
+        workers = trainer.get_total_train_batch_size(args) // (size * self._accumulation)
+        current = Batching(1 if trainer.accelerator.split_batches else workers, size, self._accumulation)
+        resumed = None if self._resumed is None else in_replicas(self._resumed.progress, workers)
+        if resumed is not None and resumed.batching is None and trainer.accelerator.split_batches:
+            resumed = replace(resumed, workers=1)
+        first = first_batching(current, resumed, self._global_batch)
+        if obstacle := _obstacle_to_batching(trainer, loader):
+            self._keep_batching(obstacle, first, current)
+            first = current
+        self._order = self._split = None
+        if (batches := _plain_batches(loader, current.workers)) is not None:
+            self._cut(loader, batches, first, current)
+        elif not obstacle:
+            self._accumulate(loader, first, current)
+        steps = ceil_div(len(loader), args.gradient_accumulation_steps) if has_length(loader) else 0
+        self.progress = Progress(current.workers, first, epoch_steps=steps)
+        if resumed is not None and not args.ignore_data_skip:
+            self._check(loader, resumed)
+        self._stream = None if steps else loader
+        return loader
+
+    def _keep_batching(self, obstacle: str, first: Batching, current: Batching) -> None:
+        if first.global_batch != current.global_batch:
+            raise ConfigError(
+                f"cannot keep the global batch of {first.global_batch}, because {obstacle}. Set the batch size and the"
+                f" accumulation so that {current.workers} workers train that many samples in a step, or use the earlier size"
+            )
+        self.sizes, self.sizes_reason = [self._trainer.args.world_size], obstacle
+
+    def _keep_size(self) -> None:
+        args, upgrade = self._trainer.args, f"transformers {OLDEST} or later, and this is {transformers.__version__}"
+        if self._global_batch is not None:
+            raise ConfigError(f"global_batch needs {upgrade}")
+        workers = 0 if self._resumed is None else self._resumed.progress.workers
+        if workers not in {0, args.world_size} and not args.ignore_data_skip:
+            raise ConfigError(f"resuming on {args.world_size} workers instead of {workers} needs {upgrade}. {_OPT_OUT}")
+        first = None if self._resumed is None else self._resumed.progress.batching
+        if first is not None and first.global_batch != args.world_size * args.train_batch_size * self._accumulation:
+            raise ConfigError(f"keeping the global batch of {first.global_batch} needs {upgrade}")
+        log(f"WARNING: this job cannot change its size. That needs {upgrade}")
+        if not args.ignore_data_skip:
+            self.sizes, self.sizes_reason = [args.world_size], f"another size needs {upgrade}"
+        self.progress = Progress(args.world_size)
+
+    def _cut(self, loader: Any, batches: BatchSampler, first: Batching, current: Batching) -> None:
+        args, length = self._trainer.args, len(batches.sampler)
+        resumed = None if self._resumed is None or args.ignore_data_skip else self._resumed.progress
+        seed = args.seed if args.data_seed is None else args.data_seed
+        self._order = batches.sampler = EpochOrder(batches.sampler, seed, lambda: self.progress.epoch, resumed)
+        if first == current:
+            return
+        samples = length - length % (first.workers * first.batch_size) if batches.drop_last else length
+        rank = getattr(loader.batch_sampler, "process_index", 0)
+        self._split = split = Split(samples, first.global_batch, current.batch_size, current.workers, rank)
+        loader.base_dataloader = with_batches(loader.base_dataloader, SplitBatches(self._order, split))
+        args.gradient_accumulation_steps = split.accumulation
+        log(split.describe())
+
+    def _accumulate(self, loader: Any, first: Batching, current: Batching) -> None:
+        accumulation, rest = divmod(first.global_batch, current.workers * current.batch_size)
+        if rest:
+            raise ConfigError(
+                f"cannot keep the global batch of {first.global_batch} with {current.workers} workers and batches of"
+                f" {current.batch_size}: the batches of {_kind(loader)} cannot be cut anew. Use a number of workers that divides it"
+            )
+        args = self._trainer.args
+        args.gradient_accumulation_steps = accumulation
+        if first != current:
+            log(f"the global batch stays {first.global_batch}: workers={current.workers}, accumulation={accumulation}")
+        if self._trainer.accelerator.split_batches:
+            self.sizes, self.sizes_reason = _divisors(current.batch_size), "split_batches divides each batch among the workers"
+        elif _is_one_stream(loader) or args.ignore_data_skip:
+            replica = args.world_size // current.workers  # more than one worker with tensor parallelism
+            self.sizes = [each * replica for each in _divisors(accumulation * current.workers)]
+            self.sizes_reason = f"the batches of {_kind(loader)} cannot be cut anew"
+        else:
+            self.sizes, self.sizes_reason = [args.world_size], f"each worker reads its own part of {_kind(loader)}"
+
+    def _check(self, loader: Any, resumed: Progress) -> None:
+        assert self._resumed is not None
+        now, step = self.progress, self._resumed.step
+        if resumed.epoch_steps not in {0, now.epoch_steps}:
+            raise ConfigError(
+                f"cannot resume: an epoch had {resumed.epoch_steps} steps, and now has {now.epoch_steps}. {_OPT_OUT}"
+            )
+        if not now.epoch_steps and resumed.epoch and not resumed.epoch_step:
+            raise ConfigError(
+                f"cannot resume: an earlier raftkv has saved no position in this pass over the stream. {_OPT_OUT}"
+            )
+        within_epoch = not now.epoch_steps or step % now.epoch_steps
+        if within_epoch and resumed.workers not in {0, now.workers} and self._order is None and not _is_one_stream(loader):
+            raise ConfigError(
+                f"cannot resume within an epoch on {now.workers} workers instead of {resumed.workers}: it is unknown which samples"
+                f" {_kind(loader)} has given to each. {_OPT_OUT}"
+            )
+
+    def begin(self, step: int) -> None:
+        """The training begins after this step."""
+        epoch, epoch_step = divmod(step, self.progress.epoch_steps) if self.progress.epoch_steps else (0, 0)
+        skips = not self._trainer.args.ignore_data_skip
+        if self._stream is not None and self._resumed is not None and skips:
+            epoch = self._resumed.progress.epoch
+            epoch_step = self._resumed.progress.epoch_step if epoch else step
+            self._must_skip = epoch > 0
+        self.progress = replace(self.progress, epoch=epoch)
+        self._epoch_step = epoch_step if skips else 0
+        self._after_last_step = replace(self.progress, epoch_step=self._epoch_step)
+
+    def skip_batches(self, skip_first_batches: Any, loader: Any, batches: int = 0) -> Any:
+        """Replaces accelerate's function. The Trainer takes all steps over a stream for steps of its first pass."""
+        if not self._must_skip:
+            return skip_first_batches(loader, batches)
+        self._must_skip = False
+        if not hasattr(loader.dataset, "set_epoch"):  # it may count its passes itself
+            log(f"reading {self.progress.epoch} earlier passes over the stream, because it has no set_epoch()")
+            for _ in range(self.progress.epoch):
+                deque(loader, maxlen=0)
+        rest = skip_first_batches(loader, self._epoch_step * self._trainer.args.gradient_accumulation_steps)
+        for each in (loader, rest):
+            if hasattr(each, "set_epoch"):
+                each.set_epoch = partial(self._set_epoch, each.set_epoch)
+        return rest
+
+    def _set_epoch(self, set_epoch: Any, _since_resume: int) -> None:
+        set_epoch(self.progress.epoch)
+
+    def step_done(self) -> None:
+        """Advances the position in the epoch."""
+        self._epoch_step += 1
+        if self._stream is not None:
+            self._after_last_step = replace(self.progress, epoch_step=self._epoch_step)
+
+    def end_epoch(self) -> None:
+        """The next iteration of the loader is of the next epoch."""
+        self.progress, self._epoch_step = replace(self.progress, epoch=self.progress.epoch + 1), 0
+
+    def at(self, step: int) -> Progress:
+        """The progress after a step."""
+        if not self.progress.epoch_steps:
+            return self.progress if self._stream is None else self._after_last_step
+        epoch, epoch_step = divmod(step, self.progress.epoch_steps)
+        order = self._order.fingerprint if self._order is not None and epoch_step else ""
+        return replace(self.progress, epoch=epoch, epoch_step=epoch_step, order=order)
+
+    def weigh(self, *, by_items: bool) -> None:
+        """Sets the factors for the losses of the next step; `by_items`: whether the Trainer divides them by the step's tokens."""
+        if self._must_skip:
+            raise ConfigError(f"cannot resume: this trainer finds its place only in the first pass over a stream. {_OPT_OUT}")
+        if (split := self._split) is None:
+            return
+        weights, samples = split.weights(self._epoch_step), split.samples_of(self._epoch_step)
+        if by_items:  # only the tokens of placeholders have to be taken out
+            self._weights = [max(1, len(weights) * split.workers / samples) if weight else 0 for weight in weights]
+        else:
+            self._weights = [weight * len(weights) for weight in weights]
+
+    def backward(self, backward: Any, loss: Any, **options: Any) -> None:
+        """Replaces the Accelerator's method."""
+        backward(loss * self._weights[0] if self._weights else loss, **options)
+
+    def training_step(self, training_step: Any, *args: Any, **options: Any) -> Any:
+        """Replaces the Trainer's method."""
+        loss = training_step(*args, **options)
+        return loss * self._weights.pop(0) if self._weights else loss
+
+
+def _obstacle_to_batching(trainer: Trainer, loader: Any) -> str:
+    """Why the batch size and the accumulation must stay as the program has set them; empty: they may change."""
+    if trainer.is_deepspeed_enabled:
+        return "DeepSpeed cannot change its batching"
+    name, size = type(trainer).__name__, private.batch_size(trainer)
+    loaded = getattr(getattr(loader, "batch_sampler", None), "batch_size", None)
+    if loaded not in {None, size} and not trainer.accelerator.split_batches:
+        return f"{name} loads batches of {loaded} samples, although its arguments say {size}"
+    if private.overrides(trainer, "get_train_dataloader") and private.overrides(trainer, private.PREPARE_BATCH):
+        return f"{name} loads and prepares its batches itself"
+    return ""
+
+
+def _divisors(number: int) -> list[int]:
+    return [each for each in range(1, number + 1) if number % each == 0]
+
+
+def _plain_batches(loader: Any, workers: int) -> BatchSampler | None:
+    """The loader's batch sampler, if it cuts one order of all samples, whose batches accelerate deals to the workers in turn."""
+    if not isinstance(loader, DataLoaderShard) or isinstance(loader.dataset, IterableDataset):
+        return None
+    if getattr(loader, "use_stateful_dataloader", True):  # before accelerate 0.34 it has no loader inside
+        return None
+    batches = loader.batch_sampler
+    if isinstance(batches, BatchSamplerShard):
+        if batches.split_batches or batches.num_processes != workers:
+            return None
+        batches = batches.batch_sampler
+    elif workers > 1:
+        return None
+    return batches if type(batches) is BatchSampler and has_length(batches.sampler) else None
+
+
+def _is_one_stream(loader: Any) -> bool:
+    """Whether the workers take their batches in turn from one sequence, which does not depend on their number."""
+    return isinstance(loader, DataLoaderDispatcher) or bool(
+        getattr(getattr(loader, "batch_sampler", None), "split_batches", False)
+    )
+
+
+def _kind(loader: Any) -> str:
+    return "an iterable dataset" if isinstance(getattr(loader, "dataset", None), IterableDataset) else "this loader"

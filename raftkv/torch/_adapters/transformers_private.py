@@ -1,0 +1,59 @@
+"""The private names of Hugging Face's Trainer that raftkv uses. It has no hooks for its saves, its loads and the time between steps.
+
+tests/frameworks/test_trainer.py checks that the installed version has each of them.
+"""
+# ruff: noqa: SLF001
+
+from typing import Any
+
+import transformers
+from transformers import Trainer
+
+AFTER_STEP = "_maybe_log_save_evaluate"
+LOAD_BEST_WEIGHTS = "_load_best_model"
+LOAD_CALLBACKS = "_load_callback_state"
+LOAD_GENERATORS = "_load_rng_state"
+LOAD_OPTIMIZER = "_load_optimizer_and_scheduler"
+LOAD_WEIGHTS = "_load_from_checkpoint"
+OUTPUT_FOLDER = "_get_output_dir"
+PREPARE_BATCH = "_prepare_inputs"
+SAVE = "_save_checkpoint"
+
+
+def overrides(trainer: Trainer, method: str) -> bool:
+    """Whether a subclass has its own version of a method."""
+    return getattr(type(trainer), method) is not getattr(Trainer, method)
+
+
+def batch_size(trainer: Trainer) -> int:
+    """The size of a worker's batches, which `auto_find_batch_size` may have lowered."""
+    return int(trainer._train_batch_size)
+
+
+def output_folder(trainer: Trainer, trial: Any) -> str:
+    """`output_dir`, or the subfolder of a trial of a hyperparameter search."""
+    return str(trainer._get_output_dir(trial))
+
+
+def save(trainer: Trainer) -> None:
+    """Saves a checkpoint of the last step, without notifying callbacks."""
+    trainer._save_checkpoint(trainer.model_wrapped, None)
+
+
+def can_repeat_evaluation(trainer: Trainer) -> bool:
+    """True since transformers 4.47."""
+    return hasattr(trainer, "_determine_best_metric")
+
+
+def evaluate(trainer: Trainer) -> bool:
+    """Evaluates as the training loop does. Returns whether the result is the best so far."""
+    return bool(trainer._determine_best_metric(metrics=trainer._evaluate(None, None), trial=None))
+
+
+def rotate(trainer: Trainer, folder: str, *, by_time: bool) -> None:
+    """Deletes the checkpoints beyond `save_total_limit`."""
+    if hasattr(trainer, "_rotate_checkpoints"):  # before transformers 5
+        trainer._rotate_checkpoints(use_mtime=by_time, output_dir=folder)
+    else:
+        limit, best = trainer.args.save_total_limit, trainer.state.best_model_checkpoint
+        transformers.trainer_utils.rotate_checkpoints(folder, limit, best, use_mtime=True)

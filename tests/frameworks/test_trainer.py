@@ -1,0 +1,147 @@
+"""Hugging Face's Trainer restores what it has saved, or refuses: converted weights, streams, and trainers that cut their own batches."""
+
+import inspect
+import os
+import re
+import signal
+
+import pytest
+
+transformers = pytest.importorskip("transformers", reason="make test-frameworks")
+pytest.importorskip("lightning", reason="make test-frameworks")
+pytestmark = [pytest.mark.filterwarnings("ignore"), pytest.mark.timeout(600)]
+
+# ruff: noqa: E402 (the packages are optional)
+import torch
+
+from raftkv.torch.transformers import attach
+from tests.frameworks.programs import note
+from tests.frameworks.worlds import Job, trained
+
+ROWS = [{"input_ids": torch.arange(row, row + 4), "labels": torch.arange(row, row + 4)} for row in range(24)]
+SMALL = {"vocab_size": 32, "hidden_size": 8, "intermediate_size": 16, "num_hidden_layers": 1, "num_attention_heads": 2}
+MODELS = {
+    "gpt2": transformers.GPT2Config(**SMALL, n_positions=16),
+    "experts": transformers.Qwen3MoeConfig(
+        **SMALL, num_key_value_heads=1, num_experts=2, num_experts_per_tok=1, moe_intermediate_size=4
+    ),
+}
+
+
+@pytest.fixture
+def job(endpoints, tmp_path):
+    return lambda program, folder="job", **options: Job(endpoints, tmp_path / folder, program, **options)
+
+
+class Notice(transformers.TrainerCallback):
+    def __init__(self, step):
+        self.step = step
+
+    def on_step_begin(self, args, state, control, **_):
+        note("draw", torch.rand(1).item(), everywhere=True)
+        if state.global_step + 1 == self.step:
+            signal.raise_signal(signal.SIGTERM)
+
+
+class Noting(transformers.Trainer):
+    def training_step(self, model, inputs, *args):
+        note("samples", inputs["input_ids"][:, 0].tolist(), everywhere=True)
+        return super().training_step(model, inputs, *args)
+
+
+def arguments(**options):
+    backend = "gloo" if os.environ["WORLD_SIZE"] != "1" else None
+    fixed = {"output_dir": "saved", "use_cpu": True, "ddp_backend": backend, "disable_tqdm": True, "report_to": "none"}
+    return fixed | {"per_device_train_batch_size": 4, "learning_rate": 0.1, "max_steps": 4} | options
+
+
+def network(name):
+    transformers.set_seed(0)
+    return transformers.AutoModelForCausalLM.from_config(MODELS[name])
+
+
+def train(*, model="gpt2", data=ROWS, notice=0, kind=Noting, change=lambda model: model, **options):
+    settings = transformers.TrainingArguments(**arguments(**options))
+    trainer = kind(change(network(model)), settings, train_dataset=data, eval_dataset=ROWS[:2], callbacks=[Notice(notice)])
+    attach(trainer).train()
+    note("weights", torch.cat([each.flatten() for each in trainer.model.parameters()]).tolist())
+
+
+def test_the_private_names_exist(tmp_path):
+    private = pytest.importorskip("raftkv.torch._adapters.transformers_private")
+    names = set(re.findall(r'(?:"|trainer\.)(_[a-z_]+)', inspect.getsource(private)))
+    if hasattr(transformers.trainer_utils, "rotate_checkpoints"):
+        names.remove("_rotate_checkpoints")
+    defined = {*dir(transformers.Trainer), *re.findall(r"self\.(\w+) =", inspect.getsource(transformers.Trainer))}
+    assert len(names) > 10
+    assert names - defined == set()
+
+
+def test_weights_that_are_saved_under_other_names_are_restored(job):
+    experts = job(train, model="experts")
+    experts.run(notice=2)
+    assert experts.run().weights == job(train, "undisturbed", model="experts").run().weights
+
+
+def test_the_best_weights_are_loaded_at_the_end_whatever_their_names(job):
+    experts = job(train, model="experts", eval_strategy="steps", eval_steps=2, save_steps=2, load_best_model_at_end=True)
+
+    class Worsening(Noting):
+        def evaluate(self, **options):
+            return super().evaluate(**options) | {"eval_loss": self.state.global_step}
+
+    weights = experts.run(kind=Worsening).weights
+    best = transformers.AutoModelForCausalLM.from_pretrained(experts.folder / "saved/checkpoint-2")
+    assert weights == torch.cat([each.flatten() for each in best.parameters()]).tolist()
+
+
+class CountingStream(torch.utils.data.IterableDataset):
+    passes = 0
+
+    def __iter__(self):
+        self.passes += 1
+        return iter(ROWS[self.passes : self.passes + 12])
+
+
+class StreamWithEpochs(CountingStream):
+    def set_epoch(self, epoch):
+        self.passes = epoch
+
+
+@pytest.mark.parametrize("stream", [CountingStream, StreamWithEpochs])
+def test_a_stream_continues_within_and_at_the_end_of_its_later_passes(job, stream):
+    stopped, undisturbed = (job(train, folder, data=stream(), max_steps=11) for folder in ("job", "undisturbed"))
+    worlds = [stopped.run(notice=step) for step in (3, 4, 6, 0)]
+    assert [batch for world in worlds for batch in world.of("samples")] == undisturbed.run().of("samples")
+
+
+@pytest.fixture
+def grpo():
+    trl, datasets, tokenizers = (
+        pytest.importorskip(name, reason="make test-frameworks") for name in ("trl", "datasets", "tokenizers")
+    )
+    kind = trl.GRPOTrainer
+
+    def reward(prompts, completions, **_):
+        note("samples", prompts, everywhere=True)
+        return [float(len(each)) for each in completions]
+
+    def reinforce(global_batch):
+        words = tokenizers.Tokenizer(tokenizers.models.WordLevel({str(word): word for word in range(32)}, "31"))
+        tokenizer = transformers.PreTrainedTokenizerFast(tokenizer_object=words, pad_token="30", eos_token="31")
+        settings = arguments(gradient_accumulation_steps=2, max_steps=-1, num_train_epochs=1, bf16=False)
+        trainer = kind(
+            network("gpt2"),
+            reward,
+            trl.GRPOConfig(**settings, num_generations=4, max_completion_length=2),
+            datasets.Dataset.from_dict({"prompt": [*map(str, range(8))]}),
+            processing_class=tokenizer,
+        )
+        attach(trainer, global_batch=global_batch).train()
+
+    return reinforce
+
+
+def test_a_trainer_that_cuts_its_own_batches_keeps_them_or_is_refused(job, grpo):
+    assert trained(job(grpo).run(2, global_batch=16)) == dict.fromkeys(map(str, range(8)), 4)
+    assert "GRPOTrainer loads batches of 8 samples" in job(grpo, "smaller").run(1, global_batch=16, fails=True).output
