@@ -57,6 +57,8 @@ class LeaseOptions(NamedTuple):
     """The server keeps the lease for this much longer than the session relies on it."""
     disconnect_grace: float | None = None
     """The lease ends this long after the client's connection has closed unexpectedly; None: a closed connection does not end it."""
+    stop_time: float = 0.0
+    """The time that the holder needs to stop after a loss. As `delay`, but it is not added to `disconnect_grace`."""
 
 
 class Session:
@@ -252,7 +254,7 @@ async def open_session(store: SessionKV, calls: UnaryKV, limit: float, options: 
     Raises:
         DeadlineExceededError: No lease was granted within `limit` seconds.
     """
-    delay = ceil(options.delay)
+    delay = ceil(max(options.delay, options.stop_time))
 
     async def grant() -> rpc.LeaseGrantResponse:
         try:
@@ -264,7 +266,7 @@ async def open_session(store: SessionKV, calls: UnaryKV, limit: float, options: 
     granted, sent = await request_lease(grant, delay=delay)
     session = Session(store, calls, limit, granted.ID, max(1, granted.TTL - delay), sent, delay)
     if options.disconnect_grace is not None:
-        store.end_with_connection(granted.ID, options.disconnect_grace + delay, session.expired)
+        store.end_with_connection(granted.ID, options.disconnect_grace + ceil(options.delay), session.expired)
     return session
 
 
