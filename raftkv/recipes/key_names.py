@@ -16,6 +16,10 @@ from typing import Final
 from raftkv.pb.kv import KeyValue
 
 LOCK, ELECTION, READ_WRITE, SEMAPHORE, QUEUE = "lock", "election", "read-write lock", "semaphore", "queue"
+HAND_OVER: Final = b"+hand-over"
+"""After the key of a holder: the request to hand over. It sorts before the other keys of the holder's lease, such as `-2`."""
+AT_BARRIER: Final = b"raftkv double barrier"
+"""The value of a client's key in a double barrier, which would otherwise look like a lock."""
 _KIND_OF_PART: Final = {b"read": READ_WRITE, b"write": READ_WRITE, b"held": SEMAPHORE, b"line": SEMAPHORE}
 _QUEUE_KEY: Final = re.compile(rb"/(items|claims|dead)/[0-9a-f]{24}-[^/]+\Z")
 
