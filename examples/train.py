@@ -4,7 +4,7 @@
     torchrun --nnodes 1:4 --nproc-per-node 2 --max-restarts 10 --rdzv-backend raftkv --rdzv-endpoint 127.0.0.1:2379 \
         --rdzv-id demo --rdzv-conf last_call_timeout=1,max_node_failures=3,cool_down=10m examples/train.py
 
-`pip install './raftkv[torch]'` installs both. Run the second command again in another terminal, and the job grows. Kill one of
+`pip install '.[torch]'` installs both. Run the second command again in another terminal, and the job grows. Kill one of
 them, and the job continues from the last checkpoint without it; each failure uses one of --max-restarts. Kill the cluster's
 leader, and training continues without interruption. A job that has ended cannot be restarted, so another run needs another
 --rdzv-id.
