@@ -28,6 +28,7 @@ def values_read_across_a_pause(cluster: ServerCluster, *, new: bytes) -> list[by
     write_through(others, cluster, new)
     leader.process.resume()
     responses = [rpc.RangeResponse.FromString(read.result()) for read in reads if read.exception() is None]
+    assert responses, f"no read has a response: {reads[0].exception()}"
     return [response.kvs[0].value for response in responses]
 
 
