@@ -32,7 +32,7 @@ from raftkv.server.http2.frames import (
     StreamProtocolError,
 )
 from raftkv.server.http2.hpack import DEFAULT_TABLE_SIZE, Field
-from raftkv.server.http2.limits import PingGuard, ReceiveWindow, ServerLoad
+from raftkv.server.http2.limits import PingGuard, ReadProgress, ReceiveWindow, ServerLoad
 from raftkv.server.http2.options import ServerOptions
 from raftkv.server.http2.outbox import Outbox
 from raftkv.server.http2.request_headers import HeadReader, RequestHead
@@ -89,6 +89,7 @@ class ServerConnection:
         "_options",
         "_pings",
         "_preface_received",
+        "_reading",
         "_received_at",
         "_required_type",
         "_resets",
@@ -129,6 +130,7 @@ class ServerConnection:
         self._block: bytes | None = None
         self._block_stream = self._block_flags = self._fragments = 0
         self._ids = StreamIds()
+        self._reading = ReadProgress()
         self._window = ReceiveWindow(options.connection_window_bytes)
         self._empty_frames = TokenBucket(burst=EMPTY_FRAMES_BURST, per_second=EMPTY_FRAMES_PER_SECOND, now=now())
         self._resets = TokenBucket(burst=RESET_BURST + options.max_concurrent_streams, per_second=RESETS_PER_SECOND, now=now())
@@ -314,7 +316,7 @@ class ServerConnection:
         if (
             len(self.streams) >= options.max_concurrent_streams
             or self._final_goaway_sent
-            or self.outbox.unread > options.max_queued_bytes
+            or (self.outbox.unread > options.max_queued_bytes and self._has_stopped_reading())
         ):
             raise StreamProtocolError(ErrorCode.REFUSED_STREAM, "too many streams or unread responses")
         stream = Stream(
@@ -331,6 +333,13 @@ class ServerConnection:
         self._accept(stream, head, volatile)
         if stream.receiver is not None:
             stream.receiver.data_received(b"", True)
+
+    def _has_stopped_reading(self) -> bool:
+        """Large responses wait in the queues. Frames outside them accumulate only if the client floods the server."""
+        outbox = self.outbox
+        return outbox.unread - outbox.queued > self._options.max_queued_bytes or self._reading.is_stalled(
+            outbox.dequeued, self._received_at
+        )
 
     def _late_headers(self, flags: int, stream_id: int, block: bytes) -> None:
         """Handles trailers, and headers on a closed stream. They are decoded in any case, because HPACK tables must stay in sync."""

@@ -7,6 +7,8 @@ from raftkv.server.http2.frames import DEFAULT_WINDOW, ConnectionProtocolError, 
 MAX_PING_STRIKES: Final = 2
 IDLE_PING_INTERVAL_SECONDS: Final = 7200.0
 """The interval that gRPC servers require by default between PINGs of a client without calls."""
+STALLED_READER_SECONDS: Final = 5.0
+"""A client that reads nothing for so long has stopped reading. A shorter pause may be its garbage collector, or a lost packet."""
 
 
 class ServerLoad:
@@ -49,6 +51,22 @@ class ReceiveWindow:
         increment = self._size - self._left
         self._left = self._size
         return increment
+
+
+class ReadProgress:
+    """Distinguishes a client that is reading large responses from one that has stopped. Used only while much is unread."""
+
+    __slots__ = ("_dequeued", "_since")
+
+    def __init__(self) -> None:
+        self._dequeued = -1
+        self._since = 0.0
+
+    def is_stalled(self, dequeued: int, now: float) -> bool:
+        """`dequeued`: the counter of the connection's outbox."""
+        if dequeued != self._dequeued:
+            self._dequeued, self._since = dequeued, now
+        return now - self._since >= STALLED_READER_SECONDS
 
 
 class PingGuard:

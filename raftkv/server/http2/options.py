@@ -38,7 +38,7 @@ class ServerOptions:
     max_buffered_bytes: int = 64 * MIB
     """Bytes of incomplete or unread requests. Above it: RESOURCE_EXHAUSTED."""
     max_queued_bytes: int = 64 * MIB
-    """Bytes of responses that the client has not read. Above it, new calls are refused."""
+    """Bytes of responses that the client has not read. Above it, new calls are refused if the client has stopped reading."""
     handshake_seconds: float = 10.0
     """Timeout of the TLS handshake, and again of the client's preface and SETTINGS (CVE-2026-73500: unbounded handshakes)."""
     keepalive_interval_seconds: float = 7200.0

@@ -53,6 +53,7 @@ class Outbox:
         "_size",
         "_table_size_update",
         "congested",
+        "dequeued",
         "finished",
         "initial_window",
         "max_frame",
@@ -79,6 +80,8 @@ class Outbox:
         self.congested = False
         """The transport's buffer is full, so data stays in the queues."""
         self.queued = 0
+        self.dequeued = 0
+        """All bytes that have left the queues for the client. It stops growing when the client stops reading."""
         self.unsent = 0
         """Bytes in the transport's buffer after the last write."""
         self.traffic = True
@@ -259,6 +262,7 @@ class Outbox:
         stream.queued -= size
         self.window -= size
         self.queued -= size
+        self.dequeued += size
         self._load.response_bytes -= size
         self._size += size
         self._parts.append(HEADER.pack(size << 8 | DATA, 0, stream.id))

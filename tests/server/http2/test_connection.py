@@ -205,15 +205,27 @@ def test_5_1_2_streams_above_the_limit_are_refused() -> None:
     assert set(wire.connection.streams) == {3, 7}
 
 
+def test_new_calls_are_served_while_the_client_reads_large_responses() -> None:
+    wire = Wire(ServerOptions(max_queued_bytes=100_000))
+    wire.send(request(1))
+    wire.connection.outbox.respond(wire.stream(1), ANSWER, bytes(500_000), TRAILERS)
+    for number in range(3, 13, 2):
+        wire.clock.advance(4)
+        wire.send(request(number), frames.window_update(0, 10_000), frames.window_update(1, 10_000))
+        assert number in wire.calls
+
+
 def test_new_calls_are_refused_while_too_many_responses_are_unread() -> None:
     wire = Wire(ServerOptions(max_queued_bytes=100_000))
     wire.send(request(1))
     wire.connection.outbox.respond(wire.stream(1), ANSWER, bytes(200_000), TRAILERS)
-    sent = wire.send(request(3))
+    wire.send(request(3))
+    wire.clock.advance(5)
+    sent = wire.send(request(5))
     assert (sent[-1].kind, sent[-1].code) == (frames.RST_STREAM, ErrorCode.REFUSED_STREAM)
-    wire.send(frames.rst_stream(1, ErrorCode.CANCEL), request(5))
+    wire.send(frames.rst_stream(1, ErrorCode.CANCEL), request(7))
     assert wire.connection.outbox.queued == 0
-    assert wire.calls[5].ended
+    assert wire.calls[7].ended
 
 
 def test_one_write_has_at_most_the_write_budget_of_queued_data() -> None:

@@ -175,8 +175,10 @@ async def test_unread_unary_responses_are_queued_and_new_calls_refused_at_the_li
     connected.protocol.data_received(headers(3, path("Future")) + data(3, frame_message(large.SerializeToString())[:16_000]))
     connected.protocol.data_received(data(3, frame_message(large.SerializeToString())[16_000:], frames.END_STREAM))
     connected.protocol.data_received(call(5, "Future"))
+    connected.protocol._connection._now = lambda: connected.protocol.now() + 5
+    connected.protocol.data_received(call(7, "Future"))
     refused = [frame for frame in connected.transport.frames() if frame.kind == frames.RST_STREAM]
-    assert [(frame.stream_id, frame.code) for frame in refused] == [(5, frames.ErrorCode.REFUSED_STREAM)]
+    assert [(frame.stream_id, frame.code) for frame in refused] == [(7, frames.ErrorCode.REFUSED_STREAM)]
 
 
 async def test_a_call_with_a_queued_response_ends_once() -> None:
