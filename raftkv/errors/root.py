@@ -35,6 +35,8 @@ class RaftKVError(Exception):
 
 # --- responses of a server
 
+_UNDECIDED = frozenset({Code.CANCELLED, Code.UNKNOWN, Code.DEADLINE_EXCEEDED, Code.INTERNAL, Code.UNAVAILABLE})
+
 
 class RequestError(RaftKVError):
     """A gRPC status other than OK. The server sends `code` and the text of the error to the client."""
@@ -47,6 +49,16 @@ class RequestError(RaftKVError):
         super().__init__(text if text is not None else self.text)
         if code is not None:
             self.code = code
+
+    @property
+    def executed(self) -> bool | None:
+        """For a write. False: it has changed nothing. True: only its response is missing. None: it may have been executed, or still be."""
+        return None if self.code in _UNDECIDED else False
+
+    @property
+    def metadata(self) -> tuple[tuple[str, str], ...]:
+        """The gRPC metadata that a server sends with the status. It has facts that the text lacks, because clients compare texts."""
+        return ()
 
 
 class InvalidArgumentError(RequestError):

@@ -3,11 +3,13 @@ its class.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
-from typing import ClassVar
+from typing import ClassVar, Self
 
 from raftkv.errors import etcd
 from raftkv.errors.etcd import DeadlineExceededError
 from raftkv.errors.root import Code, InvalidArgumentError, RaftKVError, RequestError, UnavailableError
+
+_REVISION, _SUCCEEDED = "raftkv-revision", "raftkv-succeeded"
 
 # --- calls
 
@@ -43,12 +45,53 @@ class RequestIdExpiredError(RequestError):
     code = Code.FAILED_PRECONDITION
     text = "raftkv: request id expired, its outcome is no longer known"
 
+    @property
+    def executed(self) -> bool | None:
+        """None, unlike other errors with this code."""
+        return None
+
 
 class AnswerNotKeptError(RequestError):
-    """The first copy of this retried request was applied; its response was too large to be kept."""
+    """The write was executed, but its response is too large to be kept for a retry, or to be received. A transaction may have run
+    its failure branch: check `succeeded`.
+    """
 
     code = Code.FAILED_PRECONDITION
     text = "raftkv: request was already applied, its answer was too large to be kept"
+    _revision = 0
+    _succeeded = True
+
+    def with_outcome(self, revision: int, *, succeeded: bool) -> Self:
+        """Sets `revision` and `succeeded`, and returns this error."""
+        self._revision, self._succeeded = revision, succeeded
+        return self
+
+    @property
+    def executed(self) -> bool | None:
+        """True, unlike other errors with this code."""
+        return True
+
+    @property
+    def revision(self) -> int:
+        """The revision in the header of the response. Raises OutcomeUnknownError if the server has not reported it."""
+        self._check_outcome()
+        return self._revision
+
+    @property
+    def succeeded(self) -> bool:
+        """False if the request was a transaction that ran its failure branch. Raises as `revision` does."""
+        self._check_outcome()
+        return self._succeeded
+
+    @property
+    def metadata(self) -> tuple[tuple[str, str], ...]:
+        """The outcome; empty if it is unknown."""
+        outcome = (_REVISION, str(self._revision)), (_SUCCEEDED, str(self._succeeded).lower())
+        return outcome if self._revision else ()
+
+    def _check_outcome(self) -> None:
+        if not self._revision:
+            raise OutcomeUnknownError(f"{OutcomeUnknownError.text}, so read its keys: {self}")
 
 
 class WriteTooCostlyError(RequestError):
@@ -77,7 +120,7 @@ class AppliedResponseTooLargeError(AnswerNotKeptError):
     def at(cls, revision: int, succeeded: bool | None) -> "AppliedResponseTooLargeError":  # noqa: FBT001 (a value, no option)
         """The error for a write that has made this revision."""
         branch = "" if succeeded is None else f", succeeded {str(succeeded).lower()}"
-        return cls(f"{cls.START}revision {revision}{branch}")
+        return cls(f"{cls.START}revision {revision}{branch}").with_outcome(revision, succeeded=succeeded is not False)
 
     @property
     def revision(self) -> int:
@@ -125,6 +168,11 @@ class OutcomeUnknownError(RequestError):
     """A write was sent and got no response that shows its outcome: it may have been applied, or still be."""
 
     text = "raftkv: the outcome of the write is unknown"
+
+    @property
+    def executed(self) -> bool | None:
+        """None, with any code."""
+        return None
 
 
 class WriteTimeoutError(OutcomeUnknownError, DeadlineExceededError):
@@ -387,12 +435,17 @@ BY_CODE: Mapping[Code, type[RequestError]] = {
 _CODES: Mapping[int, Code] = {int(code): code for code in Code}
 
 
-def error_of_status(code: int, text: str) -> RequestError:
+def error_of_status(code: int, text: str, metadata: Sequence[tuple[bytes, bytes]] = ()) -> RequestError:
     """The error for a gRPC status other than OK that another process sent."""
     known = _CODES.get(code, Code.UNKNOWN)
     if text.startswith(QuotaExceededError.START):
         return QuotaExceededError(text, code=known)
     if text.startswith(AppliedResponseTooLargeError.START):
         return AppliedResponseTooLargeError(text, code=known)
+    if text == AnswerNotKeptError.text:
+        fields = dict(metadata)
+        revision, succeeded = fields.get(_REVISION.encode(), b""), fields.get(_SUCCEEDED.encode())
+        if revision.isdigit() and succeeded:
+            return AnswerNotKeptError(code=known).with_outcome(int(revision), succeeded=succeeded == b"true")
     error = BY_TEXT.get(text) or BY_CODE.get(known, RequestError)
     return error(text or f"the server returned {known.name} without a text", code=known)

@@ -117,4 +117,4 @@ class Channel(Protocol):
 
 def error_of(result: CallResult) -> RequestError:
     """The error for a result whose status is not OK."""
-    return error_of_status(result.code, result.text)
+    return error_of_status(result.code, result.text, result.headers)

@@ -226,6 +226,7 @@ class GatewayCall:
         if self._response is not None:
             raise SlowClientError  # the connection was lost while it was being sent
         response = json_text_response(error_body(error), HTTP_STATUS[error.code])
+        response.headers.update(error.metadata)
         if not self._request.content.is_eof():
             response.force_close()
         await send(self._request, response)

@@ -149,7 +149,7 @@ class ServerCall(ABC):
         stream.receiver = None
         self._release()
         if not stream.headers_sent:
-            transport.send_error(stream, transport.blocks.error(error.code, str(error)))
+            transport.send_error(stream, transport.blocks.error(error.code, str(error), more=error.metadata))
         else:
             transport.send_trailers(stream, trailers(error.code, str(error)))
         self._report_end(error.code)

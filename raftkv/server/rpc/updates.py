@@ -5,8 +5,10 @@ from collections.abc import Mapping
 from typing import Any
 
 from raftkv.errors import (
+    Code,
     EmptyKeyError,
     InvalidArgumentError,
+    RequestError,
     RequestTooLargeError,
     StoppedError,
     StorageError,
@@ -20,10 +22,12 @@ from raftkv.server.replica.replica import Replica
 from raftkv.server.rpc.kv import Limits
 from raftkv.server.rpc.metadata import request_id
 from raftkv.server.rpc.method import Call, Kind, RpcMethod
+from raftkv.server.rpc.response_room import ResponseRoom
 from raftkv.server.rpc.write_costs import MAX_REWRITTEN_BYTES, check_rewritten, is_retry
-from raftkv.server.state.command import UPDATE, body
+from raftkv.server.state.command import UPDATE, UPDATE_2, CommandType, body
 from raftkv.server.state.mvcc import MvccStore
 from raftkv.server.state.mvcc.checks import MAX_VALUE_BYTES
+from raftkv.server.state.updates import pops_behind_deletes
 
 PATH = "/raftkv.v1.Updates/Update"
 MAX_CHANGES = 1024
@@ -43,6 +47,7 @@ class UpdatesService:
         self._quota = quota
         self._limits = limits
         self._append_limiter = _AppendLimiter(replica.store)
+        self._response_room = ResponseRoom(replica.machine)
 
     def methods(self) -> list[RpcMethod]:
         """Returns all methods of the service."""
@@ -54,18 +59,34 @@ class UpdatesService:
         limit = self._limits.max_request_bytes
         if len(call.body) > (max(limit, MAX_STORE_BYTES) if request.prefix.startswith(STORE_PREFIX) else limit):
             raise RequestTooLargeError
+        identifier = request_id(call.metadata)
         try:
+            command = self._command(request, call)
             appended = self._check_appends(request, call)
+            response_bytes = 0 if identifier is None else self._response_room.check(request, identifier)
         except StorageError as error:
             self._replica.fail(error)
             raise StoppedError from error
         growing = sum(change.kind not in _DELETING for change in request.changes)
         if growing:
             self._quota.check(len(call.body) + growing * (KEY_OVERHEAD_BYTES + len(request.prefix)))
-        reply = self._replica.propose(body(UPDATE, call.body), request_id(call.metadata), call.auth_info, encoded=True)
+        reply = self._replica.propose(body(command, call.body), identifier, call.auth_info, encoded=True)
         if appended:
             self._append_limiter.proposed(appended, reply)
+        if response_bytes:
+            self._response_room.proposed(response_bytes, reply)
         return reply
+
+    def _command(self, request: UpdateRequest, call: Call) -> CommandType:
+        if not pops_behind_deletes(request) or is_retry(self._replica, call):
+            return UPDATE
+        if self._replica.known_commands.by_all(UPDATE_2):
+            return UPDATE_2
+        raise RequestError(
+            "raftkv: while a member is unreachable or runs an earlier version, an update must delete the items of a queue "
+            "before its first pop or after its last",
+            code=Code.FAILED_PRECONDITION,
+        )
 
     def _check_appends(self, request: UpdateRequest, call: Call) -> Mapping[bytes, int]:
         try:

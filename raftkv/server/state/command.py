@@ -122,6 +122,15 @@ UPDATE = _command(
     needs_space=_always,
     limited=True,
 )
+UPDATE_2 = _command(
+    "update_2",
+    KEYS,
+    lambda state, request: state.updates.apply(request, state.response_data, counts_deletes=True),
+    UPDATE.response,
+    writes=True,
+    needs_space=_always,
+    limited=True,
+)
 COMPACT = _command(
     "compact", NODE, lambda state, request: state.store.compact(request), (6, rpc.CompactionResponse), writes=True
 )
@@ -164,6 +173,9 @@ CHANGE_MEMBER = _command("change_member", INTERNAL, lambda state, request: state
 SET_CLUSTER_VERSION = _command("set_cluster_version", INTERNAL, lambda state, request: state.set_cluster_version(request))
 LIMIT_RECORDED_RESPONSES = _command(
     "limit_recorded_responses", INTERNAL, lambda state, request: state.limit_recorded_responses(request)
+)
+DROP_RECORDED_RESPONSES = _command(
+    "drop_recorded_responses", INTERNAL, lambda state, request: state.drop_recorded_responses(request)
 )
 SET_DOWNGRADE = _command("set_downgrade", INTERNAL, lambda state, request: state.set_downgrade(request))
 

@@ -22,6 +22,7 @@ import structlog
 from google.protobuf.message import DecodeError, Message
 
 from raftkv.errors import (
+    AnswerNotKeptError,
     AppliedResponseTooLargeError,
     CorruptClusterError,
     NoSpaceError,
@@ -31,7 +32,7 @@ from raftkv.errors import (
     ResponseTooLargeError,
     StorageError,
 )
-from raftkv.pb.command import Command, LimitRecordedResponses
+from raftkv.pb.command import Command, DropRecordedResponses, LimitRecordedResponses
 from raftkv.pb.raft import MembershipChange
 from raftkv.pb.rpc import Member, PutResponse, TxnResponse
 from raftkv.server.encoding.command import parse_plain_put, parse_plain_txn
@@ -45,7 +46,7 @@ from raftkv.server.state.mvcc import Event, MvccStore, SlicedWork
 from raftkv.server.state.mvcc.response_data import UNLIMITED, ResponseData
 from raftkv.server.state.mvcc.sliced_work import begin
 from raftkv.server.state.parts import Result, StateParts
-from raftkv.server.state.request_ids import RecordedResponse, RequestTable, max_recorded_bytes
+from raftkv.server.state.request_ids import MAX_UPDATE_RESPONSE_BYTES, RecordedResponse, RequestTable, max_recorded_bytes
 from raftkv.server.storage.engine import Reader, Table
 from raftkv.server.storage.overlay import Overlay
 
@@ -232,10 +233,7 @@ class StateMachine(StateParts):
             request_id, recorded = command.request_id, max_recorded_bytes(command)
             known = self.requests.find(request_id.client, request_id.sequence)
             if known is not None:
-                self.applied_index, self.applied_term = entry.index, entry.term
-                if self.auth.enabled and known.user and known.user != command.user:
-                    return ApplyResult(None, PermissionDeniedError(), (), command.proposer, command.proposal)
-                return ApplyResult(known.response, known.error, (), command.proposer, command.proposal)
+                return begin(self._answer_retry(entry, command, known, limit(command.proposer, command.proposal)))
         self.entry_term = entry.term
         if not command.HasField("put"):  # its response has one value at most
             self.response_data = ResponseData(max(limit(command.proposer, command.proposal), recorded), min_keep=recorded)
@@ -246,6 +244,27 @@ class StateMachine(StateParts):
         if isinstance(result, tuple):
             return self._finish(entry, command, *result)
         return self._finish_sliced(entry, command, result)
+
+    def _answer_retry(self, entry: Entry, command: Command, known: RecordedResponse, limit: int) -> SlicedWork[ApplyResult]:
+        """A failed compare-and-swap usually reads the value. If that was too large to be kept, history still has it."""
+        response, error = known.response, known.error
+        if self.auth.enabled and known.user and known.user != command.user:
+            response, error = None, PermissionDeniedError()
+        elif limit and isinstance(error, AnswerNotKeptError) and error.metadata and self._may_read_again(command):
+            limit = min(limit, MAX_UPDATE_RESPONSE_BYTES)
+            response = yield from self.store.repeat_reads(command.txn, error.revision, limit, succeeded=error.succeeded)
+            error = error if response is None else None
+        self.applied_index, self.applied_term = entry.index, entry.term
+        return ApplyResult(response, error, (), command.proposer, command.proposal)
+
+    def _may_read_again(self, command: Command) -> bool:
+        """A retry need not be the request that was authorized."""
+        try:
+            if self.auth.enabled:
+                self.auth.check(AuthInfo(command.user, command.auth_revision), command.txn)
+        except RequestError:
+            return False
+        return command.HasField("txn")
 
     def _execute(self, command: Command) -> Result | SlicedWork[Result]:
         name = command.WhichOneof("body")
@@ -287,7 +306,7 @@ class StateMachine(StateParts):
             request_id = command.request_id
             client, sequence = request_id.client, request_id.sequence
             if too_large or pieces:
-                self.requests.record_too_large(client, sequence, entry.index)
+                self.requests.record_too_large(client, sequence, entry.index, RecordedResponse(response, None, command.user))
             else:
                 self.requests.record(client, sequence, entry.index, RecordedResponse(response, error, command.user))
         if data is not None and too_large:
@@ -308,6 +327,10 @@ class StateMachine(StateParts):
 
     def _limit_recorded_responses(self, max_bytes: int) -> SlicedWork[Result]:
         yield from self.requests.set_limit(max_bytes)
+        return None, ()
+
+    def drop_recorded_responses(self, request: DropRecordedResponses) -> Result:
+        self.requests.drop(request)
         return None, ()
 
     def _check_alarms(self, kind: CommandType, request: Any) -> None:

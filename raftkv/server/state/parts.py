@@ -6,6 +6,7 @@ from google.protobuf.message import Message
 
 from raftkv.pb.command import (
     ChangeMember,
+    DropRecordedResponses,
     ExpireLeases,
     IssueToken,
     LimitRecordedResponses,
@@ -119,6 +120,10 @@ class StateParts:
 
     def limit_recorded_responses(self, request: LimitRecordedResponses) -> Result | SlicedWork[Result]:
         """StateMachine has the recorded responses, because their types are those of all commands."""
+        raise NotImplementedError
+
+    def drop_recorded_responses(self, request: DropRecordedResponses) -> Result:
+        """As `limit_recorded_responses`."""
         raise NotImplementedError
 
     def issue_token(self, request: IssueToken) -> Result:

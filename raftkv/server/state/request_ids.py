@@ -16,19 +16,24 @@ In memory a client is its highest sequence and 128 bits, one for each recorded s
 and are read only for a retry. The table keeps the 65,536 clients that wrote last. Their order is that of the log; `load` restores it
 from the log indexes in the rows.
 
-Small responses are bounded by their number. Large ones have a limit in bytes, which an entry of the log sets. Above it, the oldest are
-replaced by a row that says only that the request was applied, so a retry is still not applied again.
+Small responses are bounded by their number. Large ones stay until an entry of the log drops them, which the leader proposes when their
+clients have had time to retry (raftkv.server.replica.leader.recorded_responses). A response that is dropped, or too large to be recorded,
+leaves its outcome: the revision, and which branch a transaction ran. Earlier versions neither write nor read that part of the row, and
+it has no effect on the state.
 """
 
 from collections import OrderedDict
+from collections.abc import Iterator
 from enum import IntEnum
-from typing import NamedTuple
+from heapq import merge
+from operator import itemgetter
+from typing import Any, NamedTuple
 
 from google.protobuf.message import Message
 from google.protobuf.unknown_fields import UnknownFieldSet
 
 from raftkv.errors import AnswerNotKeptError, Code, RequestError, RequestIdExpiredError
-from raftkv.pb.command import Command
+from raftkv.pb.command import Command, DropRecordedResponses
 from raftkv.pb.rpc import PutResponse, TxnResponse
 from raftkv.pb.update import UpdateResponse
 from raftkv.server.encoding.tags import HEADER, HEADER_REVISION
@@ -36,7 +41,7 @@ from raftkv.server.state.command import RECORDED_RESPONSES
 from raftkv.server.state.mvcc.sliced_work import SLICE_BYTES, SLICE_ROWS, SlicedWork
 from raftkv.server.storage.engine import Rows, Table
 from raftkv.server.storage.overlay import Overlay
-from raftkv.wire import varint
+from raftkv.wire import bytes_field, varint
 
 WINDOW = 128
 """Sequences that are recorded for each client, the highest one included."""
@@ -44,7 +49,7 @@ WINDOW = 128
 MAX_CLIENTS = 65_536
 
 MAX_RESPONSE_BYTES = 4096
-"""A larger response is not recorded: a retry gets AnswerNotKeptError, which says that the write was applied."""
+"""A larger response is not recorded: a retry gets AnswerNotKeptError, which has the outcome."""
 
 MAX_UPDATE_RESPONSE_BYTES = 4 * 1024 * 1024
 """The same for updates. One request carries the changes of many callers, and each of them needs its result."""
@@ -52,8 +57,12 @@ MAX_UPDATE_RESPONSE_BYTES = 4 * 1024 * 1024
 MAX_SMALL_BYTES = 256
 """A larger row is a large response. All members must agree on this number."""
 
+MAX_DROPPED_ROWS = 512
+MAX_DROPPED_BYTES = 4 * 1024 * 1024
+"""The most that one entry drops from a size class. All members must agree on both."""
+
 _LIMIT_ROW = b"max_recorded_bytes"
-"""Row of STATE: the limit of the large responses, u64."""
+"""Row of STATE: the limit of the large responses, u64; 0 after the first DropRecordedResponses."""
 _USER_FIELD = 1000
 _USER_TAG = varint(_USER_FIELD << 3 | 2)
 _SEQUENCE_BYTES = 8
@@ -85,7 +94,7 @@ class RecordedResponse(NamedTuple):
 
 def max_recorded_bytes(command: Command) -> int:
     """The size up to which the response to a command with a request id is recorded."""
-    return MAX_UPDATE_RESPONSE_BYTES if command.HasField("update") else MAX_RESPONSE_BYTES
+    return MAX_UPDATE_RESPONSE_BYTES if command.HasField("update") or command.HasField("update_2") else MAX_RESPONSE_BYTES
 
 
 class _Large(NamedTuple):
@@ -93,6 +102,34 @@ class _Large(NamedTuple):
 
     log_index: int
     size: int
+
+
+class _SizeClass:
+    """Rows with large responses, in the order of the log."""
+
+    def __init__(self) -> None:
+        self.rows: OrderedDict[bytes, _Large] = OrderedDict()
+        self.size = 0
+
+    def add(self, row: bytes, large: _Large) -> None:
+        assert row not in self.rows, "a request is recorded twice"
+        self.rows[row] = large
+        self.size += large.size
+
+    def discard(self, row: bytes) -> None:
+        if row in self.rows:
+            self.size -= self.rows.pop(row).size
+
+    def droppable(self, request: DropRecordedResponses) -> list[bytes]:
+        """The rows that this entry would drop."""
+        rows: list[bytes] = []
+        left = min(self.size - request.keep_bytes, MAX_DROPPED_BYTES)
+        for row, large in self.rows.items():
+            if left <= 0 or large.log_index > request.through_index or len(rows) == MAX_DROPPED_ROWS:
+                break
+            rows.append(row)
+            left -= large.size
+        return rows
 
 
 class _Client:
@@ -123,12 +160,23 @@ class RequestTable:
         self._max_clients = max_clients
         self._clients: OrderedDict[bytes, _Client] = OrderedDict()
         """The client that wrote last is the last one."""
-        self._large: OrderedDict[bytes, _Large] = OrderedDict()
-        """The rows with large responses, in the order of the log."""
-        self.large_bytes = 0
-        """Their size."""
+        self._medium, self._large = _SizeClass(), _SizeClass()
+        """The large responses up to MAX_RESPONSE_BYTES, such as those of locks, and above. Neither displaces the other."""
         self.max_large_bytes = 0
-        """Its limit; 0: none."""
+        """The limit of `large_bytes` that a leader of release 0.2.0 has set; 0: none."""
+        self.leader_drops = False
+        """Whether a DropRecordedResponses was applied, which shows that all members know that command."""
+
+    @property
+    def large_bytes(self) -> int:
+        """The size of all rows with large responses."""
+        return self._medium.size + self._large.size
+
+    def bytes_of(self, client: bytes) -> int:
+        """The size of a client's rows above MAX_RESPONSE_BYTES."""
+        highest = self._clients[client].highest if client in self._clients else 0
+        rows = [_row(client, highest - age) for age in range(min(highest, WINDOW))]
+        return sum([self._large.rows[row].size for row in rows if row in self._large.rows])
 
     def __len__(self) -> int:
         return len(self._clients)
@@ -153,26 +201,45 @@ class RequestTable:
             if work >= SLICE_ROWS:
                 work = 0
                 yield
-        self._large = OrderedDict([(row, one) for one, row in sorted(large)])
-        self.large_bytes = sum([one.size for one, _ in large])
-        self.max_large_bytes = int.from_bytes(self._state.get(Table.STATE, _LIMIT_ROW) or b"", "big")
+        self._medium, self._large = _SizeClass(), _SizeClass()
+        for one, row in sorted(large):
+            self._size_class(one).add(row, one)
+        limit = self._state.get(Table.STATE, _LIMIT_ROW)
+        self.max_large_bytes = int.from_bytes(limit or b"", "big")
+        self.leader_drops = limit is not None and not self.max_large_bytes
         self._clients = OrderedDict((client, clients[client]) for client in sorted(latest, key=latest.__getitem__))
 
     def set_limit(self, max_bytes: int) -> SlicedWork[None]:
         """Limits the large responses from now on, and drops those above the limit. The rows change at once, in the last slice."""
         dropped: Rows = {}
-        size = self.large_bytes
-        for row, large in self._large.items():
+        size, work = self.large_bytes, 0
+        for row, large in self._oldest_first():
             if not 0 < max_bytes < size:
                 break
-            dropped[row] = _dropped(large)
+            dropped[row] = self._without_response(row)
             size -= large.size
-            if len(dropped) % SLICE_ROWS == 0:
+            work += 1 + large.size * SLICE_ROWS // SLICE_BYTES
+            if work >= SLICE_ROWS:
+                work = 0
                 yield
         for row in dropped:
-            del self._large[row]
-        self._state.merge({_REQUESTS: dropped, Table.STATE: {_LIMIT_ROW: max_bytes.to_bytes(8, "big")}})
-        self.large_bytes, self.max_large_bytes = size, max_bytes
+            self._discard_large(row)
+        self._state.merge({_REQUESTS: dropped})
+        self._write_limit(max_bytes)
+
+    def droppable(self, request: DropRecordedResponses) -> list[bytes]:
+        """The rows whose responses `drop` would drop now."""
+        return self._medium.droppable(request) + self._large.droppable(request)
+
+    def drop(self, request: DropRecordedResponses) -> None:
+        """Replaces some old responses by their outcomes. From now on no limit drops any."""
+        for row in self.droppable(request):
+            self._drop(row)
+        self._write_limit(0)
+
+    def _write_limit(self, max_bytes: int) -> None:
+        self._state.put(Table.STATE, _LIMIT_ROW, max_bytes.to_bytes(8, "big"))
+        self.max_large_bytes, self.leader_drops = max_bytes, not max_bytes
 
     def find(self, client: bytes, sequence: int) -> RecordedResponse | None:
         """The recorded result of a request. None: the request is new and must be applied."""
@@ -192,16 +259,19 @@ class RequestTable:
         """Records the result of a request for which `find` returned None."""
         self._record(client, sequence, index, _encode(result))
 
-    def record_too_large(self, client: bytes, sequence: int, index: int) -> None:
-        """As `record`, for a response above `max_recorded_bytes`, which need not be built for that."""
-        self._record(client, sequence, index, _TOO_LARGE)
+    def record_too_large(self, client: bytes, sequence: int, index: int, result: RecordedResponse) -> None:
+        """As `record`, for a response above `max_recorded_bytes`, which need not be complete for that."""
+        self._record(client, sequence, index, _encode_outcome(result))
 
     def record_plain(self, client: bytes, sequence: int, index: int, revision: int, txn_fields: bytes | None) -> None:
         """As `record`, for a plain put, or for a plain transaction with these encoded fields after the header."""
         encoded = varint(revision)
         response = b"%b%b%b%b%b" % (HEADER, varint(1 + len(encoded)), HEADER_REVISION, encoded, txn_fields or b"")
         kind = _PUT_KIND if txn_fields is None else _TXN_KIND
-        self._record(client, sequence, index, _TOO_LARGE if len(response) > MAX_RESPONSE_BYTES else kind + response)
+        if len(response) > MAX_RESPONSE_BYTES:
+            self.record_too_large(client, sequence, index, RecordedResponse(TxnResponse.FromString(response)))
+        else:
+            self._record(client, sequence, index, kind + response)
 
     def _record(self, client: bytes, sequence: int, index: int, result: bytes) -> None:
         entry = self._clients.get(client)
@@ -222,13 +292,28 @@ class RequestTable:
             self._add_large(_row(client, sequence), _Large(index, len(value)))
 
     def _add_large(self, row: bytes, large: _Large) -> None:
-        assert row not in self._large, "a request is recorded twice"
-        self._large[row] = large
-        self.large_bytes += large.size
+        self._size_class(large).add(row, large)
         while 0 < self.max_large_bytes < self.large_bytes:
-            oldest_row, oldest = self._large.popitem(last=False)
-            self.large_bytes -= oldest.size
-            self._state.put(_REQUESTS, oldest_row, _dropped(oldest))
+            self._drop(next(self._oldest_first())[0])
+
+    def _size_class(self, large: _Large) -> _SizeClass:
+        return self._large if large.size > MAX_RESPONSE_BYTES else self._medium
+
+    def _oldest_first(self) -> Iterator[tuple[bytes, _Large]]:
+        return iter(merge(self._medium.rows.items(), self._large.rows.items(), key=itemgetter(1)))
+
+    def _discard_large(self, row: bytes) -> None:
+        self._medium.discard(row)
+        self._large.discard(row)
+
+    def _drop(self, row: bytes) -> None:
+        self._state.put(_REQUESTS, row, self._without_response(row))
+        self._discard_large(row)
+
+    def _without_response(self, row: bytes) -> bytes:
+        value = self._state.get(_REQUESTS, row)
+        assert value is not None, "a large response has no row"
+        return value[:8] + _encode_outcome(_decode(value[8], value[9:]))
 
     def _delete(self, client: bytes, highest: int, bits: int) -> None:
         """Deletes the rows of these sequences; the bits mean what they mean in `_Client.recorded`."""
@@ -236,8 +321,7 @@ class RequestTable:
             age = bits.bit_length() - 1
             row = _row(client, highest - age)
             self._state.delete(_REQUESTS, row)
-            if row in self._large:
-                self.large_bytes -= self._large.pop(row).size
+            self._discard_large(row)
             bits ^= 1 << age
 
 
@@ -250,8 +334,17 @@ def _is_large(value: bytes) -> bool:
     return len(value) > MAX_SMALL_BYTES and value[8] != _Kind.ERROR
 
 
-def _dropped(large: _Large) -> bytes:
-    return large.log_index.to_bytes(8, "big") + _TOO_LARGE
+def _encode_outcome(result: RecordedResponse) -> bytes:
+    """The outcome has the form of a TxnResponse. Its row must not be large, so it lacks a user with a very long name."""
+    response: Any = result.response
+    outcome = TxnResponse(succeeded=not isinstance(response, TxnResponse) or response.succeeded)
+    outcome.header.revision = response.header.revision
+    user = _encode_user(result.user)
+    return _TOO_LARGE + outcome.SerializeToString() + (user if len(user) < MAX_SMALL_BYTES - 32 else b"")
+
+
+def _encode_user(user: str) -> bytes:
+    return bytes_field(_USER_TAG, user.encode()) if user else b""
 
 
 def _encode(result: RecordedResponse) -> bytes:
@@ -261,12 +354,8 @@ def _encode(result: RecordedResponse) -> bytes:
         return bytes((_Kind.NO_RESPONSE,))
     encoded = result.response.SerializeToString()
     if len(encoded) > (MAX_UPDATE_RESPONSE_BYTES if isinstance(result.response, UpdateResponse) else MAX_RESPONSE_BYTES):
-        return _TOO_LARGE
-    row = bytes((_RESPONSE_KINDS[type(result.response)],)) + encoded
-    if not result.user:
-        return row
-    user = result.user.encode()
-    return row + _USER_TAG + varint(len(user)) + user
+        return _encode_outcome(result)
+    return bytes((_RESPONSE_KINDS[type(result.response)],)) + encoded + _encode_user(result.user)
 
 
 def _decode(kind: int, encoded: bytes) -> RecordedResponse:
@@ -276,10 +365,16 @@ def _decode(kind: int, encoded: bytes) -> RecordedResponse:
         case _Kind.ERROR:
             return RecordedResponse(error=RequestError(encoded[1:].decode(), code=Code(encoded[0])))
         case _Kind.TOO_LARGE:
-            return RecordedResponse(error=AnswerNotKeptError())
+            outcome = TxnResponse.FromString(encoded)
+            error = AnswerNotKeptError().with_outcome(outcome.header.revision, succeeded=outcome.succeeded)
+            return RecordedResponse(error=error, user=_take_user(outcome))
         case _:
             response = RECORDED_RESPONSES[kind].FromString(encoded)
-            fields = UnknownFieldSet(response)
-            users = [fields[at].data for at in range(len(fields)) if fields[at].field_number == _USER_FIELD]
-            response.DiscardUnknownFields()
-            return RecordedResponse(response, user=users[0].decode() if users else "")
+            return RecordedResponse(response, user=_take_user(response))
+
+
+def _take_user(response: Message) -> str:
+    fields = UnknownFieldSet(response)
+    users = [fields[at].data for at in range(len(fields)) if fields[at].field_number == _USER_FIELD]
+    response.DiscardUnknownFields()
+    return users[0].decode() if users else ""

@@ -35,22 +35,42 @@ def queue_range(key: bytes) -> tuple[bytes, bytes]:
     return key + ITEM, key + ITEM_END
 
 
+def pops_behind_deletes(request: UpdateRequest) -> bool:
+    """Whether the request pops a queue, deletes one of its items by the key, and pops that queue again."""
+    popped: set[bytes] = set()
+    shortened: set[bytes] = set()
+    for change in request.changes:
+        kind = change.kind
+        if kind == Change.POP:
+            if change.key + ITEM in shortened:
+                return True
+            popped.add(change.key + ITEM)
+        elif kind == Change.DELETE and ITEM in change.key:
+            shortened.update(filter(change.key.startswith, popped))
+    return False
+
+
 class UpdateApplier:
     """Applies Update requests to the store."""
 
     def __init__(self, store: MvccStore) -> None:
         self._store = store
 
-    def apply(self, request: UpdateRequest, data: ResponseData | None = None) -> Updated | SlicedWork[Updated]:
+    def apply(
+        self, request: UpdateRequest, data: ResponseData | None = None, *, counts_deletes: bool = False
+    ) -> Updated | SlicedWork[Updated]:
         """Makes the changes. `data` limits the values in the response, and has no effect on the changes. Raises LeaseNotFoundError
         if a key would be attached to a lease that does not exist.
-        """
-        return begin(self._apply(request, data or ResponseData()))
 
-    def _apply(self, request: UpdateRequest, data: ResponseData) -> SlicedWork[Updated]:
+        Without `counts_deletes`, a request for which `pops_behind_deletes` holds may find a queue empty that is not, as in earlier versions.
+        """
+        deletes = sum([change.kind == Change.DELETE for change in request.changes]) if counts_deletes else 0
+        return begin(self._apply(request, data or ResponseData(), deletes))
+
+    def _apply(self, request: UpdateRequest, data: ResponseData, deletes: int) -> SlicedWork[Updated]:
         """The live keys stay as they are between its slices, because no other entry is applied."""
         while True:
-            draft, response, prefix = _Draft(self._store, request, data), UpdateResponse(), request.prefix
+            draft, response, prefix = _Draft(self._store, request, data, deletes), UpdateResponse(), request.prefix
             for change in request.changes:
                 result = response.results.add()
                 mark = None if data.pieces is None else data.open()
@@ -80,13 +100,14 @@ class UpdateApplier:
 class _Draft:
     """The keys with the changes so far."""
 
-    def __init__(self, store: MvccStore, request: UpdateRequest, data: ResponseData) -> None:
+    def __init__(self, store: MvccStore, request: UpdateRequest, data: ResponseData, deletes: int) -> None:
         self._store = store
         self._data = data
         self.work_bytes = 0
         """Bytes that were read or copied in this slice."""
         self._request = request
         self._pops = 0
+        self._deletes = deletes
         self._written: dict[bytes, bytes | None] = {}
         """The changed keys with their values, in the order of their first change. Values that were only read are not kept."""
         self._appended: dict[bytes, list[bytes]] = {}
@@ -189,7 +210,7 @@ class _Draft:
         """
         self._pops = self._pops or sum([change.kind == Change.POP for change in self._request.changes])
         first, end = queue_range(key)
-        stored = self._store.first_keys(first, end, self._pops + len(self._written))
+        stored = self._store.first_keys(first, end, self._pops + self._deletes + len(self._written))
         self.work_bytes += _KEY_BYTES * len(stored)
         return deque(sorted({*stored, *self._items.get(key, ())}))
 

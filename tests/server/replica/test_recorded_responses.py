@@ -1,17 +1,19 @@
-"""The responses that are kept for retries are bounded in bytes, alike on all members."""
+"""The responses that are kept for retries stay while a client may retry, and are bounded in bytes, alike on all members."""
 
 import asyncio
 
 import pytest
 
-from raftkv.errors import AnswerNotKeptError
-from raftkv.pb.command import RequestId
+from raftkv.errors import AnswerNotKeptError, TooManyRequestsError
+from raftkv.pb.command import LimitRecordedResponses, RequestId
 from raftkv.pb.update import Change, UpdateRequest
 from raftkv.server.peer.rpc import PeerMethod
 from raftkv.server.replica.leader import recorded_responses
-from raftkv.server.state.command import UPDATE, body
+from raftkv.server.rpc import response_room
+from raftkv.server.state.command import LIMIT_RECORDED_RESPONSES, UPDATE, body
 from raftkv.server.storage.engine import Table
 from raftkv_chaos.rigs.replicas import simulate
+from tests.server.replica.test_write_costs import call
 
 ITEM = 10_000
 LIMIT = 55_000
@@ -21,6 +23,7 @@ LIMIT = 55_000
 def low_limit(monkeypatch):
     monkeypatch.setattr(recorded_responses, "MAX_BYTES", LIMIT)
     monkeypatch.setattr(recorded_responses, "START_BYTES", ITEM)
+    monkeypatch.setattr(recorded_responses, "KEPT_POLLS", 3)
 
 
 def push_and_pop(node, sequence, size=ITEM):
@@ -29,10 +32,10 @@ def push_and_pop(node, sequence, size=ITEM):
     return node.replica.propose(body(UPDATE, request.SerializeToString()), RequestId(client=b"c", sequence=sequence))
 
 
-async def recorded_bytes(cluster):
-    """Gives the leader time to propose the limit. Returns the size of the rows, which must be the same on all members."""
+async def recorded_bytes(cluster, seconds=5):
+    """Gives the leader time to drop responses. Returns the size of the rows, which must be the same on all members."""
     task = cluster.tasks.create_task(recorded_responses.limit_recorded_responses((await cluster.leader()).replica))
-    await asyncio.sleep(5)
+    await asyncio.sleep(seconds)
     task.cancel()
     rows = [dict(node.replica.machine._state.scan(Table.REQUESTS)) for node in cluster.nodes.values()]
     assert rows[0] == rows[1] == rows[2]
@@ -51,8 +54,9 @@ def test_the_oldest_large_responses_are_dropped_and_their_retries_are_not_applie
             await push_and_pop(leader, sequence)
         assert 5 * ITEM < await recorded_bytes(cluster) < LIMIT
 
-        with pytest.raises(AnswerNotKeptError):
+        with pytest.raises(AnswerNotKeptError) as raised:
             await push_and_pop(follower, 3)
+        assert raised.value.revision == small.header.revision + 18
         assert (await push_and_pop(follower, 2)).results[1].value == bytes(ITEM)
         assert (await push_and_pop(follower, 100)).results == small.results
         assert await follower.get("count") == "24"
@@ -80,5 +84,64 @@ def test_nothing_is_dropped_while_a_member_has_an_earlier_version():
         assert await recorded_bytes(cluster) > 10 * ITEM
         follower.restart()
         assert await recorded_bytes(cluster) < LIMIT
+
+    simulate(scenario)
+
+
+def test_a_burst_keeps_its_responses_for_a_time_and_never_displaces_smaller_ones():
+    async def scenario(cluster):
+        leader, follower = await cluster.leader(), await cluster.follower()
+        await push_and_pop(leader, 1)
+        lock_sized = await push_and_pop(leader, 2, size=500)
+        await recorded_bytes(cluster)
+        first = await asyncio.gather(*[push_and_pop(follower, sequence) for sequence in range(3, 43)])
+        await recorded_bytes(cluster, 2.5)
+        again = await asyncio.gather(*[push_and_pop(leader, sequence) for sequence in range(3, 43)])
+        assert [each.results for each in again] == [each.results for each in first]
+        assert await recorded_bytes(cluster) < LIMIT
+        assert (await push_and_pop(leader, 2)).results == lock_sized.results
+
+    simulate(scenario)
+
+
+def test_the_limit_of_an_earlier_leader_holds_until_this_version_ends_it():
+    async def scenario(cluster):
+        leader = await cluster.leader()
+        await push_and_pop(leader, 1, size=500)
+        for sequence in range(2, 20):
+            await push_and_pop(leader, sequence)
+            if sequence == 10:
+                limit = LimitRecordedResponses(max_bytes=LIMIT)
+                await leader.replica.propose_internal(body(LIMIT_RECORDED_RESPONSES, limit.SerializeToString()))
+        assert 5 * ITEM < leader.replica.machine.requests.large_bytes < 5 * ITEM + 500
+        await recorded_bytes(cluster)
+        await push_and_pop(leader, 20)
+        assert leader.replica.machine.requests.large_bytes > LIMIT
+
+    simulate(scenario)
+
+
+def test_the_client_that_fills_the_room_is_held_back_before_its_write(monkeypatch):
+    monkeypatch.setattr(response_room, "MAX_BYTES", 20 * ITEM)
+    monkeypatch.setattr(response_room, "CLIENT_BYTES", 2 * ITEM)
+
+    async def scenario(cluster):
+        async def pop(request_id, queue=b"large"):
+            request = UpdateRequest(changes=[Change(kind=Change.POP, key=queue)])
+            return (await call(leader, request, {"raftkv-request-id": request_id})).results[0].value[0]
+
+        leader = await cluster.leader()
+        pushes = [Change(kind=Change.PUSH, key=b"large", value=bytes([number]) * ITEM) for number in range(30)]
+        await call(leader, UpdateRequest(changes=[*pushes, Change(kind=Change.PUSH, key=b"small", value=b"s")]))
+        assert [await pop(f"aa-{number + 1}") for number in range(10)] == list(range(10))
+        await recorded_bytes(cluster, 1.5)
+        with pytest.raises(TooManyRequestsError):
+            await pop("aa-11")
+        assert [await pop(f"b{number}-1") for number in range(9)] == list(range(10, 19))
+        with pytest.raises(TooManyRequestsError):
+            await pop("cc-1")
+        assert (await pop("aa-1"), await pop("aa-12", b"small")) == (0, ord("s"))
+        await recorded_bytes(cluster)
+        assert await pop("aa-11") == 19
 
     simulate(scenario)

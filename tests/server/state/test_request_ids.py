@@ -243,3 +243,15 @@ def test_a_sequence_of_more_than_64_bits_does_not_stop_the_state_machine() -> No
         machine = Machine()
         machine.apply_data(head + request)
         assert rows(machine) == [(b"c", (1 << 64) - 1)]
+
+
+def test_a_retry_reads_only_what_its_user_may_read() -> None:
+    machine = cluster_of_three_users()
+    for key in (b"k", b"secret"):
+        machine.must(machine.as_("root"), **put(key, bytes(5000)))
+
+    def read(key: bytes) -> ApplyResult:
+        return machine.do(machine.as_("rw"), (CLIENT, 1), txn={"success": [{"request_range": {"key": key}}]})
+
+    assert read(b"k").response == read(b"k").response
+    assert isinstance(read(b"secret").error, AnswerNotKeptError)

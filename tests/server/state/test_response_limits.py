@@ -42,6 +42,15 @@ def random_command(rng, revision):
     return {"txn": txn(*[random_operation(rng, revision) for _ in range(5)])}
 
 
+def check_retry(machine, entry, first):
+    machine.machine.applied_index -= 1
+    again = machine.apply_entry(entry)
+    if again.error is None:
+        assert again.response == first
+    else:
+        assert (again.error.revision, again.error.succeeded) == (first.header.revision, getattr(first, "succeeded", True))
+
+
 @pytest.mark.parametrize("seed", range(campaign(1, 10)))
 def test_members_with_any_limit_have_the_same_rows_and_responses(seed, monkeypatch):
     monkeypatch.setattr(response_data, "MAX_UNMEASURED_BYTES", 100)
@@ -60,6 +69,9 @@ def test_members_with_any_limit_have_the_same_rows_and_responses(seed, monkeypat
         result = finish(limited.machine.apply(entry, lambda *_: 5000))
         finish(silent.machine.apply(entry, no_response))
         assert result.events == expected.events
+        assert result.error is None or result.error.executed is bool(result.events)
+        if request_id is not None and expected.error is None:
+            check_retry(whole, entry, expected.build_response())
         if isinstance(result.error, AppliedResponseTooLargeError | ResponseTooLargeError):
             assert expected.response.ByteSize() > 5000
             assert isinstance(result.error, AppliedResponseTooLargeError) == bool(expected.events)

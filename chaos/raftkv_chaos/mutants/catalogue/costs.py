@@ -25,7 +25,7 @@ MUTANTS = (
          "raftkv.server.state.mvcc.old_revision", "read_changes",
          "if read_view.base_revision - revision > left:", "if True:"),
     _one("T7", "recorded responses are bounded by their number only",
-         "raftkv.server.state.request_ids", "RequestTable._add_large",
-         "while 0 < self.max_large_bytes < self.large_bytes:", "while False:"),
+         "raftkv.server.state.request_ids", "RequestTable.drop",
+         "self._drop(row)", "self._discard_large(row)"),
 )  # fmt: skip
 IMPOSSIBLE: tuple[Impossible, ...] = ()

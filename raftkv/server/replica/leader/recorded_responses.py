@@ -1,31 +1,49 @@
-"""Writes the limit of the recorded responses (raftkv.server.state.request_ids) into the log.
+"""Drops the large responses that are recorded for retries (raftkv.server.state.request_ids), when their clients have had time to retry.
 
-Earlier versions keep every recorded response, and all members must have the same rows. So the limit takes effect with an entry, which the
-leader proposes when all members know it. A cluster that records few large responses never needs that entry.
+Time counts only while this node leads without interruption, so an outage shortens no client's time. Until then nothing is dropped,
+however much is recorded: members hold further writes with large responses back instead (raftkv.server.rpc.response_room).
+
+The first entry needs all members to know the command. A cluster that records few large responses never needs it.
 """
 
 import asyncio
+from collections import deque
 from contextlib import suppress
 
 from raftkv.errors import RequestError
-from raftkv.pb.command import LimitRecordedResponses
+from raftkv.pb.command import DropRecordedResponses
 from raftkv.server.replica.replica import Replica
-from raftkv.server.state.command import LIMIT_RECORDED_RESPONSES, body
+from raftkv.server.state.command import DROP_RECORDED_RESPONSES, body
 
 MAX_BYTES = 32 * 1024 * 1024
-"""All large responses together: eight of the largest updates, or those of about 100,000 lock requests."""
+"""The newest responses of each size class stay for any time: eight of the largest updates, and about 100,000 lock requests."""
 START_BYTES = 1024 * 1024
-"""The size at which the limit is proposed. It is early, because the proposal needs every member to be reachable."""
+"""The size at which the first entry is proposed. It is early, because that proposal needs every member to be reachable."""
 POLL_INTERVAL_S = 1.0
+KEPT_POLLS = 120
+"""Every response stays for at least so many intervals."""
 
 
 async def limit_recorded_responses(replica: Replica) -> None:
-    """Proposes the limit when it is due and this node leads. Runs until it is cancelled."""
-    command = body(LIMIT_RECORDED_RESPONSES, LimitRecordedResponses(max_bytes=MAX_BYTES).SerializeToString())
+    """Proposes the entries while this node leads. Runs until it is cancelled."""
+    applied: deque[int] = deque()  # the applied index at each poll
+    term = 0
     while True:
         await asyncio.sleep(POLL_INTERVAL_S)
-        requests = replica.machine.requests
-        is_due = requests.max_large_bytes != MAX_BYTES and requests.large_bytes >= START_BYTES
-        if is_due and replica.is_leader and replica.known_commands.by_all(LIMIT_RECORDED_RESPONSES):
-            with suppress(RequestError):
-                await replica.propose_internal(command)
+        if not replica.is_leader or replica.term != term:
+            applied.clear()
+        term = replica.term
+        applied.append(replica.machine.applied_index)
+        through_index = applied.popleft() if len(applied) > KEPT_POLLS else 0
+        request = DropRecordedResponses(through_index=through_index, keep_bytes=MAX_BYTES)
+        with suppress(RequestError):
+            while replica.is_leader and _is_due(replica, request):
+                await replica.propose_internal(body(DROP_RECORDED_RESPONSES, request.SerializeToString()))
+
+
+def _is_due(replica: Replica, request: DropRecordedResponses) -> bool:
+    requests = replica.machine.requests
+    if requests.leader_drops:
+        return bool(requests.droppable(request))
+    is_needed = requests.max_large_bytes > 0 or requests.large_bytes >= START_BYTES
+    return is_needed and replica.known_commands.by_all(DROP_RECORDED_RESPONSES)

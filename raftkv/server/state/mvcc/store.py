@@ -112,6 +112,28 @@ class MvccStore(ReadableStore):
             pieces += data.pieces
         return response
 
+    def repeat_reads(
+        self, request: TxnRequest, revision: int, limit: int, *, succeeded: bool
+    ) -> SlicedWork[TxnResponse | None]:
+        """The response of a transaction that ran one of its branches at `revision`, built again from history.
+
+        None: the branch does more than read, the revision is compacted, or the response exceeds `limit`.
+        """
+        reads = TxnRequest(success=request.success if succeeded else request.failure)
+        for operation in reads.success:
+            if not operation.HasField("request_range"):
+                return None
+            if operation.request_range.revision <= 0:
+                operation.request_range.revision = revision
+        try:
+            response = yield from self._read_txn(reads, None, ResponseData(limit, min_keep=limit))
+        except (CompactedError, FutureRevisionError, ResponseTooLargeError):
+            return None
+        response.succeeded, response.header.revision = succeeded, revision
+        for result in response.responses:
+            result.response_range.header.revision = revision
+        return response
+
     def _build_measured(self, transaction: WriteTxn, request: TxnRequest, data: ResponseData) -> SlicedWork[TxnResponse]:
         """The second pass of a read. It waits for others, so that all together stay within the limit of one response."""
         size, response = data.size, TxnResponse()

@@ -45,6 +45,7 @@ KEY_COMMANDS: dict[str, Any] = {
     "put": rpc.PutRequest(key=b"k"),
     "delete_range": rpc.DeleteRangeRequest(key=b"k"),
     "txn": rpc.TxnRequest(success=[rpc.RequestOp(request_put=rpc.PutRequest(key=b"k"))]),
+    "update_2": update.UpdateRequest(changes=[update.Change(key=b"k")]),
     "update": update.UpdateRequest(changes=[update.Change(key=b"k")]),
 }
 ALARMS = {
