@@ -113,6 +113,19 @@ def test_endpoint_of_an_address_commits_the_last_write_and_ends_with_its_store(e
         assert other.check(["group/last"])
 
 
+@pytest.mark.parametrize("end", ["sys.exit", "os._exit"])
+def test_a_groups_write_right_before_the_exit_reaches_the_other_ranks(endpoints, end):
+    program = f"""if True:
+        import os, sys, torch.distributed as dist, raftkv.torch
+        store, _, _ = next(dist.rendezvous("raftkv://{endpoints}/{end}?rank=0&world_size=1&round=1"))
+        dist.PrefixStore("group", store).set("last", "x" * 500_000)
+        {end}(0)
+    """
+    subprocess.run([sys.executable, "-c", program], check=True, timeout=PATIENCE_S)
+    with closing(Store(Access(endpoints), Namespace(end, "1"), timeout=timedelta(seconds=PATIENCE_S))) as other:
+        assert other.get("group/last") == b"x" * 500_000
+
+
 def test_other_ranks_see_a_write_to_the_store_of_an_address_when_it_has_returned(endpoints):
     store, _, _ = next(rendezvous(f"raftkv://{endpoints}/seen?rank=0&world_size=1&round=1"))
     with closing(store), closing(Store(Access(endpoints), Namespace("seen", "1"))) as other:

@@ -1,0 +1,66 @@
+"""Checkpoints and subclasses of the releases keep working."""
+
+import sys
+
+import pytest
+
+pytest.importorskip("transformers", reason="make test-frameworks")
+pytest.importorskip("lightning", reason="make test-frameworks")
+pytestmark = [pytest.mark.filterwarnings("ignore"), pytest.mark.timeout(600)]
+
+# ruff: noqa: E402 (the packages are optional)
+from tests.frameworks.programs import Script, note
+from tests.frameworks.worlds import Job, trained
+from tests.surface.conftest import release  # noqa: F401  # a fixture
+
+HOOKS = {
+    "transformers": "train_begin step_begin step_end epoch_end evaluate save",
+    "lightning": "train_start train_batch_start train_batch_end validation_start train_epoch_end train_end",
+}
+"""Of the callbacks in d2c8063."""
+
+
+def as_released(tree, framework, **options):
+    """Trains with the raftkv of a release. The worker is a fork, so the frameworks stay imported."""
+    for name in [name for name in sys.modules if name.startswith(("raftkv", "tests"))]:
+        del sys.modules[name]
+    sys.path.insert(0, str(tree))
+    from tests.frameworks import programs  # noqa: PLC0415
+
+    note("source", programs.checkpoint.__file__)
+    programs.Script(**options).run(framework)
+
+
+@pytest.mark.parametrize("release", ["892d42ce"], indirect=True)
+@pytest.mark.parametrize("framework", ["transformers", "lightning", "loop"])
+def test_a_checkpoint_of_a_release_resumes(release, framework, endpoints, tmp_path):  # noqa: F811
+    job = Job(endpoints, tmp_path / "job", as_released, adam=True)
+    old = job.run(notice=3, tree=release, framework=framework)
+    assert old.of("source") == [str(release / "raftkv/torch/checkpoint.py")]
+    job.program = framework
+    new = job.run()
+    assert trained(old, new) == dict.fromkeys(range(48), 2)
+    assert new.weights == Job(endpoints, tmp_path / "undisturbed", framework, adam=True).run().weights
+
+
+def with_subclass(framework, **options):
+    integration = sys.modules[f"raftkv.torch.{framework}"]
+
+    def calling_super(name):
+        def hook(self, *args, **keywords):
+            note("hook", name)
+            return getattr(super(subclass, self), f"on_{name}")(*args, **keywords)
+
+        return hook
+
+    hooks = {f"on_{name}": calling_super(name) for name in HOOKS[framework].split()}
+    subclass = integration.RaftkvCallback = type("Subclass", (integration.RaftkvCallback,), hooks)
+    Script(evaluate=True, **options).run(framework)
+
+
+@pytest.mark.parametrize("framework", HOOKS)
+def test_a_subclass_of_the_callback_that_calls_super_stops_and_resumes(framework, endpoints, tmp_path):
+    job = Job(endpoints, tmp_path / "job", with_subclass, framework=framework)
+    stopped, resumed = job.run(notice=3), job.run()
+    assert set(resumed.of("hook")) == set(HOOKS[framework].split())
+    assert trained(stopped, resumed) == dict.fromkeys(range(48), 2)
