@@ -150,10 +150,20 @@ class ServerConfig:
     initial_cluster_state: str = _option(
         "new",
         "Only for a member without data. `new`: form a cluster. `existing`: join the cluster that this member was added to. "
-        "`auto`: form a cluster or, if it exists already, replace the member that had these peer URLs and lost its data.",
+        "`auto`: form a cluster if all members respond without data; if it exists, join it, in place of a member that had these peer URLs.",
     )
     initial_cluster_token: str = _option(
         "etcd-cluster", "Part of the cluster's id: clusters with different tokens cannot mix, even at the same addresses."
+    )
+    form_with_majority: bool = _option(
+        False,
+        "With `auto`: a majority of --initial-cluster forms the cluster, as with `new`. Only for a first start: if the missing "
+        "members have data, the result is a second cluster.",
+    )
+    instance_id: str = _option(
+        "",
+        "With `auto`: a text that a restart keeps and a new deployment changes, such as a pod's UID. A removed member that gets "
+        "another one renames its data directory and joins again. Default: a removed member always exits.",
     )
     force_new_cluster: bool = _option(
         False,
@@ -263,6 +273,11 @@ class ServerConfig:
         "simple", "Kind of authentication tokens: `simple`, or `jwt,sign-method=RS256,pub-key=FILE,priv-key=FILE,ttl=5m`."
     )
     auth_token_ttl: int = _option(300, "Seconds after its last use for which a simple token is valid.")
+    root_password_file: Path | None = _option(
+        None,
+        "File with the password of root. The member serves no client until authentication is enabled, and enables it with this "
+        "password if it is not.",
+    )
     bcrypt_cost: int = _option(10, "Cost of hashing a password, from 4 to 31; each step doubles the time.")
     watch_progress_notify_interval: str = _option(
         "10m",

@@ -6,6 +6,7 @@ client_server.py       gRPC and HTTP/1.1 on the client ports
 identity.py            the node's identity
 formation.py           whether the node may be a first member of a new cluster
 rejoining.py           how it replaces a member that has lost its data
+removal.py             whether it joins again after it was removed
 signals.py             the signal handlers
 systemd.py             notifications for systemd
 descriptors.py         how many connections the limit of open files allows

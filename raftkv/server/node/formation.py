@@ -1,14 +1,10 @@
-"""Decides whether a node without data may start as a first member of a cluster.
+"""Finds out whether a node without data may start as a first member of a cluster.
 
 A first member votes with an empty log. A node that has voted before and has lost its data must not do that: together with
 another member it could elect a leader that lacks an acknowledged entry. So a node without data first queries the other members
-of --initial-cluster:
+of --initial-cluster, and raftkv.membership decides by their responses.
 
-    a member has other members in its cluster, or knows this node by its client URLs     the cluster exists: no first start
-    a majority, including this node, has no data, or waits for this node's first start   it starts as a first member
-
-The second rule makes the node wait: no cluster can work without a majority, and after a power failure the members with data may
-be the last to respond. The first rule is etcd's (server/etcdserver/cluster_util.go, isMemberBootstrapped).
+As in etcd, a member has run if the others know its client URLs (server/etcdserver/cluster_util.go, isMemberBootstrapped).
 """
 
 import asyncio
@@ -22,10 +18,12 @@ from google.protobuf.message import DecodeError
 from raftkv import __version__
 from raftkv.config import ServerConfig
 from raftkv.errors import PeerError
+from raftkv.membership import Action, Answer, Decision, WithoutData, decide
 from raftkv.pb.rpc import Member
 from raftkv.server.node.addresses import listening_urls
 from raftkv.server.node.client_server import listening_on
 from raftkv.server.node.component_settings import ensure_certificate
+from raftkv.server.node.removal import was_member
 from raftkv.server.peer.discovery import fetch_members
 from raftkv.server.peer.rpc import PeerRequest, PeerResponse
 from raftkv.server.peer.tcp import LocalNode, TcpTransport
@@ -37,12 +35,19 @@ from raftkv.tls import ClientTLS, ServerTLS
 log = structlog.get_logger(__name__)
 
 RESPONSE_TIMEOUT_S = 2.0
-"""How long a member may take to respond, and how long the node waits for silent ones after a majority has responded."""
 FIRST_PAUSE_S = 0.05
 LAST_PAUSE_S = 0.5
 SILENCE_S = 1.0
-"""After this time without a majority the node logs what it waits for."""
+"""After this time the node logs what it waits for."""
 REPEAT_S = 60.0
+IF_SILENT = (
+    "start them with the same --initial-cluster, because one of them may have the cluster's data; if this is the first start of the "
+    "cluster, --initial-cluster-state new or --form-with-majority forms it without them"
+)
+IF_OTHER_DATA = (
+    "to keep its data, run `raftkv snapshot restore` for this member too, with the same file and --initial-cluster; to begin without "
+    "it, stop that member and move its data directory away"
+)
 
 
 class ReportedCluster(NamedTuple):
@@ -131,53 +136,76 @@ class _ClusterSurvey:
         self._tls = tls
         self._token = config.initial_cluster_token
         self._own_urls = config.members[config.name]
-        self._silent = {name: urls for name, urls in config.members.items() if name != config.name}
-        """Members that have not responded yet."""
-        self._majority = len(config.members) // 2 + 1
-        self._size = len(config.members)
+        self._others = {name: urls for name, urls in config.members.items() if name != config.name}
+        self._accepts_majority = config.initial_cluster_state == "new" or config.form_with_majority
+        self._was_member = config.initial_cluster_state == "auto" and was_member(config)
+        self._reported: dict[str, ReportedCluster] = {}
         self._reasons: dict[str, str] = {}
+        """Why a member does not count."""
 
     async def run(self) -> ReportedCluster | None:
         now = asyncio.get_running_loop().time
-        pause, next_warning_at, majority_since = FIRST_PAUSE_S, now() + SILENCE_S, None
+        pause, next_warning_at, changed_at = FIRST_PAUSE_S, now() + SILENCE_S, now()
+        answers: dict[str, Answer] = {}
         while True:
-            for reported in await asyncio.gather(*(self._request_view(name) for name in self._silent)):
-                if reported is not None and not self._expects_first_start(reported):
-                    return reported
-            if not self._silent:
-                return None
-            if self._size - len(self._silent) >= self._majority:
-                majority_since = majority_since or now()
-                if now() - majority_since >= RESPONSE_TIMEOUT_S:
-                    return None
-            elif now() >= next_warning_at:
-                log.warning("waiting for a majority of --initial-cluster before the first start", silent=self._reasons)
+            before, responses = answers, await asyncio.gather(*map(self._request, self._others))
+            answers = {name: each for name, each in zip(self._others, responses, strict=True) if each is not None}
+            if answers.keys() != before.keys():
+                pause, next_warning_at, changed_at = FIRST_PAUSE_S, now() + SILENCE_S, now()
+            decision = decide(
+                WithoutData(
+                    size=len(self._others) + 1,
+                    answers=answers,
+                    accepts_majority=self._accepts_majority,
+                    was_member=self._was_member,
+                    unchanged_s=now() - changed_at,
+                )
+            )
+            if decision.action is not Action.WAIT:
+                return self._reported[decision.member] if decision.action is Action.JOIN else None
+            if now() >= next_warning_at:
+                self._warn(decision)
                 next_warning_at = now() + REPEAT_S
             await asyncio.sleep(pause)
             pause = min(pause * 1.5, LAST_PAUSE_S)
 
-    async def _request_view(self, name: str) -> ReportedCluster | None:
-        """Returns the response of a member, or None if there is none yet."""
-        for url in self._silent[name]:
+    async def _request(self, name: str) -> Answer | None:
+        for url in self._others[name]:
             try:
                 async with asyncio.timeout(RESPONSE_TIMEOUT_S):
                     hello, members = await fetch_members(url, self._tls)
             except (OSError, ValueError, EOFError, DecodeError, PeerError) as error:  # TimeoutError is an OSError
                 self._reasons[name] = f"{url}: {str(error) or 'no response'}"
-            else:
-                reported = ReportedCluster(hello.cluster_id, members, hello.token_hash)
-                if reported.has_other_token(self._token, self._identity.cluster_id):  # it is no part of this node's majority
-                    self._reasons[name] = f"{url}: it has another --initial-cluster-token"
-                else:
-                    del self._silent[name]
-                    self._reasons.pop(name, None)
-                return reported
+                continue
+            started = any(member.clientURLs for member in members)
+            if hello.source == self._identity.node_id and not started:
+                self._reasons[name] = f"{url}: it leads to this node"
+                continue
+            self._reported[name] = reported = ReportedCluster(hello.cluster_id, members, hello.token_hash)
+            self._reasons.pop(name, None)
+            if not (same := hello.cluster_id == self._identity.cluster_id):
+                has_other_token = reported.has_other_token(self._token, self._identity.cluster_id)
+                self._reasons[name] = f"{url}: it has another --initial-cluster{'-token' if has_other_token else ''}"
+            return Answer(
+                hello.source,
+                same_cluster=same,
+                has_data=bool(hello.directory_ids),
+                started=started,
+                expects=self._expects_first_start(members),
+            )
         return None
 
-    def _expects_first_start(self, reported: ReportedCluster) -> bool:
-        if not any(member.clientURLs for member in reported.members):
-            return True
-        if reported.cluster_id != self._identity.cluster_id:
-            return False
-        own = find_by_peer_urls(self._own_urls, reported.members)
+    def _expects_first_start(self, members: Iterable[Member]) -> bool:
+        own = find_by_peer_urls(self._own_urls, members)
         return own is not None and not own.clientURLs and self._identity.node_id == own.ID
+
+    def _warn(self, decision: Decision) -> None:
+        waiting = "waiting for the members of --initial-cluster before the first start"
+        if decision.member:
+            log.warning(waiting, member=decision.member, reason=decision.reason, remedy=IF_OTHER_DATA)
+        elif self._was_member:
+            log.warning(waiting, silent=self._reasons, remedy="start them: this node has been a member, so the cluster exists")
+        elif not self._accepts_majority:
+            log.warning(waiting, silent=self._reasons, remedy=IF_SILENT)
+        elif 2 * len(self._reasons) > len(self._others):
+            log.warning("waiting for a majority of --initial-cluster before the first start", silent=self._reasons)

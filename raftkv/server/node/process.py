@@ -28,6 +28,7 @@ from raftkv.server.node.client_server import ClientServer, listening_on
 from raftkv.server.node.component_settings import raft_config
 from raftkv.server.node.identity import load_or_create_identity, warn_about_peer_urls
 from raftkv.server.node.node import Node
+from raftkv.server.node.removal import record_instance, set_data_aside
 from raftkv.server.node.signals import handle_signals
 from raftkv.server.replica.auto_compaction import PeriodicCompactor, RevisionCompactor, run_auto_compaction
 from raftkv.server.replica.components import load_components
@@ -67,7 +68,16 @@ def run(config: ServerConfig) -> None:
     # Since Python 3.12, cancelling a coroutine that mypyc has compiled warns. With PYTHONWARNINGS=error it would fail instead.
     warnings.filterwarnings("ignore", r"the \(type, exc, tb\) signature of throw", DeprecationWarning)
     logs = configure_logs(config.log_level, config.log_format, parse_words(config.log_outputs) or ("stderr",))
-    uvloop.run(_Process(with_reachable_urls(config), logs).run())
+    config = with_reachable_urls(config)
+    try:
+        uvloop.run(_Process(config, logs).run())
+    except RemovedMemberError as removal:
+        if not set_data_aside(config, removal):
+            raise
+    else:
+        return
+    gc.unfreeze()  # the state of the removed member is garbage now
+    uvloop.run(_Process(config, logs).run())
 
 
 class _Process:
@@ -181,6 +191,8 @@ def background_tasks(node: Node, config: ServerConfig) -> Iterator[Coroutine[Any
     yield node.probes.run()
     yield publish(replica, config.name, [str(url) for url in config.client_urls])
     yield limit_recorded_responses(replica)
+    if config.instance_id:
+        yield record_instance(replica, config)
     check = CorruptionChecker(replica)
     if config.experimental_initial_corrupt_check:
         yield check.initial_check()

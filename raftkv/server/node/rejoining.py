@@ -25,6 +25,9 @@ from raftkv.setting_text import clean_text
 log = structlog.get_logger(__name__)
 
 PAUSE_S = 1.0
+REMEDY = (
+    "start the members that are down; remove one that is lost for good with `raftkv member list` and `raftkv member remove ID`"
+)
 
 
 class MembershipClient(Protocol):
@@ -54,7 +57,7 @@ async def replace_member(client: MembershipClient, urls: Sequence[str]) -> None:
     while True:
         try:
             own = find_by_peer_urls(urls, (await client.members()).members)
-            if own is not None and not own.clientURLs:
+            if own is not None and not (own.clientURLs or own.name):  # a first member has its name before it runs
                 return
             if own is None:
                 log.warning("adding this node to the cluster", peer_urls=urls)
@@ -73,7 +76,7 @@ async def replace_member(client: MembershipClient, urls: Sequence[str]) -> None:
         except RaftKVError as error:
             if str(error) not in reasons:
                 reasons.add(str(error))
-                log.warning("cannot join the cluster yet", reason=str(error))
+                log.warning("cannot join the cluster yet", reason=str(error), remedy=REMEDY)
         await asyncio.sleep(PAUSE_S)
 
 

@@ -1,0 +1,65 @@
+"""What a member that was removed does with its data directory (--instance-id).
+
+A supervisor restarts such a node at once, and that must not undo the removal. So the directory records the id with which the node
+last was a member, and only a node with another id joins again.
+"""
+
+import asyncio
+import os
+from pathlib import Path
+
+import structlog
+
+from raftkv.config import ServerConfig
+from raftkv.errors import RemovedMemberError, StorageError
+from raftkv.membership import Action, WithData, decide
+from raftkv.server.replica.replica import Replica
+
+log = structlog.get_logger(__name__)
+
+INSTANCE = "instance"
+"""The file with the id."""
+POLL_S = 0.1
+
+
+async def record_instance(replica: Replica, config: ServerConfig) -> None:
+    """Waits for a leader first, because the member may have been removed while it was down."""
+    while not replica.leader:  # noqa: ASYNC110 (once for each start)
+        await asyncio.sleep(POLL_S)
+    try:
+        await asyncio.to_thread(_write, config.directory / INSTANCE, config.instance_id)
+    except OSError as error:
+        log.warning("cannot record --instance-id: if this member is removed, it joins again", reason=str(error))
+
+
+def _write(path: Path, text: str) -> None:
+    fresh = path.with_suffix(".new")
+    with fresh.open("w") as file:
+        file.write(text)
+        file.flush()
+        os.fsync(file.fileno())
+    fresh.replace(path)
+
+
+def set_data_aside(config: ServerConfig, removal: RemovedMemberError) -> bool:
+    """Returns whether the node is to start again, without data. The database is closed. Raises StorageError."""
+    if not config.instance_id or config.initial_cluster_state != "auto":
+        return False
+    directory = config.directory.resolve()
+    record = directory / INSTANCE
+    try:
+        anew = not record.exists() or record.read_bytes() != config.instance_id.encode()
+        decision = decide(WithData(own=config.name, listed=config.members.keys(), removed=True, started_anew=anew))
+        if decision.action is not Action.SET_ASIDE:
+            return False
+        kept = directory.rename(f"{directory}.removed-{os.urandom(4).hex()}")
+    except OSError as error:
+        raise StorageError(f"{removal}; cannot rename {directory}: {error.strerror}") from error
+    log.warning("data set aside, joining as a new member", reason=decision.reason, kept_in=str(kept))
+    return True
+
+
+def was_member(config: ServerConfig) -> bool:
+    """Whether this node or its keeper (raftkv.embed.keeper) has set data aside."""
+    directory = config.directory.resolve()
+    return any(each.name.startswith(f"{directory.name}.removed-") for each in directory.parent.glob("*.removed-*"))
