@@ -101,12 +101,21 @@ TORCH_VENV ?= .venv-torch
 test-torch: $(TORCH_VENV)/.done  ## torch's own clients, agents and process groups, in an environment of their own: torch is large
 	$(TORCH_VENV)/bin/python -m pytest tests/torch -n 2 --dist loadfile --no-loadscope-reorder
 
-test-torchft: $(TORCH_VENV)/.done  ## torchft's own client and Manager
-	$(TORCH_VENV)/bin/python -m pip install --quiet --disable-pip-version-check torchft==0.2.0 opentelemetry-exporter-otlp-proto-http==1.45.2
+FRAMEWORKS = accelerate==1.16.0 jax==0.10.2 jaxlib==0.10.2 lightning==2.6.6 opentelemetry-exporter-otlp-proto-http==1.45.2 peft==0.22.0 \
+  submitit==1.5.4 torchdata==0.11.0 torchft==0.2.0 transformers==5.27.1 trl==1.20.0
+$(TORCH_VENV)/.frameworks: $(TORCH_VENV)/.done
+	$(TORCH_VENV)/bin/python -m pip install --quiet --disable-pip-version-check --no-compile $(FRAMEWORKS)
+	touch $@
+
+# The frameworks annotate their values too loosely for these checks. `make types` makes them, on raftkv's own types.
+LOOSE = arg-type assignment method-assign no-any-return no-untyped-call operator override return-value type-arg union-attr unused-ignore
+types-frameworks: $(TORCH_VENV)/.frameworks  ## every attribute, function and argument that the integrations use exists in the frameworks
+	$(TORCH_VENV)/bin/python -m mypy --cache-dir .mypy_cache/frameworks $(addprefix --disable-error-code ,$(LOOSE)) raftkv/torch raftkv/jax
+
+test-torchft: $(TORCH_VENV)/.frameworks  ## torchft's own client and Manager
 	$(TORCH_VENV)/bin/python -m pytest tests/torchft -n 2 --dist loadfile
 
-test-frameworks: $(TORCH_VENV)/.done  ## Hugging Face's Trainer, Lightning and torch.distributed.checkpoint through a job's faults; as root with Debian's slurmctld and slurmd, also the Slurm script
-	$(TORCH_VENV)/bin/python -m pip install --quiet --disable-pip-version-check --no-compile transformers==5.27.1 accelerate==1.16.0 lightning==2.6.6 submitit==1.5.4
+test-frameworks: $(TORCH_VENV)/.frameworks  ## Hugging Face's Trainer, Lightning and torch.distributed.checkpoint through a job's faults; as root with Debian's slurmctld and slurmd, also the Slurm script
 	$(TORCH_VENV)/bin/python -m pytest -o faulthandler_timeout=0 tests/frameworks tests/torch/test_accelerate.py tests/torch/test_submitit.py
 
 OLDEST_TORCH ?= .venv-oldest-torch
@@ -144,14 +153,8 @@ test-kubernetes: $(VENV)/.dev  ## a control plane of Kubernetes with its data in
 manifests:  ## deploy/kubernetes from the Helm chart; needs helm
 	deploy/helm/render deploy/kubernetes
 
-JAX_VENV ?= .venv-jax
-test-jax: $(JAX_VENV)/.done  ## processes of JAX that find each other through the cluster, in an environment of their own: jax is large
-	$(JAX_VENV)/bin/pytest tests/jax
-
-$(JAX_VENV)/.done: pyproject.toml
-	$(PYTHON) -m venv $(JAX_VENV)
-	$(JAX_VENV)/bin/python -m pip install --quiet --disable-pip-version-check -e ".[dev,jax]" jax==0.10.2 jaxlib==0.10.2
-	touch $@
+test-jax: $(TORCH_VENV)/.frameworks  ## processes of JAX that find each other through the cluster
+	$(TORCH_VENV)/bin/python -m pytest tests/jax
 
 # torch looks up the name of each address that it connects to, so a slow name server would decide the figures.
 bench-torch: TORCH_BENCH = RES_OPTIONS=attempts:0 PYTHONPATH=$(CURDIR)/.native $(TORCH_VENV)/bin/python -m

@@ -52,11 +52,11 @@ class GroupStore(dist.TCPStore):
         self.check([key])
 
     def append(self, key: str, value: Any) -> None:
-        super().append(key, value)
+        super().append(key, value)  # type: ignore[misc, unused-ignore]  # torch's stubs lack it
         self.check([key])
 
     def multi_set(self, keys: list[str], values: list[Any]) -> None:
-        super().multi_set(keys, values)
+        super().multi_set(keys, values)  # type: ignore[misc, unused-ignore]
         self.check(keys[:1])
 
     def queue_push(self, key: str, value: Any) -> None:

@@ -174,7 +174,7 @@ class Store(dist.Store):
 
     def _within(self, work: Callable[[], Coroutine[Any, Any, R]], timeout: timedelta | None, keys: Sequence[str]) -> R:
         # The base class holds the timeout, because PrefixStore.set_timeout changes it there without calling a method of this class.
-        limit = timeout if timeout is not None else self.timeout
+        limit = timeout if timeout is not None else self.timeout  # type: ignore[attr-defined, unused-ignore]  # torch's stubs lack it
 
         async def within() -> R:
             async with asyncio.timeout(limit.total_seconds()):

@@ -25,6 +25,13 @@ ACCEPTED = {
     "raftkv.recipes.held.Held: takes undo",
     "raftkv.recipes.held.Held: takes undo at 3",
 }
+CHANGED_HOOKS = {
+    "raftkv.torch.lightning.RaftkvCallback.on_train_start",  # inherited now, from a class that griffe does not see
+    "raftkv.torch.lightning.RaftkvCallback.on_train_epoch_end",  # was an alias of another method
+    "raftkv.torch.transformers.RaftkvCallback.on_evaluate",  # the same
+    "raftkv.torch.transformers.RaftkvCallback.on_step_end",  # its unused `_args` has the name of the base class now
+}
+"""Since d2c8063. tests/frameworks/test_released.py trains with a subclass that calls each through `super()`."""
 
 
 @cache
@@ -69,7 +76,7 @@ def test_the_integrations_remain(release, package, tmp_path):
         return module
 
     changes = griffe.find_breaking_changes(load(release, tmp_path / "old"), load(ROOT, tmp_path / "new"))
-    changes = [change for change in changes if not change.obj.name.startswith("on_")]  # hooks, which the base classes have, too
+    changes = [change for change in changes if change.obj.path not in CHANGED_HOOKS]
     assert [change.explain() for change in changes if change.kind is not griffe.BreakageKind.ATTRIBUTE_CHANGED_VALUE] == []
 
 
