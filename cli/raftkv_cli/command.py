@@ -14,7 +14,7 @@ import click
 from raftkv_cli.global_options import GlobalOption, global_options, output_format
 from raftkv_cli.parameter_types import is_unicode
 
-SYNONYMS = {"set": "put", "rm": "del", "delete": "del", "ls": "get --prefix --keys-only", "list": "get --prefix --keys-only"}
+SYNONYMS = {"set": "put", "rm": "del", "delete": "del", "list": "ls"}
 """Commands of etcd's first API and of other stores, and what to use instead."""
 _SHORT_OPTION = re.compile("-[a-zA-Z]")
 BOOLEANS = {"true": True, "1": True, "t": True, "false": False, "0": False, "f": False}

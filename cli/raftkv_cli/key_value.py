@@ -9,7 +9,7 @@ from raftkv.pb import rpc
 from raftkv_cli.cli_context import CliContext, with_cli_context
 from raftkv_cli.command import Command
 from raftkv_cli.files import MAX_VALUE_BYTES, too_long
-from raftkv_cli.parameter_types import BYTES, DURATION, LEASE, REVISION
+from raftkv_cli.parameter_types import BYTES, DURATION, LEASE, REVISION, WholeDuration
 from raftkv_cli.request_arguments import ORDERS, SORT_TARGETS, RangeArguments, delete_arguments, put_arguments, range_arguments
 
 if TYPE_CHECKING:
@@ -97,25 +97,38 @@ def get(
     raftkv put /jobs/7/state running
     raftkv put /jobs/7/spec < spec.yaml
     raftkv put /jobs/7/owner worker-3 --lease 694d5765fc71500b
+    raftkv put /maintenance on --ttl 10m
     raftkv put -- /jobs/7/offset -1
     """,
 )
 @click.argument("key", type=BYTES)
 @click.argument("value", type=BYTES, required=False)
 @click.option("--lease", type=LEASE, default="0", help="Lease to attach the key to (hexadecimal).")
+@click.option("--ttl", type=WholeDuration("s", min=1), help="Delete the key after this time, by a new lease: 90 or 1m30s.")
 @click.option("--prev-kv", is_flag=True, help="Print the previous key-value pair.")
 @click.option("--ignore-value", is_flag=True, help="Keep the current value of the key.")
 @click.option("--ignore-lease", is_flag=True, help="Keep the current lease of the key.")
 @with_cli_context
-def put(cli: CliContext, /, *, value: bytes | None, ignore_value: bool, **rest: Any) -> None:
+def put(cli: CliContext, /, *, value: bytes | None, ignore_value: bool, ttl: int | None, **rest: Any) -> None:
     """Write a key.
 
     Without VALUE the value is read from standard input. If VALUE starts with '-', write '--' before KEY.
     """
+    if ttl and (rest["lease"] or rest["ignore_lease"]):
+        raise click.UsageError("--ttl grants a new lease, so it cannot be combined with --lease and --ignore-lease")
     if value is None and not ignore_value:
         value = _value_from_stdin()
     arguments = put_arguments(value=value, ignore_value=ignore_value, **rest)
-    cli.show(cli.call(lambda client: client.put(**arguments)))
+
+    async def request(client: "Client") -> rpc.PutResponse:
+        if ttl:
+            granted = await client.lease_grant(ttl)
+            arguments["lease"] = granted.ID
+            if ttl != granted.TTL:
+                click.echo(f"the TTL is {granted.TTL}s, the shortest that this cluster grants", err=True)
+        return await client.put(**arguments)
+
+    cli.show(cli.call(request))
 
 
 @click.command(

@@ -73,6 +73,8 @@ def _request(name: str, arguments: dict[str, Any]) -> rpc.RequestOp:
                 raise click.UsageError(f"--{flag} is not supported in a transaction")
         arguments.pop("print_value_only")
         return Get(**range_arguments(**arguments))
+    if arguments.pop("ttl", None):
+        raise click.UsageError("--ttl is not supported in a transaction: grant a lease before, and use --lease")
     return Put(**put_arguments(**arguments)) if name == "put" else Delete(**delete_arguments(**arguments))
 
 
