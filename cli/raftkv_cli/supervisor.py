@@ -7,6 +7,7 @@ The supervisor is a fork of raftkv. It adopts the program's orphans, and exits w
     event                               the processes of the program
     a signal to raftkv                  get it; if the program ends after a stop signal, the rest have the grace period
     the lock is lost                    get SIGTERM, and SIGKILL after the grace period
+    raftkv is paused beyond the TTL     the same, by the supervisor's own clock
     raftkv is killed                    the same; the supervisor keeps the lease alive meanwhile, and then revokes it
     the supervisor is killed            get SIGKILL from raftkv
     the program exits by itself         are waited for, except daemons (other sessions), such as ssh's ControlPersist
@@ -16,6 +17,8 @@ have a group each.
 """
 
 import asyncio
+import ctypes
+import mmap
 import os
 import signal
 import socket
@@ -26,16 +29,21 @@ from typing import NamedTuple, NoReturn
 
 import click
 
+from raftkv.clock import BootClock
 from raftkv_cli import process_tree
 from raftkv_cli.main import KILLED_BY
 from raftkv_cli.program_command import start_program
 from raftkv_cli.signals import FORWARDED_SIGNALS, STOP_SIGNALS, SignalQueue
 
 TERMINATE = 0
-"""The message for a lost lock. All other messages are the number of a signal."""
+"""The message for the end of the hold. All other messages are the number of a signal."""
 POLL_S = 0.25
 """No event reports that a process has become a daemon."""
 REPORT_AFTER_S = 1.0
+OVERDUE_S = 2 * POLL_S
+"""The supervisor acts this long after the deadline, because it learns of a renewal up to POLL_S late."""
+KILL_S = 1.0
+"""The time after the grace period within which all processes have been killed."""
 
 KeepLock = Callable[[], AbstractAsyncContextManager[object]]
 """Keeps the lock during a block and releases it at the end, in a process that has not acquired it."""
@@ -49,10 +57,37 @@ class Program(NamedTuple):
     grace_s: float
 
 
+class _Deadline:
+    """The time at which the lock is lost unless it is renewed, in memory that raftkv shares with the supervisor."""
+
+    def __init__(self, remaining: Callable[[], float]) -> None:
+        self._remaining = remaining
+        self._clock = BootClock()
+        self._at = ctypes.c_double.from_buffer(mmap.mmap(-1, ctypes.sizeof(ctypes.c_double)))
+        self._timer: asyncio.TimerHandle
+
+    @property
+    def passed_s(self) -> float:
+        """Negative before the deadline."""
+        return self._clock.now() - self._at.value
+
+    def start_updates(self) -> None:
+        now = self._clock.now()  # read first, so that a pause between the two readings makes the deadline earlier
+        if remaining := self._remaining():
+            self._at.value = now + remaining
+        self._timer = asyncio.get_running_loop().call_later(POLL_S, self.start_updates)
+
+    def stop_updates(self) -> None:
+        self._timer.cancel()
+
+
 class SupervisedProgram:
     """raftkv's side: starts the supervisor, and sends it messages."""
 
-    def __init__(self, program: Program, keep_lock: KeepLock) -> None:
+    def __init__(self, program: Program, keep_lock: KeepLock, remaining: Callable[[], float]) -> None:
+        """`remaining` returns the seconds for which the lock is held at least."""
+        self._deadline = _Deadline(remaining)
+        self._deadline.start_updates()
         self._unrelated = {process.pid for process in process_tree.descendants()}
         """Children from before an `exec raftkv`, such as the `tee` of `> >(tee log)`."""
         process_tree.adopt_orphans()
@@ -61,7 +96,7 @@ class SupervisedProgram:
             self._pid = os.fork()
             if self._pid == 0:
                 self._socket.close()
-                _supervise(program, theirs, keep_lock)
+                _supervise(program, theirs, keep_lock, self._deadline)
         self._socket.setblocking(False)
 
     def send(self, message: int) -> None:
@@ -73,6 +108,7 @@ class SupervisedProgram:
         """Returns the program's exit code when none of its processes is left."""
         with self._socket, suppress(ConnectionResetError):
             if code := await asyncio.get_running_loop().sock_recv(self._socket, 1):
+                self._deadline.stop_updates()
                 with suppress(ChildProcessError):  # SIGCHLD is ignored
                     await asyncio.to_thread(os.waitpid, self._pid, 0)
                 return code[0]
@@ -83,14 +119,14 @@ class SupervisedProgram:
         raise click.ClickException("the supervisor of the program has died, so the program was killed")
 
 
-def _supervise(program: Program, parent: socket.socket, keep_lock: KeepLock) -> NoReturn:
+def _supervise(program: Program, parent: socket.socket, keep_lock: KeepLock, deadline: _Deadline) -> NoReturn:
     """The main function of the forked process."""
     try:
         process_tree.set_name(b"lock-supervisor")  # survives `killall -9 raftkv`
         process_tree.adopt_orphans()
         parent.setblocking(False)
         try:
-            code = asyncio.run(_Supervisor(program, parent, keep_lock).run())
+            code = asyncio.run(_Supervisor(program, parent, keep_lock, deadline).run())
         except click.ClickException as error:
             error.show()
             code = error.exit_code
@@ -103,10 +139,12 @@ def _supervise(program: Program, parent: socket.socket, keep_lock: KeepLock) -> 
 
 
 class _Supervisor:
-    def __init__(self, program: Program, parent: socket.socket, keep_lock: KeepLock) -> None:
+    def __init__(self, program: Program, parent: socket.socket, keep_lock: KeepLock, deadline: _Deadline) -> None:
         self._program = program
         self._parent = parent
         self._keep_lock = keep_lock
+        self._deadline = deadline
+        self._overdue = False
         self._at_terminal = _in_foreground()
         self._process: asyncio.subprocess.Process
         self._unsignalled: set[int] | None = None
@@ -134,13 +172,28 @@ class _Supervisor:
             self._process = await start_program(self._program.words, self._program.variables, process_group=group)
             async with asyncio.TaskGroup() as tasks:
                 following, reaping = tasks.create_task(self._follow_parent()), tasks.create_task(self._reap_orphans())
+                enforcing = tasks.create_task(self._enforce_deadline())
                 code = await self._process.wait()
                 reaping.cancel()
                 await self._wait_for_rest(crashed=code < 0)
+                enforcing.cancel()
                 self._all_ended.set()
                 if not self._orphaned:
                     following.cancel()
+        if self._overdue:
+            raise click.ClickException("raftkv has not renewed its lease in time, so the program was terminated")
         return code if code >= 0 else KILLED_BY - code
+
+    async def _enforce_deadline(self) -> None:
+        """Counts the grace period from the deadline, as the cluster does, even if raftkv reports the loss late or never."""
+        while True:
+            await asyncio.sleep(POLL_S)
+            passed_s = self._deadline.passed_s
+            if passed_s > OVERDUE_S and self._killing is None:
+                self._overdue = True
+                self._terminate()
+            if passed_s > max(OVERDUE_S, self._program.grace_s):
+                self._signal_all(signal.SIGKILL)
 
     async def _follow_parent(self) -> None:
         with suppress(ConnectionResetError):
