@@ -205,7 +205,8 @@ class JobHeartbeats:
             return by_section.get(worker.section, 0) / 1000 or inf
         limits = [settings.hang_timeout_ms / 1000] if settings.hang_timeout_ms else []
         if settings.hang_factor and worker.step_s and not worker.paused:
-            limits.append(max(settings.hang_factor * worker.step_s, MIN_HANG_INTERVALS * self.again_ms / 1000))
+            factor = settings.hang_factor_thousandths / 1000 or settings.hang_factor
+            limits.append(max(factor * worker.step_s, MIN_HANG_INTERVALS * self.again_ms / 1000))
         return min(limits, default=inf)
 
     def summary(self, name: str) -> JobSteps:

@@ -14,6 +14,11 @@ def settings_of(request: JoinRequest) -> JobSettings:
     return settings
 
 
+def sizes_of(settings: JobSettings) -> range:
+    """The sizes of worlds that these settings admit."""
+    return range(settings.min_nodes, settings.max_nodes + 1, settings.node_multiple or 1)
+
+
 def is_vacant(job: Job, request: JoinRequest) -> bool:
     """Whether no other node runs the job, so that it takes the settings and the program of this one."""
     return (job.paused and not request.keep_paused) or len(job.members) == (request.node in job.members)
@@ -27,6 +32,7 @@ def check_settings(job: Job, node: str, settings: JobSettings) -> None:
     if job.has_all_settings:
         kept.setdefault("node_multiple", 0)
         given.setdefault("node_multiple", 0)
+        given.setdefault("hang_factor_thousandths", 0)
     differing = [f"{name} is {value}, not {given[name]}" for name, value in kept.items() if value != given[name]]
     if differing:
         raise InvalidArgumentError(

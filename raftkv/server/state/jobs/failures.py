@@ -50,7 +50,7 @@ def count_node(job: Job, node: str) -> str:
 def is_dispensable(job: Job, node: str) -> bool:
     """Whether a node has joined a running job, no step is known since, and min_nodes remain without it."""
     member, proven = job.members.get(node), max(job.proven_token, job.goodput.started_token)
-    return member is not None and member.since > proven and len(job.members) > job.settings.min_nodes
+    return member is not None and member.since > proven and len(job.members) > job.min_nodes
 
 
 def failed_at_start(job: Job, cause: Cause) -> bool:
@@ -61,7 +61,7 @@ def failed_at_start(job: Job, cause: Cause) -> bool:
 def advice(job: Job) -> str:
     """For a job that the failure of a node is about to end: how it could have gone on. Empty if it could not."""
     settings = job.settings
-    if job.rules < 2 or settings.max_node_failures or len(job.members) <= settings.min_nodes:
+    if job.rules < 2 or settings.max_node_failures or len(job.members) <= job.min_nodes:
         return ""
     return (
         f"job {job.name} has more nodes than it needs. If one of them keeps failing, set max_node_failures to at most the number"

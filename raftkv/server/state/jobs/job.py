@@ -39,14 +39,15 @@ from raftkv.pb.rendezvous import (
 )
 from raftkv.server.state.jobs.offers import Handover
 from raftkv.server.state.jobs.ranks import NO_LAST_WORLD, EligibleNode, LastWorld, Path
-from raftkv.server.state.jobs.rules import LAST_LEGACY_SETTING, VERSION
+from raftkv.server.state.jobs.rules import LAST_LEGACY_SETTING, SETTING_SINCE, VERSION
 
 Json = dict[str, Any]
 
 _SETTINGS = [each.name for each in JobSettings.DESCRIPTOR.fields if each.name != "rank_order"]
 _LEGACY_SETTINGS = [name for name in _SETTINGS if JobSettings.DESCRIPTOR.fields_by_name[name].number <= LAST_LEGACY_SETTING]
 _NEWER_FIELDS = (
-    "has_all_settings", "program", "warning", "paused", "pausing", "planned_stop", "stoppable", "stop_timer", "grow_timer", "hangs", "proven_token"
+    "has_all_settings", "program", "warning", "paused", "pausing", "planned_stop", "stoppable", "stop_timer", "grow_timer", "hangs", "proven_token",
+    "sizes",
 )  # fmt: skip
 """Of the head row, which has them unless they are empty. Under the legacy rules they always are."""
 
@@ -256,6 +257,8 @@ class Job:
         """The version that the cluster follows (raftkv.server.state.jobs.rules)."""
         self.has_all_settings = False
         """False if it began under the legacy rules, which drop the newer settings."""
+        self.sizes: list[int] = []
+        """The numbers of nodes that the workers can train with and the settings admit, ascending; empty: any."""
         self.program = ""
         self.warning = ""
         self.phase: Phase = GATHERING
@@ -360,8 +363,20 @@ class Job:
     def world_size(self) -> int:
         return len(self.world.nodes) if self.world is not None and self.phase == FORMED else 0
 
+    @property
+    def min_nodes(self) -> int:
+        """The size of the smallest world."""
+        return self.sizes[0] if self.sizes else self.settings.min_nodes
+
+    @property
+    def max_nodes(self) -> int:
+        """The size of the largest world."""
+        return self.sizes[-1] if self.sizes else self.settings.max_nodes
+
     def size_with(self, nodes: int) -> int:
         """The size of the largest world that this many nodes can form."""
+        if self.sizes:
+            return max([size for size in self.sizes if size <= nodes], default=0)
         settings = self.settings
         return min(settings.max_nodes, nodes - nodes % (settings.node_multiple or 1))
 
@@ -483,8 +498,9 @@ def settings_row(settings: JobSettings, names: Sequence[str] = _SETTINGS) -> Jso
     """Encodes the settings for the head row."""
     row: Json = {name: getattr(settings, name) for name in names}
     row["rank_order"] = RankOrder.Name(settings.rank_order)
-    if not settings.node_multiple:
-        row.pop("node_multiple", None)  # earlier versions cannot read it
+    for name in SETTING_SINCE:
+        if not getattr(settings, name):
+            row.pop(name, None)  # earlier versions cannot read it
     return row
 
 

@@ -50,6 +50,9 @@ class Joins:
         if job.phase == CLOSED:
             return
         if takes_over:
+            resized = admission.sizes_of(admission.settings_of(request)) != admission.sizes_of(job.settings)
+            if resized or request.program != job.program:
+                job.sizes = []
             job.settings, job.has_all_settings = admission.settings_of(request), True
             job.program, job.warning = request.program, ""
             self._machine.write(job)

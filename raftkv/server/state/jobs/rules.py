@@ -4,6 +4,8 @@
     1   d2c8063: pauses, history, machines, shards by worker, the settings from 14 to 19
     2   reopening, node_multiple, reasons of stops that name a missing checkpoint, advice when a node fails a job,
         checkpoints from another cluster, handovers, `stopping` in the status
+    3   the sizes that workers can train with, a pause when the last node is preempted, reopening after a success,
+        fractions of hang_factor
 
 All members must apply an entry alike, also during an upgrade. So a cluster follows a version only when its leader has seen that all
 members know it, and has written that to the log (JobRules). Until then
@@ -16,9 +18,9 @@ tests/server/state/jobs/test_legacy_rules.py compares the results with those of 
 
 from google.protobuf.message import Message
 
-from raftkv.pb.rendezvous import AnnounceRequest, JoinRequest
+from raftkv.pb.rendezvous import AnnounceRequest, JoinRequest, LeaveRequest, ReopenRequest
 
-VERSION = 2
+VERSION = 3
 MAX_JOBS = 10_000
 """Including closed ones. The limit of the legacy rules, and the default."""
 CHANGE_SINCE = {"discard": 1, "reopen": 2, "hand_over": 2}
@@ -32,17 +34,28 @@ _LAST_LEGACY_FIELD = {
     "Hang": 5,
 }
 LAST_LEGACY_SETTING = 13
+SETTING_SINCE = {"node_multiple": 2, "hang_factor_thousandths": 3}
+"""The first version with each setting that version 1 does not have."""
 
 
 def clear_newer_fields(message: Message, version: int = 0) -> None:
     """Leaves what a member reads that has only this version of the rules."""
-    if version < 2 and isinstance(message, JoinRequest):
-        for settings in (message.settings, message.more_settings):
-            if settings.node_multiple:
-                settings.node_multiple = 0
+    if isinstance(message, JoinRequest):
+        _clear_newer_settings(message, version)
+    if version < 3 and isinstance(message, LeaveRequest):
+        message.preempted = False
+    if version < 3 and isinstance(message, ReopenRequest):
+        message.succeeded = False
     if version < 2 and isinstance(message, AnnounceRequest):
         message.ClearField("earlier")
     if version < 1 and (last := _LAST_LEGACY_FIELD.get(message.DESCRIPTOR.name)) is not None:
         for field, _ in message.ListFields():
             if field.number > last:
                 message.ClearField(field.name)
+
+
+def _clear_newer_settings(request: JoinRequest, version: int) -> None:
+    for settings in (request.settings, request.more_settings):
+        for name, since in SETTING_SINCE.items():
+            if version < since and getattr(settings, name):
+                setattr(settings, name, 0)

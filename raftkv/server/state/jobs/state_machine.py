@@ -186,7 +186,7 @@ class JobStateMachine:
 
     def _touch(self, job: Job, node: str) -> None:
         self.affected[job.name, node] = None
-        if job.phase == FORMED and len(job.ready) <= (job.settings.node_multiple or 1):
+        if job.phase == FORMED and len(job.ready) <= (job.max_nodes if job.sizes else job.settings.node_multiple or 1):
             self.moved[job.name] = job  # all agents watch whether nodes are waiting
 
     # --- rounds ----------------------------------------------------------------------------------------------------
@@ -202,16 +202,33 @@ class JobStateMachine:
         self._round_timers.disarm(job)
         self.begin(job)
 
+    def pause(self, job: Job) -> None:
+        """Pauses an open round that has no nodes."""
+        job.paused = True
+        self._round_timers.disarm(job)
+        self.write(job)
+
+    def limit_sizes(self, job: Job, sizes: list[int]) -> None:
+        """Sets `Job.sizes`. A world of another size ends without a failure."""
+        if sizes == job.sizes:
+            return
+        job.sizes = sizes
+        self.write(job)
+        if job.phase == GATHERING:
+            self.consider(job)
+        elif sizes and job.world_size not in sizes:
+            self.open_round(job, f"the workers cannot train with {job.world_size} nodes", None)
+
     def consider(self, job: Job) -> None:
         """Forms the open round if it is complete; otherwise starts or stops its last call."""
         if self.handovers.holds_round(job) or job.paused:
             return
-        count, settings = len(job.ready), job.settings
-        if count < settings.min_nodes:
+        count = len(job.ready)
+        if count < job.min_nodes:
             if job.last_call:
                 self._round_timers.disarm_last_call(job)
                 self._save(job)
-        elif not job.awaited and (count >= settings.max_nodes or job.returned):
+        elif not job.awaited and (count >= job.max_nodes or job.returned):
             self.form(job)
         elif not job.last_call:
             self._round_timers.arm_last_call(job)
@@ -243,7 +260,7 @@ class JobStateMachine:
         for node in world.nodes:
             member = job.ready.pop(node)
             job.returned -= member.survivor
-        if job.returned and job.settings.node_multiple:
+        if job.returned and (job.settings.node_multiple or job.sizes):
             self._make_spares(job)
         self._clear(job)
         self._round_timers.disarm(job)
@@ -275,7 +292,7 @@ class JobStateMachine:
             self.exclude_failing(job, name, cause.node)
         else:
             return True
-        return job.phase == GATHERING and len(job.ready) >= job.settings.min_nodes
+        return job.phase == GATHERING and len(job.ready) >= job.min_nodes
 
     def _dismiss(self, job: Job, node: str, why: str) -> None:
         """Excludes a newcomer that has failed. That counts for its machine, and for no limit of the job."""
@@ -353,7 +370,7 @@ class JobStateMachine:
         job.phase, job.paused, job.planned_stop = GATHERING, True, False
         job.outcome, job.closed_at, job.cause, job.warning = Outcome.UNDECIDED, 0, None, ""
         job.restarts = job.idle_rounds = job.hangs = job.deaths = 0
-        job.failures = {}
+        job.failures, job.sizes = {}, []
         job.reason = f"{job.reason}; reopened" if job.reason else "reopened"
         self.write(job)
 

@@ -74,6 +74,8 @@ def fill_job_status(status: Standing, job: Job) -> None:
         )
         if job.rules >= 2:  # responses are recorded for retries, so they are part of the state
             status.preemption.stopping = job.stopping
+    if job.sizes:
+        status.sizes.extend(job.sizes)
     if job.hang is not None:
         status.hang.CopyFrom(job.hang)
     if not job.legacy:

@@ -61,7 +61,7 @@ from raftkv.server.state.jobs.reader import read_jobs
 from raftkv.server.state.jobs.state_machine import JobStateMachine
 from raftkv.server.state.jobs.status import fill_job_status, fill_node_status
 from raftkv.server.state.jobs.timers import Timer, Timers
-from raftkv.server.state.jobs.validation import check_change
+from raftkv.server.state.jobs.validation import MAX_SIZES, check_change
 from raftkv.server.state.jobs.writer import RULES, JobWriter, in_slices
 from raftkv.server.state.lease import Lessor
 from raftkv.server.state.mvcc import Event, MvccStore, SlicedWork
@@ -309,7 +309,7 @@ class JobStore:
             )
         else:
             seconds = job.settings.gather_timeout_ms / 1000
-            there, needed = len(job.ready), job.settings.min_nodes
+            there, needed = len(job.ready), job.min_nodes
             self._machine.close(job, Outcome.FAILED, f"{there} of at least {needed} nodes were there within {seconds:g} s")
 
     def _flush(self) -> Sequence[Event]:
@@ -368,7 +368,10 @@ class JobStore:
         job = self._jobs.get(request.job)
         member = None if job is None else job.members.get(request.node)
         if job is not None and member is not None and member.incarnation == request.incarnation:
+            is_last = len(job.members) == 1
             self._machine.drop(job, request.node, f"left: {request.reason}" if request.reason else "left", failed=False)
+            if request.preempted and is_last and job.phase == GATHERING:
+                self._machine.pause(job)
         return job
 
     def _report(self, request: ReportRequest) -> Job:
@@ -382,6 +385,8 @@ class JobStore:
         if request.kind == ReportRequest.FATAL and in_last_world and node not in job.succeeded:
             self._machine.fail(job, why, Cause(WORKER_FAILED, request.failed_at_ms, node))
             return job
+        if request.kind == ReportRequest.SIZES and job.rules >= 3:
+            return self._limit_sizes(job, request)
         if job.token != request.token or not job.works(node):
             raise RoundOverError
         self._machine.progress(job, request.step)
@@ -395,6 +400,17 @@ class JobStore:
         elif request.kind == ReportRequest.STOPPABLE and not job.legacy and not job.stoppable:
             job.stoppable = True
             self._machine.write(job)
+        return job
+
+    def _limit_sizes(self, job: Job, request: ReportRequest) -> Job:
+        """Accepted until the next world forms, because a newcomer may just have ended that of the worker."""
+        if job.phase == CLOSED or job.last_token != request.token:
+            raise RoundOverError
+        admitted = admission.sizes_of(job.settings)
+        sizes = sorted({size for size in request.sizes if size in admitted})
+        if len(sizes) > MAX_SIZES:
+            raise InvalidArgumentError(f"raftkv: a job can be limited to at most {MAX_SIZES} sizes")
+        self._machine.limit_sizes(job, sizes)
         return job
 
     def _fail(self, job: Job, node: str, why: str) -> None:
@@ -413,7 +429,8 @@ class JobStore:
 
     def _reopen(self, request: ReopenRequest) -> Job:
         job = self._job(request.job)
-        if job.outcome == Outcome.FAILED or (job.outcome == Outcome.CANCELED and not request.only_failed):
+        canceled = job.outcome == Outcome.CANCELED and not request.only_failed
+        if job.outcome == Outcome.FAILED or canceled or (job.outcome == Outcome.SUCCEEDED and request.succeeded):
             del self._closed[job.name]
             self._machine.reopen(job)
         elif job.phase != CLOSED and not request.only_failed:

@@ -32,6 +32,8 @@ class RandomLog:
         self.workers = rng.choice((0, 2))
         if version >= 2 and self.chance():
             self.settings.min_nodes, self.settings.max_nodes, self.more.node_multiple = 2, 4, 2
+        if version >= 3:
+            self.more.hang_factor_thousandths = 2500
 
     def chance(self, share=0.5):
         return self.rng.random() < share
@@ -39,9 +41,12 @@ class RandomLog:
     def step(self):
         job, node = self.log.machine.rendezvous.jobs.get(self.name), self.rng.choice("abcd")
         if self.version >= 2 and self.chance(0.4 if job is not None and job.phase == pb.CLOSED else 0.01):
-            self.change(reopen=pb.ReopenRequest(job=self.name, only_failed=self.chance()))
+            self.change(reopen=pb.ReopenRequest(job=self.name, only_failed=self.chance(), succeeded=self.version >= 3))
         elif job is not None and job.phase == pb.CLOSED and self.chance(0.3):
             self.change(remove=pb.RemoveRequest(job=self.name))
+        elif self.version >= 3 and job is not None and self.chance(0.08):
+            sizes = self.rng.sample(range(5), self.rng.randrange(3))
+            self.change(report=pb.ReportRequest(job=self.name, node=node, token=job.last_token, kind="SIZES", sizes=sizes))
         elif job is None or self.chance(0.15 if job.token else 0.6):
             self.join(job, node)
         else:
@@ -81,7 +86,9 @@ class RandomLog:
         if node in job.members and self.chance():
             self.log.apply(expire_leases=ExpireLeases(term=3, ids=[job.members[node].lease]))
         elif node in job.members:
-            self.change(leave=pb.LeaveRequest(job=self.name, node=node, incarnation=job.members[node].incarnation))
+            request = pb.LeaveRequest(job=self.name, node=node, incarnation=job.members[node].incarnation)
+            request.preempted = self.version >= 3
+            self.change(leave=request)
 
     def report(self, job, node):
         kind = self.rng.choice(("PROGRESS", "SUCCESS", "SUCCESS", "SUCCESS", "FAILURE", "FATAL", "STOPPABLE"))

@@ -16,6 +16,8 @@ RELEASED = "320e64a761e961df1a4abe4dd6165045cc057320b41bb0faf4882dd20afe14ae"
 """The digest after 6135a4e has applied the same entries. If RandomLog changes, feed its entries to that release again."""
 RELEASED_1 = "73df14adda076613fd768ad92028f0a19a4399b608a5ce166940a7a686ab1144"
 """Likewise for d2c8063, with version 1 of the rules."""
+RELEASED_2 = "f317a06a3297bd9568ddf304fb9025cee29043c48741d2b0de22abb8ff4bf96b"
+"""Likewise for 892d42ce, with version 2."""
 
 
 def digest_of(machines):
@@ -45,10 +47,14 @@ def test_under_version_1_requests_of_version_2_have_the_effect_that_they_have_in
     assert digest_of(logs(drawn_for=2, followed=1)) == RELEASED_1
 
 
-def test_a_late_entry_with_version_1_does_not_undo_version_2():
+def test_under_version_2_requests_of_version_3_have_the_effect_that_they_have_in_the_release():
+    assert digest_of(logs(drawn_for=3, followed=2)) == RELEASED_2
+
+
+def test_a_late_entry_with_version_1_does_not_undo_a_newer_one():
     jobs = Jobs()
     jobs.set_rules(version=1)
-    assert jobs.restarted().join("a").rules == 2
+    assert jobs.restarted().join("a").rules == rules.VERSION
 
 
 @pytest.mark.parametrize("seed", campaign([0, 1, 163, 218], range(220)))
@@ -59,6 +65,8 @@ def test_a_replica_that_keeps_restarting_through_an_upgrade_has_the_same_rows(se
             drawn.log.apply(set_job_rules=pb.JobRules(version=1, max_jobs=5))
         if number == seed % 3 * 30:
             drawn.log.apply(set_job_rules_2=pb.JobRules(version=2, max_jobs=5))
+        if number == seed % 3 * 45:
+            drawn.log.apply(set_job_rules_3=pb.JobRules(version=3, max_jobs=5))
         drawn.step()
         for entry in drawn.log.fed[restless.machine.applied_index :]:
             restless.apply_entry(entry)
@@ -71,6 +79,7 @@ def test_a_replica_that_keeps_restarting_through_an_upgrade_has_the_same_rows(se
                 assert loaded.jobs[name].row() == job.row()
                 assert (list(loaded.jobs[name].ready), loaded.jobs[name].returned) == (list(job.ready), job.returned)
             assert job.world_size % (job.settings.node_multiple or 1) == 0
+            assert not job.sizes or job.world_size in {0, *job.sizes}
             assert all(node in job.members for node in job.last.ranks if job.works(node))
             for step, checkpoint in job.checkpoints.items():
                 shards = {(shard.rank, shard.location) for shard in steady.shards(job, step)}
