@@ -161,6 +161,7 @@ RENDEZVOUS_TIMEOUTS = _command(
 )
 SET_JOB_RULES = _command("set_job_rules", INTERNAL, lambda state, request: state.rendezvous.set_rules(request))
 SET_JOB_RULES_2 = _command("set_job_rules_2", INTERNAL, lambda state, request: state.rendezvous.set_rules(request))
+SET_JOB_RULES_3 = _command("set_job_rules_3", INTERNAL, lambda state, request: state.rendezvous.set_rules(request))
 FORM_QUORUM = _command(
     "form_quorum", INTERNAL, lambda state, request: state.lighthouses.form(request, state.entry_term), writes=True
 )
