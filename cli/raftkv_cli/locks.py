@@ -1,24 +1,24 @@
-"""`raftkv locks`: the locks, elections, semaphores and queues that exist.
+"""`raftkv locks` and `raftkv describe`: the recipes that are in use.
 
-It is not `raftkv lock list`, which acquires the lock named `list`. It only reads keys, so it works with etcd, too.
+They are no subcommands, because `raftkv lock list` acquires the lock named `list`. They only read keys, so they work with etcd, too.
 """
 
 import asyncio
-from collections import Counter, defaultdict
-from collections.abc import AsyncIterator
-from dataclasses import replace
+from collections.abc import Sequence
+from functools import partial
 from typing import TYPE_CHECKING
 
 import click
 
-from raftkv.pb.kv import KeyValue
 from raftkv_cli.cli_context import CliContext, with_cli_context
 from raftkv_cli.command import Command
-from raftkv_cli.parameter_types import BYTES
+from raftkv_cli.parameter_types import BYTES, Number
 
 if TYPE_CHECKING:
     from raftkv.client import Client
-    from raftkv_cli.formats.lock import LockSummary
+    from raftkv.recipes.contenders import Contender
+    from raftkv.recipes.inventory import Reader, Recipe, Summary
+    from raftkv_cli.formats.lock import Description
 
 PAGE_KEYS = 5000
 CONCURRENT_READS = 64
@@ -36,10 +36,9 @@ CONCURRENT_READS = 64
 @click.argument("prefix", type=BYTES, default="")
 @with_cli_context
 def locks(cli: CliContext, /, *, prefix: bytes) -> None:
-    """List the locks, elections, semaphores and queues that are in use.
+    """List the locks, elections, semaphores, parties and queues that are in use.
 
-    Reads the names of all keys, or of those that start with PREFIX. `raftkv lock NAME --status` shows the processes that hold a lock
-    or wait for it.
+    Reads the names of all keys, or of those that start with PREFIX. `raftkv describe NAME` shows one in detail.
     """
     from raftkv_cli.formats.lock import LockList
 
@@ -48,53 +47,82 @@ def locks(cli: CliContext, /, *, prefix: bytes) -> None:
     cli.show(LockList(cli.call(lambda client: _find(client, prefix))))
 
 
-async def _find(client: "Client", prefix: bytes) -> "list[LockSummary]":
-    from raftkv.recipes.key_names import QUEUE, queue_of, queue_part_of
-    from raftkv_cli.formats.lock import LockSummary
+async def _find(client: "Client", prefix: bytes) -> "list[Summary]":
+    from raftkv.recipes.inventory import find
 
-    kinds: dict[bytes, str] = {}
-    clients: defaultdict[bytes, list[KeyValue]] = defaultdict(list)
-    queues: defaultdict[bytes, Counter[bytes]] = defaultdict(Counter)
-    async for entry in _keys(client, prefix):
-        if part := queue_part_of(entry.key):
-            queues[part[0]][part[1]] += 1
-        elif entry.lease and (belongs := queue_of(entry.key, entry.lease)):
-            kinds[belongs[0]] = belongs[1]
-            clients[belongs[0]].append(entry)
-    found = [
-        LockSummary(name[:-1], QUEUE, parts[b"claims"], len(clients[name]), items=parts[b"items"], dead=parts[b"dead"])
-        for name, parts in queues.items()
-    ]
-    names = [name for name in kinds if name not in queues]
-    for start in range(0, len(names), CONCURRENT_READS):
-        batch = names[start : start + CONCURRENT_READS]
-        found += await asyncio.gather(*(_summary(client, name, kinds[name], clients[name]) for name in batch))
-    return sorted(found, key=lambda summary: summary.name)
+    reader = reader_of(client)
+    recipes, _ = await find(reader, prefix)
+    return sorted(await summarize_all(reader, recipes), key=lambda summary: summary.name)
 
 
-async def _keys(client: "Client", prefix: bytes) -> AsyncIterator[KeyValue]:
-    """Yields the keys with a prefix, without their values, as of one revision."""
-    from raftkv.recipes.requests import prefix_end
+@click.command(
+    "describe",
+    cls=Command,
+    examples="""
+    raftkv describe scheduler
+    raftkv describe mail --limit 1000 -w json
+    """,
+)
+@click.argument("name")
+@click.option(
+    "--limit",
+    type=Number(min=1),
+    default=50,
+    show_default=True,
+    help="Maximum number of clients, of items and of dead letters.",
+)
+@with_cli_context
+def describe(cli: CliContext, /, *, name: str, limit: int) -> None:
+    """Show the clients of a lock, election or party, or the items of a queue.
 
-    first, end, revision = prefix or b"\0", prefix_end(prefix) if prefix else b"\0", 0
-    while True:
-        page = await client.range(first, end, limit=PAGE_KEYS, revision=revision, keys_only=True)
-        for entry in page.kvs:
-            yield entry
-        if not page.more:
-            return
-        first, revision = page.kvs[-1].key + b"\0", revision or page.header.revision
+    NAME is any name that `raftkv locks` lists. Long values are cut, except with -w json.
+    """
+    from raftkv_cli.formats.lock import DescriptionList
+
+    if cli.settings.write_out == "protobuf":
+        raise click.UsageError("protobuf not supported as output format")
+    if not (found := cli.call(lambda client: _describe(client, name, limit))):
+        raise click.ClickException(f"{name} has no clients and no items; `raftkv locks` lists the names that are in use")
+    cli.show(DescriptionList(found))
 
 
-async def _summary(client: "Client", name: bytes, kind: str, entries: list[KeyValue]) -> "LockSummary":
-    from raftkv.recipes.key_names import ELECTION, LOCK, QUEUE, owner_keys
-    from raftkv_cli.formats.lock import LockSummary
+async def _describe(client: "Client", name: str, limit: int) -> "list[Description]":
+    from raftkv.recipes import inventory
+    from raftkv_cli.formats.lock import Description
 
-    entries.sort(key=lambda entry: entry.create_revision)
-    holders = len(owner_keys(kind, name, entries))
-    if not holders:  # only workers wait at something that no client holds
-        return LockSummary(name[:-1], QUEUE, 0, len(entries), items=0, dead=0)
-    summary = LockSummary(name[:-1], kind, holders, len(entries) - holders)
-    if kind == LOCK and (oldest := await client.get(entries[0].key)) is not None and oldest.value:
-        return replace(summary, kind=ELECTION, leader=oldest.value)
-    return summary
+    reader, found = reader_of(client), []
+    for summary in await inventory.find_named(reader, name.encode()):
+        items = await inventory.read_items(reader, summary.name, limit) if summary.items or summary.dead else []
+        clients = await with_processes(client, await inventory.with_values(reader, summary, limit))
+        found.append(Description(summary, clients, items))
+    return found
+
+
+def reader_of(client: "Client", *, one_revision: bool = True) -> "Reader":
+    """Returns a reader of the keys of a cluster."""
+    from raftkv.client.recipe_methods import TimeLimitedKV
+    from raftkv.recipes.inventory import Reader
+
+    return Reader(TimeLimitedKV(client).range, one_revision=one_revision, page_keys=PAGE_KEYS)
+
+
+async def find_named(client: "Client", name: str) -> "list[Summary]":
+    """Returns the recipes with exactly this name."""
+    from raftkv.recipes import inventory
+
+    return await inventory.find_named(reader_of(client), name.encode())
+
+
+async def summarize_all(reader: "Reader", recipes: "Sequence[Recipe]") -> "list[Summary]":
+    """Reads several recipes at a time, and keeps their order."""
+    from raftkv.recipes.inventory import summarize
+
+    found: list[Summary] = []
+    for start in range(0, len(recipes), CONCURRENT_READS):
+        found += await asyncio.gather(*map(partial(summarize, reader), recipes[start : start + CONCURRENT_READS]))
+    return found
+
+
+async def with_processes(client: "Client", contenders: "Sequence[Contender]") -> "list[Contender]":
+    """Adds host and process, as far as the cluster knows them."""
+    return await client._sessions.key_owners.describe(contenders)  # noqa: SLF001 - the Python API has this for each recipe

@@ -21,6 +21,7 @@ COMPLETION_VARIABLE = "_RAFTKV_COMPLETE"
 SECTIONS = {
     "Keys": {
         "get": LazyCommand("raftkv_cli.key_value:get", "Read a key or a range of keys."),
+        "ls": LazyCommand("raftkv_cli.ls:ls", "List one level of keys, with the number of keys in each folder."),
         "put": LazyCommand("raftkv_cli.key_value:put", "Write a key."),
         "del": LazyCommand("raftkv_cli.key_value:delete", "Remove a key or a range of keys."),
         "txn": LazyCommand("raftkv_cli.transaction:txn", "Execute several operations as one transaction."),
@@ -34,7 +35,16 @@ SECTIONS = {
         "elect": LazyCommand(
             "raftkv_cli.lock:elect", "Campaign for leadership, and lead while a program runs or until Ctrl-C."
         ),
-        "locks": LazyCommand("raftkv_cli.locks:locks", "List the locks, elections, semaphores and queues that are in use."),
+        "locks": LazyCommand(
+            "raftkv_cli.locks:locks", "List the locks, elections, semaphores, parties and queues that are in use."
+        ),
+        "describe": LazyCommand(
+            "raftkv_cli.locks:describe", "Show the clients of a lock, election or party, or the items of a queue."
+        ),
+        "hand-over": LazyCommand(
+            "raftkv_cli.interventions:hand_over", "Make a leader or the holder of a lock stop its work and release."
+        ),
+        "requeue": LazyCommand("raftkv_cli.interventions:requeue", "Put dead letters back into their queue."),
     },
     "Training jobs": {
         "job": LazyCommand("raftkv_cli.job:job", "Show, close and reopen training jobs, and exclude nodes."),
@@ -52,7 +62,7 @@ SECTIONS = {
         "status": LazyCommand("raftkv_cli.endpoint:status", "Show the state of each endpoint."),
         "endpoint": LazyCommand("raftkv_cli.endpoint:endpoint", "Show status and health of single endpoints."),
         "doctor": LazyCommand("raftkv_cli.doctor:doctor", "Check the cluster for problems, and advise what to do."),
-        "top": LazyCommand("raftkv_cli.top:top", "Show leader, request rates and lag of the cluster live, until q or Ctrl-C."),
+        "top": LazyCommand("raftkv_cli.top:top", "Show members, request rates, elections and jobs live, until q or Ctrl-C."),
         "check": LazyCommand("raftkv_cli.check:check", "Test the performance of the cluster by writing to it."),
         "log": LazyCommand("raftkv_cli.log:log", "Print the Raft log of a stopped member."),
     },

@@ -1,4 +1,4 @@
-"""`raftkv top`: a live overview of the cluster and its members.
+"""`raftkv top`: a live overview of the members of a cluster, and of its elections and training jobs.
 
 At a terminal it refreshes in place; otherwise, or with --once, it prints one overview and exits.
 """
@@ -9,7 +9,7 @@ import signal
 import sys
 import termios
 import tty
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING
 
@@ -19,11 +19,13 @@ from raftkv_cli.cli_context import CliContext, with_cli_context
 from raftkv_cli.command import Command
 from raftkv_cli.formats import go
 from raftkv_cli.formats.narrow import fitting
+from raftkv_cli.formats.printable import columns
 from raftkv_cli.formats.terminal import visible
 from raftkv_cli.inspection.facts import ClusterFacts, MemberFacts
 from raftkv_cli.inspection.gather import inspect_cluster
+from raftkv_cli.inspection.workload import Section, inspect_workload
 from raftkv_cli.main import KILLED_BY
-from raftkv_cli.parameter_types import DURATION
+from raftkv_cli.parameter_types import BYTES, DURATION
 from raftkv_cli.signals import SignalQueue, run_interruptible
 
 if TYPE_CHECKING:
@@ -67,16 +69,17 @@ class CounterRates:
 )
 @click.option("--interval", type=DURATION, default="2s", show_default=True, help="Refresh interval.")
 @click.option("--once", is_flag=True, help="Print one overview, with rates over one interval, and exit.")
+@click.option("--prefix", type=BYTES, default="", help="Only the elections and jobs whose names start with this.")
 @with_cli_context
-def top(cli: CliContext, /, *, interval: float, once: bool) -> None:
-    """Show leader, request rates and lag of the cluster live, until q or Ctrl-C."""
+def top(cli: CliContext, /, *, interval: float, once: bool, prefix: bytes) -> None:
+    """Show members, request rates, elections and jobs live, until q or Ctrl-C."""
     if cli.settings.write_out != "simple":
         raise click.UsageError("top supports the format simple only")
     cli.client()  # invalid options fail the command once
-    run_interruptible(_once(cli, interval) if once or not sys.stdout.isatty() else _live(cli, interval))
+    run_interruptible(_once(cli, interval, prefix) if once or not sys.stdout.isatty() else _live(cli, interval, prefix))
 
 
-async def _once(cli: CliContext, interval: float) -> None:
+async def _once(cli: CliContext, interval: float, prefix: bytes) -> None:
     from rich.console import Console
 
     rates = CounterRates(await inspect_cluster(cli, hashes=False))
@@ -84,14 +87,14 @@ async def _once(cli: CliContext, interval: float) -> None:
     rates.update(await inspect_cluster(cli, hashes=False))
     width = None if sys.stdout.isatty() else PLAIN_WIDTH
     console = Console(width=width, highlight=False)
-    console.print(overview(rates, sys.maxsize if width else console.width))
+    console.print(overview(rates, sys.maxsize if width else console.width, await inspect_workload(cli, rates.now, prefix)))
 
 
-async def _live(cli: CliContext, interval: float) -> None:
+async def _live(cli: CliContext, interval: float, prefix: bytes) -> None:
     """Refreshes until q or a signal, and then restores the terminal."""
     received: list[int] = []
     async with asyncio.TaskGroup() as tasks:
-        refreshing = tasks.create_task(_refresh(cli, interval))
+        refreshing = tasks.create_task(_refresh(cli, interval, prefix))
 
         def stop(number: int) -> None:
             received.append(number)
@@ -103,15 +106,19 @@ async def _live(cli: CliContext, interval: float) -> None:
         raise click.exceptions.Exit(KILLED_BY + received[0])
 
 
-async def _refresh(cli: CliContext, interval: float) -> None:
-    from rich.console import Console
+async def _refresh(cli: CliContext, interval: float, prefix: bytes) -> None:
+    from rich.console import Console, Group
     from rich.live import Live
 
     console: Console = Console(highlight=False)
     rates = CounterRates(await inspect_cluster(cli, hashes=False))
     with Live(console=console, screen=True, auto_refresh=False) as live:
         while True:
-            live.update(overview(rates, console.width), refresh=True)
+            sections = await inspect_workload(cli, rates.now, prefix)
+            keys = _text(
+                f"q or Ctrl-C: quit   refreshes every {interval:g}s", "dim"
+            )  # first, where a low terminal does not cut it
+            live.update(Group(keys, overview(rates, console.width, sections)), refresh=True)
             await asyncio.sleep(interval)
             rates.update(await inspect_cluster(cli, hashes=False))
 
@@ -146,11 +153,22 @@ def _on_q(leave: Callable[[], object]) -> Iterator[None]:
             termios.tcsetattr(keyboard, termios.TCSANOW, before)
 
 
-def overview(rates: CounterRates, width: int = PLAIN_WIDTH) -> "Group":
+def overview(rates: CounterRates, width: int = PLAIN_WIDTH, sections: Sequence[Section] = ()) -> "Group":
     """Returns the overview, with the columns that fit into `width`."""
     from rich.console import Group
 
-    return Group(_headline(rates.now), _table(rates, width), *_alarms(rates.now), *_unread(rates.now))
+    workload = [line for section in sections for line in _section(section, min(width, PLAIN_WIDTH))]
+    return Group(_headline(rates.now), _table(rates, width), *_alarms(rates.now), *_unread(rates.now), *workload)
+
+
+def _section(section: Section, width: int) -> Iterator["Text"]:
+    if section.rows:
+        rows = [[visible(cell) for cell in row] for row in (section.columns, *section.rows)]
+        kept = fitting(rows[0], rows[1:], [max(map(len, column)) + 2 for column in zip(*rows, strict=True)], width + 2)
+        heading, *lines = (line.decode() for line in columns([[row[at] for at in kept] for row in rows]))
+        yield from (_text(""), _text(heading, "bold"), *map(_text, lines))
+    if section.note:
+        yield _text(section.note, "yellow")
 
 
 def _text(text: str, style: str = "") -> "Text":

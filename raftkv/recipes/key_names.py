@@ -1,8 +1,10 @@
-"""Recognizes locks, elections, semaphores and queues by their keys, for `raftkv locks` and the dashboard.
+"""Recognizes recipes by their keys, for raftkv.recipes.inventory.
 
 A lock is only a set of keys (raftkv.recipes.waiters), so there is no list of locks. The names of these keys end with their lease:
 
-    NAME/694d81                       a lock; with a value, an election (or a party, which looks the same)
+    NAME/694d81                       a lock; with a value, an election
+    NAME/694d81-seat                  a party
+    NAME/in/694d81                    with the value AT_BARRIER, a double barrier
     NAME/read/694d81  NAME/write/...  a read-write lock
     NAME/held/694d81  NAME/line/...   a semaphore; only NAME/line/: a queue, because a semaphore with waiting clients has holders
 
@@ -16,11 +18,15 @@ from typing import Final
 from raftkv.pb.kv import KeyValue
 
 LOCK, ELECTION, READ_WRITE, SEMAPHORE, QUEUE = "lock", "election", "read-write lock", "semaphore", "queue"
+PARTY, DOUBLE_BARRIER = "party", "double barrier"
+LOCK_KINDS: Final = frozenset({LOCK, ELECTION, READ_WRITE, SEMAPHORE})
+"""The kinds whose holders exclude other clients."""
 HAND_OVER: Final = b"+hand-over"
 """After the key of a holder: the request to hand over. It sorts before the other keys of the holder's lease, such as `-2`."""
 AT_BARRIER: Final = b"raftkv double barrier"
 """The value of a client's key in a double barrier, which would otherwise look like a lock."""
 _KIND_OF_PART: Final = {b"read": READ_WRITE, b"write": READ_WRITE, b"held": SEMAPHORE, b"line": SEMAPHORE}
+_NUMBER: Final = re.compile(rb"(-[0-9a-f]+)?")
 _QUEUE_KEY: Final = re.compile(rb"/(items|claims|dead)/[0-9a-f]{24}-[^/]+\Z")
 
 
@@ -29,6 +35,10 @@ def queue_of(key: bytes, lease: int) -> tuple[bytes, str] | None:
     prefix, slash, place = key.rpartition(b"/")
     own = b"%x" % lease
     if not slash or not (place == own or place.startswith(own + b"-")):
+        return None
+    if place.endswith(b"-seat"):
+        return prefix + b"/", PARTY
+    if not _NUMBER.fullmatch(place, len(own)):
         return None
     name, _, part = prefix.rpartition(b"/")
     if name and part in _KIND_OF_PART:
@@ -48,7 +58,9 @@ def owner_keys(kind: str, name: bytes, entries: Iterable[KeyValue]) -> set[bytes
     if kind == SEMAPHORE:
         return {key for key in keys if key.startswith(name + b"held/")}
     if kind == QUEUE:
-        return set()
+        return {key for key in keys if key.startswith(name + b"claims/")}
+    if kind == PARTY:
+        return set(keys)
     if kind == READ_WRITE and keys and keys[0].startswith(name + b"read/"):
         writer = next((place for place, key in enumerate(keys) if not key.startswith(name + b"read/")), len(keys))
         return set(keys[:writer])

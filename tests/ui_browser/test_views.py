@@ -1,5 +1,6 @@
 """What each view shows of a real cluster, by day, by night, and on a phone."""
 
+import os
 import re
 
 import pytest
@@ -8,6 +9,7 @@ from playwright.sync_api import Page, expect
 from raftkv.client import BlockingClient
 from tests.harness.lighthouse import ask
 from tests.harness.raftkv import RaftkvCluster
+from tests.harness.recipes_in_use import recipes_in_use
 from tests.ui_browser.conftest import PICTURES, OpenPage
 from tests.ui_browser.gateway import Gateway, for_url
 
@@ -76,6 +78,30 @@ def test_a_lock_shows_who_holds_it_and_who_waits(open_page: OpenPage, furnished:
     tokens = [int(text.replace(",", "")) for text in line.locator("tbody tr td:nth-child(4)").all_inner_texts()]
     assert tokens == sorted(tokens)
     assert line.locator("tbody tr td:nth-child(2)").all_inner_texts() == ["holds", "waits", "waits"]
+
+
+@pytest.mark.parametrize("look", LOOKS)
+def test_a_party_shows_members_and_a_queue_its_items(open_page: OpenPage, furnished: RaftkvCluster, look: str) -> None:
+    scheme, width = LOOKS[look]
+    with BlockingClient(furnished.endpoints, timeout=30) as client, recipes_in_use(client, f"{look}/"):
+        page = open_page(furnished.endpoints[0], f"locks?find={look}", scheme=scheme, width=width)
+        party = page.get_by_role("row").filter(has_text="2 members")
+        expect(party).to_contain_text("party")
+        page.screenshot(path=PICTURES / f"recipes-{look}.png", full_page=True)
+        party.get_by_role("link").click()
+        expect(page.get_by_role("table", name="Members").locator(".tag")).to_have_text(["member", "member"])
+        expect(page.get_by_role("table", name="Members")).to_contain_text("10.0.0.2:8000")
+        page.screenshot(path=PICTURES / f"party-{look}.png", full_page=True)
+        page.go_back()
+        page.get_by_role("link", name=f"{look}/mail").click()
+        items = page.get_by_role("table", name="Items")
+        expect(items.locator(".tag")).to_have_text(["retry later", "claimed", "ready"])
+        expect(items.get_by_role("row").filter(has_text="in work")).to_contain_text(f"pid {os.getpid()}")
+        expect(page.get_by_role("table", name="Dead letters")).to_contain_text("<b>poison</b>")
+        assert page.evaluate("document.documentElement.scrollWidth <= innerWidth")
+        page.screenshot(path=PICTURES / f"queue-{look}.png", full_page=True)
+        client.queue(f"{look}/mail").requeue()
+        expect(page.get_by_role("table", name="Dead letters")).to_be_hidden()
 
 
 def test_a_job_shows_rounds_ranks_barriers_and_checkpoints(open_page: OpenPage, furnished: RaftkvCluster) -> None:
