@@ -6,7 +6,7 @@ becomes current by one synced write. So a crash leaves either the old state or t
     live.3  history.3  ...          current: the generation in the row `generation` of the default column family
     live.4  history.4  ...          staged: not readable; dropped when the engine opens, or when another snapshot is staged
     meta    log                     local tables: without a generation, because they outlive a snapshot
-    default                         the engine's own rows: `generation`, `format`, `synced` (see `wal`)
+    default                         the engine's own rows: `generation`, `format`, `synced` (see `wal`), `journal/...`
 
 Behaviour of rocksdict 0.3.29 that this code depends on (for reads, see `rocks_reads`):
   - errors are plain `Exception`s; `raw_mode` must be set on every option and batch;
@@ -35,8 +35,9 @@ import structlog
 from rocksdict import ColumnFamily, Options, Rdict, WriteBatch, WriteOptions
 
 from raftkv.errors import DataDirLockedError, StorageError
+from raftkv.server.storage import journal
 from raftkv.server.storage.data_dir import create_data_dir
-from raftkv.server.storage.engine import Batch, Row, Table, storage_error
+from raftkv.server.storage.engine import Batch, Row, Rows, Table, storage_error
 from raftkv.server.storage.rocks_options import RocksOptions, Tuning
 from raftkv.server.storage.rocks_reads import SKIP_FEW, RocksView, first_row, get_many, scan
 from raftkv.server.storage.wal import MARK_KEY, cut_unfinished_end, mark_value
@@ -45,6 +46,7 @@ from raftkv.server.storage.write_stalls import WriteStalls, is_stall
 log = structlog.get_logger(__name__)
 
 _FORMAT = b"1"
+_FORMAT_WITH_JOURNAL = b"1 with an unfinished write, which only a later version can finish"
 _FORMAT_KEY = b"format"
 _GENERATION_KEY = b"generation"
 _STAGING_ROWS_PER_WRITE = 1000
@@ -135,7 +137,47 @@ class RocksEngine:
 
     def write(self, batch: Batch, *, sync: bool) -> None:
         self._check_open()
-        self.write_encoded(lambda: self._encode(batch, self._families.handles), sync=sync)
+        if journal.needs_journal(batch):
+            self._write_in_parts(batch, sync=sync)
+        else:
+            self.write_encoded(lambda: self._encode(batch, self._families.handles), sync=sync)
+
+    def _write_in_parts(self, batch: Batch, *, sync: bool) -> None:
+        families = self._families
+        done: Rows = {_FORMAT_KEY: _FORMAT}
+        try:
+            for number, part in enumerate(journal.parts_of(batch)):
+                self._write_step(families, Batch(), {journal.part_key(number): journal.encode_part(part)})
+                done[journal.part_key(number)] = None
+            self._write_step(families, journal.rest_of(batch), {_FORMAT_KEY: _FORMAT_WITH_JOURNAL})
+            for part in journal.parts_of(batch):
+                self._write_step(families, part, {})
+            self._write_step(families, Batch(), done, sync=sync)
+        except Exception as error:
+            self._failure = self._failure or error  # at the next start, the journal would overwrite later writes
+            raise
+
+    def _finish_journal(self, families: _Families) -> None:
+        is_marked = self._database.get(_FORMAT_KEY) == _FORMAT_WITH_JOURNAL
+        done: Rows = {}
+        while (part := self._database.get(key := journal.part_key(len(done)))) is not None:
+            if is_marked:
+                self._write_step(families, journal.decode_part(part), {})
+            done[key] = None
+        if done:
+            self._write_step(families, Batch(), {**done, _FORMAT_KEY: _FORMAT}, sync=True)
+
+    def _write_step(self, families: _Families, batch: Batch, own_rows: Rows, *, sync: bool = False) -> None:
+        def encode() -> WriteBatch:
+            encoded = self._encode(batch, families.handles)
+            for key, value in own_rows.items():
+                if value is None:
+                    encoded.delete(key)
+                else:
+                    encoded.put(key, value)
+            return encoded
+
+        self.write_encoded(encode, sync=sync)
 
     def view(self) -> RocksView:
         """Creates a snapshot and an iterator for each table. They show the same state if no write was published meanwhile,
@@ -297,11 +339,13 @@ class RocksEngine:
             generation = int(self._database.get(_GENERATION_KEY) or 0)
             _drop_other_generations(self._database, self._path, generation)
             _create_missing(self._database, self._path, self._tuning, generation)
-            return _Families(self._database, generation)
+            families = _Families(self._database, generation)
+            self._finish_journal(families)
         except StorageError:
             raise
         except Exception as error:
             raise storage_error("open", error) from error
+        return families
 
     def _check_format(self) -> None:
         def encode() -> WriteBatch:
@@ -312,7 +356,7 @@ class RocksEngine:
         found = self._database.get(_FORMAT_KEY)
         if found is None:
             self.write_encoded(encode, sync=True)
-        elif found != _FORMAT:
+        elif found not in {_FORMAT, _FORMAT_WITH_JOURNAL}:
             raise StorageError(f"data directory {self._path} has format {found!r}; this version reads {_FORMAT!r}")
 
     def switch_generation(self, batch: Batch, generation: int) -> None:
