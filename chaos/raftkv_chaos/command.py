@@ -1,4 +1,4 @@
-"""The command `raftkv-chaos`: the simulator (`sim`), real processes (`run`) and planted bugs (`mutants`)."""
+"""The command `raftkv-chaos`: the simulator (`sim`), real processes (`run`), planted bugs (`mutants`), a user's training (`rehearse`)."""
 
 import sys
 import traceback
@@ -13,7 +13,13 @@ from raftkv_cli.main import exit_on_signals_as_process_1
 
 INTERRUPTED = 2
 """Exit code for "no result". 1 would report a violation."""
-MODULES = {"run": "raftkv_chaos.live.command", "sim": "raftkv_chaos.sim.command", "mutants": "raftkv_chaos.mutants.command"}
+MODULES = {
+    "run": "raftkv_chaos.live.command",
+    "sim": "raftkv_chaos.sim.command",
+    "mutants": "raftkv_chaos.mutants.command",
+    "rehearse": "raftkv_chaos.rehearse.command",
+    "programs": "raftkv_chaos.sim.programs.command",
+}
 """The module of each command, which defines it under the same name."""
 
 
@@ -56,7 +62,7 @@ class _Commands(click.Group):
 
 @click.group(cls=_Commands, context_settings={"help_option_names": ["-h", "--help"]})
 def cli() -> None:
-    """Run raftkv under faults and check what its clients observed."""
+    """Run raftkv under faults and check what its clients observed, or rehearse your own training."""
 
 
 def main() -> None:

@@ -38,11 +38,15 @@ class Imports:
         self._seeded_random = False
         descriptors = _shared_descriptors()
         with self._observed():
-            for module in modules:
-                importlib.import_module(module)
+            self.load(modules)
         self._after = dict(os.environ)
         self._bit_generators = _unseeded_bit_generators()
         self._obstacle = next(self._obstacles(descriptors), "")
+
+    def load(self, modules: Sequence[str]) -> None:
+        """Does the imports. The constructor calls it."""
+        for module in modules:
+            importlib.import_module(module)
 
     def obstacle(self, environment: Mapping[str, str]) -> str:
         """In a forked process with this environment: what the imports have done that it must not inherit; "": nothing."""
