@@ -3,8 +3,10 @@
 from raftkv_chaos.mutants.mutant import Edit, Impossible, Mutant, OneEdit
 
 MACHINES = ("machines", "sim")
+MEMBERSHIP = "raftkv.membership"
 
 _one = OneEdit(MACHINES)
+_decision = OneEdit(("members",))
 
 MUTANTS = (
     _one(
@@ -52,6 +54,59 @@ MUTANTS = (
         "_write_or_drop",
         "except OSError:",
         "except BlockingIOError:",
+    ),
+    _decision(
+        "M5",
+        "a keeper gives up the data of a silent member if another one has a quorum (found in raftkv)",
+        MEMBERSHIP,
+        "_own_process",
+        "if (fails or is_silent) and",
+        """
+        if is_silent and seen.others:
+            return Decision(Action.SET_ASIDE, reason="it is silent")
+        if (fails or is_silent) and
+        """,
+    ),
+    _decision(
+        "M6",
+        "a majority without data forms a cluster while the member with data is down (found in raftkv)",
+        MEMBERSHIP,
+        "_first_start",
+        "seen.accepts_majority and not seen.was_member",
+        "True",
+    ),
+    Mutant(
+        "M6b",
+        "a restored member counts as one without data (found in raftkv)",
+        (
+            Edit(MEMBERSHIP, "_first_start", "answer.has_data and not answer.same_cluster", "False"),
+            Edit(MEMBERSHIP, "_first_start", "seen.answers.values() if each.same_cluster", "seen.answers.values()"),
+        ),
+        ("members",),
+    ),
+    _decision(
+        "M7",
+        "one report of another history, through a stale name, costs a member its data (found in raftkv)",
+        MEMBERSHIP,
+        "_own_data",
+        "len(foreign) >= majority(len(seen.listed))",
+        "foreign",
+    ),
+    _decision(
+        "M8",
+        "a retired member stays a voter (found in raftkv)",
+        MEMBERSHIP,
+        "_other_members",
+        "if each in seen.retired:",
+        "if each in seen.listed:",
+    ),
+    _decision(
+        "M9",
+        "the restart of a removed member adds it again",
+        MEMBERSHIP,
+        "_own_data",
+        "seen.started_anew and len",
+        "len",
     ),
 )
 

@@ -18,6 +18,7 @@ RIG_FINDERS = {
     "duels": "successive elections by minimal majorities with little replication in between (Raft paper, Figure 8)",
     "echoes": "the same with old messages delivered again, and with appends that begin and end elsewhere than our leader's",
     "stores": "the same with the replicas' storage, which is compared after writes and crashes",
+    "members": "the decisions that form clusters, remove members and give up data, on a model of Raft with faults that last minutes",
 }
 """Each is the function `find` of the module of that name."""
 FINDERS = RIG_FINDERS | {
