@@ -12,7 +12,7 @@ RUN useradd --system --uid 10001 --create-home --home-dir /var/lib/raftkv raftkv
 COPY --from=build /opt/raftkv /opt/raftkv
 COPY deploy/backup/raftkv-backup /usr/local/bin/raftkv-backup
 ENV PATH=/opt/raftkv/bin:$PATH
-USER raftkv
+USER 10001
 WORKDIR /var/lib/raftkv
 VOLUME /var/lib/raftkv
 EXPOSE 2379 2380

@@ -3,11 +3,13 @@
 Each member has a network namespace of its own, and its names are in /etc/hosts. Volumes are folders: python -m tests.kubernetes.pods FOLDER
 """
 
+import json
 import shutil
 import subprocess
 import sys
 import time
 import urllib.request
+import uuid
 from contextlib import suppress
 from pathlib import Path
 
@@ -22,14 +24,14 @@ def run(command):
 
 
 class Pods:
-    def __init__(self, folder):
+    def __init__(self, folder, name="rendered"):
         self.folder = folder
-        objects = {each["kind"]: each for each in yaml.safe_load_all((folder / "rendered.yaml").read_text()) if each}
+        objects = {each["kind"]: each for each in yaml.safe_load_all((folder / f"{name}.yaml").read_text()) if each}
         self.name = objects["StatefulSet"]["metadata"]["name"]
         self.members = {f"{self.name}-{n}": f"{NETWORK}.{n + 2}" for n in range(objects["StatefulSet"]["spec"]["replicas"])}
         (self.member,) = objects["StatefulSet"]["spec"]["template"]["spec"]["containers"]
         (self.backup,) = objects["CronJob"]["spec"]["jobTemplate"]["spec"]["template"]["spec"]["containers"]
-        self.hooks = objects["Job"]["spec"]["template"]["spec"]["containers"] if "Job" in objects else []
+        self.init = objects["StatefulSet"]["spec"]["template"]["spec"].get("initContainers", [])
 
     def connect(self):
         run("mount -t tmpfs tmpfs /run")
@@ -45,21 +47,23 @@ class Pods:
         (self.folder / "hosts").write_text("\n".join([*lines, f"{NETWORK}.2 {self.name}", ""]))
         run(f"mount --bind {self.folder / 'hosts'} /etc/hosts")
 
-    def start(self, container, pod, *, command=None):
+    def start(self, container, pod, *, command=None, **options):
         def local(text):
             for mount in container.get("volumeMounts", ()):
-                volume = self.folder / ("tls" if mount["name"] == "tls" else pod)
+                volume = self.folder / (pod if mount["name"] == "data" else mount["name"])
                 volume.mkdir(exist_ok=True)
                 text = text.replace(mount["mountPath"], str(volume))
-            return text.replace("$(POD)", pod)
+            return text.replace("$(POD)", pod).replace("$(POD_UID)", given["POD_UID"])
 
-        given = {"POD": pod, "RAFTKV_PASSWORD": PASSWORD}
+        given = {"POD": pod, "POD_UID": uuid.uuid4().hex, "RAFTKV_PASSWORD": PASSWORD}
         variables = {
             each["name"]: local(each["value"]) if "value" in each else given[each["name"]] for each in container["env"]
         }
         network = ["ip", "netns", "exec", pod] if pod in self.members else []
         path = f"{Path(sys.executable).parent}:/usr/bin:/usr/sbin:/bin:/sbin"
-        return subprocess.Popen([*network, *map(local, command or container["command"])], env=variables | {"PATH": path})
+        return subprocess.Popen(
+            [*network, *map(local, command or container["command"])], env=variables | {"PATH": path}, **options
+        )
 
     def wait_ready(self, pod):
         ports = {port["name"]: port["containerPort"] for port in self.member["ports"]}
@@ -69,8 +73,24 @@ class Pods:
                 time.sleep(0.2)
 
     def raftkv(self, *words):
-        """Runs a command with the variables of the backup's container."""
-        return self.start(self.backup, "backups", command=["raftkv", *words]).wait()
+        """Runs a command with the variables of the backup's container. Returns its output, or None if it fails."""
+        process = self.start(self.backup, "backups", command=["raftkv", *words], stdout=subprocess.PIPE, text=True)
+        output, _ = process.communicate()
+        return None if process.returncode else output
+
+    def create(self, *pods):
+        running = {pod: self.start(self.member, pod) for pod in pods}
+        for pod in pods:
+            self.wait_ready(pod)
+        return running
+
+    def member_ids(self):
+        return {each["name"]: each["ID"] for each in json.loads(self.raftkv("member", "list", "-w", "json"))["members"]}
+
+    def wipe(self, pod, process):
+        process.kill()
+        process.wait()
+        shutil.rmtree(self.folder / pod)
 
 
 def responds(url):
@@ -82,22 +102,36 @@ def responds(url):
 def main(folder):
     pods = Pods(folder)
     pods.connect()
-    running = {pod: pods.start(pods.member, pod) for pod in pods.members}
-    for hook in pods.hooks * 2:  # an install, then an upgrade
-        assert pods.start(hook, "hook").wait() == 0
-    for pod in pods.members:
-        pods.wait_ready(pod)
-    assert pods.raftkv("put", "greeting", "kept") == 0
+    first, second, last = pods.members
+    running = pods.create(*pods.members)
+    sys.stdout.write(pods.raftkv("auth", "status"))
+    assert pods.raftkv("put", "greeting", "kept")
 
-    pod, process = running.popitem()
-    process.kill()
-    process.wait()
-    shutil.rmtree(folder / pod)
-    running[pod] = pods.start(pods.member, pod)
-    pods.wait_ready(pod)
+    # A volume is lost.
+    pods.wipe(last, running[last])
+    running |= pods.create(last)
 
+    # A scale-down keeps the volume, and a scale-up finds it.
+    while not pods.raftkv("member", "remove", f"{pods.member_ids()[last]:x}"):
+        time.sleep(1)
+    running[last].wait()
+    running |= pods.create(last)
+    assert len(pods.member_ids()) == 3
+
+    # A restore refuses a volume with data, runs once on an empty one, and its member grows into a cluster.
     assert pods.start(pods.backup, "backups").wait() == 0
-    assert pods.raftkv("get", "greeting") == pods.raftkv("auth", "status") == 0
+    (snapshot,) = (folder / "backups").glob("*.snapshot")
+    snapshot.rename(snapshot.with_name("chosen.snapshot"))
+    assert pods.raftkv("put", "greeting", "newer")
+    restored = Pods(folder, "restore")
+    assert restored.start(*restored.init, first).wait() == 1
+    for pod, process in running.items():
+        pods.wipe(pod, process)
+    for _ in range(2):
+        assert restored.start(*restored.init, first).wait() == 0
+    running = restored.create(first) | pods.create(second, last)
+    assert len(pods.member_ids()) == 3
+    sys.stdout.write(pods.raftkv("get", "greeting"))
 
 
 if __name__ == "__main__":

@@ -1,7 +1,6 @@
 # The release's name is the name of the service: clients connect to NAME:2379.
 
 # Members: 1, 3, 5 or 7. Before you lower it, run `raftkv member remove` for the last pods.
-# Raise it only while all members run: if they are down, new pods that are a majority form a second cluster.
 replicas: 3
 
 # Build it with deploy/docker/Dockerfile. raftkv is in no public registry.
@@ -27,13 +26,17 @@ oneMemberPerMachine: true
 nodeSelector: {}
 tolerations: []
 
+# The user and group of the pods. Set both to "" on OpenShift, which assigns its own.
+runAsUser: 10001
+fsGroup: 10001
+
 tls:
   # A Secret with ca.crt, tls.crt and tls.key turns on TLS for clients and members; clients then need a certificate, too.
   # tls.crt must be valid for NAME and *.NAME-peers.NAMESPACE.svc. Choose this at the first install: it changes the members' URLs.
   secretName: ""
 
 auth:
-  # A Secret with the key `password` creates the user root with it, and enables authentication.
+  # A Secret with the key `password` creates the user root with it. The members then never start serving without authentication.
   rootPasswordSecretName: ""
 
 backup:
@@ -43,6 +46,12 @@ backup:
   keep: 48
   size: 50Gi
   className: ""
+
+restore:
+  # A file on the backups' volume from which a new cluster starts. It needs replicas=1; unset it when that member serves.
+  snapshot: ""
+  # The claim with that file, if it is not NAME-backups.
+  claimName: ""
 
 disruptionBudget:
   enabled: true

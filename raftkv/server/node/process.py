@@ -29,6 +29,7 @@ from raftkv.server.node.component_settings import raft_config
 from raftkv.server.node.identity import load_or_create_identity, warn_about_peer_urls
 from raftkv.server.node.node import Node
 from raftkv.server.node.removal import record_instance, set_data_aside
+from raftkv.server.node.root_user import read_root_password, require_authentication
 from raftkv.server.node.signals import handle_signals
 from raftkv.server.replica.auto_compaction import PeriodicCompactor, RevisionCompactor, run_auto_compaction
 from raftkv.server.replica.components import load_components
@@ -86,6 +87,7 @@ class _Process:
     def __init__(self, config: ServerConfig, logs: LogOutputs) -> None:
         self._config = config
         self._logs = logs
+        self._root_password = read_root_password(config.root_password_file) if config.root_password_file else ""
         self._rng = random.Random(os.urandom(32))  # noqa: S311 (jitter and numbers that must differ, no secrets)
         self._recorder: Recorder | None = None
         """Exports the spans of traced requests."""
@@ -150,9 +152,13 @@ class _Process:
         self, node: Node, clients: ClientServer, stop_requested: "asyncio.Future[None]", tasks: asyncio.TaskGroup
     ) -> None:
         node.start()
-        await self._listen(node, clients)
-        node.measure()
-        background = [tasks.create_task(task) for task in background_tasks(node, self._config)]
+        await self._listen_to_peers(node)
+        background: list[asyncio.Task[None]] = []
+        if self._root_password:  # this waits for a quorum, and a signal must end that
+            background.append(tasks.create_task(self._listen_to_clients(node, clients)))
+        else:
+            await self._listen_to_clients(node, clients)
+        background += [tasks.create_task(task) for task in background_tasks(node, self._config)]
         await asyncio.wait([stop_requested, node.replica.failed], return_when=asyncio.FIRST_COMPLETED)
         log.info("stopping")
         systemd.notify(systemd.STOPPING)
@@ -162,18 +168,24 @@ class _Process:
             task.cancel()
         await self._hand_over(node.replica, clients)
 
-    async def _listen(self, node: Node, clients: ClientServer) -> None:
-        config, settings = self._config, node.replica.settings
+    async def _listen_to_peers(self, node: Node) -> None:
+        config = self._config
         for url in listening_urls(config.listen_peer_urls, "listen-peer-urls"):
             with listening_on(url, "listen-peer-urls", config.peer_tls):
                 await node.peers.listen(url.host, url.port, node.replica, secure=url.scheme == "https")
         node.replica.start(node.peers)
+
+    async def _listen_to_clients(self, node: Node, clients: ClientServer) -> None:
+        config, settings = self._config, node.replica.settings
+        if self._root_password:
+            await require_authentication(node.replica, node.authentication.passwords, self._root_password)
         await clients.listen()
         log.info(
             "serving", member=f"{settings.node_id:x}", cluster=f"{settings.cluster_id:x}", clients=config.listen_client_urls
         )
         _tune_memory()
         systemd.notify(systemd.READY)
+        node.measure()
 
     async def _hand_over(self, replica: Replica, clients: ClientServer) -> None:
         """Transfers leadership and drains calls, so that neither members nor clients have to wait for timeouts."""

@@ -1,4 +1,4 @@
-{{/* The parts that members, backups and the job that enables authentication share. */}}
+{{/* The parts that members and backups share. */}}
 
 {{- define "raftkv.labels" -}}
 {app.kubernetes.io/name: {{ .Release.Name }}}
@@ -23,8 +23,12 @@
 enableServiceLinks: false
 securityContext:
   runAsNonRoot: true
-  runAsUser: 10001
-  fsGroup: 10001
+  {{- /* After `helm upgrade --reuse-values` from a chart without these values, they are missing. */}}
+  {{- range $name := list "runAsUser" "fsGroup" }}
+  {{- with hasKey $.Values $name | ternary (get $.Values $name) 10001 }}
+  {{ $name }}: {{ int64 . }}
+  {{- end }}
+  {{- end }}
   fsGroupChangePolicy: OnRootMismatch
   seccompProfile: {type: RuntimeDefault}
 {{- with .Values.image.pullSecrets }}

@@ -1,4 +1,6 @@
 {{- $tls := .Values.tls.secretName }}
+{{- $auth := .Values.auth.rootPasswordSecretName }}
+{{- $restore := (.Values.restore).snapshot }}
 {{- $scheme := include "raftkv.scheme" . }}
 {{- $domain := include "raftkv.domain" . }}
 {{- $health := include "raftkv.healthPort" . }}
@@ -37,6 +39,10 @@ spec:
               labelSelector:
                 matchLabels: {{ include "raftkv.labels" . }}
       {{- end }}
+      {{- if $restore }}
+      initContainers:
+        {{- include "raftkv.restore" . | nindent 8 }}
+      {{- end }}
       containers:
         - name: raftkv
           {{- include "raftkv.container" . | nindent 10 }}
@@ -44,7 +50,10 @@ spec:
             - name: POD
               valueFrom:
                 fieldRef: {fieldPath: metadata.name}
-            {{- if .Values.auth.rootPasswordSecretName }}
+            - name: POD_UID
+              valueFrom:
+                fieldRef: {fieldPath: metadata.uid}
+            {{- if $auth }}
             # A pod with an empty volume needs this user to replace its old member.
             {{- include "raftkv.rootUser" . | nindent 12 }}
             {{- end }}
@@ -60,8 +69,13 @@ spec:
             - --initial-cluster={{ join "," $members }}
             # With an empty volume, a pod replaces its old member as soon as the others have a quorum.
             - --initial-cluster-state=auto
+            # A removed member stays out until its pod is created anew, as by a scale-up.
+            - --instance-id=$(POD_UID)
             - --auto-compaction-retention=1h
             - --log-format=json
+            {{- if $auth }}
+            - --root-password-file=/etc/root/password
+            {{- end }}
             {{- if $tls }}
             - --listen-metrics-urls=http://0.0.0.0:2381
             - --cert-file=/etc/raftkv/tls.crt
@@ -98,10 +112,25 @@ spec:
             {{- toYaml .Values.resources | nindent 12 }}
           volumeMounts:
             - {name: data, mountPath: /var/lib/raftkv}
-      {{- if $tls }}
+            {{- if $tls }}
             {{- include "raftkv.tlsMount" . | nindent 12 }}
+            {{- end }}
+            {{- if $auth }}
+            - {name: root, mountPath: /etc/root, readOnly: true}
+            {{- end }}
+      {{- if or $tls $auth $restore }}
       volumes:
+        {{- if $tls }}
         {{- include "raftkv.tlsVolume" . | nindent 8 }}
+        {{- end }}
+        {{- if $auth }}
+        - name: root
+          secret: {secretName: {{ quote $auth }}, defaultMode: 288} # 0440
+        {{- end }}
+        {{- if $restore }}
+        - name: backups
+          persistentVolumeClaim: {claimName: {{ .Values.restore.claimName | default (print .Release.Name "-backups") | quote }}}
+        {{- end }}
       {{- end }}
   volumeClaimTemplates:
     - metadata:

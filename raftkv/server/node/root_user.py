@@ -1,0 +1,59 @@
+"""Enables authentication before a member serves its first client (--root-password-file).
+
+All members of a new cluster do this at the same time, so each step can be repeated.
+"""
+
+import asyncio
+from contextlib import suppress
+from pathlib import Path
+
+import structlog
+
+from raftkv.errors import ConfigError, RequestError, UserAlreadyExistsError
+from raftkv.pb import rpc
+from raftkv.server.replica.replica import Replica
+from raftkv.server.state.auth.passwords import MAX_PASSWORD_BYTES, PasswordHasher
+from raftkv.server.state.command import AUTH_ENABLE, USER_ADD, USER_CHANGE_PASSWORD, USER_GRANT_ROLE, body
+
+log = structlog.get_logger(__name__)
+
+RETRY_S = 0.2
+ROOT = "root"
+
+
+def read_root_password(path: Path) -> str:
+    """Returns the file's only line. Raises ConfigError."""
+    try:
+        password = path.read_text(encoding="utf-8-sig").strip("\r\n")
+    except (OSError, UnicodeError) as error:
+        raise ConfigError(f"--root-password-file: cannot read {path} as UTF-8 text: {error}") from None
+    if not 0 < len(password.encode()) <= MAX_PASSWORD_BYTES or not password.isprintable():
+        raise ConfigError(f"--root-password-file: {path} must have one line of 1 to {MAX_PASSWORD_BYTES} bytes")
+    return password
+
+
+async def require_authentication(replica: Replica, passwords: PasswordHasher, password: str) -> None:
+    """Returns when authentication is enabled. A user root from before gets the password, because any client could have added it."""
+    if replica.machine.auth.enabled:
+        return
+    log.info("serving no clients until a quorum has enabled authentication")
+    hashed = await passwords.hash(password)
+    steps = [
+        body(USER_ADD, rpc.AuthUserAddRequest(name=ROOT, hashedPassword=hashed).SerializeToString()),
+        body(USER_CHANGE_PASSWORD, rpc.AuthUserChangePasswordRequest(name=ROOT, hashedPassword=hashed).SerializeToString()),
+        body(USER_GRANT_ROLE, rpc.AuthUserGrantRoleRequest(user=ROOT, role=ROOT).SerializeToString()),
+        body(AUTH_ENABLE, b""),
+    ]
+    reasons: set[str] = set()
+    while True:
+        try:
+            for step in steps:
+                if await replica.read(lambda: replica.machine.auth.enabled):
+                    return
+                with suppress(UserAlreadyExistsError):
+                    await replica.propose(step)
+        except RequestError as error:
+            if str(error) not in reasons:
+                reasons.add(str(error))
+                log.info("cannot enable authentication yet", reason=str(error))
+            await asyncio.sleep(RETRY_S)

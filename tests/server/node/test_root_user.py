@@ -1,0 +1,28 @@
+"""--root-password-file: a member never serves without authentication."""
+
+import pytest
+
+from raftkv.client import BlockingClient
+from raftkv.errors import ConfigError, RequestError
+from raftkv.server.node.root_user import read_root_password
+from tests.harness.raftkv import RaftkvCluster
+
+
+def test_the_first_response_of_a_member_requires_a_user(tmp_path):
+    (tmp_path / "password").write_text("two words\r\n")
+    cluster = RaftkvCluster(tmp_path / "cluster", options={"root-password-file": str(tmp_path / "password")})
+    cluster.wait_ready = lambda: None  # the client below is the first one
+    with cluster:
+        with BlockingClient(cluster.endpoints, timeout=30) as client, pytest.raises(RequestError, match="user name is empty"):
+            client.put("key", "value")
+        with BlockingClient(cluster.endpoints, user="root", password="two words", timeout=30) as client:
+            client.put("key", "value")
+
+
+@pytest.mark.parametrize(
+    "content", [b"", b"\n", b"x" * 73, b"one\ntwo\n", "secret".encode("utf-16"), "secret".encode("utf-16-le")]
+)
+def test_a_file_without_one_password_is_refused(tmp_path, content):
+    (tmp_path / "password").write_bytes(content)
+    with pytest.raises(ConfigError, match="--root-password-file"):
+        read_root_password(tmp_path / "password")
