@@ -1,12 +1,15 @@
 """`raftkv job`: shows and manages training jobs."""
 
+import asyncio
 import shlex
+from collections.abc import Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
 import click
 
-from raftkv.errors import JobNotFoundError, RoundOverError, UnimplementedError
+from raftkv.errors import JobNotFoundError, RaftKVError, RoundOverError, UnimplementedError
+from raftkv.membership import loss_warning
 from raftkv.pb import rendezvous as pb
 from raftkv_cli.cli_context import CliContext, with_cli_context
 from raftkv_cli.command import Group
@@ -19,13 +22,16 @@ from raftkv_cli.parameter_types import DURATION, Number
 if TYPE_CHECKING:
     from raftkv.client import Client
 
+PROBE_TIMEOUT_S = 2.0
 REASON_HELP = "Reason, which the nodes of the job receive."
 NO_HEARTBEATS = (
     "no worker of {} has reported a step. Workers report steps with `with client.job().steps() as steps: steps.done(step)` "
     "in the training loop"
 )
 NO_WORLD = "job {0} has no running world, so it got no notice. `raftkv job show {0}` shows its state"
-SUCCEEDED = "job {} has succeeded, so it stays closed. Another run needs another name"
+SUCCEEDED = (
+    "job {} has succeeded, so it stays closed. Another run needs another name. If it has ended too early, add --succeeded"
+)
 NOT_STOPPABLE = "Warning: no worker of {} uses preemption() so far. The job goes on until all of its nodes answer the notice"
 
 
@@ -35,6 +41,29 @@ async def _existing(client: "Client", name: str) -> pb.Standing:
     if standing.phase == pb.NO_JOB:
         raise JobNotFoundError
     return standing
+
+
+async def _warn_about_members(cli: CliContext, client: "Client") -> None:
+    """Warns if members do not respond. If none does, their URLs are not meant for this machine, which shows nothing about them."""
+
+    async def responds(urls: Sequence[str]) -> bool:
+        if urls:
+            with suppress(RaftKVError):
+                async with cli.client(*urls) as member:
+                    await member.status(timeout=PROBE_TIMEOUT_S)
+                    return True
+        return False
+
+    with suppress(RaftKVError):
+        voters = [
+            each for each in (await client.members(linearizable=False, timeout=PROBE_TIMEOUT_S)).members if not each.isLearner
+        ]
+        if len(voters) == 1:
+            return
+        answers = await asyncio.gather(*(responds(each.clientURLs) for each in voters))
+        missing = [(each.clientURLs or each.peerURLs)[0] for each, answer in zip(voters, answers, strict=True) if not answer]
+        if missing and any(answers):
+            echo(f"Warning: {loss_warning(len(voters), sum(answers), missing)}", err=True)
 
 
 def _show(cli: CliContext, details: JobDetails) -> None:
@@ -70,6 +99,8 @@ def show(cli: CliContext, /, *, name: str) -> None:
     """Show the state of a job, its lost time, and the ranks of its nodes."""
 
     async def fetch(client: "Client") -> JobDetails:
+        if cli.settings.write_out == "simple":
+            await _warn_about_members(cli, client)
         rendezvous = client.rendezvous(name)
         standing = await _existing(client, name)
         steps, history = None, None
@@ -164,13 +195,14 @@ def close(cli: CliContext, /, *, name: str, reason: str, failed: bool) -> None:
 
 @job.command("reopen", tabular=True, examples="raftkv job reopen mnist")
 @click.argument("name", metavar="JOB")
+@click.option("--succeeded", is_flag=True, help="Also reopen a job whose workers have exited with 0 too early.")
 @with_cli_context
-def reopen(cli: CliContext, /, *, name: str) -> None:
+def reopen(cli: CliContext, /, *, name: str, succeeded: bool) -> None:
     """Reopen a failed or canceled job, with its checkpoints.
 
     The job is then paused until its command is run again. Its restarts count from 0, and it takes the settings of that command.
     """
-    status = cli.call(lambda client: client.rendezvous(name).reopen())
+    status = cli.call(lambda client: client.rendezvous(name).reopen(succeeded=succeeded))
     if status.outcome == pb.SUCCEEDED:
         raise click.ClickException(SUCCEEDED.format(name))
     _show(cli, JobDetails(status))

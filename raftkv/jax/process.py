@@ -1,6 +1,7 @@
 """This process as a node of its job: it joins when JAX first needs its rank, and leaves when it exits.
 
-At exit the process reports success, or a failure if an uncaught exception ends it. If it is killed, its lease ends (keeper.py).
+At exit the process reports success, or a failure if an uncaught exception ends it. After a notice that the program has handled itself
+(notices.py) it reports neither. If it is killed, its lease ends (keeper.py).
 
 Process 0 of a round serves JAX's coordinator at a port that was free when it joined. The port stays bound, without listening, until
 the round has formed, so that two processes of a host never choose the same one.
@@ -27,7 +28,9 @@ from raftkv.client.loop_thread import loop_thread
 from raftkv.embed.job import job_members_from_environment
 from raftkv.errors import JobClosedError, PreemptedError, RaftKVError, RendezvousTimeoutError
 from raftkv.jax.keeper import KeptLease
+from raftkv.jax.notices import OwnNotices
 from raftkv.jax.settings import ProcessSettings, from_environment
+from raftkv.pb import rendezvous as pb
 
 TIMEOUT_S = 300.0
 """Timeout for the round, unless JAX sets one."""
@@ -99,28 +102,34 @@ class Process:
         joining = self._agent.next_round(timeout=max(0.0, left_s))
         return await (joining if self._members is None else self._members.next_round(self._settings.node, joining))
 
-    def close(self, failure: BaseException | None) -> None:
-        """Reports the result, and leaves."""
-        loop_thread().run(self._close(failure))
+    def close(self, failure: BaseException | None, *, preempted: bool = False, wait: bool = False) -> None:
+        """Reports the result, and leaves. `wait`: with a requeue exit code, waits for the job's outcome, which decides `exit_code`."""
+        self._participant.preempted = preempted
+        loop_thread().run(self._close(failure, wait=wait and bool(self._settings.requeue_exit_code)))
 
-    async def _close(self, failure: BaseException | None) -> None:
-        with suppress(RaftKVError, TimeoutError):
-            async with asyncio.timeout(LEAVE_S):
-                with suppress(RaftKVError):
-                    await self._report_result(failure)
-                await self._participant.close()
+    async def _close(self, failure: BaseException | None, *, wait: bool) -> None:
+        try:
+            if self._participant.round is not None:
+                await self._agent.unless_unreachable(self._report_result(failure, wait=wait), LEAVE_S)
+            await asyncio.wait_for(self._participant.close(), LEAVE_S)
+        except (RaftKVError, TimeoutError) as error:
+            sys.stderr.write(f"raftkv: job {self._settings.job} may not know the result of this process: {error}\n")
         await self._client.close()
         if self._members is not None:
             await self._members.leave()
 
-    async def _report_result(self, failure: BaseException | None) -> None:
-        if self._participant.round is None:
-            return
-        if failure is None:
-            if not await self._agent.finish(timeout=0):
-                self.exit_code = self._settings.requeue_exit_code
-        else:
-            await self._participant.fail(f"{type(failure).__name__}: {failure}".splitlines()[0])
+    async def _report_result(self, failure: BaseException | None, *, wait: bool) -> None:
+        with suppress(RaftKVError):
+            if failure is not None:
+                await self._participant.fail(f"{type(failure).__name__}: {failure}".splitlines()[0])
+                return
+            self.exit_code = self._settings.requeue_exit_code
+            if not self._participant.preempted and await self._agent.finish(timeout=0):
+                if wait:
+                    await self._participant.until(lambda status: status.role != pb.DONE)
+                status = self._participant.status
+                if status is not None and (status.role == pb.DONE or status.outcome == pb.SUCCEEDED):
+                    self.exit_code = 0
 
 
 class ReservedPort:
@@ -143,24 +152,25 @@ class _Holder:
     def __init__(self) -> None:
         self._lock = threading.Lock()
         self._process: Process | None = None
+        self._notices: OwnNotices
         self._exit_code = 0
 
     def get(self) -> Process:
         with self._lock:
             if self._process is None:
-                self._process = Process(from_environment())
+                self._process, self._notices = Process(from_environment()), OwnNotices()
                 atexit.register(self._at_exit)
             return self._process
 
-    def close(self) -> None:
+    def close(self, *, at_exit: bool = False) -> None:
         with self._lock:
             process, self._process = self._process, None
         if process is not None:
-            process.close(getattr(sys, "last_value", None))
+            process.close(getattr(sys, "last_value", None), preempted=self._notices.close() and at_exit, wait=at_exit)
             self._exit_code = process.exit_code
 
     def _at_exit(self) -> None:
-        self.close()
+        self.close(at_exit=True)
         if self._exit_code:  # only os._exit can change the code now, and it skips JAX's own handler
             jax.distributed.shutdown()
             sys.stdout.flush()

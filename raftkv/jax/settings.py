@@ -1,24 +1,8 @@
 """Settings of a JAX process, from its environment, which all launchers can set. Each process is a node of the job.
 
-    variable                   value            meaning, and default
-    RAFTKV_ENDPOINTS           host:port,...    endpoints of the cluster; required
-    RAFTKV_JOB                 name             name of the job; required
-    RAFTKV_MIN_NODES           number           minimum number of processes in a round; required
-    RAFTKV_MAX_NODES           number           maximum number; RAFTKV_MIN_NODES
-    RAFTKV_NODE                name             name of this process. With the same name after a restart it gets the same process id; a new name
-    RAFTKV_LOCAL_ADDRESS       host             address for connections from other processes; the one from which this process reaches the cluster
-    RAFTKV_LOCAL_PROCESS_ID    number           number of this process on its host, if each process uses one device only; all use all devices
-    RAFTKV_SEGMENTS            a/b/c            location, from the largest unit to the smallest: rack, switch; none
-    RAFTKV_REQUEUE_EXIT_CODE   number           exit code after a planned stop; 0
-    RAFTKV_REOPEN              true or false    whether a job that has failed is reopened; false
-    RAFTKV_EMBED               true or false    whether the hosts of RAFTKV_ENDPOINTS run the members (embed/settings.py); false
-    RAFTKV_TTL                 seconds          time without a keepalive after which a process is dead; 10
-
-Each setting of the job (client/jobs/settings.py) is RAFTKV_ and its name in capitals.
-RAFTKV_USER, RAFTKV_PASSWORD, RAFTKV_CACERT, RAFTKV_CERT and RAFTKV_KEY are those of the command line.
+docs/jax.md lists the variables. Each option of client/jobs/options.py that is not torchrun's is RAFTKV_ and its name in capitals.
 """
 
-import math
 import os
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
@@ -26,13 +10,14 @@ from dataclasses import dataclass, field
 from raftkv.client import TLSConfig
 from raftkv.client.environment import access_from
 from raftkv.client.jobs.address import address_towards, is_local_only
+from raftkv.client.jobs.options import OPTIONS, Options
 from raftkv.client.jobs.rendezvous import unique_node_name
-from raftkv.client.jobs.settings import SETTINGS, job_settings, reopens, requeue_exit_code
+from raftkv.client.jobs.settings import job_settings, requeue_exit_code
 from raftkv.client.transport.endpoint import ServerAddress, parse_endpoints
 from raftkv.config import WILDCARDS
 from raftkv.errors import ConfigError
 from raftkv.pb.rendezvous import JobSettings
-from raftkv.setting_text import clean_text, duration_s
+from raftkv.setting_text import clean_text
 from raftkv.tls.names import is_host
 
 
@@ -77,20 +62,23 @@ def from_environment(environment: Mapping[str, str] = os.environ) -> ProcessSett
         raise ConfigError(f"RAFTKV_MAX_NODES={high} is less than RAFTKV_MIN_NODES={low}")
     address = _local_address(environment) or _address_towards(endpoints, alone=high == 1)
     local_process_id = _number(environment, "LOCAL_PROCESS_ID", -1, low=0)
-    given = {name: environment.get(_variable(name), "") for name in (*SETTINGS, "requeue_exit_code", "reopen")}
-    node = clean_text(environment.get("RAFTKV_NODE", ""))
+    given = {name: environment.get(_variable(name), "") for name in OPTIONS}
+    options = Options(given, _variable)
+    if options["ttl"] < 2:
+        raise ConfigError(f"RAFTKV_TTL={options.text('ttl')}: write a whole number, at least 2")
+    node = options["node"]
     return ProcessSettings(
         endpoints=access.endpoints,
         job=_text(environment, "JOB"),
         settings=job_settings(low, high, given, _variable),
         requeue_exit_code=requeue_exit_code(given, _variable),
-        reopen=reopens(given, _variable),
+        reopen=options["reopen"],
         node=node or unique_node_name(),
         temporary_name=not node,
         local_address=address,
         local_process_id=None if local_process_id < 0 else local_process_id,
-        segments=tuple(segment for segment in clean_text(environment.get("RAFTKV_SEGMENTS", "")).split("/") if segment),
-        ttl=_ttl(environment),
+        segments=tuple(options["segments"] or ()),
+        ttl=options["ttl"],
         user=access.user,
         password=access.password,
         tls=access.tls,
@@ -99,11 +87,6 @@ def from_environment(environment: Mapping[str, str] = os.environ) -> ProcessSett
 
 def _variable(name: str) -> str:
     return f"RAFTKV_{name.upper()}"
-
-
-def _ttl(environment: Mapping[str, str]) -> int:
-    with_unit = duration_s(clean_text(environment.get("RAFTKV_TTL", "")))
-    return math.ceil(with_unit) if with_unit is not None and with_unit >= 2 else _number(environment, "TTL", 10, low=2)
 
 
 def _text(environment: Mapping[str, str], name: str) -> str:

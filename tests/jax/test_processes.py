@@ -10,8 +10,10 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from raftkv.client import BlockingClient
-from raftkv.pb.rendezvous import CLOSED, SUCCEEDED
+from raftkv.pb.rendezvous import CLOSED, DONE, SUCCEEDED
 from tests.client.test_guide import DOCS, EXAMPLE
 from tests.harness.raftkv import RaftkvCluster
 
@@ -166,3 +168,36 @@ def test_job_outlives_a_long_c_call_a_notice_and_a_hang(tmp_path):
         assert (job.status().restarts, job.status().hangs) == (1, 1)
         assert run() == [0, 0]
         assert job.status().outcome == SUCCEEDED
+
+
+BEGINS = """
+import itertools, os, signal, sys, time
+import jax, raftkv.jax
+from jax.experimental.multihost_utils import reached_preemption_sync_point
+jax.distributed.initialize(cluster_detection_method="raftkv", initialization_timeout=60)
+"""
+OWN_STOPS = {
+    "handler": "signal.signal(signal.SIGTERM, lambda *_: sys.exit(0)); signal.raise_signal(signal.SIGTERM)",
+    "service": "signal.raise_signal(signal.SIGTERM); any(time.sleep(0.02) or reached_preemption_sync_point(n) for n in itertools.count())",
+}
+
+
+@pytest.mark.parametrize("stop", OWN_STOPS)
+def test_program_that_handles_a_notice_itself_and_exits_with_0_has_not_succeeded(tmp_path, stop):
+    (tmp_path / "train.py").write_text(BEGINS + OWN_STOPS[stop])
+    with RaftkvCluster(tmp_path / "cluster") as cluster, BlockingClient(cluster.endpoints, timeout=20) as client:
+        process = TrainingProcess(
+            "a", cluster.endpoints[0], tmp_path / "train.py", RAFTKV_MIN_NODES="1", RAFTKV_REQUEUE_EXIT_CODE="75"
+        )
+        assert (process.end(), client.rendezvous("train").status().paused) == (AGAIN, True)
+
+
+def test_process_that_has_finished_does_not_exit_with_0_if_another_one_is_stopped(tmp_path):
+    (tmp_path / "a.py").write_text(BEGINS)
+    (tmp_path / "b.py").write_text(f"{BEGINS}sys.stdin.read(); {OWN_STOPS['handler']}")
+    variables = {"RAFTKV_MIN_NODES": "2", "RAFTKV_REQUEUE_EXIT_CODE": "75"}
+    with RaftkvCluster(tmp_path / "cluster") as cluster, BlockingClient(cluster.endpoints, timeout=20) as client:
+        a, b = (TrainingProcess(node, cluster.endpoints[0], tmp_path / f"{node}.py", **variables) for node in "ab")
+        cluster.wait_until(lambda: client.rendezvous("train").status("a").role == DONE, "one process has finished")
+        b.finish()
+        assert (a.end(), b.end()) == (AGAIN, AGAIN)

@@ -8,14 +8,12 @@ import torch.distributed as dist
 from torch.distributed.elastic.rendezvous import RendezvousConnectionError, RendezvousParameters, RendezvousStateError
 
 from raftkv.client.environment import Access
-from raftkv.client.jobs.settings import SETTINGS
+from raftkv.client.jobs.options import OPTIONS
 from raftkv.errors import ConfigError
 from raftkv.tcpstore import Namespace
 from raftkv.torch import Store
 from raftkv.torch._launch.handler import create_handler
-from raftkv.torch._launch.rdzv_conf import KNOWN
 from raftkv.torch.init_method import rendezvous
-from tests.docs.pages import ROOT
 
 
 def agent(endpoint, job="options", **options):
@@ -51,11 +49,9 @@ def test_options_of_c10d_are_accepted_and_said_to_have_no_effect(capsys):
     assert "read_timeout: no effect" in capsys.readouterr().err
 
 
-def test_the_guide_lists_every_option():
-    table = (ROOT / "docs" / "torch.md").read_text().split("## Options of the rendezvous")[1].split("\n## ")[0]
-    table += (ROOT / "docs" / "embedded.md").read_text().split("## Options\n")[1].split("\n## ")[0]
-    rows = [line.split("|")[1] for line in table.splitlines() if line.startswith("| `")]
-    assert {name.strip(" `") for row in rows for name in row.split(",")} == KNOWN - SETTINGS.keys()
+def test_every_time_takes_a_unit():
+    handler = agent("127.0.0.1:1", **{name: "2m" for name, option in OPTIONS.items() if option.type.name == "time"}, embed="no")
+    assert (handler._store_ttl_s, handler._join_timeout_s) == (120, 120)
 
 
 def test_an_agent_whose_cluster_does_not_answer_says_why_and_ends_in_time(nowhere, capsys):

@@ -1,5 +1,6 @@
 """A job succeeds only if its workers have, whatever ends the agent and whichever version of torch calls the handler."""
 
+import os
 import signal
 import subprocess
 import sys
@@ -17,9 +18,10 @@ from torch.distributed.launcher.api import LaunchConfig, elastic_launch
 
 from raftkv.client import BlockingClient
 from raftkv.pb import rendezvous as pb
-from tests.torch.agents import Agent, agents, wait_until
+from tests.harness.raftkv import RaftkvCluster
+from tests.torch.agents import CLOCK, Agent, agents, wait_until
 
-SAVES_ON_SIGTERM = "trap 'sleep 0.2; echo saved; exit 0' TERM; echo training; test -e finish || { sleep 600 & wait; }"
+SAVES_ON_SIGTERM = "trap 'sleep 0.2; echo saved; exit 0' TERM; echo training $$.; test -e finish || { sleep 600 & wait; }"
 
 
 @pytest.fixture
@@ -53,6 +55,66 @@ def test_sigterm_to_the_agent_of_a_plain_script_leaves_the_job_open_for_the_requ
     requeued = Agent("requeued", arguments, folder=tmp_path, environment={})
     with agents(requeued):
         assert (requeued.wait(), requeued.said("training"), job.status().outcome) == (0, ["training"], pb.SUCCEEDED)
+
+
+def torchrun(name, endpoints, job, folder, conf, *, nodes="1", script=SAVES_ON_SIGTERM):
+    arguments = [f"--nnodes={nodes}", "--rdzv-backend=raftkv", f"--rdzv-endpoint={endpoints}", f"--rdzv-id={job}"]
+    arguments += [f"--rdzv-conf=node={name},requeue_exit_code=75,{conf}", "--no-python", "sh", "-c", script]
+    return Agent(name, arguments, folder=folder, environment={})
+
+
+def test_worker_that_gets_the_signal_before_its_agent_and_exits_with_0_pauses_the_job(endpoints, job, tmp_path):
+    agent = torchrun("a", endpoints, job.job, tmp_path, "success_delay=30,outcome_file=outcome")
+    with agents(agent):
+        wait_until(lambda: agent.said("training"), agent)
+        os.killpg(int(agent.said(r"training (\d+)")[0]), signal.SIGTERM)
+        wait_until(lambda: agent.said("saved"), agent)
+        later = CLOCK.now() + 0.5
+        wait_until(lambda: CLOCK.now() > later, agent)
+        agent.process.terminate()
+        assert (agent.wait(), job.status().paused) == (75, True)
+    assert (tmp_path / "outcome").read_text() == "paused\n"
+
+
+def test_node_whose_workers_have_stopped_for_the_signal_of_another_node_joins_the_next_round(endpoints, job, tmp_path):
+    a, b = (
+        torchrun(name, endpoints, job.job, tmp_path, "ttl=10", nodes="2", script=script)
+        for name, script in (("a", "true"), ("b", SAVES_ON_SIGTERM))
+    )
+    with agents(a, b):
+        wait_until(lambda: job.status("a").role == pb.DONE and b.said("training"), a)
+        b.process.terminate()
+        assert b.wait() == 75
+        wait_until(lambda: job.status("a").role == pb.READY, a)
+        job.close()
+        assert a.wait() == 1
+
+
+ENDS_IN_AN_OUTAGE = """
+import pathlib, time
+from raftkv.client import BlockingClient
+job = BlockingClient().job()
+with job.steps(), job.preemption():
+    print("training")
+    while not pathlib.Path("finish").exists():
+        time.sleep(0.05)
+    job.announce(1, "nowhere")
+print("exported the model")
+"""
+
+
+def test_worker_and_agent_without_a_quorum_end_and_report_no_success(tmp_path):
+    (tmp_path / "train.py").write_text(ENDS_IN_AN_OUTAGE)
+    with RaftkvCluster(tmp_path / "cluster") as cluster:
+        conf = "ttl=3,finish_timeout=1,outcome_file=outcome"
+        agent = torchrun("a", cluster.endpoints[0], "job", tmp_path, conf, script=f"{sys.executable} train.py")
+        with agents(agent):
+            wait_until(lambda: agent.said("training"), agent)
+            cluster.leader().kill()
+            (tmp_path / "finish").touch()
+            assert agent.wait() == 75
+            assert agent.said("(?s)exported the model.*the outcome of job job is unknown: no quorum")
+    assert (tmp_path / "outcome").read_text() == "unknown\n"
 
 
 def test_sigterm_while_torch_begins_to_time_a_poll_leaves_the_job_open(job, launch):

@@ -171,6 +171,8 @@ class JobDetails(Tabular):
             yield from history_fields(self.history)
         if job.HasField("hang"):
             yield "Hangs", f"{', '.join(job.hang.nodes)}: {job.hang.workers} at step {job.hang.step}"
+        if job.sizes:
+            yield "Sizes", f"the workers can only train with {' or '.join(map(str, job.sizes))} nodes; further nodes are spares"
         if job.awaited:
             yield "Awaited", job.awaited
         if job.HasField("handover"):

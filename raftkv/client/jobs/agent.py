@@ -8,24 +8,29 @@
             all have exited with 0                   if await agent.finish(): exit
 
 The exit code of workers cannot show whether they have finished or have stopped for a notice. The cluster knows it from their answers.
+A node whose workers have exited with 0 has finished only when the job has succeeded: those of another node may have been stopped.
 """
 
 import asyncio
 import logging
-from collections.abc import Callable, Collection
+import math
+from collections.abc import Callable, Collection, Coroutine
 from contextlib import suppress
+from typing import Any, TypeVar
 
 from raftkv.client.jobs.calls import HISTORY, LOOK, change
 from raftkv.client.jobs.participant import Participant, Round
 from raftkv.client.jobs.stacks import format_stacks
-from raftkv.errors import RaftKVError, RoundOverError
+from raftkv.errors import DeadlineExceededError, JobNotFoundError, RaftKVError, RoundOverError
 from raftkv.pb import rendezvous as pb
 from raftkv.recipes.arguments import optional_seconds, seconds
 
 HISTORY_TIMEOUT_S = 5.0
 WORKER_POLL_S = 0.02
 """The interval at which a handover checks which workers still run."""
+MIN_PROBE_INTERVAL_S = 0.1
 
+T = TypeVar("T")
 _LOG = logging.getLogger(__name__)
 
 
@@ -148,24 +153,58 @@ class NodeAgent:
                 async with asyncio.timeout(WORKER_POLL_S):
                     await node.until(lambda newer: newer is not status)
 
-    async def finish(self, timeout: float | None = None) -> bool:
+    async def finish(self, timeout: float | None = None, *, delay: float = 0.0) -> bool:
         """Reports that all workers of this node have exited without an error, and waits up to `timeout` for the end of the round.
 
-        Returns True if the program has finished on this node. Otherwise call `next_round`.
+        Returns True if the job has succeeded. Otherwise call `next_round`. If the round outlasts `timeout`, the job has no outcome
+        yet, and True only means that this node has finished. So a launcher whose exit code reports the outcome passes no timeout.
+
+        A scheduler may signal the workers before their launcher, and their own handlers may exit with 0. So the report waits for
+        `delay` seconds, unless the cluster knows of a stop. A launcher that gets a signal meanwhile cancels this call and leaves.
+
+        Raises:
+            JobNotFoundError: The cluster no longer knows the job, so its outcome is unknown.
         """
         node = self.participant
         token = 0 if node.round is None else node.round.token
-        try:
-            reported = await node._report(pb.ReportRequest.SUCCESS)
-        except RoundOverError:
-            return (await node.until(lambda status: status.token != token)).outcome == pb.SUCCEEDED
-        # Only the response is sure to describe this round: a node that is suspended or cut off may next see a much later one.
-        stopped = reported.role != pb.DONE if reported.token == token else reported.planned_stop
         with suppress(TimeoutError):
+            async with asyncio.timeout(seconds("delay", delay)):
+                await node.until(lambda status: status.token != token or status.preemption.stopping)
+        try:
+            await node.succeed()
+        except RoundOverError:
+            timeout = None  # the status that shows it is on its way
+        try:
             async with asyncio.timeout(optional_seconds("timeout", timeout)):
                 status = await node.until(lambda status: status.token != token)
-                return not (status.planned_stop or status.paused or (stopped and status.outcome != pb.SUCCEEDED))
-        return node.status is not None and node.status.role == pb.DONE
+        except TimeoutError:
+            return node.status is not None and node.status.role == pb.DONE
+        if status.phase == pb.NO_JOB:
+            raise JobNotFoundError
+        return status.outcome == pb.SUCCEEDED
+
+    async def unless_unreachable(self, waiting: Coroutine[Any, Any, T], timeout: float | None) -> T:
+        """Returns the result of `finish` or `next_round`, however long that takes while the cluster has a quorum.
+
+        Raises:
+            DeadlineExceededError: No quorum has responded for `timeout` seconds. That is noticed at most a tenth later.
+        """
+        if not timeout:
+            return await waiting
+        node, task = self.participant, asyncio.get_running_loop().create_task(waiting)
+        watch, request = node._opened_status_watch(), pb.LookRequest(job=node.job, node=node.node)
+        try:
+            while not (await asyncio.wait([task], timeout=max(MIN_PROBE_INTERVAL_S, timeout / 10)))[0]:
+                sent_at = watch.revision
+                async with asyncio.timeout(timeout):
+                    watch.take_change(await self._calls.call(LOOK, request, timeout=math.inf), sent_at)
+        except TimeoutError:
+            if not task.done():
+                raise DeadlineExceededError(f"no quorum of the cluster has responded for {timeout:g} s") from None
+        finally:
+            task.cancel()
+            await asyncio.wait([task])
+        return task.result()
 
     def _outage_is_too_long(self, now: float) -> bool:
         since, limit_s = self.participant._at_risk_since, self._outage_timeout_s

@@ -148,6 +148,7 @@ class BlockingWorker(BlockingTwin[Worker]):
     latest = blocking(Worker.latest)
     discard = blocking(Worker.discard)
     flush = blocking(Worker.flush)
+    limit_sizes = blocking(Worker.limit_sizes)
 
 
 class BlockingParticipant(BlockingBlock[Participant]):

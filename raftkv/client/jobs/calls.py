@@ -91,12 +91,16 @@ async def has_current_rules(calls: JobClient, job: str, timeout: float | None = 
     return bool(status.rules) or status.phase == pb.NO_JOB
 
 
-async def reopen_job(calls: JobClient, job: str, *, only_failed: bool) -> JobStatus:
+async def reopen_job(calls: JobClient, job: str, *, only_failed: bool, succeeded: bool = False) -> JobStatus:
     """As `Rendezvous.reopen`."""
+    request = pb.ReopenRequest(job=job, only_failed=only_failed, succeeded=succeeded)
     try:
-        return (await calls.call(change("Reopen"), pb.ReopenRequest(job=job, only_failed=only_failed))).standing
+        status = (await calls.call(change("Reopen"), request)).standing
     except UnimplementedError:
         raise UnimplementedError("raftkv: reopening a job needs all members of the cluster to be upgraded") from None
+    if succeeded and status.outcome == pb.SUCCEEDED:
+        raise UnimplementedError("raftkv: reopening a job that has succeeded needs all members of the cluster to be upgraded")
+    return status
 
 
 def barrier_request(

@@ -9,6 +9,7 @@ outbox, which lives while a block or a report needs it.
 import asyncio
 import logging
 import math
+import os
 from collections import deque
 from collections.abc import Awaitable, Callable
 from typing import Any, NamedTuple
@@ -16,6 +17,7 @@ from weakref import WeakValueDictionary
 
 from raftkv.client.transport.dispatcher import CallDispatcher
 from raftkv.errors import ClientClosedError, JobNotFoundError, RaftKVError, RoundOverError, TooManyCheckpointsError
+from raftkv.setting_text import duration_s
 
 WAIT_S = 1.0
 """A training loop continues after this time without a response from the cluster."""
@@ -24,6 +26,8 @@ MAX_REPORTS = 10_000
 RETRY_S = 0.5
 CROWDED_S = 60.0
 """After an outage one worker may be many checkpoints ahead of the others. It waits this long for them to catch up."""
+FINISH_TIMEOUT = "RAFTKV_FINISH_TIMEOUT"
+"""The variable in which a launcher passes its option `finish_timeout` to the workers."""
 
 _LOG = logging.getLogger(__name__)
 
@@ -87,6 +91,19 @@ class Outbox:
             return self._empty.is_set()
         self._raise_failure()
         return True
+
+    async def finish(self) -> bool:
+        """As `flush`, at the end of a training loop. After the launcher's `finish_timeout` the program goes on, and the reports follow
+        while its client is open.
+        """
+        if await self.flush(2 * WAIT_S):
+            return True
+        _LOG.warning("raftkv: the training loop has ended; waiting until raftkv responds, to report that")
+        if await self.flush(duration_s(os.environ.get(FINISH_TIMEOUT, ""), bare="s") or None):
+            return True
+        _LOG.warning("raftkv: no response within finish_timeout, so the cluster may not know the last checkpoints")
+        self.owed = False
+        return False
 
     def _raise_failure(self) -> None:
         failure, self._failure = self._failure, None

@@ -121,6 +121,8 @@ class Participant:
         self.node = join.node
         self.round: Round | None = None
         """The last round that this node was part of."""
+        self.preempted = False
+        """Set it before `close` if a scheduler stops this node. If it is the last one, the job is then paused."""
         self._calls = calls
         self._dispatcher = session
         self._join = join
@@ -362,6 +364,7 @@ class Participant:
     async def leave(self, reason: str = "") -> None:
         """Leaves the job."""
         request = pb.LeaveRequest(job=self._join.job, node=self.node, incarnation=self._join.incarnation, reason=reason[:1000])
+        request.preempted = self.preempted
         await self._request("Leave", request)
 
     # --- state

@@ -18,7 +18,6 @@ Once the round has ended there is nothing to agree on, and a signal has its usua
 """
 
 import asyncio
-import logging
 import math
 import signal
 import threading
@@ -33,15 +32,13 @@ from raftkv.client.jobs.calls import JobClient, JobStatusWatch, call_change, cha
 from raftkv.client.jobs.outbox import WAIT_S, Outbox, ends_in_order, outbox_of
 from raftkv.client.jobs.signals import SignalCatcher
 from raftkv.client.transport.dispatcher import CallDispatcher
-from raftkv.errors import JobNotFoundError, RaftKVError, RoundOverError
+from raftkv.errors import DeadlineExceededError, JobNotFoundError, RaftKVError, RoundOverError
 from raftkv.pb import rendezvous as pb
 
 RETRY_INTERVAL_S = 1.0
 LEAVE_TIMEOUT_S = 5.0
 SIGNAL_GRACE_S = 0.25
 """After a signal and the end of its round, a loop has this long to leave the block with RoundOverError."""
-
-_LOG = logging.getLogger(__name__)
 
 
 class StopAgreement:
@@ -172,9 +169,8 @@ class Preemption:
         stopped = self._agreement.interrupted
         if not stopped and not self._outbox.owed:
             return
-        if not await self._outbox.flush(2 * WAIT_S):
-            _LOG.warning("raftkv: the training loop has ended; waiting until raftkv responds, to report that")
-            await self._outbox.flush()
+        if not await self._outbox.finish() and stopped:  # if the cluster returned, an exit with 0 would be a success
+            raise DeadlineExceededError("raftkv: the workers have stopped for a notice, but could not report that")
         if stopped and self._vote is not None:  # the agent of this node must not report before the other workers have answered
             await self._until(lambda status: status.preemption.agreed)
 

@@ -96,11 +96,13 @@ class Rendezvous:
         """Closes the job; its nodes get the reason. Raises JobNotFoundError."""
         return await self._request("Close", pb.CloseRequest(job=self.job, reason=reason, outcome=outcome))
 
-    async def reopen(self) -> pb.JobStatus:
+    async def reopen(self, *, succeeded: bool = False) -> pb.JobStatus:
         """Turns a failed or canceled job into a paused one: the next node resumes it, with its checkpoints, and its limits count
         from 0. Other jobs stay as they are. Raises JobNotFoundError.
+
+        `succeeded`: also reopens a job that has succeeded, whose workers have exited with 0 too early.
         """
-        return await reopen_job(self._calls, self.job, only_failed=False)
+        return await reopen_job(self._calls, self.job, only_failed=False, succeeded=succeeded)
 
     async def remove(self) -> None:
         """Deletes the job and all of its keys. Raises JobNotFoundError, JobInUseError."""

@@ -10,6 +10,7 @@ import signal
 import socket
 import threading
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from types import FrameType
 from typing import Any
 
@@ -47,6 +48,43 @@ def _default_signals() -> set[signal.Signals]:
     return chosen.union(DEFAULT_SIGNALS)
 
 
+class SignalLog:
+    """Records the signals that reach the program's own handlers while no SignalCatcher is active.
+
+    It records nothing outside the main thread, or if the program or its event loop uses `signal.set_wakeup_fd`.
+    """
+
+    def __init__(self) -> None:
+        self._reading, self._writing = socket.socketpair()
+        self._reading.setblocking(False)
+        self._writing.setblocking(False)
+        with suppress(ValueError):
+            _replace_wakeup_fd(-1, self._writing.fileno())
+            _LOGS.append(self._writing)
+
+    def close(self) -> set[int]:
+        """Returns the signals."""
+        numbers = b""
+        with suppress(BlockingIOError):
+            numbers = self._reading.recv(1 << 16)
+        with suppress(ValueError):  # only the main thread can take the socket out of use
+            if self._writing in _LOGS:
+                _replace_wakeup_fd(self._writing.fileno(), -1)
+                _LOGS.remove(self._writing)
+            self._writing.close()
+            self._reading.close()
+        return set(numbers)
+
+
+def _log_fd() -> int:
+    return _LOGS[0].fileno() if _LOGS else -1
+
+
+def _replace_wakeup_fd(old: int, new: int) -> None:
+    if (other := signal.set_wakeup_fd(new, warn_on_full_buffer=False)) not in {old, -1}:
+        signal.set_wakeup_fd(other)
+
+
 class SignalCatcher:
     """Calls `on_signal` with the name of a signal, at least once, from any thread."""
 
@@ -70,8 +108,7 @@ class SignalCatcher:
         reading, self._wakeup = socket.socketpair()
         reading.setblocking(True)
         self._wakeup.setblocking(False)
-        if (other := signal.set_wakeup_fd(self._wakeup.fileno())) != -1:
-            signal.set_wakeup_fd(other)
+        _replace_wakeup_fd(_log_fd(), self._wakeup.fileno())
         threading.Thread(target=self._read, args=(reading,), name="raftkv signals", daemon=True).start()
 
     def release(self) -> None:
@@ -81,8 +118,7 @@ class SignalCatcher:
             signal.signal(number, signal.SIG_DFL if handler is None else handler)  # None: it was not installed from Python
         wakeup, self._wakeup = self._wakeup, None
         if wakeup is not None:
-            if (other := signal.set_wakeup_fd(-1)) != wakeup.fileno():
-                signal.set_wakeup_fd(other)
+            _replace_wakeup_fd(wakeup.fileno(), _log_fd())
             wakeup.close()
             _CATCHING.remove(self)
 
@@ -121,12 +157,16 @@ class SignalCatcher:
 
 
 _CATCHING: list[SignalCatcher] = []
+_LOGS: list[socket.socket] = []
 
 
 def _release_in_child() -> None:
     """A forked child, such as a worker of a data loader, takes no part in a stop, and its signals are not its parent's."""
     for catcher in _CATCHING[::-1]:
         catcher.release()
+    while _LOGS:
+        with _LOGS.pop() as log:
+            _replace_wakeup_fd(log.fileno(), -1)
 
 
 forked.register_at_fork(after_in_child=_release_in_child)

@@ -147,7 +147,7 @@ class Steps:
         """The end of the block: closes, and waits for announcements that are on their way, unless an error ends it."""
         await self.close()
         if self._closed and ends_in_order(kind) and self._outbox.owed:
-            await self._outbox.flush()
+            await self._outbox.finish()
 
     async def __aenter__(self) -> Self:
         await self.open()

@@ -9,6 +9,7 @@ import math
 import os
 import signal
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 
 from raftkv.client.jobs.calls import (
@@ -22,12 +23,12 @@ from raftkv.client.jobs.calls import (
 )
 from raftkv.client.jobs.config import JobConfig
 from raftkv.client.jobs.handover import SAVE_TIMEOUT_S, Handover
-from raftkv.client.jobs.outbox import outbox_of
+from raftkv.client.jobs.outbox import WAIT_S, outbox_of
 from raftkv.client.jobs.preemption import Preemption
 from raftkv.client.jobs.signals import DEFAULT_SIGNALS
 from raftkv.client.jobs.steps import Steps
 from raftkv.client.transport.dispatcher import CallDispatcher
-from raftkv.errors import ConfigError, UnimplementedError
+from raftkv.errors import ConfigError, JobNotFoundError, RoundOverError, UnimplementedError
 from raftkv.pb import rendezvous as pb
 from raftkv.recipes.arguments import optional_seconds, seconds, whole
 from raftkv.recipes.signal import call_back
@@ -89,6 +90,14 @@ def place_from(environment: Mapping[str, str] = os.environ) -> Place:
         raise ConfigError(f"{TOKEN}, {ROUND}, {RESTARTS}, {_LOCAL_RANK} and {_LOCAL_WORLD_SIZE} are numbers: {error}") from None
 
 
+def _node_counts(worker_counts: Sequence[int], workers_of_node: int) -> list[int]:
+    """If torchrun's nodes have different numbers of workers, only the size of the current world is known to fit."""
+    workers, nodes = (int(os.environ.get(name) or 0) for name in ("WORLD_SIZE", "GROUP_WORLD_SIZE"))
+    if nodes and workers != nodes * workers_of_node:
+        return [nodes] if workers in worker_counts else []
+    return [count // workers_of_node for count in worker_counts if count % workers_of_node == 0]
+
+
 class Worker:
     """One worker process of a round. Creating it makes no call."""
 
@@ -147,6 +156,19 @@ class Worker:
         kind = pb.ReportRequest.PROGRESS
         request = pb.ReportRequest(job=place.job, node=place.node, token=place.token, kind=kind, step=step)
         await self._send(lambda timeout: call_change(self._calls, "Report", request, timeout), None)
+
+    async def limit_sizes(self, worker_counts: Sequence[int]) -> None:
+        """Limits the job to worlds with one of these numbers of workers; an empty sequence lifts the limit.
+
+        Further nodes are spares, and with too few nodes the job waits. If the current world has another size, it ends without
+        a failure. The call waits at most a second. It has no effect if the job's settings admit none of the sizes, or until
+        all members of the cluster are upgraded.
+        """
+        place, kind = self.place, pb.ReportRequest.SIZES
+        sizes = _node_counts([whole("worker_counts", count) for count in worker_counts], place.workers)
+        request = pb.ReportRequest(job=place.job, node=place.node, token=place.token, kind=kind, sizes=sizes)
+        with suppress(RoundOverError, JobNotFoundError):
+            await self._send(lambda timeout: call_change(self._calls, "Report", request, timeout), WAIT_S)
 
     async def barrier(self, name: str, *, nodes: Sequence[str] = (), timeout: float | None = None) -> None:
         """As `Participant.barrier`. A node has entered when the first of its workers has."""

@@ -1,7 +1,7 @@
 """Makes torch's agent follow the life of a job. It offers no hooks to a rendezvous handler, so methods of the one object are replaced.
 
     event                       torch alone                             here
-    all workers exit with 0     waits at a barrier, and succeeds        the cluster decides: finished, or on to the next round
+    all workers exit with 0     waits at a barrier, and succeeds        the cluster decides: succeeded, or on to the next round
     a worker fails              SIGTERM to the others, which is a       the round ends first
                                 notice to them
     a round ends                stops all workers                       waits for survivors that save, and keeps those that stay
@@ -46,8 +46,6 @@ REPORT_S = 30
 """How long an agent tries to report an event. If it ends after that, its lease expires."""
 SHUTDOWN_TIMEOUT_S = 30
 """torch's default, which only its newer versions can change."""
-STAY_TIMEOUT_S = 30.0
-"""A worker that stays has this long to leave its world and offer its state."""
 CONFIRM_S = 1.0
 """How long the cluster has to record a notice before the workers get the signal itself."""
 REPEAT_S = 5.0
@@ -111,12 +109,14 @@ class AgentHooks:
         after_signal: Callable[[signal.Signals], None],
         shutdown_timeout_s: float | None,
         *,
-        stay_timeout_s: float = STAY_TIMEOUT_S,
+        stay_timeout_s: float,
+        finish: Callable[[NodeAgent], bool],
         leave: Callable[[], None] = lambda: None,
     ) -> None:
         """`after_signal` is called when a signal ends the agent and its workers have ended.
 
         `shutdown_timeout_s`: how long the workers have after such a signal; None: as torch decides.
+        `finish` reports that all workers have exited with 0, and returns whether the job has succeeded.
         `leave` is called before that if they have stopped and still have to exit, so that the next world need not wait.
         """
         if shutdown_timeout_s is None:
@@ -130,6 +130,7 @@ class AgentHooks:
         self._host = host
         self._signals = signals
         self._after_signal = after_signal
+        self._finish = finish
         self._leave = leave
         spec = agent.get_worker_group().spec
         self._monitor_interval_s: float = spec.monitor_interval
@@ -149,7 +150,7 @@ class AgentHooks:
         self.failure: WorkerFailure | None = None
         """The first failure of this node's workers in their round."""
         self.finished: bool | None = None
-        """After all workers have exited with 0: whether the program has finished, or needs another round."""
+        """After all workers have exited with 0: whether the job has succeeded, or needs another round."""
         self.interrupted = False
         """Whether the agent has signalled its workers during their round, which they may have taken for a notice."""
         self._start, agent._start_workers = agent._start_workers, self._start_workers
@@ -237,7 +238,7 @@ class AgentHooks:
             return result
         node, self._node = self._node, None
         self._agent._in_exit_barrier = True  # for torch's health check
-        self.finished = run_on_loop(node.finish(self._agent._exit_barrier_timeout))
+        self.finished = self._finish(node)
         self._agent._in_exit_barrier = False
         return result if self.finished else RunResult(state=WorkerState.HEALTHY)
 

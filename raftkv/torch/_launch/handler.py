@@ -41,8 +41,10 @@ from raftkv.client.environment import Access, access_from, split_user, tls_from
 from raftkv.client.jobs import settings
 from raftkv.client.jobs.address import address_towards, is_local_only
 from raftkv.client.jobs.agent import NodeAgent
-from raftkv.client.jobs.participant import DISCONNECT_GRACE_S, Participant
-from raftkv.client.jobs.rendezvous import CHECK_COOL_DOWN_S, unique_node_name
+from raftkv.client.jobs.options import Options
+from raftkv.client.jobs.outbox import FINISH_TIMEOUT
+from raftkv.client.jobs.participant import Participant
+from raftkv.client.jobs.rendezvous import unique_node_name
 from raftkv.client.loop_thread import run_on_loop
 from raftkv.client.transport.endpoint import parse_endpoints
 from raftkv.clock import SystemClock, unix_time
@@ -59,22 +61,20 @@ from raftkv.errors import (
 from raftkv.pb import rendezvous as pb
 from raftkv.preloaded.server import PreloadedServer
 from raftkv.tcpstore import Namespace
-from raftkv.torch._launch.agent import REPORT_S, STAY_TIMEOUT_S, AgentHooks
+from raftkv.torch._launch.agent import REPORT_S, AgentHooks
 from raftkv.torch._launch.launcher import WorkerFailure, calling_agent, program_of, under_torchrun
-from raftkv.torch._launch.rdzv_conf import RdzvConf, check_names, label
+from raftkv.torch._launch.outcome_file import OutcomeFile
+from raftkv.torch._launch.rdzv_conf import check_names, label
 from raftkv.torch._launch.signals import NoticeSignals
 from raftkv.torch.background import Resident, connected
 from raftkv.torch.server import StoreServer
 
 BACKEND = "raftkv"
-JOIN_TIMEOUT_S = 600
-TTL_S = 10
-STORE_TTL_S = 120
+EMBEDDED_FINISH_TIMEOUT_S = 60.0
+"""An operator repairs a cluster of its own, but a job's members are lost with their hosts."""
 LOCAL = "127.0.0.1"
 TORCHRUNS_DEFAULT = "none"
 """The --rdzv-id if none is given. Unrelated jobs would join each other under it."""
-MASTERS = frozenset({"LOCAL", "RANK0"})
-"""Values of master_addr: MASTER_ADDR and MASTER_PORT name the node's own endpoint, or that of rank 0 for all nodes."""
 CLOCK = SystemClock()
 
 
@@ -114,21 +114,26 @@ class RaftkvRendezvous(RendezvousHandler):
         """With embed=true."""
         self._access = access if self._members is None else self._members.access
         self._host: str = parameters.local_addr or socket.getfqdn()
-        options = RdzvConf(parameters.config)
-        serves_all = options.choice("master_addr", MASTERS, "local") == "RANK0"
+        options = Options(parameters.config, label)
+        serves_all = options["master_addr"] == "rank0"
         address = self._host
         if serves_all and not parameters.local_addr and is_local_only(address):
             address = address_towards(parse_endpoints(access.endpoints, tls=access.tls is not None)) or address
         self._bound = _bound(address) if serves_all else None
         """The address of this node's endpoint if it becomes rank 0. The port is bound before the node joins, because joining announces it."""
         self._take_part = _participation(parameters, address, "" if self._bound is None else str(self._bound.getsockname()[1]))
-        self._join_timeout_s = options.seconds("join_timeout", JOIN_TIMEOUT_S)
-        self._store_ttl_s = options.number("store_ttl", STORE_TTL_S)
-        self._modules = options.modules("preload")
-        self._requeue_code = settings.requeue_exit_code(parameters.config, label)
-        self._shutdown_timeout_s = options.optional_seconds("shutdown_timeout")
-        self._stay_timeout_s = options.seconds("stay_timeout", STAY_TIMEOUT_S)
-        self._outage_timeout_s = options.optional_seconds("outage_timeout")
+        self._join_timeout_s: float = options["join_timeout"]
+        self._store_ttl_s: int = options["store_ttl"]
+        self._modules: list[str] | None = options["preload"]
+        self._requeue_code: int = options["requeue_exit_code"]
+        self._shutdown_timeout_s: float | None = options["shutdown_timeout"]
+        self._stay_timeout_s: float = options["stay_timeout"]
+        self._outage_timeout_s: float | None = options["outage_timeout"]
+        self._success_delay_s: float = options["success_delay"]
+        self._finish_timeout_s: float | None = options["finish_timeout"]
+        if self._finish_timeout_s is None and self._members is not None:
+            self._finish_timeout_s = EMBEDDED_FINISH_TIMEOUT_S
+        self._outcome_file = OutcomeFile(options["outcome_file"]) if options["outcome_file"] else None
         self._signals = NoticeSignals(options.text("notice_signals"))
         self._hooks: AgentHooks | None = None
         self._program = ""
@@ -152,6 +157,8 @@ class RaftkvRendezvous(RendezvousHandler):
         if self._resident is None:
             self._outer_error = sys.exception()
             os.environ.update(self._signals.environment())
+            if self._finish_timeout_s:
+                os.environ[FINISH_TIMEOUT] = f"{self._finish_timeout_s:f}"
         self._close_store()
         if self._modules and self._preloaded is None:
             self._preloaded = PreloadedServer(self._modules)  # imports them while this node waits for the others
@@ -164,6 +171,8 @@ class RaftkvRendezvous(RendezvousHandler):
             self._server = StoreServer(self._access, namespace, host=LOCAL, bound=bound, client=client)
         if self._hooks is not None:
             self._hooks.begin_round(node)
+        if self._outcome_file is not None and world.rank == 0:
+            self._outcome_file.clear()
         place = Place(self._job, participant.node, world.token, round=world.number, restarts=world.restarts)
         os.environ.update(self._access.environment() | place.environment())  # the workers inherit these
         address = RendezvousStoreInfo(self._server.host, self._server.port)
@@ -198,14 +207,17 @@ class RaftkvRendezvous(RendezvousHandler):
         """Leaves the job. For a program that calls the handler without an agent, this reports success, unless it is raising an error."""
         raised = None if sys.exception() is self._outer_error else sys.exception()
         only_leaves = isinstance(raised, SignalException | KeyboardInterrupt | RendezvousTimeoutError)  # the others go on
+        reported = True
         try:
             if self._resident is not None and not self._left and not only_leaves:
                 self._resident.run(self._report(self._resident.value.participant, raised))
         except (RaftKVError, TimeoutError):
-            return False  # the lease will expire
+            reported = False  # the lease will expire
         finally:
             self._leave()
-        return True
+        if raised is None and self._hooks is not None and self._hooks.failure is not None and under_torchrun():
+            raise SystemExit(f"raftkv: {self._hooks.failure.text}")  # torch raises nothing for unhealthy workers
+        return reported
 
     # --- implementation
 
@@ -218,6 +230,7 @@ class RaftkvRendezvous(RendezvousHandler):
                 self._after_signal,
                 self._shutdown_timeout_s,
                 stay_timeout_s=self._stay_timeout_s,
+                finish=self._finish,
                 leave=self._leave,
             )
             self._program, self._max_hangs = program_of(agent), agent.get_worker_group().spec.max_restarts
@@ -244,20 +257,38 @@ class RaftkvRendezvous(RendezvousHandler):
 
     def _wait_for(self, joining: Coroutine[Any, Any, Round]) -> Round:
         agent = self._joined()
+        if self._finish_timeout_s:  # a spare has no other limit
+            joining = agent.value.node.unless_unreachable(joining, self._join_timeout_s)
         return agent.run(joining if self._members is None else self._members.next_round(agent.value.participant.node, joining))
 
+    def _finish(self, node: NodeAgent) -> bool:
+        try:
+            return run_on_loop(node.unless_unreachable(node.finish(delay=self._success_delay_s), self._finish_timeout_s))
+        except (errors.DeadlineExceededError, errors.JobNotFoundError) as error:
+            text = (
+                f"the workers of this node have exited with 0, but the outcome of job {self._job} is unknown: {error}. "
+                "Start the job again to go on from its last checkpoint"
+            )
+        sys.stderr.write(f"raftkv: {text}\n")
+        self._leave(unknown=True)
+        raise SystemExit(self._requeue_code or 1) if under_torchrun() else RendezvousConnectionError(text)
+
     def _after_signal(self, received: signal.Signals) -> None:
+        if self._resident is not None:
+            self._resident.value.participant.preempted = received in self._signals.all
         self._leave()
         self._signals.pass_on(received)
         if self._requeue_code and under_torchrun():
             raise SystemExit(self._requeue_code)
 
-    def _leave(self) -> None:
-        """Leaves the job first, because the other nodes wait for that. Idempotent."""
+    def _leave(self, *, unknown: bool = False) -> None:
+        """Leaves the job first, because the other nodes wait for that. Idempotent. `unknown`: as for the outcome's file."""
         self._left = True
         self._close_store()
         if self._resident is not None:
             self._resident.close()
+        if self._outcome_file is not None and (status := self._standing()) is not None:
+            self._outcome_file.record(status, unknown=unknown)
         if self._hooks is not None:
             self._hooks.dismiss_workers()
         if self._preloaded is not None:
@@ -324,14 +355,13 @@ def _bound(host: str) -> socket.socket:
 
 def _participation(parameters: RendezvousParameters, address: str, data: str) -> Callable[[str, Client], Participant]:
     """Parses the node's options at once, so that an invalid one fails before anything is sent."""
-    options = RdzvConf(parameters.config)
+    options = Options(parameters.config, label)
     of_job = job_settings(parameters)
     node = options.text("node") or unique_node_name(address)
-    segments = [segment for segment in options.text("segments").split("/") if segment]
-    slot, ttl = options.number("slot", 0), options.number("ttl", TTL_S)
-    grace = options.seconds("disconnect_grace", DISCONNECT_GRACE_S)
-    checks, cool_down = options.text("health_check"), options.seconds("health_check_cool_down", CHECK_COOL_DOWN_S)
-    reopen = settings.reopens(parameters.config, label)
+    segments, slot = options["segments"] or (), options["slot"] or 0
+    ttl, grace = options["ttl"], options["disconnect_grace"]
+    checks, cool_down = options.text("health_check"), options["health_check_cool_down"]
+    reopen = options["reopen"]
 
     def take_part(program: str, client: Client) -> Participant:
         job = client.rendezvous(parameters.run_id)
@@ -362,7 +392,7 @@ def job_settings(parameters: RendezvousParameters) -> pb.JobSettings:
 
 def _access(parameters: RendezvousParameters) -> Access:
     """Options take precedence over the environment, which can hold a password with a comma."""
-    options = RdzvConf(parameters.config)
+    options = Options(parameters.config, label)
     given = access_from()
     user, password = given.user, given.password
     if options.text("user"):

@@ -32,8 +32,8 @@ MUTANTS = (
         "a round forms with one node too few",
         STATE_MACHINE,
         "JobStateMachine.consider",
-        "if count < settings.min_nodes:",
-        "if count < settings.min_nodes - (settings.min_nodes > 1):",
+        "if count < job.min_nodes:",
+        "if count < job.min_nodes - (job.min_nodes > 1):",
     ),
     _one(
         "J3",
@@ -335,6 +335,22 @@ MUTANTS = (
         "_needs_workers",
         "handover.writer.node == node or (handover.stay and unanswered)",
         "handover.stay and unanswered",
+    ),
+    _one(
+        "J36",
+        "a launcher exits with 0 when its round ends without a planned stop",
+        "raftkv.client.jobs.agent",
+        "NodeAgent.finish",
+        "return status.outcome == pb.SUCCEEDED",
+        "return status.outcome == pb.SUCCEEDED or not (status.planned_stop or status.paused)",
+    ),
+    _one(
+        "J37",
+        "a launcher reports success before the signal that has ended its workers can reach it",
+        "raftkv.client.jobs.agent",
+        "NodeAgent.finish",
+        'seconds("delay", delay)',
+        "0",
     ),
 )
 IMPOSSIBLE: tuple[Impossible, ...] = ()

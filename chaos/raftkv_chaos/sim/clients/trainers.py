@@ -42,6 +42,7 @@ POLL_INTERVAL_S = 0.2
 SAVE_TIMES_S = (0.0, 0.1, 1.0)
 LATE_S = 0.2
 """One node enters a barrier or ends a step this much later. In exact lockstep, none could pass or stop too early."""
+SUCCESS_DELAY_S = 0.5
 ENDLESS = 1 << 30
 _FAULT = re.compile("died|failed|anew|excluded|did not (start|move|finish)|not all nodes")
 """In the reason of a round that may lose steps."""
@@ -57,6 +58,8 @@ class Collectives:
     """By job."""
     records: dict[str, JobRecord] = field(default_factory=dict)
     """By job."""
+    trapped: set[int] = field(default_factory=set)
+    """The tokens of worlds whose workers stop for a signal by their own means, and exit with 0."""
     _arrived: defaultdict[tuple[int, int], list[tuple["asyncio.Future[bool]", bool]]] = field(
         default_factory=lambda: defaultdict(list)
     )
@@ -159,15 +162,29 @@ class Trainer(Program):
                 return
             if outcome == "stopped" and self.rng.choice((False, True)):
                 outcome = "restart"  # a launcher that knows why its workers have ended joins again at once
-            if outcome in {"finished", "stopped"} and await agent.finish():
-                if outcome == "stopped":
-                    text = f"{self.node.node} exits as finished, but has only stopped in round {world.number}"
-                    raise ViolationError("training: finished early", f"{text}: {agent.participant.status}")
+            if outcome == "signalled":
+                await self._exit_after_signal(agent)
+                return
+            if outcome in {"finished", "stopped", "trapped"} and await agent.finish(delay=SUCCESS_DELAY_S):
+                await self._check_status_0(world)
                 return
             failure = "a worker failed" if outcome == "failed" else ""
 
+    async def _exit_after_signal(self, agent: NodeAgent) -> None:
+        """The launcher gets the signal only after its workers have exited."""
+        with suppress(TimeoutError):
+            await asyncio.wait_for(agent.finish(delay=SUCCESS_DELAY_S), self.rng.uniform(0.0, 0.9 * SUCCESS_DELAY_S))
+        self.node.preempted = True
+
+    async def _check_status_0(self, world: Round) -> None:
+        """Status 0 means that the job has succeeded. The checker of histories compares that with the steps of the workers."""
+        status = await self.client.rendezvous(self.node.job).status()
+        if status.outcome != pb.SUCCEEDED:
+            text = f"{self.node.node} exits with 0 after round {world.number}, but its job has not succeeded"
+            raise ViolationError("training: finished early", f"{text}: {status}")
+
     async def _supervise(self, agent: NodeAgent, world: Round) -> str:
-        """Runs the workers of a round. Returns finished, stopped, failed, restart or leave."""
+        """Runs the workers of a round. Returns finished, stopped, trapped, signalled, failed, restart or leave."""
         loop, count = self.loop, self.training_traffic.workers
         place = Place(self.node.job, self.node.node, world.token, workers=count)
         restored = loop.create_task(self._restore(world, place))
@@ -177,7 +194,7 @@ class Trainer(Program):
         try:
             outcome = await self._poll(agent, workers)
             self.endless_world = None
-            if outcome not in {"leave", "finished"}:
+            if outcome not in {"leave", "finished", "trapped", "signalled"}:
                 await self.survivors.hand_over(agent)
             return outcome
         finally:
@@ -194,6 +211,8 @@ class Trainer(Program):
             outcomes = {each.result() for each in done}
             if not running or "failed" in outcomes:
                 return next(each for each in ("failed", "stopped", "finished") if each in outcomes)
+            if self.node.round is not None and self.node.round.token in self.collectives.trapped:
+                return "trapped"
             if agent.must_restart():
                 return "restart"
             if not self.calm and self.loop.time() > event_at:
@@ -202,7 +221,7 @@ class Trainer(Program):
                     return outcome
 
     def _draw_event(self) -> str:
-        event = self.rng.choice(("notice", "notice", "pause", "killed", "failed", "fatal", "restart", "leave"))
+        event = self.rng.choice(("notice", "notice", "pause", "killed", "failed", "fatal", "restart", "leave", "signalled"))
         if self.survivors.record.hands_over and self.rng.random() < 0.3:
             event = "failed"
         if self.survivors.record.hands_over and self.traffic.bound_leaseholders and self.rng.random() < 0.3:
@@ -212,8 +231,10 @@ class Trainer(Program):
     async def _disturb(self, workers: list["asyncio.Task[str]"]) -> str:
         """Lets something happen to the node. Returns the outcome of its round, if that ends."""
         event = self._draw_event()
-        if event in {"failed", "fatal", "restart", "leave"}:
+        if event in {"failed", "fatal", "restart", "leave", "signalled"}:
             self._note("disturbed", 0)
+        if self.node.round is not None and event == "signalled":
+            self.collectives.trapped.add(self.node.round.token)
         if self.node.round is not None and (event == "killed" or self.node.round.token % 2):
             self.survivors.record.broken.add(self.node.round.token)
         with suppress(RoundOverError):

@@ -10,7 +10,7 @@ from subprocess import PIPE
 
 import pytest
 
-from raftkv.client import Client
+from raftkv.client import Client, Place
 from raftkv.client.jobs.agent import NodeAgent
 from raftkv.client.jobs.settings import SETTINGS, job_settings, requeue_exit_code
 from raftkv.clock import unix_time
@@ -133,6 +133,25 @@ async def test_a_spare_waits_without_a_limit_until_its_world_ends(endpoint):
             await waiting
 
 
+async def test_a_job_whose_workers_have_exited_too_early_can_be_reopened(job):
+    async with job.participant("a", job_settings(1, 1, {})) as node:
+        await node.next_round()
+        await node.announce(7, "/7")
+        assert await NodeAgent(node).finish()
+    assert (await job.reopen()).outcome == pb.SUCCEEDED
+    assert (await job.reopen(succeeded=True)).paused
+    async with job.participant("a", job_settings(1, 1, {})) as node:
+        assert ((await node.next_round()).number, (await job.latest()).step) == (2, 7)
+
+
+async def test_a_worker_limits_the_sizes_in_numbers_of_workers(job, endpoint):
+    async with Client(endpoint) as client, job.participant("a", job_settings(1, 4, {"last_call_timeout": 0})) as node:
+        worker = client.job(Place(job.job, "a", (await node.next_round()).token, workers=2))
+        await worker.limit_sizes([2, 5, 6])
+        await worker.flush()
+        assert (await job.status()).sizes == [1, 3]
+
+
 async def test_latest_returns_all_shards_or_those_of_one_rank(endpoint):
     async with pair(endpoint, "shards") as (_, a, b):
         for step in (1, 2):
@@ -143,12 +162,13 @@ async def test_latest_returns_all_shards_or_those_of_one_rank(endpoint):
             assert locations == [[f"/{step}/a", f"/{step}/b"], [f"/{step}/a"], [f"/{step}/b"], []]
 
 
-async def test_a_node_that_has_finished_is_released_when_the_round_ends(endpoint):
-    async with pair(endpoint, "released") as (_, a, b), asyncio.TaskGroup() as tasks:
+@pytest.mark.parametrize("end", ["succeed", "fail", "leave"])
+async def test_a_node_has_finished_only_if_its_job_succeeds(endpoint, end):
+    async with pair(endpoint, f"ends-{end}") as (_, a, b), asyncio.TaskGroup() as tasks:
         finishing = tasks.create_task(NodeAgent(a).finish())
         await a.until(lambda status: status.role == pb.DONE)
-        await b.fail()
-        assert await finishing
+        await getattr(b, end)()
+        assert await finishing == (end == "succeed")
 
 
 @pytest.mark.parametrize("reports_last", [False, True])
@@ -250,9 +270,9 @@ async def test_a_worker_that_hangs_in_c_leaves_its_stack_and_ends_by_sigterm(job
 
 
 def test_every_setting_is_an_option_of_launchers():
-    assert {each.field for each in SETTINGS.values()} | {"min_nodes", "max_nodes"} == set(
-        pb.JobSettings.DESCRIPTOR.fields_by_name
-    )
+    settings = job_settings(1, 1, dict.fromkeys(SETTINGS, "1") | {"rank_order": "natural", "hang_factor": "2.5"})
+    assert {field.name for field, _ in settings.ListFields()} == set(pb.JobSettings.DESCRIPTOR.fields_by_name)
+    assert (settings.hang_factor, settings.hang_factor_thousandths) == (3, 2500)
     assert job_settings(1, 1, {"save_timeout": " 2m ", "rank_order": "Natural"}).save_timeout_ms == 120_000
     assert (requeue_exit_code({}), requeue_exit_code({"requeue_exit_code": 75})) == (0, 75)
 

@@ -1,0 +1,179 @@
+"""The options of launchers: `--rdzv-conf hang_timeout=10m` for torchrun, and `RAFTKV_HANG_TIMEOUT=10m` for JAX.
+
+Each has one row here. Launchers parse their values with `Options`, and docs/generate.py writes the reference from the rows.
+"""
+
+import math
+from collections.abc import Callable, Mapping
+from typing import Any, NamedTuple
+
+from raftkv.errors import ConfigError
+from raftkv.setting_text import clean_text, duration_s
+
+_MAX_MS = 1 << 62
+_MAX_NUMBER = (1 << 32) - 1
+_TRUE, _FALSE = {"1", "true", "t", "yes", "y", "on"}, {"0", "false", "f", "no", "n", "off"}
+
+
+class ValueType(NamedTuple):
+    """How the value of an option is written."""
+
+    name: str
+    advice: str
+    """Follows "write" in an error."""
+    parse: Callable[[str], Any]
+    """Raises ValueError or OverflowError."""
+
+
+def _within(value: float | None, highest: float) -> float:
+    if value is None or not 0 <= value <= highest:
+        raise ValueError
+    return value
+
+
+def _seconds(text: str) -> float:
+    try:
+        return _within(float(text), math.inf)
+    except ValueError:
+        return _within(duration_s(text), math.inf)
+
+
+def _among(text: str, choices: set[str]) -> str:
+    if text.lower() not in choices:
+        raise ValueError
+    return text.lower()
+
+
+def _split(text: str, separator: str) -> list[str]:
+    return [each.strip() for each in text.split(separator) if each.strip()]
+
+
+def _modules(text: str) -> list[str]:
+    names = _split(text, ";")
+    if not all(part.isidentifier() for name in names for part in name.split(".")):
+        raise ValueError
+    return names
+
+
+def _number(highest: int) -> ValueType:
+    return ValueType("number", f"a whole number, from 0 to {highest}", lambda text: _within(int(text), highest))
+
+
+def _choice(*choices: str) -> ValueType:
+    return ValueType(" or ".join(choices), " or ".join(choices), lambda text: _among(text, set(choices)))
+
+
+TEXT = ValueType("text", "a text", str)
+SECRET = ValueType("text", "a text", lambda text: text)
+"""Keeps its quotes."""
+NUMBER = _number(_MAX_NUMBER)
+FACTOR = ValueType("number", "a number, such as 2.5", lambda text: _within(float(text), _MAX_NUMBER))
+FLAG = ValueType("true or false", "true or false", lambda text: _among(text, _TRUE | _FALSE) in _TRUE)
+SECONDS = ValueType("time", "seconds, such as 10, or a time with a unit, such as 5m", _seconds)
+MILLISECONDS = SECONDS._replace(parse=lambda text: round(_within(1000 * _seconds(text), _MAX_MS)))
+TTL = ValueType("time", "a whole number of seconds, or a time with a unit, such as 5m", lambda text: math.ceil(_seconds(text)))
+MODULES = ValueType("list", "names of modules, such as torch;torch._dynamo", _modules)
+SEGMENTS = ValueType("list", "names with slashes between them", lambda text: _split(text, "/"))
+
+
+class Option(NamedTuple):
+    """One row."""
+
+    type: ValueType
+    help: str
+    """Markdown."""
+    default: str = ""
+    """As a user would write it. Without one, the value is None unless it is given."""
+    unset: str = "none"
+    """For the reference: what applies to an option without a value."""
+
+
+# fmt: off
+JOB_OPTIONS: Mapping[str, Option] = {
+    "node_multiple": Option(NUMBER, "the size of a world is a multiple of this", unset="1"),
+    "last_call_timeout": Option(MILLISECONDS, "how long a round with `min_nodes` waits for more", "30s"),
+    "gather_timeout": Option(MILLISECONDS, "a round that gathers for longer fails the job", unset="no limit"),
+    "grow_interval": Option(MILLISECONDS, "how long a world runs before it lets nodes in"),
+    "stop_timeout": Option(MILLISECONDS, "how long a planned stop waits after its first node", unset="10 minutes"),
+    "max_restarts": Option(NUMBER, "more failed rounds fail the job", unset="no limit"),
+    "max_rounds_without_progress": Option(NUMBER, "so many failed rounds in a row without a higher step fail the job", unset="no limit"),
+    "max_node_failures": Option(NUMBER, "failures after which a node is excluded", unset="no limit"),
+    "cool_down": Option(MILLISECONDS, "how long such a node is excluded", unset="until it is readmitted"),
+    "rank_order": Option(_choice("stable", "natural", "topology"), "the order of [ranks](rendezvous.md#ranks)", "stable"),
+    "keep_checkpoints": Option(NUMBER, "complete checkpoints that the job remembers; at most 1,000", unset="100"),
+    "same_program": Option(FLAG, "rejects a node with another script, instead of warning", "false"),
+    "startup_timeout": Option(MILLISECONDS, "the [time limit](rendezvous.md#time-limits) until the first step", unset="no limit"),
+    "restore_timeout": Option(MILLISECONDS, "the time limit for loading a checkpoint", unset="no limit"),
+    "hang_timeout": Option(MILLISECONDS, "the time limit of a step", unset="no limit"),
+    "hang_factor": Option(FACTOR, "the same, as a multiple of the usual step time", unset="no limit"),
+    "save_timeout": Option(MILLISECONDS, "the time limit for saving", unset="`hang_timeout`"),
+    "restart_hung": Option(FLAG, "a hang fails the round", "false"),
+}
+"""The same on all nodes."""
+
+NODE_OPTIONS: Mapping[str, Option] = {
+    "node": Option(TEXT, "name of the node, unique in the job", unset="a new name"),
+    "segments": Option(SEGMENTS, "location of the node, from the largest unit to the smallest: `rack1/switch3`"),
+    "ttl": Option(TTL, "time without a keepalive after which the cluster counts a node as dead", "10s"),
+    "requeue_exit_code": Option(_number(255), "[exit code](schedulers.md#exit-codes) of a node that should be started again", "0"),
+    "reopen": Option(FLAG, "[reopens](rendezvous.md#resume-a-failed-job) a job that failed before this node started", "false"),
+}
+"""For all launchers."""
+
+TORCHRUN_OPTIONS: Mapping[str, Option] = {
+    "machine": Option(TEXT, "name under which the whole machine is excluded; set it in containers", unset="the host's name"),
+    "slot": Option(NUMBER, "position in the natural order of ranks, from 1", unset="by name"),
+    "join_timeout": Option(SECONDS, "how long an agent waits for the cluster and a world, in total", "10m"),
+    "outage_timeout": Option(SECONDS, "how long the workers go on [without the cluster](rendezvous.md#a-node-that-is-cut-off)", unset="no limit"),
+    "finish_timeout": Option(SECONDS, "how long a [finished node](torch.md#when-a-job-ends) waits for a quorum; 0: no limit", unset="a minute with `embed`, or else no limit"),
+    "disconnect_grace": Option(SECONDS, "time until a node is dead after its connection broke", "500ms"),
+    "notice_signals": Option(TEXT, "[signals](schedulers.md#signals) that are a notice, beside SIGTERM", unset="`SIGUSR1`"),
+    "shutdown_timeout": Option(SECONDS, "how long the workers have to save after a signal", unset="torchrun's, 30 seconds"),
+    "success_delay": Option(SECONDS, "how long an agent [waits for a signal](schedulers.md#schedulers-that-signal-every-process) after its workers have exited with 0", "1s"),
+    "outcome_file": Option(TEXT, "a shared file in which the agents leave [the job's outcome](schedulers.md#exit-codes)"),
+    "stay_timeout": Option(SECONDS, "how long a [survivor](survivors.md) has to offer its state after the end of its world", "30s"),
+    "health_check": Option(TEXT, "[checks of the machine](training.md#checks-before-joining) before it joins: `gpu:8;disk:/ckpt`"),
+    "health_check_cool_down": Option(SECONDS, "how long a machine is excluded if a check fails", "10m"),
+    "preload": Option(MODULES, "modules of [preloaded workers](torch.md#preloaded-workers): `torch;torch._dynamo`"),
+    "master_addr": Option(_choice("local", "rank0"), "whether all workers use [the endpoint of rank 0](torch.md#migrating-from-c10d)", "local"),
+    "store_ttl": Option(TTL, "how long the keys of a round outlive its last endpoint", "2m"),
+    "user": Option(SECRET, "user of the cluster", unset="`RAFTKV_USER`"),
+    "password": Option(SECRET, "password of that user", unset="`RAFTKV_PASSWORD`"),
+    "ca_file": Option(TEXT, "authority of the cluster's certificates", unset="`RAFTKV_CACERT`"),
+    "cert_file": Option(TEXT, "certificate of the node", unset="`RAFTKV_CERT`"),
+    "key_file": Option(TEXT, "key of that certificate", unset="`RAFTKV_KEY`"),
+}
+
+EMBED_OPTIONS: Mapping[str, Option] = {
+    "embed": Option(FLAG, "whether the hosts of the endpoints [run the members](embedded.md)", "false"),
+    "embed_dir": Option(TEXT, "a local folder for the members' data and logs", unset="`raftkv-embed-UID` in the temporary folder"),
+    "embed_peer_port": Option(_number(65535), "port between the members", unset="the client port plus 1"),
+    "embed_checkpoint_list": Option(TEXT, "a shared file that carries the list of checkpoints to the next run"),
+    "embed_checkpoint_list_interval": Option(SECONDS, "time between updates of that file", "1s"),
+    "embed_start_timeout": Option(SECONDS, "how long a node waits for the members", unset="as long as for a round"),
+}
+# fmt: on
+
+OPTIONS: Mapping[str, Option] = {**JOB_OPTIONS, **NODE_OPTIONS, **TORCHRUN_OPTIONS, **EMBED_OPTIONS}
+
+
+class Options:
+    """The values that a user has given, by name. `label` returns the name of an option as that user writes it."""
+
+    def __init__(self, given: Mapping[str, Any], label: Callable[[str], str] = str) -> None:
+        self._given = given
+        self._label = label
+
+    def text(self, name: str) -> str:
+        """The value as it was given; empty if it was not."""
+        text = str(self._given.get(name, ""))
+        return text.strip() if OPTIONS[name].type is SECRET else clean_text(text)
+
+    def __getitem__(self, name: str) -> Any:
+        """The parsed value or default; None if there is neither. Raises ConfigError."""
+        option = OPTIONS[name]
+        text = self.text(name) or option.default
+        try:
+            return option.type.parse(text) if text else None
+        except (ValueError, OverflowError):
+            raise ConfigError(f"{self._label(name)}={text}: write {option.type.advice}") from None
