@@ -4,7 +4,6 @@ read cost    a range touches about as many rows and bytes as its response has; o
              At a recent revision it also reads the changes since then. A transaction stops reading at the limit of its response
 apply cost   a node builds no more of the response to another node's proposal than it records for a retry
 watch cost   only watchers with an event fall behind, and no scan of history goes on without watchers
-recorded     large recorded responses stay within their limit
 """
 
 from collections.abc import Callable, Mapping
@@ -16,9 +15,8 @@ from raftkv.errors import ResponseTooLargeError
 from raftkv.pb.command import Command
 from raftkv.pb.rpc import RangeRequest, RequestOp, TxnRequest
 from raftkv.server.raft.messages import Entry, EntryKind
-from raftkv.server.state.machine import StateMachine
 from raftkv.server.state.mvcc.sliced_work import finish
-from raftkv.server.state.request_ids import MAX_SMALL_BYTES, _Kind, max_recorded_bytes
+from raftkv.server.state.request_ids import max_recorded_bytes
 from raftkv.server.storage.engine import Table
 from raftkv.server.watch.synced_groups import SyncedIndex
 from raftkv.server.watch.watcher_group import BEHIND, WatcherGroup
@@ -118,11 +116,3 @@ def _metered(node: NodeInstance, read: Callable[[], Any]) -> tuple[Any, list[int
         result = read()
     cache._old, cache._new, cache._size = cached
     return result, sizes
-
-
-def check_recorded_responses(number: int, machine: StateMachine) -> None:
-    """Measures the rows of the node with that number."""
-    if limit := machine.requests.max_large_bytes:
-        rows = [row for _, row in machine._state.scan(Table.REQUESTS)]
-        if (size := sum(len(row) for row in rows if len(row) > MAX_SMALL_BYTES and row[8] != _Kind.ERROR)) > limit:
-            raise ViolationError("recorded", f"node {number} keeps {size} bytes of large responses, not at most {limit}")

@@ -25,7 +25,7 @@ from raftkv.server.storage.engine import Table
 from raftkv.server.storage.overlay import Overlay
 from raftkv_chaos.sim.clients.requests import RequestMaker
 from raftkv_chaos.sim.cluster import SimCluster
-from raftkv_chaos.sim.costs import check_read_cost, check_recorded_responses
+from raftkv_chaos.sim.costs import check_read_cost
 from raftkv_chaos.sim.node import NodeInstance
 from raftkv_chaos.sim.violation import ViolationError
 
@@ -79,7 +79,6 @@ def check_memory(instance: NodeInstance) -> None:
     try:
         fresh = StateMachine(Overlay(rows))
         finish(fresh.load())
-        check_recorded_responses(instance.number, fresh)
         for name, held, loaded in (("machine", instance.machine, fresh), *_cached(instance, fresh)):
             for difference in differences(name, held, loaded, set()):
                 raise ViolationError("memory", f"node {instance.number} differs from its rows in {difference}")

@@ -41,7 +41,7 @@ LIMITS = {
 not compiled: the others have their values inlined.
 """
 RECORDED_RESPONSES = "replica.leader.recorded_responses"
-"""Its two limits only have an effect together."""
+"""Its limits only have an effect together."""
 
 CLIENT_THRESHOLDS = (
     "raftkv.tcpstore.key_watches.MANY_KEYS",
@@ -109,7 +109,11 @@ def draw_limits(rng: Random) -> dict[str, int]:
     limits = {
         f"{module}.{name}": rng.choice((1, 1, 2)) for module, names in LIMITS.items() for name in names if rng.random() < 0.3
     }
-    recorded = {f"{RECORDED_RESPONSES}.START_BYTES": 1, f"{RECORDED_RESPONSES}.MAX_BYTES": 300}
+    recorded = {
+        f"{RECORDED_RESPONSES}.START_BYTES": 1,
+        f"{RECORDED_RESPONSES}.KEPT_POLLS": 1,
+        f"{RECORDED_RESPONSES}.MAX_BYTES": 300,
+    }
     return limits | recorded if len(limits) % 2 else limits
 
 

@@ -11,6 +11,8 @@ from raftkv.wire import read_varint
 _PROPOSER: Final = tag_byte(Command, "proposer")
 _PROPOSAL: Final = tag_byte(Command, "proposal")
 _REQUEST_ID: Final = tag_byte(Command, "request_id")
+_USER: Final = tag_byte(Command, "user")
+_AUTH_REVISION: Final = tag_byte(Command, "auth_revision")
 _PUT_TAG: Final = tag_byte(Command, "put")
 _TXN_TAG: Final = tag_byte(Command, "txn")
 _CLIENT: Final = tag_byte(RequestId, "client")
@@ -21,7 +23,7 @@ _MAX_UINT64: Final = (1 << 64) - 1
 class CommandHead:
     """The fields before the request of a plain command."""
 
-    __slots__ = ("at", "client", "proposal", "proposer", "sequence")
+    __slots__ = ("at", "auth_revision", "client", "proposal", "proposer", "sequence", "user")
 
     def __init__(self, proposer: int, proposal: int) -> None:
         self.proposer = proposer
@@ -29,12 +31,14 @@ class CommandHead:
         self.client = b""
         """Of the request id, as `sequence`; empty if there is none."""
         self.sequence = 0
+        self.user = ""
+        self.auth_revision = 0
         self.at = 0
         """The offset of the request."""
 
 
 def parse_plain_put(data: bytes) -> tuple[CommandHead, bytes, bytes, int] | None:
-    """Head, key, value and lease of an encoded Command that is a plain put. None: it has more (a user, a trace, an option), or it is another
+    """Head, key, value and lease of an encoded Command that is a plain put. None: it has more (a trace, an option), or it is another
     command. Most commands are plain puts, and protobuf's parser costs several times as much.
     """
     head = _parse_head(data, _PUT_TAG)
@@ -55,7 +59,7 @@ def parse_plain_txn(data: bytes) -> tuple[CommandHead, PlainTxn | list[PlainPut]
 
 
 def _parse_head(data: bytes, tag: int) -> CommandHead | None:
-    """The head of a Command that has nothing but its proposal, perhaps a request id, and a request with this tag."""
+    """The head of a Command that has nothing but its proposal, perhaps a request id and a user, and a request with this tag."""
     if data[0] != _PROPOSER:
         return None
     try:
@@ -66,10 +70,15 @@ def _parse_head(data: bytes, tag: int) -> CommandHead | None:
         head = CommandHead(proposer, proposal)
         if data[at] == _REQUEST_ID:
             at = _parse_request_id(data, at + 1, head)
-        if data[at] != tag:
+        if data[at] == _USER and data[at + 1] < 0x80:  # the length has one byte
+            end = at + 2 + data[at + 1]
+            head.user, at = data[at + 2 : end].decode(), end
+        if data[at] == _AUTH_REVISION:
+            head.auth_revision, at = read_varint(data, at + 1)
+        if data[at] != tag or head.auth_revision > _MAX_UINT64:
             return None
         length, at = read_varint(data, at + 1)
-    except IndexError:
+    except (IndexError, UnicodeDecodeError):
         return None
     head.at = at
     return head if at + length == len(data) else None

@@ -56,7 +56,7 @@ class Node:
         self.lighthouse = QuorumCoordinator(replica, clock, loop, unix_time)
         self.pending_quorum_calls = PendingQuorumCalls(replica, clock, loop)
         self.lag = LoopLag()
-        self.job_times = JobTimes(lambda: replica.machine.rendezvous.jobs, self.jobs.stragglers.summaries)
+        self.job_times = JobTimes(lambda: replica.machine.rendezvous.groups.unfinished, self.jobs.stragglers.summaries)
 
     def start(self) -> None:
         """Starts everything except the replica, which starts when its peers listen."""

@@ -42,6 +42,8 @@ later entries.
 
 _PROPOSAL_TAG = tag(Command, "proposal")
 _REQUEST_ID_TAG = tag(Command, "request_id")
+_USER_TAG = tag(Command, "user")
+_AUTH_REVISION_TAG = tag(Command, "auth_revision")
 
 UNBOUND = 0
 """The term of a proposal that was not offered to a leader yet."""
@@ -133,13 +135,13 @@ class Proposals:
         data = self._head + _PROPOSAL_TAG + varint(identifier)
         if request_id is not None:
             data += bytes_field(_REQUEST_ID_TAG, request_id.SerializeToString())
-        if auth_info is not None or trace is not None:
-            command = Command()
-            if auth_info is not None:
-                command.user, command.auth_revision = auth_info
-            if trace is not None:
-                command.trace = pack(trace)
-            data += command.SerializeToString()
+        if auth_info is not None:
+            if auth_info.user:
+                data += bytes_field(_USER_TAG, auth_info.user.encode())
+            if auth_info.revision:
+                data += _AUTH_REVISION_TAG + varint(auth_info.revision)
+        if trace is not None:
+            data += Command(trace=pack(trace)).SerializeToString()
         data += body
         if parse_plain_put(data) is None and parse_plain_txn(data) is None:
             _check_readable(data)

@@ -8,6 +8,10 @@ from raftkv.errors import UserEmptyError
 from raftkv.pb.rendezvous import JobChange, Rejoin
 from raftkv.pb.rpc import AlarmRequest, DeleteRangeRequest, PutRequest
 from raftkv.recipes.requests import prefix_end
+from raftkv.server.encoding.kv import PlainPut
+from raftkv.server.encoding.txn import GET, PlainTxn
+from raftkv.server.state.auth.access import LeaseKeys
+from raftkv.server.state.auth.permissions import Permissions
 from raftkv.server.state.auth.store import ANONYMOUS, NODE, AuthInfo, AuthStore
 from raftkv.server.state.command import CommandPermission
 from raftkv.server.state.jobs.keys import job_prefix
@@ -32,6 +36,26 @@ def authorize_command(auth: AuthStore, permission: CommandPermission, request: A
                 raise UserEmptyError
             if auth_info.user and not _lists_alarms(request):
                 auth.check_root(auth_info)
+
+
+def allows_plain_write(permissions: Permissions, key: bytes, lease: int, lease_keys: LeaseKeys) -> bool:
+    """As `is_allowed` (raftkv.server.state.auth.access), for a put or a deletion of one key without options."""
+    return permissions.may_write(key) and (not lease or permissions.may_write_all(lease_keys(lease)))
+
+
+def allows_plain_txn(permissions: Permissions, txn: PlainTxn | list[PlainPut], lease_keys: LeaseKeys) -> bool:
+    """The same for a plain transaction."""
+    if isinstance(txn, list):
+        return permissions.may_write_all([key for key, _ in txn])
+    for operation in (txn.success, txn.failure):
+        if operation is None:
+            continue
+        if operation.kind != GET:
+            if not allows_plain_write(permissions, operation.key, operation.lease, lease_keys):
+                return False
+        elif operation.key != txn.key and not permissions.may_read(operation.key):
+            return False
+    return permissions.may_read(txn.key)
 
 
 def _check_job(auth: AuthStore, change: JobChange | Rejoin, auth_info: AuthInfo) -> None:

@@ -28,6 +28,7 @@ from raftkv.errors import (
     NoSpaceError,
     NotAllowedError,
     PermissionDeniedError,
+    QuotaExceededError,
     RequestError,
     ResponseTooLargeError,
     StorageError,
@@ -35,10 +36,12 @@ from raftkv.errors import (
 from raftkv.pb.command import Command, DropRecordedResponses, LimitRecordedResponses
 from raftkv.pb.raft import MembershipChange
 from raftkv.pb.rpc import Member, PutResponse, TxnResponse
-from raftkv.server.encoding.command import parse_plain_put, parse_plain_txn
+from raftkv.server.encoding.command import CommandHead, parse_plain_put, parse_plain_txn
+from raftkv.server.encoding.kv import PlainPut
+from raftkv.server.encoding.txn import PlainTxn
 from raftkv.server.raft.messages import ChangeKind, Entry, EntryKind, Membership, SnapshotMetadata
 from raftkv.server.state.auth.store import AuthInfo
-from raftkv.server.state.authorization import authorize_command
+from raftkv.server.state.authorization import allows_plain_txn, allows_plain_write, authorize_command
 from raftkv.server.state.command import COMMANDS, CommandType
 from raftkv.server.state.member_changes import REFUSALS
 from raftkv.server.state.members import MEMBERSHIP_ROW, decode_membership
@@ -183,8 +186,11 @@ class StateMachine(StateParts):
         if not data:
             self.applied_index, self.applied_term = entry.index, entry.term
             return NO_RESULT
-        if not self.auth.enabled and not self._alarms.raised and not self.quotas.counting:
-            result = self._apply_plain(entry, data)
+        if not self._alarms.raised:
+            try:
+                result = self._apply_plain(entry, data)
+            except QuotaExceededError as error:
+                return self._finish(entry, Command.FromString(data), None, (), error)
             if result is not None:
                 return result
         try:
@@ -198,30 +204,38 @@ class StateMachine(StateParts):
     def _apply_plain(self, entry: Entry, data: bytes) -> ApplyResult | None:
         """Applies a plain put or transaction. None: it is another command, a retry, or it must be answered with an error."""
         put = parse_plain_put(data)
-        txn = None if put is not None else parse_plain_txn(data)
         if put is not None:
-            head = put[0]
-        elif txn is not None:
-            head = txn[0]
-        else:
-            return None
-        if head.client and self.requests.find(head.client, head.sequence) is not None:
-            return None
-        events: Sequence[Event]
-        fields: bytes | None = None
-        if put is not None:
-            if put[3] and not self.lessor.exists(put[3]):
+            return self._apply_plain_put(entry, put[0], put[1], put[2], put[3])
+        txn = parse_plain_txn(data)
+        return None if txn is None else self._apply_plain_txn(entry, txn[0], txn[1])
+
+    def _apply_plain_put(self, entry: Entry, head: CommandHead, key: bytes, value: bytes, lease: int) -> ApplyResult | None:
+        if self.auth.enabled:
+            permissions = self.auth.valid_permissions(head.user, head.auth_revision)
+            if permissions is None or not allows_plain_write(permissions, key, lease, self._lease_keys):
                 return None
-            events = (self.store.put_plain(put[1], put[2], put[3]),)
-        else:
-            assert txn is not None, "one of the two"
-            result = self.store.txn_plain(txn[1])
-            if result is None:
+        if not self._begin_plain(head) or (lease and not self.lessor.exists(lease)):
+            return None
+        return self._finish_plain(entry, head, None, (self.store.put_plain(key, value, lease),))
+
+    def _apply_plain_txn(self, entry: Entry, head: CommandHead, txn: PlainTxn | list[PlainPut]) -> ApplyResult | None:
+        if self.auth.enabled:
+            permissions = self.auth.valid_permissions(head.user, head.auth_revision)
+            if permissions is None or not allows_plain_txn(permissions, txn, self._lease_keys):
                 return None
-            fields, events = result
+        result = self.store.txn_plain(txn) if self._begin_plain(head) else None
+        return None if result is None else self._finish_plain(entry, head, result[0], result[1])
+
+    def _begin_plain(self, head: CommandHead) -> bool:
+        """Returns False for a retry."""
+        if self.quotas.counting:
+            self.quotas.set_requester(head.user)
+        return not head.client or self.requests.find(head.client, head.sequence) is None
+
+    def _finish_plain(self, entry: Entry, head: CommandHead, fields: bytes | None, events: Sequence[Event]) -> ApplyResult:
         revision = self.store.revision
         if head.client:
-            self.requests.record_plain(head.client, head.sequence, entry.index, revision, fields)
+            self.requests.record_plain(head, entry.index, revision, fields)
         self.applied_index, self.applied_term = entry.index, entry.term
         return ApplyResult(None, None, events, head.proposer, head.proposal, revision, fields)
 

@@ -1,6 +1,6 @@
 """The parts of the replicated state, on which the commands of raftkv.server.state.command work."""
 
-from collections.abc import Collection, Sequence
+from collections.abc import Sequence
 
 from google.protobuf.message import Message
 
@@ -18,6 +18,7 @@ from raftkv.pb.quota import SetQuotaRequest
 from raftkv.pb.rpc import AlarmRequest, LeaseRevokeRequest, Member
 from raftkv.server.raft.messages import Membership
 from raftkv.server.state.alarms import AlarmStore
+from raftkv.server.state.auth.permissions import Keys
 from raftkv.server.state.auth.store import AuthStore
 from raftkv.server.state.jobs import JobStore
 from raftkv.server.state.lease import LeaseApplier, Lessor
@@ -147,6 +148,6 @@ class StateParts:
             events = [*events, *self.rendezvous.leases_ended(lease_ids)]
         return response, events
 
-    def _lease_keys(self, lease_id: int) -> Collection[bytes]:
+    def _lease_keys(self, lease_id: int) -> Keys:
         lease = self.lessor.leases.get(lease_id)
-        return () if lease is None else lease.keys
+        return () if lease is None else lease.ordered or lease.keys

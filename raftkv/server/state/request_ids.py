@@ -36,6 +36,7 @@ from raftkv.errors import AnswerNotKeptError, Code, RequestError, RequestIdExpir
 from raftkv.pb.command import Command, DropRecordedResponses
 from raftkv.pb.rpc import PutResponse, TxnResponse
 from raftkv.pb.update import UpdateResponse
+from raftkv.server.encoding.command import CommandHead
 from raftkv.server.encoding.tags import HEADER, HEADER_REVISION
 from raftkv.server.state.command import RECORDED_RESPONSES
 from raftkv.server.state.mvcc.sliced_work import SLICE_BYTES, SLICE_ROWS, SlicedWork
@@ -263,15 +264,17 @@ class RequestTable:
         """As `record`, for a response above `max_recorded_bytes`, which need not be complete for that."""
         self._record(client, sequence, index, _encode_outcome(result))
 
-    def record_plain(self, client: bytes, sequence: int, index: int, revision: int, txn_fields: bytes | None) -> None:
+    def record_plain(self, head: CommandHead, index: int, revision: int, txn_fields: bytes | None) -> None:
         """As `record`, for a plain put, or for a plain transaction with these encoded fields after the header."""
         encoded = varint(revision)
         response = b"%b%b%b%b%b" % (HEADER, varint(1 + len(encoded)), HEADER_REVISION, encoded, txn_fields or b"")
         kind = _PUT_KIND if txn_fields is None else _TXN_KIND
         if len(response) > MAX_RESPONSE_BYTES:
-            self.record_too_large(client, sequence, index, RecordedResponse(TxnResponse.FromString(response)))
+            self.record_too_large(
+                head.client, head.sequence, index, RecordedResponse(TxnResponse.FromString(response), None, head.user)
+            )
         else:
-            self._record(client, sequence, index, kind + response)
+            self._record(head.client, head.sequence, index, kind + response + _encode_user(head.user))
 
     def _record(self, client: bytes, sequence: int, index: int, result: bytes) -> None:
         entry = self._clients.get(client)

@@ -36,6 +36,9 @@ _SEEK_STEPS = 4
 _STEP_BYTES = 1024
 """Reading so many bytes from it costs as much as one step."""
 
+_ADOPTED_RATIO = 4
+"""Moving a pending row under adopted ones costs as much as copying so many of those."""
+
 MAX_REMEMBERED_ROWS: Threshold = 4096
 """Rows of one batch to keep. Keeping a million deletions would block the event loop, so beyond this all are dropped."""
 
@@ -238,6 +241,20 @@ class Overlay(_Layered):
                 size += len(key) + len(value) if value is not None else len(key)
             self._pending_changes += len(changes)
             self._pending_size += size
+
+    def adopt(self, rows: dict[Table, Rows], size: int) -> None:
+        """As `merge`, without visiting the rows, which belong to the overlay afterwards. `size`: about that of their keys and values."""
+        for table, changes in rows.items():
+            pending = self._pending[table]
+            self._pending_changes += len(changes)
+            if len(changes) <= _ADOPTED_RATIO * len(pending):
+                pending.update(changes)
+                continue
+            for key, value in pending.items():
+                changes.setdefault(key, value)
+            self._pending[table] = self._stacks[table][0] = changes
+            self._orders[table][0] = []
+        self._pending_size += size
 
     def seal(self) -> dict[Table, Rows]:
         """Freezes the pending rows and returns them for the next batch.

@@ -7,6 +7,8 @@ from raftkv.server.state.mvcc import Event
 from raftkv.server.threshold import Threshold
 
 MAX_EVENTS: Threshold = 20_000
+MAX_MEASURED_EVENTS: Threshold = 20_000
+"""More are neither kept nor sent at once, whatever their size."""
 MAX_BYTES: Threshold = 16 * 1024 * 1024
 EVENT_BYTES = 200
 """The memory that an event needs in addition to its KeyValues."""
@@ -18,7 +20,9 @@ SLICE_EVENTS: Threshold = 500
 
 
 def events_bytes(events: list[Event], *, previous: bool = True) -> int:
-    """Returns the memory that events need, with or without their previous KeyValues."""
+    """Returns the memory that events need, with or without their previous KeyValues. Too many to keep are not measured."""
+    if len(events) > MAX_MEASURED_EVENTS:
+        return UNREAD_BYTES
     size = 0
     for event in events:
         size += EVENT_BYTES + len(event.encoded or event.key)

@@ -9,6 +9,7 @@ the groups that have many of those events fall behind.
 
 from bisect import bisect_left
 from collections.abc import Iterable
+from operator import itemgetter
 from random import Random
 from typing import NamedTuple
 
@@ -94,7 +95,7 @@ class SyncedIndex:
         return concerned
 
     def _assign_by_filter(self, events: list[Event]) -> list[SyncedGroups]:
-        keys = [event.key for event in events]
+        keys: list[bytes] = list(map(itemgetter(0), events))
         numbers = sorted(range(len(keys)), key=keys.__getitem__)
         keys.sort()
         spans: list[_Span] = []

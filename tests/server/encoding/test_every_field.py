@@ -75,7 +75,12 @@ def read_command(data):
         compare = rpc.Compare(key=request.key, target=request.target, result=request.result, **number)
         body = {"txn": {"compare": [compare], "success": operations(request.success), "failure": operations(request.failure)}}
     return Command(
-        proposer=head.proposer, proposal=head.proposal, request_id={"client": head.client, "sequence": head.sequence}, **body
+        proposer=head.proposer,
+        proposal=head.proposal,
+        request_id={"client": head.client, "sequence": head.sequence},
+        user=head.user,
+        auth_revision=head.auth_revision,
+        **body,
     )
 
 

@@ -37,7 +37,7 @@ MUTANTS = (
         "a put can attach a key to any user's lease",
         ACCESS,
         "_put",
-        "return not request.lease or _writes_all(permissions, lease_keys(request.lease))",
+        "return not request.lease or permissions.may_write_all(lease_keys(request.lease))",
         "return True or bool(lease_keys)",
     ),
     _one(
@@ -54,8 +54,8 @@ MUTANTS = (
         "the keys of a lease are returned without read permission",
         ACCESS,
         "_lease_time_to_live",
-        "return not request.keys or all(",
-        "return True or all(",
+        "return not request.keys or permissions.may_read_all(",
+        "return True or permissions.may_read_all(",
     ),
     _one(
         "S16",

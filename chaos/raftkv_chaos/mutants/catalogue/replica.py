@@ -237,7 +237,7 @@ MUTANTS = (
         "R42c",
         "the response that is kept for a retry is returned to any user (found in raftkv)",
         "raftkv.server.state.machine",
-        "StateMachine._apply_command",
+        "StateMachine._answer_retry",
         "if self.auth.enabled and known.user and known.user != command.user:",
         "if known.user is None:",
         ("tests:tests/server/state/test_request_ids.py",),

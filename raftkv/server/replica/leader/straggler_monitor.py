@@ -22,7 +22,6 @@ from raftkv.errors import (
     TooManyRequestsError,
 )
 from raftkv.pb.rendezvous import (
-    Goodput,
     HeartbeatAnswers,
     HeartbeatRequest,
     HeartbeatResponse,
@@ -162,13 +161,12 @@ class StragglerMonitor:
 
     def _check_all(self, now: float) -> None:
         self._checked_at = now
-        for name in [name for name in self.by_job if name not in self._jobs or _has_ended(self._jobs[name])]:
+        unfinished = self._replica.machine.rendezvous.groups.unfinished
+        for name in [name for name in self.by_job if name not in unfinished]:
             del self.by_job[name]
             self._proposed_at.pop(name, None)
         message = JobTimeouts(term=self._term)
-        for job in self._jobs.values():
-            if _has_ended(job):
-                continue
+        for job in unfinished.values():
             progress = self._progress_of(job, now)
             if job.token and len(message.hangs) < MAX_HANGS:
                 self._check_job(progress, now, message)
@@ -240,11 +238,6 @@ class StragglerMonitor:
                 steps = progress.heartbeats.summary(name)
             response.jobs.append(progress.fill(steps))
         return response
-
-
-def _has_ended(job: Job) -> bool:
-    """Whether a job is closed, and its goodput has no open span."""
-    return job.phase == Phase.CLOSED and (not job.goodput.spans or job.goodput.spans[-1].activity == Goodput.ENDED)
 
 
 def _find_hang(progress: JobProgress, now: float) -> JobHang | None:

@@ -6,7 +6,7 @@ It also checks the side effects of a put: `prev_kv` reads the previous value, an
 owner delete the other attached keys (CVE-2026-44283). Unknown requests are denied.
 """
 
-from collections.abc import Callable, Collection
+from collections.abc import Callable
 from typing import Any
 
 from raftkv.pb.rpc import (
@@ -22,9 +22,9 @@ from raftkv.pb.rpc import (
     WatchCreateRequest,
 )
 from raftkv.pb.update import UpdateRequest
-from raftkv.server.state.auth.permissions import Permissions
+from raftkv.server.state.auth.permissions import Keys, Permissions
 
-LeaseKeys = Callable[[int], Collection[bytes]]
+LeaseKeys = Callable[[int], Keys]
 """Returns the keys that are attached to a lease; none if the lease does not exist."""
 
 
@@ -37,7 +37,7 @@ def is_allowed(permissions: Permissions, request: Any, lease_keys: LeaseKeys) ->
 def _put(permissions: Permissions, request: PutRequest, lease_keys: LeaseKeys) -> bool:
     if not permissions.may_write(request.key) or (request.prev_kv and not permissions.may_read(request.key)):
         return False
-    return not request.lease or _writes_all(permissions, lease_keys(request.lease))
+    return not request.lease or permissions.may_write_all(lease_keys(request.lease))
 
 
 def _range(permissions: Permissions, request: RangeRequest | WatchCreateRequest | Compare, _lease_keys: LeaseKeys) -> bool:
@@ -51,6 +51,7 @@ def _delete_range(permissions: Permissions, request: DeleteRangeRequest, _lease_
 
 
 def _txn(permissions: Permissions, request: TxnRequest, lease_keys: LeaseKeys) -> bool:
+    lease_keys = _each_once(lease_keys)
     return (
         all(_range(permissions, compare, lease_keys) for compare in request.compare)
         and all(_operation(permissions, operation, lease_keys) for operation in request.success)
@@ -64,25 +65,32 @@ def _operation(permissions: Permissions, operation: RequestOp, lease_keys: Lease
 
 
 def _lease_change(permissions: Permissions, request: LeaseRevokeRequest | LeaseKeepAliveRequest, lease_keys: LeaseKeys) -> bool:
-    return _writes_all(permissions, lease_keys(request.ID))
+    return permissions.may_write_all(lease_keys(request.ID))
 
 
 def _lease_time_to_live(permissions: Permissions, request: LeaseTimeToLiveRequest, lease_keys: LeaseKeys) -> bool:
-    return not request.keys or all(permissions.may_read(key) for key in lease_keys(request.ID))
+    return not request.keys or permissions.may_read_all(lease_keys(request.ID))
 
 
 def _update(permissions: Permissions, request: UpdateRequest, lease_keys: LeaseKeys) -> bool:
     """Each change needs both permissions for the key and its queue, because the response contains the previous values."""
-    if request.lease and not _writes_all(permissions, lease_keys(request.lease)):
+    if request.lease and not permissions.may_write_all(lease_keys(request.lease)):
         return False
     keys = {request.prefix + change.key for change in request.changes}
     return all(permissions.may_read(key, key + b"!") and permissions.may_write(key, key + b"!") for key in keys)
 
 
-def _writes_all(permissions: Permissions, keys: Collection[bytes]) -> bool:
-    if keys and permissions.may_write(min(keys), max(keys) + b"\0"):  # the usual case, and ten times as fast for many keys
-        return True
-    return all(permissions.may_write(key) for key in keys)
+def _each_once(lease_keys: LeaseKeys) -> LeaseKeys:
+    """The puts of a transaction need the same permission for the same lease, so only the first gets its keys."""
+    checked: set[int] = set()
+
+    def unchecked_keys(lease: int) -> Keys:
+        if lease in checked:
+            return ()
+        checked.add(lease)
+        return lease_keys(lease)
+
+    return unchecked_keys
 
 
 _RULES: dict[type[Any], Callable[[Permissions, Any, LeaseKeys], bool]] = {

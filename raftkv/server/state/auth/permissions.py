@@ -9,9 +9,10 @@ as one.
 """
 
 from bisect import bisect_right
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 
 from raftkv.pb.auth import Permission
+from raftkv.server.state.mvcc.index import LiveKeyIndex
 
 NO_END = b""
 """The end of a range without an end. No key is smaller, so no other range ends here."""
@@ -21,6 +22,8 @@ FIRST_KEY = b"\0"
 """The smallest key. A watch may send an empty key instead."""
 
 KeyRange = tuple[bytes, bytes]
+Keys = Collection[bytes] | LiveKeyIndex
+"""A few keys, or many in order."""
 
 
 class KeyRanges:
@@ -42,7 +45,7 @@ class KeyRanges:
         """Returns whether all keys of a request's range are in the set. False for a range that ends before it begins."""
         first = key or FIRST_KEY
         at = bisect_right(self._firsts, first) - 1
-        if at < 0 or not is_range(first, range_end):
+        if at < 0 or (range_end and not is_range(first, range_end)):
             return False
         end = self._ends[at]
         if end == NO_END:
@@ -50,6 +53,19 @@ class KeyRanges:
         if range_end == FROM_KEY:
             return False
         return first < end and range_end <= end
+
+    def cover_all(self, keys: Keys) -> bool:
+        """Returns whether all these keys are in the set. Of ordered keys it checks only the first one in each range."""
+        if not isinstance(keys, LiveKeyIndex):
+            return all(self.cover(key, b"") for key in keys)
+        position = b""
+        while found := keys.take(position, None, 1):
+            if not self.cover(found[0], b""):
+                return False
+            position = self._ends[bisect_right(self._firsts, found[0] or FIRST_KEY) - 1]
+            if position == NO_END:
+                break
+        return True
 
 
 class Permissions:
@@ -71,6 +87,14 @@ class Permissions:
     def may_write(self, key: bytes, range_end: bytes = b"") -> bool:
         """Returns whether the user may put and delete every key of the range."""
         return self.is_root or self._writable.cover(key, range_end)
+
+    def may_read_all(self, keys: Keys) -> bool:
+        """As `may_read` for each key."""
+        return self.is_root or self._readable.cover_all(keys)
+
+    def may_write_all(self, keys: Keys) -> bool:
+        """As `may_write` for each key."""
+        return self.is_root or self._writable.cover_all(keys)
 
 
 def is_range(key: bytes, range_end: bytes) -> bool:

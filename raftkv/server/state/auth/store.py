@@ -162,6 +162,10 @@ class AuthStore:
             raise AuthOldRevisionError
         return self._permissions_of(auth_info.user)
 
+    def valid_permissions(self, user: str, revision: int) -> Permissions | None:
+        """As `permissions`, with None in place of an error."""
+        return self._permissions_of(user) if revision >= self.revision and user in self.users else None
+
     def _permissions_of(self, name: str) -> Permissions:
         found = self._permissions.get(name)
         return self._merge(name) if found is None else found

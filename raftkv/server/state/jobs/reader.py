@@ -6,25 +6,46 @@ writes one row for each of several nodes therefore sorts them first.
 
 import json
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Iterator
+from itertools import groupby
+from operator import itemgetter
 from typing import Any
 
 from raftkv.pb.rendezvous import Goodput, HandoverStatus
 from raftkv.server.state.jobs.job import Checkpoint, Exclusion, Job, JobNode, PartialCheckpoint, World, WorldBarrier
-from raftkv.server.state.jobs.keys import parts_of
+from raftkv.server.state.jobs.keys import parts_of, shards_prefix
 from raftkv.server.state.jobs.offers import Handover, NodeOffers
+from raftkv.server.state.jobs.writer import JobWriter
+from raftkv.server.state.mvcc.sliced_work import SLICE_ROWS, SlicedWork
 
-Rows = Sequence[tuple[str, str]]
-"""Keys and values."""
 
-
-def read_jobs(rows: Rows) -> dict[str, Job]:
+def read_jobs(writer: JobWriter) -> SlicedWork[dict[str, Job]]:
     """Returns all jobs by name."""
-    by_job: dict[str, dict[str, list[tuple[str, Any]]]] = defaultdict(lambda: defaultdict(list))
-    for key, value in rows:
-        job, kind, name = parts_of(key)
-        by_job[job][kind].append((name, json.loads(value)))
-    return {name: _read_job(name, kinds) for name, kinds in by_job.items()}
+    jobs: dict[str, Job] = {}
+    work = 0
+    for job, rows in groupby(_needed_rows(writer), key=itemgetter(0)):
+        kinds: dict[str, list[tuple[str, Any]]] = defaultdict(list)
+        for _, kind, name, value in rows:
+            kinds[kind].append((name, json.loads(value)))
+            work += 1
+            if work % SLICE_ROWS == 0:
+                yield
+        jobs[job] = _read_job(job, kinds)
+    return jobs
+
+
+def _needed_rows(writer: JobWriter) -> Iterator[tuple[str, str, str, str]]:
+    """Yields job, kind, name and value. Most rows are shards of complete checkpoints, of which it skips all but the first."""
+    complete: set[tuple[str, int]] = set()
+    rows = writer.rows()
+    while (row := next(rows, None)) is not None:
+        job, kind, name = parts_of(row[0])
+        yield job, kind, name, row[1]
+        if kind == "checkpoints":  # they sort before the shards
+            complete.add((job, int(name)))
+        elif kind == "shards" and (job, step := int(name.partition("/")[0])) in complete:
+            complete.remove((job, step))
+            rows = writer.rows(after=shards_prefix(job, step))
 
 
 def _read_job(name: str, kinds: dict[str, list[tuple[str, Any]]]) -> Job:

@@ -1,4 +1,4 @@
-"""Which jobs a cluster forgets.
+"""Which jobs a cluster forgets, and which of them still need attention.
 
 closed, without checkpoints       the last MAX_CLOSED_JOBS are kept
 a new job exceeds max_jobs        the oldest job without nodes and checkpoints goes; if there is none, the oldest closed one
@@ -7,18 +7,46 @@ open, with nodes or checkpoints   never: new jobs are rejected instead
 
 from collections.abc import Iterable
 
-from raftkv.pb.rendezvous import CLOSED
+from raftkv.pb.rendezvous import CLOSED, Goodput
 from raftkv.server.state.jobs.job import Job
 
 MAX_CLOSED_JOBS = 256
 
 
-def surplus(closed: Iterable[Job]) -> list[Job]:
-    """The closed jobs that are too many. `closed`: all of them, in the order in which they closed."""
-    jobs = [job for job in closed if job.legacy or not job.checkpoints]
-    if jobs and not jobs[0].legacy:
-        jobs.sort(key=_age)  # jobs that one entry has closed are in another order after a restart
-    return jobs[:-MAX_CLOSED_JOBS]
+class JobGroups:
+    """Some jobs by name, so that no entry and no periodic task visits the thousands that are only kept for their checkpoints."""
+
+    def __init__(self) -> None:
+        self.running: dict[str, Job] = {}
+        """Jobs with a running world."""
+        self.unfinished: dict[str, Job] = {}
+        """Jobs that are not closed, or whose goodput has an open span."""
+        self._expendable: dict[str, Job] = {}
+        """Closed jobs that count for MAX_CLOSED_JOBS. Under the legacy rules, in the order in which they closed."""
+
+    def update(self, job: Job) -> None:
+        """Call it when the phase, the rules, the goodput or the checkpoints of a job may have changed."""
+        is_closed, spans = job.phase == CLOSED, job.goodput.spans
+        for group, belongs in (
+            (self.running, job.token),
+            (self.unfinished, not is_closed or (spans and spans[-1].activity != Goodput.ENDED)),
+            (self._expendable, is_closed and (job.legacy or not job.checkpoints)),
+        ):
+            if belongs:
+                group[job.name] = job
+            else:
+                group.pop(job.name, None)
+
+    def remove(self, name: str) -> None:
+        for group in (self.running, self.unfinished, self._expendable):
+            group.pop(name, None)
+
+    def surplus(self) -> list[Job]:
+        """The closed jobs that are too many."""
+        jobs = list(self._expendable.values())
+        if jobs and not jobs[0].legacy:
+            jobs.sort(key=_age)  # jobs that one entry has closed are in another order after a restart
+        return jobs[:-MAX_CLOSED_JOBS]
 
 
 def least_needed(jobs: Iterable[Job]) -> Job | None:

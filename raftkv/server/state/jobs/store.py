@@ -9,6 +9,7 @@ Nothing here reads a clock. The cost of a change does not depend on the number o
 
 import json
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from operator import attrgetter
 from typing import Any, Protocol
 
 from raftkv.errors import (
@@ -62,10 +63,13 @@ from raftkv.server.state.jobs.state_machine import JobStateMachine
 from raftkv.server.state.jobs.status import fill_job_status, fill_node_status
 from raftkv.server.state.jobs.timers import Timer, Timers
 from raftkv.server.state.jobs.validation import MAX_SIZES, check_change
-from raftkv.server.state.jobs.writer import RULES, JobWriter, in_slices
+from raftkv.server.state.jobs.writer import RULES, JobWriter
 from raftkv.server.state.lease import Lessor
 from raftkv.server.state.mvcc import Event, MvccStore, SlicedWork
+from raftkv.server.state.mvcc.sliced_work import SLICE_ROWS, begin
 from raftkv.server.storage.overlay import Overlay
+
+Changed = tuple[RendezvousResponse, Sequence[Event]]
 
 
 class JobObserver(Protocol):
@@ -95,8 +99,7 @@ class JobStore:
         self._lessor = lessor
         self._writer = JobWriter(state, store)
         self._jobs: dict[str, Job] = {}
-        self._closed: dict[str, None] = {}
-        """Closed jobs, in the order in which they closed."""
+        self.groups = retention.JobGroups()
         self._by_lease: dict[int, dict[tuple[str, str], None]] = {}
         self.timers = Timers()
         self._machine = JobStateMachine(self._writer, self.timers, self._by_lease)
@@ -184,7 +187,7 @@ class JobStore:
 
     def disconnected(self, is_disconnected: Callable[[int], bool]) -> Iterator[Timer]:
         """For the leader, which knows that of each lease: yields the nodes to drop before their leases end, one for each job."""
-        for job in self._jobs.values():
+        for job in self.groups.running.values():
             if job.handover is not None and job.handover.witness and job.token:
                 for node, member in job.members.items():
                     if is_disconnected(member.lease) and handovers.is_suspect(job, node):
@@ -201,13 +204,14 @@ class JobStore:
         self._writer.put_row(RULES, encode({"version": version, "max_jobs": request.max_jobs}))
         for job in self._jobs.values():
             job.rules = version
+            self.groups.update(job)
             # Under the legacy rules these two may differ from the row, and so from a replica that has restarted.
             stored = json.loads(self._writer.read(head_key(job.name)) or "")
             job.settings, job.failures = read_settings(stored["settings"]), stored["failures"]
         self.observer.changed(list(self._jobs), ())
         return None, ()
 
-    def apply(self, change: JobChange) -> tuple[RendezvousResponse, Sequence[Event]]:
+    def apply(self, change: JobChange) -> Changed | SlicedWork[Changed]:
         """Applies a client's request.
 
         Raises:
@@ -222,7 +226,18 @@ class JobStore:
         if self.rules.version < rules.VERSION:
             rules.clear_newer_fields(request, self.rules.version)
         check_change(request)
+        return begin(self._remove_in_slices(request)) if kind == "remove" else self._change(kind, request)
+
+    def _remove_in_slices(self, request: RemoveRequest) -> SlicedWork[Changed]:
+        events = yield from self._writer.empty_job(self._removable(request.job).name)
+        response, later = self._change("remove", request)
+        assert not later, "a removal changes only the keys of its job"
+        return response, events
+
+    def _change(self, kind: str, request: Any) -> Changed:
         job = self._handlers[kind](request)
+        if job is not None and job.phase == CLOSED:  # its checkpoints can change without its status
+            self.groups.update(job)
         response = RendezvousResponse()
         self._fill(response.standing, job, request.job, getattr(request, "node", ""))
         response.standing.MergeFrom(self._remark)
@@ -268,6 +283,7 @@ class JobStore:
             if measured.job in self._jobs:
                 self._jobs[measured.job].goodput = Goodput.FromString(encoded := measured.goodput.SerializeToString())
                 self._writer.put_row(goodput_key(measured.job), encode(encoded.hex()))
+                self.groups.update(self._jobs[measured.job])
         for message in request.timers:
             timer = Timer(message.job, message.kind, message.subject, message.number)
             if timer in self.timers.running:
@@ -327,15 +343,16 @@ class JobStore:
         return events
 
     def _drop_closed(self, moved: Iterable[Job]) -> None:
-        closed = [job.name for job in moved if job.phase == CLOSED and job.name in self._jobs]
-        self._closed.update(dict.fromkeys(closed))
-        if closed:
-            for job in retention.surplus(self._jobs[name] for name in self._closed):
+        kept = [job for job in moved if job.name in self._jobs]
+        for job in kept:
+            self.groups.update(job)
+        if any(job.phase == CLOSED for job in kept):
+            for job in self.groups.surplus():
                 self._delete(job.name)
 
     def _delete(self, name: str) -> None:
         job = self._jobs.pop(name)
-        self._closed.pop(name, None)
+        self.groups.remove(name)
         self._machine.forget(job)
         self._writer.remove_job(name)
 
@@ -431,16 +448,13 @@ class JobStore:
         job = self._job(request.job)
         canceled = job.outcome == Outcome.CANCELED and not request.only_failed
         if job.outcome == Outcome.FAILED or canceled or (job.outcome == Outcome.SUCCEEDED and request.succeeded):
-            del self._closed[job.name]
             self._machine.reopen(job)
         elif job.phase != CLOSED and not request.only_failed:
             self._warn(job, f"job {job.name} is not closed")
         return job
 
     def _remove(self, request: RemoveRequest) -> None:
-        job = self._job(request.job)
-        if job.phase != CLOSED and job.members:
-            raise JobInUseError
+        job = self._removable(request.job)
         self._machine.moved[job.name] = job
         self._delete(job.name)
 
@@ -528,6 +542,12 @@ class JobStore:
             raise RoundOverError
         return job
 
+    def _removable(self, name: str) -> Job:
+        job = self._job(name)
+        if job.phase != CLOSED and job.members:
+            raise JobInUseError
+        return job
+
     def _job(self, name: str) -> Job:
         job = self._jobs.get(name)
         if job is None:
@@ -538,20 +558,23 @@ class JobStore:
 
     def load(self) -> SlicedWork[None]:
         """Reads all jobs in slices, then replaces the current ones at once."""
-        rows = yield from in_slices(self._writer.rows())
+        jobs = yield from read_jobs(self._writer)
+        stored = self._writer.read(RULES)
+        loaded_rules = JobRules(max_jobs=rules.MAX_JOBS) if stored is None else JobRules(**json.loads(stored))
+        groups = retention.JobGroups()
+        for number, job in enumerate(sorted(jobs.values(), key=attrgetter("closed_at")), start=1):
+            job.rules = loaded_rules.version
+            groups.update(job)
+            if number % SLICE_ROWS == 0:
+                yield
+        self.rules, self.groups = loaded_rules, groups
         self._jobs.clear()
-        self._closed.clear()
+        self._jobs.update(jobs)
         self._by_lease.clear()
         for timer in list(self.timers.running):
             self.timers.disarm(timer)
-        self._jobs.update(read_jobs(rows))
-        stored = self._writer.read(RULES)
-        self.rules = JobRules(max_jobs=rules.MAX_JOBS) if stored is None else JobRules(**json.loads(stored))
-        for job in self._jobs.values():
-            job.rules = self.rules.version
+        for job in jobs.values():
             for member in job.members.values():
                 self._by_lease.setdefault(member.lease, {})[job.name, member.node] = None
             self._machine.resume(job)
-        closed = [job for job in self._jobs.values() if job.phase == CLOSED]
-        self._closed.update({job.name: None for job in sorted(closed, key=lambda job: job.closed_at)})
         self.observer.reloaded()

@@ -5,12 +5,13 @@ All keys of an entry change in one revision. Clients may overwrite or delete the
 
 from collections.abc import Iterator, Sequence
 
-from raftkv.pb.rpc import TxnRequest
+from raftkv.pb.rpc import DeleteRangeRequest, TxnRequest
 from raftkv.recipes.requests import prefix_end
 from raftkv.server.state.jobs.keys import PREFIX, job_prefix
 from raftkv.server.state.mvcc import Event, MvccStore, SlicedWork
 from raftkv.server.state.mvcc.sliced_work import SLICE_ROWS, finish
-from raftkv.server.storage.engine import Table
+from raftkv.server.state.mvcc.store import WriteResult
+from raftkv.server.storage.engine import Rows, Table
 from raftkv.server.storage.overlay import Overlay
 
 _ROW = b"rendezvous:"
@@ -27,6 +28,8 @@ class JobWriter:
         self._puts: dict[str, tuple[str, int]] = {}
         self._deletes: dict[str, None] = {}
         self._removed: list[str] = []
+        self._emptied = ""
+        """The job whose rows and keys this entry has deleted already."""
 
     @property
     def revision(self) -> int:
@@ -54,6 +57,23 @@ class JobWriter:
         """Deletes all keys under a job's prefix, including those that clients have put there."""
         self._removed.append(job)
 
+    def empty_job(self, job: str) -> SlicedWork[Sequence[Event]]:
+        """Does the work of `remove_job` in slices, and changes nothing before the last one. `remove_job` and `flush` must follow at once."""
+        prefix = job_prefix(job).encode()
+        rows: Rows = {}
+        size = 0
+        for row, _ in self._state.scan(Table.STATE, _ROW + prefix, prefix_end(_ROW + prefix)):
+            rows[row] = None
+            size += len(row)
+            if len(rows) % SLICE_ROWS == 0:
+                yield
+        deleted = self._store.delete_range(DeleteRangeRequest(key=prefix, range_end=prefix_end(prefix)))
+        if not isinstance(deleted, WriteResult):
+            deleted = yield from deleted
+        self._state.adopt({Table.STATE: rows}, size)
+        self._emptied = job
+        return deleted.events
+
     def flush(self) -> Sequence[Event]:
         """Applies the collected writes; returns their events."""
         if not (self._puts or self._deletes or self._removed):
@@ -71,7 +91,7 @@ class JobWriter:
             self._state.put(Table.STATE, _ROW + key.encode(), data)
             put = request.success.add().request_put
             put.key, put.value, put.lease = key.encode(), data, lease
-        self._puts, self._deletes, self._removed = {}, {}, []
+        self._puts, self._deletes, self._removed, self._emptied = {}, {}, [], ""
         return finish(self._store.txn(request)).events
 
     def _put_one(self, key: str, written: tuple[str, int]) -> Sequence[Event]:
@@ -84,10 +104,11 @@ class JobWriter:
     def _remove(self, job: str, request: TxnRequest) -> None:
         prefix = job_prefix(job).encode()
         first = _ROW + prefix
-        for row, _ in list(self._state.scan(Table.STATE, first, prefix_end(first))):
-            self._state.delete(Table.STATE, row)
-        whole = request.success.add().request_delete_range
-        whole.key, whole.range_end = prefix, prefix_end(prefix)
+        if job != self._emptied:
+            for row, _ in list(self._state.scan(Table.STATE, first, prefix_end(first))):
+                self._state.delete(Table.STATE, row)
+            whole = request.success.add().request_delete_range
+            whole.key, whole.range_end = prefix, prefix_end(prefix)
         for kept in (self._puts, self._deletes):
             for key in [key for key in kept if key.startswith(job_prefix(job))]:
                 del kept[key]
@@ -108,18 +129,9 @@ class JobWriter:
             self.delete(key)
         return [(key[len(prefix) :], found[key]) for key in keys]
 
-    def rows(self, prefix: str = PREFIX) -> Iterator[tuple[str, str]]:
-        """Yields keys and rows under a prefix, in key order."""
+    def rows(self, prefix: str = PREFIX, *, after: str = "") -> Iterator[tuple[str, str]]:
+        """Yields keys and rows under a prefix, in key order. `after`: only those behind all keys with this prefix."""
         first = _ROW + prefix.encode()
-        for row, value in self._state.scan(Table.STATE, first, prefix_end(first)):
+        start = prefix_end(_ROW + after.encode()) if after else first
+        for row, value in self._state.scan(Table.STATE, start, prefix_end(first)):
             yield row[len(_ROW) :].decode(), value.decode()
-
-
-def in_slices(rows: Iterator[tuple[str, str]]) -> SlicedWork[list[tuple[str, str]]]:
-    """Reads all rows in slices, so that the event loop stays responsive."""
-    found = []
-    for number, row in enumerate(rows, start=1):
-        found.append(row)
-        if number % SLICE_ROWS == 0:
-            yield
-    return found

@@ -11,16 +11,21 @@ The remaining TTL is that of the last checkpoint. 0 means the full TTL: the leas
 may be negative; its row sorts after the others.
 """
 
-from collections.abc import Mapping
-from heapq import merge
+from collections.abc import Callable, Mapping, Sequence
+from itertools import chain, islice
 from struct import Struct
 from types import MappingProxyType
 from typing import Protocol
 
 from raftkv.errors import LeaseExistsError, LeaseNotFoundError
+from raftkv.server.state.mvcc.index import LiveKeyIndex
 from raftkv.server.state.mvcc.sliced_work import SLICE_ROWS, SlicedWork
 from raftkv.server.storage.engine import Table
 from raftkv.server.storage.overlay import Overlay
+from raftkv.server.threshold import Threshold
+
+MAX_UNORDERED_KEYS: Threshold = 32
+"""A lease with more keys also has them in order. Most leases have one or two."""
 
 _pack_id = Struct(">q").pack
 _unpack_id = Struct(">q").unpack
@@ -31,7 +36,7 @@ _ID_BYTES = 8
 class Lease:
     """A lease and the keys that are attached to it."""
 
-    __slots__ = ("id", "keys", "remaining_s", "ttl_s")
+    __slots__ = ("id", "keys", "ordered", "remaining_s", "ttl_s")
 
     def __init__(self, identifier: int, ttl_s: int, remaining_s: int = 0) -> None:
         self.id = identifier
@@ -40,6 +45,29 @@ class Lease:
         self.remaining_s = remaining_s
         """The remaining TTL at the last checkpoint; 0: the full TTL."""
         self.keys: set[bytes] = set()
+        self.ordered: LiveKeyIndex | None = None
+        """The same keys, if and only if there are more than MAX_UNORDERED_KEYS."""
+
+    def add(self, key: bytes) -> None:
+        self.keys.add(key)
+        if self.ordered is not None:
+            self.ordered.add(key)
+        elif len(self.keys) > MAX_UNORDERED_KEYS:
+            self.ordered = LiveKeyIndex()
+            self.ordered.extend(sorted(self.keys), [0] * len(self.keys))
+
+    def discard(self, key: bytes) -> None:
+        self.keys.discard(key)
+        if len(self.keys) <= MAX_UNORDERED_KEYS:
+            self.ordered = None
+        elif self.ordered is not None:
+            self.ordered.clear(key, key + b"\0")
+
+    def copy(self) -> "Lease":
+        copied = Lease(self.id, self.ttl_s, self.remaining_s)
+        copied.keys = self.keys.copy()
+        copied.ordered = None if self.ordered is None else self.ordered.fork()
+        return copied
 
 
 class LeaseObserver(Protocol):
@@ -90,20 +118,16 @@ class Lessor:
         return [] if lease is None else sorted(lease.keys)
 
     def sorted_keys(self, lease_id: int) -> SlicedWork[list[bytes]]:
-        """As `keys`, in slices: sorting a million keys takes half a second."""
+        """As `keys`, in slices."""
         lease = self._leases.get(lease_id)
-        if lease is None or len(lease.keys) <= SLICE_ROWS:
+        if lease is None or lease.ordered is None or len(lease.keys) <= SLICE_ROWS:
             return self.keys(lease_id)
-        keys, runs = list(lease.keys), []
-        for first in range(0, len(keys), SLICE_ROWS):
-            runs.append(sorted(keys[first : first + SLICE_ROWS]))
+        keys: list[bytes] = []
+        remaining = lease.ordered.copy().keys(b"", None)
+        while some := list(islice(remaining, SLICE_ROWS)):
+            keys += some
             yield
-        ordered: list[bytes] = []
-        for key in merge(*runs):
-            ordered.append(key)
-            if len(ordered) % SLICE_ROWS == 0:
-                yield
-        return ordered
+        return keys
 
     def load(self) -> SlicedWork[None]:
         """Reads the leases from the tables in slices, then replaces the current ones at once."""
@@ -116,7 +140,7 @@ class Lessor:
                 yield
         for number, (row, _) in enumerate(self._state.scan(Table.LEASE_KEYS), start=1):
             lease_id, key = _unpack_id(row[:_ID_BYTES])[0], row[_ID_BYTES:]
-            leases[lease_id].keys.add(key)
+            leases[lease_id].add(key)
             by_key[key] = lease_id
             if number % SLICE_ROWS == 0:
                 yield
@@ -164,12 +188,36 @@ class Lessor:
             return
         if before:
             del self._by_key[key]
-            self._leases[before].keys.discard(key)
+            self._leases[before].discard(key)
             self._state.delete(Table.LEASE_KEYS, _pack_id(before) + key)
         if lease:
             self._by_key[key] = lease
-            self._leases[lease].keys.add(key)
+            self._leases[lease].add(key)
             self._state.put(Table.LEASE_KEYS, _pack_id(lease) + key, b"")
+
+    def prepare(self, changes: Sequence[Mapping[bytes, int]]) -> SlicedWork[Callable[[], None]]:
+        """As LeaseAttachments. The changes are made in a second lessor, which has copies of the leases that they concern."""
+        if not changes:
+            return lambda: None
+        rows = Overlay(self._state)
+        draft = Lessor(rows)
+        draft._by_key = self._by_key.copy()
+        for number, (key, lease) in enumerate(chain.from_iterable(each.items() for each in changes)):
+            if number % SLICE_ROWS == 0:
+                yield
+            for lease_id in (draft._by_key.get(key, 0), lease):
+                if lease_id and lease_id not in draft._leases:
+                    draft._leases[lease_id] = self._leases[lease_id].copy()
+            draft.attach(key, lease)
+
+        def replace() -> None:
+            for changed in draft._leases.values():
+                kept = self._leases[changed.id]  # the leader recognizes a lease by this object
+                kept.keys, kept.ordered = changed.keys, changed.ordered
+            self._by_key, self.by_key = draft._by_key, MappingProxyType(draft._by_key)
+            self._state.adopt(rows.seal(), rows.pending_bytes)
+
+        return replace
 
     def _store(self, lease: Lease) -> None:
         self._state.put(Table.LEASES, _pack_id(lease.id), _times.pack(lease.ttl_s, lease.remaining_s))

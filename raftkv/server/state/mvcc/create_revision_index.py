@@ -116,6 +116,12 @@ class CreateRevisionIndexes:
         if len(self._ranges) > MAX_RANGES:
             self._ranges.popitem(last=False)
 
+    def drop_between(self, lowest: bytes, highest: bytes) -> None:
+        """Drops the indexes of the ranges that may contain a key from `lowest` to `highest`."""
+        for first, end in list(self._ranges):
+            if first <= highest and (end is None or lowest < end):
+                del self._ranges[first, end]
+
     def covers(self, key: bytes) -> bool:
         """Whether any indexed range contains the key."""
         return any(index.covers(key) for index in self._ranges.values())

@@ -183,6 +183,13 @@ class LiveKeyIndex:
         self._own = copied._own.copy()
         return copied
 
+    def fork(self) -> "LiveKeyIndex":
+        """As `copy`, with stamps of its own, so that it can replace this index. Both have the same `by_create_revision`."""
+        forked = self.copy()
+        forked._stamps = [stamps[:] for stamps in self._stamps or []]  # noqa: SLF001 (its own class)
+        forked.by_create_revision = self.by_create_revision
+        return forked
+
     def _position(self, key: bytes | None) -> tuple[int, int]:
         """Chunk and offset of the first key >= `key`; one past the last chunk if there is none."""
         if key is None:

@@ -33,6 +33,10 @@ class TxnUsage(Protocol):
 class QuotaAccounting(Protocol):
     """The quotas, as the store sees them."""
 
+    def counts(self, key: bytes) -> bool:
+        """Whether any quota counts the key. Changes of other keys need not be reported."""
+        ...
+
     def put(self, key: bytes, encoded: bytes, previous: bytes | None) -> None:
         """Counts one change. Raises QuotaExceededError and counts nothing if a quota would be exceeded."""
         ...

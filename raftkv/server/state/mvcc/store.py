@@ -28,6 +28,7 @@ from raftkv.server.encoding.txn import PUT, PlainTxn, plain_puts_fields, plain_t
 from raftkv.server.state.mvcc.checks import plain_puts
 from raftkv.server.state.mvcc.compaction import gc_step, is_sweep_cheaper, sweep
 from raftkv.server.state.mvcc.index import MAX_VERSION, NO_STAMP, VERSION_BITS
+from raftkv.server.state.mvcc.large_commit import MAX_DIRECT_CHANGES, PreparedCommit, prepare_commit
 from raftkv.server.state.mvcc.layout import (
     CREATE,
     DELETE,
@@ -181,8 +182,9 @@ class MvccStore(ReadableStore):
 
     def put_plain(self, key: bytes, value: bytes, lease: int = 0) -> Event:
         """Puts a key and a value without any option but a lease, which must exist. The response has only the event's revision."""
-        if self.quota_accounting is not None:
-            return self._put(PutRequest(key=key, value=value, lease=lease), PutResponse())
+        accounting = self.quota_accounting
+        if accounting is not None and accounting.counts(key):  # it may raise, so it comes first; revisions do not count
+            accounting.put(key, plain_version(key, value, 1, 1, 1), self._state.get(_LIVE, key))
         main = self.revision + 1
         stamp = self._index.count_put(key, main)
         encoded, previous = self._plain_version(key, value, lease, stamp)
@@ -241,11 +243,14 @@ class MvccStore(ReadableStore):
         finally:
             for transaction in transactions:
                 transaction.release()
+        events: list[Event] = []
+        for transaction in transactions:
+            events += transaction.events
+        prepared = (yield from self._prepare(transactions)) if len(events) > MAX_DIRECT_CHANGES else None
         if self.needs_previous and not all(transaction.keeps_previous for transaction in transactions):
             return (yield from self._delete_groups(groups, keeps_previous=True))
-        for transaction in transactions:
-            self._commit(transaction)
-        return [event for transaction in transactions for event in transaction.events]
+        self._commit_all(transactions, prepared)
+        return events
 
     def txn_plain(self, txn: PlainTxn | list[PlainPut]) -> tuple[bytes, Sequence[Event]] | None:
         """Executes a plain transaction. Returns the encoded fields of the response after its header, and the changes. None: nothing
@@ -267,6 +272,8 @@ class MvccStore(ReadableStore):
                 return None
             event = self.put_plain(key, operation.value, operation.lease)
         elif operation.kind == DELETE_KEY:
+            if self._is_counted(key):
+                return None
             event = self._delete_key(key, found)
         else:
             self.operations.ranges += 1
@@ -310,11 +317,16 @@ class MvccStore(ReadableStore):
         return WriteResult(response, events)
 
     def _puts_need_staging(self, count: int) -> bool:
-        return not 0 < count <= SLICE_ROWS or self.quota_accounting is not None
+        return not 0 < count <= SLICE_ROWS
+
+    def _is_counted(self, key: bytes) -> bool:
+        return self.quota_accounting is not None and self.quota_accounting.counts(key)
 
     def put_many(self, puts: list[PlainPut], lease: int = 0) -> list[Event] | None:
         """Puts different keys in one revision. None: nothing was done, for the reasons of `txn_plain`."""
         if self._puts_need_staging(len(puts)) or (lease and not self._lease_exists(lease)):
+            return None
+        if self.quota_accounting is not None and any(self._is_counted(key) for key, _ in puts):
             return None
         index, leases, main = self._index, self._lease_by_key, self.revision + 1
         by_create_revision = index.by_create_revision or None  # without indexed ranges there is nothing to update
@@ -426,9 +438,10 @@ class MvccStore(ReadableStore):
                 yield from transaction.delete_range(request, response, data)
             finally:
                 transaction.release()
+            prepared = (yield from self._prepare([staged])) if len(staged.events) > MAX_DIRECT_CHANGES else None
             transaction = self._next_pass(transaction, data)
         self.operations.deletes += 1
-        self._commit(staged)
+        self._commit_all([staged], prepared)
         return WriteResult(response, staged.events)
 
     def _txn(self, request: TxnRequest, data: ResponseData) -> SlicedWork[WriteResult]:
@@ -439,9 +452,10 @@ class MvccStore(ReadableStore):
                 yield from run_txn(transaction, request, response, data, self._lease_exists)
             finally:
                 transaction.release()
+            prepared = (yield from self._prepare([staged])) if len(staged.events) > MAX_DIRECT_CHANGES else None
             transaction = self._next_pass(transaction, data)
         self._complete(response, data)
-        self._commit(staged)
+        self._commit_all([staged], prepared)
         return WriteResult(response, staged.events)
 
     def _next_pass(self, staged: WriteTxn, data: ResponseData) -> WriteTxn | None:
@@ -480,3 +494,25 @@ class MvccStore(ReadableStore):
                 self._attachments.attach(key, lease)
             self.size_in_use += transaction.size
             self.revision = transaction.revision
+
+    def _prepare(self, transactions: list[WriteTxn]) -> SlicedWork[PreparedCommit]:
+        return prepare_commit(transactions, self._index, self._attachments)
+
+    def _commit_all(self, transactions: list[WriteTxn], prepared: PreparedCommit | None) -> None:
+        """A quota may reject only the first transaction."""
+        if prepared is None:
+            for transaction in transactions:
+                self._commit(transaction)
+            return
+        for transaction in transactions:
+            assert transaction.base_revision == self.revision, "two transactions at the same revision"
+            if transaction.txn_usage is not None:
+                transaction.txn_usage.commit()
+            self._state.adopt(transaction.rows, 2 * transaction.size)
+            self.size_in_use += transaction.size
+            self.revision = transaction.revision
+        self._index = self._state.live_keys = prepared.live_keys
+        if self._index.by_create_revision:
+            self._index.by_create_revision.drop_between(prepared.lowest, prepared.highest)
+        prepared.attach()
+        self._lease_by_key = self._attachments.by_key

@@ -62,10 +62,14 @@ class LeaseAttachments(Protocol):
     """
 
     by_key: Mapping[bytes, int]
-    """The lease of each key that is attached to one. The store keeps this mapping, so it must not be replaced."""
+    """The lease of each key that is attached to one. The store keeps this mapping, so only the result of `prepare` may replace it."""
 
     def attach(self, key: bytes, lease: int) -> None:
         """Attaches the key to this lease only; 0 detaches it."""
+        ...
+
+    def prepare(self, changes: Sequence[Mapping[bytes, int]]) -> SlicedWork[Callable[[], None]]:
+        """Returns a quick function with the effect of `attach` for all these keys and leases. Nothing may change until it is called."""
         ...
 
 
@@ -77,6 +81,15 @@ class NoLeaseAttachments:
 
     def attach(self, key: bytes, lease: int) -> None:
         """No-op."""
+
+    def prepare(self, changes: Sequence[Mapping[bytes, int]]) -> SlicedWork[Callable[[], None]]:  # noqa: ARG002 (see LeaseAttachments)
+        """No-op."""
+        yield
+        return _attach_nothing
+
+
+def _attach_nothing() -> None:
+    pass
 
 
 def next_version(request: PutRequest, previous: bytes | None, revision: int) -> bytes:
@@ -176,9 +189,14 @@ class WriteTxn(ReadView):
         self._staged_index_changes = len(self._index_changes)
         return self._staged_index
 
-    def update_index(self, index: LiveKeyIndex, start: int = 0) -> None:
+    @property
+    def index_change_count(self) -> int:
+        """The number of steps of `update_index`."""
+        return len(self._index_changes)
+
+    def update_index(self, index: LiveKeyIndex, start: int = 0, stop: int | None = None) -> None:
         """Applies the staged changes to an index that has those before `start`."""
-        for first, end, added in self._index_changes[start:]:
+        for first, end, added in self._index_changes[start:stop]:
             if added:
                 index.add(first)
             else:

@@ -176,6 +176,10 @@ class TenantQuotas:
         known = self._auth.users.get(user) if self._auth.enabled else None
         return () if known is None else known.roles
 
+    def counts(self, key: bytes) -> bool:
+        """As QuotaAccounting."""
+        return bool(self._prefixes.prefixes_of(key))
+
     def put(self, key: bytes, encoded: bytes, previous: bytes | None) -> None:
         """As QuotaAccounting."""
         prefixes = self._prefixes.prefixes_of(key)

@@ -90,7 +90,7 @@ def test_many_attached_keys_are_sorted_in_slices(leases: Leases) -> None:
     def sort() -> SlicedWork[None]:
         ordered.extend((yield from lessor.sorted_keys(7)))
 
-    assert sum(1 for _ in sort()) >= 40  # slices of sorting, and slices of merging
+    assert sum(1 for _ in sort()) >= 20
     assert ordered == keys == lessor.keys(7)
 
 

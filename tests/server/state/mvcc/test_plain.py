@@ -115,7 +115,12 @@ def command_of(plain: tuple[CommandHead, bytes, bytes, int]) -> Command:
     head, key, value, lease = plain
     request_id = RequestId(client=head.client, sequence=head.sequence) if head.client else None
     return Command(
-        proposer=head.proposer, proposal=head.proposal, request_id=request_id, put=PutRequest(key=key, value=value, lease=lease)
+        proposer=head.proposer,
+        proposal=head.proposal,
+        request_id=request_id,
+        user=head.user,
+        auth_revision=head.auth_revision,
+        put=PutRequest(key=key, value=value, lease=lease),
     )
 
 
@@ -140,7 +145,7 @@ def test_a_command_is_plain_if_it_has_no_other_fields(
     head = Command(proposer=proposer, proposal=proposal, request_id=request_id, user=user).SerializeToString()
     data = head + body(PUT, put.SerializeToString())
     plain = parse_plain_put(data)
-    asks_more = put.prev_kv or put.ignore_value or put.ignore_lease or user
+    asks_more = put.prev_kv or put.ignore_value or put.ignore_lease
     incomplete_id = request_id is not None and not (request_id.client and request_id.sequence)
     if plain is None:
         assert asks_more or incomplete_id or not put.key or not proposer or not proposal
