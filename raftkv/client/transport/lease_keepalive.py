@@ -88,6 +88,7 @@ class KeepaliveStream:
     def renew(self, lease_id: int) -> bool:
         """Sends a keepalive. Returns False if the stream is not open; `stream_opened` is called when it is."""
         if not self._stream.is_open:
+            self._stream.keep_open()  # asyncio.run cancels all tasks, while holders may still clean up
             return False
         self._stream.send(rpc.LeaseKeepAliveRequest(ID=lease_id).SerializeToString())
         return True
