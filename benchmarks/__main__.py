@@ -8,7 +8,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from benchmarks import machine
-from benchmarks.bench import Bench, InterpretedCluster, baseline_cluster
+from benchmarks.bench import Bench, ControlCluster, InterpretedCluster, baseline_cluster
 from benchmarks.chart import latency_chart
 from benchmarks.coordination import run_locks, run_storms, run_watches
 from benchmarks.failover import run_failovers
@@ -85,7 +85,9 @@ def main() -> int:
     options = _parser().parse_args()
     size = _size(options)
     targets = (
-        [baseline_cluster(options.baseline), RaftkvCluster] if options.baseline else [TARGETS[name] for name in options.targets]
+        [baseline_cluster(options.baseline), RaftkvCluster, ControlCluster]
+        if options.baseline
+        else [TARGETS[name] for name in options.targets]
     )
     try:
         load = Load(PROGRAM) if set(options.parts) == {"old"} else build(PROGRAM)  # the old store needs no Go

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import ClassVar
 
-from benchmarks.figures import BASELINE, INTERPRETED, Figures
+from benchmarks.figures import BASELINE, CONTROL, INTERPRETED, Figures
 from benchmarks.load import Load, LoadFailedError, LoadStats
 from raftkv_chaos.rigs.raftkv import RaftkvCluster
 from raftkv_chaos.rigs.server_cluster import ServerCluster
@@ -19,6 +19,12 @@ class InterpretedCluster(RaftkvCluster):
 
     target: ClassVar[str] = INTERPRETED
     program: ClassVar[Sequence[str]] = ("env", "--unset=PYTHONPATH", *RaftkvCluster.program)
+
+
+class ControlCluster(RaftkvCluster):
+    """This build a second time, which shows the noise of a comparison."""
+
+    target: ClassVar[str] = CONTROL
 
 
 def baseline_cluster(python_path: str) -> type[ServerCluster]:
@@ -50,10 +56,15 @@ class Bench:
         """Returns a new cluster, not started yet."""
         return target(self.directory / f"{purpose}-{target.target}", size=size)
 
+    def targets_of(self, round_number: int) -> list[type[ServerCluster]]:
+        """Returns the targets in the order of a round. They take turns at being first, so that a drift of the machine favours none."""
+        first = (round_number - 1) % len(self.targets)
+        return [*self.targets[first:], *self.targets[:first]]
+
     def repeat(self, purpose: str, rounds: int, measure: Callable[[ServerCluster, int], None], *, size: int = NODES) -> None:
         """Calls `measure` in each round with a new, running cluster of each target, and the number of the round."""
         for number in range(1, rounds + 1):
-            for target in self.targets:
+            for target in self.targets_of(number):
                 self.log(f"{purpose} {number} of {rounds}: {target.target}")
                 with self.cluster(target, f"{purpose}{number}", size=size) as cluster:
                     measure(cluster, number)

@@ -14,6 +14,7 @@ REFERENCE = "etcd"
 TARGET = "raftkv"
 INTERPRETED = "interpreted"
 BASELINE = "baseline"
+CONTROL = "control"
 
 
 class Quantity(NamedTuple):
@@ -84,10 +85,14 @@ class Figures:
         samples = self.samples.get(row, {}).get(cluster)
         return spread(list(samples.values())) if samples else None
 
-    def advantage(self, row: Row) -> Spread | None:
+    def noise(self, row: Row) -> Spread | None:
+        """Returns the ratio between two clusters of the same build; None without a control."""
+        return self.advantage(row, CONTROL)
+
+    def advantage(self, row: Row, peer: str = "") -> Spread | None:
         """Returns the ratio over the rounds with samples of both targets; None if there are none."""
         samples = self.samples.get(row, {})
-        reference, target = samples.get(self.peer(row.quantity), {}), samples.get(TARGET, {})
+        reference, target = samples.get(peer or self.peer(row.quantity), {}), samples.get(TARGET, {})
         both = sorted(reference.keys() & target.keys())
         ratios = [advantage(row.quantity, reference[number], target[number]) for number in both]
         if not ratios:

@@ -21,7 +21,7 @@ from benchmarks.aged_store import SHAPES, TRANSACTIONS, AgedStore, WrongAnswerEr
 from benchmarks.bench import Bench
 from benchmarks.figures import INTERPRETED, TARGET, Figures, Quantity, Row
 from benchmarks.machine import cpu_seconds, peak_resident_bytes, reset_peak_resident_bytes
-from benchmarks.report import MISSING, markdown_table, rounded, with_failures
+from benchmarks.report import MISSING, markdown_table, ratio_cell, rounded, with_failures
 from raftkv.clock import SystemClock
 from raftkv_chaos.rigs.calls import CallFailedError
 
@@ -201,9 +201,8 @@ def _columns(figures: Figures, store: str, request: Request) -> Iterator[str]:
 
     for factor in FACTORS:
         row = cell_row(CPU, store, request, factor)
-        ratio = figures.advantage(row)
         yield from both(row)
-        yield MISSING if ratio is None else f"{ratio.middle:.2f}"
+        yield ratio_cell(figures, row)
     for factor in FACTORS:
         yield " / ".join(both(cell_row(MEMORY, store, request, factor)))
 

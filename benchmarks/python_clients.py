@@ -37,7 +37,7 @@ def run_python_clients(bench: Bench, *, rounds: int, seconds: float) -> None:
             for operation in ("put", "lock"):
                 repeat("kazoo", operation, endpoints, WARM_UP_S, processes=CONTENDERS)
             measure(PEER, "kazoo", endpoints, number)
-        for target in bench.targets:
+        for target in bench.targets_of(number):
             if target.target != REFERENCE:
                 with bench.cluster(target, f"python{number}") as cluster:
                     measure(target.target, "raftkv", leader_first(cluster), number)

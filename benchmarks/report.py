@@ -39,10 +39,20 @@ def _cells(figures: Figures, row: Row) -> list[str]:
         row.label,
         _middle(figures.spread(row, figures.peer(row.quantity))),
         _middle(figures.spread(row, TARGET)),
-        f"{ratio.middle:.2f}" if ratio else MISSING,
+        ratio_cell(figures, row),
         f"{ratio.low:.2f}-{ratio.high:.2f}" if ratio and ratio.low < ratio.high else MISSING,
         _middle(figures.spread(row, INTERPRETED)),
     ]
+
+
+def ratio_cell(figures: Figures, row: Row) -> str:
+    """Returns the ratio, with the range of the noise if a control was measured."""
+    ratio, noise = figures.advantage(row), figures.noise(row)
+    if ratio is None:
+        return MISSING
+    if noise is None:
+        return f"{ratio.middle:.2f}"
+    return f"{ratio.middle:.2f} (noise {min(noise.low, 1):.2f}-{max(noise.high, 1):.2f})"
 
 
 def _middle(spread: Spread | None) -> str:

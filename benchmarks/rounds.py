@@ -42,7 +42,7 @@ def workloads(operations: Sequence[str], clients: Sequence[int]) -> list[Etcdloa
 def run_rounds(bench: Bench, plan: Sequence[EtcdloadWorkload], *, rounds: int, seconds: float) -> None:
     """Runs all workloads in each round."""
     for number in range(1, rounds + 1):
-        for target in bench.targets:
+        for target in bench.targets_of(number):
             bench.log(f"round {number} of {rounds}: {target.target}, {len(plan)} workloads of {seconds:g} s")
             with bench.cluster(target, f"round{number}") as cluster:
                 warm_up(cluster, bench.load)

@@ -6,6 +6,7 @@ from xml.etree import ElementTree as ET
 
 import pytest
 
+from benchmarks.bench import Bench
 from benchmarks.chart import ChartScale, latency_chart
 from benchmarks.figures import Figures, Quantity, Row
 from benchmarks.load import LoadStats, parse
@@ -85,3 +86,11 @@ def test_chart_places_lower_latency_lower() -> None:
     scale = ChartScale([LatencyAtRate(100, 1.0, 10.0)])
     assert scale.y(1.0) > scale.y(10.0)
     assert scale.x(0) < scale.x(100)
+
+
+def test_a_drift_of_the_machine_shows_as_noise_and_not_as_a_difference_of_builds(tmp_path) -> None:
+    bench = Bench(["baseline", "raftkv", "control"], None, tmp_path, Figures(reference="baseline"))
+    for number in (1, 2, 3):
+        for target, rate in zip(bench.targets_of(number), (100, 90, 80), strict=True):
+            bench.figures.add(Row(THROUGHPUT, "put"), target, rate, round_number=number)
+    assert "| 1.00 (noise 0.80-1.12) |" in tables(bench.figures)
