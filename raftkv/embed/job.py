@@ -10,12 +10,10 @@ import asyncio
 import fcntl
 import math
 import os
-import shutil
 import socket
 import subprocess
 import sys
-import tempfile
-from collections.abc import Callable, Coroutine, Mapping
+from collections.abc import Callable, Coroutine, Iterable, Mapping
 from contextlib import AsyncExitStack, suppress
 from ipaddress import ip_address
 from pathlib import Path
@@ -27,7 +25,9 @@ from raftkv.client.jobs.participant import node_lease
 from raftkv.client.lease import HeldLease
 from raftkv.client.transport.endpoint import parse_endpoints
 from raftkv.clock import SystemClock
+from raftkv.embed.census import Census
 from raftkv.embed.keeper import POLL_S, Folder, is_locked, lock, start_keeper
+from raftkv.embed.key_folder import key_folder
 from raftkv.embed.member import is_loopback
 from raftkv.embed.run import Runs, RunState
 from raftkv.embed.secret import certificates_from
@@ -60,8 +60,7 @@ class JobMembers:
         tls = settings.tls
         _make_private(Path(settings.directory))
         if settings.secret:
-            folder = Path(tempfile.mkdtemp(prefix="tls-", dir=settings.directory))
-            self._stack.callback(shutil.rmtree, folder, ignore_errors=True)
+            folder = self._stack.enter_context(key_folder(Path(settings.directory)))
             tls = certificates_from(settings.secret, settings.cluster, self._hosts, folder)
         self.access = Access(",".join(settings.endpoints), tls=tls)
         """For the node's clients and workers."""
@@ -74,6 +73,7 @@ class JobMembers:
         self._run = ""
         self._lost = asyncio.Event()
         self._tending: asyncio.Task[None] | None = None
+        self._census = Census(settings.endpoints)
         self._printed: set[str] = set()
 
     async def enter(self, timeout_s: float) -> None:
@@ -87,6 +87,7 @@ class JobMembers:
             timeout_s = self._settings.start_timeout_s
         began, reason = CLOCK.now(), ""
         while not self._run:
+            await self._adopt_members(self._settings.endpoints)
             await asyncio.to_thread(self._start_keepers)
             try:
                 reason = await self._try_to_enter(self._runs)
@@ -225,13 +226,20 @@ class JobMembers:
             f"If most of them have lost their data, delete {self._settings.directory}/{self._settings.cluster}-* on the others"
         )
 
-    def _start_keepers(self) -> None:
-        """Blocks. Raises ConfigError if a keeper has given up. A name may begin to resolve late, as that of a pod does."""
-        for endpoint, host in zip(self._settings.endpoints, self._hosts, strict=True):
-            if endpoint not in self._folders and not self._run and is_this_host(host):
+    async def _adopt_members(self, endpoints: Iterable[str]) -> None:
+        """Adds those of the members that are on this host. A name may lead here only later, as that of a new pod does."""
+        hosts = dict(zip(self._settings.endpoints, self._hosts, strict=True))
+        for endpoint in endpoints:
+            if endpoint not in self._folders and await asyncio.to_thread(is_this_host, hosts[endpoint]):
                 folder = Folder(self._settings.folder(endpoint))
-                self._locks.append(folder.use())
-                self._folders[endpoint] = folder
+                self._locks.append(await asyncio.to_thread(folder.use))
+                self._folders = {**self._folders, endpoint: folder}  # a thread may be reading it
+                if self._run:
+                    self._locks += filter(None, [lock(folder.entered, fcntl.LOCK_SH)])
+                    self._print(f"{endpoint} now leads to this host: starting its member")
+
+    def _start_keepers(self) -> None:
+        """Blocks. Raises ConfigError if a keeper has given up."""
         for endpoint, folder in self._folders.items():
             if endpoint in self._keepers and (self._keepers[endpoint].poll() or 0) > 0:
                 del self._keepers[endpoint]
@@ -243,20 +251,16 @@ class JobMembers:
     # --- during the run
 
     async def _tend(self, runs: Runs) -> None:
-        """Replaces keepers that were killed, and a lease that has ended."""
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(self._repeat(lambda: self._stay_in_run(runs)))
+            tasks.create_task(self._repeat(lambda: self._keep_members(runs.client)))  # also while the other waits for a quorum
+
+    async def _repeat(self, step: Callable[[], Coroutine[Any, Any, None]]) -> None:
         while True:
             await asyncio.sleep(TEND_S)
             try:
                 async with asyncio.timeout(TTL_S):
-                    if self._folders:
-                        await asyncio.to_thread(self._start_keepers)
-                    if self._lease is None or not self._lease.alive:
-                        self._lease, state = None, await runs.state()
-                        if state.run != self._run:
-                            self._lost.set()
-                            self.check()
-                        await runs.enter(state, await self._hold_lease(runs))
-                    await self._warn_about_record(runs)
+                    await step()
             except (ConfigError, OSError) as error:
                 if not isinstance(error, TimeoutError):
                     self._print(str(error))
@@ -264,6 +268,24 @@ class JobMembers:
                 continue
             except RuntimeError:  # the interpreter is exiting, and starts no more threads
                 return
+
+    async def _stay_in_run(self, runs: Runs) -> None:
+        """Replaces a lease that has ended."""
+        if self._lease is None or not self._lease.alive:
+            self._lease, state = None, await runs.state()
+            if state.run != self._run:
+                self._lost.set()
+                self.check()
+            await runs.enter(state, await self._hold_lease(runs))
+        await self._warn_about_record(runs)
+
+    async def _keep_members(self, client: Client) -> None:
+        """Replaces keepers that were killed, reports members that are missing, and starts those that belong on this host."""
+        if self._folders:
+            await asyncio.to_thread(self._start_keepers)
+        if news := await self._census.take(client):
+            sys.stderr.write(f"raftkv: {news}\n")
+        await self._adopt_members(self._census.missing)
 
     async def _warn_about_record(self, runs: Runs) -> None:
         if self._folders and await runs.has_only_record():

@@ -5,10 +5,8 @@
     the run has ended, and no node of this host waits    exits; with `ended` it deletes the data first
     no quorum, and no node on this host                  exits after LINGER_S, and keeps the data
     the same, and it has never seen a run                exits after UNUSED_S
-    a quorum has other data than this member             sets the data aside, and joins them
-    this member stays silent                             starts it again, with its data
-    a quorum has removed this member                     deletes the data, and joins them
     another run has taken over the list                  fails the job
+    its member has no quorum, or does not respond        what raftkv.membership decides
 
 Schedulers signal all processes of a job at once, and the workers then need the cluster to agree on their last step. So keeper and
 member run with these signals blocked, and the member is ended with SIGKILL, which costs Raft nothing.
@@ -23,7 +21,7 @@ import shutil
 import signal
 import subprocess
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import asdict
 from pathlib import Path
@@ -35,6 +33,7 @@ from raftkv.embed.member import Member
 from raftkv.embed.run import Runs, RunState
 from raftkv.embed.settings import EmbedSettings
 from raftkv.errors import ConfigError, RaftKVError
+from raftkv.membership import ATTEMPTS, Action, Quorum, WithData, decide
 from raftkv.pb import rendezvous as pb
 
 POLL_S = 0.25
@@ -43,11 +42,10 @@ LINGER_S = 60.0
 """A member without a node on its host waits this long for a quorum."""
 UNUSED_S = 1.0
 """The same before its first run: the start was given up, and the next one needs the ports."""
-SILENT_S = 30.0
-"""A member that has not responded for this long is started again: it may be trying to join a cluster that no longer exists."""
+STEP_S = 5.0
+"""The most that one step counts for a timeout. The rest was a pause of this process, in which it has observed nothing."""
 FAREWELL_S = 10.0
 """A member waits this long for the others to apply the end of the run."""
-ATTEMPTS = 3
 BLOCKED = frozenset(
     {signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT, signal.SIGUSR1, signal.SIGUSR2, signal.SIGXCPU}
 )
@@ -137,9 +135,17 @@ def start_keeper(settings: EmbedSettings, endpoint: str) -> "subprocess.Popen[by
     return keeper
 
 
-class _QuietMember(Member):
+class _KeptMember(Member):
     def report(self, level: int, text: str) -> None:
         """The member's own log has it."""
+
+    def take_exits(self) -> int:
+        """How often the process has ended by itself since the last call."""
+        exits, self._exits = self._exits, 0
+        return exits
+
+    def _new_reconciler(self, retired: set[str]) -> None:
+        """The endpoints of a job's cluster never change."""
 
 
 class Keeper:
@@ -148,7 +154,7 @@ class Keeper:
     def __init__(self, settings: EmbedSettings, endpoint: str) -> None:
         self._settings = settings
         self._folder = Folder(settings.folder(endpoint))
-        self._member = _QuietMember(
+        self._member = _KeptMember(
             endpoint,
             settings.endpoints,
             data_dir=self._folder.path,
@@ -163,12 +169,13 @@ class Keeper:
             for each in settings.endpoints
         }
         self._own = self._views.pop(endpoint)
-        self._needed_at = self._responded_at = self._saved_at = CLOCK.now()
+        self._peer_url = self._member.flags["initial-advertise-peer-urls"]
+        self._stepped_at = self._saved_at = CLOCK.now()
+        self._unneeded_s = self._silent_s = 0.0
         self._saved: object = None
-        self._failures = 0
-        self._silent_s = SILENT_S
+        self._refusals = self._failures = self._restarts = 0
         self._linger_s = UNUSED_S
-        self._run_seen = False
+        self._run_seen = self._folder_is_deleted = False
 
     async def keep(self) -> None:
         """Returns when the member is no longer needed. Raises ConfigError if it cannot run."""
@@ -178,33 +185,37 @@ class Keeper:
                 await asyncio.sleep(POLL_S)
         finally:
             self._member.stop(0)
+            if not self._folder_is_deleted:  # otherwise a folder of that name belongs to the next keeper
+                shutil.rmtree(self._folder.path / "tls", ignore_errors=True)
 
     async def _step(self) -> bool:
         """Returns whether to exit."""
-        if is_locked(self._folder.path):
-            self._needed_at = CLOCK.now()
+        before, self._stepped_at = self._stepped_at, CLOCK.now()
+        elapsed_s = min(self._stepped_at - before, STEP_S)
+        self._unneeded_s = 0.0 if is_locked(self._folder.path) else self._unneeded_s + elapsed_s
+        self._failures += self._member.take_exits()
         local = await _state(self._own, serializable=True)
         if local is None:
-            await self._revive()
+            self._silent_s += elapsed_s
+            await self._retry_refusal()
+            await self._recover(None)
         else:
-            self._responded_at, self._failures = CLOCK.now(), 0
+            self._silent_s = self._refusals = self._failures = self._restarts = 0
             self._run_seen |= bool(local.run or local.nodes)
             if self._run_seen:
                 self._linger_s = LINGER_S
-            if local.ended:
-                return await self._delete_data()
+            if (decision := decide(self._observations(local))).action is Action.DELETE:
+                return await self._delete_data(decision.reason)
             if (state := await _state(self._own)) is not None:
                 await self._attend(state)
-            elif await self._is_left_over(local):
-                self._member.stop(0)
-                kept = (self._folder.path / "data").rename(self._folder.path / f"data-{os.urandom(4).hex()}")
-                await self._start_anew(f"a quorum has another history; the data is now in {kept}")
+            else:
+                await self._recover(local)
             if self._run_seen and not local.run and not local.nodes and not is_locked(self._folder.path):
                 await self._until_others(lambda other: not other.run)
                 return await self._leave()
         if not self._folder.path.exists():  # a scheduler's clean-up
             return True
-        return CLOCK.now() - self._needed_at > self._linger_s and await self._leave()
+        return self._unneeded_s > self._linger_s and await self._leave()
 
     async def _leave(self) -> bool:
         """Keeps the lock until the process exits, so that a node that arrives now starts a new keeper."""
@@ -217,13 +228,13 @@ class Keeper:
     async def _attend(self, state: RunState) -> None:
         """With a quorum."""
         if state.nodes:
-            self._needed_at = CLOCK.now()
+            self._unneeded_s = 0.0
         if not state.run:
             return
         try:
             # a node of the job that stalls may lose its key, but not the lease that a keeper of JAX holds, nor a lock of this host
             if state.nodes or is_locked(self._folder.entered) or (await self._own.job.status()).phase == pb.FORMED:
-                self._needed_at = CLOCK.now()
+                self._unneeded_s = 0.0
                 if self._settings.checkpoint_list and CLOCK.now() - self._saved_at >= self._settings.interval_s:
                     self._saved_at = CLOCK.now()
                     status = await self._own.client.status(self._member.endpoint)
@@ -247,55 +258,85 @@ class Keeper:
             await runs.write_list(CheckpointList(self._settings.job, state.run, state.generation, checkpoints))
             self._saved = current
 
-    async def _is_left_over(self, local: RunState) -> bool:
-        others = await asyncio.gather(*map(_state, self._views.values()))
-        return bool(local.history) and any(other is not None and other.history not in {"", local.history} for other in others)
-
-    async def _revive(self) -> None:
+    async def _retry_refusal(self) -> None:
         """The end of an earlier run can make a first start fail, so a failure is final only if it repeats."""
         if (failure := self._member.failure) is not None:
-            self._failures += 1
-            if self._failures >= ATTEMPTS:
+            self._refusals += 1
+            if self._refusals >= ATTEMPTS:
                 raise failure
-        elif CLOCK.now() - self._responded_at < self._silent_s:
-            return
-        else:
-            self._silent_s *= 2  # a start from a slow file system may take longer
-        self._member.stop(0)
-        if await self._is_removed():
-            await self._start_anew("a quorum has removed this member")
-        else:
+            self._member.stop(0)
             await self._start()
 
-    async def _is_removed(self) -> bool:
+    def _observations(self, local: RunState | None, others: Sequence[Quorum] = ()) -> WithData:
+        """Members are named by their peer URLs, and only the number of the others matters."""
+        return WithData(
+            own=self._peer_url,
+            listed={self._peer_url, *self._views},
+            history=local.history if local else "",
+            ended=local is not None and local.ended,
+            failures=self._failures,
+            restarts=self._restarts,
+            silent_s={self._peer_url: self._silent_s},
+            others=others,
+        )
+
+    async def _others(self) -> list[Quorum]:
+        """Each member counts once, because two names may lead to the same one."""
+        found: dict[int, Quorum] = {}
+
+        async def request(view: Runs) -> None:
+            with suppress(RaftKVError):
+                state, response = await view.state(), await view.client.members()
+                urls = {url for each in response.members for url in each.peerURLs}
+                found[response.header.member_id] = Quorum(urls, state.history)
+
+        await asyncio.gather(*map(request, self._views.values()))
+        return list(found.values())
+
+    async def _recover(self, local: RunState | None) -> None:
+        """Without a quorum. `local`: None if the member does not respond at all."""
+        decision = decide(self._observations(local, await self._others()))
+        if decision.action is Action.REMOVE:
+            await self._request_removal(decision.reason)
+        elif decision.action in {Action.RESTART, Action.SET_ASIDE}:
+            _LOG.warning("restarting the member: %s", decision.reason)
+            self._member.stop(0)
+            decision = decide(self._observations(local, await self._others()))  # it may have joined before it was stopped
+            if decision.action is Action.SET_ASIDE and (data := self._folder.path / "data").exists():
+                kept = data.rename(f"{data}.removed-{os.urandom(4).hex()}")
+                _LOG.warning("the data is now in %s: %s", kept, decision.reason)
+                self._run_seen = False
+            self._failures, self._restarts = 0, self._restarts + 1
+            await self._start()
+
+    async def _request_removal(self, reason: str) -> None:
         for view in self._views.values():
             with suppress(RaftKVError):
-                await view.state()  # only with a quorum
-                members = (await view.client.members()).members
-                return all(self._member.flags["initial-advertise-peer-urls"] not in each.peerURLs for each in members)
-        return False
+                for each in (await view.client.members()).members:
+                    if self._peer_url in each.peerURLs:
+                        _LOG.warning("requesting the removal of the member: %s", reason)
+                        await view.client.member_remove(each.ID)
+                return
 
-    async def _delete_data(self) -> bool:
+    async def _delete_data(self, reason: str) -> bool:
         await self._until_others(lambda other: other.ended or not other.history)
         self._member.stop(0)
+        _LOG.warning("deleting the data: %s", reason)
         if await self._leave():
             shutil.rmtree(self._folder.path, ignore_errors=True)
+            self._folder_is_deleted = True
             return True
-        await self._start_anew("a quorum has ended the run")
-        return False
-
-    async def _start_anew(self, why: str) -> None:
-        _LOG.warning("starting the member without its data: %s", why)
-        self._member.stop(0)
-        shutil.rmtree(self._folder.path / "data", ignore_errors=True)
+        for each in self._folder.path.glob("data*"):
+            shutil.rmtree(each, ignore_errors=True)
         self._run_seen = False
         await self._start()
+        return False
 
     async def _start(self) -> None:
         if not (self._folder.path / "data").exists():
             await self._until_others(lambda other: not other.ended)  # or the member would join a cluster that is ending
         self._member.start()
-        self._responded_at = CLOCK.now()
+        self._silent_s = 0.0
 
     async def _until_others(self, reached: Callable[[RunState], bool]) -> None:
         """Waits until each other member has reached a state or does not respond, but at most FAREWELL_S."""

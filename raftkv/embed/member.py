@@ -20,6 +20,7 @@ from raftkv.client import BlockingClient, Client, TLSConfig
 from raftkv.client.transport.endpoint import MAX_PORT, ServerAddress, parse_endpoint, parse_endpoints
 from raftkv.clock import SystemClock
 from raftkv.embed.process import SERVE, IsolatedProcess, Process, as_flags, command_line, member_flags
+from raftkv.embed.reconciler import Reconciler, write_endpoints
 from raftkv.embed.secret import certificates_from, check_secret
 from raftkv.errors import ConfigError, DeadlineExceededError, NotAllowedError, ProcessEndedError, RaftKVError
 
@@ -38,7 +39,8 @@ _LOG = logging.getLogger("raftkv.embed")
 class Member:
     """A member in a child process, for `with`; or call `start` and `stop`. It is restarted if it dies, and ends with this process.
 
-    Members without data form the cluster when a majority of them runs. One that has lost its data replaces itself.
+    Members without data form the cluster when a majority of them runs. One that has lost its data replaces itself. One that is
+    taken off `endpoints` is removed when it has stopped.
 
     Args:
         endpoint: `host:port` at which this member serves clients.
@@ -49,6 +51,7 @@ class Member:
         tls: Instead of `secret`: the authority and a member's certificate, as `raftkv cert` creates them.
         peer_port: The port for other members, the same on all hosts; None: the one after each member's own.
         options: Further flags of `raftkv serve`, such as `{"quota-backend-bytes": "8GiB"}`.
+        form_with_majority: False: members without data wait for all others, of which one may have the cluster's data.
 
     Raises:
         ConfigError: An argument is invalid.
@@ -68,6 +71,7 @@ class Member:
         tls: TLSConfig | None = None,
         peer_port: int | None = None,
         options: Mapping[str, object] | None = None,
+        form_with_majority: bool = True,
     ) -> None:
         require("rocksdict", "raftkv.embed")
         secure = secret is not None or tls is not None
@@ -85,6 +89,7 @@ class Member:
         """The TLS settings for clients; None: the member uses no TLS."""
         flags = _flags(own, members, peer_port, cluster, self.data_dir / "data") | _tls_flags(self.tls)
         self._has_own_cluster = "initial-cluster" in as_flags(options)
+        flags["form-with-majority"] = str(form_with_majority).lower()
         flags |= {"initial-cluster-token": cluster, "log-level": "warn"} | as_flags(options)
         self.flags: Mapping[str, str] = flags
         """Those of `raftkv serve`, by their names."""
@@ -92,12 +97,20 @@ class Member:
         self.log = self.data_dir / "member.log"
         self.failure: ConfigError | None = None
         """Set if the member rejects its settings, or finds its ports or its data in use. It is not restarted then."""
-        self._process = self.process_type(f"member {self.name}", command_line(SERVE, flags), log=self.log)
+        self._process = self._new_process()
+        self._peer_port = peer_port
+        self._reconciler: Reconciler | None = None
+        self._exits = 0
         self._owner = os.getpid()
         self._stopping = threading.Event()
         self._supervisor: threading.Thread | None = None
         self._last_error = ""
         self._address, self._port_was_taken = own, False
+
+    def _new_process(self) -> Process:
+        """If the member was removed, it joins again after `start`, but not after a restart by the supervisor."""
+        instance = {} if self._has_own_cluster else {"instance-id": os.urandom(8).hex()}
+        return self.process_type(f"member {self.name}", command_line(SERVE, {**instance, **self.flags}), log=self.log)
 
     def _credentials(self, secret: str | None, tls: TLSConfig | None, cluster: str, hosts: Sequence[str]) -> TLSConfig | None:
         if secret is None:
@@ -126,29 +139,40 @@ class Member:
             return
         self.data_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
         if not self._has_own_cluster:
-            self._check_growth()
+            self._reconciler = self._new_reconciler(self._record_endpoints())
         self.failure, self._port_was_taken = None, _is_taken(self._address)
         self._stopping.clear()
         output = self.log.open("a+", errors="replace")
+        self._process = self._new_process()
         self._process.start()
         self._supervisor = threading.Thread(target=self._supervise, args=(output,), name=self._process.name, daemon=True)
         self._supervisor.start()
 
-    def _check_growth(self) -> None:
-        record = self.data_dir / "endpoints"
-        known = record.read_text().split() if record.exists() and Path(self.flags["data-dir"]).exists() else []
+    def _record_endpoints(self) -> set[str]:
+        """Returns the endpoints that only earlier starts with this data had."""
+        record, earlier = self.data_dir / "endpoints", self.data_dir / "retired"
+        has_data = Path(self.flags["data-dir"]).exists()
+        known, retired = (each.read_text().split() if has_data and each.exists() else [] for each in (record, earlier))
         if known and len(set(self.endpoints) - {self.endpoint, *known}) > len(self.endpoints) // 2:
             raise ConfigError(
                 f"{self.data_dir} has the data of a cluster of {', '.join(known)}, and the new endpoints could form a second one. "
                 f"Add one member at a time, or delete the folder to begin anew. If the members have only moved, delete {record}"
             )
-        record.write_text("\n".join(self.endpoints))
+        unlisted = {*known, *retired} - set(self.endpoints)
+        write_endpoints(earlier, unlisted)
+        write_endpoints(record, self.endpoints)
+        return unlisted
+
+    def _new_reconciler(self, retired: set[str]) -> Reconciler | None:
+        addresses = parse_endpoints([*self.endpoints, *retired], tls=self.tls is not None)
+        urls = {each.authority: _url(_peer(each, self._peer_port)) for each in addresses}
+        return Reconciler(self.endpoint, urls, self.data_dir / "retired", tls=self.tls, report=self.report)
 
     def wait_ready(self, timeout: float | None = None) -> None:
         """Blocks until this member serves requests, which needs a majority of the members.
 
         Raises:
-            ConfigError: The member cannot run; see `failure`.
+            ConfigError: The member cannot run (see `failure`), or its arguments allow no quorum with this data.
             DeadlineExceededError: It is not ready after `timeout` seconds.
         """
         began = CLOCK.now()
@@ -158,7 +182,11 @@ class Member:
             if self._port_was_taken:  # another copy of this member would respond in its place
                 raise ConfigError(f"{self.name} cannot run: {self.endpoint} is in use")
             if self._serves():
+                if self._reconciler is not None:
+                    self._reconciler.compare()
                 return
+            if self._reconciler is not None and (refusal := self._reconciler.refusal):
+                raise ConfigError(f"{self.name} cannot serve: {refusal}")
             if timeout is not None and CLOCK.now() - began > timeout:
                 raise DeadlineExceededError(
                     f"member {self.name} is not ready after {timeout:g} s: a majority of {', '.join(self.endpoints)} must run. "
@@ -222,6 +250,8 @@ class Member:
                 self._last_error = ""
                 while self._process.running:
                     self._relay(output)
+                    if self._reconciler is not None and not self._port_was_taken:  # or another cluster would respond
+                        self._reconciler.compare_if_due()
                     if self._stopping.wait(POLL_S):
                         return
                 self._relay(output)
@@ -230,6 +260,7 @@ class Member:
                     self.failure = ConfigError(f"{self.name} cannot run: {self._last_error.removeprefix('Error: ')}")
                     self.report(logging.ERROR, str(self.failure))
                     return
+                self._exits += 1
                 if self._last_error:
                     self.report(logging.WARNING, self._last_error)
                 how = f"killed by {signal.Signals(-code).name}" if code < 0 else f"exit code {code}"

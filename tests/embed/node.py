@@ -1,8 +1,11 @@
 """A node of a job with its own members, without torch: node.py NODES NAME. Options are variables, and commands are lines."""
 
 import asyncio
+import os
 import sys
+from pathlib import Path
 
+import raftkv.embed.job
 from raftkv.client import Client
 from raftkv.embed.job import job_members_from_environment
 from raftkv.pb.rendezvous import JobSettings
@@ -31,4 +34,6 @@ async def obey(members, job, node):
         print([(each.step, each.shards[0].location) for each in await job.checkpoints(shards=True)], flush=True)  # noqa: T201
 
 
+if moved := os.environ.get("LOCALHOST_IS_ELSEWHERE_UNTIL"):  # a name that still has the address of a replaced pod
+    raftkv.embed.job.is_this_host = lambda host: host != "localhost" or Path(moved).exists()
 asyncio.run(main(int(sys.argv[1])))

@@ -6,7 +6,8 @@ import shutil
 import signal
 import subprocess
 import sys
-from contextlib import ExitStack
+import time
+from contextlib import ExitStack, suppress
 from pathlib import Path
 
 import pytest
@@ -16,9 +17,11 @@ from raftkv.client.environment import Access
 from raftkv.embed import Member, checkpoint_list
 from raftkv.embed.job import is_this_host
 from raftkv.embed.keeper import Folder, Keeper, lock
+from raftkv.embed.key_folder import key_folder
 from raftkv.embed.process import RAFTKV
 from raftkv.embed.settings import SECRET, embed_settings
 from raftkv.errors import ConfigError
+from raftkv.membership import SILENT_S
 from raftkv.pb.rendezvous import JobSettings
 from raftkv.testing import Cluster
 from raftkv.testing.ports import Ports
@@ -281,8 +284,9 @@ def test_member_that_was_silent_for_long_keeps_its_data(tmp_path):
         (data / "mark").touch()
         os.kill(keeper._member.pid, signal.SIGSTOP)
         await asyncio.to_thread(others[0].wait_ready)
-        keeper._responded_at -= 3600
-        await keeper._revive()
+        paused, keeper._silent_s = keeper._member.pid, 3600
+        await keeper._step()
+        assert keeper._member.pid != paused
 
     with Ports() as ports, ExitStack() as stack:
         endpoints = ",".join(f"127.0.0.1:{ports.take_row(2)}" for _ in range(3))
@@ -296,3 +300,78 @@ def test_member_that_was_silent_for_long_keeps_its_data(tmp_path):
             stack.callback(each.stop, 0)
         asyncio.run(wake_up())
         assert (data / "mark").exists()
+
+
+def lines_until(node, text):
+    lines = []
+    while not lines or text not in lines[-1]:
+        lines.append(node.stderr.readline())
+        assert lines[-1], lines
+
+
+def members_of(job):
+    return [pid for pid in processes_with(job.members) if b"serve" in Path(f"/proc/{pid}/cmdline").read_bytes()]
+
+
+@long_form
+@pytest.mark.parametrize("keepers_too", [False, True])
+def test_pause_of_all_members_loses_nothing(job, keepers_too):
+    job.move(3)
+    node = job.start()
+    assert send("join", node) == ["[]"]
+    with BlockingClient(job.endpoints, timeout=120) as client:
+        client.put("key", "value")
+        before = client.members().members
+        paused = processes_with(job.members) if keepers_too else members_of(job)
+        for pid in paused:
+            os.kill(pid, signal.SIGSTOP)
+        time.sleep(SILENT_S + 2)  # the fault itself
+        for pid in paused:
+            with suppress(ProcessLookupError):
+                os.kill(pid, signal.SIGCONT)
+        for endpoint in job.endpoints.split(","):
+            with BlockingClient(endpoint, timeout=120) as one:
+                assert one.get("key").value == b"value"
+        assert [each.ID for each in client.members().members] == [each.ID for each in before]
+
+
+@long_form
+def test_member_with_damaged_data_is_removed_before_its_data_is_set_aside(job):
+    job.move(3)
+    job.run("join", "announce 10")
+    folder = min(job.members.iterdir())
+    (folder / "data" / "CURRENT").write_text("damaged")
+    assert send("join", job.start()) == ["[(10, '/10')]"]
+    assert [each.read_text() for each in folder.glob("data.removed-*/CURRENT")] == ["damaged"]
+    assert "a quorum has removed this member" in (folder / "keeper.log").read_text()
+
+
+@long_form
+def test_node_warns_of_a_missing_member_and_starts_it_when_its_name_leads_here(job, monkeypatch):
+    job.move(2)
+    job.endpoints += f",localhost:{job.ports.take_row(2)}"
+    monkeypatch.setenv("LOCALHOST_IS_ELSEWHERE_UNTIL", str(job.folder / "moved"))
+    node = job.start()
+    assert send("join", node) == ["[]"]
+    lines_until(node, "the job survives no further loss")
+    (job.folder / "moved").touch()
+    lines_until(node, "all members respond again")
+    assert len(members_of(job)) == 3
+
+
+@long_form
+def test_killed_node_leaves_no_private_key(job):
+    node = job.start(embed_secret="sixteen letters!")
+    assert send("join", node) + send("announce 10", node) == ["[]", "[(10, '/10')]"]
+    assert len(list(job.members.rglob("*.key.pem"))) == 2
+    node.kill()
+    until(lambda: not processes_with(job.members) and not list(job.members.rglob("*.key.pem")))
+    assert list(job.members.glob("*/data"))
+
+
+def test_key_that_a_crash_has_left_is_deleted_but_not_one_in_use(tmp_path):
+    with key_folder(tmp_path) as used:
+        Path(f"{used}0").mkdir()
+        with key_folder(tmp_path) as own:
+            assert set(tmp_path.iterdir()) == {used, own}
+    assert not list(tmp_path.iterdir())
