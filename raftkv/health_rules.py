@@ -43,6 +43,7 @@ MAX_CLOCK_SKEW_S: Final = 1.0
 MAX_QUOTA_SHARE: Final = 0.8
 MIN_FREE_BYTES: Final = 2**30
 DAY_S: Final = 86_400.0
+QUOTA_WARNING_S: Final = 30 * DAY_S
 CERTIFICATE_WARNING_S: Final = 30 * DAY_S
 CERTIFICATE_CRITICAL_S: Final = 7 * DAY_S
 CRL_WARNING_S: Final = 3 * DAY_S
@@ -211,6 +212,23 @@ def check_quota(subject: str, used: int, quota: int) -> Iterator[Finding]:
             problem=f"{used / quota:.0%} of its quota of {quota / 2**20:.0f} MiB is used; at 100 % writes stop",
             advice="Compact (see --auto-compaction-retention), delete keys, or raise --quota-backend-bytes on all members.",
         )
+
+
+def check_growth(subject: str, *, used: int, quota: int, bytes_per_s: float, revision: int) -> Iterator[Finding]:
+    """Forecasts when the quota will be full. `used` and `quota`: as for `check_quota`. `revision`: the current one."""
+    if not 0 < quota - used < bytes_per_s * QUOTA_WARNING_S:
+        return
+    left_s = (quota - used) / bytes_per_s
+    left = f"{left_s / DAY_S:.0f} days" if left_s > 2 * DAY_S else f"{left_s / 3600:.1f} hours"
+    yield Finding(
+        severity=Severity.WARNING,
+        check="quota-forecast",
+        subject=subject,
+        problem=f"its data grows by {bytes_per_s * DAY_S / 2**20:.1f} MiB a day; at this rate its quota of {quota / 2**20:.0f} MiB "
+        f"is full in {left}, and writes stop",
+        advice=f"Discard the old versions of all keys now with `raftkv compact {revision}`, and regularly with "
+        "--auto-compaction-retention 1h on all members. If it still grows, delete keys or raise --quota-backend-bytes.",
+    )
 
 
 def check_disk_space(subject: str, free: int, used: int, quota: int) -> Iterator[Finding]:

@@ -85,6 +85,11 @@ def check_space(cluster: ClusterFacts) -> Iterator[Finding]:
         limit = status.dbSizeQuota or (metrics.value("etcd_server_quota_backend_bytes") if metrics is not None else 0)
         quota = int(limit) if isfinite(limit) else 0  # raftkv without a quota has an infinite one
         yield from health_rules.check_quota(member.name, status.dbSize, quota)
+        if metrics is not None and (growth := metrics.value("raftkv_db_growth_bytes_per_second")):
+            revision = min(each.status.header.revision for each in cluster.members if each.status)  # one advice for all
+            yield from health_rules.check_growth(
+                member.name, used=status.dbSize, quota=quota, bytes_per_s=growth, revision=revision
+            )
         if metrics is not None and (free := metrics.value("raftkv_disk_free_bytes", default=-1.0)) >= 0:
             yield from health_rules.check_disk_space(member.name, int(free), status.dbSize, quota)
         directory_bytes = metrics.value("raftkv_data_dir_bytes") if metrics is not None else 0

@@ -5,6 +5,7 @@ from dataclasses import dataclass
 
 from raftkv.server.metrics.calls import CallCounts
 from raftkv.server.metrics.certificates import Certificates
+from raftkv.server.metrics.growth import Growth
 from raftkv.server.metrics.health import HealthCounts
 from raftkv.server.metrics.jobs import JobTimes
 from raftkv.server.metrics.loop_lag import LoopLag
@@ -27,6 +28,7 @@ class Sources:
     calls: CallCounts
     health: HealthCounts
     certificates: Certificates
+    growth: Growth
     lag: LoopLag
     leases: PrimaryLessor
     job_times: JobTimes

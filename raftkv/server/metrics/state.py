@@ -28,6 +28,9 @@ def _sizes(sources: Sources) -> Iterator[Metric]:
         "etcd_mvcc_db_total_size_in_bytes", "Size of all stored versions, which the quota limits.", store.size_in_use
     )
     yield GaugeMetricFamily("etcd_mvcc_db_total_size_in_use_in_bytes", "Size of all stored versions.", store.size_in_use)
+    yield GaugeMetricFamily(
+        "raftkv_db_growth_bytes_per_second", "Lasting growth of all stored versions.", sources.growth.bytes_per_s
+    )
     quota_bytes = inf if sources.quota_bytes is None else sources.quota_bytes
     yield GaugeMetricFamily("etcd_server_quota_backend_bytes", "Space quota; infinite without one.", quota_bytes)
     yield GaugeMetricFamily(

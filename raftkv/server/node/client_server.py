@@ -19,6 +19,7 @@ from raftkv.server.http2.options import Hooks
 from raftkv.server.http2.server import GrpcServer
 from raftkv.server.metrics.calls import CallCounts
 from raftkv.server.metrics.certificates import Certificates
+from raftkv.server.metrics.growth import Growth
 from raftkv.server.metrics.health import HealthCounts
 from raftkv.server.metrics.node import NodeMetrics
 from raftkv.server.metrics.sources import Sources
@@ -152,6 +153,7 @@ def _sources(node: Node, config: ServerConfig, calls: CallCounts) -> Sources:
         calls=calls,
         health=HealthCounts(),
         certificates=Certificates(certificate_files(config), revocation_lists(config)),
+        growth=Growth(node.replica, auto_compaction=bool(config.compaction_retention)),
         lag=node.lag,
         leases=node.leases,
         job_times=node.job_times,

@@ -85,6 +85,7 @@ class Dashboard:
     def start(self) -> None:
         """Starts to record events and to respond to other members."""
         self._activity.start()
+        self._sources.growth.start()
         self._cluster.start()
         self._rounds.start()
         self._event_log.start()
@@ -92,6 +93,7 @@ class Dashboard:
     def stop(self) -> None:
         """Ends all streams, so that the node does not wait for open pages."""
         self._activity.stop()
+        self._sources.growth.stop()
         self._event_log.stop()
         self._event_streams.stop()
 

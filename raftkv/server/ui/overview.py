@@ -90,6 +90,7 @@ def _health(sources: Sources) -> Json:
             "commit": _p99(metrics.commit_s),
             "round_trip": _p99(*(histogram for histogram in round_trips if histogram is not None)),
         },
+        "growth": sources.growth.bytes_per_s,
         "max_files": resource.getrlimit(resource.RLIMIT_NOFILE)[0],
         "jobs_kept": sum(bool(job.members or job.checkpoints) for job in jobs.jobs.values()),
         "max_jobs": jobs.rules.max_jobs,
