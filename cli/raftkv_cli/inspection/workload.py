@@ -50,16 +50,21 @@ async def _elections(client: "Client", prefix: bytes) -> Section:
     reader = reader_of(client, one_revision=False)
     recipes, complete = await find(reader, prefix, max_keys=MAX_KEYS)
     locks = [recipe for recipe in recipes if recipe.kind == LOCK]
-    elections = [summary for summary in await summarize_all(reader, locks[:MAX_LOCKS]) if summary.kind == ELECTION]
+    elections = [
+        summary
+        for summary in await summarize_all(reader, locks[:MAX_LOCKS])
+        if summary.kind in {ELECTION, LOCK} and summary.holders
+    ]
+    elections.sort(key=lambda summary: summary.kind == LOCK)  # an election without a value looks like a lock
     leaders = await with_processes(client, [election.holders[0] for election in elections[:MAX_ROWS]])
     rows = [
-        [preview(election.name), preview(election.leader), str(election.waiting), process_of(leader)]
+        [preview(election.name), preview(election.leader) or "-", str(election.waiting), process_of(leader)]
         for election, leader in zip(elections, leaders, strict=False)
     ]
     note = ""
     if not complete or len(locks) > MAX_LOCKS or len(elections) > MAX_ROWS:
         note = "there may be more elections: use --prefix, or `raftkv locks`"
-    return Section(("ELECTION", "LEADER", "WAITING", "PROCESS"), rows, note)
+    return Section(("ELECTION OR LOCK", "LEADER", "WAITING", "PROCESS"), rows, note)
 
 
 async def _jobs(client: "Client", prefix: bytes) -> Section:

@@ -8,12 +8,12 @@ from hypothesis import strategies as st
 from raftkv.errors import InvalidArgumentError
 from raftkv.pb import rpc
 from raftkv.pb.kv import KeyValue
+from raftkv.recipes.key_names import owner_keys, queue_of
 from raftkv.recipes.requests import prefix_end
 from raftkv.server.rpc.method import Call
 from raftkv.server.state.mvcc import finish
 from raftkv.server.ui.api import QueryAuthorizer, QueryParameters, encoded
 from raftkv.server.ui.keys import MAX_READ_BYTES, KeysView, children, stored_versions
-from raftkv.server.ui.locks import owner_keys, queue_of
 from raftkv_chaos.rigs.requests import delete, new_store, put
 
 

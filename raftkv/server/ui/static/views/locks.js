@@ -91,11 +91,11 @@ function clientSection(kind) {
     columns: [
       kind.fences && { title: "Place", kind: "number", cell: (entry) => count(entry.at) },
       { title: "State", sign: (entry) => entry.state, cell: (entry) => tag(entry.state, entry.holds ? "good" : "") },
+      kind.value && { title: kind.value, kind: "wrap", sign: (entry) => entry.value, cell: valueOf },
       { title: "Key", head: true, kind: "wrap", sign: (entry) => entry.key, cell: (entry) => keyLink(entry.key) },
       kind.fences && { title: "Fencing token", kind: "number", cell: (entry) => count(entry.token) },
       { title: "Process", kind: "wrap", sign: (entry) => JSON.stringify(entry.process), cell: processOf },
       { title: "For", kind: "number", cell: ageOf },
-      kind.value && { title: kind.value, kind: "wrap", sign: (entry) => entry.value, cell: valueOf },
       { title: "Lease", sign: (entry) => entry.lease, cell: (entry) => leaseLink(entry.lease) },
       { title: "Lease expires in", kind: "number", cell: (entry) => (entry.left === null ? NOTHING : span(Math.max(0, entry.left))) },
     ],
