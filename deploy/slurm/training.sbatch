@@ -12,13 +12,14 @@
 #SBATCH --time=24:00:00
 #SBATCH --signal=B:USR1@360
 #SBATCH --requeue
+#SBATCH --no-kill
 #SBATCH --open-mode=append
 set -euo pipefail
 
 : "${1:?usage: sbatch training.sbatch [OPTIONS OF TORCHRUN] train.py [ARGUMENTS]}"
 run=${TRAINING_RUN:-$SLURM_JOB_ID}
 requeue_code=75
-conf=requeue_exit_code=$requeue_code,max_node_failures=2,cool_down=10m
+conf=requeue_exit_code=$requeue_code,max_node_failures=2,cool_down=10m,success_delay=5
 # The time for saving, within that of --signal above, unless torchrun gets its own flag for it.
 if [[ " $*" != *" --shutdown"[-_]timeout* ]]; then conf+=,shutdown_timeout=${TORCH_ELASTIC_SHUTDOWN_TIMEOUT:-300}; fi
 
@@ -31,14 +32,20 @@ if [[ -z $RAFTKV_ENDPOINTS ]]; then
     # On a local disk, and new for each allocation: Slurm may have killed the members of the last one.
     data=${RAFTKV_SCRATCH:-/tmp}/raftkv-$SLURM_JOB_ID.${SLURM_RESTART_COUNT:-0}
     trap 'srun --overlap --immediate=10 rm -rf "$data" 2>/dev/null || rm -rf "$data"' EXIT
+    list=${TRAINING_SNAPSHOT:-$PWD/raftkv-$run.snapshot}
+    outcome_file=$list.$SLURM_JOB_ID.${SLURM_RESTART_COUNT:-0}.outcome
+    job_state() { ls -f "$(dirname "$list")" >/dev/null && cat "$outcome_file" && rm "$outcome_file"; } # ls refreshes NFS's cache
     conf+=,embed=true,embed_dir=$data,embed_peer_port=${RAFTKV_PEER_PORT:-2380}
-    conf+=,embed_checkpoint_list=${TRAINING_SNAPSHOT:-$PWD/raftkv-$run.snapshot}
+    conf+=,embed_checkpoint_list=$list,outcome_file=$outcome_file
     conf+=,embed_checkpoint_list_interval=${TRAINING_SNAPSHOT_INTERVAL:-1},embed_start_timeout=${TRAINING_START_TIMEOUT:-120}
 else
     until problem=$(raftkv job list 2>&1); do
         ((SECONDS <= ${TRAINING_START_TIMEOUT:-120})) || { echo "no raftkv cluster at $RAFTKV_ENDPOINTS: $problem" >&2 && exit 1; }
         sleep 1
     done
+    job_state() { raftkv --command-timeout=30s --write-out=simple job show "$run" | awk '$1 == "State:" { print $2 }'; }
+    # This script never requeues a job that has succeeded. So Slurm has stopped this one, and its workers have exited with 0 for that.
+    if [[ ${SLURM_RESTART_COUNT:-0} != 0 && $(job_state 2>/dev/null) == succeeded ]]; then raftkv job reopen --succeeded "$run"; fi
 fi
 conf+=${TRAINING_RDZV_CONF:+,$TRAINING_RDZV_CONF}
 
@@ -53,13 +60,19 @@ done
 signal=""
 trap 'signal=TERM' TERM # Slurm has signalled the steps, too, and decides itself about a requeue
 trap 'signal=USR1; scancel --signal=USR1 "$SLURM_JOB_ID"' USR1
-srun --overlap --kill-on-bad-exit=0 --wait=0 \
+srun --overlap --no-kill --kill-on-bad-exit=0 --wait=0 \
     torchrun --nnodes="1:$SLURM_NNODES" --nproc-per-node=gpu --max-restarts=100 \
     --rdzv-backend raftkv --rdzv-endpoint "$RAFTKV_ENDPOINTS" --rdzv-id "$run" --rdzv-conf "$conf" "${arguments[@]}" &
 training=$! status=0
 while kill -0 $training 2>/dev/null; do wait $training || true; done # a signal interrupts the wait
 wait $training || status=$?
 
+# srun returns the highest code of all nodes, including those that have left the job long ago. It counts only for a job without an outcome.
+case $(job_state 2>/dev/null) in
+    succeeded) exit 0 ;;
+    failed | canceled) exit 1 ;;
+    paused | unknown) status=$requeue_code ;;
+esac
 if [[ $signal != TERM && $status != 0 && ($signal == USR1 || $status == "$requeue_code") ]]; then
     scontrol requeue "$SLURM_JOB_ID"
 fi

@@ -3,18 +3,30 @@
 import os
 import re
 import shutil
+import signal
 from pathlib import Path
 
 import pytest
 
 from tests.frameworks.slurm import running
+from tests.harness.raftkv import RaftkvCluster
 
 SCRIPT = Path(__file__).parents[2] / "deploy" / "slurm" / "training.sbatch"
 PROGRAM = Path(__file__).with_name("with_loader.py")
+WAITS = """
+trap 'exit 0' TERM USR1
+echo "$SLURMD_NODENAME has agent $PPID and worker $$$$ in a world of $WORLD_SIZE." # torchrun halves repeated dollar signs
+until [ -s code ]; do sleep 0.2; done
+exit $(cat code)
+"""
+pytestmark = [
+    pytest.mark.timeout(900),
+    pytest.mark.skipif(
+        os.getuid() != 0 or not shutil.which("slurmctld"), reason="needs root, and Debian's slurmctld and slurmd"
+    ),
+]
 
 
-@pytest.mark.timeout(900)
-@pytest.mark.skipif(os.getuid() != 0 or not shutil.which("slurmctld"), reason="needs root, and Debian's slurmctld and slurmd")
 def test_job_loses_no_step_by_a_requeue_on_other_nodes_or_by_its_time_limit(tmp_path_factory):
     folder = tmp_path_factory.mktemp("slurm")  # short enough for the paths of sockets
     output, brake = folder / "output", folder / "brake"
@@ -47,3 +59,64 @@ def test_job_loses_no_step_by_a_requeue_on_other_nodes_or_by_its_time_limit(tmp_
         assert slurm.state(job) == "COMPLETED"
     assert sorted(trained()) == sorted(3 * list(range(1, 151)))
     assert not list((folder / "scratch").iterdir())
+
+
+class WaitingJob:
+    """Its workers wait for a file with their exit code."""
+
+    def __init__(self, slurm, nodes):
+        self.slurm, self.output = slurm, slurm.folder / "output"
+        self.output.touch()
+        options = ["--nproc-per-node=1", "--max-restarts=0", "--no-python", "sh", "-c", WAITS]
+        self.id = slurm.run("sbatch", "--parsable", f"--nodes={nodes}", f"--output={self.output}", SCRIPT, *options)
+
+    def has_ended(self):
+        return self.slurm.state(self.id) not in {"PENDING", "RUNNING", "COMPLETING"}
+
+    def world(self, size, times=1):
+        """Waits for a world. Returns the process ids of its agents by node."""
+
+        def found():
+            return re.findall(rf"(n\d) has agent (\d+) .* of {size}\.", self.output.read_text())
+
+        self.slurm.wait_until(lambda: len(found()) >= size * times or self.has_ended())
+        assert not self.has_ended(), self.output.read_text()
+        return {node: int(pid) for node, pid in found()}
+
+    def end(self, code):
+        """Returns the number of requeues and the final state."""
+        (self.slurm.folder / "code").write_text(str(code))
+        self.slurm.wait_until(self.has_ended)
+        return self.slurm.run("squeue", "--noheader", "--states=all", "--Format=RestartCnt,State").split()
+
+
+def test_job_completes_although_a_node_has_left_one_was_killed_and_one_went_down(tmp_path_factory):
+    with running(tmp_path_factory.mktemp("slurm")) as slurm:
+        job = WaitingJob(slurm, 5)
+        os.kill(job.world(5)["n5"], signal.SIGTERM)
+        os.kill(job.world(4)["n4"], signal.SIGKILL)
+        job.world(3)
+        slurm.run("scontrol", "update", "NodeName=n3", "State=DOWN", "Reason=broken")
+        job.world(2)
+        assert job.end(0) == ["0", "COMPLETED"], job.output.read_text()
+
+
+def test_job_that_fails_is_not_requeued_for_a_node_that_has_left_earlier(tmp_path_factory):
+    with running(tmp_path_factory.mktemp("slurm")) as slurm:
+        job = WaitingJob(slurm, 2)
+        os.kill(job.world(2)["n2"], signal.SIGTERM)
+        job.world(1)
+        assert job.end(3) == ["0", "FAILED"], job.output.read_text()
+
+
+def test_requeue_trains_although_the_exit_of_the_workers_has_counted_as_a_success(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("slurm")
+    with RaftkvCluster(folder / "cluster") as cluster, running(folder) as slurm:
+        slurm.environment["TRAINING_ENDPOINTS"] = cluster.endpoints[0]
+        job = WaitingJob(slurm, 1)
+        job.world(1)
+        os.kill(int(re.findall(r"worker (\d+) in", job.output.read_text())[0]), signal.SIGTERM)
+        slurm.wait_until(job.has_ended)
+        slurm.run("scontrol", "requeue", job.id)
+        job.world(1, times=2)
+        assert job.end(0) == ["1", "COMPLETED"], job.output.read_text()
