@@ -1,9 +1,10 @@
-"""Writes the tables of the settings and of etcd's flags into their pages, from the code that reads them: python docs/generate.py."""
+"""Writes the tables of the settings, of etcd's flags and of a job's options into their pages, from the code that reads them: python docs/generate.py."""
 
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import fields
 from pathlib import Path
 
+from raftkv.client.jobs.options import EMBED_OPTIONS, JOB_OPTIONS, NODE_OPTIONS, TORCHRUN_OPTIONS
 from raftkv.config import ServerConfig
 from raftkv_cli.etcd_flags import ETCD_FLAGS, Support
 
@@ -39,7 +40,27 @@ def etcd_flags() -> Iterator[str]:
         yield ""
 
 
-TABLES: Mapping[str, Callable[[], Iterator[str]]] = {"configuration.md": settings, "compatibility.md": etcd_flags}
+def job_options() -> Iterator[str]:
+    """Every option of launchers."""
+    for title, options in (
+        ("Settings of the job", JOB_OPTIONS),
+        ("Options of a node", NODE_OPTIONS),
+        ("Only for torchrun", TORCHRUN_OPTIONS),
+        ("Embedded members", EMBED_OPTIONS),
+    ):
+        yield f"## {title}\n"
+        yield "| Option | Type | Default | Meaning |"
+        yield "|---|---|---|---|"
+        for name, option in options.items():
+            yield f"| `{name}` | {option.type.name} | {f'`{option.default}`' if option.default else option.unset} | {option.help} |"
+        yield ""
+
+
+TABLES: Mapping[str, Callable[[], Iterator[str]]] = {
+    "configuration.md": settings,
+    "compatibility.md": etcd_flags,
+    "job-options.md": job_options,
+}
 
 
 def written(page: str) -> str:

@@ -12,24 +12,16 @@ from typing import Any
 from raftkv import require
 from raftkv.client import TLSConfig
 from raftkv.client.environment import Access
+from raftkv.client.jobs.options import EMBED_OPTIONS, Options
 from raftkv.client.transport.endpoint import parse_endpoints
 from raftkv.embed.member import check_certificate, check_members
 from raftkv.embed.secret import check_secret
 from raftkv.errors import ConfigError
-from raftkv.setting_text import clean_text, duration_s
 
-OPTIONS = (
-    "embed",
-    "embed_dir",
-    "embed_peer_port",
-    "embed_checkpoint_list",
-    "embed_checkpoint_list_interval",
-    "embed_start_timeout",
-)
+OPTIONS = tuple(EMBED_OPTIONS)
 SECRET = "RAFTKV_EMBED_SECRET"  # noqa: S105 (its name)
 """Only a variable, because all users of a machine can read a command line."""
 MAX_MEMBERS = 7
-_TRUE, _FALSE = frozenset({"1", "true", "t", "yes", "y", "on"}), frozenset({"", "0", "false", "f", "no", "n", "off"})
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -71,11 +63,9 @@ class EmbedSettings:
 
 def embed_settings(job: str, access: Access, given: Mapping[str, Any], label: Callable[[str], str]) -> EmbedSettings | None:
     """Returns None unless `embed` is true. `label` names an option in errors. Raises ConfigError."""
-    text = {name: clean_text(str(given.get(name, ""))) for name in OPTIONS}
-    if text["embed"].lower() not in _TRUE | _FALSE:
-        raise ConfigError(f"{label('embed')}={text['embed']}: write true or false")
-    if text["embed"].lower() in _FALSE:
-        if not text["embed"] and (needless := [name for name in OPTIONS if text[name]]):
+    options = Options(given, label)
+    if not options["embed"]:
+        if not options.text("embed") and (needless := [name for name in OPTIONS if options.text(name)]):
             raise ConfigError(f"{label(needless[0])} needs {label('embed')}=true")
         return None
     require("rocksdict", label("embed"))
@@ -84,19 +74,16 @@ def embed_settings(job: str, access: Access, given: Mapping[str, Any], label: Ca
     members = parse_endpoints(access.endpoints, tls=secure)
     if len(members) > MAX_MEMBERS:
         raise ConfigError(f"{label('embed')}: {len(members)} endpoints would run as many members: name three of the hosts")
-    port = text["embed_peer_port"]
-    if port and not (port.isascii() and port.isdigit()):
-        raise ConfigError(f"{label('embed_peer_port')}={port}: write the number of a port")
-    check_members(members, int(port) if port else None, secure=secure)
-    tls, timeout = access.tls, text["embed_start_timeout"]
+    port, tls = options["embed_peer_port"], access.tls
+    check_members(members, port, secure=secure)
     return EmbedSettings(
         job=job,
         endpoints=tuple(sorted(each.authority for each in members)),
-        directory=_absolute(text["embed_dir"]) or str(Path(tempfile.gettempdir()) / f"raftkv-embed-{os.getuid()}"),
-        peer_port=int(port) if port else None,
-        checkpoint_list=_absolute(text["embed_checkpoint_list"]),
-        interval_s=_seconds(text["embed_checkpoint_list_interval"] or "1", label("embed_checkpoint_list_interval")),
-        start_timeout_s=_seconds(timeout, label("embed_start_timeout")) if timeout else None,
+        directory=_absolute(options.text("embed_dir")) or str(Path(tempfile.gettempdir()) / f"raftkv-embed-{os.getuid()}"),
+        peer_port=port,
+        checkpoint_list=_absolute(options.text("embed_checkpoint_list")),
+        interval_s=options["embed_checkpoint_list_interval"],
+        start_timeout_s=options["embed_start_timeout"],
         secret=secret,
         certificate=() if tls is None else tuple(_absolute(str(each)) for each in (tls.ca_file, tls.cert_file, tls.key_file)),
     )
@@ -118,10 +105,3 @@ def _absolute(path: str) -> str:
     if "://" in path:
         raise ConfigError(f"{path}: write a path of the file system")
     return path and str(Path(path).expanduser().absolute())
-
-
-def _seconds(text: str, label: str) -> float:
-    seconds = float(text) if re.fullmatch(r"[0-9]+(\.[0-9]+)?", text) else duration_s(text)
-    if seconds is None or seconds < 0:
-        raise ConfigError(f"{label}={text}: write seconds, from 0 on")
-    return seconds

@@ -2,7 +2,10 @@
 
 import json
 
+from raftkv.client import BlockingClient
+from raftkv.client.jobs.settings import job_settings
 from tests.cli.test_jobs import cluster, pair, raftkv  # noqa: F401 (fixtures)
+from tests.harness.raftkv import RaftkvCluster
 
 # ruff: noqa: F811 (fixtures)
 
@@ -37,3 +40,16 @@ def test_a_discarded_checkpoint_gives_way_to_the_one_before(cluster, pair):
     assert raftkv(cluster, "checkpoint", "discard", "mnist", "200") == (0, "Checkpoint 200 discarded\n")
     assert "/ckpt/100" in raftkv(cluster, "checkpoint", "latest", "mnist")[1]
     assert raftkv(cluster, "checkpoint", "discard", "mnist", "200") == (1, "Error: job mnist has no checkpoint of step 200\n")
+
+
+def test_show_warns_if_no_further_member_may_be_lost(tmp_path):
+    with RaftkvCluster(tmp_path, size=3) as three:
+        with (
+            BlockingClient(three.endpoints, timeout=20) as client,
+            client.rendezvous("mnist").participant("a", job_settings(1, 1, {})) as node,
+        ):
+            node.next_round()
+            three.wait_until(lambda: all(each.clientURLs for each in client.members().members), "all have published their URLs")
+        assert "Warning" not in raftkv(three, "job", "show", "mnist")[1]
+        three.nodes[2].kill()
+        assert f"{three.endpoints[2]}: the job survives no further loss" in raftkv(three, "job", "show", "mnist")[1]

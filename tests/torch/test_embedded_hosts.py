@@ -147,3 +147,20 @@ def test_requeue_on_another_host_resumes_from_the_manifests(hosts):
     assert second.wait_for_end(PATIENCE_S) == 0
     assert steps(first, "trained") + steps(second, "trained") == list(range(1, 151))
     assert not processes_with(hosts.folder)
+
+
+def test_agents_that_have_lost_their_quorum_end_after_their_workers(hosts):
+    program = hosts.folder / "waiting.py"
+    program.write_text(
+        "import os, time\n"
+        "print(f\"world of {os.environ['WORLD_SIZE']}.\")\n"
+        "while not os.path.exists('finish'): time.sleep(0.1)\n"
+    )
+    agents = {host: hosts.agent(host, (1, 2, 3), nodes="2:4", program=program) for host in (1, 2, 3, 4)}
+    for host, size in ((1, 4), (2, 3)):
+        hosts.until(lambda size=size: all(steps(each, "world of")[-1:] == [size] for each in agents.values()))
+        agents.pop(host).send_signal(signal.SIGKILL)
+        kill_all(hosts.disk(host))
+    (hosts.folder / "finish").touch()
+    assert [each.wait_for_end(PATIENCE_S) for each in agents.values()] == [REQUEUE] * 2
+    assert all("the outcome of job job is unknown" in each.log.read_text() for each in agents.values())

@@ -19,9 +19,9 @@ from torch.distributed.launcher.api import LaunchConfig, elastic_launch
 from raftkv.client import BlockingClient
 from raftkv.pb import rendezvous as pb
 from tests.harness.raftkv import RaftkvCluster
-from tests.torch.agents import CLOCK, Agent, agents, wait_until
+from tests.torch.agents import CLOCK, Agent, agents, descendants, wait_until
 
-SAVES_ON_SIGTERM = "trap 'sleep 0.2; echo saved; exit 0' TERM; echo training $$.; test -e finish || { sleep 600 & wait; }"
+SAVES_ON_SIGTERM = "trap 'sleep 0.2; echo saved; exit 0' TERM; echo training; test -e finish || { sleep 600 & wait; }"
 
 
 @pytest.fixture
@@ -67,7 +67,7 @@ def test_worker_that_gets_the_signal_before_its_agent_and_exits_with_0_pauses_th
     agent = torchrun("a", endpoints, job.job, tmp_path, "success_delay=30,outcome_file=outcome")
     with agents(agent):
         wait_until(lambda: agent.said("training"), agent)
-        os.killpg(int(agent.said(r"training (\d+)")[0]), signal.SIGTERM)
+        os.killpg(descendants(agent.process.pid)[0], signal.SIGTERM)
         wait_until(lambda: agent.said("saved"), agent)
         later = CLOCK.now() + 0.5
         wait_until(lambda: CLOCK.now() > later, agent)
