@@ -26,11 +26,13 @@ from torch.utils.data import DataLoader
 
 from raftkv.client.jobs.worker import place_from
 from raftkv.errors import ConfigError
-from raftkv.torch._loop.agreement import ALONE, any_worker, from_first_worker
+from raftkv.torch._loop.agreement import ALONE, any_worker, from_first_worker, world_rank, world_size
 from raftkv.torch._loop.async_saves import AsyncSaves, copied, group_for_saves
 from raftkv.torch._loop.load_planner import load_checkpoint
+from raftkv.torch._loop.patching import is_older
+from raftkv.torch._loop.program import absolute, in_job, log, this_program
 from raftkv.torch._loop.records import find_checkpoint, read_record, record_checkpoint
-from raftkv.torch._loop.sampler import ElasticSampler, world_rank, world_size
+from raftkv.torch._loop.sampler import ElasticSampler, first_batching
 from raftkv.torch._loop.state import (
     ModelAndOptimizer,
     State,
@@ -41,17 +43,7 @@ from raftkv.torch._loop.state import (
     parts_of,
     state_dicts,
 )
-from raftkv.torch._loop.training import (
-    TrainingRun,
-    absolute,
-    first_batching,
-    in_job,
-    is_older,
-    log,
-    log_choice,
-    this_program,
-    training_run,
-)
+from raftkv.torch._loop.training import TrainingRun, log_choice, training_run
 from raftkv.torch._survival.finished_step import TrainedWeights, WholeState
 from raftkv.torch._survival.handover import KEPT
 from raftkv.torch._survival.survivors import Survivor, end_survivors, write_timeout
@@ -78,7 +70,7 @@ def state_of(model: Module, optimizer: Optimizer, **others: Any) -> State:
 
 def save(state: State, folder: Folder, step: int, **options: Any) -> str:
     """Saves a checkpoint below `folder`, records it if this is a job, and returns its location. `options` go to torch's `save`."""
-    location = _location(folder, step, "1")
+    location = _location(folder, step, "1", place_from().token if in_job() else 0)
     dcp.save(for_saving(state), checkpoint_id=location, **options)
     if in_job():
         writes, job, folder = world_rank() == 0, place_from().job, absolute(folder)
@@ -206,7 +198,7 @@ class _Training:
             elif self._saving.survivor_timeout_s is not None:
                 self._start_survivor(run, self._saving.survivor_timeout_s)
             weights = TrainedWeights(parts_of(holders_of(self._state), Optimizer))
-            self.run, run.has_replaced_weights = run, weights.are_replaced
+            self.run, run.stops.has_replaced_weights = run, weights.are_replaced
             try:
                 if run.step // every > saved_step // every or saved_step < run.step == total:
                     self._save(run)  # a failure has prevented this save, and survivors have passed their state on
@@ -215,7 +207,7 @@ class _Training:
                     run.step_done(step + 1)
                     self._mark_whole(run)
                     self._collect(run, wait=False)
-                    if run.step < total and run.should_stop():
+                    if run.step < total and run.stops.should_stop():
                         self.save_and_stop(run)
                     if run.step == total or run.step % every == 0:
                         self._save(run)
@@ -244,7 +236,7 @@ class _Training:
             log(self.sampler.split.describe())
         run.section(None)
         run.begin_loop(saved_step if kept is None else kept.step)
-        return next((each.step for each in run.checkpoints if not each.survivor), 0)
+        return next((each.step for each in run.saves.checkpoints if not each.survivor), 0)
 
     def _start_survivor(self, run: TrainingRun, timeout_s: float) -> None:
         state = self._state
@@ -264,7 +256,7 @@ class _Training:
 
     def begin_evaluation(self, run: TrainingRun) -> None:
         run.step_done(self.step + 1)
-        if not run.has_replaced_weights():
+        if not run.stops.has_replaced_weights():
             self._mark_whole(run)
 
     def _mark_whole(self, run: TrainingRun) -> None:
@@ -299,15 +291,18 @@ class _Training:
     def _save(self, run: TrainingRun) -> None:
         self._collect(run, wait=True)
         with run.steps.saving():
-            run.claim_folder()
-            location, progress = _location(self._saving.folder, run.step, run.training.name), self.progress(run.step)
+            run.saves.claim_folder()
+            location = _location(self._saving.folder, run.step, run.training.name, run.saves.world)
+            progress = self.progress(run.step)
             if self._async is None:
                 dcp.save(for_saving(self._state), checkpoint_id=location)
                 run.saved(location, progress)
                 self._rotate(run)
             else:
                 saved = run.describe(location, progress)
-                if run.writes:  # not in the background, where a failure could leave files that the next world does not delete
+                if (
+                    run.saves.writes
+                ):  # not in the background, where a failure could leave files that the next world does not delete
                     saved.write_ahead(is_folder=True)
                 self._async.add(saved, _write_async(self._state, location))
         self._mark_whole(run)  # a program's own `get_state_dict` runs a step of an optimizer that has no state
@@ -319,7 +314,7 @@ class _Training:
 
     def _rotate(self, run: TrainingRun) -> None:
         if self._saving.keep is not None:
-            run.delete([each for each in run.checkpoints if not each.survivor][self._saving.keep :])
+            run.saves.delete([each for each in run.saves.checkpoints if not each.survivor][self._saving.keep :])
 
     def _end_async(self, run: TrainingRun) -> None:
         if self._async is not None and self._async.close(sys.exception()):
@@ -389,10 +384,10 @@ class Loop:
         self._training.begin_evaluation(run)
         with run.steps.paused():
             for batch in batches:
-                if run.should_interrupt():
+                if run.stops.should_interrupt():
                     self._training.save_and_stop(run)
                 yield batch
-            if run.should_interrupt_at_end():
+            if run.stops.should_interrupt_at_end():
                 self._training.save_and_stop(run)
 
     def _sampler(self) -> ElasticSampler:
@@ -401,12 +396,12 @@ class Loop:
         return self._training.sampler
 
 
-def _location(folder: Folder, step: int, training: str) -> str:
+def _location(folder: Folder, step: int, training: str, world: int) -> str:
     """Each world has its own names, so one that repeats a step does not overwrite a complete checkpoint.
 
     Tokens begin anew on another cluster, and a folder may have several trainings, so a name can be taken.
     """
-    location = f"{absolute(folder).rstrip('/')}/step-{step:08}-world-{place_from().token if in_job() else 0}"
+    location = f"{absolute(folder).rstrip('/')}/step-{step:08}-world-{world}"
     return free_location(location, place_from().job, training, marker=".metadata") if in_job() else location
 
 

@@ -20,21 +20,12 @@ from lightning.pytorch import Callback, Trainer
 from lightning.pytorch.plugins.environments import TorchElasticEnvironment
 from lightning.pytorch.strategies import ParallelStrategy
 
-from raftkv.client.jobs.worker import place_from
 from raftkv.errors import ConfigError
 from raftkv.torch._adapters.lightning_data import TrainingData, finished_steps
 from raftkv.torch._adapters.lightning_saves import AsyncPlugin, LightningSurvivor
-from raftkv.torch._loop.training import (
-    TrainingRun,
-    absolute,
-    in_job,
-    is_older,
-    log,
-    manifest_of,
-    replaced,
-    training_run,
-    unattached,
-)
+from raftkv.torch._loop.patching import is_older, replaced, unattached
+from raftkv.torch._loop.program import absolute, in_job, log
+from raftkv.torch._loop.training import TrainingRun, manifest_of, training_run
 from raftkv.torch._survival.finished_step import TrainedWeights
 from raftkv.torch._survival.survivors import write_timeout
 from raftkv.training import manifest
@@ -208,11 +199,13 @@ class RaftkvCallback(Callback):
             self._leave_restart(self._data.resumed)
         self._data.check_schedulers()
         self._run.begin_loop(trainer.global_step)
-        self._run.has_replaced_weights = self._changes.enter_context(closing(TrainedWeights(trainer.optimizers))).are_replaced
+        self._run.stops.has_replaced_weights = self._changes.enter_context(
+            closing(TrainedWeights(trainer.optimizers))
+        ).are_replaced
         self._started = True
         if self._survivor is not None:
             self._survivor.start(self._own_folder(), self._changes)
-        if not (self._run.checkpoints and self._run.checkpoints[0].ended == "early"):
+        if not (self._run.saves.checkpoints and self._run.saves.checkpoints[0].ended == "early"):
             run_loop()
         else:
             trainer.should_stop = True
@@ -237,7 +230,7 @@ class RaftkvCallback(Callback):
             loop.epoch_loop.max_steps += 1  # until the loop has entered the epoch, for its last validation
 
     def _has_ended(self) -> bool:
-        return bool(self._run.checkpoints and self._run.checkpoints[0].ended)
+        return bool(self._run.saves.checkpoints and self._run.saves.checkpoints[0].ended)
 
     def _begin_epoch(self, on_run_start: Any, fetcher: Any) -> None:
         (resumed, self._entering), loop = (self._entering, None), self._trainer.fit_loop.epoch_loop
@@ -291,7 +284,7 @@ class RaftkvCallback(Callback):
             if self._survivor is not None:
                 self._survivor.before_next_step()
             self.collect_saves(wait=False)
-            if self._run.should_stop():
+            if self._run.stops.should_stop():
                 self._save_and_stop()
         advance(fetcher)
         if self._survivor is not None and self._stepped:
@@ -313,11 +306,11 @@ class RaftkvCallback(Callback):
         self._run.section(self._run.steps.paused())
 
     def on_validation_batch_start(self, *_: Any, **__: Any) -> None:
-        if self._run.should_interrupt():
+        if self._run.stops.should_interrupt():
             self._save_and_stop()
 
     def on_validation_epoch_end(self, *_: Any) -> None:
-        if self._run.should_interrupt_at_end():
+        if self._run.stops.should_interrupt_at_end():
             self._save_and_stop()
 
     def on_validation_end(self, *_: Any) -> None:
@@ -328,7 +321,7 @@ class RaftkvCallback(Callback):
         self._run.section(self._run.steps.paused())
 
     def on_train_end(self, *_: Any) -> None:
-        self._run.end_loop()
+        self._run.stops.close()
 
     # --- saving
 
@@ -339,7 +332,7 @@ class RaftkvCallback(Callback):
         if self._survivor is not None:
             self._survivor.outdated = True
         with self._run.steps.saving():
-            self._run.claim_folder()
+            self._run.saves.claim_folder()
             self._save(filepath, weights_only, storage_options)
             if self._started and not weights_only and self in self._trainer.callbacks and self._entering is None:
                 if self._trainer.global_step != self._run.step:
@@ -348,7 +341,7 @@ class RaftkvCallback(Callback):
                     self._async.saved(absolute(filepath), self._progress())
                     return
                 self._run.saved(filepath, self._progress())
-                if self._run.writes:
+                if self._run.saves.writes:
                     manifest.remove_orphans(posixpath.dirname(absolute(filepath)))
 
     def collect_saves(self, *, wait: bool) -> None:
@@ -366,7 +359,7 @@ class RaftkvCallback(Callback):
     def _save_and_stop(self) -> NoReturn:
         self.collect_saves(wait=True)
         if not self._run.is_saved():
-            name = f"{self._own_folder()}/stop-step={self._run.step}-world={place_from().token}"
+            name = f"{self._own_folder()}/stop-step={self._run.step}-world={self._run.saves.world}"
             training = self._run.training
             self.save_checkpoint(free_location(name, training.job, training.name, ".ckpt"), weights_only=False)
             self.collect_saves(wait=True)

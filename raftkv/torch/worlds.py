@@ -25,7 +25,8 @@ import torch.distributed as dist
 
 from raftkv.errors import ConfigError
 from raftkv.torch._launch.agent_link import END, STOPPED, Link, Message, connect_to_agent
-from raftkv.torch._loop.training import PlannedStop, in_job, log, this_program
+from raftkv.torch._loop.program import in_job, log, this_program
+from raftkv.torch._loop.stops import PlannedStop
 from raftkv.torch._survival.abort import Abort, meeting_before_gloo_connects
 from raftkv.torch._survival.finished_step import is_peer_failure
 from raftkv.torch._survival.handover import KEPT, KeptState

@@ -1,36 +1,112 @@
 """Keeps a replaced world from overwriting or deleting the checkpoints of its successor.
 
-Workers go on while they cannot reach the cluster, so a world that is cut off as a whole does not learn that its round has ended.
-It still shares the folder with the next world. So each world writes its token there, and reads it again before each save.
+Workers go on while they cannot reach the cluster, so a world that is cut off does not learn that its round has ended. With embedded
+members it even keeps a cluster of its own, whose tokens say nothing about those of the next run. Both still share the folder, so the
+folder orders them: each world adds a claim, and reads the claims again before each save.
+
+    the latest claim                                                      this world
+    existed when this world started                                       takes the folder
+      but is of a later world of the same cluster                         has lost it
+      but has moved the folder from this world's agent to another cluster has lost it, so a replaced run cannot restart its way back
+    is of a world that started after this one's claim                     has lost it
+    is of a world that had read the same claims                           the later start wins; a wrong clock only changes the winner
 """
 
+import json
+from collections.abc import Callable
 from contextlib import suppress
+from typing import NamedTuple
 from urllib.parse import quote
 
+from raftkv.clock import unix_time
 from raftkv.training import manifest
+
+KEPT_CLAIMS = 64
+"""One for each agent."""
+
+
+class Claim(NamedTuple):
+    """The claim of a later world compares greater."""
+
+    generation: int
+    started: float
+    token: int
+    round: int
+    node: str
+    agent: str
+    """The incarnation of the first worker's agent; empty: unknown."""
 
 
 class Fence:
-    """The token of the latest world of a job that has used a folder."""
+    """One world's hold on a job's checkpoints in a folder."""
 
-    def __init__(self, folder: str, job: str, token: int) -> None:
-        self._path, self._token = f"{folder}/.raftkv-world-{quote(job, safe='')[:200]}", token
-        self._earlier = self._read()
-        """Says nothing about the order of worlds, because tokens begin anew on another cluster."""
+    def __init__(  # keywords
+        self,
+        folder: str,
+        job: str,
+        token: int,
+        *,
+        round_number: int = 0,
+        node: str = "",
+        agent: str = "",
+        is_of_this_cluster: Callable[[Claim], bool | None] = lambda _: None,
+        now: Callable[[], float] = unix_time,
+    ) -> None:
+        """Writes nothing. `is_of_this_cluster` is called at most once, here; it returns None if it has no evidence."""
+        name = quote(job, safe="")[:200]
+        self._claims_path = f"{folder}/.raftkv-claims-{name}"
+        self._number_path = f"{folder}/.raftkv-world-{name}"
+        """The only file that raftkv 0.2 reads and writes."""
+        self._has_claimed = False
+        self.number = token
+        """For the names of checkpoints. `claim` raises it above the numbers of earlier clusters."""
+        claims, self._known_number = self._claims(), self._number()
+        self._mine = Claim(claims[-1].generation + 1 if claims else 1, now(), token, round_number, node, agent)
+        self._lost = bool(claims) and self._was_replaced(claims, is_of_this_cluster)
+
+    def _was_replaced(self, claims: list[Claim], is_of_this_cluster: Callable[[Claim], bool | None]) -> bool:
+        *earlier, latest = claims
+        held = next((each for each in earlier if each.agent and each.agent == self._mine.agent), None)
+        if latest.token > self._mine.token:
+            return held is not None or is_of_this_cluster(latest) is True
+        return held is not None and (latest.token <= held.token or is_of_this_cluster(latest) is False)
 
     def is_lost(self) -> bool:
-        """Whether a later world has claimed the folder."""
-        return (found := self._read()) != self._earlier and found > self._token
+        """Whether a later world has claimed the folder. Raises OSError if this world's claim has become unreadable."""
+        number, claims = self._number(), self._claims()  # `claim` writes them in the opposite order
+        latest = claims[-1] if claims else self._mine
+        by_earlier_release = latest == self._mine and self._known_number != number > self.number
+        self._lost |= latest > self._mine or by_earlier_release
+        return self._lost
 
     def claim(self) -> None:
-        """Writes this world's token. A folder that cannot be written has no checkpoints to protect."""
-        if self._read() != self._token:
-            with suppress(OSError):
-                manifest.write_file(self._path, f"{self._token}\n".encode())
+        """Takes the folder, unless it is lost. A folder that cannot be written has no checkpoints to protect."""
+        if self.is_lost() or self._mine in (claims := self._claims()):
+            return
+        claims = [*(each for each in claims if each.agent != self._mine.agent), self._mine]
+        self.number = max(self.number, self._number() + 1)
+        with suppress(OSError):
+            manifest.write_file(self._claims_path, json.dumps(claims[-KEPT_CLAIMS:]).encode())
+            manifest.write_file(self._number_path, f"{self.number}\n".encode())
+            self._has_claimed = True
 
-    def _read(self) -> int:
+    def _claims(self) -> list[Claim]:
+        kinds = Claim.__annotations__.values()
         try:
-            with manifest.open_file(self._path) as file:
-                return int(file.read())
-        except (OSError, ValueError):
-            return 0
+            rows = json.loads(self._read(self._claims_path))
+            return sorted(Claim(*(kind(value) for kind, value in zip(kinds, row, strict=False))) for row in rows)
+        except (ValueError, TypeError):
+            return []
+
+    def _number(self) -> int:
+        text = self._read(self._number_path).strip()
+        return int(text) if text.isdigit() else 0
+
+    def _read(self, path: str) -> bytes:
+        try:
+            with manifest.open_file(path) as file:
+                return file.read()
+        except OSError as error:
+            if self._has_claimed and not isinstance(error, FileNotFoundError):
+                raise
+            return b""

@@ -13,13 +13,9 @@ from lightning.pytorch.callbacks import GradientAccumulationScheduler
 from torch.utils.data import BatchSampler, DataLoader, DistributedSampler, IterableDataset
 
 from raftkv.errors import ConfigError
-from raftkv.torch._loop.sampler import EpochOrder, Skipping, SplitBatches, with_batches
-from raftkv.torch._loop.training import (
-    first_batching,
-    in_replicas,
-    log,
-    replaced,
-)
+from raftkv.torch._loop.patching import replaced
+from raftkv.torch._loop.program import log
+from raftkv.torch._loop.sampler import EpochOrder, Skipping, SplitBatches, first_batching, in_replicas, with_batches
 from raftkv.training.batches import Batching, Split, ceil_div
 from raftkv.training.manifest import Progress
 

@@ -15,7 +15,9 @@ from lightning.pytorch.strategies import DDPStrategy, SingleDeviceStrategy
 from lightning.pytorch.utilities.model_helpers import is_overridden
 
 from raftkv.torch._loop.async_saves import AsyncSaves, copied
-from raftkv.torch._loop.training import TrainingRun, absolute, is_older, log, replaced
+from raftkv.torch._loop.patching import is_older, replaced
+from raftkv.torch._loop.program import absolute, log
+from raftkv.torch._loop.training import TrainingRun
 from raftkv.torch._survival.survivors import Survivor
 from raftkv.training import manifest
 from raftkv.training.manifest import Progress

@@ -4,6 +4,7 @@ A vote follows each step. In the program's own process group, NCCL would make th
 the vote could interleave with the collectives of another thread, such as those of `async_save`. So votes have a gloo group of their own.
 """
 
+import os
 import sys
 import weakref
 from collections.abc import Callable
@@ -14,6 +15,7 @@ import torch
 import torch.distributed as dist
 
 from raftkv.errors import ConfigError
+from raftkv.torch._loop.torch_private import copy_default_timeout
 
 Result = TypeVar("Result")
 MAX_GLOO_WORKERS = 128
@@ -26,6 +28,16 @@ ALONE = object()
 
 _VOTING: "weakref.WeakKeyDictionary[Any, Callable[[], Any]]" = weakref.WeakKeyDictionary()
 """Returns the group for votes, by default group. The references are weak, so that `destroy_process_group` ends both."""
+
+
+def world_size() -> int:
+    """The number of workers, also before there is a process group."""
+    return int(dist.get_world_size() if dist.is_initialized() else os.environ.get("WORLD_SIZE", "1"))
+
+
+def world_rank() -> int:
+    """This worker's rank, also before there is a process group."""
+    return int(dist.get_rank() if dist.is_initialized() else os.environ.get("RANK", "0"))
 
 
 def prepare_votes() -> None:
@@ -42,7 +54,7 @@ def prepare_votes() -> None:
     except RuntimeError as error:  # NCCL also works where gloo finds no route
         sys.stderr.write(f"raftkv: gloo cannot connect, so each step waits for the device. Set GLOO_SOCKET_IFNAME ({error})\n")
     if not any_worker(group is None)[0]:
-        dist.distributed_c10d._set_pg_timeout(_default_timeout(), group)  # noqa: SLF001  # torch has no public access to timeouts
+        copy_default_timeout(group, collective_device())  # a program raises it if its workers wait long for each other
         _VOTING[dist.group.WORLD] = weakref.ref(group)
 
 
@@ -50,7 +62,7 @@ def any_worker(*flags: bool) -> list[bool]:
     """For each flag, whether it is set on any worker. A collective call, if there is a process group."""
     if not dist.is_initialized() or dist.get_world_size() == 1:
         return list(flags)
-    group = _VOTING.get(dist.group.WORLD, lambda: None)()
+    group = _group_for_votes()
     values = torch.tensor(flags, dtype=torch.int32, device=collective_device() if group is None else "cpu")
     dist.all_reduce(values, dist.ReduceOp.MAX, group)
     return [bool(value) for value in values.tolist()]
@@ -61,11 +73,18 @@ def collective_device() -> torch.device:
     return torch.device("cpu") if "cpu:" in dist.get_backend_config() else torch.accelerator.current_accelerator()
 
 
-def _default_timeout() -> timedelta:
-    """That of the default group, which a program raises if its workers wait long for each other."""
-    backend = dist.group.WORLD._get_backend(collective_device())  # noqa: SLF001
-    timeout: timedelta = getattr(getattr(backend, "options", None), "_timeout", dist.default_pg_timeout)
-    return timeout
+def _group_for_votes() -> Any:
+    """None: the default group."""
+    return _VOTING.get(dist.group.WORLD, lambda: None)()
+
+
+def from_all_workers(mine: Any, decide: Callable[[list[Any]], Result]) -> Result:
+    """As `from_first_worker`, for a decision that needs a value of each rank."""
+    if not dist.is_initialized() or dist.get_world_size() == 1:
+        return decide([mine])
+    everyone = [None] * dist.get_world_size()
+    dist.gather_object(mine, everyone if dist.get_rank() == 0 else None, dst=0, group=_group_for_votes())
+    return from_first_worker(lambda: decide(everyone), _group_for_votes())
 
 
 def from_first_worker(decide: Callable[[], Result], group: Any = None) -> Result:

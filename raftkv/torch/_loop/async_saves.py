@@ -15,10 +15,10 @@ from typing import Any
 
 import torch
 import torch.distributed as dist
-from torch.utils._pytree import tree_map
 
 from raftkv.torch._loop.agreement import any_worker
 from raftkv.torch._loop.records import announce_checkpoint, confirm_checkpoint
+from raftkv.torch._loop.torch_private import tree_map
 from raftkv.torch._loop.training import TrainingRun
 from raftkv.training.manifest import Manifest
 
@@ -63,7 +63,7 @@ class AsyncSaves:
 
         def record() -> tuple[Manifest, bool]:
             written()
-            return announce_checkpoint(run.client, saved, writes=run.writes)
+            return announce_checkpoint(run.client, saved, writes=run.saves.writes)
 
         self._pending.append(self._background.submit(record))
         self.step = run.step
@@ -91,7 +91,7 @@ class AsyncSaves:
             return False
         with self._run.steps.saving():
             while self._pending:
-                self._run.add(confirm_checkpoint(*self._pending[0].result(), writes=self._run.writes))
+                self._run.saves.add(confirm_checkpoint(*self._pending[0].result(), writes=self._run.saves.writes))
                 del self._pending[0]
             while wait and self._actions:
                 self._actions.pop(0).result()
@@ -108,7 +108,7 @@ class AsyncSaves:
         pending, actions, self._pending, self._actions, self.step = self._pending, self._actions, [], [], None
         for future in pending:
             if future.exception() is None:
-                self._run.add(future.result()[0])
+                self._run.saves.add(future.result()[0])
         if error is None:
             for each in pending + actions:
                 each.result()

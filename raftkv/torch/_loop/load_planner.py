@@ -20,13 +20,12 @@ from typing import Any
 import torch
 import torch.distributed.checkpoint as dcp
 from torch import Tensor
-from torch.distributed.checkpoint._nested_dict import flatten_state_dict
-from torch.distributed.checkpoint._traverse import set_element
 from torch.distributed.checkpoint.stateful import Stateful
 from torch.optim import Optimizer
 
+from raftkv.torch._loop.program import log
 from raftkv.torch._loop.state import State, filled, holders_of, parts_of
-from raftkv.torch._loop.training import log
+from raftkv.torch._loop.torch_private import flatten_state_dict, set_element
 
 Keys = tuple[str | int, ...]
 """The path to an entry. torch writes the keys of dictionaries as strings, so only the indices of lists are integers."""

@@ -1,21 +1,23 @@
 """Batch samplers that continue an epoch on any number of workers. raftkv.training.batches has the arithmetic."""
 
 import copy
-import os
 import random
 import sys
 import zlib
 from collections.abc import Callable, Iterable, Iterator, Sized
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
+from dataclasses import replace
 from itertools import chain, count, islice
 from typing import Any
 
 import torch
-import torch.distributed as dist
 from torch.utils.data import DataLoader
 
 from raftkv.errors import ConfigError
-from raftkv.training.batches import Position, Split
+from raftkv.torch._loop.agreement import world_rank, world_size
+from raftkv.torch._loop.generators import preserved
+from raftkv.torch._loop.torch_private import forget_iterator
+from raftkv.training.batches import Batching, Position, Split
 from raftkv.training.manifest import Progress
 
 FINGERPRINTED = 1000
@@ -59,19 +61,12 @@ class EpochOrder:
 @contextmanager
 def _seeded(seed: int) -> Iterator[None]:
     """Seeds the global generators of torch, Python and NumPy for a block."""
-    numpy = sys.modules.get("numpy")
-    of_torch, of_python, of_numpy = torch.get_rng_state(), random.getstate(), numpy and numpy.random.get_state()
-    torch.default_generator.manual_seed(seed)
-    random.seed(seed)
-    if numpy:
-        numpy.random.seed(seed % 2**32)
-    try:
+    with preserved():
+        torch.default_generator.manual_seed(seed)
+        random.seed(seed)
+        if numpy := sys.modules.get("numpy"):
+            numpy.random.seed(seed % 2**32)
         yield
-    finally:
-        torch.set_rng_state(of_torch)
-        random.setstate(of_python)
-        if numpy:
-            numpy.random.set_state(of_numpy)
 
 
 class SplitBatches:
@@ -106,7 +101,8 @@ class Skipping:
 def with_batches(loader: Any, batches: Iterable[list[Any]]) -> Any:
     """A copy of a DataLoader with another batch sampler. Calling its class instead would need the arguments of subclasses."""
     other = copy.copy(loader)
-    vars(other).update(batch_sampler=batches, _iterator=None)
+    vars(other).update(batch_sampler=batches)
+    forget_iterator(other)
     return other
 
 
@@ -187,7 +183,9 @@ class ElasticSampler:
         for epoch in count(self.position(first_step).epoch):
             first = max(0, first_step - epoch * self.steps_per_epoch)
             self.seek(Position(epoch, first * self.split.global_batch))
-            batches = iter(loader)
+            has_drawn = first or (epoch and getattr(loader, "persistent_workers", False))
+            with preserved() if has_drawn else nullcontext():  # a new iterator draws a seed, as it did before the restart
+                batches = iter(loader)
             for step in range(first, self.steps_per_epoch):
                 yield [(next(batches), weight) for weight in self.split.weights(step)]
 
@@ -205,11 +203,23 @@ class ElasticSampler:
         return self._step % self.steps_per_epoch * self.split.accumulation
 
 
-def world_size() -> int:
-    """The number of workers, also before there is a process group."""
-    return int(dist.get_world_size() if dist.is_initialized() else os.environ.get("WORLD_SIZE", "1"))
+def in_replicas(resumed: Progress | None, replicas: int) -> Progress | None:
+    """A checkpoint without a manifest counts all its workers. With tensor parallelism only `replicas` of this world's have batches."""
+    if resumed is None or resumed.batching is not None or not resumed.workers:
+        return resumed
+    return replace(resumed, workers=max(1, resumed.workers * replicas // world_size()))
 
 
-def world_rank() -> int:
-    """This worker's rank, also before there is a process group."""
-    return int(dist.get_rank() if dist.is_initialized() else os.environ.get("RANK", "0"))
+def first_batching(current: Batching, resumed: Progress | None, global_batch: int | None) -> Batching:
+    """The batching that defines a training's steps. Raises ConfigError if `global_batch` contradicts the checkpoint."""
+    if global_batch is not None and global_batch < 1:
+        raise ConfigError(f"global_batch={global_batch}: write at least 1")
+    if resumed is None:
+        return current if global_batch is None or global_batch == current.global_batch else Batching(1, global_batch, 1)
+    first = resumed.batching or current._replace(workers=resumed.workers or current.workers)
+    if global_batch not in {None, first.global_batch}:
+        raise ConfigError(
+            f"cannot resume with global_batch={global_batch}: the checkpoint counts steps of {first.global_batch} samples."
+            " Use that value, or load only the weights into a new training"
+        )
+    return first

@@ -10,6 +10,8 @@ from torch.distributed.checkpoint.stateful import Stateful
 from torch.nn import Module
 from torch.optim import Optimizer
 
+from raftkv.torch._loop.generators import set_generator, state_of_generator
+
 State = dict[str, Any]
 
 
@@ -50,6 +52,30 @@ def for_saving(state: State) -> State:
         for key, each in state.items()
         if isinstance(each, ModelAndOptimizer) and isinstance(each.both[1], Optimizer) and not each.both[1].state
     }
+
+
+def is_stateful(value: object) -> bool:
+    """As `isinstance(value, Stateful)`, which is too slow for each entry of a state."""
+    return hasattr(value, "state_dict") and not isinstance(value, type) and isinstance(value, Stateful)
+
+
+def values_of(holder: Any) -> Any:
+    """What a checkpoint gets of one item of a state."""
+    return for_saving({"": holder})[""].state_dict() if is_stateful(holder) else holder
+
+
+def parameters_of(holders: list[object]) -> list[torch.Tensor]:
+    """The parameters of the models and optimizers among these objects and their parts. Some may occur twice."""
+    of_models = [each for model in parts_of(holders, Module) for each in model.parameters()]
+    groups = [group for optimizer in parts_of(holders, Optimizer) for group in optimizer.param_groups]
+    return [*of_models, *(each for group in groups for each in group["params"])]
+
+
+def moments_of(optimizer: Optimizer) -> Iterator[torch.Tensor]:
+    """The dense tensors of an optimizer's state."""
+    for state in optimizer.state.values():
+        if isinstance(state, dict):
+            yield from (each for each in state.values() if isinstance(each, torch.Tensor) and each.layout == torch.strided)
 
 
 def holders_of(state: object) -> list[object]:
@@ -136,6 +162,8 @@ def filled(own: Any, loaded: Any) -> Any:
         own[:] = map(filled, own, loaded) if len(own) == len(loaded) else loaded
     elif type(own) is type(loaded) is tuple and len(own) == len(loaded):
         return tuple(map(filled, own, loaded))
+    elif type(own) is type(loaded) and (drawn := state_of_generator(loaded)) is not None:
+        set_generator(own, drawn)
     else:
         return loaded
     return own

@@ -23,9 +23,10 @@ from torch.optim import Optimizer
 from raftkv.client.jobs.blocking import BlockingHandover
 from raftkv.client.jobs.worker import place_from
 from raftkv.errors import RaftKVError, RoundOverError
-from raftkv.torch._loop.sampler import world_rank, world_size
+from raftkv.torch._loop.agreement import world_rank, world_size
+from raftkv.torch._loop.program import log
 from raftkv.torch._loop.state import State, holders_of, keys_of, load_state_dicts, parts_of, state_dicts
-from raftkv.torch._loop.training import TrainingRun, log
+from raftkv.torch._loop.training import TrainingRun
 from raftkv.torch._survival.finished_step import NotWholeError, WholeState
 from raftkv.torch._survival.transfer import Copy, Label
 from raftkv.training.manifest import Manifest

@@ -20,7 +20,8 @@ from typing import Any
 
 from raftkv.clock import SystemClock
 from raftkv.errors import ConfigError, RaftKVError
-from raftkv.torch._loop.training import TrainingRun, log
+from raftkv.torch._loop.program import log
+from raftkv.torch._loop.training import TrainingRun
 from raftkv.torch._survival.finished_step import FinishedStep, NotWholeError, WholeState, is_peer_failure
 from raftkv.training import manifest
 from raftkv.training.manifest import ACCEPTED, HAS_MANIFEST, OFFERED, Manifest
@@ -210,7 +211,7 @@ class Survivor:
             training.folder,
             training.name,
             training.number,
-            run.serial + 2,  # another worker may have recorded a regular checkpoint that this one has not counted yet
+            run.saves.serial + 2,  # another worker may have recorded a regular checkpoint that this one has not counted yet
             run.first_job_step + last.step,
             progress=last.state[1],
             survivor=OFFERED,

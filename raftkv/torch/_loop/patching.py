@@ -1,0 +1,37 @@
+"""Reaches into other libraries where they have no hook."""
+
+import gc
+import re
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Any, TypeVar
+
+Instance = TypeVar("Instance")
+
+
+def is_older(found: str, oldest: str) -> bool:
+    """Compares the first two numbers of versions."""
+    return [*map(int, re.findall(r"\d+", found)[:2])] < [*map(int, oldest.split("."))]
+
+
+def unattached(method: Any) -> Any:
+    """A framework's method without the wrapper of an earlier `attach`, which would run each training inside another."""
+    return method.__wrapped__ if getattr(method, "raftkv_wraps", None) is getattr(method, "__wrapped__", method) else method
+
+
+@contextmanager
+def replaced(owner: Any, **values: Any) -> Iterator[None]:
+    """Replaces attributes of one object for a block, where a framework has no hook."""
+    before = {name: vars(owner)[name] for name in values if name in vars(owner)}
+    vars(owner).update(values)
+    try:
+        yield
+    finally:
+        for name in values:
+            vars(owner).pop(name, None)
+        vars(owner).update(before)
+
+
+def instances_of(kind: type[Instance]) -> list[Instance]:
+    """The objects of a class and of its direct subclasses. This scans the heap, so it takes tens of milliseconds."""
+    return [each for each in gc.get_referrers(kind, *kind.__subclasses__()) if issubclass(type(each), kind)]

@@ -1,0 +1,125 @@
+"""What the trainings of one worker process share: its place in the job, its client and its log."""
+
+import atexit
+import math
+import os
+import sys
+from collections import Counter
+from contextlib import suppress
+from dataclasses import dataclass, field
+from functools import cache
+from typing import Any
+
+from raftkv.client import BlockingClient
+from raftkv.client.jobs.worker import JOB, TOKEN, Place, place_from
+from raftkv.errors import RaftKVError
+from raftkv.torch._loop.agreement import world_rank
+from raftkv.training import manifest
+from raftkv.training.fence import Claim, Fence
+from raftkv.training.resume import Record
+
+EXIT_WAIT_S = 30.0
+"""For announcements that are outstanding when the process ends. Their checkpoints are found without them."""
+
+
+def in_job() -> bool:
+    """Whether an agent of raftkv has started this process."""
+    return JOB in os.environ and TOKEN in os.environ
+
+
+def connect() -> BlockingClient:
+    """A client of the job's cluster. Its calls wait for the cluster, because an error would end the training."""
+    return BlockingClient(timeout=math.inf)
+
+
+def absolute(location: str | os.PathLike[str]) -> str:
+    """A path that does not depend on the working directory; URLs stay as they are."""
+    text = os.fspath(location)
+    return text.rstrip("/") if manifest.is_url(text) else os.path.abspath(text)  # noqa: PTH100  # also removes ".."
+
+
+def log(text: str, *, on_any_worker: bool = False) -> None:
+    """Writes a line, by default on the first worker only."""
+    if on_any_worker or world_rank() == 0:
+        sys.stderr.write(f"raftkv: {text}\n")
+
+
+@cache
+def log_once(text: str) -> None:
+    """For a finding that each save would repeat."""
+    log(text)
+
+
+@dataclass(slots=True)
+class Program:
+    """What the trainings of one process share."""
+
+    place: Place
+    client: BlockingClient
+    """It outlives a training, because announcements may follow later."""
+    trainings: Counter[str] = field(default_factory=Counter)
+    """How many have begun, by folder."""
+    steps: int = 0
+    """Of those that have ended. The cluster gets the sum, because the steps of a job must increase."""
+    loads: int = 0
+    """Calls of `checkpoint.load` without a folder."""
+    records: dict[str, Record] = field(default_factory=dict)
+    """By job, as of the first training."""
+    last: Any = None
+    """The `TrainingRun` that has begun last."""
+    fences: dict[str, Fence] = field(default_factory=dict)
+    """By folder, on the first worker."""
+
+    has_limited_sizes: bool = False
+
+    def add_fence(self, folder: str) -> None:
+        """Only the first one may wait for the cluster. A world that has lost any folder has lost all."""
+        place = self.place
+        if not self.fences:
+            agent = self.client.rendezvous(place.job).status(place.node).incarnation
+            self.fences[folder] = Fence(
+                folder,
+                place.job,
+                place.token,
+                round_number=place.round,
+                node=place.node,
+                agent=agent,
+                is_of_this_cluster=self._has_formed,
+            )
+        elif folder not in self.fences:
+            self.fences[folder] = Fence(folder, place.job, place.token, round_number=place.round, node=place.node)
+
+    def _has_formed(self, claim: Claim) -> bool | None:
+        """Whether the claim is of a world of this cluster; None: the cluster does not keep that round."""
+        if not claim.round:
+            return None
+        world = self.client.rendezvous(self.place.job).world(claim.round)
+        if not world.round:
+            return False if claim.round > self.place.round > 0 else None
+        return world.token == claim.token and any(each.node == claim.node for each in world.nodes)
+
+    def close(self) -> None:
+        """Sends what is outstanding, and disconnects."""
+        with suppress(RaftKVError), self.client:
+            self.client.job(self.place).flush(EXIT_WAIT_S)
+
+
+_PROGRAM: list[Program] = []
+"""At most one: that of the current round."""
+
+
+def this_program() -> Program:
+    """The state of this process."""
+    if not _PROGRAM or _PROGRAM[0].place != place_from():
+        _end_program()
+        _PROGRAM.append(Program(place_from(), connect()))
+        atexit.register(_end_program)  # after the client's own handler, so that it runs before it
+    return _PROGRAM[0]
+
+
+def _end_program() -> None:
+    while _PROGRAM:
+        _PROGRAM.pop().close()
+
+
+os.register_at_fork(after_in_child=_PROGRAM.clear)

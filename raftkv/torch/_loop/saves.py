@@ -1,0 +1,110 @@
+"""The checkpoints that a training has, and its right to change their folder."""
+
+import posixpath
+import re
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import Any
+
+from raftkv.errors import RoundOverError
+from raftkv.torch._loop.agreement import any_worker, from_all_workers, world_rank
+from raftkv.torch._loop.program import Program
+from raftkv.training import manifest
+from raftkv.training.manifest import ACCEPTED, OFFERED, Manifest
+from raftkv.training.resume import Choice, Training
+
+
+class Saves:
+    """Keeps the list of a training's checkpoints, amends their manifests, and deletes them. All workers make the same calls."""
+
+    def __init__(self, program: Program) -> None:
+        self._program, self._job = program, program.client.job()
+        self.training = Training(program.place.job, "", "", 0)
+        self.writes = world_rank() == 0
+        """Whether this worker writes manifests."""
+        self.checkpoints: list[Manifest] = []
+        """Those that a restart could use, the latest first. The framework may have deleted some."""
+        self.serial = self.serial_at_start = 0
+        self.shares_folder = False
+        """Whether the training starts from nothing beside the checkpoints of others."""
+        self.world = program.place.token
+        """For the names of checkpoints. After `claim_folder`, no other world of any cluster has this number."""
+
+    def begin(self, choice: Choice) -> None:
+        """Takes over the checkpoints of earlier worlds. A collective call."""
+        if choice.usable or choice.refused:  # otherwise the folder stays empty until the first save, which some programs check
+            self.claim_folder()
+        self.serial = self.serial_at_start = choice.serial
+        self.checkpoints = choice.usable
+        if self.checkpoints and self.checkpoints[0].survivor == OFFERED:
+            self.amend(survivor=ACCEPTED, announced=True)
+        self.delete(choice.refused)
+
+    def claim_folder(self) -> None:
+        """Comes before each save. Raises RoundOverError if a later world trains in place of this one. A collective call."""
+        if (world := from_all_workers(None, lambda _: self._claim())) is None:
+            raise RoundOverError(
+                f"a later world of job {self.training.job} uses {self.training.folder}, so this one saves no more."
+                " If the job was started again elsewhere, stop this run"
+            )
+        self.world = world
+
+    def _claim(self) -> int | None:
+        if self._is_replaced():
+            return None
+        if (fence := self._program.fences.get(self.training.folder)) is None:
+            return self.world
+        fence.claim()
+        return None if fence.is_lost() else fence.number
+
+    def _is_replaced(self) -> bool:
+        return any(fence.is_lost() for fence in self._program.fences.values())
+
+    def add(self, saved: Manifest) -> None:
+        """Makes a recorded checkpoint the latest."""
+        self.checkpoints = [saved, *(each for each in self.checkpoints if each.location != saved.location)]
+        self.delete_replaced()
+
+    def delete_replaced(self) -> None:
+        """Deletes the checkpoints of survivors that a later one has replaced. Limits on the number of checkpoints do not count them."""
+        self.delete([each for each in self.checkpoints[1:] if each.survivor and each.step <= self.checkpoints[0].step])
+
+    def delete(self, old: Sequence[Manifest]) -> None:
+        """Forgets checkpoints, and deletes those that this job has written, unless a later world uses the folder."""
+        self.checkpoints = [each for each in self.checkpoints if each not in old]
+        own = [each for each in old if self.writes and each.job == self.training.job and self._may_delete(each)]
+        if not own or self._is_replaced():
+            return
+        for each in own:
+            manifest.remove(each.location)
+        recorded = {each.job_step for each in own if each.survivor != OFFERED and not each.unfinished}
+        for step in sorted(recorded - {each.job_step for each in self.checkpoints}):
+            self._job.discard(step, wait=0)
+
+    def _may_delete(self, saved: Manifest) -> bool:
+        inside = saved.location.startswith(f"{self.training.folder}/")
+        return bool(saved.survivor) or (inside and not manifest.is_url(saved.location))
+
+    def amend(self, **changes: Any) -> None:
+        """Changes the manifest of the latest checkpoint, if this job has written it."""
+        saved = self.checkpoints[0]
+        self.checkpoints[0] = changed = replace(saved, **changes)
+        if (
+            self.writes
+            and changed != saved
+            and saved.serial
+            and saved.job == self.training.job
+            and manifest.exists(saved.location)
+        ):
+            changed.write()
+
+    def accept_changes(self) -> None:
+        """What the program has changed in the latest checkpoint until now is no damage. A collective call."""
+        any_worker(False)  # waits until all have written
+        if self.writes and self.checkpoints and manifest.exists(location := self.checkpoints[0].location):
+            self.amend(files=manifest.summarize(location))
+
+    def own_subfolder(self) -> str:
+        """A folder in which this training neither overwrites nor rotates the checkpoints of others."""
+        name = re.sub(r"[^\w.-]", "_", f"job-{self.training.job}-{self.training.name}")
+        return posixpath.join(self.training.folder, name)
