@@ -9,12 +9,13 @@ import sys
 import time
 
 import raftkv
+import raftkv_cli
 from raftkv.server.storage.engine import Batch
 from raftkv.server.storage.rocks import RocksEngine
 
 
 def wrong_version() -> None:
-    raftkv.__version__ = "0.0.1"
+    raftkv.__version__ = raftkv_cli.__version__ = "0.0.1"
 
 
 def slow_disk() -> None:
