@@ -17,20 +17,14 @@ from transformers.trainer_utils import PREFIX_CHECKPOINT_DIR, get_last_checkpoin
 from raftkv.errors import ConfigError
 from raftkv.torch._adapters import transformers_private as private
 from raftkv.torch._adapters.transformers_data import OLDEST, TrainerData
+from raftkv.torch._adapters.transformers_state import check_replicas, load_and_verify, load_generators, write_digests
 from raftkv.torch._adapters.transformers_survivor import start_survivor
 from raftkv.torch._adapters.transformers_weights import converting_weights
 from raftkv.torch._loop.agreement import any_worker
+from raftkv.torch._loop.patching import is_older, replaced, unattached
+from raftkv.torch._loop.program import in_job, log
 from raftkv.torch._loop.state import parts_of
-from raftkv.torch._loop.training import (
-    TrainingRun,
-    in_job,
-    is_older,
-    log,
-    manifest_of,
-    replaced,
-    training_run,
-    unattached,
-)
+from raftkv.torch._loop.training import TrainingRun, manifest_of, training_run
 from raftkv.torch._survival.finished_step import TrainedWeights
 from raftkv.torch._survival.survivors import Survivor, write_timeout
 from raftkv.training.manifest import Manifest, Progress
@@ -67,10 +61,11 @@ def attach(
     @wraps(train)
     def train_in_job(resume_from_checkpoint: str | bool | None = None, *args: Any, **options: Any) -> Any:  # noqa: FBT001  # the Trainer's signature
         with training_run(name, resume_from) as run, ExitStack() as changes:
-            run.writes = trainer.args.should_save
+            run.saves.writes = trainer.args.should_save
             callback = RaftkvCallback(trainer, run, global_batch, timeout_s)
             location = callback.resume(resume_from_checkpoint, options.get("trial"), changes)
             result = train(location, *args, **options)
+            check_replicas(trainer)
             run.finish(early=trainer.state.global_step < trainer.state.max_steps)
             return result
 
@@ -96,7 +91,7 @@ class RaftkvCallback(TrainerCallback):
         self._trainer = trainer
         self._run = run
         self._global_batch = global_batch
-        self._data = TrainerData(trainer, None, global_batch)
+        self._data = TrainerData(trainer, run, None, global_batch)
         self._resumed: Manifest | None = None
         self._folder = ""
         self._changes = ExitStack()
@@ -118,10 +113,10 @@ class RaftkvCallback(TrainerCallback):
                 self._folder = posixpath.dirname(named)
         elif named:
             self._resumed = _named_checkpoint(get_last_checkpoint(self._folder) if named is True else named)
-        elif run.shares_folder:
-            self._folder = run.own_subfolder()
+        elif run.saves.shares_folder:
+            self._folder = run.saves.own_subfolder()
             log(f"the checkpoints of this training go to {self._folder}")
-        self._data = TrainerData(trainer, self._resumed, self._global_batch)
+        self._data = TrainerData(trainer, run, self._resumed, self._global_batch)
         self._connect()
         return named
 
@@ -136,6 +131,8 @@ class RaftkvCallback(TrainerCallback):
             private.OUTPUT_FOLDER: lambda *_, **__: self._folder,
             private.LOAD_WEIGHTS: self._load_weights,
             private.LOAD_BEST_WEIGHTS: self._load_best_weights,
+            private.LOAD_OPTIMIZER: partial(load_and_verify, trainer),
+            private.LOAD_GENERATORS: partial(load_generators, trainer),
             private.LOAD_CALLBACKS: self._load_callback_state,
         }
         methods = {name: partial(each, getattr(trainer, name)) for name, each in wrappers.items() if hasattr(trainer, name)}
@@ -170,15 +167,15 @@ class RaftkvCallback(TrainerCallback):
         self._in_epochs = False
         self._run.begin_loop(state.global_step)
         weights = TrainedWeights(parts_of([self._trainer.optimizer], Optimizer))
-        self._run.has_replaced_weights = self._changes.enter_context(closing(weights)).are_replaced
-        if self._resumed is not None and self._resumed.progress.evaluation_due and self._run.checkpoints:
+        self._run.stops.has_replaced_weights = self._changes.enter_context(closing(weights)).are_replaced
+        if self._resumed is not None and self._resumed.progress.evaluation_due and self._run.saves.checkpoints:
             self._run.section(self._run.steps.paused())
             self._interruptibly(self._repeat_evaluation)
-        if self._run.checkpoints and self._run.checkpoints[0].progress.save_due:  # its folder may be half written
+        if self._run.saves.checkpoints and self._run.saves.checkpoints[0].progress.save_due:  # its folder may be half written
             self._save()
         if self._survivor_timeout_s is not None:
             self._survivor = start_survivor(self._trainer, self._run, self._folder, self._survivor_timeout_s)
-        ended_early = bool(self._run.checkpoints) and self._run.checkpoints[0].ended == "early"
+        ended_early = bool(self._run.saves.checkpoints) and self._run.saves.checkpoints[0].ended == "early"
         control.should_training_stop |= ended_early or state.global_step >= state.max_steps
 
     def on_step_begin(self, *_args: Any, **_: Any) -> None:
@@ -197,7 +194,7 @@ class RaftkvCallback(TrainerCallback):
             self._run.section(self._run.steps.paused())
 
     def _keep_step(self, *, evaluation_due: bool = False, save_due: bool = False) -> None:
-        if self._survivor is not None and not (evaluation_due and self._run.has_replaced_weights()):
+        if self._survivor is not None and not (evaluation_due and self._run.stops.has_replaced_weights()):
             evaluation_due |= self._epoch_end.should_evaluate
             save_due |= self._epoch_end.should_save
             self._survivor.step_done(replace(self._data.at(self._run.step), evaluation_due=evaluation_due, save_due=save_due))
@@ -215,7 +212,9 @@ class RaftkvCallback(TrainerCallback):
         self._evaluated_since_save = True
 
     def on_prediction_step(self, *_args: Any, **_: Any) -> None:
-        if self._interruptible and self._run.should_interrupt():  # all workers have equally many batches, which they gather
+        if (
+            self._interruptible and self._run.stops.should_interrupt()
+        ):  # all workers have equally many batches, which they gather
             raise _InterruptedEvaluation
 
     def on_epoch_begin(self, *_args: Any, **_: Any) -> None:
@@ -224,7 +223,7 @@ class RaftkvCallback(TrainerCallback):
         self._in_epochs = True
 
     def on_save(self, *_args: Any, **_: Any) -> None:
-        self._run.accept_changes()  # the program's callbacks come before this one
+        self._run.saves.accept_changes()  # the program's callbacks come before this one
         self._run.section(self._run.steps.paused())
 
     def _get_batch_samples(self, get_batch_samples: Any, batches: Iterator[Any], *args: Any) -> Any:
@@ -234,7 +233,7 @@ class RaftkvCallback(TrainerCallback):
             return [], None
         if self._survivor_is_behind:
             self._keep_step()
-        if self._stepped and self._run.should_stop():
+        if self._stepped and self._run.stops.should_stop():
             self._save_and_stop()
         samples, items = get_batch_samples(batches, *args)
         scales = items is not None and (trainer.model_accepts_loss_kwargs or trainer.compute_loss_func is not None)
@@ -249,7 +248,11 @@ class RaftkvCallback(TrainerCallback):
             self._interruptibly(log_save_evaluate, *args, **options)
         else:
             log_save_evaluate(*args, **options)
-        if not hasattr(trainer, "get_batch_samples") and not trainer.control.should_training_stop and self._run.should_stop():
+        if (
+            not hasattr(trainer, "get_batch_samples")
+            and not trainer.control.should_training_stop
+            and self._run.stops.should_stop()
+        ):
             self._save_and_stop()
 
     def _interruptibly(self, evaluate: Any, *args: Any, **options: Any) -> None:
@@ -264,7 +267,7 @@ class RaftkvCallback(TrainerCallback):
             self._save_and_stop()
 
     def _repeat_evaluation(self) -> None:
-        trainer, saved = self._trainer, self._run.checkpoints[0]
+        trainer, saved = self._trainer, self._run.saves.checkpoints[0]
         if private.evaluate(trainer):
             trainer.state.best_model_checkpoint = saved.location
             if saved.survivor:  # that one is deleted after the next save
@@ -274,7 +277,7 @@ class RaftkvCallback(TrainerCallback):
     def _save_and_stop(self) -> NoReturn:
         run = self._run
         if run.is_saved() and (self._evaluation_due or not self._evaluated_since_save):
-            run.amend(progress=replace(run.checkpoints[0].progress, evaluation_due=self._evaluation_due))
+            run.saves.amend(progress=replace(run.saves.checkpoints[0].progress, evaluation_due=self._evaluation_due))
         else:
             self._save()
         run.stop()
@@ -288,13 +291,16 @@ class RaftkvCallback(TrainerCallback):
         """Rotates only after the manifest is written, so that a complete checkpoint exists at all times."""
         trainer, step = self._trainer, self._trainer.state.global_step
         self._run.section(self._run.steps.saving())
-        self._run.claim_folder()
+        self._run.saves.claim_folder()
+        location = f"{self._folder}/{PREFIX_CHECKPOINT_DIR}-{step}"
+        check_replicas(trainer)
         with replaced(trainer.args, save_total_limit=None):
             save(*args, **options)
+        write_digests(trainer, location)
         any_worker(False)  # waits until all have written
         before_evaluation = self._epoch_end.should_evaluate and not trainer.control.should_training_stop
         progress = replace(self._data.at(step), evaluation_due=self._evaluation_due or before_evaluation)
-        self._run.saved(f"{self._folder}/{PREFIX_CHECKPOINT_DIR}-{step}", progress)
+        self._run.saved(location, progress)
         self._evaluated_since_save = False
         if trainer.args.should_save:
             private.rotate(trainer, self._folder, by_time=not is_older(transformers.__version__, OLDEST))

@@ -14,6 +14,7 @@ pytestmark = [pytest.mark.filterwarnings("ignore"), pytest.mark.timeout(600)]
 # ruff: noqa: E402 (the packages are optional)
 import torch
 
+from raftkv.torch._adapters import transformers_private as private
 from raftkv.torch.transformers import attach
 from tests.frameworks.programs import note
 from tests.frameworks.worlds import Job, trained
@@ -67,12 +68,15 @@ def train(*, model="gpt2", data=ROWS, notice=0, kind=Noting, change=lambda model
     note("weights", torch.cat([each.flatten() for each in trainer.model.parameters()]).tolist())
 
 
-def test_the_private_names_exist(tmp_path):
-    private = pytest.importorskip("raftkv.torch._adapters.transformers_private")
+def test_the_private_names_exist():
     names = set(re.findall(r'(?:"|trainer\.)(_[a-z_]+)', inspect.getsource(private)))
     if hasattr(transformers.trainer_utils, "rotate_checkpoints"):
         names.remove("_rotate_checkpoints")
-    defined = {*dir(transformers.Trainer), *re.findall(r"self\.(\w+) =", inspect.getsource(transformers.Trainer))}
+    defined = {
+        *dir(transformers.Trainer),
+        *dir(transformers.PreTrainedModel),
+        *re.findall(r"self\.(\w+) =", inspect.getsource(transformers.Trainer)),
+    }
     assert len(names) > 10
     assert names - defined == set()
 
@@ -93,6 +97,41 @@ def test_the_best_weights_are_loaded_at_the_end_whatever_their_names(job):
     weights = experts.run(kind=Worsening).weights
     best = transformers.AutoModelForCausalLM.from_pretrained(experts.folder / "saved/checkpoint-2")
     assert weights == torch.cat([each.flatten() for each in best.parameters()]).tolist()
+
+
+class Forgetful(Noting):
+    def _load_from_checkpoint(self, *args):
+        super()._load_from_checkpoint(*args)
+        self.model.transformer.ln_f.reset_parameters()
+
+
+def test_a_load_that_loses_a_weight_is_refused_and_names_the_way_out(job):
+    forgetful = job(train, kind=Forgetful)
+    forgetful.run(notice=2)
+    refused = forgetful.run(fails=True)
+    assert "has not restored model.transformer.ln_f.weight" in refused.output
+    assert not trained(refused)
+    assert forgetful.run(variables={"RAFTKV_UNVERIFIED": re.search(r"RAFTKV_UNVERIFIED='(.+)'", refused.output)[1]}).weights
+
+
+def test_adapters_are_verified_without_the_weights_below_them(job):
+    peft = pytest.importorskip("peft", reason="make test-frameworks")
+    adapted = job(train, change=lambda model: peft.get_peft_model(model, peft.LoraConfig(task_type="CAUSAL_LM")))
+    adapted.run(notice=2)
+    assert not re.search("not verified|not restored", adapted.run().output)
+    assert "lora_B" in (adapted.folder / "saved/checkpoint-2/raftkv-digests.json").read_text()
+
+
+def test_replicas_that_have_diverged_are_not_saved(job):
+    diverged = job(lambda: train(learning_rate=0.1 + int(os.environ["RANK"])))
+    assert "the replicas have diverged" in diverged.run(2, fails=True).output
+    assert not diverged.checkpoints()
+
+
+def test_workers_without_a_saved_generator_repeat_no_earlier_draw(job):
+    growing = job(train, max_steps=6)
+    draws = [set(growing.run(workers, notice=step).of("draw")) for workers, step in ((1, 2), (2, 4), (3, 0))]
+    assert len(set.union(*draws)) == sum(map(len, draws)) >= 6
 
 
 class CountingStream(torch.utils.data.IterableDataset):

@@ -23,13 +23,10 @@ from transformers.trainer_utils import has_length
 
 from raftkv.errors import ConfigError
 from raftkv.torch._adapters import transformers_private as private
-from raftkv.torch._loop.sampler import EpochOrder, SplitBatches, with_batches
-from raftkv.torch._loop.training import (
-    first_batching,
-    in_replicas,
-    is_older,
-    log,
-)
+from raftkv.torch._loop.patching import is_older
+from raftkv.torch._loop.program import log
+from raftkv.torch._loop.sampler import EpochOrder, SplitBatches, first_batching, in_replicas, with_batches
+from raftkv.torch._loop.training import TrainingRun
 from raftkv.training.batches import Batching, Split, ceil_div
 from raftkv.training.manifest import Manifest, Progress
 
@@ -41,7 +38,8 @@ _OPT_OUT = "Resume with the earlier size and data, or set ignore_data_skip=True 
 class TrainerData:
     """Gives each step the samples that it has in the training's first world."""
 
-    def __init__(self, trainer: Trainer, resumed: Manifest | None, global_batch: int | None) -> None:
+    def __init__(self, trainer: Trainer, run: TrainingRun, resumed: Manifest | None, global_batch: int | None) -> None:
+        self._run = run
         self._trainer = trainer
         self._resumed = resumed
         self._global_batch = global_batch
@@ -58,9 +56,6 @@ class TrainerData:
         """The position in that stream."""
         self._must_skip = False
         self.progress = Progress()
-        self.sizes: list[int] = []
-        """The numbers of workers on which this training can continue; empty: any."""
-        self.sizes_reason = ""
 
     def loader(self, get_train_dataloader: Any) -> Any:
         """Replaces the Trainer's method."""
@@ -83,6 +78,7 @@ class TrainerData:
         if (batches := _plain_batches(loader, current.workers)) is not None:
             self._cut(loader, batches, first, current)
         elif not obstacle:
+            self._limit_sizes(loader, first, current, resumed)
             self._accumulate(loader, first, current)
         steps = ceil_div(len(loader), args.gradient_accumulation_steps) if has_length(loader) else 0
         self.progress = Progress(current.workers, first, epoch_steps=steps)
@@ -92,26 +88,28 @@ class TrainerData:
         return loader
 
     def _keep_batching(self, obstacle: str, first: Batching, current: Batching) -> None:
+        workers, rest = divmod(first.global_batch * self._trainer.args.world_size, current.global_batch)
+        if not rest:
+            self._run.limit_sizes([workers], obstacle)
         if first.global_batch != current.global_batch:
             raise ConfigError(
                 f"cannot keep the global batch of {first.global_batch}, because {obstacle}. Set the batch size and the"
                 f" accumulation so that {current.workers} workers train that many samples in a step, or use the earlier size"
             )
-        self.sizes, self.sizes_reason = [self._trainer.args.world_size], obstacle
 
     def _keep_size(self) -> None:
         args, upgrade = self._trainer.args, f"transformers {OLDEST} or later, and this is {transformers.__version__}"
         if self._global_batch is not None:
             raise ConfigError(f"global_batch needs {upgrade}")
         workers = 0 if self._resumed is None else self._resumed.progress.workers
+        if not args.ignore_data_skip:
+            self._run.limit_sizes([workers or args.world_size], f"another size needs {upgrade}")
         if workers not in {0, args.world_size} and not args.ignore_data_skip:
             raise ConfigError(f"resuming on {args.world_size} workers instead of {workers} needs {upgrade}. {_OPT_OUT}")
         first = None if self._resumed is None else self._resumed.progress.batching
         if first is not None and first.global_batch != args.world_size * args.train_batch_size * self._accumulation:
             raise ConfigError(f"keeping the global batch of {first.global_batch} needs {upgrade}")
         log(f"WARNING: this job cannot change its size. That needs {upgrade}")
-        if not args.ignore_data_skip:
-            self.sizes, self.sizes_reason = [args.world_size], f"another size needs {upgrade}"
         self.progress = Progress(args.world_size)
 
     def _cut(self, loader: Any, batches: BatchSampler, first: Batching, current: Batching) -> None:
@@ -128,6 +126,21 @@ class TrainerData:
         args.gradient_accumulation_steps = split.accumulation
         log(split.describe())
 
+    def _limit_sizes(self, loader: Any, first: Batching, current: Batching, resumed: Progress | None) -> None:
+        """For a loader whose batches cannot be cut anew. Comes before each refusal, so that the job can form a world that fits."""
+        args = self._trainer.args
+        replica = args.world_size // current.workers  # more than one worker with tensor parallelism
+        if self._trainer.accelerator.split_batches:
+            self._run.limit_sizes(_divisors(current.batch_size), "split_batches divides each batch among the workers")
+        elif _is_one_stream(loader) or args.ignore_data_skip:
+            sizes = [each * replica for each in _divisors(first.global_batch // current.batch_size)]
+            self._run.limit_sizes(sizes, f"the batches of {_kind(loader)} cannot be cut anew")
+        else:
+            workers = current.workers
+            if resumed is not None and resumed.workers and (resumed.epoch_step or not resumed.epoch_steps):
+                workers = resumed.workers
+            self._run.limit_sizes([workers * replica], f"each worker reads its own part of {_kind(loader)}")
+
     def _accumulate(self, loader: Any, first: Batching, current: Batching) -> None:
         accumulation, rest = divmod(first.global_batch, current.workers * current.batch_size)
         if rest:
@@ -139,14 +152,6 @@ class TrainerData:
         args.gradient_accumulation_steps = accumulation
         if first != current:
             log(f"the global batch stays {first.global_batch}: workers={current.workers}, accumulation={accumulation}")
-        if self._trainer.accelerator.split_batches:
-            self.sizes, self.sizes_reason = _divisors(current.batch_size), "split_batches divides each batch among the workers"
-        elif _is_one_stream(loader) or args.ignore_data_skip:
-            replica = args.world_size // current.workers  # more than one worker with tensor parallelism
-            self.sizes = [each * replica for each in _divisors(accumulation * current.workers)]
-            self.sizes_reason = f"the batches of {_kind(loader)} cannot be cut anew"
-        else:
-            self.sizes, self.sizes_reason = [args.world_size], f"each worker reads its own part of {_kind(loader)}"
 
     def _check(self, loader: Any, resumed: Progress) -> None:
         assert self._resumed is not None

@@ -30,6 +30,11 @@ def batch_size(trainer: Trainer) -> int:
     return int(trainer._train_batch_size)
 
 
+def unsaved_weights(model: Any) -> set[str]:
+    """The names that `save_pretrained` leaves out."""
+    return set(getattr(model, "_keys_to_ignore_on_save", None) or ())
+
+
 def output_folder(trainer: Trainer, trial: Any) -> str:
     """`output_dir`, or the subfolder of a trial of a hyperparameter search."""
     return str(trainer._get_output_dir(trial))

@@ -17,6 +17,8 @@ from transformers.trainer_callback import ExportableState
 from transformers.utils import WEIGHTS_NAME
 
 from raftkv.torch._adapters import transformers_private as private
+from raftkv.torch._adapters.transformers_state import sharded_by
+from raftkv.torch._loop.digests import Digests
 from raftkv.torch._loop.training import TrainingRun
 from raftkv.torch._survival.survivors import Survivor
 
@@ -38,8 +40,8 @@ def start_survivor(trainer: Trainer, run: TrainingRun, folder: str, timeout_s: f
 
 
 def _obstacle(trainer: Trainer) -> str:
-    if trainer.is_deepspeed_enabled or trainer.is_fsdp_enabled:
-        return f"{'DeepSpeed' if trainer.is_deepspeed_enabled else 'FSDP'} shards the state"
+    if library := sharded_by(trainer):
+        return f"{library} shards the state"
     if not private.can_repeat_evaluation(trainer):
         return "transformers before 4.47 cannot repeat an interrupted evaluation"
     if trainer.args.save_on_each_node:
@@ -87,4 +89,6 @@ def _write(captured: Any, location: str) -> None:
     files, state = captured
     for name, content in files.items():
         torch.save(content, Path(location, name))
+    values = {"model": files[WEIGHTS_NAME], "optimizer": files[OPTIMIZER_NAME], "scheduler": files[SCHEDULER_NAME]}
+    Digests.of(values, alone=True).write(location)
     state().save_to_json(str(Path(location, TRAINER_STATE_NAME)))

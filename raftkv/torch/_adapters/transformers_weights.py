@@ -14,7 +14,8 @@ import torch
 from transformers import PreTrainedModel, Trainer
 
 from raftkv.errors import ConfigError
-from raftkv.torch._loop.training import log, replaced
+from raftkv.torch._loop.patching import replaced
+from raftkv.torch._loop.program import log
 
 
 @contextmanager

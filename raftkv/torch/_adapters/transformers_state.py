@@ -1,0 +1,83 @@
+"""Verifies what Hugging Face's Trainer loads, and continues the random generators of workers for which it has saved none."""
+
+import random
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import torch
+from transformers import Trainer, set_seed
+from transformers.trainer import OPTIMIZER_NAME, SCHEDULER_NAME
+
+from raftkv.torch._adapters import transformers_private as private
+from raftkv.torch._loop import generators
+from raftkv.torch._loop.agreement import any_worker, from_first_worker
+from raftkv.torch._loop.digests import Digests, verify
+from raftkv.torch._loop.program import log
+from raftkv.torch._loop.replicas import compare_replicas
+
+
+def sharded_by(trainer: Trainer) -> str:
+    """The library that holds the state in place of the model and the optimizer; empty: none."""
+    if trainer.is_deepspeed_enabled:
+        return "DeepSpeed"
+    optimizer = type(getattr(trainer.optimizer, "optimizer", None)).__name__  # inside accelerate's wrapper
+    if optimizer == "ZeroRedundancyOptimizer":
+        return optimizer
+    return "FSDP" if trainer.is_fsdp_enabled else ""
+
+
+def check_replicas(trainer: Trainer) -> None:
+    """Raises ConfigError if the workers' parameters have diverged. A collective call."""
+    if not sharded_by(trainer):
+        compare_replicas(trainer.model.parameters())
+
+
+def write_digests(trainer: Trainer, location: str) -> None:
+    """Adds digests to the checkpoint that the Trainer has just written. A collective call."""
+    if sharded_by(trainer):
+        return
+    model, weights = trainer.model, trainer.model.state_dict()
+    if hasattr(model, "peft_config"):  # its checkpoint has only the adapters
+        names = {name for name, each in model.named_parameters() if each.requires_grad}
+    else:
+        names = weights.keys() - private.unsaved_weights(model)
+    digests = Digests.of(_state(trainer, {name: each for name, each in weights.items() if name in names}))
+    if trainer.args.should_save:
+        digests.write(location)
+
+
+def load_and_verify(trainer: Trainer, load: Callable[[str | None], None], checkpoint: str | None) -> None:
+    """Replaces the Trainer's last load, that of the optimizer and the scheduler. Raises ConfigError."""
+    load(checkpoint)
+    if checkpoint is None:
+        return
+    if library := sharded_by(trainer):
+        log(f"the state is not verified, because {library} saves and loads it")
+    else:
+        verify(from_first_worker(lambda: _read_digests(str(checkpoint))), _state(trainer, trainer.model.state_dict()))
+
+
+def _read_digests(location: str) -> Digests | None:
+    """Users delete these files of a checkpoint that they name, in order to begin with a new optimizer."""
+    saved = Digests.read(location)
+    if saved is None or all(Path(location, name).exists() for name in (OPTIMIZER_NAME, SCHEDULER_NAME)):
+        return saved
+    log(f"only the weights are verified, because {location} lacks {OPTIMIZER_NAME} or {SCHEDULER_NAME}")
+    return saved.only({name for name in saved.entries if name.startswith("model.")})
+
+
+def _state(trainer: Trainer, weights: dict[str, Any]) -> dict[str, Any]:
+    return {"model": weights, "optimizer": trainer.optimizer.state_dict(), "scheduler": trainer.lr_scheduler.state_dict()}
+
+
+def load_generators(trainer: Trainer, load: Callable[[str], None], checkpoint: str) -> None:
+    """Replaces the Trainer's method, with which a worker without a saved state would repeat the draws of the first steps."""
+    load(checkpoint)
+    rank, step = trainer.args.process_index, trainer.state.global_step
+    is_saved = Path(checkpoint, f"rng_state_{rank}.pth" if trainer.args.world_size > 1 else "rng_state.pth").exists()
+    any_saved, any_new = any_worker(is_saved, not is_saved)
+    if not any_saved:  # workers that the program has seeded alike stay alike
+        set_seed(random.Random(f"{torch.initial_seed()} {step}").getrandbits(32))  # noqa: S311  # no secret
+    elif any_new:
+        generators.set_states(generators.continued({rank: generators.get_states()} if is_saved else {}, step))
