@@ -214,8 +214,11 @@ def check_quota(subject: str, used: int, quota: int) -> Iterator[Finding]:
         )
 
 
-def check_growth(subject: str, *, used: int, quota: int, bytes_per_s: float, revision: int) -> Iterator[Finding]:
-    """Forecasts when the quota will be full. `used` and `quota`: as for `check_quota`. `revision`: the current one."""
+def check_growth(subject: str, *, used: int, quota: int, bytes_per_s: float, revision: int = 0) -> Iterator[Finding]:
+    """Forecasts when the quota will be full. `used` and `quota`: as for `check_quota`.
+
+    `revision`: the current one, for the advice. The dashboard omits it, because it announces each change of a finding.
+    """
     if not 0 < quota - used < bytes_per_s * QUOTA_WARNING_S:
         return
     left_s = (quota - used) / bytes_per_s
@@ -226,7 +229,7 @@ def check_growth(subject: str, *, used: int, quota: int, bytes_per_s: float, rev
         subject=subject,
         problem=f"its data grows by {bytes_per_s * DAY_S / 2**20:.1f} MiB a day; at this rate its quota of {quota / 2**20:.0f} MiB "
         f"is full in {left}, and writes stop",
-        advice=f"Discard the old versions of all keys now with `raftkv compact {revision}`, and regularly with "
+        advice=f"Discard the old versions of all keys now with `raftkv compact {revision or 'REVISION'}`, and regularly with "
         "--auto-compaction-retention 1h on all members. If it still grows, delete keys or raise --quota-backend-bytes.",
     )
 

@@ -64,9 +64,7 @@ def _member(member: Json, name: str, committed: int) -> Iterator[Finding]:
     yield from health_rules.check_lag(name, committed - member.get("applied", committed))
     yield from health_rules.check_quota(name, member.get("in_use", 0), member.get("quota", 0))
     if growth := member.get("growth"):
-        yield from health_rules.check_growth(
-            name, used=member["in_use"], quota=member["quota"], bytes_per_s=growth, revision=member["revision"]
-        )
+        yield from health_rules.check_growth(name, used=member["in_use"], quota=member["quota"], bytes_per_s=growth)
     if (free := member.get("disk_free")) is not None:
         yield from health_rules.check_disk_space(name, free, member.get("in_use", 0), member.get("quota", 0))
     yield from _latencies(member, name)
