@@ -6,7 +6,7 @@ An update is compared in the order of cause and effect, so the first quantity th
 """
 
 import math
-from collections import Counter
+from collections import ChainMap, Counter
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from enum import StrEnum
 from itertools import pairwise
@@ -66,6 +66,8 @@ class Comparison:
         drawn = [sample for update in reference if update.number == 0 for sample in samples_of(update).elements()]
         self._repeats_samples = len(set(drawn)) < 0.9 * len(drawn)
         self._moved: dict[tuple[int, int], float] = {}
+        self._first_others = ChainMap(*(update.ranks[0].others for update in reference))
+        self._trained = {name for update in reference for name in update.ranks[0].weights}
         self._significant: set[str] = set()
         moved = 0.0
         for place, update in self._reference.items():
@@ -79,11 +81,12 @@ class Comparison:
         return next((each for each in self._differences(run) if each.quantity not in ignored), None)
 
     def _differences(self, run: Sequence[WorldUpdate]) -> Iterator[Difference]:
+        first_steps = {sample: update.step for update in reversed(run) for sample in samples_of(update)}
         for update in run:
             if (expected := self._reference.get((update.step, update.number))) is None:
                 yield Difference(update.step, Quantity.STEPS, "the undisturbed run has no such update")
                 continue
-            earlier = {sample for each in run if each.step < update.step for sample in samples_of(each)}
+            earlier = {sample for sample in samples_of(update) if first_steps[sample] < update.step}
             for quantity, detail in self._compare(expected, update, earlier):
                 if detail:
                     yield Difference(update.step, quantity, detail)
@@ -108,7 +111,7 @@ class Comparison:
             if self._replicated:
                 yield Quantity.REPLICAS, _furthest(found.ranks[0].weights, new.weights, 0)
             yield Quantity.WEIGHTS, self._weights(old.weights, new.weights, moved)
-        yield Quantity.OTHERS, self._others(*pairs[0], moved)
+        yield Quantity.OTHERS, self._others(*pairs[0])
 
     def _samples(self, expected: WorldUpdate, found: WorldUpdate, earlier: set[str]) -> Iterator[tuple[Quantity, str]]:
         old, new = samples_of(expected), samples_of(found)
@@ -129,11 +132,16 @@ class Comparison:
         old = {name: sketch for name, sketch in old.items() if name in self._significant}
         return _furthest(old, new, self._tolerance * moved + FLOAT32_EPSILON * _norm(old))
 
-    def _others(self, old: Update, new: Update, moved: float) -> str:
-        """A worker that stays may also have the modules of its last world, so any tensor of a name may match."""
+    def _others(self, old: Update, new: Update) -> str:
+        """A worker that stays may also have the modules of its last world, so any tensor of a name may match.
+
+        Each is measured against its own movement, because an average moves far less than the weights that it follows.
+        """
+        noisy = [f".{name.partition('.')[2]} " for name in self._trained - self._significant] if self._tolerance else []
         for name in sorted(old.others.keys() & new.others.keys()):
-            for sketch in old.others[name]:
-                limit = self._tolerance * (moved + math.hypot(*sketch))
+            for sketch in [] if any(each in name for each in noisy) else old.others[name]:
+                moved = min(math.dist(sketch, first) for first in self._first_others[name])
+                limit = self._tolerance and math.sqrt(self._tolerance) * moved + 8 * FLOAT32_EPSILON * math.hypot(*sketch)
                 if all(math.dist(sketch, each) > limit for each in new.others[name]):
                     return name
         return ""

@@ -34,16 +34,19 @@ MOST_ATTEMPTS = 20
 ROUNDING, ROUNDING_OF_HALVES = 0.01, 0.1
 """Tolerances. Rounding itself is far smaller, but it flips single ReLUs, and grows from step to step."""
 
+_SCHEDULE = (
+    "Put the scheduler into the state: state_of(model, optimizer, scheduler=scheduler). It must step once in each step, and the"
+    " rate must not depend on the number of workers."
+)
 REMEDIES = {
     Quantity.STEPS: "Take the number of the step from the checkpoint, and keep the total independent of the number of workers.",
     Quantity.RESTORED: "Put this model into the state, and do not initialize it again after the load.",
-    Quantity.RATE: "Put the scheduler into the state: state_of(model, optimizer, scheduler=scheduler). It must step once in"
-    " each step, and the rate must not depend on the number of workers.",
-    Quantity.SCHEDULER: "Put the scheduler into the state: state_of(model, optimizer, scheduler=scheduler).",
+    Quantity.RATE: _SCHEDULE,
+    Quantity.SCHEDULER: _SCHEDULE,
     Quantity.COUNT: "Keep the global batch with an ElasticSampler, or give the job a fixed size. Accumulate within one step.",
     Quantity.REPEATS: "Pass a loader with an ElasticSampler, or put each worker's position or generator into the state.",
-    Quantity.SAMPLES: "Pass a loader with an ElasticSampler, or put the position in the data into the state. Seed splits of the"
-    " data, and seed augmentations by epoch and sample.",
+    Quantity.SAMPLES: "Pass a loader with an ElasticSampler, or put the position in the data into the state. Fetch no batch"
+    " ahead of its step. Seed splits of the data, and seed augmentations by epoch and sample.",
     Quantity.REPLICAS: "Give all workers the same state and learning rate, and average their gradients.",
     Quantity.DRAWS: "The global random generators differ. Save and restore them for each rank, or seed them in each step.",
     Quantity.GRADIENTS: "Put all that the loss depends on into the state, such as counters, generators and hidden states. After"
@@ -52,6 +55,7 @@ REMEDIES = {
     Quantity.OTHERS: "Put the module that has this tensor into the state: state_of(model, optimizer, average=average).",
 }
 _RESUME = "Use attach(trainer) or checkpoint.steps, or save within the first steps and load that checkpoint at the start."
+_PATH = "Make the path relative, or pass it as an argument. If its folder has no checkpoints, allow that with --writable."
 _SEED = "Seed each generator that the program creates, and call torch.use_deterministic_algorithms(True)."
 _FIT = "Remove global_batch=, or set a batch size and an accumulation that give it. raftkv also seeds samplers by epoch."
 
@@ -118,8 +122,7 @@ class Rehearsal:
                 if not error.through_mirror:  # it moves into the mirror only if it comes from an argument
                     outside.add(Path(path).parent)
                 self._plan = replace(self._plan, hidden=[*hidden, *error.paths])
-        remedy = "Make the path relative, or pass it as an argument. If it has no checkpoints, allow it with --writable."
-        return [Verdict(UNDISTURBED, Result.UNKNOWN, f"the program was stopped before it used {path}", remedy)]
+        return [Verdict(UNDISTURBED, Result.UNKNOWN, f"the program was stopped before it used {path}", _PATH)]
 
     def _attempt(self, checks: Sequence[str]) -> list[Verdict]:
         self._references.clear()
@@ -149,9 +152,11 @@ class Rehearsal:
     def _run_undisturbed(self, name: str, plan: Plan) -> Trace:
         trace = self._run(name, replace(plan, steps=plan.steps or self._options.steps))
         if trace.failure:
-            remedy = (
-                "Raise --timeout." if trace.timed_out else f"The program must run under torchrun on {plan.workers} workers."
-            )
+            remedy = f"The program must run under torchrun on {plan.workers} workers."
+            if "Permission denied" in trace.failure:
+                remedy = _PATH
+            elif trace.timed_out:
+                remedy = "Raise --timeout. Only the steps that call an optimizer of torch count as progress."
             raise _UnknownError(f'the run "{name}" fails: {trace.failure}', remedy)
         if (steps := len({update.step for update in trace.updates()})) < LEAST_STEPS:
             raise _UnknownError(f"{steps} steps have called an optimizer of torch", f"Train at least {LEAST_STEPS} steps.")
@@ -240,8 +245,8 @@ class Rehearsal:
             return replace(verdict, result=result, detail="the training begins again", remedy=_RESUME, quantity=Quantity.STEPS)
         notes = []
         if resizes:
-            size = len(found[-1].ranks)
-            notes.append("the job keeps its size" if size == plan.workers else f"from {plan.workers} workers to {size}")
+            size, before = len(found[-1].ranks), f"{plan.workers} worker{'s' * (plan.workers > 1)}"
+            notes.append("the job keeps its size" if size == plan.workers else f"from {before} to {size}")
         if plan.per_sample:
             notes.append(f"without {' and '.join(self._switched_off())}")
         return replace(verdict, detail="; ".join([verdict.detail, *notes]))

@@ -96,11 +96,11 @@ def clean_up(folder: Path) -> None:
 def imports_of(script: Path) -> list[str]:
     """What a script imports from `LIBRARIES`, until it first uses its environment: later imports may depend on that."""
     try:
-        source = script.read_text()
+        source = script.read_bytes()
         nodes = list(ast.walk(ast.parse(source)))
     except (OSError, SyntaxError, ValueError):  # the first run reports it
         return []
-    names, last_line = [], source.partition("os.environ")[0].count("\n") + 1
+    names, last_line = [], source.partition(b"os.environ")[0].count(b"\n") + 1
     for node in nodes:
         if isinstance(node, ast.Import) and node.lineno <= last_line:
             names += [alias.name for alias in node.names]

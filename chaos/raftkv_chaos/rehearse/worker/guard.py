@@ -15,6 +15,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, NoReturn
 
+from raftkv.client.jobs.worker import ROUND
 from raftkv.training import manifest
 from raftkv_chaos.rehearse.mirror import Mirror, absolute, is_below
 from raftkv_chaos.rehearse.trace import Plan
@@ -41,7 +42,7 @@ CHANGES: dict[str, dict[int, int | None]] = {
 """Python's audit events: the position of each path among the arguments, and that of its `dir_fd`."""
 OF_CHECKPOINTS = (manifest.NAME, "trainer_state.json")
 """Only a training that resumes reads these. One that begins with the weights of another does not."""
-CACHES = ("~/.cache", "~/.nv", "~/.triton")
+CACHES = ("~/.cache", "~/.config/matplotlib", "~/.nv", "~/.triton")
 CACHE_VARIABLES = (
     "HF_DATASETS_CACHE",
     "HF_HOME",
@@ -62,6 +63,8 @@ class Guard:
         """`folder`: of the run. `refuse` gets the arguments of RealPathError."""
         self._mirror, self._hidden, self._refuse = Mirror(folder), plan.hidden, refuse
         self._testbed, self._directory = folder.parent, Path.cwd()
+        self._loaded: Path | None = None
+        """The file of the last `torch.load`, if it is one of the user's."""
         caches = [Path(each).expanduser().resolve() for each in (*CACHES, *filter(None, map(os.getenv, CACHE_VARIABLES)))]
         project = self._mirror.real(self._directory)
         self._writable = [*(each for each in caches if not project.is_relative_to(each)), *map(Path, plan.writable)]
@@ -74,6 +77,9 @@ class Guard:
             patches.before(target, partial(self._check_argument, name))
         patches.before("transformers.training_args:TrainingArguments.__post_init__", self._move_output_dir)
         patches.before("raftkv.training.manifest:locations_in", lambda call: self._check_folder(call["folder"]))
+        if os.environ[ROUND] == "1":
+            patches.before("torch:load", self._note_load)
+            patches.before("torch.optim:Optimizer.load_state_dict", self._check_resume)
         sys.dont_write_bytecode = True
         for folder in self._writable:  # Landlock can allow only what exists
             with suppress(OSError):
@@ -103,6 +109,16 @@ class Guard:
                 self._stop(*real)
         elif self._is_real(path) or (path.is_dir() and any(map(self._is_real, path.iterdir()))):
             self._stop(path)
+
+    def _note_load(self, call: Arguments) -> None:
+        file = call["f"]
+        path = _path(file) or _path(getattr(file, "name", None))
+        self._loaded = path if path is not None and self._is_real(path) else None
+
+    def _check_resume(self, call: Arguments) -> None:
+        """A checkpoint in the program's own format looks like any input, until an optimizer gets its moments from it."""
+        if self._loaded is not None and call["state_dict"].get("state") and not call["self"].state:
+            self._stop(self._loaded)
 
     def _check_argument(self, name: str, arguments: Arguments) -> None:
         self._check_change(_path(arguments[name]))

@@ -1,5 +1,6 @@
 """Measures each update of any optimizer: its samples, learning rates, gradients and weights. It draws from no global generator."""
 
+import ctypes
 import gc
 import hashlib
 import math
@@ -200,7 +201,8 @@ def digest(data: bytes) -> str:
 
 
 def _digest_of_row(row: Tensor) -> str:
-    return digest(repr(row.tolist()).encode())
+    copy = row.clone(memory_format=torch.contiguous_format)
+    return digest(ctypes.string_at(copy.data_ptr(), copy.nbytes))  # NumPy is optional, and has no bfloat16
 
 
 def _batches(inputs: object) -> Iterator[list[Tensor]]:
