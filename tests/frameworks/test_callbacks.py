@@ -1,7 +1,7 @@
 """With callbacks and schedulers that act between the steps, a disturbed training ends with the weights of an undisturbed one."""
 
 import copy
-import signal
+from functools import partial
 
 import pytest
 
@@ -24,11 +24,6 @@ pytestmark = pytest.mark.filterwarnings("ignore")
 
 HALVING = {"factor": 0.5, "patience": 0, "threshold": 0.99}
 """ReduceLROnPlateau then halves the rate at each call after its first."""
-
-
-class Disturbance(Fault):
-    def _in_notice(self):
-        signal.raise_signal(signal.SIGTERM)
 
 
 def rows():
@@ -73,7 +68,7 @@ class Module(pl.LightningModule):
         return [optimizer], [{"scheduler": scheduler, "monitor": "loss", **when}]
 
 
-def with_lightning(before_optimizer, habit):
+def with_lightning(habit, before_optimizer=lambda _: None):
     callbacks = [pl.callbacks.ModelCheckpoint("saved", save_on_train_epoch_end=habit != "plateau by step")]
     if habit == "averages":
         callbacks.append(pl.callbacks.WeightAveraging())
@@ -114,7 +109,7 @@ class Swap(transformers.TrainerCallback):
             model.load_state_dict(self.trained)
 
 
-def with_transformers(before_optimizer, habit):
+def with_transformers(habit, before_optimizer=lambda _: None):
     arguments = transformers.TrainingArguments(
         "saved",
         use_cpu=True,
@@ -144,14 +139,26 @@ def with_transformers(before_optimizer, habit):
 
 
 @pytest.mark.parametrize(
+    ("program", "habit", "fault", "step"),
+    [
+        (with_lightning, "averages", "notice", 6),
+        (with_lightning, "manual", "kill", 16),
+        (with_transformers, "averages", "notice", 6),
+    ],
+)
+def test_training_continues_exactly_after_a_fault_between_steps(rehearse, program, habit, fault, step):
+    if (program, habit) == (with_lightning, "averages") and not hasattr(pl.callbacks, "WeightAveraging"):
+        pytest.skip("needs Lightning 2.6")
+    verdict = rehearse(partial(program, habit=habit), fault, at=step, steps=30)[fault]
+    assert (verdict.detail, verdict.resumed_after) == ("bit for bit", step)
+
+
+@pytest.mark.parametrize(
     ("program", "habit", "faults", "resumed"),
     [
-        (with_lightning, "averages", [(6, "notice")], 6),
         (with_lightning, "SWA", [(6, "evaluation")], 6),
-        (with_lightning, "manual", [(16, "forward")], 16),
         (with_lightning, "plateau", [(6, "evaluation")], 6),
         (with_lightning, "plateau by step", [(7, "error", (0, 1))], 6),
-        (with_transformers, "averages", [(6, "notice")], 6),
         (with_transformers, "averages", [(6, "evaluation")], 3),
         (with_transformers, "plateau", [(6, "optimizer")], 6),
         (with_transformers, "saves by step", [(6, "evaluation")], 6),
@@ -159,13 +166,11 @@ def with_transformers(before_optimizer, habit):
     ],
 )
 def test_training_continues_exactly(endpoints, tmp_path, *, program, habit, faults, resumed):
-    if (program, habit) == (with_lightning, "averages") and not hasattr(pl.callbacks, "WeightAveraging"):
-        pytest.skip("needs Lightning 2.6")
     with Nodes(endpoints, tmp_path / "calm", program, nodes=2, habit=habit) as job:
         calm = job.world()
     with Nodes(endpoints, tmp_path / "shaken", program, nodes=2, habit=habit) as job:
         for fault in faults:
-            job.world(Disturbance(*fault), before_report=job.wait_for_all if "error" in fault else lambda: None)
+            job.world(Fault(*fault), before_report=job.wait_for_all if "error" in fault else lambda: None)
         last = job.world()
     assert last.weights == calm.weights != [], last.output
     assert f"resuming after step {resumed} " in last.output

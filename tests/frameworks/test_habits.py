@@ -1,7 +1,7 @@
 """Survivors save the right state, or none, in programs with common habits."""
 
 import os
-import signal
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -19,7 +19,6 @@ from torch.distributed.checkpoint.state_dict import get_model_state_dict, set_mo
 from raftkv.torch import checkpoint
 from tests.frameworks import programs, tiny
 from tests.frameworks.faults import Fault, Nodes, die
-from tests.frameworks.worlds import Job
 
 pytestmark = pytest.mark.filterwarnings("ignore")
 
@@ -29,8 +28,7 @@ def loss_of(model, step):
 
 
 def note_weights(*models):
-    whole = [each.full_tensor() if hasattr(each, "full_tensor") else each for model in models for each in model.parameters()]
-    programs.note("weights", torch.cat([each.flatten() for each in whole]).tolist())
+    programs.note("weights", torch.cat([each.flatten() for model in models for each in model.parameters()]).tolist())
 
 
 def calm_and_shaken(endpoints, folder, program, fault, **options):
@@ -41,7 +39,7 @@ def calm_and_shaken(endpoints, folder, program, fault, **options):
         return calm, job.world(fault), job.world()
 
 
-def busy_loop(before_optimizer, *, accumulation=1, **options):
+def busy_loop(before_optimizer=lambda _: None, *, accumulation=1, **options):
     """With two optimizers, clipping, an average of the weights, and a sum of the losses for the log."""
     dist.init_process_group("gloo")
     model = torch.nn.parallel.DistributedDataParallel(tiny.network())
@@ -66,16 +64,18 @@ def busy_loop(before_optimizer, *, accumulation=1, **options):
     note_weights(model, average)
 
 
-@pytest.mark.parametrize(
-    ("options", "resumed"), [({"async_save": True}, 7), ({"accumulation": 2}, 6)], ids=["in the background", "accumulation"]
-)
-def test_a_loop_resumes_after_the_last_step_of_its_optimizers(endpoints, tmp_path, options, resumed):
-    calm, first, second = calm_and_shaken(endpoints, tmp_path, busy_loop, Fault(7, "forward"), **options)
+def test_a_loop_that_saves_in_the_background_resumes_from_a_survivor(rehearse):
+    kill = rehearse(partial(busy_loop, async_save=True), "kill", at=7)["kill"]
+    assert (kill.detail, kill.resumed_after) == ("bit for bit", 7)
+
+
+def test_a_loop_resumes_after_the_last_step_of_its_optimizers(endpoints, tmp_path):
+    calm, first, second = calm_and_shaken(endpoints, tmp_path, busy_loop, Fault(7, "forward"), accumulation=2)
     assert second.weights == calm.weights != [], first.output + second.output
-    assert f"resuming after step {resumed} " in second.output
+    assert "resuming after step 6 " in second.output
 
 
-def evaluates_other_weights(before_optimizer, *, notice=0):
+def evaluates_other_weights(before_optimizer=lambda _: None, *, survivors=True):
     dist.init_process_group("gloo")
     model = torch.nn.parallel.DistributedDataParallel(tiny.network())
     optimizer = torch.optim.Adam(model.parameters(), 0.1)
@@ -85,15 +85,13 @@ def evaluates_other_weights(before_optimizer, *, notice=0):
         for each in model.parameters():
             each.data.neg_()
 
-    with checkpoint.steps(checkpoint.state_of(model, optimizer), "saved", total=8, every=4, survivors_save=not notice) as loop:
+    with checkpoint.steps(checkpoint.state_of(model, optimizer), "saved", total=8, every=4, survivors_save=survivors) as loop:
         for step in loop:
             optimizer.zero_grad()
             loss_of(model, step).backward()
             before_optimizer(step + 1)
             optimizer.step()
             swap()
-            if step + 1 == notice:
-                signal.raise_signal(signal.SIGTERM)
             for row in loop.evaluating(range(2)):
                 dist.all_reduce(loss_of(model.module, row).detach())
             swap()
@@ -105,12 +103,9 @@ def test_a_survivor_does_not_save_the_weights_of_an_evaluation(endpoints, tmp_pa
     assert second.weights == calm.weights != [], first.output + second.output
 
 
-def test_a_planned_stop_does_not_save_the_weights_of_an_evaluation(endpoints, tmp_path):
-    calm, job = (
-        Job(endpoints, tmp_path / name, evaluates_other_weights, before_optimizer=Fault(0, "")) for name in ("calm", "stopped")
-    )
-    assert "stopped after step 6" in job.run(2, notice=6).output
-    assert job.run(2).weights == calm.run(2).weights != []
+def test_a_planned_stop_does_not_save_the_weights_of_an_evaluation(rehearse):
+    notice = rehearse(partial(evaluates_other_weights, survivors=False), "notice", at=6)["notice"]
+    assert (notice.detail, notice.resumed_after) == ("bit for bit", 6)
 
 
 class Parts:
@@ -126,7 +121,7 @@ class Parts:
         set_model_state_dict(self.modules[0], state)
 
 
-def sharded_parts(before_optimizer):
+def sharded_parts():
     dist.init_process_group("gloo")
     model = programs.sharded(tiny.network())
     optimizer = torch.optim.SGD(model.parameters(), 0.01)
@@ -134,15 +129,14 @@ def sharded_parts(before_optimizer):
         for step in loop:
             optimizer.zero_grad()
             loss_of(model, step).backward()
-            before_optimizer(step + 1)
             optimizer.step()
-    note_weights(model)
 
 
-def test_shards_inside_an_object_of_the_program_are_not_saved(endpoints, tmp_path):
-    calm, first, second = calm_and_shaken(endpoints, tmp_path, sharded_parts, Fault(7, "forward", after_opt_in=False))
-    assert second.weights == calm.weights != [], first.output + second.output
-    assert first.output.count("survivors cannot save, because the state has a DTensor") == 1
+def test_shards_inside_an_object_of_the_program_are_not_saved(rehearse, tmp_path):
+    kill = rehearse(sharded_parts, "kill", at=7)["kill"]
+    assert (kill.detail, kill.resumed_after) == ("bit for bit", 4)
+    output = "".join(log.read_text() for log in tmp_path.glob("logs/undisturbed-node-*"))
+    assert output.count("survivors cannot save, because the state has a DTensor") == 1
 
 
 def plain_loop(before_optimizer, *, poisoned=0, dies_in_save=False, **options):
