@@ -63,6 +63,7 @@ RUN_BY = {
     "production": "deploy/test_production.py",
     "quotas": "server/state/quotas/test_quotas_served.py",
     "recipes": "client/test_recipe_guides.py",
+    "rehearse": "frameworks/test_rehearse.py",
     "rendezvous": "server/state/jobs/test_rendezvous_guide.py",
     "schedulers": "torch/test_guides.py",
     "survivors": "torch/test_survivors.py",

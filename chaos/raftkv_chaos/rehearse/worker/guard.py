@@ -96,7 +96,7 @@ class Guard:
 
     def _move_output_dir(self, call: Arguments) -> None:
         call["self"].push_to_hub, call["self"].report_to = False, "none"
-        self._move("output_dir", vars(call["self"]))
+        self._move("output_dir", call["self"].__dict__)
 
     def _check_folder(self, folder: str) -> None:
         """The program looks for checkpoints there. The working directory also has its inputs, so only the checkpoints are hidden."""

@@ -1,0 +1,275 @@
+"""`raftkv-chaos rehearse` reports what a program loses, accepts a right one, and leaves nothing behind."""
+
+import copy
+import ctypes
+import json
+import os
+import re
+import signal
+import subprocess
+import sys
+import time
+from dataclasses import replace
+from functools import partial
+from itertools import cycle
+from pathlib import Path
+
+import pytest
+
+pytest.importorskip("torch", reason="make test-frameworks")
+
+import torch
+import torch.distributed as dist
+from torch import nn
+from torch.utils.data import DataLoader, DistributedSampler, random_split
+
+from raftkv.torch import checkpoint
+from raftkv_chaos.rehearse.rehearsal import CHECKS, Rehearsal, exit_status
+from raftkv_chaos.rehearse.run import Options
+from tests.frameworks import tiny
+from tests.torch.agents import Agent, agents, descendants, wait_until
+
+pytestmark = [pytest.mark.filterwarnings("ignore"), pytest.mark.timeout(600)]
+
+GUIDE = (Path(__file__).parents[2] / "docs/rehearse.md").read_text()
+COMMAND = ("-m", "raftkv_chaos.command", "rehearse")
+
+
+def loop(without="", folder="saved", *, decay_every=2):
+    """Is right, unless `without` names something."""
+    dist.init_process_group("gloo")
+    if without != "seed":
+        torch.manual_seed(0)
+    data = random_split(tiny.samples(), [300, 20])[0]
+    network = nn.Sequential(nn.Linear(8, 16), nn.BatchNorm1d(16), nn.Tanh(), nn.Dropout(0.2), nn.Linear(16, 1))
+    model, average = nn.parallel.DistributedDataParallel(network), copy.deepcopy(network)
+    optimizer = torch.optim.Adam(model.parameters(), 0.01)
+    scheduler = torch.optim.lr_scheduler.StepLR(optimizer, decay_every, 0.9)
+    state = {"model": network, "optimizer": optimizer, "scheduler": scheduler, "average": average, "warmup": torch.zeros(())}
+    kept = {name: each for name, each in state.items() if name != without}
+    loader = DataLoader(data, batch_sampler=checkpoint.ElasticSampler(data, global_batch=8))
+    own = cycle(DataLoader(data, 4, sampler=DistributedSampler(data)))
+    with checkpoint.steps(kept, folder, total=1000, every=4, loader=loader) as steps:
+        for _ in steps:
+            optimizer.zero_grad()
+            state["warmup"] += 0.1
+            for (inputs, wanted), weight in [(next(own), 1)] if without == "position" else steps.batches:
+                loss = nn.functional.mse_loss(model(inputs), wanted) * state["warmup"]
+                (loss if without == "weight" else loss * weight).backward()
+            optimizer.step()
+            scheduler.step()
+            for mean, each in zip(average.parameters(), network.parameters(), strict=True):
+                mean.data.lerp_(each.data, 0.001)
+
+
+def by_hand(*, saves=True, noise="none"):
+    """Uses nothing of raftkv."""
+    dist.init_process_group("gloo")
+    model = nn.parallel.DistributedDataParallel(tiny.network())
+    optimizer, first, snapshot = torch.optim.Adam(model.parameters()), 0, Path("out/snapshot.pt")
+    snapshot.parent.mkdir(exist_ok=True)
+    if snapshot.exists():
+        weights, moments, first = torch.load(snapshot)
+        model.load_state_dict(weights)
+        optimizer.load_state_dict(moments)
+    for step in range(first, 20):
+        optimizer.zero_grad()
+        inputs = tiny.samples()[6 * step + dist.get_rank() : 6 * step + 6 : dist.get_world_size()][0]
+        shift = {"none": lambda: 0, "seeded": lambda: torch.rand(()), "entropy": lambda: os.urandom(1)[0] / 256}[noise]()
+        model(inputs + shift).square().mean().backward()
+        optimizer.step()
+        if saves and step % 2 and dist.get_rank() == 0:
+            torch.save((model.state_dict(), optimizer.state_dict(), step + 1), snapshot)
+
+
+def files(folder):
+    return {path: path.is_file() and path.read_bytes() for path in folder.rglob("*") if path.name != "train.py"}
+
+
+# --- verdicts
+
+
+def test_a_right_loop_with_dropout_and_batch_norm_is_the_same(rehearse):
+    verdicts = rehearse(loop, *CHECKS)
+    assert exit_status([*verdicts.values()]) == 0
+    assert verdicts["kill"].detail == verdicts["notice"].detail == "bit for bit"
+    assert verdicts["grow"].detail == "up to rounding; from 2 workers to 3; without dropout and batch statistics"
+    assert "from 2 workers to 1" in verdicts["shrink"].detail
+    assert [verdicts[fault].repeated_steps for fault in ("kill", "notice", "grow", "shrink")] == [1, 0, 0, 0]
+
+
+@pytest.mark.parametrize(
+    ("without", "fault", "step", "quantity"),
+    [
+        ("scheduler", "notice", 6, "scheduler's position"),
+        ("scheduler", "shrink", 7, "learning rate"),
+        ("model", "notice", 6, "weights before the step"),
+        ("optimizer", "kill", 5, "weights"),
+        ("average", "shrink", 6, "untrained tensors"),
+        ("position", "notice", 6, "repeated samples"),
+        ("seed", "notice", 6, "samples"),
+        ("warmup", "notice", 6, "gradients"),
+        ("weight", "grow", 6, "gradients"),
+    ],
+)
+def test_an_omission_is_reported_with_its_first_step(rehearse, without, fault, step, quantity):
+    verdicts = rehearse(partial(loop, without), fault, at=5, steps=8)
+    assert (verdicts[fault].step, verdicts[fault].quantity) == (step, quantity)
+    assert exit_status([*verdicts.values()]) == 1
+
+
+def differs_in_a_job():
+    loop(decay_every=2 if "RAFTKV_JOB" in os.environ else 3)
+
+
+def test_a_training_that_the_job_alone_changes_is_reported(rehearse):
+    assert rehearse(differs_in_a_job, "options")["options"].detail == "step 3, learning rate: 0.009 instead of 0.01"
+
+
+def larger_steps():
+    from tests.frameworks.programs import Script  # noqa: PLC0415  # needs the frameworks
+
+    Script(global_batch=24, epochs=4).run("transformers")
+
+
+def test_a_global_batch_that_the_program_requests_is_no_difference(rehearse):
+    pytest.importorskip("tests.frameworks.programs", reason="make test-frameworks")
+    verdict = rehearse(larger_steps, "options")["options"]
+    assert verdict.result == "same"
+    assert "steps of 24 samples instead of 16" in verdict.detail
+
+
+def test_a_program_with_checkpoints_of_its_own_is_followed_by_its_weights(rehearse):
+    verdicts = rehearse(by_hand, *CHECKS)
+    assert exit_status([*verdicts.values()]) == 0
+    assert {verdicts[fault].resumed_after for fault in ("kill", "notice", "grow", "shrink")} == {4}
+
+
+@pytest.mark.parametrize(
+    ("options", "fault", "status", "detail"),
+    [
+        ({"saves": False}, "kill", 2, "begins again"),
+        ({"noise": "entropy"}, "kill", 2, "what two undisturbed runs reproduce"),
+        ({"noise": "seeded"}, "shrink", 2, "other random numbers"),
+        ({"noise": "seeded"}, "kill", 1, "step 5, samples"),
+    ],
+)
+def test_what_was_not_verified_is_never_the_same(rehearse, options, fault, status, detail):
+    verdicts = rehearse(partial(by_hand, **options), fault)
+    assert exit_status([*verdicts.values()]) == status
+    assert detail in verdicts[fault].detail
+
+
+@pytest.mark.parametrize(
+    ("source", "detail"),
+    [("1 / 0", "ZeroDivisionError"), ("raise SystemExit(3)", "exit code 3"), ("pass", "0 steps have called an optimizer")],
+)
+def test_a_program_that_does_not_train_has_no_verdict(rehearse, tmp_path, source, detail):
+    (tmp_path / "work/train.py").write_text(source)
+    (verdict,) = rehearse("train.py", "kill").values()
+    assert verdict.result == "cannot tell"
+    assert detail in verdict.detail
+
+
+def test_without_a_gpu_for_another_node_the_job_grows_from_a_smaller_size(testbed, tmp_path):
+    program = re.findall(r"```python\n(.*?)```", GUIDE, re.DOTALL)[0].replace("optimizer)", "optimizer, scheduler=scheduler)")
+    (tmp_path / "train.py").write_text(f"import os\nprint('GPU', os.environ['CUDA_VISIBLE_DEVICES'])\n{program}")
+    _, grow = Rehearsal(replace(testbed, gpus=["4", "7"]), Options(["train.py"], tmp_path), tmp_path).verdicts(["grow"])
+    assert grow.detail == "up to rounding; from 1 worker to 2; without dropout"
+    assert "GPU 7" in (tmp_path / "grow-node-1.log").read_text()
+
+
+# --- the user's files
+
+
+@pytest.mark.parametrize("folder", ["saved", ".", "{work}/saved", "link"])
+def test_real_checkpoints_are_neither_read_nor_changed(rehearse, tmp_path, folder):
+    """A training would refuse to start beside this damaged one."""
+    work = tmp_path / "work"
+    (real := work / ("." if folder == "." else "saved") / "step-00000004-world-1").mkdir(parents=True)
+    (real / "raftkv.json").write_text("damaged")
+    (work / "link").symlink_to("saved")
+    before = files(work)
+    assert rehearse(partial(loop, folder=folder.format(work=work)), steps=5)["undisturbed"].result == "same"
+    assert files(work) == before
+
+
+@pytest.mark.parametrize("saves", [True, False])
+def test_a_real_checkpoint_in_the_format_of_the_program_is_hidden(rehearse, tmp_path, saves):
+    model = nn.ModuleDict({"module": tiny.network()})
+    (tmp_path / "work/out").mkdir()
+    moments = torch.optim.Adam(model.parameters()).state_dict() | {"state": {} if saves else {0: {"step": 19}}}
+    torch.save((model.state_dict(), moments, 19), tmp_path / "work/out/snapshot.pt")
+    before = files(tmp_path / "work")
+    assert rehearse(partial(by_hand, saves=saves))["undisturbed"].detail == "two runs of 12 steps, bit for bit"
+    assert files(tmp_path / "work") == before
+
+
+def writes(path=None):
+    Path(path or sys.argv[1].removeprefix("--log=")).write_text("new")
+    loop()
+
+
+def test_a_real_file_changes_only_if_its_folder_is_writable(rehearse, tmp_path):
+    (real := tmp_path / "real.txt").write_text("old")
+    assert rehearse(writes, args=[f"--log={real}"])["undisturbed"].result == "same"
+    assert rehearse(partial(writes, str(real)))["undisturbed"].detail == f"the program was stopped before it used {real}"
+    assert real.read_text() == "old"
+    assert rehearse(partial(writes, str(real)), writable=(str(tmp_path),))["undisturbed"].result == "same"
+    assert real.read_text() == "new"
+
+
+def test_a_child_process_cannot_change_a_real_file(rehearse, tmp_path):
+    if ctypes.CDLL(None).syscall(444, None, ctypes.c_long(0), 1) < 2 or tmp_path.is_relative_to("/dev"):
+        pytest.skip("needs Landlock, and a temporary folder outside /dev/shm")
+    (real := tmp_path / "work/real.txt").write_text("old")
+    (tmp_path / "work/train.py").write_text("import os\nos.system('echo new > real.txt')")
+    rehearse("train.py")
+    assert "Permission denied" in (tmp_path / "logs/undisturbed-node-0.log").read_text()
+    assert real.read_text() == "old"
+
+
+# --- the command
+
+
+def test_the_example_of_the_guide_prints_its_table(tmp_path):
+    (tmp_path / "train.py").write_text(re.findall(r"```python\n(.*?)```", GUIDE, re.DOTALL)[0])
+    command = [sys.executable, *COMMAND, "--logs", "logs", "train.py", "--steps", "its own"]
+    of_a_real_job = os.environ | {"RAFTKV_RESUME_FROM": "real", "PET_STANDALONE": "1"}
+    result = subprocess.run(command, cwd=tmp_path, env=of_a_real_job, capture_output=True, text=True, check=False)
+    shown = re.findall(r"```text\n(.*?)```", GUIDE, re.DOTALL)[0]
+    assert re.sub(r"[\d.]+ s\b", "", result.stdout).split() == re.sub(r"[\d.]+ s\b", "", shown).split(), result.stdout
+    assert result.returncode == 1
+    assert "running: kill" in result.stderr
+    assert sorted(path.name for path in tmp_path.iterdir()) == ["logs", "train.py"]
+
+
+def test_a_module_that_hangs_is_reported_as_json(tmp_path):
+    (tmp_path / "hangs.py").write_text("import signal\nsignal.pause()")
+    command = [sys.executable, *COMMAND, "--json", "--logs", "logs", "--timeout", "2", "-m", "hangs"]
+    result = subprocess.run(command, cwd=tmp_path, capture_output=True, check=False)
+    assert "no progress within 2 s" in json.loads(result.stdout)[0]["detail"]
+    assert result.returncode == 2
+
+
+LEAVES_A_DAEMON = """
+import os, pathlib, subprocess, sys
+child = subprocess.Popen(["sleep", "600"], start_new_session=True)
+pathlib.Path(sys.argv[1]).symlink_to(os.environ["RAFTKV_REHEARSAL"])
+child.wait()
+"""
+
+
+@pytest.mark.parametrize(("number", "status"), [(signal.SIGTERM, 2), (signal.SIGKILL, -9)])
+def test_an_interrupted_rehearsal_leaves_no_process_and_no_file(tmp_path, number, status):
+    (tmp_path / "train.py").write_text(LEAVES_A_DAEMON)
+    arguments = ["--nodes=1", "--writable=.", "train.py", str(folder := tmp_path / "folder")]
+    with agents(command := Agent("rehearse", arguments, folder=tmp_path, environment={}, launcher=COMMAND)):
+        wait_until(folder.exists, command)
+        left = [folder, *(Path(f"/proc/{pid}/cwd") for pid in descendants(command.process.pid))]
+        command.process.send_signal(number)
+        assert command.wait() == status
+        for _ in range(600):
+            if left := [path for path in left if path.exists()]:
+                time.sleep(0.1)
+        assert left == []
