@@ -217,7 +217,7 @@ def _event(fields: Any, number: int) -> Event:
     if str(fields["type"]) not in EVENT_TYPES:
         raise HistoryError(f"line {number} is not an event: its type must be one of {', '.join(sorted(EVENT_TYPES))}")
     if not isinstance(fields["process"], (int, str)) or not isinstance(fields["f"], str):
-        raise HistoryError(f"line {number}: process must be a number or a string, f a string")
+        raise HistoryError(f"line {number}: process must be a number without a decimal point or a string, f a string")
     time = fields.get("time")
     if time is not None and not isinstance(time, (int, float)):
         raise HistoryError(f"line {number}: time must be a number")
@@ -255,7 +255,7 @@ def pair(events: Iterable[Event]) -> History:
                 operations.append(_operation(*begun, (place, event)))
     operations.extend(_operation(*begun, None) for begun in open_calls.values())
     operations.sort(key=lambda operation: operation.call)
-    return History(operations, list(_faults(kept)), kept)
+    return History(operations, list(fault_periods(kept)), kept)
 
 
 def _operation(call: int, invoke: Event, completion: tuple[int, Event] | None) -> Operation:
@@ -272,7 +272,7 @@ def message_at(place: int, event: Event) -> Operation:
     return Operation(event.process, event.f, event.value, None, place, place, event.key, event.time, event.time)
 
 
-def _faults(events: list[Event]) -> Iterator[FaultPeriod]:
+def fault_periods(events: list[Event]) -> Iterator[FaultPeriod]:
     """Returns the periods between `fault` events with the values "start" and "stop"; any other value is a single event."""
     begun: dict[str, tuple[int, float | None]] = {}
     for place, event in enumerate(events):

@@ -6,7 +6,7 @@ import pytest
 
 from raftkv_jepsen.checkers import check_leases, check_locks, check_rendezvous
 from raftkv_jepsen.errors import HistoryError
-from raftkv_jepsen.history import Event, Operation, freeze
+from raftkv_jepsen.history import Event, Operation, freeze, pair
 from raftkv_jepsen.replay import CommittedRequest, Replay
 from raftkv_jepsen.store import parse_request
 
@@ -155,6 +155,30 @@ def test_two_clients_that_believe_to_hold_a_lock_are_counted_not_reported() -> N
     verdict = check_locks(late, [], LOCKS)
     assert verdict.findings == []
     assert verdict.rates == {"believed by two at once": 0.5}
+
+
+@pytest.mark.parametrize(
+    ("until", "between", "rate", "findings"),
+    [
+        (9.0, [], 0.5, ["two holders at once"]),
+        (9.0, [("fault", "nemesis", "clock", "start")], 0.5, []),
+        (2.5, [], 0.0, []),
+        (9.0, [("receive", 1, "abandon", {"key": "l/a"})], 0.0, []),
+        (9.0, [("invoke", 1, "unlock", {"key": "l/a", "create": 2}), ("fail", 1, "unlock", None)], 0.0, []),
+    ],
+)
+def test_a_grant_during_a_lease_that_its_holder_relies_on_needs_a_fault(until, between, rate, findings) -> None:
+    lines = [
+        ("invoke", 1, "lock", {"name": "l"}),
+        ("ok", 1, "lock", {"key": "l/a", "create": 2, "revision": 2, "until": until}),
+        *between,
+        ("invoke", 2, "lock", {"name": "l"}),
+        ("ok", 2, "lock", {"key": "l/b", "create": 3, "revision": 4, "until": 9.0}),
+    ]
+    history = pair(Event(*line[:3], freeze(line[3]), time=float(time)) for time, line in enumerate(lines))
+    verdict = check_locks(history.operations, history.events, LOCKS)
+    assert [finding.name for finding in verdict.findings] == findings
+    assert verdict.rates == {"believed by two at once": rate}
 
 
 def join(span: tuple[int, int], node: str, number: int, rank: int, size: int = 2) -> Operation:

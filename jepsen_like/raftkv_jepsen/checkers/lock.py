@@ -7,19 +7,23 @@ holds the lock, and this is not the server's fault. Therefore there are three se
     deleted another one's key. Violations are findings.
 (b) At the protected resource: a write with an old token (the create revision) must be rejected after one with a newer token.
     Violations are findings.
-(c) In real time: how often two clients believed at once that they held the lock. This is a rate, not a finding.
+(c) In real time: how often two clients believed at once that they held the lock. A client believes that until it begins to
+    release or abandons the lock, or its lease may have ended. If the history has the ends of both leases, an overlap without a
+    fault is a finding.
 
 Operations: `lock` and `campaign` {"name"} -> {"key", "create", "revision"}; `unlock` and `resign` {"key", "create"} ->
 {"revision"}; `proclaim` {"key", "create", "value"} -> {"revision"}; `protected_write` {"resource", "token"} -> true or false; and
-`receive` events with f `observe`, value {"name", "key", "create", "mod"}.
+`receive` events with f `observe`, value {"name", "key", "create", "mod"}. The response to `lock` or `campaign` may have
+"until", the time up to which the lease is certain to last. A `receive` event with f `abandon`, value {"key"}, ends a hold without a release.
 """
 
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
+from math import inf
 from typing import Any
 
 from raftkv_jepsen.errors import HistoryError
-from raftkv_jepsen.history import Event, Operation, Process, message_at
+from raftkv_jepsen.history import Event, FaultPeriod, Operation, Process, fault_periods, message_at
 from raftkv_jepsen.replay import Replay
 from raftkv_jepsen.verdict import Finding, Verdict, judged
 
@@ -40,12 +44,23 @@ class Ownership:
     operation: Operation
 
 
+@dataclass(frozen=True, slots=True)
+class Belief:
+    """A client believes that it holds a lock: between two positions in the history, but only up to the time `until`."""
+
+    ownership: Ownership
+    begin: int
+    end: int
+    until: float
+
+
 def check_locks(operations: Sequence[Operation], events: Iterable[Event], replay: Replay) -> Verdict:
     """Checks locks and elections.
 
     Raises:
         HistoryError: an operation lacks a field.
     """
+    events = list(events)
     try:
         ownerships = [_ownership(each, replay) for each in operations if each.f in ACQUIRE and _succeeded(each)]
         findings = [finding for each in ownerships for finding in _check_grant(each, replay)]
@@ -59,9 +74,10 @@ def check_locks(operations: Sequence[Operation], events: Iterable[Event], replay
         findings += _check_fencing([each for each in operations if each.f == "protected_write"])
         observed = [message_at(n, event) for n, event in enumerate(events) if event.type == "receive" and event.f == "observe"]
         findings += _check_observations(observed, replay)
+        believed, unexplained = _check_beliefs(_beliefs(ownerships, operations, events), list(fault_periods(events)))
+        findings += unexplained
     except (KeyError, ValueError, TypeError) as error:
         raise HistoryError(f"missing or invalid field of a lock operation: {error}") from error
-    believed = _count_double_beliefs(operations)
     counts = {
         "ownerships": len(ownerships),
         "protected writes": sum(each.f == "protected_write" for each in operations),
@@ -199,23 +215,45 @@ def _was_leader(replay: Replay, name: str, key: str, create: int, mod: int) -> b
     return all((replay.deleted_at(row.key, row.create) or FOREVER) < deleted for row in rivals)
 
 
-def _count_double_beliefs(operations: Sequence[Operation]) -> int:
-    """Counts (c): the number of grants while another client had not yet begun to unlock."""
-    begins = {each.end: each for each in operations if each.f in ACQUIRE and _succeeded(each)}
-    ends = {each.call: each for each in operations if each.f in RELEASE}
-    holding: dict[str, set[Process]] = {}
-    names: dict[str, str] = {}
-    count = 0
-    for place in sorted({place for place in (*begins, *ends) if place is not None}):
-        if place in begins:
-            acquired = begins[place]
-            name, key = str(dict(acquired.argument)["name"]), str(dict(acquired.outcome)["key"])
-            names[key] = name
-            holders = holding.setdefault(name, set())
-            count += bool(holders - {acquired.process})
-            holders.add(acquired.process)
-        if place in ends:
-            released = ends[place]
-            name = names.get(str(dict(released.argument)["key"]), "")
-            holding.get(name, set()).discard(released.process)
-    return count
+def _beliefs(ownerships: list[Ownership], operations: Sequence[Operation], events: Sequence[Event]) -> list[Belief]:
+    """Returns them in the order of their grants. A release counts even if it fails, and then only the events have it."""
+    ends = [(each.call, each.argument) for each in operations if each.f in RELEASE]
+    ends += [
+        (place, event.value)
+        for place, event in enumerate(events)
+        if (event.type == "invoke" and event.f in RELEASE) or (event.type == "receive" and event.f == "abandon")
+    ]
+    places: dict[str, list[int]] = {}
+    for place, argument in ends:
+        places.setdefault(dict(argument)["key"], []).append(place)
+    beliefs = []
+    for each in ownerships:
+        begin = each.operation.end or 0
+        end = min((place for place in places.get(each.key, ()) if place > begin), default=FOREVER)
+        beliefs.append(Belief(each, begin, end, float(dict(each.operation.outcome).get("until", inf))))
+    return sorted(beliefs, key=lambda belief: belief.begin)
+
+
+def _check_beliefs(beliefs: list[Belief], faults: list[FaultPeriod]) -> tuple[int, list[Finding]]:
+    """Checks (c). Also returns the number of grants during the belief of another client."""
+    count, findings = 0, []
+    believers: dict[str, list[Belief]] = {}
+    for new in beliefs:
+        name, grant = new.ownership.name, new.ownership.operation
+        now = grant.end_time or 0.0
+        if new.until <= now:
+            continue
+        others = [
+            old
+            for old in believers.get(name, ())
+            if old.end > new.begin and old.until > now and old.ownership.operation.process != grant.process
+        ]
+        believers[name] = [*others, new]
+        count += bool(others)
+        for old in others:
+            earlier = old.ownership.operation
+            explained = any(fault.begin < new.begin and (fault.end is None or fault.end > earlier.call) for fault in faults)
+            if max(old.until, new.until) < inf and grant.end_time is not None and not explained:
+                text = f"{name!r} was granted to {new.ownership.key!r} at {now} s; {old.ownership.key!r} had it until {old.until} s"
+                findings.append(Finding("two holders at once", text, (earlier, grant)))
+    return count, findings

@@ -37,13 +37,14 @@ async def stand_for_election(context: WorkloadContext, number: int) -> None:
     rng, client = context.new_rng(), context.new_client("election", number)
     while await context.wait_for_next_operation(rng, WORKERS):
         try:
+            until = client.recorder.now() + TTL_S
             lease = await fresh_lease(client, rng, TTL_S)
-            await _lead(context, client, rng, await _campaign(client, rng, client.prefix + rng.choice(OFFICES), lease))
+            await _lead(context, client, rng, await _campaign(client, rng, client.prefix + rng.choice(OFFICES), lease, until))
         except NoResponseError:
             continue
 
 
-async def _campaign(client: RecordingClient, rng: Random, office: str, lease: int) -> election.LeaderKey:
+async def _campaign(client: RecordingClient, rng: Random, office: str, lease: int, until: float) -> election.LeaderKey:
     """Campaigns until this candidate leads, and returns its key. That key may be much older than the election, so another read
     finds a revision at which the candidate leads.
     """
@@ -57,7 +58,7 @@ async def _campaign(client: RecordingClient, rng: Random, office: str, lease: in
         seen = await client.call("range", {"key": key})
         if not seen["kvs"] or seen["kvs"][0][2] != won.rev:
             raise NoResponseError(f"{key} was deleted meanwhile", unknown=True)
-        return {"name": office, "key": key, "create": won.rev, "revision": seen["revision"]}
+        return {"name": office, "key": key, "create": won.rev, "revision": seen["revision"], "until": until}
 
     await client.record(HISTORY, "campaign", {"name": office}, send)
     return won

@@ -28,33 +28,35 @@ async def hold_locks(context: WorkloadContext, number: int) -> None:
     while await context.wait_for_next_operation(rng, WORKERS):
         name = f"{client.prefix}lock{rng.randrange(LOCKS)}"
         try:
+            until = client.recorder.now() + TTL_S
             lease = await fresh_lease(client, rng, TTL_S)
-            held = await _lock(client, name, lease)
+            held = await _lock(client, name, lease, until)
             await _write_protected(context, client, rng, name, held)
             if rng.random() < 0.8:
                 await _unlock(client, held)
             else:
+                client.recorder.note(HISTORY, "receive", client.process, "abandon", {"key": held["key"]})
                 await _revoke(client, lease)
         except NoResponseError:
             continue
 
 
-async def _lock(client: RecordingClient, name: str, lease: int) -> dict[str, int | str]:
+async def _lock(client: RecordingClient, name: str, lease: int, until: float) -> dict[str, float | str]:
     """Acquires a lock. Returns its key with its create revision, or with 0 if the key was deleted before that was read."""
 
-    async def send() -> dict[str, int | str]:
+    async def send() -> dict[str, float | str]:
         request = lock.LockRequest(name=name.encode(), lease=lease)
         response = await client.raw.call(LOCK, request, timeout=LOCK_TIMEOUT_S)
         key = response.key.decode()
-        return {"key": key, "create": 0, "revision": response.header.revision}
+        return {"key": key, "create": 0, "revision": response.header.revision, "until": until}
 
-    held: dict[str, int | str] = await client.record(HISTORY, "lock", {"name": name}, send)
+    held: dict[str, float | str] = await client.record(HISTORY, "lock", {"name": name}, send)
     rows = (await client.call("range", {"key": held["key"]}))["kvs"]
     return {**held, "create": rows[0][2] if rows else 0}
 
 
 async def _write_protected(
-    context: WorkloadContext, client: RecordingClient, rng: Random, name: str, held: dict[str, int | str]
+    context: WorkloadContext, client: RecordingClient, rng: Random, name: str, held: dict[str, float | str]
 ) -> None:
     await context.pause(rng.choice((0.0, 0.01, 0.05, 0.05, 0.2, 0.2, 0.5, TTL_S + 1.5)) * rng.random())
     key, create = held["key"], held["create"]
@@ -70,7 +72,7 @@ async def _write_protected(
     await client.record(HISTORY, "protected_write", {"resource": resource, "token": create}, send)
 
 
-async def _unlock(client: RecordingClient, held: dict[str, int | str]) -> None:
+async def _unlock(client: RecordingClient, held: dict[str, float | str]) -> None:
     key = str(held["key"])
 
     async def send() -> dict[str, int]:
