@@ -110,7 +110,7 @@ class WithData:
     history: str = ""
     ended: bool = False
     removed: bool = False
-    """A member has applied its removal."""
+    """A node reports its removal. That may be one of an earlier cluster, which had the same ids."""
     started_anew: bool = False
     """The user has started it since it last was a member. A supervisor's restart does not count."""
     moved: bool = False
@@ -156,7 +156,7 @@ def _own_data(seen: WithData) -> Decision | None:
     if seen.ended:
         return Decision(Action.DELETE, reason="a quorum has ended the run")
     if seen.removed:
-        rejoins = seen.started_anew and len(seen.listed) > 1  # alone it would form a second cluster
+        rejoins = seen.started_anew and _is_removal_confirmed(seen)
         return Decision(Action.SET_ASIDE if rejoins else Action.REFUSE, reason="a quorum has removed this member")
     # One report is not enough: a stale name may lead to a member of another run.
     foreign = [each for each in seen.others if each.history not in {"", seen.history}]
@@ -169,11 +169,15 @@ def _own_process(seen: WithData) -> Decision | None:
     fails = seen.failures >= ATTEMPTS * 2**seen.restarts
     is_silent = seen.silent_s.get(seen.own, 0.0) >= SILENT_S * 2**seen.restarts
     if (fails or is_silent) and len(seen.others) >= majority(len(seen.listed)):
-        if all(seen.own not in each.members for each in seen.others):
+        if _is_removal_confirmed(seen):
             return Decision(Action.SET_ASIDE, reason="a quorum has removed this member")
         if fails or seen.restarts:
             return Decision(Action.REMOVE, seen.own, "it does not respond after a restart either")
     return Decision(Action.RESTART, reason="it does not respond") if is_silent else None
+
+
+def _is_removal_confirmed(seen: WithData) -> bool:
+    return bool(seen.others) and all(seen.own not in each.members for each in seen.others)
 
 
 def _other_members(seen: WithData) -> Decision:

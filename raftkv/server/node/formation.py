@@ -23,7 +23,6 @@ from raftkv.pb.rpc import Member
 from raftkv.server.node.addresses import listening_urls
 from raftkv.server.node.client_server import listening_on
 from raftkv.server.node.component_settings import ensure_certificate
-from raftkv.server.node.removal import was_member
 from raftkv.server.peer.discovery import fetch_members
 from raftkv.server.peer.rpc import PeerRequest, PeerResponse
 from raftkv.server.peer.tcp import LocalNode, TcpTransport
@@ -128,6 +127,12 @@ async def find_existing_cluster(
             await peers.close()
 
 
+def _has_set_data_aside(config: ServerConfig) -> bool:
+    """The node does so in removal.py, and its keeper in raftkv.embed.keeper."""
+    directory = config.directory.resolve()
+    return any(each.name.startswith(f"{directory.name}.removed-") for each in directory.parent.glob("*.removed-*"))
+
+
 class _ClusterSurvey:
     """Queries all other members of --initial-cluster until their responses decide."""
 
@@ -138,7 +143,7 @@ class _ClusterSurvey:
         self._own_urls = config.members[config.name]
         self._others = {name: urls for name, urls in config.members.items() if name != config.name}
         self._accepts_majority = config.initial_cluster_state == "new" or config.form_with_majority
-        self._was_member = config.initial_cluster_state == "auto" and was_member(config)
+        self._was_member = config.initial_cluster_state == "auto" and _has_set_data_aside(config)
         self._reported: dict[str, ReportedCluster] = {}
         self._reasons: dict[str, str] = {}
         """Why a member does not count."""

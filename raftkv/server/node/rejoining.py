@@ -19,12 +19,16 @@ from raftkv.client import Client, TLSConfig
 from raftkv.config import ServerConfig
 from raftkv.errors import ConfigError, NotAllowedError, RaftKVError
 from raftkv.pb.rpc import Member, MemberListResponse
+from raftkv.server.node.component_settings import ensure_certificate
 from raftkv.server.node.formation import find_by_peer_urls
+from raftkv.server.peer.discovery import fetch_members
 from raftkv.setting_text import clean_text
+from raftkv.tls import ClientTLS
 
 log = structlog.get_logger(__name__)
 
 PAUSE_S = 1.0
+CONFIRM_S = 5.0
 REMEDY = (
     "start the members that are down; remove one that is lost for good with `raftkv member list` and `raftkv member remove ID`"
 )
@@ -78,6 +82,24 @@ async def replace_member(client: MembershipClient, urls: Sequence[str]) -> None:
                 reasons.add(str(error))
                 log.warning("cannot join the cluster yet", reason=str(error), remedy=REMEDY)
         await asyncio.sleep(PAUSE_S)
+
+
+async def confirmed_members(config: ServerConfig) -> list[Sequence[Member]]:
+    """The members according to each other node of --initial-cluster that has a quorum."""
+    settings = ensure_certificate(config.peer_tls, config)
+
+    async def request(url: str) -> Sequence[Member]:
+        try:
+            async with asyncio.timeout(CONFIRM_S):
+                hello, members = await fetch_members(url, ClientTLS(settings).context if settings else None)
+                async with _client(config, [each for each in members if hello.source == each.ID]) as client:
+                    return (await client.members()).members
+        except (OSError, EOFError, RaftKVError) as error:  # TimeoutError is an OSError
+            log.warning("cannot confirm the removal of this member", peer=url, reason=str(error) or "no quorum responds")
+            return ()
+
+    others = [urls[0] for name, urls in config.members.items() if name != config.name]
+    return [each for each in await asyncio.gather(*map(request, others)) if each]
 
 
 def _client(config: ServerConfig, members: Sequence[Member]) -> Client:

@@ -1,7 +1,7 @@
 """What a member that was removed does with its data directory (--instance-id).
 
 A supervisor restarts such a node at once, and that must not undo the removal. So the directory records the id with which the node
-last was a member, and only a node with another id joins again.
+last was a member, and only a node with another id joins again, after a quorum has confirmed the removal.
 """
 
 import asyncio
@@ -12,7 +12,7 @@ import structlog
 
 from raftkv.config import ServerConfig
 from raftkv.errors import RemovedMemberError, StorageError
-from raftkv.membership import Action, WithData, decide
+from raftkv.membership import Action, Quorum, WithData, decide
 from raftkv.server.replica.replica import Replica
 
 log = structlog.get_logger(__name__)
@@ -49,7 +49,9 @@ def set_data_aside(config: ServerConfig, removal: RemovedMemberError) -> bool:
     record = directory / INSTANCE
     try:
         anew = not record.exists() or record.read_bytes() != config.instance_id.encode()
-        decision = decide(WithData(own=config.name, listed=config.members.keys(), removed=True, started_anew=anew))
+        others = _quorums(config) if anew else []
+        own = str(removal.member_id)
+        decision = decide(WithData(own=own, listed=config.members.keys(), removed=True, started_anew=anew, others=others))
         if decision.action is not Action.SET_ASIDE:
             return False
         kept = directory.rename(f"{directory}.removed-{os.urandom(4).hex()}")
@@ -59,7 +61,7 @@ def set_data_aside(config: ServerConfig, removal: RemovedMemberError) -> bool:
     return True
 
 
-def was_member(config: ServerConfig) -> bool:
-    """Whether this node or its keeper (raftkv.embed.keeper) has set data aside."""
-    directory = config.directory.resolve()
-    return any(each.name.startswith(f"{directory.name}.removed-") for each in directory.parent.glob("*.removed-*"))
+def _quorums(config: ServerConfig) -> list[Quorum]:
+    from raftkv.server.node.rejoining import confirmed_members  # noqa: PLC0415 (rarely needed, and slow to load the client)
+
+    return [Quorum({str(member.ID) for member in members}) for members in asyncio.run(confirmed_members(config))]

@@ -105,8 +105,8 @@ MUTANTS = (
         "the restart of a removed member adds it again",
         MEMBERSHIP,
         "_own_data",
-        "seen.started_anew and len",
-        "len",
+        "seen.started_anew and _is_removal_confirmed",
+        "_is_removal_confirmed",
     ),
 )
 

@@ -17,8 +17,13 @@ def serve(world: World, host: Host, *, accepts_majority: bool) -> Process:
                 disk.instance = host.instance
             yield
         world.close(host)
+        confirming = filter(None, (world.read(host, name) for name in host.listed))
         seen = WithData(
-            own=host.name, listed=set(host.listed), removed=not disk.damaged, started_anew=disk.instance != host.instance
+            own=str(disk.node_id),
+            listed=set(host.listed),
+            removed=not disk.damaged,
+            started_anew=disk.instance != host.instance,
+            others=[Quorum(set(map(str, each.data.state.members))) for each in confirming],
         )
         if decide(seen).action is Action.SET_ASIDE:
             world.give_up_data(host, "a removed member starts anew")
@@ -32,7 +37,7 @@ def _is_removed(world: World, host: Host) -> bool:
     own = host.data
     others = [] if host.quorum else [world.reach(host, each.name) for each in own.state.members.values()]
     disks = [own, *(each.disk for each in others if each is not None and each.disk is not None)]
-    return any(own.node_id in each.state.removed and each.cluster == own.cluster for each in disks)
+    return any(own.node_id in each.state.removed and (each is own or own.accepts(each)) for each in disks)
 
 
 def _first_start(world: World, host: Host, *, accepts_majority: bool) -> Process:

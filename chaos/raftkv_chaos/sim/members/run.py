@@ -148,7 +148,8 @@ class _Run:
     def _stale_name(self) -> None:
         """For some hosts, one name leads nowhere, to another member, or to a member of a run that overlaps with this one."""
         name, target = self._rng.choice(self._listed), self._rng.choice([None, *self._hosts()])
-        if self._kind == JOB and self._is_whole() and self._rng.random() < 2 / 3:
+        if self._kind == JOB and self._rng.random() < 1 / 2:
+            self._recover()
             others = {each: Host(each, self._listed, disk=disk, listens=True) for each, disk in self._earlier_disks().items()}
             target = others[name]
             target.quorum = list(others.values())
@@ -189,7 +190,9 @@ class _Run:
 
     def _bring_earlier_data(self) -> None:
         if host := self._take_dispensable("data of an earlier run"):
-            host.disk = self._earlier_disks()[host.name]
+            host.disk = disk = self._earlier_disks()[host.name]
+            if (replaced := ord(self._rng.choice(NAMES))) != disk.node_id:  # in that run; this one may use the id again
+                disk.state = disk.state._replace(removed=frozenset({replaced}))
 
     def _lose_most_disks(self) -> None:
         self.world.note("most disks lost")
@@ -256,8 +259,8 @@ class _Run:
         self._change_list("retired copy", "".join({*self._listed, new} - {old.name}))
 
     def _end_run(self) -> None:
-        if self._is_whole():
-            first = self._hosts()[0]
-            self.world.note("end of the run")
-            self.world.commit(first, first.data.state._replace(ended=True))
-            self.world.latest = None
+        self._recover()
+        first = self._hosts()[0]
+        self.world.note("end of the run")
+        self.world.commit(first, first.data.state._replace(ended=True))
+        self.world.latest = None

@@ -75,6 +75,8 @@ class Disk:
 
     def accepts(self, other: "Disk") -> bool:
         """As raftkv.server.peer.admission."""
+        if other.node_id in self.state.removed:
+            return False
         known = self.state.members.get(other.node_id)
         return self.cluster == other.cluster and (known is None or known.directory in {0, other.directory})
 
