@@ -33,8 +33,10 @@ if TYPE_CHECKING:
         BlockingLeadership,
         BlockingLock,
         BlockingParty,
+        BlockingPartyObserver,
         BlockingQueue,
         BlockingReadWriteLock,
+        BlockingRegistration,
         BlockingSeat,
         BlockingSignal,
         BlockingStream,
@@ -87,7 +89,9 @@ if TYPE_CHECKING:
     from raftkv.recipes.barrier import Barrier, DoubleBarrier
     from raftkv.recipes.contenders import Contender
     from raftkv.recipes.counter import Counter
+    from raftkv.recipes.discovery import PartyObserver, Registration
     from raftkv.recipes.election import Campaign, Election, Leader, Leadership
+    from raftkv.recipes.health import HealthCheck, Watchdog
     from raftkv.recipes.held import Held, Token
     from raftkv.recipes.lease_term import LeaseState
     from raftkv.recipes.lock import Lock, ReadWriteLock
@@ -110,6 +114,8 @@ else:
             "BlockingLeadership",
             "BlockingLock",
             "BlockingParty",
+            "BlockingPartyObserver",
+            "BlockingRegistration",
             "BlockingQueue",
             "BlockingReadWriteLock",
             "BlockingSeat",
@@ -165,6 +171,8 @@ else:
         "raftkv.recipes.contenders": ("Contender",),
         "raftkv.recipes.counter": ("Counter",),
         "raftkv.recipes.election": ("Campaign", "Election", "Leader", "Leadership"),
+        "raftkv.recipes.discovery": ("PartyObserver", "Registration"),
+        "raftkv.recipes.health": ("HealthCheck", "Watchdog"),
         "raftkv.recipes.held": ("Held", "Token"),
         "raftkv.recipes.lease_term": ("LeaseState",),
         "raftkv.recipes.lock": ("Lock", "ReadWriteLock"),
@@ -213,9 +221,11 @@ __all__ = [
     "BlockingLock",
     "BlockingParticipant",
     "BlockingParty",
+    "BlockingPartyObserver",
     "BlockingPreemption",
     "BlockingQueue",
     "BlockingReadWriteLock",
+    "BlockingRegistration",
     "BlockingRendezvous",
     "BlockingSeat",
     "BlockingSignal",
@@ -240,6 +250,7 @@ __all__ = [
     "Get",
     "GrpcioOptions",
     "Handover",
+    "HealthCheck",
     "Held",
     "HeldLease",
     "Item",
@@ -261,11 +272,13 @@ __all__ = [
     "Order",
     "Participant",
     "Party",
+    "PartyObserver",
     "Place",
     "Preemption",
     "Put",
     "Queue",
     "ReadWriteLock",
+    "Registration",
     "Rendezvous",
     "Repeat",
     "Round",
@@ -284,5 +297,6 @@ __all__ = [
     "Version",
     "Watch",
     "WatchBatch",
+    "Watchdog",
     "Worker",
 ]

@@ -51,6 +51,7 @@ if TYPE_CHECKING:
     from raftkv.client.jobs.worker import Place
     from raftkv.client.live_config import BlockingLiveConfig
     from raftkv.client.transport.direct import DirectConnection
+    from raftkv.recipes.health import Healthy
 else:
     BlockingBarrier = deferred("raftkv.client.blocking_recipes", "BlockingBarrier")
     BlockingCounter = deferred("raftkv.client.blocking_recipes", "BlockingCounter")
@@ -296,9 +297,12 @@ class BlockingClient(BlockingTwin[Client]):
         ttl: float = DEFAULT_TTL_S,
         disconnect_grace: float | None = None,
         on_lost: Callable[[LostError], object] | None = None,
+        healthy: "Healthy | None" = None,
     ) -> R:
         """Runs `work` while this process leads the election `name`, and returns its result; see `BlockingElection.run`."""
-        return self.election(name, ttl=ttl, disconnect_grace=disconnect_grace).run(work, value, on_lost=on_lost)
+        return self.election(name, ttl=ttl, disconnect_grace=disconnect_grace).run(
+            work, value, on_lost=on_lost, healthy=healthy
+        )
 
     def leader_only(
         self,
@@ -308,12 +312,13 @@ class BlockingClient(BlockingTwin[Client]):
         ttl: float = DEFAULT_TTL_S,
         disconnect_grace: float | None = None,
         on_lost: Callable[[LostError], object] | None = None,
+        healthy: "Healthy | None" = None,
     ) -> BlockingLeaderOnly:
         """Decorates a function or method: a call waits until this process leads, then runs it; see `BlockingElection.only`."""
         election = self.election(name, ttl=ttl, disconnect_grace=disconnect_grace)
 
         def decorate(work: Callable[..., R]) -> Callable[..., R]:
-            return election.only(work, value, on_lost=on_lost)
+            return election.only(work, value, on_lost=on_lost, healthy=healthy)
 
         return cast("BlockingLeaderOnly", decorate)
 
@@ -326,6 +331,7 @@ class BlockingClient(BlockingTwin[Client]):
         disconnect_grace: float | None = None,
         on_started_leading: Callable[["BlockingLeadership"], object] | None = None,
         on_stopped_leading: Callable[[], object] | None = None,
+        healthy: "Healthy | None" = None,
     ) -> "BlockingElector":
         """A candidate that campaigns in the background; see `Client.elector`.
 
@@ -333,7 +339,7 @@ class BlockingClient(BlockingTwin[Client]):
         is set.
         """
         make = partial(self._inner.elector, name, value=value, ttl=ttl, disconnect_grace=disconnect_grace)
-        return BlockingElector(make, on_started_leading, on_stopped_leading)
+        return BlockingElector(make, on_started_leading, on_stopped_leading, healthy=healthy)
 
     def live_config(
         self, prefix: Data, defaults: Mapping[str, object] | None = None, *, timeout: float = 2.0, keep_last_good: bool = False

@@ -7,34 +7,37 @@ raised, unless another exception is already propagating. Fencing (`held.txn`, `h
 """
 
 import asyncio
-import sys
 import threading
 import time
 from collections.abc import AsyncGenerator, Callable, Coroutine, Iterator
 from contextlib import contextmanager
-from contextvars import ContextVar
+from dataclasses import replace
 from functools import partial, wraps
-from inspect import CO_GENERATOR
 from types import TracebackType
 from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar, overload
 
 from raftkv.client import forked, threads
-from raftkv.client.blocking_methods import BlockingTwin, Inner, blocking, closing, direct, on_loop, wrapping
+from raftkv.client.blocking_methods import BlockingBlock, BlockingTwin, Inner, blocking, closing, direct, on_loop, wrapping
 from raftkv.client.exit_handlers import HELD_LEASES
 from raftkv.client.loop_thread import ThreadedCallback, Undo, close_on_loop, report_errors, run_on_loop
+from raftkv.client.thread_owners import acquiring_owner, current_owner
 from raftkv.errors import InheritedError, LostError
-from raftkv.recipes.acquisition import Acquirable, OpenBlocks
-from raftkv.recipes.arguments import check_function, optional_seconds
+from raftkv.recipes.acquisition import Acquirable
+from raftkv.recipes.arguments import check_function, check_not_generator, finished, optional_seconds
 from raftkv.recipes.barrier import Barrier, DoubleBarrier
 from raftkv.recipes.counter import Counter
+from raftkv.recipes.discovery import PartyObserver, Registration
 from raftkv.recipes.election import Campaign, Election, Leader, Leadership
-from raftkv.recipes.held import Held, Token
+from raftkv.recipes.health import HealthCheck, Healthy, Watchdog
+from raftkv.recipes.held import Held, Token, work_of
 from raftkv.recipes.lock import ReadWriteLock
+from raftkv.recipes.open_blocks import OpenBlocks
 from raftkv.recipes.party import Member, Party, Seat
 from raftkv.recipes.queue import Job, Queue
 from raftkv.recipes.session import RETRY_INTERVAL_S, UNREACHABLE_ERRORS
 from raftkv.recipes.signal import Signal, is_method_call
 from raftkv.recipes.waiters import WaitingFor, within
+from raftkv.recipes.work import Block
 
 P = ParamSpec("P")
 Result = TypeVar("Result")
@@ -101,12 +104,37 @@ class BlockingHeld(BlockingRecipe[Held]):
         """Set when it is lost or released. The holder's helper threads wait for this one."""
         self.at_risk = BlockingSignal(held.at_risk)
         """Set while the lease has not been renewed for two thirds of its TTL."""
+        self.hand_over_requested = BlockingSignal(held.hand_over_requested)
+        """Set when an operator requests a hand-over. A block then ends as after a loss; code without a block should release it."""
+        self._blocks: OpenBlocks[Block] = OpenBlocks()
 
     def __enter__(self) -> Self:
+        self._blocks.enter(threading.get_ident(), self._begin_block())
         return self
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
-        self.release()
+        try:
+            self._end_block(self._blocks.leave(threading.get_ident()), kind)
+        finally:
+            self.release()
+
+    def _begin_block(self) -> Block:
+        """Raises LostError if the hold has ended. Otherwise a release by another thread waits for `_end_block`."""
+        block = work_of(self._inner).enter(threading.get_ident())
+        if self.ended.is_set():
+            try:
+                self.check()
+            except LostError:
+                work_of(self._inner).remove(block)
+                self.release()
+                raise
+        return block
+
+    def _end_block(self, block: Block, kind: type[BaseException] | None) -> None:
+        """Raises LostError if the hold was lost during a block that ends normally. A release must follow."""
+        work_of(self._inner).remove(block)
+        if kind is None and self.lost.is_set():  # the check costs two switches of threads
+            self.check_lost()
 
     @property
     def remaining(self) -> float:
@@ -132,7 +160,7 @@ class BlockingAcquirable(BlockingRecipe[Acquirable[AnyHeld]], Generic[AnyHeld, T
         super().__init__(inner)
         self._twin = twin
         HELD_LEASES.handle_signals()  # here, because the threads that acquire it may not be the main thread
-        self._blocks: OpenBlocks[Twin] = OpenBlocks()
+        self._blocks: OpenBlocks[tuple[Twin, Block]] = OpenBlocks()
         self.name = inner.name
 
     @property
@@ -160,15 +188,15 @@ class BlockingAcquirable(BlockingRecipe[Acquirable[AnyHeld]], Generic[AnyHeld, T
             ClientClosedError: The client was closed during the wait.
             WaitCancelledError: `cancel` was called.
         """
-        return self._twin(self._run(self._inner.acquire(blocking, timeout, owner=_thread()), Held.release))
+        return self._twin(self._run(self._inner.acquire(blocking, timeout, owner=acquiring_owner()), Held.release))
 
     def release(self) -> bool:
-        """Releases what this thread has acquired through this object, or else what another thread has, as `threading.Lock`
-        allows.
+        """Releases what this thread has acquired through this object.
 
-        Returns False if there was nothing to release: after a loss, or a second time.
+        A thread that has not used the object releases what another thread has acquired, as `threading.Lock` allows.
+        Returns False if there was nothing to release: after a loss, after a failed `acquire`, or a second time.
         """
-        return self._run(self._inner.release(owner=_thread()))
+        return self._run(self._inner.release(owner=current_owner()))
 
     locked = blocking(Acquirable.locked)
     contenders = blocking(Acquirable.contenders)
@@ -176,42 +204,28 @@ class BlockingAcquirable(BlockingRecipe[Acquirable[AnyHeld]], Generic[AnyHeld, T
 
     def __enter__(self) -> Twin:
         held = self.acquire()
-        self._blocks.enter(_block_owner(), held)
+        self._blocks.enter(threading.get_ident(), (held, held._begin_block()))
         return held
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
-        held = self._blocks.leave(_block_owner())
+        held, block = self._blocks.leave(threading.get_ident())
         try:
-            if kind is None and held.lost.is_set():  # the check costs two switches of threads
-                held.check_lost()
+            held._end_block(block, kind)
         finally:
             held.release()
 
 
-_WORK: ContextVar[tuple[int, object] | None] = ContextVar("raftkv_work", default=None)
-"""A thread, and an object that stands for its work in this context."""
+def off_loop(healthy: Healthy | None) -> HealthCheck | None:
+    """The check, such that a coroutine runs on an event loop of its own. On that of the client it could delay the renewals."""
+    if healthy is None:
+        return None
+    options = healthy if isinstance(healthy, HealthCheck) else HealthCheck(healthy)
 
+    def check() -> object:
+        result = options.check()
+        return asyncio.run(result) if isinstance(result, Coroutine) else result
 
-def _thread() -> object:
-    """Identifies the caller as an owner, which must not wait for itself.
-
-    A thread of a pool may enter a block for one request and then serve the next, which may wait: another thread leaves the block.
-    anyio (FastAPI) and `asyncio.to_thread` run each piece of work in a copy of its context, which distinguishes the requests. The
-    main thread is in no pool, and the tasks of an event loop do wait for each other, whatever their contexts.
-    """
-    thread, work = threading.get_ident(), _WORK.get()
-    if work is not None and work[0] == thread:
-        return work
-    if thread == threading.main_thread().ident or asyncio._get_running_loop() is not None:
-        return thread, None
-    _WORK.set(work := (thread, object()))
-    return work
-
-
-def _block_owner() -> object:
-    """For `__enter__` and `__exit__`: the generator that contains the `with`, because it may change threads; otherwise the thread."""
-    frame = sys._getframe(1).f_back  # None: called by C code, such as atexit
-    return frame if frame is not None and frame.f_code.co_flags & CO_GENERATOR else threading.get_ident()
+    return options if isinstance(options.check, Watchdog) else replace(options, check=check)
 
 
 class BlockingStream(BlockingRecipe[AsyncGenerator[Element, None]], Generic[Element]):
@@ -334,17 +348,21 @@ class BlockingDoubleBarrier(BlockingRecipe[DoubleBarrier]):
 
     def __init__(self, inner: DoubleBarrier) -> None:
         super().__init__(inner)
-        self._blocks: OpenBlocks[Held] = OpenBlocks()
+        self._blocks: OpenBlocks[tuple[BlockingHeld, Block]] = OpenBlocks()
 
     cancel = direct(DoubleBarrier.cancel)
 
     def __enter__(self) -> BlockingHeld:
-        held = self._run(self._inner.enter(), Held.release)
-        self._blocks.enter(_block_owner(), held)
-        return BlockingHeld(held)
+        held = BlockingHeld(self._run(self._inner.enter(), Held.release))
+        self._blocks.enter(threading.get_ident(), (held, held._begin_block()))
+        return held
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
-        self._run(self._inner.leave(self._blocks.leave(_block_owner())))
+        held, block = self._blocks.leave(threading.get_ident())
+        try:
+            held._end_block(block, kind)
+        finally:
+            self._run(self._inner.leave(held._inner))
 
 
 class BlockingQueue(BlockingRecipe[Queue]):
@@ -353,12 +371,15 @@ class BlockingQueue(BlockingRecipe[Queue]):
     put = blocking(Queue.put)
     qsize = blocking(Queue.qsize)
     size = blocking(Queue.size)
-    get = blocking(Queue.get)
     cancel = direct(Queue.cancel)
+
+    def get(self, timeout: float | None = None) -> bytes:
+        """Removes and returns the first item; see `Queue.get`. If the call is interrupted or fails, the item stays in the queue."""
+        return self._run(self._inner._get(timeout), Job._take_back).value
 
     def claim(self, timeout: float | None = None) -> BlockingJob:
         """As `take`, without a block: end the claim with `done`, `failed` or `release` of the result."""
-        return BlockingJob(self._run(self._inner.claim(timeout), Held.release))
+        return BlockingJob(self._run(self._inner.claim(timeout), Job._take_back))
 
     @contextmanager
     def take(self, timeout: float | None = None) -> Iterator[BlockingJob]:
@@ -368,17 +389,19 @@ class BlockingQueue(BlockingRecipe[Queue]):
         SystemExit), the item returns to the queue at once.
         """
         job = self.claim(timeout)
+        block = job._begin_block()
         try:
             yield job
-        except Exception:
-            job.failed()
+        except BaseException as error:
+            job._end_block(block, type(error))
+            (job.failed if isinstance(error, Exception) else job.release)()
             raise
-        except BaseException:
+        try:
+            job._end_block(block, None)
+            if not job.ended.is_set():  # the block may have ended the claim itself
+                job.done()
+        finally:
             job.release()
-            raise
-        job.check_lost()
-        if not job.ended.is_set():  # the block may have ended the claim itself
-            job.done()
 
     dead_letters = blocking(Queue.dead_letters)
     requeue = blocking(Queue.requeue)
@@ -391,14 +414,57 @@ class BlockingCounter(BlockingRecipe[Counter]):
     add = blocking(Counter.add)
 
 
+class BlockingRegistration(BlockingRecipe[Registration]):
+    """As `Registration`, for `with`."""
+
+    start = blocking(Registration.start)
+    stop = closing(Registration.stop)
+    update = blocking(Registration.update)
+
+    @property
+    def seat(self) -> BlockingSeat | None:
+        """The current seat; None while this process is no member. Makes no call."""
+        seat = self._inner.seat
+        return None if seat is None else BlockingSeat(seat)
+
+    def __enter__(self) -> Self:
+        self.start()
+        return self
+
+    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
+        self.stop()
+
+
+class BlockingPartyObserver(BlockingBlock[PartyObserver]):
+    """As `PartyObserver`, for `with`."""
+
+    open = blocking(PartyObserver.open)
+    close = closing(PartyObserver.close)
+
+    @property
+    def members(self) -> list[Member]:
+        """The last known members, the oldest first. Makes no call."""
+        return self._inner.members
+
+    @property
+    def stale(self) -> bool:
+        """Whether `members` may be outdated; see `PartyObserver.stale`."""
+        return self._inner.stale
+
+
 class BlockingParty(BlockingRecipe[Party]):
     """A group whose members come and go, each with some data, such as an address."""
 
     members = blocking(Party.members)
+    observer = wrapping(Party.observer, BlockingPartyObserver)
 
-    def join(self, data: bytes | str = b"") -> BlockingAcquirable[Seat, BlockingSeat]:
+    def join(self, data: bytes | str = b"", *, healthy: Healthy | None = None) -> BlockingAcquirable[Seat, BlockingSeat]:
         """Joins for the duration of a `with` block. The other members see `data`, such as an address."""
-        return BlockingAcquirable(self._inner.join(data), BlockingSeat)
+        return BlockingAcquirable(self._inner.join(data, healthy=off_loop(healthy)), BlockingSeat)
+
+    def register(self, data: bytes | str = b"", *, healthy: Healthy | None = None) -> BlockingRegistration:
+        """Stays in the party during a `with` block, and joins again after each loss; see `Party.register`."""
+        return BlockingRegistration(self._inner.register(data, healthy=off_loop(healthy)))
 
     def watch(self) -> BlockingStream[list[Member]]:
         """Iterates over the current members, and over those after each change; the oldest member comes first."""
@@ -413,7 +479,7 @@ class BlockingElection(BlockingRecipe[Election]):
         self.name = inner.name
 
     def campaign(
-        self, value: bytes | str = b"", *, timeout: float | None = None, blocking: bool = True
+        self, value: bytes | str = b"", *, timeout: float | None = None, blocking: bool = True, healthy: Healthy | None = None
     ) -> BlockingAcquirable[Leadership, BlockingLeadership]:
         """Campaigns for leadership: `with election.campaign("node-1") as leadership`, or `acquire()` of the result.
 
@@ -421,8 +487,9 @@ class BlockingElection(BlockingRecipe[Election]):
             value: What the other clients see of the leader, such as a name or an address.
             timeout: Maximum wait in seconds; None: no limit.
             blocking: False: raise NotAcquiredError if another client leads.
+            healthy: A health check; see `HealthCheck`. An unhealthy process does not campaign, and an unhealthy leader hands over.
         """
-        campaign: Campaign = self._inner.campaign(value, timeout=timeout, blocking=blocking)
+        campaign: Campaign = self._inner.campaign(value, timeout=timeout, blocking=blocking, healthy=off_loop(healthy))
         return BlockingAcquirable(campaign, BlockingLeadership)
 
     leader = blocking(Election.leader)
@@ -439,6 +506,7 @@ class BlockingElection(BlockingRecipe[Election]):
         value: bytes | str = b"",
         *,
         on_lost: Callable[[LostError], object] | None = None,
+        healthy: Healthy | None = None,
     ) -> Result:
         """Runs `work` while this process leads, and returns its result.
 
@@ -452,13 +520,15 @@ class BlockingElection(BlockingRecipe[Election]):
         check_function("work", work, may_be_coroutine_function=False)
         if on_lost is not None:
             check_function("on_lost", on_lost, may_be_coroutine_function=True)
+        check_not_generator("work", work)
+        campaign = self.campaign(value, healthy=healthy)
         has_led = False
         while True:
             campaigning = True
             try:
-                with self.campaign(value) as leadership:
+                with campaign as leadership:
                     campaigning = False
-                    return work(leadership)
+                    return finished(work(leadership), leadership)
             except LostError as error:
                 if error.name != self.name:
                     raise
@@ -477,6 +547,7 @@ class BlockingElection(BlockingRecipe[Election]):
         value: bytes | str = b"",
         *,
         on_lost: Callable[[LostError], object] | None = None,
+        healthy: Healthy | None = None,
     ) -> Callable[P, Result]: ...
 
     @overload
@@ -486,6 +557,7 @@ class BlockingElection(BlockingRecipe[Election]):
         value: bytes | str = b"",
         *,
         on_lost: Callable[[LostError], object] | None = None,
+        healthy: Healthy | None = None,
     ) -> Callable[Concatenate[Owner, P], Result]: ...
 
     def only(
@@ -494,15 +566,23 @@ class BlockingElection(BlockingRecipe[Election]):
         value: bytes | str = b"",
         *,
         on_lost: Callable[[LostError], object] | None = None,
+        healthy: Healthy | None = None,
     ) -> Callable[..., Result]:
         """Wraps `work` in a function that waits until this process leads; see `run`.
 
         `work` gets the leadership as its first argument (a method as its first after `self`), followed by the caller's arguments.
         """
+        check_function("work", work, may_be_coroutine_function=False)
+        check_not_generator("work", work)
 
         @wraps(work)
         def elected(*args: Any, **options: Any) -> Result:
             own = 1 if is_method_call(work, args) else 0
-            return self.run(lambda leadership: work(*args[:own], leadership, *args[own:], **options), value, on_lost=on_lost)
+            return self.run(
+                lambda leadership: work(*args[:own], leadership, *args[own:], **options),
+                value,
+                on_lost=on_lost,
+                healthy=healthy,
+            )
 
         return elected

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Self
 
 from google.protobuf.message import Message
 
+from raftkv.client import threads
 from raftkv.client.admin_methods import AuthMethods, ClusterMethods, QuotaMethods
 from raftkv.client.environment import complete
 from raftkv.client.exit_handlers import HELD_LEASES, REVOKE_TIMEOUT_S
@@ -136,6 +137,7 @@ class Client(
         store = WaitingKV(self)
         self._sessions = Sessions(store, self._get_dispatcher)
         self._sessions.key_owners = store.owners
+        self._sessions.start_thread = threads.start_callback
         self._sessions.limit_calls(TimeLimitedKV(self), self._timeout)
         self._closed = False
         self._spans = None if tracer is None else _spans_of(tracer)
@@ -182,7 +184,7 @@ class Client(
     async def close(self) -> None:
         """Revokes the client's leases and closes its connections; pending calls fail. Idempotent.
 
-        What the client still holds is lost before its lease is revoked. If the caller is cancelled, for example by that loss, this
+        What the client still holds is lost, and its blocks end, before its lease is revoked. If the caller is cancelled, for example by that loss, this
         continues in the background.
 
         Raises:
@@ -191,6 +193,7 @@ class Client(
         dispatcher = self._dispatcher
         if dispatcher is not None and not dispatcher.inherited and not dispatcher.ended:
             self._get_dispatcher()
+            self._sessions.excuse_caller()
             closing = self._closing
             if closing is None or closing.done() or closing.get_loop() is not dispatcher.loop:
                 closing = self._closing = dispatcher.loop.create_task(self._close(dispatcher), name="close the client")
@@ -336,6 +339,7 @@ class Client(
         """Called when the event loop is about to close. Revokes the leases, which count as lost from now on."""
         dispatcher = self._get_dispatcher()
         self._sessions.abandon()
+        await self._sessions.finish_undoing()
         leases = HELD_LEASES.of_client(self._revoke_at_exit)
         with suppress(TimeoutError, RuntimeError):  # RuntimeError: at exit, no thread can be started to resolve names
             async with asyncio.timeout(REVOKE_TIMEOUT_S):

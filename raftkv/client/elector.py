@@ -8,20 +8,22 @@ import asyncio
 import threading
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from inspect import isawaitable
 from types import TracebackType
 from typing import Self
 
 from raftkv.client import forked, threads
 from raftkv.client.blocking_methods import BlockingTwin
-from raftkv.client.blocking_recipes import BlockingLeadership
+from raftkv.client.blocking_recipes import BlockingLeadership, off_loop
 from raftkv.client.exit_handlers import HELD_LEASES
 from raftkv.client.loop_thread import ThreadedCallback, close_on_loop, process_ends
 from raftkv.client.transport.dispatcher import CallDispatcher
 from raftkv.errors import ClientClosedError, LostError, RaftKVError
 from raftkv.recipes import arguments
 from raftkv.recipes.election import Election, Leadership
-from raftkv.recipes.held import describe
+from raftkv.recipes.health import Healthy
+from raftkv.recipes.held import describe, work_of
 from raftkv.recipes.log import ClientLogger
 from raftkv.recipes.signal import PROCESS_ENDS, Signal
 from raftkv.recipes.waiters import within
@@ -44,13 +46,16 @@ class Elector:
         value: bytes | str,
         on_started_leading: Callable[[Leadership], object] | None,
         on_stopped_leading: Callable[[], object] | None,
+        *,
+        healthy: Healthy | None = None,
     ) -> None:
         """Called by `Client.elector`."""
         _check_callbacks(on_started_leading, on_stopped_leading, may_be_coroutine_function=True)
         self.name = election.name
         self._election = election
         self._get_dispatcher = dispatcher
-        self._value = arguments.data(value, "value")
+        self._candidacy = election.campaign(arguments.data(value, "value"), healthy=healthy)
+        self._set_polled(polled=on_started_leading is None)
         self._on_started, self._on_stopped = on_started_leading, on_stopped_leading
         self._generation = forked.generation()
         self._campaign: asyncio.Task[None] | None = None
@@ -59,6 +64,11 @@ class Elector:
         self._stopping = False
         self._leadership: Leadership | None = None
         self._disconnected = Signal()
+
+    def _set_polled(self, *, polled: bool) -> None:
+        """A program that polls `is_leader` runs its loop on standby, too, so a watchdog always counts."""
+        if self._candidacy._health is not None:
+            self._candidacy._health.works_on_standby = polled
 
     def __repr__(self) -> str:
         return describe(self, self.name, "stopped" if not self._running else "leader" if self.is_leader else "candidate")
@@ -128,7 +138,7 @@ class Elector:
         failure = None
         while not self._stopping:
             try:
-                await self._election.run(self._lead, self._value)
+                await self._election._run(self._lead, self._candidacy)
             except ClientClosedError:
                 return
             except RaftKVError as error:
@@ -194,6 +204,7 @@ async def _finished(task: "asyncio.Task[None]") -> None:
 def _check_callbacks(started: object, stopped: object, *, may_be_coroutine_function: bool) -> None:
     for name, callback, parameters in (("on_started_leading", started, ("leadership",)), ("on_stopped_leading", stopped, ())):
         if callback is not None:
+            arguments.check_not_generator(name, callback)
             arguments.check_function(
                 name, callback, may_be_coroutine_function=may_be_coroutine_function, called_with=parameters
             )
@@ -207,18 +218,23 @@ class BlockingElector(BlockingTwin[Elector]):
         make: Callable[..., Elector],
         on_started_leading: Callable[[BlockingLeadership], object] | None,
         on_stopped_leading: Callable[[], object] | None,
+        *,
+        healthy: Healthy | None = None,
     ) -> None:
         """Called by `BlockingClient.elector`."""
         _check_callbacks(on_started_leading, on_stopped_leading, may_be_coroutine_function=False)
         super().__init__(
             make(
-                on_started_leading=lambda leadership: self._on_thread(on_started_leading, BlockingLeadership(leadership)),
+                on_started_leading=partial(self._begin_term, on_started_leading),
                 on_stopped_leading=lambda: self._on_thread(on_stopped_leading),  # also without one, to wait for the other
+                healthy=off_loop(healthy),
             )
         )
         self.name = self._inner.name
         self._in_order: ThreadedCallback[[Callable[[], None]]] = ThreadedCallback(lambda call: call())
         self._callback_thread: int | None = None
+        self._term: Leadership
+        self._inner._set_polled(polled=on_started_leading is None)
 
     @property
     def is_leader(self) -> bool:
@@ -252,19 +268,24 @@ class BlockingElector(BlockingTwin[Elector]):
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
         self.stop()
 
+    async def _begin_term(self, callback: Callable[[BlockingLeadership], object] | None, leadership: Leadership) -> None:
+        self._term = leadership
+        await self._on_thread(callback, BlockingLeadership(leadership))
+
     async def _on_thread(self, callback: Callable[..., object] | None, *args: object) -> None:
         """Runs a callback after the earlier ones have returned, and raises its exception."""
         loop = asyncio.get_running_loop()
         outcomes: asyncio.Queue[BaseException | None] = asyncio.Queue(1)
 
         def call() -> None:
-            self._callback_thread, failure = threading.get_ident(), None
+            work, failure = work_of(self._term), None
+            self._callback_thread = work.callback_thread = threading.get_ident()
             try:
                 if callback is not None:
                     callback(*args)
             except BaseException as error:  # noqa: BLE001   # raised on the event loop
                 failure = error
-            self._callback_thread = None
+            self._callback_thread = work.callback_thread = None
             with suppress(RuntimeError):  # the loop is closed
                 loop.call_soon_threadsafe(outcomes.put_nowait, failure)
 

@@ -123,7 +123,7 @@ class HeldLease:
         self._dispatcher: CallDispatcher | None = None
         self._renewer: LeaseRenewer
         self._keeper: LeaseKeeper
-        self._renewing: asyncio.Task[None] | None = None
+        self._renewing = False
         self._state = LeaseState.NEW
         self._observers: dict[int, Observer] = {}
         self._numbers = count()
@@ -150,7 +150,8 @@ class HeldLease:
         dispatcher.on_revoke[self.id] = partial(self._lose, "it was revoked", revoked_later=True)
         if self._revoke:
             self._calls.revoke_at_exit(self.id)
-        self._renewing = dispatcher.background.start(self._keeper.run(), f"lease {self.id:x}")
+        self._renewing = True
+        self._keeper.start(partial(dispatcher.background.start, name=f"lease {self.id:x}"))
 
     async def _grant_or_adopt(self) -> tuple[LeaseResponse, float]:
         """Returns the same as `request_lease`."""
@@ -319,11 +320,10 @@ class HeldLease:
     def _end(self, state: LeaseState) -> None:
         if self._state in {LeaseState.LOST, LeaseState.REVOKED}:
             return
-        if self._renewing is not None and not self.inherited:
+        if self._renewing and not self.inherited:
             assert self._dispatcher is not None
             self._dispatcher.on_revoke.pop(self.id, None)
             self._keeper.stop()
-            self._renewing.cancel()
             self._renewer.drop()
         if state is LeaseState.LOST:
             self.lost.set()

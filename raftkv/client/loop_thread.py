@@ -16,12 +16,14 @@ from collections import deque
 from collections.abc import Callable, Coroutine
 from concurrent.futures import CancelledError
 from contextlib import suppress
+from contextvars import copy_context
 from typing import Any, Generic, ParamSpec, TypeVar
 
 from raftkv.client import forked, threads
 from raftkv.client.event_loop import OwnLoop
 from raftkv.client.exit_handlers import HELD_LEASES
 from raftkv.errors import ClientClosedError, RaftKVError
+from raftkv.recipes.work import ANY_THREAD, CALLING_THREAD
 
 Result = TypeVar("Result")
 Undo = Callable[[Result], Coroutine[Any, Any, object]]
@@ -80,8 +82,10 @@ class LoopThread:
                 if not task.cancel() and not task.cancelled() and task.exception() is None and undo is not None:
                     self.run_or_start(undo(task.result()))
 
+        context = copy_context()
+        context.run(CALLING_THREAD.set, ANY_THREAD if threads.in_hub() else threading.get_ident())
         try:
-            self._loop.call_soon_threadsafe(start)
+            self._loop.call_soon_threadsafe(start, context=context)
             done.wait()
             if tasks[0].cancelled():
                 raise CancelledError  # noqa: TRY301   # asyncio's own error would cancel a task of the caller
@@ -261,8 +265,7 @@ class ThreadedCallback(Generic[P]):
             if self._running:
                 return
             self._running = True
-        if not threads.hand_to_gevent(self._run):
-            threads.start(self._run, "raftkv-callback")
+        threads.start_callback(self._run)
 
     def _run(self) -> None:
         while True:

@@ -21,7 +21,7 @@ from raftkv.client.transport.method import LEASE_GRANT, RANGE, READ_TXN, TXN
 from raftkv.client.watch import Watch
 from raftkv.errors import ClientClosedError, LostError, RaftKVError
 from raftkv.pb import rpc
-from raftkv.recipes.arguments import DEFAULT_TTL_S, MAX_ATTEMPTS, RETRY_DELAY_S, text, whole_ttl
+from raftkv.recipes.arguments import DEFAULT_TTL_S, MAX_ATTEMPTS, RETRY_DELAY_S, check_not_generator, text, whole_ttl
 from raftkv.recipes.sessions import Sessions
 from raftkv.recipes.signal import is_method_call
 
@@ -33,6 +33,7 @@ if TYPE_CHECKING:
     from raftkv.recipes.barrier import Barrier, DoubleBarrier
     from raftkv.recipes.counter import Counter
     from raftkv.recipes.election import Election, Leadership
+    from raftkv.recipes.health import Healthy
     from raftkv.recipes.held import Token
     from raftkv.recipes.lock import Lock, ReadWriteLock
     from raftkv.recipes.party import Party
@@ -199,9 +200,12 @@ class RecipeMethods(ClientPart):
         ttl: float = DEFAULT_TTL_S,
         disconnect_grace: float | None = None,
         on_lost: Callable[[LostError], object] | None = None,
+        healthy: "Healthy | None" = None,
     ) -> Result:
         """Runs `work` while this process leads the election `name`, and returns its result; see `Election.run`."""
-        return await self.election(name, ttl=ttl, disconnect_grace=disconnect_grace).run(work, value, on_lost=on_lost)
+        return await self.election(name, ttl=ttl, disconnect_grace=disconnect_grace).run(
+            work, value, on_lost=on_lost, healthy=healthy
+        )
 
     def leader_only(
         self,
@@ -211,6 +215,7 @@ class RecipeMethods(ClientPart):
         ttl: float = DEFAULT_TTL_S,
         disconnect_grace: float | None = None,
         on_lost: Callable[[LostError], object] | None = None,
+        healthy: "Healthy | None" = None,
     ) -> LeaderOnly:
         """Decorates a coroutine function: a call waits until this process leads, then runs the function while it does.
 
@@ -218,16 +223,21 @@ class RecipeMethods(ClientPart):
         async def schedule(leadership, jobs): ...      # called as: await schedule(jobs)
 
         The function gets the leadership as its first argument (a method as its first after `self`), followed by the caller's
-        arguments.
+        arguments. `healthy`: as for `elector`.
         """
         election = self.election(name, ttl=ttl, disconnect_grace=disconnect_grace)
 
         def decorate(work: Callable[..., Awaitable[Result]]) -> Callable[..., Coroutine[Any, Any, Result]]:
+            check_not_generator("work", work)
+
             @wraps(work)
             async def elected(*args: Any, **options: Any) -> Result:
                 own = 1 if is_method_call(work, args) else 0
                 return await election.run(
-                    lambda leadership: work(*args[:own], leadership, *args[own:], **options), value, on_lost=on_lost
+                    lambda leadership: work(*args[:own], leadership, *args[own:], **options),
+                    value,
+                    on_lost=on_lost,
+                    healthy=healthy,
                 )
 
             return elected
@@ -243,6 +253,7 @@ class RecipeMethods(ClientPart):
         disconnect_grace: float | None = None,
         on_started_leading: Callable[["Leadership"], object] | None = None,
         on_stopped_leading: Callable[[], object] | None = None,
+        healthy: "Healthy | None" = None,
     ) -> "Elector":
         """A candidate that campaigns in the background from `start` to `stop`, again after each loss. Poll its `is_leader`.
 
@@ -254,9 +265,10 @@ class RecipeMethods(ClientPart):
             on_started_leading: Called with the leadership. A coroutine may run for the whole term, and is cancelled at its end.
                 If it raises an error, that is logged and the next candidate leads.
             on_stopped_leading: Called at the end of each term, after `on_started_leading` has ended and before resigning.
+            healthy: A health check; see `HealthCheck`. An unhealthy process does not campaign, and an unhealthy leader hands over.
         """
         election = self.election(name, ttl=ttl, disconnect_grace=disconnect_grace)
-        return Elector(election, self._get_dispatcher, value, on_started_leading, on_stopped_leading)
+        return Elector(election, self._get_dispatcher, value, on_started_leading, on_stopped_leading, healthy=healthy)
 
     async def verify(self, token: "Token") -> bool:
         """Whether the holder of a fencing token still holds the lock, according to the cluster."""

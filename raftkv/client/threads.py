@@ -87,6 +87,12 @@ def hand_to_gevent(work: Callable[[], object]) -> bool:
     return True
 
 
+def start_callback(work: Callable[[], object]) -> None:
+    """Starts code of the program where it may block."""
+    if not hand_to_gevent(work):
+        start(work, "raftkv-callback")
+
+
 def _on_gevent_event(event: object) -> None:
     if isinstance(event, sys.modules["gevent.events"].GeventDidPatchAllEvent):
         _hub()

@@ -7,14 +7,18 @@ async with lock as held: ...         released at the end; if the lock is lost, t
 import asyncio
 from abc import ABC, abstractmethod
 from collections.abc import Sequence
+from functools import partial
 from types import TracebackType
 from typing import Any, Generic, TypeVar
 
 from raftkv.errors import LostError, NotAcquiredError, SessionExpiredError
 from raftkv.recipes import arguments
+from raftkv.recipes.callers import Callers, task_that_calls
 from raftkv.recipes.cancellation import Cancellable
 from raftkv.recipes.contenders import Contender
-from raftkv.recipes.held import Held, describe
+from raftkv.recipes.health import Health
+from raftkv.recipes.held import Held, describe, work_of
+from raftkv.recipes.open_blocks import OpenBlocks
 from raftkv.recipes.session import LeaseOptions, Session, retry_until_known
 from raftkv.recipes.sessions import Sessions
 from raftkv.recipes.signal import call_back
@@ -33,9 +37,9 @@ from raftkv.recipes.waiters import (
     withdraw,
     within,
 )
+from raftkv.recipes.work import Block
 
 AnyHeld = TypeVar("AnyHeld", bound=Held)
-Entry = TypeVar("Entry")
 
 
 async def take_turn(
@@ -103,29 +107,6 @@ async def delete_after(putting: "asyncio.Task[Any]", session: Session, *keys: by
         await retry_until_known(lambda key=key: withdraw(session.store, key))  # type: ignore[misc]  # binds the current key
 
 
-class OpenBlocks(Generic[Entry]):
-    """What the open `with` blocks of one object hold, each with the task or thread that has entered it."""
-
-    def __init__(self) -> None:
-        self._entries: list[tuple[object, Entry]] = []
-
-    def enter(self, owner: object, entry: Entry) -> None:
-        """Called at the start of a block."""
-        self._entries.append((owner, entry))
-
-    def leave(self, owner: object) -> Entry:
-        """Called at the end of a block. Returns what this owner has entered last.
-
-        If it has entered nothing, it leaves the block for another owner: asyncio closes abandoned generators in a task of their own,
-        and pytest-asyncio its fixtures.
-        """
-        own = [entry for entry in self._entries if entry[0] == owner]
-        ended = [entry for entry in self._entries if isinstance(entry[0], asyncio.Task) and entry[0].done()]
-        left = (own or ended or self._entries)[-1]
-        self._entries.remove(left)
-        return left[1]
-
-
 class Acquirable(Cancellable, ABC, Generic[AnyHeld]):
     """Something that can be acquired and held. It can be acquired again, and by several tasks.
 
@@ -158,8 +139,8 @@ class Acquirable(Cancellable, ABC, Generic[AnyHeld]):
         """The `async with` blocks of each task. A task may hold several places of a semaphore, and leaves their blocks in reverse
         order.
         """
-        self._acquired: list[tuple[object, AnyHeld]] = []
-        """Everything that was acquired through this object and is still held, with the owners."""
+        self._callers = Callers()
+        self._health: Health | None = None
         self.waiting_for: WaitingFor | None = None
         """Called with the key of the client that this one waits for."""
 
@@ -195,6 +176,8 @@ class Acquirable(Cancellable, ABC, Generic[AnyHeld]):
             ClientClosedError: The client was closed during the wait.
             WaitCancelledError: `cancel` was called.
         """
+        caller = owner or task_that_calls(Acquirable.acquire)
+        self._callers.acquiring(caller)
         owner = owner or asyncio.current_task()
         self._sessions.reject_reentry(self._identity, self.name, owner)
         seconds = self._timeout if timeout is None else arguments.seconds("timeout", timeout)
@@ -207,38 +190,44 @@ class Acquirable(Cancellable, ABC, Generic[AnyHeld]):
             others.add(key)
 
         def missing() -> str:
+            if self._health is not None and self._health.unhealthy:
+                return f"{self.name}: no health check has passed"
             return f"{NotAcquiredError(self.name)}: not acquired" if others else f"{self.name}: no response from the cluster"
 
         try:
             async with self._unless_cancelled(), within(seconds or None, missing):
                 held = await self._sessions.use(
                     self._lease_options,
-                    lambda session: self._acquire(session, blocking=wait and seconds != 0, waiting_for=waiting_for),
+                    lambda session: self._acquire_if_healthy(session, blocking=wait and seconds != 0, waiting_for=waiting_for),
                 )
         except NotAcquiredError as error:
             if wait:
                 raise TimeoutError(str(error)) from None
             raise
         self._sessions.add_owner(self._identity, owner)
-        self._acquired.append((owner, held))
-        held.ended.add_callback(lambda: self._on_ended(owner, held))
+        self._callers.acquired(caller, held)
+        held.ended.add_callback(lambda: self._sessions.remove_owner(self._identity, owner))
         return held
 
-    def _on_ended(self, owner: object, held: AnyHeld) -> None:
-        self._acquired.remove((owner, held))
-        self._sessions.remove_owner(self._identity, owner)
+    async def _acquire_if_healthy(self, session: Session, *, blocking: bool, waiting_for: WaitingFor) -> AnyHeld:
+        acquire = partial(self._acquire, session, blocking=blocking, waiting_for=waiting_for)
+        held = await (acquire() if self._health is None else self._health.acquire(acquire, session, wait=blocking))
+        if held is None:
+            raise NotAcquiredError(self.name)
+        return held
 
     async def release(self, *, owner: object = None) -> bool:
-        """Releases what this task has acquired through this object, or else what another task has, as `threading.Lock` allows.
+        """Releases what this task has acquired through this object.
 
-        Returns False if there was nothing to release: after a loss, or a second time.
+        A task that has not used the object releases what another task has acquired, as `threading.Lock` allows.
+        Returns False if there was nothing to release: after a loss, after a failed `acquire`, or a second time.
         """
-        owner = owner or asyncio.current_task()
-        self._acquired = [entry for entry in self._acquired if not entry[1].inherited]
-        held = [each for holder, each in self._acquired if holder == owner] or [each for _, each in self._acquired]
-        if held:
-            await held[-1].release()
-        return bool(held)
+        held = self._callers.to_release(owner or task_that_calls(Acquirable.release))
+        if held is None:
+            return False
+        was_held = not held.lost.announced
+        await held.release()
+        return was_held
 
     async def locked(self) -> bool:
         """Whether any client, including this one, holds it or waits for it, according to the cluster."""
@@ -266,7 +255,7 @@ class Acquirable(Cancellable, ABC, Generic[AnyHeld]):
             self,
             self.name,
             f"ttl={self._lease_options.ttl:g}s",
-            *(f"held token={int(held.token)}" for _, held in self._acquired if not held.inherited),
+            *(f"held token={int(held.token)}" for held in self._callers.held),
         )
 
     @property
@@ -276,7 +265,7 @@ class Acquirable(Cancellable, ABC, Generic[AnyHeld]):
 
     async def __aenter__(self) -> AnyHeld:
         held = await self.acquire()
-        self._blocks.enter(asyncio.current_task(), (held, Block(held)))
+        self._blocks.enter(asyncio.current_task(), (held, work_of(held).enter()))
         return held
 
     async def __aexit__(
@@ -284,36 +273,6 @@ class Acquirable(Cancellable, ABC, Generic[AnyHeld]):
     ) -> None:
         held, block = self._blocks.leave(asyncio.current_task())
         try:
-            block.leave(kind)
+            work_of(held).leave(block, kind)
         finally:
             await held.release()
-
-
-class Block:
-    """Cancels the current `async with` block of a task when what it holds is lost."""
-
-    def __init__(self, held: Held) -> None:
-        task = asyncio.current_task()
-        assert task is not None, "a block runs in a task"
-        self._held = held
-        self._task = task
-        self._requests = task.cancelling()
-        self._cancelled = False
-        held.lost.add_callback(self._cancel)
-
-    def _cancel(self) -> None:
-        if asyncio.current_task() is not self._task:  # otherwise the exception that follows reports the loss
-            self._cancelled = True
-            self._task.cancel()
-
-    def leave(self, kind: type[BaseException] | None) -> None:
-        """Called at the end of the block, with the type of the exception that ends it.
-
-        Raises:
-            LostError: The block was cancelled because of the loss, or ended before it could be.
-        """
-        held = self._held
-        held.lost.remove_callback(self._cancel)
-        ours = not self._cancelled or self._task.uncancel() <= self._requests
-        if kind is None or (self._cancelled and ours and kind is asyncio.CancelledError):
-            held.check_lost()

@@ -11,10 +11,11 @@ Anything else (NaN, a negative number, a bool, a string instead of a number) rai
 """
 
 from contextlib import suppress
-from inspect import iscoroutinefunction, signature
+from inspect import isasyncgenfunction, iscoroutinefunction, isgeneratorfunction, signature
 from math import ceil, isfinite
 from numbers import Real
-from typing import Protocol
+from types import AsyncGeneratorType, CoroutineType, GeneratorType
+from typing import Protocol, TypeVar
 
 from raftkv.errors import ArgumentError
 from raftkv.pb import rpc
@@ -26,6 +27,10 @@ MAX_ATTEMPTS = 10
 """Number of failed attempts after which an item of a queue becomes a dead letter."""
 RETRY_DELAY_S = 1.0
 """The pause after the first failed attempt at an item of a queue. It doubles with each further failure."""
+_OUTSIDE_OF_TERM = "whose body would not run during the term: pass a function that runs it to its end"
+_FRAMES: dict[type, str] = {GeneratorType: "gi_frame", AsyncGeneratorType: "ag_frame", CoroutineType: "cr_frame"}
+
+Result = TypeVar("Result")
 
 
 class HasLease(Protocol):
@@ -150,6 +155,26 @@ def check_function(
                 signature(value, follow_wrapped=False).bind(*called_with)
         except TypeError as error:
             raise ArgumentError(f"{name} is called as {name}({', '.join(called_with)}): {error}") from None
+
+
+def check_not_generator(name: str, work: object) -> None:
+    """Checks a function that is to run during a term. Raises ArgumentError."""
+    if isgeneratorfunction(work) or isasyncgenfunction(work):
+        raise ArgumentError(f"{name} is a generator function, {_OUTSIDE_OF_TERM}")
+
+
+def finished(result: Result, leadership: object) -> Result:
+    """The result of a leader's work. Raises ArgumentError if that is the work itself, as from a decorated generator function."""
+    body = getattr(result, "gen", result) if type(result).__module__ == "contextlib" else result
+    attribute = _FRAMES.get(type(body))
+    frame = None if attribute is None else getattr(body, attribute)
+    if (
+        frame is not None
+        and frame.f_code.co_name != "<genexpr>"
+        and any(each is leadership for each in frame.f_locals.values())
+    ):
+        raise ArgumentError(f"the work has returned a generator or coroutine, {_OUTSIDE_OF_TERM}")
+    return result
 
 
 def _encoded(value: str, what: str) -> bytes:

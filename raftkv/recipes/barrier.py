@@ -3,18 +3,22 @@
 import asyncio
 from math import inf
 from types import TracebackType
+from weakref import WeakKeyDictionary
 
 from raftkv.errors import DeadlineExceededError, LostError
 from raftkv.recipes import arguments
-from raftkv.recipes.acquisition import OpenBlocks, delete_after
+from raftkv.recipes.acquisition import delete_after
 from raftkv.recipes.arguments import DEFAULT_TTL_S
 from raftkv.recipes.cancellation import Cancellable
-from raftkv.recipes.held import Held, describe
+from raftkv.recipes.held import Held, describe, work_of
+from raftkv.recipes.key_names import AT_BARRIER
+from raftkv.recipes.open_blocks import OpenBlocks
 from raftkv.recipes.protocol import UnaryKV
 from raftkv.recipes.requests import created_at, delete, found, get, none_under, one, put, txn
 from raftkv.recipes.session import LeaseOptions, Session, retry_until_known
 from raftkv.recipes.sessions import Sessions
 from raftkv.recipes.waiters import DELETES, LIMIT_GROWTH, PUTS, Position, Waiters, changed, oldest, within
+from raftkv.recipes.work import Block
 
 
 class Barrier(Cancellable):
@@ -41,7 +45,7 @@ class Barrier(Cancellable):
         await retry_until_known(lambda: self._calls.txn(txn([], [delete(self._key)])), within=self._limit)
 
     async def wait(self, timeout: float | None = None) -> None:
-        """Returns when the barrier is removed.
+        """Returns when the barrier is removed, also if it is raised again at once.
 
         Args:
             timeout: Maximum wait in seconds; 0: do not wait. None: no limit.
@@ -51,8 +55,12 @@ class Barrier(Cancellable):
         """
         seconds = arguments.optional_seconds("timeout", timeout)
         calls: UnaryKV = self._calls
+        raised_at = 0
         async with self._unless_cancelled(), within(seconds or None, lambda: f"the barrier {self.name} was not removed"):
             while (response := await calls.range(one(self._key))).kvs:
+                raised_at = raised_at or response.kvs[0].create_revision
+                if response.kvs[0].create_revision != raised_at:
+                    return
                 if seconds == 0:
                     raise TimeoutError(f"the barrier {self.name} exists")
                 calls = self._store  # from here on it waits even while the cluster is unreachable
@@ -92,9 +100,9 @@ class DoubleBarrier(Cancellable):
         self._inside = self.name.encode() + b"/in/"
         self._clients = Waiters(self._inside)
         self._ready = self.name.encode() + b"/ready"
-        self._blocks: OpenBlocks[Held] = OpenBlocks()
-        self._began: dict[int, int] = {}
-        """The revision at which the round began, by token."""
+        self._blocks: OpenBlocks[tuple[Held, Block]] = OpenBlocks()
+        self._began: WeakKeyDictionary[Held, int] = WeakKeyDictionary()
+        """The revision at which the round began."""
 
     def __repr__(self) -> str:
         return describe(self, self.name, f"count={self._count}", f"ttl={self._ttl:g}s")
@@ -115,8 +123,10 @@ class DoubleBarrier(Cancellable):
             try:
                 entered = await session.wait(self.name, entering)
                 if isinstance(entered, Position):
-                    self._began[entered.revision] = await session.run(self.name, self._wait_until_full(entered))
-                    return Held(self.name, session, entered)
+                    began = await session.run(self.name, self._wait_until_full(entered))
+                    held = Held(self.name, session, entered)
+                    self._began[held] = began
+                    return held
             except BaseException as error:
                 await session.undo(delete_after(entering, session, key), error)
                 raise
@@ -125,7 +135,7 @@ class DoubleBarrier(Cancellable):
 
     async def leave(self, held: Held) -> None:
         """Returns when all clients of the round have left. Raises TimeoutError."""
-        began = self._began.pop(held.token)
+        began = self._began[held]
         if held.inherited:
             return
         if not await held.release_in_time():
@@ -138,18 +148,22 @@ class DoubleBarrier(Cancellable):
 
     async def __aenter__(self) -> Held:
         held = await self.enter()
-        self._blocks.enter(asyncio.current_task(), held)
+        self._blocks.enter(asyncio.current_task(), (held, work_of(held).enter()))
         return held
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        await self.leave(self._blocks.leave(asyncio.current_task()))
+        held, block = self._blocks.leave(asyncio.current_task())
+        try:
+            work_of(held).leave(block, kind)
+        finally:
+            await self.leave(held)
 
     async def _enter_round(self, calls: UnaryKV, limit: float, lease: int, key: bytes) -> Position | int:
         """Enters the next round. If the previous one has not ended yet, returns the revision at which it began."""
         read = get(one(key))  # also after the put, because an earlier attempt may have created the key
-        request = txn([created_at(self._ready, 0)], [put(key, b"", lease), read], [get(one(self._ready)), read])
+        request = txn([created_at(self._ready, 0)], [put(key, AT_BARRIER, lease), read], [get(one(self._ready)), read])
         while True:
             response = await retry_until_known(lambda: calls.txn(request), within=limit)
             own = found(response, 1)

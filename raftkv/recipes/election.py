@@ -11,6 +11,7 @@ import logging
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import aclosing
 from inspect import isawaitable
+from math import inf
 from typing import NamedTuple, TypeVar
 
 from raftkv.errors import LostError, NoElectedLeaderError, NotElectedError
@@ -19,6 +20,7 @@ from raftkv.recipes.acquisition import Acquirable, take_turn
 from raftkv.recipes.arguments import DEFAULT_TTL_S
 from raftkv.recipes.cancellation import Cancellable
 from raftkv.recipes.contenders import Contender
+from raftkv.recipes.health import Health, Healthy
 from raftkv.recipes.held import Held, Token, describe
 from raftkv.recipes.log import ClientLogger
 from raftkv.recipes.requests import get, one, txn
@@ -45,6 +47,7 @@ class Leadership(Held):
     """The leadership of an election, until it is released or lost."""
 
     _LOG, _LEVEL, _BEGUN, _ENDED = ClientLogger("election"), logging.INFO, "elected", "resigned"
+    _THREAD_TIMEOUT_S = inf
 
     def __init__(self, name: str, session: Session, place: Position) -> None:
         super().__init__(name, session, place)
@@ -63,7 +66,7 @@ class Leadership(Held):
             raise self._lose_key() from None
 
     async def resign(self) -> None:
-        """Lets the next candidate lead at once. Idempotent."""
+        """Lets the next candidate lead. If other code than the leader's work calls this, that work ends first. Idempotent."""
         await self.release()
 
     def _lose_key(self) -> LostError:
@@ -85,9 +88,11 @@ class Campaign(Acquirable[Leadership]):
         blocking: bool,
         disconnect_grace: float | None = None,
         election: Cancellable | None = None,
+        healthy: Healthy | None = None,
     ) -> None:
         super().__init__(sessions, name, ttl=ttl, timeout=timeout, blocking=blocking, disconnect_grace=disconnect_grace)
         self._parents = () if election is None else (election,)
+        self._health = None if healthy is None else Health(sessions, self.name, healthy, ttl)
         self._value = value
         self._prefix = self.name.encode() + b"/"
 
@@ -134,13 +139,16 @@ class Election(Cancellable):
     def __repr__(self) -> str:
         return describe(self, self.name, f"ttl={self._ttl:g}s")
 
-    def campaign(self, value: bytes | str = b"", *, timeout: float | None = None, blocking: bool = True) -> Campaign:
+    def campaign(
+        self, value: bytes | str = b"", *, timeout: float | None = None, blocking: bool = True, healthy: Healthy | None = None
+    ) -> Campaign:
         """Campaigns for leadership.
 
         Args:
             value: What the other clients see of the leader, such as a name or an address.
             timeout: Maximum wait in seconds; None: no limit.
             blocking: False: raise NotAcquiredError if another client leads.
+            healthy: A health check; see `HealthCheck`. An unhealthy process does not campaign, and an unhealthy leader hands over.
         """
         return Campaign(
             self._sessions,
@@ -151,6 +159,7 @@ class Election(Cancellable):
             blocking=blocking,
             disconnect_grace=self._disconnect_grace,
             election=self,
+            healthy=healthy,
         )
 
     async def leader(self) -> Leader | None:
@@ -180,11 +189,13 @@ class Election(Cancellable):
         value: bytes | str = b"",
         *,
         on_lost: Callable[[LostError], object] | None = None,
+        healthy: Healthy | None = None,
     ) -> Result:
         """Runs `work`, a coroutine function, while this process leads, and returns its result.
 
         If leadership is lost, `work` is cancelled, and runs again from the start once this process leads again. Any other
         exception ends `run` and lets the next candidate lead. `on_lost` is called after each loss; its exceptions are logged.
+        `healthy`: as for `campaign`.
 
         If the cluster cannot be reached at the start, this raises an error, as any call does. After the first campaign it waits
         for the cluster without a limit.
@@ -192,14 +203,23 @@ class Election(Cancellable):
         arguments.check_function("work", work, may_be_coroutine_function=True)
         if on_lost is not None:
             arguments.check_function("on_lost", on_lost, may_be_coroutine_function=True)
+        arguments.check_not_generator("work", work)
+        return await self._run(work, self.campaign(value, healthy=healthy), on_lost)
+
+    async def _run(
+        self,
+        work: Callable[[Leadership], Awaitable[Result]],
+        campaign: Campaign,
+        on_lost: Callable[[LostError], object] | None = None,
+    ) -> Result:
         has_led = False
         while True:
             campaigning = True
             try:
-                async with self.campaign(value) as leadership:
+                async with campaign as leadership:
                     campaigning = False
                     result = work(leadership)
-                    return await result if isawaitable(result) else result  # the work of a plain function is done
+                    return arguments.finished(await result if isawaitable(result) else result, leadership)
             except LostError as error:
                 if error.name != self.name:
                     raise

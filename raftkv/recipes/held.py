@@ -2,25 +2,31 @@
 
 held --session at risk--> at risk --renewed--> held
 |--- lease ended, or key deleted by another client ---> lost
-'--- release ---> released
+|--- release by its own work ---> released
+'--- release by other code, hand-over, bad health ---> stopping ---its blocks have ended (`work`)---> released
 """
 
 import asyncio
 import logging
 from collections.abc import Callable, Coroutine, Iterable
+from contextlib import aclosing
 from types import TracebackType
 from typing import Any, NoReturn, Self
 
 from raftkv.errors import CompactedError, LostError
-from raftkv.pb import rpc
+from raftkv.pb import kv, rpc
+from raftkv.recipes.key_names import HAND_OVER
 from raftkv.recipes.log import ClientLogger
+from raftkv.recipes.open_blocks import OpenBlocks
 from raftkv.recipes.protocol import KV, UnaryKV
-from raftkv.recipes.requests import created_at, delete, one, txn
-from raftkv.recipes.session import CLOSED, Session
+from raftkv.recipes.requests import created_at, delete, found, get, one, txn
+from raftkv.recipes.session import CLOSED, Session, retry_until_known
 from raftkv.recipes.signal import PROCESS_ENDS, Signal
-from raftkv.recipes.waiters import Position, deletion
+from raftkv.recipes.waiters import Position
+from raftkv.recipes.work import ANY_THREAD, CANCEL_AFTER_S, THREAD_TIMEOUT_S, Block, Work
 
 RELEASED = "it was released"
+_OVERLAP_LOG = ClientLogger("overlap", quiet=False)
 
 WATCH_AFTER_S = 0.05
 """A key that is held for less than this time is not watched. No deletion is missed, because the watch starts at the key's
@@ -78,6 +84,7 @@ class Held:
     """
 
     _LOG, _LEVEL, _BEGUN, _ENDED = ClientLogger("lock"), logging.DEBUG, "acquired", "released"
+    _THREAD_TIMEOUT_S = THREAD_TIMEOUT_S
 
     def __init__(self, name: str, session: Session, place: Position) -> None:
         session.check(name)  # the response may be late, and a block that begins after the loss would never be cancelled
@@ -90,8 +97,16 @@ class Held:
         self.lost_reason = ""
         self.ended = Signal(self._is_lost_by_clock)
         """Set when it is lost or released. The holder's helper tasks wait for this one."""
+        self.hand_over_requested = Signal()
+        """Set when an operator requests a hand-over. A block then ends as after a loss; code without a block should release it."""
         self._session = session
-        self._released = self._releasing = False
+        self._released = self._releasing = self._key_lost = False
+        self._work = Work(self.check, self.check_lost)
+        self._blocks: OpenBlocks[Block] = OpenBlocks()
+        self._ending: asyncio.Task[None] | None = None
+        """Waits for the work, and then ends the hold in the cluster."""
+        self._checking: asyncio.Task[None] | None = None
+        session.work[self._work] = None
         self._watching: asyncio.TimerHandle | asyncio.Task[None]
         self._watching = asyncio.get_running_loop().call_later(WATCH_AFTER_S, self._start_watching)
         self._LOG.log(self._LEVEL, "%s: %s, token %d", name, self._BEGUN, self.token)
@@ -100,12 +115,17 @@ class Held:
         session.lost.add_callback(self._session_lost)
 
     async def __aenter__(self) -> Self:
+        self.check()
+        self._blocks.enter(asyncio.current_task(), self._work.enter())
         return self
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        await self.release()
+        try:
+            self._work.leave(self._blocks.leave(asyncio.current_task()), kind)
+        finally:
+            await self.release()
 
     @property
     def inherited(self) -> bool:
@@ -134,19 +154,19 @@ class Held:
 
     def check(self) -> None:
         """Raises LostError if it was lost, as far as the client knows, or released."""
+        self.check_lost()
         if self._released:
             raise LostError(self.name, RELEASED)
         if self._session.inherited:
             self._session.check(self.name)
-        self.check_lost()
         if self._releasing:
             raise LostError(self.name, RELEASED)
 
     def check_lost(self) -> None:
         """Raises LostError if it was lost, but not if it was released, or if this is a forked child, which never held it."""
-        if self._released or self._session.inherited:
+        if self._session.inherited:
             return
-        if not self.lost.announced:
+        if not (self._released or self.lost.announced):
             try:
                 self._session.check(self.name)
             except LostError as error:
@@ -199,20 +219,61 @@ class Held:
     async def release(self) -> None:
         """Releases it, so that the next client gets it at once. Idempotent.
 
+        If another task or thread is in its `with` block, that block ends first.
         If the cluster does not respond within the client's timeout, or the caller is cancelled, this continues in the background.
         """
         await self.release_in_time()
 
     async def release_in_time(self) -> bool:
         """As `release`. Returns whether the cluster has responded within the client's timeout."""
-        return await self._end_hold(lambda: self._session.store.txn(txn([self.guard()], [delete(self.key)])))
+        return await self._end_hold(self._delete_key)
+
+    async def _delete_key(self) -> None:
+        keys = [self.key, self.key + HAND_OVER] if self.hand_over_requested.announced else [self.key]
+        await self._session.store.txn(txn([self.guard()], map(delete, keys)))
 
     async def _end_hold(self, attempt: Callable[[], Coroutine[Any, Any, Any]]) -> bool:
-        """Ends the hold by `attempt`, unless it has already ended. Returns the same as `release_in_time`."""
-        if self._released or self.lost.announced or self._session.abandoned or self._session.inherited:
+        """Ends the work, and then the hold by `attempt`, unless it has already ended. Returns the same as `release_in_time`."""
+        if self._session.abandoned or self._session.inherited:
             return True
+        self._work.excuse_caller()
+        if self._released or self._key_lost:
+            return True
+        if self._ending is None:
+            self._announce_release()  # first, because a thread enters its block and then checks `ended`
+            self._ending = self._session.start(self._end_after_work(attempt))
+            if self._work.running:
+                asyncio.get_running_loop().call_later(CANCEL_AFTER_S, lambda: self._work.cancel(only_awaited=True))
+                self._work.give_up_after(self._THREAD_TIMEOUT_S, self._log_overlap, only_threads=True)
+        if not self._work.running:
+            self._mark_released()
+        return await self._session.finish(self._ending)
+
+    async def _end_after_work(self, attempt: Callable[[], Coroutine[Any, Any, Any]]) -> None:
+        await self._work.stopped()
         self._mark_released()
-        return await self._session.finish(self.name, attempt, ignore_loss=True)
+        await retry_until_known(attempt)
+
+    def _hand_over(self, reason: str) -> None:
+        """Ends the work as a loss does, but keeps the key until the work has stopped."""
+        if self._ending is None:
+            self._ending = self._session.start(self._end_after_work(self._delete_key))
+            self._announce_loss(reason)
+
+    def _hand_over_after(self, failure: Callable[[], Coroutine[Any, Any, str]], stop_timeout_s: float) -> None:
+        """Hands over when `failure` returns a reason. The work then has `stop_timeout_s` to stop."""
+
+        async def check() -> None:
+            reason = await failure()
+            if not self._work.running:  # without a block, only `release` shows that the work has stopped
+                self._work.enter(ANY_THREAD)
+            self._hand_over(reason)
+            self._work.give_up_after(stop_timeout_s, self._log_overlap)
+
+        self._checking = self._session.start(check())
+
+    def _log_overlap(self) -> None:
+        _OVERLAP_LOG.error("%s: released although its work has not stopped; token %d is no longer valid", self.name, self.token)
 
     def _announce_release(self) -> None:
         """Notifies the holder's work that it must end. Until `release`, no other client gets it and `txn` works."""
@@ -221,6 +282,8 @@ class Held:
 
     def _mark_released(self) -> None:
         """From now on the deletion of the key does not count as a loss."""
+        if self._released:
+            return
         self._released = True
         self._LOG.log(self._LEVEL, "%s: %s", self.name, self._ENDED)
         self._end_watching()
@@ -238,28 +301,55 @@ class Held:
 
     async def _watch(self) -> None:
         """Watches the key, because another client may delete it or revoke the lease long before the next renewal would show that."""
-        revision = int(self.token)
-        while True:
+        revision: int | None = int(self.token)
+        while revision is not None:
             try:
-                await deletion(self._session.store, self.key, revision)
+                await self._watch_after(revision)
+                break
             except CompactedError:
-                response = await self._session.store.range(one(self.key))
-                if response.kvs and response.kvs[0].create_revision == self.token:
-                    revision = response.header.revision
-                    continue
-            self._lose("its key was deleted")
-            return
+                revision = await self._read_keys()
+        self._lose("its key was deleted")
+
+    async def _watch_after(self, revision: int) -> None:
+        """Handles requests for a hand-over, until the key is deleted."""
+        request = rpc.WatchCreateRequest(key=self.key, range_end=self.key + HAND_OVER + b"\0", start_revision=revision + 1)
+        async with aclosing(self._session.store.watch(request)) as responses:
+            async for response in responses:
+                changes = {(event.type, event.kv.key) for event in response.events}
+                if (kv.Event.DELETE, self.key) in changes:
+                    return
+                if (kv.Event.PUT, self.key + HAND_OVER) in changes:
+                    self._on_request()
+
+    async def _read_keys(self) -> int | None:
+        """Replaces events that were compacted. Returns the current revision; None: the key was deleted."""
+        response = await self._session.store.txn(txn([self.guard()], [get(one(self.key + HAND_OVER))]))
+        if not response.succeeded:
+            return None
+        if found(response, 0) is not None:
+            self._on_request()
+        return response.header.revision
+
+    def _on_request(self) -> None:
+        self.hand_over_requested.set()
+        if self._work.running:
+            self._hand_over("a hand-over was requested")
 
     def _session_lost(self) -> None:
         self._lose(self._session.lost_reason)
 
     def _lose(self, reason: str) -> None:
-        if self._released or self.lost.announced:
+        if self._released or self._key_lost:
             return
+        self._key_lost = True
+        self._end_watching()
+        self._announce_loss(reason)
+
+    def _announce_loss(self, reason: str) -> None:
         self.lost_reason = reason
         if not PROCESS_ENDS.is_set():
             self._LOG.log(self._LEVEL if reason == CLOSED else logging.WARNING, "%s: lost: %s", self.name, reason)
-        self._end_watching()
+        self._work.cancel()
         self.lost.set()
         self.ended.set()
 
@@ -273,8 +363,15 @@ class Held:
         self._session.owners.remove(self.key)
         self._session.on_risk.pop(self._log_risk, None)
         self._session.lost.remove_callback(self._session_lost)
+        if self._checking is not None:
+            self._checking.cancel()
         if self._watching is not asyncio.current_task():
             self._watching.cancel()
+
+
+def work_of(held: Held) -> Work:
+    """The open blocks of a hold, for the recipes. Programs do not use them."""
+    return held._work  # noqa: SLF001   # of this module
 
 
 def describe(thing: object, name: str, *facts: str) -> str:

@@ -8,8 +8,8 @@ it, and a cluster without a quorum ends no lease. Such a lease stays at risk unt
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable
-from typing import Protocol
+from collections.abc import Awaitable, Callable, Coroutine
+from typing import Any, Protocol
 
 from raftkv.clock import suspended_s
 from raftkv.errors import RaftKVError
@@ -78,6 +78,10 @@ class LeaseKeeper:
         self._loop = asyncio.get_running_loop()
         self._timer: asyncio.TimerHandle | None = None
         self._stopped = False
+        self.task: asyncio.Task[None] | None = None
+        """The task of `start`."""
+        self.interrupted = False
+        """Whether other code has cancelled that task."""
         self._stop_resume_reports = on_resume(self._report)
 
     @property
@@ -90,6 +94,22 @@ class LeaseKeeper:
     def remaining(self) -> float:
         """The seconds for which the lease lives at least."""
         return max(0.0, self.term.ends_at - self._loop.time())
+
+    def start(self, create_task: Callable[[Coroutine[Any, Any, None]], asyncio.Task[None] | None]) -> None:
+        """Renews the lease in a task until `stop`.
+
+        `asyncio.run` cancels all tasks at once, for example after `sys.exit`, and then waits while the holders clean up. So a new
+        task follows when the next renewal is due. If the loop closes before that, no task is left behind.
+        """
+
+        def restart(task: asyncio.Task[None]) -> None:
+            if task.cancelled() and not self._stopped:
+                self.interrupted = True
+                self._loop.call_at(self.term.renew_at, self.start, create_task)
+
+        if not self._stopped and (task := create_task(self.run())) is not None:
+            self.task = task
+            task.add_done_callback(restart)
 
     async def run(self) -> None:
         """Renews the lease until it is lost. Cancel it, and call `stop`, to end earlier."""
@@ -117,8 +137,10 @@ class LeaseKeeper:
             self._report()
 
     def stop(self) -> None:
-        """Stops the reports to the owner."""
+        """Stops the reports to the owner, and the task of `start`."""
         self._stopped = True
+        if self.task is not None:
+            self.task.cancel()
         self._stop_resume_reports()
         if self._timer is not None:
             self._timer.cancel()

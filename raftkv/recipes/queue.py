@@ -3,6 +3,7 @@
     name/items/<priority><revision>-<unique>   the items, in order: by priority, the smallest first, then by age
     name/claims/<as above>                     the claims of workers, with their lease: if it ends, the item is available again
     name/dead/<as above>                       items that have failed too often; no worker gets them
+    name/undelivered/<as above>                the number of claims that reached no worker, which are no attempts (`delivery`)
     name/line/...                              workers that wait; only the first watches, so a new item wakes one worker
 
 The age of an item is the cluster's revision at the start of `put`. An item that was put before another `put` started comes
@@ -16,22 +17,23 @@ compared, and clients of earlier versions, which know only items and claims, wai
 import asyncio
 import re
 from collections.abc import AsyncGenerator, Sequence
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from math import ceil, inf
 from typing import NamedTuple
 
 from raftkv.errors import ArgumentError, LeaseNotFoundError, LostError
 from raftkv.pb import kv, rpc
 from raftkv.recipes import arguments
-from raftkv.recipes.acquisition import Block, take_turn
+from raftkv.recipes.acquisition import take_turn
 from raftkv.recipes.arguments import DEFAULT_TTL_S, MAX_ATTEMPTS, RETRY_DELAY_S
 from raftkv.recipes.cancellation import Cancellable
-from raftkv.recipes.held import Held, describe
+from raftkv.recipes.delivery import Delivery, ItemKeys
+from raftkv.recipes.held import Held, describe, work_of
 from raftkv.recipes.protocol import UnaryKV
-from raftkv.recipes.requests import changed_at, created_at, delete, found, get, has_value, one, prefix_end, put, txn, under
+from raftkv.recipes.requests import changed_at, created_at, delete, get, one, prefix_end, put, txn, under
 from raftkv.recipes.session import RETRY_INTERVAL_S, UNREACHABLE_ERRORS, LeaseOptions, Session, retry_until_known
 from raftkv.recipes.sessions import Sessions
-from raftkv.recipes.waiters import Position, Waiters, changed, within
+from raftkv.recipes.waiters import Position, Waiters, changed, leave, within
 
 ITEM = re.compile(rb"[0-9a-f]{24}-[^/]+")
 """The part of an item's key after `name/items/`. Other keys there are ignored."""
@@ -74,13 +76,14 @@ class Retries(NamedTuple):
 class Job(Held):
     """A claimed item. The claim ends with `done`, `failed` or `release`."""
 
-    def __init__(self, queue: "Queue", session: Session, place: Position, item: Item, attempt: int) -> None:
-        super().__init__(queue.name, session, place)
-        self.value = item.value
-        self.attempt = attempt
+    def __init__(self, queue: "Queue", session: Session, delivery: Delivery) -> None:
+        super().__init__(queue.name, session, Position(delivery.keys.claim, delivery.revision))
+        self.value = delivery.item.value
+        self.attempt = delivery.attempts + 1
         """1 for the first worker that gets the item, 2 for the next."""
         self._queue = queue
-        self._item = item
+        self._delivery = delivery
+        self._item = Item(delivery.item.key, self.value, delivery.revision)
 
     async def done(self) -> None:
         """Removes the item, because the work is done.
@@ -92,14 +95,14 @@ class Job(Held):
         self.check()
         self._end_watching()
         item = self._item
-        request = txn([self.guard(), changed_at(item.key, item.revision)], [delete(item.key), delete(self.key)])
+        request = txn([self.guard(), changed_at(item.key, item.revision)], map(delete, (item.key, *self._delivery.keys)))
         removed = False
         try:
             removed = (await self._session.calls.txn(request)).succeeded
         finally:
             self._mark_released()
             if not removed:
-                self._session.start(retry_until_known(self._drop_claim))
+                self._session.start(retry_until_known(self._delete_key))
         if not removed:
             raise LostError(self.name, "its claim has ended, or the item was changed")
 
@@ -111,16 +114,30 @@ class Job(Held):
         queue, calls = self._queue, self._session.store
         if queue.retries.is_last(self.attempt):
             if not (await calls.txn(queue.make_dead_letter(self._item, [self.guard()], [delete(self.key)]))).succeeded:
-                await self._drop_claim()  # the item was changed in the meantime, so it counts as another one
+                await self._delete_key()  # the item was changed in the meantime, so it counts as another one
             return
         pause = await _grant_lease(queue.calls, queue.retries.pause_after(self.attempt))
         try:
             await calls.txn(txn([self.guard()], [put(self.key, b"%x" % pause, pause)]))
         except LeaseNotFoundError:  # a call was late, and the pause has passed
-            await self._drop_claim()
+            await self._delete_key()
 
-    async def _drop_claim(self) -> None:
-        await self._session.store.txn(txn([self.guard()], [delete(self.key)]))
+    async def _remove(self) -> bool:
+        """As `done`, before a worker has got the item. Unless this returns True, the item stays in the queue."""
+        self._mark_released()
+        try:
+            removed = await self._delivery.remove()
+        except BaseException as error:
+            await self._take_back(error)
+            raise
+        if not removed:
+            await self._take_back()
+        return removed
+
+    async def _take_back(self, failure: BaseException | None = None) -> None:
+        """Called if no worker gets this job."""
+        self._mark_released()
+        await self._delivery.take_back(failure)
 
 
 class Queue(Cancellable):
@@ -157,6 +174,7 @@ class Queue(Cancellable):
         self._items = prefix + b"/items/"
         self._claims = prefix + b"/claims/"
         self._dead = prefix + b"/dead/"
+        self._undelivered = prefix + b"/undelivered/"
         self._line = prefix + b"/line/"
 
     def __repr__(self) -> str:
@@ -192,6 +210,7 @@ class Queue(Cancellable):
     async def get(self, timeout: float | None = None) -> bytes:
         """Removes and returns the first item. Waits if the queue is empty.
 
+        If the call is cancelled or fails, the item stays in the queue.
         If the program dies right after, the item is lost. Use `take` for work that must be done.
 
         Args:
@@ -200,9 +219,16 @@ class Queue(Cancellable):
         Raises:
             TimeoutError: There was no item within `timeout`.
         """
-        job = await self.claim(timeout)
-        await job.done()
-        return job.value
+        return (await self._get(timeout)).value
+
+    async def _get(self, timeout: float | None) -> Job:
+        seconds, clock = arguments.optional_seconds("timeout", timeout), asyncio.get_running_loop().time
+        deadline = clock() + (inf if seconds is None else seconds)
+        while True:
+            job = await self.claim(seconds)
+            if await job._remove():  # noqa: SLF001   # of this module
+                return job
+            seconds = max(0.0, deadline - clock())
 
     @asynccontextmanager
     async def take(self, timeout: float | None = None) -> AsyncGenerator[Job, None]:
@@ -213,45 +239,51 @@ class Queue(Cancellable):
         worker may have claimed the item.
         """
         job = await self.claim(timeout)
-        block = Block(job)
+        block = work_of(job).enter()
         try:
             yield job
         except BaseException as error:
             try:
-                block.leave(type(error))
+                work_of(job).leave(block, type(error))
             finally:
                 await (job.failed() if isinstance(error, Exception) else job.release())
             raise
-        block.leave(None)
-        if not job.ended.is_set():  # the block may have ended the claim itself
-            await job.done()
+        try:
+            work_of(job).leave(block, None)
+            if not job.ended.is_set():  # the block may have ended the claim itself
+                await job.done()
+        finally:
+            await job.release()
 
     async def claim(self, timeout: float | None = None) -> Job:
         """As `take`, without a block: end the claim with `done`, `failed` or `release` of the result."""
         seconds = arguments.optional_seconds("timeout", timeout)
         async with self._unless_cancelled(), within(seconds or None, lambda: f"no item in the queue {self.name}"):
-            return await self._sessions.use(
-                LeaseOptions(self._ttl), lambda session: self._claim_or_wait(session, wait=seconds != 0)
-            )
+            job = await self._sessions.use(LeaseOptions(self._ttl), lambda session: self._claim_first(session, session.calls))
+            if job is not None:
+                return job
+            if seconds == 0:
+                raise TimeoutError(f"no item in the queue {self.name}")
+            while True:
+                with suppress(LostError, *UNREACHABLE_ERRORS):  # a waiting worker holds nothing, so it outlasts an outage
+                    return await self._sessions.use(LeaseOptions(self._ttl), self._wait_in_line)
+                await asyncio.sleep(RETRY_INTERVAL_S)
 
-    async def _claim_or_wait(self, session: Session, *, wait: bool) -> Job:
-        job = await self._claim_first(session, session.calls)
-        if job is not None:
-            return job
-        if not wait:
-            raise TimeoutError(f"no item in the queue {self.name}")
+    async def _wait_in_line(self, session: Session) -> Job:
         place = await take_turn(session, self.name, session.key(self._line), Waiters(self._line))
         waiting = Held(self.name, session, place)
         try:
             job = await self._wait_and_claim(session, waiting)
-            try:
-                await waiting.release()
-                job.check()
-            except BaseException:  # the caller never gets the job
-                await job.release()
-                raise
-        finally:
+        except BaseException as error:
+            waiting._mark_released()  # noqa: SLF001   # `release` leaves the key of a lost session, which may outlast an outage
+            await session.undo(retry_until_known(lambda: leave(self._store, place)), error)
+            raise
+        try:
             await waiting.release()
+            job.check()
+        except BaseException as error:
+            await job._take_back(error)  # noqa: SLF001   # of this module
+            raise
         return job
 
     async def _wait_and_claim(self, session: Session, waiting: Held) -> Job:
@@ -284,33 +316,25 @@ class Queue(Cancellable):
 
     async def _claim_one_of(self, session: Session, calls: UnaryKV, items: Sequence[kv.KeyValue]) -> Job | None:
         for item in items:
-            if self.retries.is_last(item.version - 1):  # the last worker died, and could not report the failure
-                unclaimed = created_at(self._claims + item.key.removeprefix(self._items), 0)
+            keys = self._keys_of(item.key)
+            attempts = await _attempts(calls, item, keys)
+            if self.retries.is_last(attempts):  # the last worker died, and could not report the failure
+                unclaimed = created_at(keys.claim, 0)
                 await calls.txn(self.make_dead_letter(Item(item.key, item.value, item.mod_revision), [unclaimed]))
                 continue
-            session.check(self.name)  # a claim counts as an attempt
-            claim, own = self._claims + item.key.removeprefix(self._items), session.key(b"")
-            claiming = session.start(self._put_claim(session, calls, item, claim, own))
+            session.check(self.name)
+            delivery = Delivery(self._sessions, session, item, keys, attempts)
             try:
-                place = await session.wait(self.name, claiming)
+                if await delivery.claim():
+                    return Job(self, session, delivery)
             except BaseException as error:
-                await session.undo(_delete_claim_after(claiming, session, claim, own), error)
+                await delivery.take_back(error)
                 raise
-            if place is not None:
-                return Job(self, session, place, Item(item.key, item.value, place.revision), item.version)
         return None
 
-    async def _put_claim(self, session: Session, calls: UnaryKV, item: kv.KeyValue, key: bytes, own: bytes) -> Position | None:
-        """Puts the claim for an item, and counts that as an attempt. `own`: a value that identifies this claim."""
-        again = rpc.RequestOp(request_put=rpc.PutRequest(key=item.key, ignore_value=True))
-        free = [created_at(key, 0), changed_at(item.key, item.mod_revision)]
-        request = txn(free, [put(key, own, session.lease), again], [get(one(key))])
-        limit = session.limit if calls is session.calls else inf
-        response = await retry_until_known(lambda: calls.txn(request), within=limit)
-        if response.succeeded:
-            return Position(key, response.header.revision)
-        claim = found(response, 0)  # this client's own claim, if only the response was lost
-        return Position(key, claim.create_revision) if claim is not None and claim.value == own else None
+    def _keys_of(self, item: bytes) -> ItemKeys:
+        name = item.removeprefix(self._items)
+        return ItemKeys(self._claims + name, self._undelivered + name)
 
     # --- dead letters
 
@@ -319,7 +343,10 @@ class Queue(Cancellable):
     ) -> rpc.TxnRequest:
         """The transaction that makes an item a dead letter, if `compare` is true."""
         dead = put(self._dead + item.key.removeprefix(self._items), item.value)
-        return txn([*compare, changed_at(item.key, item.revision)], [dead, delete(item.key), *more])
+        return txn(
+            [*compare, changed_at(item.key, item.revision)],
+            [dead, delete(item.key), delete(self._keys_of(item.key).undelivered), *more],
+        )
 
     async def dead_letters(self) -> list[Item]:
         """The items that have failed too often, in the order of the queue."""
@@ -349,7 +376,10 @@ async def _grant_lease(calls: UnaryKV, ttl: int) -> int:
             await asyncio.sleep(RETRY_INTERVAL_S)
 
 
-async def _delete_claim_after(claiming: "asyncio.Task[Position | None]", session: Session, key: bytes, own: bytes) -> None:
-    """Waits until a task that puts a claim has ended, then deletes the claim if it is this client's."""
-    await asyncio.wait([claiming])
-    await retry_until_known(lambda: session.store.txn(txn([has_value(key, own)], [delete(key)])))
+async def _attempts(calls: UnaryKV, item: kv.KeyValue, keys: ItemKeys) -> int:
+    """How often an unclaimed item has reached a worker."""
+    if item.version == 1:
+        return 0
+    counts = (await calls.range(one(keys.undelivered))).kvs
+    # A client of an earlier version leaves the count behind when it makes the item a dead letter, which may be requeued.
+    return item.version - 1 - sum(int(count.value) for count in counts if count.mod_revision > item.create_revision)

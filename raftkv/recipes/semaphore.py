@@ -2,6 +2,9 @@
 
 name/line/...    the waiting clients, in order. The first takes a free place and leaves the queue
 name/held/...    the holders
+
+A client that does not wait takes a place from any position, if that leaves one for each client before it. The limit holds, because
+the holder that entered the queue last has counted all the others, as holders or as clients before it.
 """
 
 from collections.abc import Sequence
@@ -68,7 +71,8 @@ class Semaphore(Acquirable[Held]):
 
     async def _acquire(self, session: Session, *, blocking: bool, waiting_for: WaitingFor) -> Held:
         key = session.key(self._line)
-        place = await take_turn(session, self.name, key, self._ahead, blocking=blocking, waiting_for=waiting_for)
+        ahead = self._ahead if blocking else Waiters(key + b"/")  # an empty range: `_take` counts the clients before it
+        place = await take_turn(session, self.name, key, ahead, blocking=blocking, waiting_for=waiting_for)
         key = session.key(self._holders)
         session.owners.add(place.key, holds=False)
         taking = session.start(self._take(session, place, key, blocking=blocking, waiting_for=waiting_for))
@@ -85,15 +89,18 @@ class Semaphore(Acquirable[Held]):
     async def _take(
         self, session: Session, place: Position, key: bytes, *, blocking: bool, waiting_for: WaitingFor
     ) -> Position:
-        """Exchanges the first position in the queue for a place among the holders."""
+        """Exchanges a position in the queue for a place among the holders."""
         calls, limit, selection = session.calls, session.limit, Waiters(self._holders)
+        reads = [get(selection.all())] if blocking else [get(selection.all()), get(self._ahead.all())]
         while True:
-            response = await calls.range(selection.all())
-            holders = selection.members(response.kvs)
+            response = await calls.txn(txn([], reads))
+            keys = [each for read in response.responses for each in read.response_range.kvs]
+            holders = selection.members(keys)
+            before = sum(each.create_revision < place.revision for each in self._ahead.members(keys))
             own = next((holder for holder in holders if holder.key == key), None)
             if own is not None:
                 return Position(key, own.create_revision)
-            if len(holders) < self._limit:
+            if len(holders) + before < self._limit:
                 request = txn(
                     [created_at(place.key, place.revision), created_at(key, 0)],
                     [put(key, b"", session.lease), delete(place.key)],

@@ -16,6 +16,7 @@ from contextlib import suppress
 from functools import partial
 from math import ceil, inf, isinf
 from typing import Any, NamedTuple, TypeVar
+from weakref import WeakKeyDictionary
 
 from raftkv.errors import ClientClosedError, ConnectError, DeadlineExceededError, LostError, OutcomeUnknownError, RaftKVError
 from raftkv.pb import rpc
@@ -24,6 +25,7 @@ from raftkv.recipes.lease_keeper import LeaseKeeper, request_lease
 from raftkv.recipes.lease_term import LeaseState
 from raftkv.recipes.protocol import KV, SessionKV, UnaryKV
 from raftkv.recipes.signal import Signal
+from raftkv.recipes.work import THREAD_TIMEOUT_S, Work
 
 UNDO_TIMEOUT_S = 0.5
 """How long a cancelled caller waits until its key is deleted; after that the session deletes it in the background."""
@@ -89,9 +91,11 @@ class Session:
         self._loop = asyncio.get_running_loop()
         self._keeper = LeaseKeeper(self, partial(store.keep_alive, lease), sent_at=sent, ttl=ttl, delay=delay)
         self._closed = False
-        self._tasks: set[asyncio.Task[Any]] = set()
+        self._tasks: dict[asyncio.Task[Any], None] = {}
         self._serial = 0
-        self._renewing = self._loop.create_task(self._keeper.run())
+        self.work: WeakKeyDictionary[Work, None] = WeakKeyDictionary()
+        """The work of its holds."""
+        self._keeper.start(self.start)
 
     @property
     def usable(self) -> bool:
@@ -101,7 +105,8 @@ class Session:
     @property
     def ending(self) -> bool:
         """Whether its renewals were cancelled, as all tasks are before their event loop closes. A new task would be left behind."""
-        return self._renewing.cancelling() > 0
+        task = self._keeper.task
+        return self._keeper.interrupted or task is None or task.cancelling() > 0
 
     @property
     def inherited(self) -> bool:
@@ -143,18 +148,27 @@ class Session:
         self._lose("its lease was revoked or ran out")
 
     async def close(self) -> None:
-        """Notifies the holders of their loss, then revokes the lease, which deletes all keys of the session. Idempotent."""
+        """Notifies the holders of their loss, waits for their blocks, then revokes the lease, which deletes all keys of the session. Idempotent."""
         if self._closed:
             return
         self._closed = True
         was_lost = self.lost.announced
         self._lose(CLOSED)
-        for task in [self._renewing, *self._tasks]:
+        for task in list(self._tasks):
             await _cancelled(task)
         if not was_lost:
+            await self._wait_for_work()
             with suppress(RaftKVError, TimeoutError):  # if the cluster is unreachable, the lease expires
                 async with asyncio.timeout(CLOSE_TIMEOUT_S):
                     await self.store.revoke(self.lease)
+
+    async def _wait_for_work(self) -> None:
+        running = [work for work in self.work if work.running]
+        for work in running:
+            work.give_up_after(THREAD_TIMEOUT_S, only_threads=True)
+            work.give_up_after(self._keeper.remaining)
+        for work in running:
+            await work.stopped()
 
     def abandon(self) -> None:
         """Called when the event loop ends, and with it the renewals. The holders' tasks have ended, so this notifies none;
@@ -182,7 +196,6 @@ class Session:
             return
         self.lost_reason = reason
         self._keeper.stop()
-        self._renewing.cancel()
         for task in self._tasks:
             task.cancel()
         self.lost.set()
@@ -192,7 +205,7 @@ class Session:
     def start(self, work: Coroutine[Any, Any, Result]) -> "asyncio.Task[Result]":
         """Runs `work` in a task that continues if its caller is cancelled, but ends with the session."""
         task = self._loop.create_task(work)
-        self._tasks.add(task)
+        self._tasks[task] = None
         task.add_done_callback(self._task_done)
         return task
 
@@ -212,21 +225,19 @@ class Session:
         await asyncio.wait([task])
         return self._outcome(name, task)
 
-    async def finish(self, name: str, attempt: Callable[[], Coroutine[Any, Any, Any]], *, ignore_loss: bool = False) -> bool:
-        """Repeats `attempt` until its outcome is known, even if the caller is cancelled. Only the loss of the session ends it
-        earlier.
+    async def finish(self, task: "asyncio.Task[None]") -> bool:
+        """Waits for a task of `start` that ends a hold. The loss of the session has the same effect, so it is no error.
 
         The caller waits for at most `limit` seconds, or UNDO_TIMEOUT_S if it is cancelled; after that the work continues in the
-        background. Returns whether it was finished by then. `ignore_loss`: do not raise LostError if the session ended.
+        background. Returns whether it was finished by then.
         """
-        task = self.start(retry_until_known(attempt))
         try:
             await asyncio.wait([task], timeout=None if isinf(self.limit) else self.limit)
         except asyncio.CancelledError:
             await asyncio.wait([task], timeout=UNDO_TIMEOUT_S)
             raise
-        if task.done() and not (task.cancelled() and ignore_loss):
-            self._outcome(name, task)
+        if task.done() and not task.cancelled():
+            task.result()
         return task.done()
 
     async def undo(self, work: Coroutine[Any, Any, Any], failure: BaseException) -> None:
@@ -243,7 +254,7 @@ class Session:
         return task.result()
 
     def _task_done(self, task: "asyncio.Task[Any]") -> None:
-        self._tasks.discard(task)
+        del self._tasks[task]
         if not task.cancelled():
             task.exception()  # marks it as retrieved: without a caller, the end of the lease cleans up
 

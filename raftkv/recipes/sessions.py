@@ -5,16 +5,23 @@ uses its lease is lost, and the next call opens a new one.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Coroutine
+from contextlib import suppress
 from math import inf
-from typing import NoReturn, TypeVar
+from operator import call
+from typing import Any, NoReturn, TypeVar
 
-from raftkv.errors import ClientClosedError, HeldAlreadyError, LeaseNotFoundError
+from raftkv.errors import ClientClosedError, HeldAlreadyError, LeaseNotFoundError, RaftKVError
 from raftkv.recipes.contenders import Owners
+from raftkv.recipes.log import ClientLogger
 from raftkv.recipes.protocol import SessionKV, UnaryKV
-from raftkv.recipes.session import LeaseOptions, Session, open_session
+from raftkv.recipes.session import UNDO_TIMEOUT_S, UNREACHABLE_ERRORS, LeaseOptions, Session, open_session
 
 Result = TypeVar("Result")
+Undo = Callable[[], Coroutine[Any, Any, None]]
+FINISH_TIMEOUT_S = 5.0
+"""How long a client that ends waits for the work of `undo`."""
+_LOG = ClientLogger("undo", quiet=False)
 
 
 class Sessions:
@@ -30,6 +37,10 @@ class Sessions:
         """For requests that do not wait for other clients; see `limit_calls`."""
         self.limit = inf
         self.key_owners = Owners()
+        self.start_thread: Callable[[Callable[[], object]], object] = call
+        """Starts a function of the program that may block."""
+        self._tasks: dict[asyncio.Task[None], None] = {}
+        self._undoing: dict[Undo, tuple[str, asyncio.Task[None]]] = {}
         self._dependency = dependency
         self._last_dependency: object = None
         self._sessions: dict[LeaseOptions, Session] = {}
@@ -84,17 +95,27 @@ class Sessions:
             self._last_dependency = current
             self._sessions = {}
             self._openings = {}
+            self._tasks, self._undoing = {}, {}
             self._owners = set()
 
     async def close(self) -> None:
         """Ends all sessions, which deletes their keys."""
         self._reset_if_replaced()
         self._closed = True
+        self.excuse_caller()
         if self._openings:
             await asyncio.wait([*self._openings.values()])
         async with asyncio.TaskGroup() as closing:
             for session in self._sessions.values():
                 closing.create_task(session.close())
+        await self.finish_undoing()
+
+    def excuse_caller(self) -> None:
+        """Called by the code that closes the client, so that `close` does not wait for the blocks that this code is in."""
+        self._reset_if_replaced()
+        for session in self._sessions.values():
+            for work in list(session.work):
+                work.excuse_caller()
 
     def of_lease(self, lease: int) -> Session | None:
         """The open session with this lease."""
@@ -105,6 +126,52 @@ class Sessions:
         """Called when the event loop ends, and with it all renewals."""
         for session in self._sessions.values():
             session.abandon()
+
+    # --- writes that the end of a lease does not undo
+
+    def start(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+        """Runs `work` in a task that outlives its caller and all sessions."""
+        task = asyncio.get_running_loop().create_task(work)
+        self._tasks[task] = None
+        task.add_done_callback(self._tasks.pop)
+        task.add_done_callback(_mark_retrieved)
+        return task
+
+    async def undo(self, undo: Undo, what: str, failure: BaseException | None) -> None:
+        """As `Session.undo`, but it continues until the client ends. `undo` is called again if its task was cancelled."""
+        task = self._start_undoing(undo, what)
+        if not isinstance(failure, (*UNREACHABLE_ERRORS, GeneratorExit)):
+            await asyncio.wait([task], timeout=UNDO_TIMEOUT_S)
+
+    def _start_undoing(self, undo: Undo, what: str) -> asyncio.Task[None]:
+        async def run() -> None:
+            try:
+                await undo()
+            except RaftKVError as error:
+                _LOG.error("%s has failed: %s", what, error)
+            self._undoing.pop(undo, None)
+
+        task = self.start(run())
+        self._undoing[undo] = what, task
+        return task
+
+    async def finish_undoing(self) -> None:
+        """Called before the client disconnects. Waits for the tasks of `start` and `undo`, and logs what remains undone."""
+        self._reset_if_replaced()
+        for undo, (what, task) in list(self._undoing.items()):
+            if task.cancelled():
+                self._start_undoing(undo, what)
+        with suppress(TimeoutError):
+            async with asyncio.timeout(FINISH_TIMEOUT_S):
+                while self._tasks:
+                    await asyncio.wait(list(self._tasks))
+        for what, _ in self._undoing.values():
+            _LOG.error("%s may have failed: the client has ended while the cluster was unreachable", what)
+        self._undoing.clear()
+        for task in self._tasks:
+            task.cancel()
+        if self._tasks:
+            await asyncio.wait(list(self._tasks))
 
     # --- owners (tasks or threads), to detect that one would wait for itself
 
@@ -123,7 +190,7 @@ class Sessions:
         self._owners.discard((resource, owner))
 
 
-def _mark_retrieved(opening: "asyncio.Task[Session]") -> None:
-    """Keeps asyncio from logging the exception of a session that all callers have given up."""
-    if not opening.cancelled():
-        opening.exception()
+def _mark_retrieved(task: "asyncio.Task[Any]") -> None:
+    """Keeps asyncio from logging the exception of a task that all callers have given up."""
+    if not task.cancelled():
+        task.exception()

@@ -53,8 +53,13 @@ def loop_of_child(what: str, replaced: "asyncio.Task[None] | None") -> asyncio.A
         loop = asyncio.get_running_loop()
     except RuntimeError:
         raise InheritedError(what) from None
-    _INHERITED.append(replaced)
+    keep_inherited(replaced)
     return loop
+
+
+def keep_inherited(task: "asyncio.Task[None] | None") -> None:
+    """In a forked child: keeps a task of the parent, so that its `finally` blocks do not run here."""
+    _INHERITED.append(task)
 
 
 def is_method_call(work: Callable[..., object], args: tuple[object, ...]) -> bool:

@@ -87,8 +87,8 @@ def test_a_worker_gets_no_item_whose_claim_was_lost_while_it_left_the_line():
             await settle()
             delay(worker, "txn", after=2 * TTL, skip=2)  # after the read and the claim
             await Queue(producer, "x").put("work")
-            with pytest.raises(LostError):
-                await claiming
+            job = await claiming  # with a new claim
+            assert (await job.verify(), job.attempt) == (True, 1)
 
     simulate(scenario)
 

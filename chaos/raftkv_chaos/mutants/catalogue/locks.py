@@ -204,7 +204,7 @@ MUTANTS = (
         "E18",
         "a leader resigns when the cluster is unavailable for longer than a request's timeout",
         "raftkv.recipes.election",
-        "Election.run",
+        "Election._run",
         "if not (campaigning and has_led):",
         "if campaigning or has_led:",
         AWAY,
@@ -222,7 +222,7 @@ MUTANTS = (
         "a task that kills its workers is retried for ever",
         QUEUE,
         "Queue._claim_one_of",
-        "if self.retries.is_last(item.version - 1):",
+        "if self.retries.is_last(attempts):",
         "if self.retries.is_last(0):",
     ),
     _one(

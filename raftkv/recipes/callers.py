@@ -1,0 +1,131 @@
+"""Decides which hold `lock.release()` ends when tasks or threads share the lock object.
+
+the caller                                        releases
+holds it                                          its own newest hold
+has lost it, or its last `acquire` has failed     nothing
+has never called `acquire`                        the hold of another caller: the call can have no other purpose
+has held it before                                only a hold that was passed on, because the call may be a second release
+"""
+
+import asyncio
+from collections.abc import Callable, MutableMapping
+from dataclasses import dataclass
+from typing import NamedTuple
+from weakref import WeakKeyDictionary
+
+from raftkv.recipes.held import Held, work_of
+from raftkv.recipes.log import ClientLogger
+from raftkv.recipes.work import calling_tasks
+
+MAX_NAMED_OWNERS = 10_000
+"""Bounds the records of owners that a program passes itself, because their end cannot be observed."""
+_LOG = ClientLogger("lock")
+
+
+class ThreadOwner:
+    """A thread, or the request that a thread of a pool works for."""
+
+    def __init__(self, thread: int) -> None:
+        self.thread = thread
+        self.done: Callable[[], bool] = bool
+        """Whether the thread, or the job of a pool, that has last called `acquire` has ended."""
+
+
+@dataclass(slots=True)
+class _Record:
+    """What one caller has done with the object."""
+
+    has_acquired: bool = False
+    failed: bool = False
+    """Its last `acquire` has failed, or its hold was lost, and it has not called `release` since."""
+    lost: Held | None = None
+    releases_for_others: bool = False
+
+
+class _Hold(NamedTuple):
+    held: Held
+    acquirer: _Record
+    acquirer_done: Callable[[], bool]
+
+    @property
+    def has_block(self) -> bool:
+        return work_of(self.held).has_block
+
+    @property
+    def passed_on(self) -> bool:
+        return not self.has_block and (self.acquirer_done() or self.acquirer.releases_for_others)
+
+
+def task_that_calls(method: Callable[..., object]) -> object:
+    """The current task; or the one that awaits it, if it runs nothing but the method, as in `wait_for(lock.acquire(), 5)`."""
+    task = asyncio.current_task()
+    if task is not None and getattr(task.get_coro(), "cr_code", None) is method.__code__:
+        return calling_tasks()[:2][-1]
+    return task
+
+
+class Callers:
+    """The callers of one object, and their holds."""
+
+    def __init__(self) -> None:
+        self._records: MutableMapping[object, _Record] = WeakKeyDictionary()
+        self._named: dict[object, _Record] = {}
+        self._holds: list[_Hold] = []
+        self._unreleased_loss: Held | None = None
+        """The last hold without a block that was lost, until its `release`, which may come from any caller."""
+
+    @property
+    def held(self) -> list[Held]:
+        """All that this process holds through the object."""
+        return [hold.held for hold in self._holds if not hold.held.inherited]
+
+    def _record(self, caller: object) -> _Record:
+        if isinstance(caller, asyncio.Task | ThreadOwner):
+            return self._records.setdefault(caller, _Record())
+        record = self._named[caller] = self._named.pop(caller, None) or _Record()
+        if len(self._named) > MAX_NAMED_OWNERS:
+            del self._named[next(iter(self._named))]
+        return record
+
+    def acquiring(self, caller: object) -> None:
+        """Called at the start of `acquire`, which counts as failed until `acquired`."""
+        record = self._record(caller)
+        record.has_acquired = record.failed = True
+
+    def acquired(self, caller: object, held: Held) -> None:
+        """Called when `acquire` has succeeded."""
+        record = self._record(caller)
+        record.failed, record.lost = False, None
+        hold = _Hold(held, record, caller.done if isinstance(caller, asyncio.Task | ThreadOwner) else bool)
+        self._holds.append(hold)
+        held.ended.add_callback(lambda: self._on_ended(hold))
+
+    def _on_ended(self, hold: _Hold) -> None:
+        self._holds.remove(hold)
+        if hold.held.lost.announced:
+            hold.acquirer.failed, hold.acquirer.lost = True, hold.held
+            if not hold.has_block:
+                self._unreleased_loss = hold.held
+
+    def to_release(self, caller: object) -> Held | None:
+        """The hold that a `release` of this caller refers to. It may be lost."""
+        record = self._record(caller)
+        holds = [hold for hold in self._holds if not hold.held.inherited]
+        if own := [hold for hold in holds if hold.acquirer is record]:
+            return own[-1].held
+        if record.failed:
+            lost, record.lost, record.failed = record.lost, None, False
+            if lost is self._unreleased_loss:
+                self._unreleased_loss = None
+            return lost
+        other = max(reversed(holds), key=lambda hold: (hold.passed_on, not hold.has_block), default=None)
+        if other is None or (other.has_block and self._unreleased_loss is not None):
+            lost, self._unreleased_loss = self._unreleased_loss, None
+            return lost
+        if record.has_acquired and not other.passed_on:
+            _LOG.warning(
+                "%s: release() ignored: another caller holds it; to end that hold, call its release()", other.held.name
+            )
+            return None
+        record.releases_for_others = True
+        return other.held

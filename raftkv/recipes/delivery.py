@@ -1,0 +1,127 @@
+"""The writes that bring an item of a queue to a worker, and those that take them back if the worker's call has ended before.
+
+    queued --claim--> claimed --remove (only `get`)--> removed
+       ^----unclaim------'^----------restore--------------'
+
+Each write has a guard that makes it safe to repeat, and runs in a task that outlives its caller and its session.
+"""
+
+import asyncio
+from collections.abc import Callable, Coroutine
+from contextlib import suppress
+from math import isinf
+from typing import Any, NamedTuple
+
+from raftkv.errors import DeadlineExceededError, LeaseNotFoundError
+from raftkv.pb import kv, rpc
+from raftkv.recipes.requests import changed_at, created_at, delete, found, get, has_value, one, put, txn
+from raftkv.recipes.session import RETRY_INTERVAL_S, UNREACHABLE_ERRORS, Session
+from raftkv.recipes.sessions import Sessions
+
+
+class ItemKeys(NamedTuple):
+    """The keys that accompany an item."""
+
+    claim: bytes
+    undelivered: bytes
+
+
+class Delivery:
+    """One attempt to deliver an item."""
+
+    def __init__(self, sessions: Sessions, session: Session, item: kv.KeyValue, keys: ItemKeys, attempts: int) -> None:
+        """`attempts`: how often the item has reached a worker before."""
+        self.item, self.keys, self.attempts = item, keys, attempts
+        self.revision = 0
+        """The revision of the claim; 0: there is none."""
+        self._sessions, self._session = sessions, session
+        self._own = session.key(b"")
+        """A value that identifies this claim."""
+        self._version = item.version + 1
+        """The version of the item's key under the claim."""
+        self._removed = False
+        self._sent = 0
+        """How often the current write was sent. After the first time, a failed guard may be the effect of the write itself."""
+        self._step: Callable[[], Coroutine[Any, Any, None]]
+        self._writing: asyncio.Task[None]
+
+    async def claim(self) -> bool:
+        """Claims the item, which counts as an attempt. False: another worker was faster."""
+        await self._run(self._claim)
+        return bool(self.revision)
+
+    async def remove(self) -> bool:
+        """Removes the claimed item. False: the claim has ended, or the item was changed."""
+        await self._run(self._remove)
+        return self._removed
+
+    async def take_back(self, failure: BaseException | None = None) -> None:
+        """Leaves the item in the queue as it was before `claim`. `failure`: what has ended the worker's call."""
+        await self._sessions.undo(self._take_back, f"the return of {self.item.key!r} to its queue", failure)
+
+    async def _run(self, step: Callable[[], Coroutine[Any, Any, None]]) -> None:
+        limit = self._sessions.limit
+        self._step, self._sent = step, 0
+        self._writing = self._sessions.start(step())
+        await asyncio.wait([self._writing], timeout=None if isinf(limit) else limit)
+        if not self._writing.done() or self._writing.cancelled():
+            raise DeadlineExceededError(f"the cluster has not responded within {limit:g} s; the item stays in the queue")
+        self._writing.result()
+
+    async def _write(self, request: rpc.TxnRequest) -> rpc.TxnResponse:
+        while True:
+            self._sent += 1
+            with suppress(*UNREACHABLE_ERRORS):
+                return await self._sessions.store.txn(request)
+            await asyncio.sleep(RETRY_INTERVAL_S)
+
+    async def _claim(self) -> None:
+        free = [created_at(self.keys.claim, 0), changed_at(self.item.key, self.item.mod_revision)]
+        await self._claim_with(free, self._write_again())
+
+    def _write_again(self) -> rpc.RequestOp:
+        return rpc.RequestOp(request_put=rpc.PutRequest(key=self.item.key, ignore_value=True))
+
+    async def _claim_with(self, free: list[rpc.Compare], write_item: rpc.RequestOp) -> None:
+        key = self.keys.claim
+        response = await self._write(txn(free, [put(key, self._own, self._session.lease), write_item], [get(one(key))]))
+        if response.succeeded:
+            self.revision = response.header.revision
+        elif (claim := found(response, 0)) is not None and claim.value == self._own:  # only the response was lost
+            self.revision = claim.create_revision
+
+    async def _remove(self) -> None:
+        key, claim = self.item.key, self.keys.claim
+        claimed = [created_at(claim, self.revision), changed_at(key, self.revision)]
+        response = await self._write(txn(claimed, map(delete, (key, *self.keys)), [get(one(key)), get(one(claim))]))
+        self._removed = response.succeeded or (self._sent > 1 and found(response, 0) is None and found(response, 1) is None)
+
+    async def _take_back(self) -> None:
+        """Continues where an earlier run was cancelled, as all tasks are at the end of an event loop."""
+        await asyncio.wait([self._writing])
+        while self._writing.cancelled():
+            self._writing = self._sessions.start(self._step())
+            await asyncio.wait([self._writing])
+        if self._removed:
+            await self._restore()
+        if self.revision:
+            await self._unclaim()
+
+    async def _restore(self) -> None:
+        """Puts the item back under a claim, so that a repeated write cannot follow its removal by another worker."""
+        absent, restore = [created_at(self.item.key, 0)], put(self.item.key, self.item.value)
+        try:
+            await self._claim_with(absent, restore)
+        except LeaseNotFoundError:
+            self.revision = (await self._write(txn(absent, [restore]))).header.revision
+        self._removed, self._version = False, 1
+
+    async def _unclaim(self) -> None:
+        """Ends the claim, and corrects the count of attempts, also if the claim has expired."""
+        version, correction = self._version, []
+        if version == 1 and self.attempts:  # workers read no correction for the first version
+            version, correction = 2, [self._write_again()]
+        if undelivered := version - 1 - self.attempts:
+            correction.append(put(self.keys.undelivered, b"%d" % undelivered))
+        unclaim = rpc.RequestOp(request_txn=txn([has_value(self.keys.claim, self._own)], [delete(self.keys.claim)]))
+        await self._write(txn([changed_at(self.item.key, self.revision)], [*correction, unclaim], [unclaim]))

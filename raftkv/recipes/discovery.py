@@ -1,0 +1,187 @@
+"""Service discovery that outlasts an outage: `Registration` stays in a party, and `PartyObserver` keeps the list of its members."""
+
+import asyncio
+import os
+from abc import ABC, abstractmethod
+from contextlib import aclosing, suppress
+from math import inf
+from types import TracebackType
+from typing import Self
+
+from raftkv.clock import suspended_s
+from raftkv.errors import ClientClosedError, InheritedError, LostError, RaftKVError
+from raftkv.recipes import arguments
+from raftkv.recipes.held import describe
+from raftkv.recipes.seats import LOG, Joining, Member, Seat, Seats
+from raftkv.recipes.signal import keep_inherited
+from raftkv.recipes.waiters import withdraw
+
+RETRY_INTERVAL_S = 0.25
+"""Pause after a loss or an error."""
+
+
+class _Repeating(ABC):
+    """Repeats a step in a task, also after errors, until it is stopped or its client is closed."""
+
+    _FAILED: str
+
+    def __init__(self, name: str) -> None:
+        self.name = name
+        self._task: asyncio.Task[None] | None = None
+        self._process = os.getpid()
+        self._failure: type[RaftKVError] | None = None
+
+    @abstractmethod
+    async def _step(self) -> None: ...
+
+    @property
+    def _running(self) -> bool:
+        return self._task is not None and not self._task.done() and self._process == os.getpid()
+
+    def _start(self) -> None:
+        if self._running:
+            raise RuntimeError(f"{self!r} is running")
+        if self._process != os.getpid():
+            keep_inherited(self._task)
+        self._process, self._task = os.getpid(), asyncio.get_running_loop().create_task(self._repeat())
+
+    async def _stop(self) -> None:
+        if self._task is not None and self._running:
+            self._task.cancel()
+            await asyncio.wait([self._task])
+
+    async def _repeat(self) -> None:
+        while True:
+            try:
+                await self._step()
+            except ClientClosedError:
+                return
+            except RaftKVError as error:
+                if type(error) is not self._failure and not isinstance(error, LostError):  # a seat logs its loss itself
+                    LOG.warning("%s: %s, retrying: %s", self.name, self._FAILED, error)
+                self._failure = type(error)
+                await asyncio.sleep(RETRY_INTERVAL_S)
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        await self._stop()
+
+
+class Registration(_Repeating):
+    """A membership from `start` to `stop`, or during an `async with` block; see `Party.register`.
+
+    A forked child is no member until it calls `start` itself.
+    """
+
+    _FAILED = "cannot register"
+
+    def __init__(self, joining: Joining) -> None:
+        super().__init__(joining.name)
+        self._joining = joining
+        self._seat: Seat | None = None
+        self._changed = asyncio.Event()
+
+    def __repr__(self) -> str:
+        return describe(self, self.name, "not registered" if self.seat is None else "registered")
+
+    @property
+    def seat(self) -> Seat | None:
+        """The current seat; None while this process is no member. Makes no call; for any thread."""
+        seat = self._seat
+        return seat if seat is not None and seat.remaining else None
+
+    async def start(self) -> None:
+        """Starts to register and returns at once, also while the cluster is unreachable. Raises RuntimeError if it is running."""
+        self._start()
+
+    async def stop(self) -> None:
+        """Leaves the party. Idempotent."""
+        await self._stop()
+
+    async def update(self, data: bytes | str) -> None:
+        """Replaces the data, also for later seats. Returns at once; the data is published in the background."""
+        self._joining.data = arguments.data(data)
+        self._changed.set()
+
+    async def __aenter__(self) -> Self:
+        await self.start()
+        return self
+
+    async def _step(self) -> None:
+        changed = self._changed = asyncio.Event()
+        async with self._joining as seat:
+            former, self._seat = self._seat, seat
+            if self._failure is not None:
+                self._failure = None
+                LOG.warning("%s: registered again", self.name)
+            if former is not None and not former.inherited:  # after an outage, the cluster gives the old lease another TTL
+                await withdraw(seat.store, former.key)
+            while await changed.wait():
+                changed.clear()
+                await seat.update(self._joining.data)
+
+
+class PartyObserver(_Repeating):
+    """The last known members of a party, from `open` to `close`, or during an `async with` block; see `Party.observer`.
+
+    A silent watch does not show that the cluster is reachable, so the observer also reads the members every third of the TTL.
+    """
+
+    _FAILED = "the list of members is stale"
+
+    def __init__(self, name: str, seats: Seats, ttl: float) -> None:
+        super().__init__(name)
+        self._seats, self._ttl = seats, ttl
+        self._members: list[Member] = []
+        self._confirmed_at = -inf
+
+    def __repr__(self) -> str:
+        return describe(self, self.name, f"members={len(self._members)}", "stale" if self.stale else "")
+
+    @property
+    def members(self) -> list[Member]:
+        """The members, the oldest first. Makes no call; for any thread. Raises InheritedError in a forked child before `open`."""
+        if self._task is not None and self._process != os.getpid():
+            raise InheritedError("the observer")
+        return self._members.copy()
+
+    @property
+    def stale(self) -> bool:
+        """Whether it is not open, its last read has failed, or the cluster has not confirmed `members` for two thirds of the TTL."""
+        if self._task is None or not self._running or self._failure is not None:
+            return True
+        return self._task.get_loop().time() + suspended_s() - self._confirmed_at > self._ttl * 2 / 3
+
+    async def open(self) -> None:
+        """Reads the members, and starts to follow them. Raises ConnectError, DeadlineExceededError if the cluster is unreachable."""
+        sent_at = _now()
+        members = await self._seats.members()
+        self._start()
+        self._confirm(members, sent_at)
+
+    async def close(self) -> None:
+        """Stops following the members; the list stays. Idempotent."""
+        await self._stop()
+
+    async def __aenter__(self) -> Self:
+        await self.open()
+        return self
+
+    def _confirm(self, members: list[Member], sent_at: float) -> None:
+        if self._failure is not None:
+            LOG.warning("%s: the list of members is current again", self.name)
+        self._members, self._confirmed_at, self._failure = members, sent_at, None
+
+    async def _step(self) -> None:
+        sent_at = _now()
+        async with aclosing(self._seats.watch()) as lists:
+            self._confirm(await anext(lists), sent_at)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(sent_at + self._ttl / 3 - _now()):
+                    async for members in lists:
+                        self._members = members
+
+
+def _now() -> float:
+    return asyncio.get_running_loop().time() + suspended_s()

@@ -1,0 +1,174 @@
+"""The work that a hold protects: its open `with` blocks. They end before the key is deleted.
+
+the hold ends by                     a block of a task         a block of a thread      the key is deleted
+a loss                               is cancelled              sees `lost`              by the cluster
+a hand-over or bad health            is cancelled              sees `lost`              after the blocks have ended
+a release by other code              is cancelled              sees `ended`             after the blocks have ended
+a release by the block's own code    continues                 continues                at once
+"""
+
+import asyncio
+from collections.abc import Callable
+from contextlib import suppress
+from contextvars import ContextVar
+from functools import partial
+from math import isinf
+from typing import Any
+
+from raftkv.recipes.signal import PROCESS_ENDS, Signal
+
+CALLING_THREAD: ContextVar[int | None] = ContextVar("raftkv_calling_thread", default=None)
+"""The thread for which the blocking client makes the current call."""
+ANY_THREAD = -1
+"""As the caller: gevent's hub, which can wait for no block. As the thread of a block: any release ends the block."""
+CANCEL_AFTER_S = 0.05
+"""After a release by other code, a block that waits for `ended` gets this time to end without an error."""
+THREAD_TIMEOUT_S = 2.0
+"""How long a release of a lock, or `close`, waits for the block of another thread. That thread may be waiting for the caller."""
+
+
+def calling_tasks() -> list[asyncio.Task[Any]]:
+    """The current task, and the tasks that await it, the nearest first.
+
+    `wait_for`, `shield` and `gather` run a call in a new task, on behalf of their caller. asyncio has no public record of that
+    before Python 3.14, so this follows the futures that the done callbacks refer to.
+    """
+    current = asyncio.current_task()
+    futures: list[asyncio.Future[Any]] = [] if current is None else [current]
+    for future in futures:
+        for callback, _ in getattr(future, "_callbacks", None) or ():
+            for woken in _referents(callback):
+                is_waiting = not isinstance(woken, asyncio.Task) or getattr(woken, "_fut_waiter", None) is future
+                if isinstance(woken, asyncio.Future) and is_waiting and woken not in futures:
+                    futures.append(woken)  # a breadth-first search
+    return [future for future in futures if isinstance(future, asyncio.Task)]
+
+
+def _referents(callback: object) -> list[object]:
+    found = [getattr(callback, "__self__", None), *(callback.args if isinstance(callback, partial) else ())]
+    for cell in getattr(callback, "__closure__", None) or ():
+        with suppress(ValueError):  # the variable has no value yet
+            found.append(cell.cell_contents)
+    return found
+
+
+class Block:
+    """An open block of a thread, or of the current task."""
+
+    def __init__(self, thread: int | None) -> None:
+        self.thread = thread
+        self.task = asyncio.current_task() if thread is None else None
+        self.awaited = True
+        """Whether the key stays until the block ends."""
+        self._earlier_requests = 0 if self.task is None else self.task.cancelling()
+        self._requests = 0
+
+    @property
+    def running(self) -> bool:
+        """Whether a release must wait for it. The task of a fixture or a generator may end before its block does."""
+        return self.awaited and (self.task is None or not self.task.done())
+
+    def cancel(self) -> None:
+        """Cancels the task, unless that is the caller, which gets an exception instead."""
+        if self.task is not None and self.task is not asyncio.current_task() and not PROCESS_ENDS.is_set():
+            self._requests += self.task.cancel()
+
+    def uncancel(self) -> bool:
+        """Takes back the requests of `cancel`. Returns whether there were some, and no others."""
+        if self.task is None or not self._requests:
+            return False
+        for _ in range(self._requests):
+            self.task.uncancel()
+        return self.task.cancelling() <= self._earlier_requests
+
+
+class Work:
+    """The open blocks of one hold. Threads may call `enter` and `remove`; all else runs on the event loop."""
+
+    def __init__(self, check: Callable[[], None], check_lost: Callable[[], None]) -> None:
+        """The arguments are the methods of the hold."""
+        self.callback_thread: int | None = None
+        """The thread that runs the body of a task's block, as for a blocking elector."""
+        self._check, self._check_lost = check, check_lost
+        self._blocks: list[Block] = []
+        self._stopped: Signal | None = None
+
+    @property
+    def running(self) -> bool:
+        """Whether a release must wait."""
+        return any(block.running for block in self._blocks.copy())
+
+    @property
+    def has_block(self) -> bool:
+        """Whether the end of a block will release the hold."""
+        return bool(self._blocks)
+
+    def enter(self, thread: int | None = None) -> Block:
+        """Called at the start of a block; without `thread`, by its task."""
+        block = Block(thread)
+        self._blocks.append(block)
+        return block
+
+    def remove(self, block: Block) -> None:
+        """Called at the end of a thread's block, before the release."""
+        self._blocks.remove(block)
+
+    def leave(self, block: Block, kind: type[BaseException] | None) -> None:
+        """Called at the end of a task's block, with the type of the exception that ends it.
+
+        Raises:
+            LostError: The block was cancelled because the hold has ended, or the hold was lost before it could be.
+        """
+        self.remove(block)
+        if block.uncancel() and kind is asyncio.CancelledError:
+            self._check()
+        elif kind is None:
+            self._check_lost()
+
+    def excuse_caller(self) -> None:
+        """Called by code that ends the hold. Its own blocks are neither cancelled for that nor awaited."""
+        if self._blocks:
+            thread, tasks = CALLING_THREAD.get(), calling_tasks()
+            runs_all = thread is not None and thread in {self.callback_thread, ANY_THREAD}
+            for block in self._blocks.copy():
+                if runs_all or block.task in tasks or (block.task is None and block.thread in {thread, ANY_THREAD}):
+                    block.awaited = False
+        self._notify()
+
+    def cancel(self, *, only_awaited: bool = False) -> None:
+        """Cancels the blocks of tasks."""
+        for block in self._blocks.copy():
+            if block.awaited or not only_awaited:
+                block.cancel()
+
+    def give_up_after(self, seconds: float, report: Callable[[], object] = bool, *, only_threads: bool = False) -> None:
+        """Limits the wait of `stopped`. Calls `report` if a block is still running then."""
+
+        def give_up() -> None:
+            for block in self._blocks.copy():
+                if block.running and (block.task is None or not only_threads):
+                    block.awaited = False
+                    report()
+            self._notify()
+
+        if not isinf(seconds):
+            asyncio.get_running_loop().call_later(seconds, give_up)
+
+    async def stopped(self) -> None:
+        """Returns when no block is running."""
+        if not self.running:
+            return
+        stopped = self._stopped = self._stopped or Signal()
+        tasks = [block.task for block in self._blocks.copy() if block.task is not None]
+        notify = partial(self._notify)  # distinct from the callback of another caller
+        for task in tasks:
+            task.add_done_callback(notify)
+        try:
+            await stopped.wait()
+        finally:
+            for task in tasks:
+                task.remove_done_callback(notify)
+
+    def _notify(self, _: object = None) -> None:
+        if self._stopped is not None and not self.running:
+            self._stopped.set()
