@@ -42,10 +42,11 @@ _SUBNET = "127.77.0."
 class ClientProcess(asyncio.AbstractEventLoop):
     """The part of an event loop that the client uses. Callbacks see it as the running loop."""
 
-    def __init__(self, cluster: SimCluster, name: str, rng: Random) -> None:
+    def __init__(self, cluster: SimCluster, name: str, rng: Random, machine: int = CLIENTS) -> None:
+        """`machine`: its number in the links of the network."""
         self.name = name
         self.rng = rng
-        self.host = Host(CLIENTS, self)
+        self.host = Host(machine, self)
         self.dead = False
         self.paused = False
         self.accept: Callable[[], Any]
@@ -155,7 +156,7 @@ class ClientProcess(asyncio.AbstractEventLoop):
         sock.close()
         number = int(address[0].removeprefix(_SUBNET))
         self._dialled[sock] = number, address[1]
-        await self._cluster.sockets.reach(CLIENTS, number)
+        await self._cluster.sockets.reach(self.host.number, number)
         self._listener(number)
 
     async def create_connection(self, make: Any, *, sock: socket.socket, ssl: object, **options: Any) -> Any:  # type: ignore[override] # as the client calls it

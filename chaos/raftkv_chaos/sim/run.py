@@ -180,6 +180,20 @@ def run_seed(
 
 
 @contextmanager
+def simulation(loop: VirtualLoop, seed: int) -> Iterator[None]:
+    """Within the block, nodes and clients on this loop see no real time or randomness, and their logs are dropped."""
+    with (
+        _one_at_a_time,
+        captured_logs(None),
+        _without_garbage_collection(),
+        seeded_secrets(seed),
+        simulated_time(loop),
+        simulated_processes(),
+    ):
+        yield
+
+
+@contextmanager
 def _without_garbage_collection() -> Iterator[None]:
     """Postpones garbage collection: its time, and the finalizers that it runs, would depend on what else the process does."""
     enabled = gc.isenabled()

@@ -1,0 +1,1 @@
+"""Generated programs: a seed draws the program that uses a recipe, as well as the faults."""

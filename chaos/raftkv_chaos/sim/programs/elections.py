@@ -1,0 +1,186 @@
+"""The model of elections: campaigns as for a lock, functions that run while their process leads, and electors.
+
+term never ended   an elector has stopped, and `on_stopped_leading` was not called once for each term
+"""
+
+from dataclasses import dataclass
+from functools import cached_property, partial
+from math import inf
+from typing import Any
+
+from raftkv.errors import HeldAlreadyError
+from raftkv_chaos.sim.programs.health import CHECKS, HealthModel
+from raftkv_chaos.sim.programs.holds import CLEAN_UPS_S, WHOSE, Hold
+from raftkv_chaos.sim.programs.locks import Attempt
+from raftkv_chaos.sim.programs.model import POLL_INTERVAL_S, ProgramError, Task, action
+from raftkv_chaos.sim.programs.program import TTL_S, Steps
+
+FORMS = ("run", "elect", "leader_only")
+MAX_TERMS = 2
+"""A function runs its body in so many terms. A body that ends its own term would otherwise never let the program rest."""
+
+
+@dataclass(eq=False)
+class Candidate:
+    """An elector, and what its callbacks have seen."""
+
+    task: Task
+    """Stands for its callbacks."""
+    check: str
+    elector: Any = None
+    started_terms: int = 0
+    stopped_terms: int = 0
+
+    def is_leader(self) -> bool:
+        """As the elector reports it."""
+        return bool(self.elector.is_leader)
+
+
+class ElectionModel(HealthModel):
+    """`Client.election`, `elect`, `leader_only` and `elector`."""
+
+    @cached_property
+    def candidates(self) -> list[Candidate]:
+        """All so far."""
+        return []
+
+    def acquirable(self, task: Task) -> Any:
+        return self.derive(task, "campaign")
+
+    @action(2, whose=WHOSE)
+    async def resign(self, task: Task, whose: str) -> None:
+        if hold := self.find(task, whose):
+            await self.end(task, hold, "resign")
+
+    @action(0.5, whose=WHOSE)
+    async def proclaim(self, task: Task, whose: str) -> None:
+        if hold := self.find(task, whose):
+            await self.call_held(task, hold, "proclaim", task.name)
+
+    @action(0.5, method=("leader", "observe", "contenders"))
+    async def find_leader(self, task: Task, method: str) -> None:
+        before = [hold for hold in self.holds if self.is_live(hold)]
+        if method == "observe":
+            leader = await self.first_of(task, self.use(task.recipe, method)())
+        elif method == "contenders":
+            leader = next(iter(await self.call(task, task.recipe, method)), None)
+        else:
+            leader = await self.call(task, task.recipe, method)
+        for hold in before:
+            if self.calm and self.is_live(hold) and (leader is None or leader.token != hold.held.token):
+                self.report("wrong result", f"{method}() shows {leader!r} during {hold.held!r}")
+
+    # --- functions that run while their process leads
+
+    @action(3, has_body=True, form=FORMS, clean_up=CLEAN_UPS_S)
+    async def lead(self, task: Task, body: Steps, form: str, clean_up: float, check: str = "") -> None:
+        bodies, options = iter([body] * MAX_TERMS), self.health_options(task.process, check)
+
+        async def work(leadership: Any) -> None:
+            await self.run_body(self.begin(task, leadership, None, check=check), next(bodies, ()), clean_up)
+
+        client, function = self.runtime.client(task.process), self.runtime.callback(work)
+        call = partial(self.call, task, raises=(ProgramError, HeldAlreadyError))
+        self.attempts.append(attempt := Attempt(task, None, waits=not check))
+        try:
+            if form == "run":
+                await call(task.recipe, form, function, **options)
+            elif form == "elect":
+                await call(client, form, self.name, function, ttl=TTL_S, **options)
+            else:
+                await call(self.use(client, form)(self.name, ttl=TTL_S, **options)(function), "__call__")
+        finally:
+            attempt.failed_at = self.runtime.now()
+
+    @action(has_body=True, form=FORMS, clean_up=CLEAN_UPS_S, check=("function", "quick"))
+    async def lead_while_healthy(self, task: Task, **options: Any) -> None:
+        await self.lead(task, **options)
+
+    # --- electors
+
+    @action(2, has_body=True, loops=(True, False), clean_up=CLEAN_UPS_S, check=CHECKS)
+    async def start_elector_with_check(self, task: Task, **options: Any) -> None:
+        await self.start_elector(task, **options)
+
+    @action(3, has_body=True, loops=(True, False), clean_up=CLEAN_UPS_S)
+    async def start_elector(self, task: Task, body: Steps, *, loops: bool, clean_up: float, check: str = "") -> None:
+        """`body` is that of `on_started_leading`, which then returns, or `loops` for the rest of its term."""
+        await self._start(task, self._candidate(task, body, loops=loops, clean_up=clean_up, check=check))
+
+    @action(0.5, has_body=True)
+    async def with_elector(self, task: Task, body: Steps) -> None:
+        candidate = self._candidate(task, (), loops=True, clean_up=0.0)
+        await self.enter(task, candidate.elector, (RuntimeError,))
+        await self.leave_after(task, candidate.elector, self.run_steps(task, body))
+
+    @action(timeout=(None, None, 0.05), restart=(False, True))
+    async def stop_elector(self, task: Task, *, restart: bool, **options: Any) -> None:
+        for candidate in [each for each in self.candidates if each.task.process == task.process][-1:]:
+            await self.call(task, candidate.elector, "stop", raises=(TimeoutError,), **options)
+            if restart and not self.ending:
+                await self._start(task, candidate)
+
+    async def _start(self, task: Task, candidate: Candidate) -> None:
+        await self.call(task, candidate.elector, "start", raises=(RuntimeError,))
+
+    def _candidate(self, parent: Task, body: Steps, *, loops: bool, clean_up: float, check: str = "") -> Candidate:
+        candidate = Candidate(Task(f"elector {len(self.candidates)}", parent.process, parent.recipe), check)
+        self.attempts.append(Attempt(candidate.task, None, waits=False))
+
+        async def started(leadership: Any) -> None:
+            candidate.started_terms += 1
+            hold = self.begin(candidate.task, leadership, None, may_end=True, check=check)
+            steps = body if candidate.started_terms <= MAX_TERMS else ()
+            await self.run_body(hold, steps, clean_up, then=partial(self._loop, hold, clean_up) if loops else None)
+
+        async def stopped() -> None:
+            self.note(candidate.task, "on_stopped_leading")
+            candidate.stopped_terms += 1
+
+        candidate.elector = self.use(self.runtime.client(parent.process), "elector")(
+            self.name,
+            ttl=TTL_S,
+            on_started_leading=self.runtime.callback(started),
+            on_stopped_leading=self.runtime.callback(stopped),
+            **self.health_options(parent.process, check),
+        )
+        self.candidates.append(candidate)
+        return candidate
+
+    async def _loop(self, hold: Hold, clean_up: float) -> None:
+        """A coroutine works until it is cancelled. A thread polls, and its elector waits for it."""
+        hold.protected = self.is_live(hold) or not self.runtime.blocking
+        while not hold.task_knows and (self.is_live(hold) or not self.runtime.blocking):
+            await self.runtime.sleep(POLL_INTERVAL_S)
+            self.on_worked(hold.task)
+        await self.runtime.sleep(clean_up)
+
+    # --- checks
+
+    def check(self) -> None:
+        super().check()
+        if not (self.revoked or self.runtime.blocking):
+            leaders = [each.task.name for each in self.candidates if self.runtime.evaluate(each.task.process, each.is_leader)]
+            if len(leaders) > 1:
+                self.report("two holders", f"is_leader is true for {' and '.join(leaders)}")
+
+    async def stalled(self, judge: Task) -> str:
+        started = [
+            each.task.name
+            for each in self.candidates
+            if self.is_started(each.elector) and self.stays_healthy(each.task.process, each.check)
+        ]
+        if started and all(hold.ended_at < inf for hold in self.holds):
+            return f"there is no leader after {len(self.holds)} terms, although {started[0]} is started"
+        return await super().stalled(judge)
+
+    async def let_go(self, task: Task) -> None:
+        await super().let_go(task)
+        for candidate in self.candidates:
+            if candidate.task.process == task.process:
+                await self.call(task, candidate.elector, "stop")
+
+    async def check_end(self, _judge: Task) -> None:
+        for each in self.candidates:
+            if each.started_terms != each.stopped_terms:
+                self.report("term never ended", f"{each.task.name}: {each.started_terms} began, {each.stopped_terms} ended")

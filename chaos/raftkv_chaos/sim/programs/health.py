@@ -1,0 +1,55 @@
+"""Health checks, for the recipes that take `healthy=`. A program sets the health of its process, and an unhealthy holder must end."""
+
+from functools import cached_property
+from typing import Any
+
+import raftkv.client
+from raftkv_chaos.sim.programs.locks import DerivedLockModel
+from raftkv_chaos.sim.programs.model import ProgramError, Task, action
+from raftkv_chaos.sim.programs.program import TTL_S
+
+CHECKS = ("function", "quick", "quick", "watchdog")
+"""A function with the default times; one in a `HealthCheck` that fails at once; a watchdog that is fed only when it is made."""
+
+
+class HealthModel(DerivedLockModel):
+    """The base of their models."""
+
+    @cached_property
+    def health(self) -> dict[int, str]:
+        """By process."""
+        return dict.fromkeys(range(len(self.program.delays_s)), "good")
+
+    @action(2, health=("good", "good", "false", "raises", "hangs"))
+    async def set_health(self, task: Task, health: str) -> None:
+        self.note(task, f"health: {health}")
+        self.health[task.process] = health
+
+    def stays_healthy(self, process: int, check: str) -> bool:
+        """`check`: one of CHECKS, or empty for none."""
+        return not check or (check != "watchdog" and self.health[process] == "good")
+
+    def health_options(self, process: int, check: str) -> dict[str, Any]:
+        """Returns the argument `healthy`, if there is a `check`."""
+
+        async def healthy() -> bool:
+            health = "good" if self.ending else self.health[process]
+            if health == "raises":
+                raise ProgramError
+            if health == "hangs":
+                await self.runtime.sleep(TTL_S)
+            return health == "good"
+
+        if check == "watchdog":
+            watchdog = raftkv.client.Watchdog(0.5)
+            self.use(watchdog, "feed")()
+            return {"healthy": watchdog}
+        if check == "quick":
+            return {"healthy": raftkv.client.HealthCheck(self.runtime.callback(healthy), interval=0.1, failures=1)}
+        return {"healthy": self.runtime.callback(healthy)} if check else {}
+
+    async def stalled(self, judge: Task) -> str:
+        for hold in self.holds:
+            if self.is_live(hold) and hold.check != "watchdog" and not self.stays_healthy(hold.task.process, hold.check):
+                return f"{hold.task.name} is unhealthy, and keeps token {hold.held.token}"
+        return await super().stalled(judge)

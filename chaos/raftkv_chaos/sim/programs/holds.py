@@ -1,0 +1,197 @@
+"""What all recipes with a `Held` share: the methods of a hold, from any task and at any time, and the rules for its work.
+
+two holders        more holders are at work than the recipe has places
+work after loss    the body of a block goes on although its hold was lost
+ended by another   a hold was released, and no call was meant to release it
+lost for nothing   a hold was lost without a fault
+"""
+
+import asyncio
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import cached_property, partial
+from math import inf
+from typing import Any
+
+from raftkv.client import Put
+from raftkv.errors import LeaseNotFoundError, LostError
+from raftkv_chaos.sim.programs.model import PATIENCE_S, Model, Task, Work, action
+from raftkv_chaos.sim.programs.program import Steps
+
+HAND_OVER = b"+hand-over"
+"""Appended to the key of a hold, it requests a hand-over."""
+WHOSE = ("own", "any")
+"""The task's last hold, or that of its process. Either may have ended long ago."""
+CLEAN_UPS_S = (0.0, 0.0, 0.2)
+"""How long a cancelled body needs to stop."""
+
+
+@dataclass(eq=False)
+class Hold:
+    """A `Held`, and what the program has done with it."""
+
+    held: Any
+    task: Task
+    source: Any
+    """The object that it was acquired through."""
+    in_block: bool = False
+    protected: bool = False
+    """Whether a body runs that relies on the client to stop it, or to wait for it."""
+    task_knows: bool = False
+    """Whether its own task has ended it, or has got a LostError for it."""
+    may_end: bool = False
+    """Whether a call was meant to end it."""
+    must_end: bool = False
+    ended_at: float = inf
+    check: str = ""
+    """The kind of its health check."""
+
+
+class HoldModel(Model):
+    """The base of their models."""
+
+    @cached_property
+    def holds(self) -> list[Hold]:
+        """All so far, the oldest first."""
+        return []
+
+    @cached_property
+    def revoked(self) -> set[int]:
+        """Leases that a fault has ended. Their holders learn that too late, whatever the client does."""
+        return set()
+
+    def may_work_together(self, holds: list[Hold]) -> bool:  # noqa: ARG002 (for subclasses)
+        """Whether the recipe allows these holders at once."""
+        return True
+
+    def begin(self, task: Task, held: Any, source: Any, *, may_end: bool = False, check: str = "") -> Hold:
+        """Records a new hold."""
+        self.holds.append(hold := Hold(held, task, source, may_end=may_end or bool(check), check=check))
+        self.check()
+        return hold
+
+    def find(self, task: Task, whose: str) -> Hold | None:
+        """`whose`: one of WHOSE."""
+        own = whose == "own"
+        found = [each for each in self.holds if each.task is task or (not own and each.task.process == task.process)]
+        return found[-1] if found else None
+
+    def is_live(self, hold: Hold) -> bool:
+        """Whether its process would find that it has not ended."""
+        return not self.runtime.evaluate(hold.task.process, hold.held.ended.is_set)
+
+    def is_lost(self, hold: Hold) -> bool:
+        """Whether its process would find it lost."""
+        return self.runtime.evaluate(hold.task.process, hold.held.lost.is_set)
+
+    def is_at_work(self, hold: Hold) -> bool:
+        """Whether its task has the right to assume that it holds. Without a fault, a loss is a hand-over, which waits for it."""
+        if hold.task_knows or hold.held.lease in self.revoked:
+            return False
+        return self.is_live(hold) or (hold.protected and (self.calm or not self.is_lost(hold)))
+
+    def check(self) -> None:
+        for hold in self.holds:
+            if hold.ended_at == inf and not self.is_live(hold):
+                if not hold.protected:
+                    hold.ended_at = self.runtime.now()
+                if not (hold.may_end or self.is_lost(hold)):
+                    self.report("ended by another", f"{hold.task.name} no longer has {hold.held!r}")
+                if self.calm and not hold.may_end and self.is_lost(hold):
+                    self.report("lost for nothing", f"{hold.task.name} has lost {hold.held!r}")
+        working = [hold for hold in self.holds if hold.ended_at == inf and self.is_at_work(hold)]
+        if not self.may_work_together(working):
+            self.report("two holders", " and ".join(f"{hold.task.name} works with {hold.held!r}" for hold in working))
+
+    async def stalled(self, _judge: Task) -> str:
+        late = [hold.task.name for hold in self.holds if hold.must_end and hold.protected and self.is_live(hold)]
+        return f"{late[0]} does not hand over" if late else ""
+
+    def may_stay(self, key: bytes) -> bool:
+        return key.endswith(HAND_OVER)  # it belongs to the requester
+
+    def on_worked(self, task: Task) -> None:
+        for hold in self.holds if not self.runtime.blocking else ():
+            if hold.task is task and hold.protected and not hold.task_knows and hold.held.lost.announced:
+                self.report("work after loss", f"{task.name} goes on in the block of {hold.held!r}")
+
+    async def run_body(self, hold: Hold, body: Steps, clean_up: float, then: Work | None = None) -> None:
+        """Runs the body of a block. A thread cannot be stopped, so it counts as at work only while its hold is live."""
+        hold.in_block, hold.protected = True, not self.runtime.blocking
+        try:
+            await self.run_steps(hold.task, body)
+            if then is not None:
+                await then()
+        except asyncio.CancelledError:
+            self.note(hold.task, "its body is cancelled")
+            if clean_up:
+                await self.runtime.sleep(clean_up)
+            raise
+        finally:
+            self.check()
+            self.note(hold.task, "its body ends")
+            hold.protected, hold.may_end = False, True
+
+    async def call_held(self, task: Task, hold: Hold, method: str, *args: Any) -> Any:
+        """Calls a method of a hold, which may report that the hold has ended."""
+        try:
+            return await self.call(task, hold.held, method, *args, raises=(LostError,))
+        except LostError:
+            hold.task_knows |= hold.task is task
+            if self.calm and not hold.may_end:
+                self.report("lost for nothing", f"{method} of {hold.held!r} raises LostError")
+            raise
+
+    async def end(self, task: Task, hold: Hold, method: str) -> None:
+        """Calls a method that ends the hold."""
+        hold.may_end = True
+        hold.task_knows |= hold.task is task
+        await self.call_held(task, hold, method)
+
+    async def let_go(self, task: Task) -> None:
+        for hold in list(self.holds):
+            if hold.task.process == task.process and not hold.in_block and self.is_live(hold):
+                await self.end(task, hold, "release")
+
+    async def revoke(self, judge: Task, process: int) -> None:
+        for lease in [hold.held.lease for hold in self.holds if hold.task.process == process][-1:]:
+            self.revoked.add(lease)
+            with suppress(LeaseNotFoundError):
+                await self.runtime.invoke(partial(self.runtime.client(judge.process).lease_revoke, lease, timeout=PATIENCE_S))
+
+    # --- actions
+
+    @action(1.5, whose=WHOSE, method=("release", "release", "release_in_time"))
+    async def release_held(self, task: Task, whose: str, method: str) -> None:
+        if hold := self.find(task, whose):
+            await self.end(task, hold, "release" if self.runtime.blocking else method)
+
+    @action(whose=WHOSE, method=("check", "check_lost", "verify", "txn", "guard"))
+    async def use_held(self, task: Task, whose: str, method: str) -> None:
+        if hold := self.find(task, whose):
+            was_live = self.is_live(hold)
+            result = await self.call_held(task, hold, method)
+            if method == "check" and not was_live:
+                self.report("wrong result", f"check() passes for {hold.held!r}")
+            if method == "verify" and not result and self.calm and not hold.may_end:
+                self.report("wrong result", f"verify() fails for {hold.held!r}")
+
+    @action(0.7)
+    async def request_hand_over(self, task: Task) -> None:
+        """As an operator does, from any process."""
+        for hold in self.holds[-1:]:
+            hold.may_end = True
+            client = self.runtime.client(task.process)
+            await self.call(task, client, "txn", [hold.held.guard()], [Put(hold.held.key + HAND_OVER, "")])
+            hold.must_end = hold.protected
+
+    @action(0.3, whose=WHOSE)
+    async def wait_for_end(self, task: Task, whose: str) -> None:
+        if hold := self.find(task, whose):
+            await self.call(task, hold.held.ended, "add_callback", lambda: None)
+            if self.runtime.blocking:
+                await self.call(task, hold.held.ended, "wait", 0.3)
+            else:
+                await self.call(task, hold.held.ended, "wait", wait_for=0.3)
+            if self.use(hold.held.ended, "is_set")() and hold.held.remaining:
+                self.report("wrong result", f"{hold.held!r} has ended, but has time left")

@@ -1,0 +1,171 @@
+"""The models of recipes that are used like a lock, with two rules beside those of all holds.
+
+free place refused   a call that does not wait fails, although all callers at that time would have fitted
+stalled              a call waits, although all holders and waiting callers would fit
+"""
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from functools import cached_property, partial
+from math import inf
+from typing import Any, ClassVar
+
+from raftkv.errors import HeldAlreadyError, LostError, NotAcquiredError
+from raftkv_chaos.sim.programs.holds import CLEAN_UPS_S, Hold, HoldModel
+from raftkv_chaos.sim.programs.model import TIMEOUTS_S, Errors, Task, Work, action
+from raftkv_chaos.sim.programs.program import TTL_S, Steps
+
+WAIT_FOR_S = (None, None, None, None, 0.005, 0.03, 0.1, 5.0)
+"""The timeout of `asyncio.wait_for` around a call; None: a plain call."""
+
+
+@dataclass(eq=False)
+class Attempt:
+    """An attempt to acquire."""
+
+    task: Task
+    source: Any
+    hold: Hold | None = None
+    failed_at: float = inf
+    waits: bool = True
+    """False if it competes only at times, as an elector does."""
+
+    @property
+    def ended_at(self) -> float:
+        """When it stopped competing with others."""
+        return self.failed_at if self.hold is None else self.hold.ended_at
+
+
+class LockModel(HoldModel):
+    """`Client.lock`, and the base of the others."""
+
+    OPTIONS: ClassVar[Mapping[str, Sequence[Any]]] = {"timeout": (None, None, None, 0.05, 1.0), "delay": (0, 0, 0, 1)}
+
+    @cached_property
+    def attempts(self) -> list[Attempt]:
+        """All so far."""
+        return []
+
+    @cached_property
+    def _helpers(self) -> list[Attempt]:
+        """The calls of `release` that were meant for the hold of another task."""
+        return []
+
+    def make(self, client: Any) -> Any:
+        return self.use(client, self.program.recipe)(self.name, ttl=TTL_S, **self.program.options)
+
+    def acquirable(self, task: Task) -> Any:
+        """Returns the object that has `acquire`."""
+        return task.recipe
+
+    def fit(self, sources: list[Any]) -> bool:
+        """Whether there is room for a hold through each of these objects."""
+        return len(sources) <= 1
+
+    def may_work_together(self, holds: list[Hold]) -> bool:
+        return self.fit([hold.source for hold in holds])
+
+    def waiting(self) -> list[Attempt]:
+        """Returns the attempts in progress."""
+        return [each for each in self.attempts if each.waits and each.hold is None and each.failed_at == inf]
+
+    async def stalled(self, judge: Task) -> str:
+        holders = [hold.source for hold in self.holds if hold.ended_at == inf]
+        if (waiting := self.waiting()) and all(self.fit([*holders, each.source]) for each in waiting):
+            return f"{waiting[0].task.name} waits for a free place, after {len(self.holds)} holds"
+        return await super().stalled(judge)
+
+    async def _attempt(self, task: Task, acquire: Work) -> Hold:
+        attempt, began = Attempt(task, self.acquirable(task)), self.runtime.now()
+        self.attempts.append(attempt)
+        raises: Errors = (TimeoutError, NotAcquiredError)
+        if any(hold.task is task and hold.ended_at == inf for hold in self.holds) or self.program.faults:
+            raises += (HeldAlreadyError,)
+        try:
+            held = await acquire(raises=raises + self.losses)
+        except BaseException as error:
+            attempt.failed_at = self.runtime.now()
+            rivals = [each.source for each in self.attempts if each.ended_at + self.runtime.settle_s >= began]
+            if isinstance(error, NotAcquiredError) and not self.disturbed and self.fit(rivals):
+                self.report("free place refused", f"{task.name} gets {error!r} as one of {len(rivals)} callers")
+            raise
+        may_end = any(
+            each.source is attempt.source and each.ended_at >= self.runtime.now() - self.runtime.settle_s
+            for each in self._helpers
+        )
+        attempt.hold = self.begin(task, held, attempt.source, may_end=may_end)  # a helper may be faster than this task
+        return attempt.hold
+
+    # --- actions
+
+    @action(3, blocking=(None, None, False), timeout=TIMEOUTS_S, wait_for=WAIT_FOR_S)
+    async def acquire(self, task: Task, **options: Any) -> Hold:
+        return await self._attempt(task, partial(self.call, task, self.acquirable(task), "acquire", **options))
+
+    @action(2)
+    async def release(self, task: Task) -> None:
+        """Ends the task's own hold. Only a task that has never tried to acquire means that of another."""
+        source = self.acquirable(task)
+        holds = [hold for hold in self.holds if hold.source is source and hold.ended_at == inf]
+        deliberate = not any(each.task is task and each.source is source for each in self.attempts)
+        for hold in holds:
+            hold.may_end |= deliberate or hold.task is task
+            hold.task_knows |= hold.task is task
+        if deliberate:
+            self._helpers.append(Attempt(task, source, failed_at=self.runtime.now()))
+        await self.call(task, source, "release")
+
+    @action(3, has_body=True, clean_up=CLEAN_UPS_S)
+    async def with_object(self, task: Task, body: Steps, clean_up: float) -> None:
+        hold = await self._attempt(task, partial(self.enter, task, self.acquirable(task)))
+        await self.leave_after(task, hold.source, self.run_body(hold, body, clean_up), (LostError,))
+
+    @action(has_body=True, timeout=TIMEOUTS_S, clean_up=CLEAN_UPS_S)
+    async def with_acquired(self, task: Task, body: Steps, clean_up: float, **options: Any) -> None:
+        hold = await self.acquire(task, **options)
+        await self.enter(task, hold.held, (LostError,))
+        await self.leave_after(task, hold.held, self.run_body(hold, body, clean_up), (LostError,))
+
+    @action(0.5, method=("locked", "contenders"))
+    async def inspect(self, task: Task, method: str) -> None:
+        before = [hold for hold in self.holds if self.is_live(hold)]
+        result = await self.call(task, self.acquirable(task), method)
+        holders = [hold.source for hold in before if self.is_live(hold) and not hold.may_end]
+        if self.calm and not result and not self.fit([*holders, self.acquirable(task)]):
+            self.report("wrong result", f"{method}() is {result!r} while all places are taken")
+
+
+class SemaphoreModel(LockModel):
+    """`Client.semaphore`."""
+
+    OPTIONS: ClassVar[Mapping[str, Sequence[Any]]] = {"limit": (1, 2, 2, 3, 8), "blocking": (True, True, False)}
+
+    def fit(self, sources: list[Any]) -> bool:
+        return len(sources) <= int(self.program.options["limit"])
+
+
+class DerivedLockModel(LockModel):
+    """A recipe with a method that returns the object to acquire. Tasks that share the recipe share that object, too."""
+
+    OPTIONS: ClassVar[Mapping[str, Sequence[Any]]] = {}
+
+    @cached_property
+    def derived(self) -> dict[tuple[object, str], Any]:
+        """By recipe object and method."""
+        return {}
+
+    def derive(self, task: Task, method: str) -> Any:
+        """Returns the result of that method."""
+        if (task.recipe, method) not in self.derived:
+            self.derived[task.recipe, method] = self.use(task.recipe, method)()
+        return self.derived[task.recipe, method]
+
+
+class ReadWriteLockModel(DerivedLockModel):
+    """`Client.read_write_lock`. Every second task writes."""
+
+    def acquirable(self, task: Task) -> Any:
+        return self.derive(task, "write" if self.tasks.index(task) % 2 else "read")
+
+    def fit(self, sources: list[Any]) -> bool:
+        return len(sources) <= 1 or not any(each in sources for (_, method), each in self.derived.items() if method == "write")

@@ -1,0 +1,61 @@
+"""The models of the recipes that hold nothing: a counter, and a tree cache."""
+
+from functools import partial
+from typing import Any
+
+from raftkv_chaos.sim.programs.model import Model, Task, action
+from raftkv_chaos.sim.programs.program import Steps
+
+
+class CounterModel(Model):
+    """`Client.counter`. An addition that has not returned may count or not, like any write."""
+
+    def make(self, client: Any) -> Any:
+        return self.use(client, "counter")(self.name)
+
+    def may_stay(self, key: bytes) -> bool:
+        return key == self.name.encode()
+
+    @action(6, method=("add", "add", "get"))
+    async def count(self, task: Task, method: str) -> None:
+        least = sum(call.returned for call in self.calls_of("add")) + (method == "add")
+        total = await self.call(task, task.recipe, method)
+        if not least <= total <= len(self.calls_of("add")):
+            self.report("wrong result", f"{method}() is {total}, not from {least} to {len(self.calls_of('add'))}")
+
+    async def check_end(self, judge: Task) -> None:
+        await self.keys(judge)  # waits for the cluster
+        await self.count(judge, "get")
+
+
+class TreeCacheModel(Model):
+    """`Client.tree_cache`. It raises RuntimeError for a wait while it is closed, and if it is opened twice."""
+
+    WAITS = ()
+
+    def make(self, client: Any) -> Any:
+        return self.use(client, "tree_cache")(self.name)
+
+    def may_stay(self, _key: bytes) -> bool:
+        return True
+
+    @action(3, method=("open", "open", "close"))
+    async def switch(self, task: Task, method: str) -> None:
+        await self.call(task, task.recipe, method, raises=(RuntimeError,))
+
+    @action(2, has_body=True)
+    async def with_object(self, task: Task, body: Steps) -> None:
+        await self.enter(task, task.recipe, (RuntimeError,))
+        await self.leave_after(task, task.recipe, self.run_steps(task, body))
+
+    @action(4, method=("get", "entry", "snapshot", "changes"))
+    async def read_own_write(self, task: Task, method: str) -> None:
+        key, call = f"{self.name}/{len(self.calls)}".encode(), partial(self.call, task, task.recipe)
+        written = await self.call(task, self.runtime.client(task.process), "put", key, "value")
+        await call("wait_for", written.header.revision, raises=(RuntimeError,))
+        if method == "changes":
+            found = key in (await self.first_of(task, self.use(task.recipe, method)())).entries
+        else:
+            found = key in (await call(method)).entries if method == "snapshot" else await call(method, key) is not None
+        if not found:
+            self.report("wrong result", f"{method}() lacks {key!r} after wait_for()")
