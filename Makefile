@@ -23,6 +23,10 @@ help:  ## this list
 test: lint contracts  ## the linter, the types and the product's tests; .ci/run runs these and the longer ones
 	$(MAKE) --no-print-directory --jobs=2 types unit
 
+FAST_TESTS = tests/test_*.py tests/errors tests/server/encoding tests/training
+check: lint contracts types  ## the linter, the types and the fastest tests; with further ones: make check TESTS=tests/recipes
+	$(PYTEST) --quiet $(FAST_TESTS) $(TESTS)
+
 lint: $(VENV)/.dev
 	$(BIN)/ruff format --check .
 	$(BIN)/ruff check .
@@ -149,6 +153,13 @@ KUBERNETES ?= $(patsubst %/,%,$(dir $(shell command -v kube-apiserver)))
 test-kubernetes: $(VENV)/.dev  ## a control plane of Kubernetes with its data in raftkv, and the Helm chart; needs their programs: make test-kubernetes KUBERNETES=/folder
 	test -x "$(KUBERNETES)/kube-apiserver" || { echo "no kube-apiserver on PATH: make test-kubernetes KUBERNETES=/folder"; exit 1; }
 	RAFTKV_KUBERNETES=$(KUBERNETES) $(BIN)/pytest tests/kubernetes
+
+HELM ?= $(or $(shell command -v helm),$(abspath $(VENV))/helm/bin/helm)
+test-chart: $(VENV)/.dev $(HELM)  ## the Helm chart, with its containers' commands as real members; needs helm or micromamba
+	RAFTKV_KUBERNETES=$(dir $(HELM)) $(PYTEST) tests/kubernetes/test_chart.py -k "not api_server and not plain"
+
+$(HELM):
+	micromamba create --yes --quiet --prefix $(abspath $(VENV))/helm --channel conda-forge kubernetes-helm
 
 manifests:  ## deploy/kubernetes from the Helm chart; needs helm
 	deploy/helm/render deploy/kubernetes

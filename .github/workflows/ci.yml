@@ -1,5 +1,9 @@
 name: CI
-on: [push, pull_request]
+on:
+  push:
+  pull_request:
+  schedule:
+    - cron: "0 2 * * 6"
 permissions:
   contents: read
 jobs:
@@ -15,3 +19,38 @@ jobs:
           fetch-depth: 0 # the releases are tested from the history
           path: raftkv # in a folder that belongs to the container's user, as git requires
       - run: bash raftkv/.ci/run
+  pythons:
+    runs-on: ubuntu-latest
+    strategy:
+      fail-fast: false
+      matrix:
+        python: ["3.12", "3.13", "3.14"]
+    container:
+      image: python:${{ matrix.python }}-bookworm
+      options: --init --shm-size=6g
+    timeout-minutes: 45
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          path: raftkv
+      - run: make -C raftkv unit test-installed CLIENTS_PYTHON=/usr/bin/python3 # Debian's 3.11, for the clients of etcd
+  long:
+    if: github.event_name == 'schedule'
+    runs-on: ubuntu-latest
+    strategy:
+      fail-fast: false
+      matrix:
+        targets: [unit test-manual, test-chaos chaos-sim, test-torch, test-frameworks, test-jax test-torchft test-ui applications, mutants]
+    container:
+      image: python:3.11-bookworm
+      options: --init --shm-size=6g
+    timeout-minutes: 360
+    env:
+      RAFTKV_CAMPAIGNS: full
+      PYTEST_ADDOPTS: --timeout=1800
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0
+          path: raftkv
+      - run: make -C raftkv ${{ matrix.targets }}
