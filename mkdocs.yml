@@ -55,18 +55,24 @@ nav:
       - PyTorch: torch.md
       - Embedded members: embedded.md
       - Frameworks: frameworks.md
+      - Hugging Face's Trainer: trainer.md
+      - Lightning: lightning.md
+      - A loop of your own: loops.md
+      - Rehearsals: rehearse.md
       - Workers that stay: survivors.md
       - Schedulers: schedulers.md
       - torchft: torchft.md
       - JAX: jax.md
       - Training loops: training.md
       - Rendezvous: rendezvous.md
+      - A launcher of your own: launchers.md
   - Applications:
       - Python client: client.md
       - Watches: watches.md
       - Leases: leases.md
       - Leader election: leader-election.md
       - Locks, queues and more: recipes.md
+      - Service discovery: discovery.md
       - Fencing tokens: fencing.md
       - Containers and proxies: containers.md
       - Testing: testing.md
@@ -82,6 +88,7 @@ nav:
       - Dashboard: dashboard.md
       - Troubleshooting: troubleshooting.md
       - Failures: failures.md
+      - Game days: game-days.md
       - Security: security.md
       - Users and roles: auth.md
       - Quotas: quotas.md
@@ -95,10 +102,15 @@ nav:
       - Compatibility with etcd: compatibility.md
       - Consistency: consistency.md
       - Limits: limits.md
+      - Job options: job-options.md
+      - Checkpoints: checkpoints.md
+      - Verified resumes: verification.md
       - Benchmarks: benchmarks.md
   - Internals:
       - Architecture: architecture.md
       - Raft: raft.md
       - Chaos tests: chaos.md
+      - Simulator: simulator.md
+      - Generated programs: generated-programs.md
       - Checking histories: checking.md
       - Changelog: changelog.md
