@@ -1,4 +1,4 @@
-"""torch.distributed.checkpoint with the job's registry of checkpoints. The guide is docs/frameworks.md.
+"""torch.distributed.checkpoint with the job's registry of checkpoints. The guide is docs/loops.md.
 
     for step in raftkv.torch.checkpoint.steps(state, "/ckpt/run7", total=10_000, every=500):
         train(step)
@@ -9,7 +9,7 @@
 import os
 import sys
 import weakref
-from collections.abc import Callable, Generator, Iterable, Iterator
+from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass
 from functools import partial
@@ -17,8 +17,6 @@ from typing import Any, Self, TypeVar
 
 import torch
 import torch.distributed.checkpoint as dcp
-from torch.distributed.checkpoint._storage_utils import _storage_setup
-from torch.distributed.checkpoint.state_dict_saver import _save_state_dict
 from torch.distributed.checkpoint.stateful import Stateful
 from torch.nn import Module
 from torch.optim import Optimizer
@@ -26,11 +24,13 @@ from torch.utils.data import DataLoader
 
 from raftkv.client.jobs.worker import place_from
 from raftkv.errors import ConfigError
+from raftkv.torch._adapters.accelerate_loops import check_schedulers
 from raftkv.torch._loop.agreement import ALONE, any_worker, from_first_worker, world_rank, world_size
 from raftkv.torch._loop.async_saves import AsyncSaves, copied, group_for_saves
-from raftkv.torch._loop.load_planner import load_checkpoint
+from raftkv.torch._loop.digests import Digests
+from raftkv.torch._loop.generators import States, differ_from, get_states, set_states
 from raftkv.torch._loop.patching import is_older
-from raftkv.torch._loop.program import absolute, in_job, log, this_program
+from raftkv.torch._loop.program import absolute, in_job, log, log_once, this_program
 from raftkv.torch._loop.records import find_checkpoint, read_record, record_checkpoint
 from raftkv.torch._loop.sampler import ElasticSampler, first_batching
 from raftkv.torch._loop.state import (
@@ -44,6 +44,7 @@ from raftkv.torch._loop.state import (
     state_dicts,
 )
 from raftkv.torch._loop.training import TrainingRun, log_choice, training_run
+from raftkv.torch._loop.verified_state import VerifiedState, save_as_survivor, use_device_of
 from raftkv.torch._survival.finished_step import TrainedWeights, WholeState
 from raftkv.torch._survival.handover import KEPT
 from raftkv.torch._survival.survivors import Survivor, end_survivors, write_timeout
@@ -71,7 +72,9 @@ def state_of(model: Module, optimizer: Optimizer, **others: Any) -> State:
 def save(state: State, folder: Folder, step: int, **options: Any) -> str:
     """Saves a checkpoint below `folder`, records it if this is a job, and returns its location. `options` go to torch's `save`."""
     location = _location(folder, step, "1", place_from().token if in_job() else 0)
-    dcp.save(for_saving(state), checkpoint_id=location, **options)
+    use_device_of(state)
+    values = VerifiedState(state).prepare_save(location, options) if in_job() else for_saving(state)
+    dcp.save(values, checkpoint_id=location, **options)
     if in_job():
         writes, job, folder = world_rank() == 0, place_from().job, absolute(folder)
         serial = last_serial(folder) + 1 if writes else 0
@@ -81,7 +84,14 @@ def save(state: State, folder: Folder, step: int, **options: Any) -> str:
     return location
 
 
-def load(state: State, *, folder: Folder | None = None, resume_from: str | None = None, **options: Any) -> int:
+def load(
+    state: State,
+    *,
+    folder: Folder | None = None,
+    resume_from: str | None = None,
+    generators: bool | None = None,
+    **options: Any,
+) -> int:
     """Loads the latest intact checkpoint into `state`, and returns its step; 0 without one.
 
     Args:
@@ -89,12 +99,15 @@ def load(state: State, *, folder: Folder | None = None, resume_from: str | None 
         folder: That of `save`. It selects one of several trainings, and finds checkpoints that the cluster has no record of.
             None: the training of the job's latest checkpoint.
         resume_from: As for `steps`.
+        generators: Whether to restore the global random generators. Pass True, after the draws that each start must repeat, such as
+            `random_split`. None: leaves them, with a warning.
         options: For torch's `load`.
     """
     if not in_job():
         return 0
     training = Training(place_from().job, "" if folder is None else absolute(folder), "1", 0)
     group = ALONE if options.get("no_dist") else options.get("process_group")
+    use_device_of(state)
     program = this_program()
     program.loads += folder is None
     program.client.job().flush()
@@ -110,8 +123,22 @@ def load(state: State, *, folder: Folder | None = None, resume_from: str | None 
         return 0
     if folder is None and program.loads > 1:
         log("WARNING: this is the job's latest checkpoint. If the program has begun another training, pass its folder= to load")
-    load_checkpoint(state, choice.usable[0].location, **options)
-    return choice.usable[0].step
+    saved, job = choice.usable[0], program.client.job()
+
+    def limit_sizes(worker_counts: Sequence[int], _reason: str) -> None:
+        if world_size() not in worker_counts:  # the error that follows has the reason
+            job.limit_sizes(worker_counts)
+
+    drawn = VerifiedState(state, limit_sizes).load(saved.location, saved.step, options)
+    check_schedulers(state, saved.progress.workers, None, limit_sizes)
+    if generators:
+        set_states(drawn)
+    elif generators is None and differ_from(drawn):
+        log_once(
+            "WARNING: the global random generators are not restored, so a seeded training repeats its first draws."
+            " Pass generators=True to checkpoint.load, or generators=False if that does not matter"
+        )
+    return saved.step
 
 
 def steps(  # keywords
@@ -126,6 +153,7 @@ def steps(  # keywords
     resume_from: str | None = None,
     survivors_save: float = False,
     async_save: bool = False,
+    generators: bool = True,
 ) -> "Loop":
     """Loads the latest checkpoint, and yields the rest of `range(total)`. Outside a job it is just that range.
 
@@ -140,15 +168,17 @@ def steps(  # keywords
         resume_from: A job whose checkpoints count while this one has none; None: the variable RAFTKV_RESUME_FROM.
         survivors_save: After a failure, a surviving worker saves its last finished step. True, or the seconds that this may take.
         async_save: Copies the state to the CPU's memory, and writes it while the training goes on.
+        generators: Whether each rank's global random generators continue where they were.
 
     Raises:
+        ConfigError: The load has not restored the state, the state does not fit this world, or DDP's replicas have diverged.
         SystemExit: With status 0, after the checkpoint of a planned stop.
     """
     if every < 1 or (keep is not None and keep < 1):
         raise ConfigError(f"every={every}, keep={keep}: write at least 1")
     if loader is not None and not isinstance(loader.batch_sampler, ElasticSampler):
         raise ConfigError("loader: write DataLoader(data, batch_sampler=ElasticSampler(data, global_batch=...))")
-    training = _Training(state, _Saving(folder, keep, write_timeout(survivors_save), async_save), loader)
+    training = _Training(state, _Saving(folder, keep, write_timeout(survivors_save), async_save, generators), loader)
     remaining = training.in_job(total, every, name, resume_from) if in_job() else training.alone(total)
     if KEPT:
         KEPT[0].loops.add(remaining)
@@ -163,6 +193,7 @@ class _Saving:
     keep: int | None
     survivor_timeout_s: float | None
     is_async: bool
+    restores_generators: bool
 
 
 class _Training:
@@ -170,6 +201,7 @@ class _Training:
 
     def __init__(self, state: State, saving: _Saving, loader: DataLoader | None) -> None:
         self._state, self._saving, self._loader = state, saving, loader
+        self._verified: VerifiedState
         self._async: AsyncSaves | None = None
         self._survivor: Survivor | None = None
         self._whole: WholeState | None = None
@@ -190,22 +222,22 @@ class _Training:
 
     def in_job(self, total: int, every: int, name: str | None, resume_from: str | None) -> Generator[int, None, None]:
         end_survivors()
+        use_device_of(self._state)
         with training_run(name, resume_from) as run:
             saved_step = self._resume(run, total)
             self._async = AsyncSaves(run) if self._saving.is_async else None
-            if KEPT:
-                self._whole = KEPT[0].watch(run, self._state)
-            elif self._saving.survivor_timeout_s is not None:
-                self._start_survivor(run, self._saving.survivor_timeout_s)
+            self._prepare_survivors(run)
             weights = TrainedWeights(parts_of(holders_of(self._state), Optimizer))
             self.run, run.stops.has_replaced_weights = run, weights.are_replaced
             try:
                 if run.step // every > saved_step // every or saved_step < run.step == total:
                     self._save(run)  # a failure has prevented this save, and survivors have passed their state on
-                for step in self.alone(total, run.step):
+                for step in self.alone(total, first := run.step):
                     yield step
                     run.step_done(step + 1)
                     self._mark_whole(run)
+                    if step == first:  # positions in the data often begin equal
+                        self._survey()
                     self._collect(run, wait=False)
                     if run.step < total and run.stops.should_stop():
                         self.save_and_stop(run)
@@ -226,29 +258,69 @@ class _Training:
     def _resume(self, run: TrainingRun, total: int) -> int:
         """Returns the step of the latest regular checkpoint. Survivors may be further."""
         saved = run.resume(self._saving.folder, trained=holders_of(self._state), limit=total, patterns=_PATTERNS)
-        saved_step = 0 if saved is None else saved.step
-        if (kept := KEPT[0].restore(run, self._state, saved) if KEPT else None) is not None:
-            self._check(Progress(kept.workers))
-        elif saved is not None:
-            self._check(saved.progress)
-            load_checkpoint(self._state, saved.location)
+        step, workers, drawn = self._load(run, saved)
+        check_schedulers(self._state, workers, total, run.limit_sizes)
+        if self._saving.restores_generators and not run.has_trained:
+            set_states(drawn)
         if self.sampler is not None and self.sampler.split.placeholders:
             log(self.sampler.split.describe())
         run.section(None)
-        run.begin_loop(saved_step if kept is None else kept.step)
+        run.begin_loop(step)
         return next((each.step for each in run.saves.checkpoints if not each.survivor), 0)
 
+    def _load(self, run: TrainingRun, saved: Manifest | None) -> tuple[int, int, States]:
+        """Returns the step of the state, the size of the world that has trained it, and the states for the global generators."""
+        self._verified = verified = VerifiedState(self._state, run.limit_sizes)
+        if KEPT:
+            verified.initial = KEPT[0].remembered(run, verified.describe)
+            if (kept := KEPT[0].restore(run, self._state, saved)) is not None:
+                self._check(Progress(kept.workers))
+                verified.check_resume(Digests(kept.workers, {}))
+                return kept.step, kept.workers, KEPT[0].generators
+        if saved is None:
+            return 0, 0, {}
+        self._check(saved.progress)
+        return saved.step, saved.progress.workers, verified.load(saved.location, saved.step, {})
+
+    def _prepare_survivors(self, run: TrainingRun) -> None:
+        if KEPT:
+            self._whole = KEPT[0].watch(run, self._state)
+            self._survey()
+        elif self._saving.survivor_timeout_s is not None:
+            self._start_survivor(run, self._saving.survivor_timeout_s)
+            self._survey()
+
+    def _survey(self) -> None:
+        self._verified.survey()
+        self._drop_survivors_that_lack_values()
+
+    def _drop_survivors_that_lack_values(self) -> None:
+        if not (obstacle := self._verified.ranks.obstacle):
+            return
+        if self._survivor is not None:
+            self._survivor.refuse(obstacle)
+        elif self._whole is not None and not self._whole.obstacle:
+            self._whole.close(obstacle)
+            log(f"{obstacle}, so after a failure the workers load the last checkpoint")
+
     def _start_survivor(self, run: TrainingRun, timeout_s: float) -> None:
-        state = self._state
-        self._survivor = survivor = Survivor(run, partial(state_dicts, state), holders_of(state))
+        state, rank, workers = self._state, world_rank(), world_size()
+
+        def capture() -> tuple[State, Callable[[], States]]:
+            drawn = get_states()
+            return state_dicts(state), lambda: drawn  # a function is not copied again
+
+        def write(captured: Any, location: str) -> None:
+            values, drawn = captured
+            save_as_survivor(as_checkpoint(state, values), {rank: drawn()}, workers, location)
+
+        self._survivor = survivor = Survivor(run, capture, holders_of(state))
         survivor.close_loop = self._close_loop
         if not survivor.obstacle:
             keys = keys_of(state_dicts(state))
             if any_worker(keys != from_first_worker(lambda: keys))[0]:
                 survivor.refuse("the keys of the state differ between the workers")
-        survivor.start(
-            timeout_s, run.training.folder, lambda values, location: _write_alone(as_checkpoint(state, values), location)
-        )
+        survivor.start(timeout_s, run.training.folder, write)
 
     def _close_loop(self, error: BaseException) -> None:
         if (loop := self.loop()) is not None:
@@ -295,7 +367,7 @@ class _Training:
             location = _location(self._saving.folder, run.step, run.training.name, run.saves.world)
             progress = self.progress(run.step)
             if self._async is None:
-                dcp.save(for_saving(self._state), checkpoint_id=location)
+                dcp.save(self._verified.prepare_save(location, {}), checkpoint_id=location)
                 run.saved(location, progress)
                 self._rotate(run)
             else:
@@ -304,7 +376,8 @@ class _Training:
                     run.saves.writes
                 ):  # not in the background, where a failure could leave files that the next world does not delete
                     saved.write_ahead(is_folder=True)
-                self._async.add(saved, _write_async(self._state, location))
+                self._async.add(saved, _write_async(self._verified.prepare_save(location, {}), location))
+        self._drop_survivors_that_lack_values()
         self._mark_whole(run)  # a program's own `get_state_dict` runs a step of an optimizer that has no state
 
     def _collect(self, run: TrainingRun, *, wait: bool) -> None:
@@ -412,8 +485,3 @@ def _write_async(state: State, location: str) -> Callable[[], object]:
         values = copied(values, on_devices=False)
     written: Callable[[], object] = dcp.async_save(values, checkpoint_id=location, process_group=group_for_saves()).result
     return written
-
-
-def _write_alone(values: State, location: str) -> None:
-    """`save` has no `no_dist` in torch 2.6."""
-    _save_state_dict(values, _storage_setup(None, location, reader=False), no_dist=True)

@@ -1,18 +1,17 @@
-"""Lightning's Trainer in a job: `raftkv.torch.lightning.attach(trainer)`. The guide is docs/frameworks.md.
+"""Lightning's Trainer in a job: `raftkv.torch.lightning.attach(trainer)`. The guide is docs/lightning.md.
 
 Lightning counts the batches of one worker, and what it does after a restart depends on the hook that saved the checkpoint. So a
 resumed training enters its epoch as a new one, and then moves to the step that the manifest has:
 
     begin the epoch -> skip its trained steps -> the validation, if it was due -> the remaining steps -> end the epoch
 """
-# ruff: noqa: SLF001 (Lightning has no public access to its loaders and to the position in an epoch)
 
 import os
 import posixpath
 import signal
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, nullcontext
 from dataclasses import replace
-from functools import partial, wraps
+from functools import wraps
 from typing import Any, NoReturn
 
 import lightning
@@ -21,10 +20,14 @@ from lightning.pytorch.plugins.environments import TorchElasticEnvironment
 from lightning.pytorch.strategies import ParallelStrategy
 
 from raftkv.errors import ConfigError
+from raftkv.torch._adapters import lightning_private as private
 from raftkv.torch._adapters.lightning_data import TrainingData, finished_steps
 from raftkv.torch._adapters.lightning_saves import AsyncPlugin, LightningSurvivor
+from raftkv.torch._adapters.lightning_state import TrainerState
+from raftkv.torch._loop.generators import States, get_states, set_states
 from raftkv.torch._loop.patching import is_older, replaced, unattached
 from raftkv.torch._loop.program import absolute, in_job, log
+from raftkv.torch._loop.replicas import compare_replicas
 from raftkv.torch._loop.training import TrainingRun, manifest_of, training_run
 from raftkv.torch._survival.finished_step import TrainedWeights
 from raftkv.torch._survival.survivors import write_timeout
@@ -73,7 +76,7 @@ def attach(  # keywords
 
     @wraps(fit)
     def fit_in_job(*args: Any, **options: Any) -> None:
-        if any(getattr(each, "_early_exit", False) for each in trainer.callbacks):  # a Tuner's trial is no training
+        if private.is_tuning(trainer):  # a Tuner's trial is no training
             fit(*args, **options)
             return
         with training_run(name, resume_from) as run, ExitStack() as changes:
@@ -104,7 +107,7 @@ def _use_world(strategy: Any) -> None:
     environment = RaftkvEnvironment()
     if isinstance(strategy, ParallelStrategy):
         strategy.cluster_environment, strategy.num_nodes = environment, environment.num_nodes()
-        strategy._configure_launcher()  # the launcher has copies of both
+        private.renew_launcher(strategy)
     elif environment.world_size() > 1:
         raise ConfigError(f'each of the {environment.world_size()} workers would train alone: write Trainer(strategy="ddp")')
 
@@ -113,10 +116,15 @@ class RaftkvCallback(Callback):
     """Reports steps, records the Trainer's checkpoints, and saves one at a planned stop. `attach` adds it."""
 
     def __init__(self, trainer: Trainer, run: TrainingRun, *, skip_batches: bool, global_batch: int | None = None) -> None:
-        self._trainer = trainer
+        self._trainer: Any = trainer
         self._save = trainer.save_checkpoint
         self._run = run
-        self._data = TrainingData(trainer, global_batch, skip_batches=skip_batches)
+        self._data = TrainingData(trainer, global_batch, run.limit_sizes, skip_batches=skip_batches)
+        self._state = TrainerState(trainer, run.limit_sizes)
+        self._drawn: States = {}
+        """The global generators, from the restart until the training has reached the place where they were saved."""
+        self._before_validation: States = {}
+        """The same during a validation, which a restart would repeat."""
         self._sigterm = signal.getsignal(signal.SIGTERM)
         self._changes = ExitStack()
         self._metrics: dict[str, Any] = {}
@@ -131,24 +139,26 @@ class RaftkvCallback(Callback):
 
     def connect(self, changes: ExitStack, survivor_timeout_s: float | None = None) -> None:
         """Connects to the Trainer until `changes` ends. With `survivor_timeout_s`, survivors save."""
-        trainer, loop, self._changes = self._trainer, self._trainer.fit_loop, changes
+        trainer, self._changes = self._trainer, changes
         settings = ("accumulate_grad_batches", "limit_train_batches", "val_check_interval")
         changes.enter_context(replaced(trainer, **{name: getattr(trainer, name) for name in settings}))
         changes.enter_context(
             replaced(trainer, save_checkpoint=self.save_checkpoint)
         )  # no hook runs after a checkpoint is written
-        for owner, name, method in (
-            (trainer._checkpoint_connector, "_select_ckpt_path", self._note_named),
-            (trainer._checkpoint_connector, "_restore_modules_and_callbacks", self._restore),
-            (loop, "setup_data", self._setup_data),
-            (loop, "run", self._run_loop),
-            (loop.epoch_loop, "on_run_start", self._begin_epoch),
-            (loop.epoch_loop, "advance", self._advance),
-        ):
-            changes.enter_context(replaced(owner, **{name: partial(method, getattr(owner, name))}))
+        wrappers: dict[str, Any] = {
+            "select checkpoint": self._note_named,
+            "restore": self._restore,
+            "set up data": self._setup_data,
+            "run": self._run_loop,
+            "begin epoch": self._begin_epoch,
+            "advance": self._advance,
+            "validate": self._validate,
+        }
+        for method, wrapper in wrappers.items():
+            changes.enter_context(private.wrapped(trainer, method, wrapper))
         self._async = AsyncPlugin.of(trainer, self._run, changes)
         if survivor_timeout_s is not None:
-            self._survivor = LightningSurvivor(trainer, self._run, self._progress, survivor_timeout_s)
+            self._survivor = LightningSurvivor(trainer, self._run, self._state, self._progress, survivor_timeout_s)
         trainer.callbacks.insert(0, self)  # before ModelCheckpoint
         changes.callback(lambda: self in trainer.callbacks and trainer.callbacks.remove(self))
 
@@ -175,15 +185,21 @@ class RaftkvCallback(Callback):
 
     def _restore(self, restore: Any, _named: Any = None, *args: Any, **options: Any) -> None:
         self._choose()
-        restore(self._named, *args, **options)
+        with private.wrapped(self._trainer, "restore model", self._restore_model):
+            restore(self._named, *args, **options)
+
+    def _restore_model(self, restore_model: Any) -> None:
+        if self._data.resumed is not None:
+            self._state.prepare_load(private.loaded_checkpoint(self._trainer), within_epoch=self._data.resumed.epoch_step > 0)
+        restore_model()
 
     def _setup_data(self, setup_data: Any) -> None:
         self._choose()
         self._data.setup_data(setup_data)
 
     def on_save_checkpoint(self, trainer: Trainer, _module: Any, checkpoint: dict[str, Any]) -> None:
-        checkpoint[_METRICS] = dict(trainer._logger_connector._callback_metrics)
-        checkpoint[_PLATEAU_DUE] = trainer.validating and not (self._validation_due or trainer.fit_loop._should_accumulate())
+        checkpoint[_METRICS] = dict(private.metrics(trainer))
+        checkpoint[_PLATEAU_DUE] = trainer.validating and not (self._validation_due or private.is_accumulating(trainer))
 
     def on_load_checkpoint(self, _trainer: Trainer, _module: Any, checkpoint: dict[str, Any]) -> None:
         self._metrics, self._plateau_due = checkpoint.get(_METRICS, {}), checkpoint.get(_PLATEAU_DUE, False)
@@ -194,10 +210,15 @@ class RaftkvCallback(Callback):
             run_loop()
             return
         signal.signal(signal.SIGTERM, self._sigterm)
+        if self._run.saves.checkpoints:  # a program may have edited one that it names, or want other draws from it
+            drawn = self._state.verify()
+            self._drawn = {} if self._run.has_trained else drawn
         if self._data.resumed is not None:
             loop.setup_data()
             self._leave_restart(self._data.resumed)
-        self._data.check_schedulers()
+        with self._data.returning_to_saved_size():
+            self._data.check_schedulers()
+        self._data.limit_growth()
         self._run.begin_loop(trainer.global_step)
         self._run.stops.has_replaced_weights = self._changes.enter_context(
             closing(TrainedWeights(trainer.optimizers))
@@ -218,13 +239,15 @@ class RaftkvCallback(Callback):
             step = finished_steps(trainer, self._data.accumulation) if epochs.current.started > epoch else 0
             resumed = replace(resumed, epoch=epoch, epoch_step=step)
         device = trainer.strategy.root_device
-        trainer._logger_connector._callback_metrics.update({name: value.to(device) for name, value in self._metrics.items()})
+        private.metrics(trainer).update({name: value.to(device) for name, value in self._metrics.items()})
         if self._metrics and epochs.current.completed < epoch:  # saved at the end of an epoch, before these schedulers step
             loop.epoch_loop.update_lr_schedulers("epoch", update_plateau_schedulers=True)
+        if epochs.current.started == epoch:  # saved before this epoch, so its hooks and loaders have yet to draw
+            set_states(self._drawn)
+            self._drawn = {}
         for counts in (epochs.total, epochs.current):
             counts.ready = counts.started = counts.processed = counts.completed = epoch
-        loop._restarting = loop._loaded_from_state_dict = loop._resuming_from_checkpoint = False
-        loop.epoch_loop.restarting = False
+        private.end_restart(trainer)
         self._entering = resumed
         if resumed.evaluation_due and trainer.global_step == self._max_steps and not self._has_ended():
             loop.epoch_loop.max_steps += 1  # until the loop has entered the epoch, for its last validation
@@ -238,16 +261,18 @@ class RaftkvCallback(Callback):
             on_run_start(fetcher)
             return
         trainer, progress, loop.max_steps = self._trainer, loop.batch_progress, self._max_steps
-        batches = self._data.move_to(resumed, fetcher)
+        with self._data.returning_to_saved_size():
+            batches = self._data.move_to(resumed, fetcher)
+        set_states(self._drawn)
         progress.current.increment_by(batches)
         progress.is_last_batch = batches >= trainer.num_training_batches or (batches > 0 and fetcher.done)
         if resumed.workers not in {0, trainer.world_size} or trainer.accumulate_grad_batches != self._data.accumulation:
             progress.total.increment_by(trainer.global_step * trainer.accumulate_grad_batches - progress.total.processed)
         progress.total.ready = progress.total.started = progress.total.completed = progress.total.processed
-        with replaced(loop, _restarting=True):  # or it would start the loaders again
+        with private.keeping_iterators(trainer):
             on_run_start(fetcher)
-        if trainer.lightning_module.automatic_optimization:  # the step of loggers
-            loop._batches_that_stepped = trainer.global_step - resumed.evaluation_due
+        if trainer.lightning_module.automatic_optimization:
+            private.set_step_of_loggers(trainer, trainer.global_step - resumed.evaluation_due)
         if resumed.evaluation_due:
             self._validation_due = True
             loop.on_advance_end(fetcher)
@@ -302,6 +327,10 @@ class RaftkvCallback(Callback):
             self._run.step_done(trainer.global_step)
             self._stepped = self._validation_due = True
 
+    def _validate(self, validate: Any) -> Any:
+        with replaced(self, _before_validation=get_states()):
+            return validate()
+
     def on_validation_start(self, *_: Any) -> None:
         self._run.section(self._run.steps.paused())
 
@@ -321,6 +350,7 @@ class RaftkvCallback(Callback):
         self._run.section(self._run.steps.paused())
 
     def on_train_end(self, *_: Any) -> None:
+        compare_replicas(self._trainer.lightning_module.parameters())
         self._run.stops.close()
 
     # --- saving
@@ -333,8 +363,10 @@ class RaftkvCallback(Callback):
             self._survivor.outdated = True
         with self._run.steps.saving():
             self._run.saves.claim_folder()
-            self._save(filepath, weights_only, storage_options)
-            if self._started and not weights_only and self in self._trainer.callbacks and self._entering is None:
+            resumable = self._started and not weights_only and self in self._trainer.callbacks and self._entering is None
+            with private.wrapped(self._trainer, "dump checkpoint", self._dump) if resumable else nullcontext():
+                self._save(filepath, weights_only, storage_options)
+            if resumable:
                 if self._trainer.global_step != self._run.step:
                     self._run.step_done(self._trainer.global_step)
                 if self._async is not None:
@@ -343,6 +375,10 @@ class RaftkvCallback(Callback):
                 self._run.saved(filepath, self._progress())
                 if self._run.saves.writes:
                     manifest.remove_orphans(posixpath.dirname(absolute(filepath)))
+
+    def _dump(self, dump: Any, *args: Any, **options: Any) -> Any:
+        drawn = self._before_validation if self._validation_due else {}
+        return self._state.completed(dump(*args, **options), drawn or get_states())
 
     def collect_saves(self, *, wait: bool) -> None:
         """Takes note of the checkpoints that AsyncCheckpointIO has written. A collective call."""

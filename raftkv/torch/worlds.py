@@ -12,7 +12,6 @@ The function is never interrupted from outside, because that could tear its stat
 
 import gc
 import os
-import random
 import sys
 import threading
 from collections.abc import Callable
@@ -20,11 +19,12 @@ from contextlib import ExitStack, closing
 from functools import wraps
 from typing import ParamSpec, TypeVar
 
-import torch
 import torch.distributed as dist
 
 from raftkv.errors import ConfigError
+from raftkv.torch._adapters import accelerate_loops
 from raftkv.torch._launch.agent_link import END, STOPPED, Link, Message, connect_to_agent
+from raftkv.torch._loop.generators import get_states, set_states
 from raftkv.torch._loop.program import in_job, log, this_program
 from raftkv.torch._loop.stops import PlannedStop
 from raftkv.torch._survival.abort import Abort, meeting_before_gloo_connects
@@ -65,7 +65,7 @@ def in_each_world(function: Callable[Arguments, Result]) -> Callable[Arguments, 
             )
         if not in_job() or (link := _link_if_workers_can_stay()) is None:
             return function(*args, **options)
-        reset_generators = _generators_as_now()
+        drawn, has_accelerator = get_states(), accelerate_loops.knows_a_world()
         with ExitStack() as blocks:
             blocks.enter_context(closing(link))
             blocks.enter_context(meeting_before_gloo_connects())
@@ -80,7 +80,9 @@ def in_each_world(function: Callable[Arguments, Result]) -> Callable[Arguments, 
                         if not world.is_ended_by(error):
                             raise
                     world.move_on()
-                reset_generators()
+                set_states(drawn)  # so that a survivor draws what a new worker does, as in `random_split`
+                if not has_accelerator:
+                    accelerate_loops.forget_world()
 
     return stay
 
@@ -96,19 +98,6 @@ def _link_if_workers_can_stay() -> Link | None:
     if (link := connect_to_agent()) is None:
         log("WARNING: workers stay only as programs under torchrun on Linux, so each world starts new processes")
     return link
-
-
-def _generators_as_now() -> Callable[[], None]:
-    """The result resets the global random generators, so that a survivor draws what a new worker does, as in `random_split`."""
-    states = [(random.setstate, random.getstate()), (torch.set_rng_state, torch.get_rng_state())]
-    if (numpy := sys.modules.get("numpy.random")) is not None:
-        states.append((numpy.set_state, numpy.get_state()))
-
-    def reset() -> None:
-        for set_state, state in states:
-            set_state(state)
-
-    return reset
 
 
 class World:

@@ -12,7 +12,7 @@ from raftkv.client import BlockingClient
 from raftkv.errors import ConfigError
 from raftkv.pb import rendezvous as pb
 from raftkv.torch import checkpoint
-from raftkv.torch._loop import training
+from raftkv.torch._loop.program import this_program
 
 pytestmark = pytest.mark.filterwarnings("ignore")
 
@@ -102,6 +102,6 @@ def test_a_training_after_a_break_is_not_taken_for_the_one_before(rendezvous, tm
         for step in checkpoint.steps({"weight": torch.zeros(1)}, tmp_path / fold, total=5, every=2):
             if step == 3 or fold == "b":
                 break
-    training.this_program().trainings.clear()  # as after a restart, in which the program skips the first fold
-    training.this_program().records.clear()
+    this_program().trainings.clear()  # as after a restart, in which the program skips the first fold
+    this_program().records.clear()
     assert list(checkpoint.steps({"weight": torch.zeros(1)}, tmp_path / "b", total=2, every=2)) == [0, 1]

@@ -160,6 +160,14 @@ def test_moments_that_the_program_has_changed_directly_are_not_restored(
     assert "has changed the state of its optimizer" in capsys.readouterr().err
 
 
+def test_write_that_the_sample_of_a_moment_misses_is_found_by_its_digest(kept, handover, run, monkeypatch):
+    monkeypatch.setattr(transfer, "SAMPLED_VALUES", 1)
+    old = Kept(kept, handover, run)
+    old.moment().data[0, 1] = 7
+    with pytest.raises(RaftKVError, match=r"not restored training\.optimizer\.state\.0\.exp_avg:"):
+        kept.restore(run, old.state, None)
+
+
 def test_world_that_ends_between_the_loading_and_the_first_step_leaves_a_copy_of_its_own(kept, handover, run):
     old = Kept(kept, handover, run)
     kept.restore(run, old.state, None)

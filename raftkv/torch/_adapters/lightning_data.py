@@ -1,20 +1,20 @@
 """Lightning's training data in a world of any size: its batches, its accumulation, and the place in an epoch."""
-# ruff: noqa: SLF001 (Lightning has no public access to its loaders and to the position in an epoch)
 
 import copy
 import os
-from functools import partial
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import Any
 
-from lightning.fabric.utilities.data import _set_sampler_epoch
 from lightning.fabric.utilities.distributed import DistributedSamplerWrapper
-from lightning.pytorch import Trainer
 from lightning.pytorch.callbacks import GradientAccumulationScheduler
 from torch.utils.data import BatchSampler, DataLoader, DistributedSampler, IterableDataset
 
 from raftkv.errors import ConfigError
+from raftkv.torch._adapters import lightning_private as private
 from raftkv.torch._loop.patching import replaced
 from raftkv.torch._loop.program import log
+from raftkv.torch._loop.rank_values import LimitSizes
 from raftkv.torch._loop.sampler import EpochOrder, Skipping, SplitBatches, first_batching, in_replicas, with_batches
 from raftkv.training.batches import Batching, Split, ceil_div
 from raftkv.training.manifest import Progress
@@ -23,9 +23,9 @@ from raftkv.training.manifest import Progress
 class TrainingData:
     """Gives each step the samples that it has in the training's first world."""
 
-    def __init__(self, trainer: Trainer, global_batch: int | None, *, skip_batches: bool) -> None:
+    def __init__(self, trainer: Any, global_batch: int | None, limit_sizes: LimitSizes, *, skip_batches: bool) -> None:
         self._trainer = trainer
-        self._global_batch = global_batch
+        self._global_batch, self._limit_sizes = global_batch, limit_sizes
         self._skip_batches = skip_batches
         self.resumed: Progress | None = None
         self.accumulation = trainer.accumulate_grad_batches
@@ -39,18 +39,35 @@ class TrainingData:
 
     def setup_data(self, setup_data: Any) -> None:
         """Replaces the fit loop's method, which loads the data anew in some epochs."""
-        loop = self._trainer.fit_loop
-        if loop._combined_loader is not None and not loop._should_reload_train_dl:
-            return
-        source = loop._data_source
-        with replaced(source, dataloader=partial(self._request, source.dataloader)):
-            setup_data()
+        if private.needs_loader(self._trainer):
+            with private.wrapped(self._trainer, "request loader", self._request), self.returning_to_saved_size():
+                setup_data()
+
+    @contextmanager
+    def returning_to_saved_size(self) -> Iterator[None]:
+        """If the block refuses a world of another size, the next world has the size of the checkpoint, and the job does not fail."""
+        try:
+            yield
+        except ConfigError:
+            if self.resumed is not None and self.resumed.workers not in {0, self._workers}:
+                self._limit_sizes(
+                    [self.resumed.workers * self._trainer.world_size // self._workers], "its checkpoint has that size"
+                )
+            raise
+
+    def limit_growth(self) -> None:
+        """At the start: a node that joins must not stop a training that could not resume with it."""
+        sizes = range(1, self._trainer.world_size + 1)
+        if fixed := self._fixes_accumulation(self.accumulation):
+            self._limit_sizes(sizes[-1:], f"{fixed} fixes the accumulation")
+        elif self._skipping is None and self._skip_batches:
+            self._limit_sizes(sizes, "its loader cannot continue an epoch on another number of workers")
 
     def _request(self, request: Any) -> Any:
         """Returns the program's loader with Lightning's DistributedSampler, cut for this world."""
         trainer, loader = self._trainer, request()
         if isinstance(loader, DataLoader):
-            loader = trainer._data_connector._prepare_dataloader(loader, shuffle=True, mode=trainer.state.stage)
+            loader = private.distributed(trainer, loader)
         replicas = trainer.distributed_sampler_kwargs or {}
         self._workers, size = replicas.get("num_replicas", 1), getattr(loader, "batch_size", None)
         whole = _whole_order(loader, self._workers, distributed=bool(replicas))
@@ -105,18 +122,22 @@ class TrainingData:
         samples = min(length, each * first.workers, batches * first.batch_size * first.workers)
         return min(samples, self._limit * first.global_batch // self.accumulation) if isinstance(self._limit, int) else samples
 
-    def _accumulate(self, accumulation: int) -> None:
+    def _fixes_accumulation(self, accumulation: int) -> str:
+        """What keeps raftkv from setting this one; empty: nothing."""
         trainer = self._trainer
         obstacles = {
             "the strategy": trainer.strategy.handles_gradient_accumulation,
             "GradientAccumulationScheduler": any(isinstance(each, GradientAccumulationScheduler) for each in trainer.callbacks),
             "manual optimization": not trainer.lightning_module.automatic_optimization and accumulation != self.accumulation,
         }
-        for name, present in obstacles.items():
-            if present:
-                raise ConfigError(
-                    f"cannot keep the global batch of {self._first}: {name} fixes the accumulation. Resume with that size"
-                )
+        return next((name for name, present in obstacles.items() if present), "")
+
+    def _accumulate(self, accumulation: int) -> None:
+        trainer = self._trainer
+        if name := self._fixes_accumulation(accumulation):
+            raise ConfigError(
+                f"cannot keep the global batch of {self._first}: {name} fixes the accumulation. Resume with that size"
+            )
         trainer.accumulate_grad_batches = accumulation
         if isinstance(self._val_interval, int):
             trainer.val_check_interval = self._rescaled(self._val_interval)
@@ -161,14 +182,12 @@ class TrainingData:
                 f"cannot resume within an epoch on {self._workers} workers instead of {resumed.workers}: it is unknown which samples"
                 " this loader has given to each. Resume with that size, or pass skip_batches=False if the loader finds its own place"
             )
+        for loader in loaders:
+            private.set_sampler_epoch(loader, resumed.epoch)
         if any(hasattr(loader, "load_state_dict") for loader in loaders):
-            if states := trainer.fit_loop._combined_loader_states_to_load:  # the loaders were set up before they were restored
-                fetcher.combined_loader._load_state_dicts(states)
-                trainer.fit_loop._combined_loader_states_to_load = []
+            if private.load_pending_states(trainer, fetcher):
                 iter(fetcher)
             return batches
-        for loader in loaders:
-            _set_sampler_epoch(loader, resumed.epoch)
         if self._skipping is not None:
             with replaced(self._skipping, skip=skip):
                 iter(fetcher)
@@ -192,12 +211,12 @@ def _whole_order(loader: Any, workers: int, *, distributed: bool) -> Any:
         whole = copy.copy(sampler)
         whole.num_replicas, whole.rank = 1, 0
         whole.num_samples = whole.total_size = len(sampler.dataset)
-        whole.generator = getattr(getattr(sampler.dataset, "_sampler", None), "generator", None)  # for EpochOrder to seed
+        whole.generator = getattr(private.wrapped_sampler(sampler), "generator", None)  # for EpochOrder to seed
         return whole
     return None if distributed else sampler
 
 
-def finished_steps(trainer: Trainer, accumulation: int) -> int:
+def finished_steps(trainer: Any, accumulation: int) -> int:
     """Of the current epoch, whose last step may have fewer batches."""
     batches = trainer.fit_loop.epoch_loop.batch_progress
     done: int = batches.current.processed

@@ -1,5 +1,4 @@
 """Lightning's checkpoints that the training does not wait for: those of AsyncCheckpointIO, and that of a survivor."""
-# ruff: noqa: SLF001 (AsyncCheckpointIO does not report the end of a save, and the Trainer has no public checkpoint in memory)
 
 import posixpath
 from collections.abc import Callable
@@ -11,10 +10,12 @@ import lightning
 from lightning.pytorch import Callback, LightningModule, Trainer
 from lightning.pytorch.callbacks import Checkpoint
 from lightning.pytorch.plugins.io import AsyncCheckpointIO
-from lightning.pytorch.strategies import DDPStrategy, SingleDeviceStrategy
 from lightning.pytorch.utilities.model_helpers import is_overridden
 
+from raftkv.torch._adapters import lightning_private as private
+from raftkv.torch._adapters.lightning_state import TrainerState, replicates
 from raftkv.torch._loop.async_saves import AsyncSaves, copied
+from raftkv.torch._loop.generators import get_states
 from raftkv.torch._loop.patching import is_older, replaced
 from raftkv.torch._loop.program import absolute, log
 from raftkv.torch._loop.training import TrainingRun
@@ -50,13 +51,12 @@ class AsyncPlugin:
     def _save(self, save: Any, checkpoint: dict[str, Any], *args: Any, **options: Any) -> None:
         """Lightning 2.5.0 copies nothing, and 2.6 only tensors."""
         save(copied(checkpoint, on_devices=is_older(lightning.__version__, "2.6")), *args, **options)
-        self._last_write = self._plugin._executor.submit(lambda: None)
+        self._last_write = private.after_writes(self._plugin)
 
     def _wait(self, write: Any) -> None:
         if write is not None:
             write.result()
-        if self._plugin._error is not None:
-            raise self._plugin._error
+        private.raise_write_error(self._plugin)
 
     def _remove(self, remove: Any, path: Any) -> None:
         """ModelCheckpoint deletes the old checkpoint as soon as the plugin has taken the new one."""
@@ -73,7 +73,7 @@ class AsyncPlugin:
         self.saves.close(error)
 
 
-def _async_plugin(trainer: Trainer) -> Any:
+def _async_plugin(trainer: Any) -> Any:
     plugin = trainer.strategy.checkpoint_io
     while plugin is not None and not isinstance(plugin, AsyncCheckpointIO):
         plugin = getattr(plugin, "checkpoint_io", None)
@@ -83,9 +83,12 @@ def _async_plugin(trainer: Trainer) -> Any:
 class LightningSurvivor(Callback):
     """Keeps the Trainer's checkpoint of each step in memory, from the moment at which the step's hooks have run."""
 
-    def __init__(self, trainer: Trainer, run: TrainingRun, progress: Callable[[], Progress], timeout_s: float) -> None:
+    def __init__(
+        self, trainer: Any, run: TrainingRun, state: TrainerState, progress: Callable[[], Progress], timeout_s: float
+    ) -> None:
         self._trainer, self._run, self._progress, self._timeout_s = trainer, run, progress, timeout_s
         self._survivor: Survivor | None = None
+        self._state, self._has_surveyed = state, False
         self._step = 0
         self.outdated = False
         """Whether something has followed the last step that a checkpoint would show."""
@@ -94,8 +97,7 @@ class LightningSurvivor(Callback):
         """The Trainer has restored its state, and is about to run its loop."""
         trainer, module = self._trainer, self._trainer.lightning_module
         strategy = trainer.strategy
-        replicates = isinstance(strategy, DDPStrategy | SingleDeviceStrategy) and not strategy.handles_gradient_accumulation
-        obstacle = "" if replicates else f"{type(strategy).__name__} may shard the state"
+        obstacle = "" if replicates(strategy) else f"{type(strategy).__name__} may shard the state"
         self._survivor = Survivor(self._run, self._capture, [module, *trainer.optimizers], obstacle)
         self._survivor.start(self._timeout_s, folder, self._write, ".ckpt")
         if self._survivor.obstacle:
@@ -115,6 +117,11 @@ class LightningSurvivor(Callback):
         """The program's hooks have finished with this batch."""
         if self._trainer.global_step != self._step and self._survivor is not None:
             self._step, self.outdated = self._trainer.global_step, False
+            if not (self._has_surveyed or self._survivor.obstacle):
+                self._has_surveyed = True
+                self._state.survey()
+            if self._state.ranks.obstacle:
+                self._survivor.refuse(self._state.ranks.obstacle)
             self._survivor.step_done(self._progress())
 
     def on_validation_end(self, *_: Any) -> None:
@@ -131,9 +138,10 @@ class LightningSurvivor(Callback):
 
     def _capture(self) -> tuple[dict[str, Any], Callable[[], dict[str, Any]]]:
         """Hyperparameters may be whole models. They do not change, and a function keeps them from being copied."""
-        checkpoint = self._trainer._checkpoint_connector.dump_checkpoint(weights_only=False)
+        checkpoint = private.dump_checkpoint(self._trainer)
         constants = {key: checkpoint.pop(key) for key in [*checkpoint] if str(key).endswith("hyper_parameters")}
-        return checkpoint, lambda: constants
+        drawn, workers = {self._trainer.global_rank: get_states()}, self._trainer.world_size
+        return checkpoint, lambda: constants | self._state.of_survivor(drawn, workers)
 
     def _write(self, captured: Any, location: str) -> None:
         checkpoint, constants = captured

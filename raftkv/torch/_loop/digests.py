@@ -104,9 +104,16 @@ class Digests:
         entry = self.entries.get(name, {})
         return {entry} if isinstance(entry, str) else {*entry.values()}
 
+    def below(self, keys: Iterable[object]) -> "Digests":
+        """Keeps the entries of these items of the state."""
+        prefixes = tuple(f"{key}." for key in keys)
+        return self.only({name for name in self.entries if f"{name}.".startswith(prefixes)})
+
     def only(self, names: Collection[str]) -> "Digests":
         """Leaves out the other entries."""
-        return Digests(self.workers, {name: each for name, each in self.entries.items() if name in names})
+        entries = {name: each for name, each in self.entries.items() if name in names}
+        personal, irreplaceable = ([name for name in each if name in names] for each in (self.personal, self.irreplaceable))
+        return Digests(self.workers, entries, personal, irreplaceable)
 
 
 def verify(saved: Digests | None, values: Any, *, by_rank: bool = False, alone: bool = False) -> None:

@@ -16,6 +16,7 @@ from contextlib import contextmanager
 from typing import Any, NamedTuple
 
 import torch
+import torch.distributed as dist
 from xxhash import xxh32_intdigest
 
 from raftkv.torch._loop.agreement import from_all_workers, world_rank
@@ -73,6 +74,11 @@ def preserved() -> Iterator[None]:
         set_states(states)
 
 
+def differ_from(states: States) -> bool:
+    """Whether `set_states` would change a generator."""
+    return any(_checksum(each) != _checksum(states[name]) for name, each in get_states().items() if name in states)
+
+
 def seed_anew(step: int) -> None:
     """For a rank without a saved state: derives seeds from the current states, the step and the rank."""
     for each in _generators().values():
@@ -91,7 +97,7 @@ def continued(saved: Mapping[int, States], step: int) -> States:
     with preserved():
         for name, generator in _generators().items():
             if name in plans:
-                plan = plans[name][world_rank()]
+                plan = plans[name][dist.get_rank() if dist.is_initialized() else 0]
                 generator.seed(plan) if isinstance(plan, int) else generator.set(plan)
         return get_states()
 

@@ -23,7 +23,9 @@ from torch import Tensor
 from torch.distributed.checkpoint.stateful import Stateful
 from torch.optim import Optimizer
 
+from raftkv.torch._loop.digests import entries_of
 from raftkv.torch._loop.program import log
+from raftkv.torch._loop.rank_values import with_own
 from raftkv.torch._loop.state import State, filled, holders_of, parts_of
 from raftkv.torch._loop.torch_private import flatten_state_dict, set_element
 
@@ -33,13 +35,25 @@ _NO_STRING = re.compile(r"-?[\d.]+|\(.*\)|True|False|None")
 """A saved key that probably had another type."""
 
 
-def load_checkpoint(state: State, location: str, **options: Any) -> None:
-    """A collective call. `options` go to torch's `load`."""
-    loaded = {key: _in_new_containers(each) for key, each in state.items()}
+def load_checkpoint(state: State, location: str, own: State | None = None, **options: Any) -> set[str]:
+    """Returns the names of the entries that the state has got. A collective call.
+
+    `own`: this rank's values, which replace those of torch's files. `options` go to torch's `load`.
+    """
+    own, keys = own or {}, sorted(state, key=str)
+    stateful = [key for key in keys if isinstance(state[key], Stateful)]
+    current = {key: state[key].state_dict() if key in stateful else _in_new_containers(state[key]) for key in keys}
+    loaded = {key: each for key, each in current.items() if str(key) not in own}
     with ExitStack() as afterwards:
-        planner = options.pop("planner", None) or _Planner(state, afterwards)
+        planner = options.pop("planner", None) or _Planner({key: state[key] for key in loaded}, afterwards)
         dcp.load(loaded, checkpoint_id=location, planner=planner, **options)
-    filled(state, loaded)
+        loaded = with_own(current | loaded, own)
+        names = {name for name, _ in entries_of(loaded)}
+        for key in stateful:
+            state[key].load_state_dict(loaded.pop(key))
+    for key, each in loaded.items():
+        state[key] = filled(state[key], each)
+    return names
 
 
 def _in_new_containers(value: Any) -> Any:

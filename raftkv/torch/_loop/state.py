@@ -120,6 +120,12 @@ def state_dicts(state: State) -> State:
     return {key: values(holder) for key, holder in state.items()}
 
 
+def labelled(state: State, values: State) -> State:
+    """A result of `state_dicts` whose entries are named much as those of a checkpoint."""
+    pairs = [key for key, each in state.items() if isinstance(each, ModelAndOptimizer)]
+    return values | {key: dict(zip(("model", "optimizer"), values[key], strict=True)) for key in pairs}
+
+
 def keys_of(values: Any) -> list[str]:
     """The paths through the dictionaries of a result of `state_dicts`."""
     if isinstance(values, list):
@@ -133,6 +139,9 @@ def keys_of(values: Any) -> list[str]:
 
 def load_state_dicts(state: State, values: State) -> None:
     """Loads a result of `state_dicts`. An optimizer keeps the tensors that it gets."""
+    for each in holders_of(state):
+        if isinstance(each, Optimizer) and type(each).__module__.startswith("torch.optim."):
+            each.state.clear()  # torch frees the old moments only after it has put all new ones on the device
     for key, holder in state.items():
         if isinstance(holder, ModelAndOptimizer):
             for each, value in zip(holder.both, values[key], strict=True):

@@ -18,10 +18,8 @@ from typing import Any, NoReturn
 from raftkv.client import BlockingClient
 from raftkv.errors import ConfigError
 from raftkv.torch._loop.agreement import any_worker, from_first_worker, prepare_votes, world_rank
-from raftkv.torch._loop.patching import is_older, replaced, unattached  # noqa: F401
-from raftkv.torch._loop.program import EXIT_WAIT_S, absolute, in_job, log, this_program  # noqa: F401
+from raftkv.torch._loop.program import EXIT_WAIT_S, absolute, log, this_program
 from raftkv.torch._loop.records import find_checkpoint, read_record, record_checkpoint
-from raftkv.torch._loop.sampler import first_batching, in_replicas  # noqa: F401
 from raftkv.torch._loop.saves import Saves
 from raftkv.torch._loop.stops import PlannedStop, PlannedStops
 from raftkv.training import manifest
@@ -74,13 +72,6 @@ class TrainingRun:
     def training(self) -> Training:
         """Known after `resume`."""
         return self.saves.training
-
-    def __getattr__(self, name: str) -> Any:
-        return getattr(self.saves if hasattr(self.saves, name) else self.stops, name)
-
-    def __setattr__(self, name: str, value: Any) -> None:
-        part = {"writes": "saves", "has_replaced_weights": "stops"}.get(name)
-        object.__setattr__(getattr(self, part) if part else self, name, value)
 
     def _end(self, error: BaseException | None) -> None:
         on_end, self.on_end = self.on_end, lambda _: None  # the program keeps its last run, which must not keep the model

@@ -8,32 +8,36 @@
 gloo does not expose its sockets. Each of its event loops is an epoll instance with a listening socket and the connections to the
 peers, and gloo gives those a timeout for sending and one for receiving, which other users of epoll have no use for.
 """
-# ruff: noqa: SLF001 (torch has no public interface for an abort)
 
 import os
 import re
 import socket
+from collections import deque
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import AbstractContextManager, ExitStack, suppress
 from pathlib import Path
 from typing import Any
 
-import torch
 import torch.distributed as dist
-from torch.distributed import distributed_c10d as c10d
 
+from raftkv.torch._loop import torch_private
 from raftkv.torch._loop.agreement import VOTES
 
 _TIMEVAL_BYTES = 16
+_RETIRED: deque[list[Any]] = deque(maxlen=16)
+"""The aborted NCCL backends of the last worlds. A backend's destructor joins its watchdog, which sleeps for a minute after an error."""
 
 
 class Abort:
-    """For the world of the current environment."""
+    """Ends the world of the current environment. Create it before the process groups."""
 
     def __init__(self) -> None:
         self._store = os.environ["MASTER_ADDR"], int(os.environ["MASTER_PORT"])
         self._aborted: list[Any] = []
         """NCCL backends."""
+        os.environ["TORCH_NCCL_ASYNC_ERROR_HANDLING"] = (
+            "0"  # torch's abort needs this; with torchrun's 1 the watchdog ends a survivor
+        )
 
     def interrupt(self) -> None:
         """Makes collectives and waits in the store fail. Repeat it until the main thread is back, which may create more groups."""
@@ -47,12 +51,13 @@ class Abort:
     def destroy(self) -> None:
         """Lets `init_process_group` be called again. Only the main thread may call this."""
         self.interrupt()
-        self._aborted.clear()
-        if dist.is_initialized():
+        if self._aborted:
+            _RETIRED.append(self._aborted)
+            if dist.is_initialized():
+                torch_private.abort_all_groups()
+        elif dist.is_initialized():
             dist.destroy_process_group()
-        c10d._world.group_count = (
-            0  # a failed `init_process_group` has counted a group, and the count is part of the store's keys
-        )
+        torch_private.reset_group_count()
 
     def _of_store(self, sockets: dict[int, socket.socket]) -> Iterator[socket.socket]:
         host, port = self._store
@@ -65,32 +70,19 @@ class Abort:
                     yield each
 
     def _abort_nccl(self) -> None:
-        """In the order of the groups' names, and as one NCCL group call, so that the aborts cannot wait for each other."""
-        if not dist.is_nccl_available():
-            return
-        backends = []
-        for group, _ in sorted(c10d._world.pg_names.items(), key=lambda item: item[1], reverse=True):
-            with suppress(RuntimeError):  # the group has no backend for CUDA
-                backends.append(group._get_backend(torch.device("cuda")))
-        backends = [each for each in backends if isinstance(each, dist.ProcessGroupNCCL) and each not in self._aborted]
-        if backends:
+        if backends := [each for each in torch_private.nccl_backends() if each not in self._aborted]:
             self._aborted += backends
-            backends[0]._group_start()
-            for backend in backends:
-                backend.abort()
-            backends[0]._group_end()
+            torch_private.abort_together(backends)
 
 
-@contextmanager
-def meeting_before_gloo_connects() -> Iterator[None]:
+def meeting_before_gloo_connects() -> AbstractContextManager[None]:
     """Makes the members of a new group wait for each other in the store, where they can be interrupted.
 
     Nothing interrupts gloo while it waits for a peer to connect. Without the meeting it would do so for as long as a new worker needs
     to start, and a failure in that time would hold survivors until `stay_timeout`. The members of the group for votes have just met.
     """
-    create = c10d._new_process_group_helper
 
-    def meet_and_create(*args: Any, **options: Any) -> Any:
+    def meet_and_create(create: Any, /, *args: Any, **options: Any) -> Any:
         size, rank, _ranks, backend, store, name, *_ = args
         if rank is not None and size > 1 and backend != dist.Backend.NCCL and options.get("group_desc") != VOTES:
             key = f"raftkv/meeting/{name}"
@@ -100,11 +92,7 @@ def meeting_before_gloo_connects() -> Iterator[None]:
             store.wait([f"{key}/{meeting}"], options.get("timeout") or store.timeout)
         return create(*args, **options)
 
-    c10d._new_process_group_helper = meet_and_create
-    try:
-        yield
-    finally:
-        c10d._new_process_group_helper = create
+    return torch_private.around_new_groups(meet_and_create)
 
 
 def _descriptors(kind: str) -> Iterator[int]:

@@ -29,6 +29,8 @@ from torch.nn import Module, Parameter
 from torch.optim import Optimizer
 
 from raftkv.errors import RoundOverError
+from raftkv.torch._loop.state import moments_of
+from raftkv.torch._loop.torch_private import has_step_hooks, version_of
 
 SAMPLED_VALUES = 16
 """Of each parameter."""
@@ -74,7 +76,7 @@ class FinishedStep:
 
     def check(self) -> None:
         """Raises NotWholeError if a tensor has changed since the step, or if the training has diverged."""
-        counted = any(tensor._version != version for tensor, version in self.versions)  # noqa: SLF001  # torch's only access
+        counted = any(version_of(tensor) != version for tensor, version in self.versions)
         if counted or not all(torch.cat(views).view(torch.uint8).equal(was.view(torch.uint8)) for views, was in self.samples):
             raise NotWholeError(f"the program has changed its parameters outside optimizer.step() since step {self.step}")
         if any(was.isnan().any() for _, was in self.samples):  # one worker's bad gradient reaches all, and may be why it failed
@@ -98,7 +100,7 @@ class WholeState:
         self.obstacle = _sharding(modules, optimizers, [each for each in parts if isinstance(each, Tensor)])
         """Why this worker never has the whole state; empty: it can have it."""
         self._capture = capture
-        self.optimizers = [each for each in optimizers if "_optimizer_step_pre_hooks" in vars(each)]  # not their wrappers
+        self.optimizers = [each for each in optimizers if has_step_hooks(each)]
         self._parameters = [each for module in modules for each in module.parameters()] if self.optimizers else []
         self._views: dict[int, Tensor] = {}
         """By the address of the parameter."""
@@ -181,12 +183,12 @@ class WholeState:
                 self._readers -= 1
                 self._changed.notify_all()
 
-    def close(self) -> None:
+    def close(self, obstacle: str = "the training has ended") -> None:
         """Frees the state. Only the training's thread removes the hooks, because an optimizer may be iterating over them."""
         while self._hooks and threading.get_ident() == self._thread:
             self._hooks.pop().remove()
         with self._changed:
-            self.obstacle = self.obstacle or "the training has ended"
+            self.obstacle = self.obstacle or obstacle
             self._capture, self.optimizers, self._parameters, self._gpu = dict, [], [], None
             self._last, self._stepping, self._views = None, False, {}
             self._changed.notify_all()
@@ -240,7 +242,7 @@ class TrainedWeights:
     """Notices weights that the program has put in place of its optimizers' results, such as averages. They may be sharded."""
 
     def __init__(self, optimizers: Iterable[Optimizer]) -> None:
-        optimizers = [each for each in optimizers if "_optimizer_step_post_hooks" in vars(each)]  # not their wrappers
+        optimizers = [each for each in optimizers if has_step_hooks(each)]
         self._parameters: list[Tensor] = []
         for optimizer in optimizers:
             trained = [each for group in optimizer.param_groups for each in group["params"] if each.requires_grad]
@@ -286,13 +288,6 @@ def _tensor_sharding(tensor: Tensor) -> str:
     return ""
 
 
-def moments_of(optimizer: Optimizer) -> Iterator[Tensor]:
-    """The dense tensors of an optimizer's state."""
-    for state in optimizer.state.values():
-        if isinstance(state, dict):
-            yield from (each for each in state.values() if isinstance(each, Tensor) and each.layout == torch.strided)
-
-
 def _view(parameter: Tensor) -> Tensor:
     """Some values of the middle row; the first one of an embedding is often padding."""
     values = torch.atleast_1d(parameter.detach())
@@ -313,7 +308,7 @@ def _copy(value: Any, shared: set[int], versions: list[tuple[Tensor, int]]) -> A
         tensor = value.detach()
         if tensor.layout != torch.strided or not tensor.numel() or tensor.data_ptr() not in shared:
             return tensor.clone()
-        versions.append((tensor, tensor._version))  # noqa: SLF001
+        versions.append((tensor, version_of(tensor)))
         return tensor
     if isinstance(value, dict):
         copied = copy.copy(value)  # a module's state_dict has attributes

@@ -24,9 +24,13 @@ from raftkv.client.jobs.blocking import BlockingHandover
 from raftkv.client.jobs.worker import place_from
 from raftkv.errors import RaftKVError, RoundOverError
 from raftkv.torch._loop.agreement import world_rank, world_size
+from raftkv.torch._loop.digests import verify
+from raftkv.torch._loop.generators import States, continued, get_states
 from raftkv.torch._loop.program import log
-from raftkv.torch._loop.state import State, holders_of, keys_of, load_state_dicts, parts_of, state_dicts
+from raftkv.torch._loop.state import State, holders_of, keys_of, labelled, load_state_dicts, parts_of, state_dicts
+from raftkv.torch._loop.torch_private import forget_step
 from raftkv.torch._loop.training import TrainingRun
+from raftkv.torch._loop.verified_state import verifiable
 from raftkv.torch._survival.finished_step import NotWholeError, WholeState
 from raftkv.torch._survival.transfer import Copy, Label
 from raftkv.training.manifest import Manifest
@@ -62,6 +66,18 @@ class KeptState:
         """Whether DDP may have copied the trained weights of another worker to this one, in a world that ended before that."""
         self._continued_later: set[tuple[str, str]] = set()
         """The same for later trainings of the program: survivors have had their states, and this worker has not loaded them yet."""
+        self._drawn: dict[int, States] = {}
+        """The global generators after the last finished step, by this worker's rank."""
+        self.generators: States = {}
+        """After `restore`: the states with which this rank's global generators should continue."""
+        self._remembered: dict[tuple[str, str], Any] = {}
+
+    def remembered(self, run: TrainingRun, compute: Callable[[], Result]) -> Result:
+        """Computes a value when this process reaches a training for the first time, and returns it in each world."""
+        if (training := (run.training.folder, run.training.name)) not in self._remembered:
+            self._remembered[training] = compute()
+        result: Result = self._remembered[training]
+        return result
 
     def begin_world(self, handover: BlockingHandover) -> None:
         """Before the program's function is called."""
@@ -107,8 +123,9 @@ class KeptState:
             elif source == world_rank() and self._copy is not None:
                 self._copy.send(rank)
         assert self._copy is not None, "each worker is a source, or has received"
+        self.generators = continued(self._copy.generators, best.step)
         self._restored = True
-        load_state_dicts(state, self._copy.values())
+        _load_and_verify(state, self._copy)
         instead = "" if saved is None else " instead"
         log(f"continuing after step {best.step} from memory{instead}: {len(sources)} of {len(labels)} workers had that state")
         return best
@@ -165,6 +182,8 @@ class KeptState:
         """Copies the state of the training that has ended, if it is whole and its offer was not rejected. Idempotent."""
         if self._copy is None and (watched := self._watched) is not None:
             self._copy = _from_last_step(watched, partial(Copy.of, state=watched.state, optimizers=watched.whole.optimizers))
+            if self._copy is not None:
+                self._copy.generators = self._drawn
         elif self._copy is not None and self._restored:  # the world has ended before its first step
             self._copy, self._restored = self._copy.cloned(), False
         self._release()
@@ -205,7 +224,9 @@ class KeptState:
 
     def _capture(self, state: State) -> State:
         self._check_not_aborted()
-        return state_dicts(state)
+        values = state_dicts(state)
+        self._drawn = {world_rank(): get_states()}
+        return values
 
     def _check_not_aborted(self) -> None:
         """An aborted collective of NCCL raises nothing, and leaves arbitrary values. `seal` comes before the abort."""
@@ -217,6 +238,12 @@ class KeptState:
 
 KEPT: list[KeptState] = []
 """One while a function of `in_each_world` runs under an agent."""
+
+
+def _load_and_verify(state: State, copy: Copy) -> None:
+    load_state_dicts(state, copy.values())
+    checked = verifiable(state)
+    verify(copy.digests.below(checked), labelled(checked, state_dicts(checked)), alone=True)
 
 
 def _from_last_step(watched: _Watched, make: Callable[[Label, State], Result]) -> Result | None:
@@ -265,8 +292,8 @@ def _modes_as_now(state: State) -> Callable[[], None]:
             if leaf.is_leaf:  # a sum of losses in the state may have become part of a graph
                 leaf.grad, leaf.requires_grad = None, requires_grad
         for scaler in parts_of(holders, torch.amp.GradScaler):
-            if scaler.is_enabled():  # it would take the next gradients for unscaled. Its `update` also changes the scale
-                scaler._per_optimizer_states.clear()  # noqa: SLF001
+            if scaler.is_enabled():  # it would take the next gradients for unscaled
+                forget_step(scaler)
 
     return reset
 

@@ -84,8 +84,11 @@ class Survivor:
         return self._whole.obstacle
 
     def refuse(self, obstacle: str) -> None:
-        """Before `start`: sets `obstacle`."""
-        self._whole.obstacle = obstacle
+        """This worker does not save from now on."""
+        if not self.obstacle:
+            self._whole.close(obstacle)
+            if self._thread is not None:
+                self._warn()
 
     def start(self, timeout_s: float, folder: str, write: Callable[[Any, str], None], extension: str = "") -> None:
         """Watches the round until the run ends. `write` gets a result of `capture`, and a location below `folder`."""

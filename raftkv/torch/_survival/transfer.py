@@ -3,14 +3,13 @@
 Most of the time of a copy or a transfer goes into the page faults of new memory. So the moments of torch's optimizers on the CPU, which are
 two thirds of a state with Adam, are copied only if the program is about to change them, and a model on the CPU receives its weights in place.
 """
-# ruff: noqa: SLF001 (torch has no public access to version counters)
 
 import io
 import mmap
 import pickle
 import weakref
 from collections.abc import Container, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from itertools import pairwise
 from typing import Any, NamedTuple
 
@@ -21,8 +20,10 @@ from torch.nn import Parameter
 from torch.optim import Optimizer
 
 from raftkv.torch._loop.agreement import collective_device
-from raftkv.torch._loop.state import State, models_of, weights_in
-from raftkv.torch._survival.finished_step import moments_of
+from raftkv.torch._loop.digests import Digests
+from raftkv.torch._loop.generators import States
+from raftkv.torch._loop.state import State, holders_of, labelled, models_of, moments_of, parameters_of, weights_in
+from raftkv.torch._loop.torch_private import version_of
 
 SAMPLED_VALUES = 64
 """Of each shared tensor."""
@@ -51,7 +52,7 @@ class _Mark(NamedTuple):
     @classmethod
     def of(cls, tensor: Tensor) -> "_Mark":
         sample = tensor.view(-1)[:: max(1, tensor.numel() // SAMPLED_VALUES)]
-        return cls(tensor._version, _as_bytes(_on_host(sample)).tolist())
+        return cls(version_of(tensor), _as_bytes(_on_host(sample)).tolist())
 
 
 @dataclass(slots=True, weakref_slot=True)
@@ -64,6 +65,9 @@ class Copy:
     """Each is contiguous, with its dimensions in the order that they had in memory."""
     weights: Mapping[int, tuple[str, str]]
     """For the trained weights of models, by their places: the model's key in the state, and their names in it."""
+    digests: Digests
+    generators: dict[int, States] = field(default_factory=dict)
+    """Those of the worker that has made the copy, by its rank."""
     shared: dict[int, _Mark] = field(default_factory=dict)
     """For the tensors that an optimizer still has, by their places."""
 
@@ -72,7 +76,8 @@ class Copy:
         """Copies values of that state to host memory. Moments of its optimizers that are there already stay shared with them."""
         optimizers = [each for each in optimizers if type(each).__module__.startswith("torch.optim.")]  # they call their hooks
         moments = {each.data_ptr() for optimizer in optimizers for each in moments_of(optimizer)}
-        pickler = _Pickler(pickled := io.BytesIO(), moments)
+        parameters = {each.data_ptr() for each in parameters_of(holders_of(state))}
+        pickler = _Pickler(pickled := io.BytesIO(), moments, moments | parameters)
         pickler.dump(values)
         own = _plain_weights(state)
         weights = {  # not those that `state_dict` has converted, because loading would convert them back in the receiver's copy
@@ -80,7 +85,14 @@ class Copy:
             for name, each in weights_in(state, values)
             if id(each) in pickler.places and name in own and own[name].is_set_to(each)
         }
-        copy = cls(label, pickled.getvalue(), pickler.tensors, weights, pickler.shared)
+        copy = cls(
+            label,
+            pickled.getvalue(),
+            pickler.tensors,
+            weights,
+            Digests.of(labelled(state, values), alone=True),
+            shared=pickler.shared,
+        )
         for optimizer in optimizers if copy.shared else ():
             copy._unshare_before_use_of(optimizer)
         return copy
@@ -91,18 +103,25 @@ class Copy:
         return all(_Mark.of(self.tensors[place]) == mark for place, mark in self.shared.items())
 
     def values(self) -> State:
-        """For loading, after which the optimizers have these tensors. One that was on an accelerator goes to this worker's current one."""
+        """For loading, after which the optimizers have these tensors.
+
+        Parameters and moments stay on the host, from where `load_state_dict` copies them, so a GPU never holds two states. Any other
+        tensor that was on an accelerator goes to this worker's current one.
+        """
         self.shared = {}
         values: State = _Unpickler(self).load()
         return values
 
     def cloned(self) -> "Copy":
         """The same with tensors of its own, after a state has loaded these."""
-        return Copy(self.label, self.pickled, [*map(_on_host, self.tensors)], self.weights)
+        return replace(self, tensors=[*map(_on_host, self.tensors)], shared={})
 
     def send(self, rank: int) -> None:
         """Returns when that worker has called `receive`."""
-        dist.send_object_list([self.pickled, [(each.shape, each.dtype) for each in self.tensors], self.weights], rank)
+        dist.send_object_list(
+            [self.pickled, [(each.shape, each.dtype) for each in self.tensors], self.weights, self.digests, self.generators],
+            rank,
+        )
         for tensor in self.tensors:
             if tensor.numel():
                 dist.send(_as_bytes(tensor).to(collective_device()), rank)
@@ -110,9 +129,9 @@ class Copy:
     @classmethod
     def receive(cls, label: Label, rank: int, state: State) -> "Copy":
         """From a worker that calls `send`. It may overwrite the trained weights of `state`, also if it fails."""
-        header: list[Any] = [None, None, None]
+        header: list[Any] = [None] * 5
         dist.recv_object_list(header, rank)
-        pickled, kinds, weights = header
+        pickled, kinds, weights, digests, generators = header
         own = _plain_weights(state)
         tensors = [_place_for(shape, dtype, own.get(weights.get(place))) for place, (shape, dtype) in enumerate(kinds)]
         buffers = [_as_bytes(each) for each in tensors if each.numel()]
@@ -123,7 +142,7 @@ class Copy:
                 following[:: mmap.PAGESIZE].zero_()  # its page faults, on this thread, while gloo's receives
             receiving.wait()
             buffer.copy_(received)
-        return cls(label, pickled, tensors, weights)
+        return cls(label, pickled, tensors, weights, digests, generators)
 
     def _unshare_before_use_of(self, optimizer: Optimizer) -> None:
         """A step changes the moments, and so does the loading of a checkpoint into a `state_dict`. The hooks end with the copy."""
@@ -140,10 +159,10 @@ class Copy:
 
 
 class _Pickler(pickle.Pickler):
-    def __init__(self, file: io.BytesIO, shareable: Container[int]) -> None:
-        """`shareable`: addresses of tensors."""
+    def __init__(self, file: io.BytesIO, shareable: Container[int], loaded_from_host: Container[int]) -> None:
+        """Both containers have addresses of tensors."""
         super().__init__(file)
-        self._shareable = shareable
+        self._shareable, self._loaded_from_host = shareable, loaded_from_host
         self.tensors: list[Tensor] = []
         self.shared: dict[int, _Mark] = {}
         self.places: dict[int, int] = {}
@@ -160,7 +179,8 @@ class _Pickler(pickle.Pickler):
         if value.is_cpu and value.is_contiguous() and value.numel() and value.data_ptr() in self._shareable:
             self.shared[place] = _Mark.of(value)
         self.tensors.append(value if place in self.shared else _on_host(value))
-        return place, value.device.type, order
+        stays_on_host = value.dim() and value.data_ptr() in self._loaded_from_host  # optimizers do not move their counters
+        return place, "cpu" if stays_on_host else value.device.type, order
 
 
 class _Unpickler(pickle.Unpickler):

@@ -1,0 +1,127 @@
+"""The private names of Lightning that raftkv uses. tests/frameworks/test_lightning_state.py checks that they exist.
+
+Lightning has no public access to its loaders, to the position in an epoch, or to a checkpoint in memory.
+"""
+# ruff: noqa: SLF001
+
+from collections.abc import Callable
+from contextlib import AbstractContextManager
+from functools import partial
+from operator import attrgetter
+from typing import Any
+
+from lightning.fabric.utilities.data import _set_sampler_epoch
+
+from raftkv.torch._loop.patching import replaced
+
+set_sampler_epoch = _set_sampler_epoch
+METHODS = {
+    "select checkpoint": "_checkpoint_connector._select_ckpt_path",
+    "restore": "_checkpoint_connector._restore_modules_and_callbacks",
+    "restore model": "_checkpoint_connector.restore_model",
+    "dump checkpoint": "_checkpoint_connector.dump_checkpoint",
+    "request loader": "fit_loop._data_source.dataloader",
+    "set up data": "fit_loop.setup_data",
+    "run": "fit_loop.run",
+    "begin epoch": "fit_loop.epoch_loop.on_run_start",
+    "advance": "fit_loop.epoch_loop.advance",
+    "validate": "fit_loop.epoch_loop.val_loop.run",
+}
+"""Those that raftkv wraps, as paths from the Trainer."""
+
+
+def wrapped(trainer: Any, method: str, wrapper: Callable[..., Any]) -> AbstractContextManager[None]:
+    """Wraps one of the METHODS for a block. `wrapper` gets the original as its first argument."""
+    path, _, name = METHODS[method].rpartition(".")
+    owner = attrgetter(path)(trainer)
+    return replaced(owner, **{name: partial(wrapper, getattr(owner, name))})
+
+
+def is_tuning(trainer: Any) -> bool:
+    """Whether a Tuner has called `fit`."""
+    return any(getattr(each, "_early_exit", False) for each in trainer.callbacks)
+
+
+def renew_launcher(strategy: Any) -> None:
+    """The launcher has copies of the strategy's environment and of its number of nodes."""
+    strategy._configure_launcher()
+
+
+# --- checkpoints
+
+
+def dump_checkpoint(trainer: Any) -> Any:
+    """The dictionary that a save would write."""
+    return trainer._checkpoint_connector.dump_checkpoint(weights_only=False)
+
+
+def loaded_checkpoint(trainer: Any) -> Any:
+    """The dictionary from which the Trainer is restoring; empty if there is none."""
+    return trainer._checkpoint_connector._loaded_checkpoint
+
+
+def metrics(trainer: Any) -> Any:
+    """The dictionary behind `callback_metrics`. That property would compute metrics, with collectives."""
+    return trainer._logger_connector._callback_metrics
+
+
+def after_writes(plugin: Any) -> Any:
+    """A future that follows the writes of an AsyncCheckpointIO on its one thread."""
+    return plugin._executor.submit(lambda: None)
+
+
+def raise_write_error(plugin: Any) -> None:
+    """Raises the error of an AsyncCheckpointIO's thread, if there is one."""
+    if plugin._error is not None:
+        raise plugin._error
+
+
+# --- the position in the training
+
+
+def is_accumulating(trainer: Any) -> bool:
+    """Whether the current batch ends no step."""
+    return bool(trainer.fit_loop._should_accumulate())
+
+
+def end_restart(trainer: Any) -> None:
+    """Makes the loops run as if nothing had been restored."""
+    loop = trainer.fit_loop
+    loop._restarting = loop._loaded_from_state_dict = loop._resuming_from_checkpoint = False
+    loop.epoch_loop.restarting = False
+
+
+def keeping_iterators(trainer: Any) -> AbstractContextManager[None]:
+    """An epoch that begins in this block does not start its loaders again."""
+    return replaced(trainer.fit_loop.epoch_loop, _restarting=True)
+
+
+def set_step_of_loggers(trainer: Any, step: int) -> None:
+    """Lightning counts it apart from `global_step`."""
+    trainer.fit_loop.epoch_loop._batches_that_stepped = step
+
+
+# --- loaders
+
+
+def needs_loader(trainer: Any) -> bool:
+    """Whether `setup_data` would request the program's loader."""
+    return trainer.fit_loop._combined_loader is None or bool(trainer.fit_loop._should_reload_train_dl)
+
+
+def distributed(trainer: Any, loader: Any) -> Any:
+    """The loader with the DistributedSampler that Lightning would add."""
+    return trainer._data_connector._prepare_dataloader(loader, shuffle=True, mode=trainer.state.stage)
+
+
+def wrapped_sampler(sampler: Any) -> Any:
+    """The program's sampler inside a DistributedSamplerWrapper; None for a DistributedSampler."""
+    return getattr(sampler.dataset, "_sampler", None)
+
+
+def load_pending_states(trainer: Any, fetcher: Any) -> bool:
+    """Restores stateful loaders that were set up before the checkpoint was read. Returns whether there were any."""
+    if states := trainer.fit_loop._combined_loader_states_to_load:
+        fetcher.combined_loader._load_state_dicts(states)
+        trainer.fit_loop._combined_loader_states_to_load = []
+    return bool(states)

@@ -1,0 +1,178 @@
+"""The entries of a state that differ between the ranks. torch and Lightning save only one rank's value of each.
+
+Each rank saves its own values, and gets them back. A new rank has none, and neither has the replacement of a worker that has died:
+
+    the entry is                                        such a rank
+    a tensor of a model or an optimizer                 takes another rank's, as DDP does with batch statistics
+    a copy of a global generator                        likewise, because generators.py then sets the generator
+    personal: any other, such as a mean loss            takes another rank's, with a warning
+    irreplaceable: a generator, integers or bytes       cannot train, because it would repeat the samples of another rank
+"""
+
+import copy
+import random
+import sys
+from collections.abc import Callable, Collection, Mapping, Sequence
+from typing import Any
+
+from torch import Tensor
+from torch.nn import Module
+from torch.optim import Optimizer
+
+from raftkv.errors import ConfigError
+from raftkv.torch._loop.agreement import from_all_workers, world_size
+from raftkv.torch._loop.digests import (
+    COUNT,
+    GENERATOR,
+    SHARD,
+    Digests,
+    digest_of,
+    entries_of,
+    is_exempt,
+    items_of,
+    kind_of,
+    listed,
+    way_out,
+)
+from raftkv.torch._loop.generators import get_states
+from raftkv.torch._loop.program import log
+from raftkv.torch._loop.state import State, filled, is_stateful, moments_of, parameters_of, parts_of, values_of
+
+LimitSizes = Callable[[Sequence[int], str], None]
+_DISCRETE = (COUNT, GENERATOR, "int", "uint")
+_MAY_BE_LARGE = (SHARD, "float", "bfloat", "complex", "object")
+
+
+class RankValues:
+    """Knows which entries of one training are irreplaceable. All workers make the same calls."""
+
+    def __init__(self, holders: list[object], limit_sizes: LimitSizes) -> None:
+        self._holders, self._limit_sizes = holders, limit_sizes
+        self.irreplaceable: list[str] = []
+        """An entry stays in the list, also in a world of one worker."""
+
+    @property
+    def obstacle(self) -> str:
+        """Why no survivor has the state of all ranks; empty: each has."""
+        return f"each rank has its own {listed(self.irreplaceable)}" if self.irreplaceable else ""
+
+    def survey(self, values: State) -> Digests:
+        """Returns the digests of all ranks, and keeps the job from growing if it finds an irreplaceable entry. A collective call."""
+        digests = from_all_workers(self.describe(values), _classified)
+        self._add(digests.irreplaceable)
+        digests.irreplaceable = [*self.irreplaceable]
+        return digests
+
+    def describe(self, values: State) -> tuple[dict[str, str], set[str]]:
+        """This worker's digests, and the names of the entries that any rank may take from another."""
+        of_models, entries = _addresses(self._holders), dict(entries_of(values))
+        digests = {name: digest_of(each) for name, each in entries.items()}
+        common = {name for name, each in entries.items() if _address(each) in of_models}
+        return digests, common | _copies_of_generators(digests)
+
+    def check_resume(self, saved: Digests | None, initial: Callable[[], tuple[dict[str, str], set[str]]]) -> None:
+        """Raises ConfigError if a rank lacks an irreplaceable value. A collective call.
+
+        Args:
+            saved: None for a checkpoint without digests.
+            initial: Describes the state as the program has built it. The digests of a single worker cannot show what differs.
+        """
+        size, names = world_size(), [] if saved is None else [*saved.irreplaceable]
+        if size > 1 and (saved is None or saved.workers == 1):
+            names += from_all_workers(initial(), _classified).irreplaceable
+        names = sorted({name for name in names if not is_exempt(name)})
+        if saved is None:
+            if names:
+                log(
+                    f"WARNING: the ranks have their own {listed(names)}, but this earlier checkpoint gives all of them one value"
+                )
+            return
+        if names and size > saved.workers:
+            self._limit_sizes(range(1, saved.workers + 1), f"each rank has its own {listed(names)}")
+            raise ConfigError(
+                f"cannot resume on {size} workers: each rank has its own {listed(names)}, and only {saved.workers} have saved theirs."
+                " Resume with that size, or draw from the global generators, which raftkv saves and seeds for each rank."
+                f" If a new rank may take the value of another, {way_out(names)}"
+            )
+        if size != saved.workers and (personal := [name for name in saved.personal if not is_exempt(name)]):
+            effect = "new ranks take the values of others" if size > saved.workers else "the values of the other ranks are lost"
+            log(f"WARNING: {saved.workers} ranks had their own {listed(personal)}. With {size} workers, {effect}")
+        self._add(names)
+
+    def _add(self, names: list[str]) -> None:
+        was_free, self.irreplaceable = not self.irreplaceable, sorted({*self.irreplaceable, *names})
+        if was_free and names:
+            self._limit_sizes(
+                range(1, world_size() + 1), f"{self.obstacle}. If a rank may take the value of another, {way_out(names)}"
+            )
+
+
+def _classified(everyone: list[tuple[dict[str, str], set[str]]]) -> Digests:
+    digests = Digests.merged([each for each, _ in everyone])
+    common = {name for _, names in everyone for name in names}
+    digests.personal = [name for name in differing(digests) if name not in common]
+    for name in digests.personal:
+        if sum(kind_of(each).startswith(_DISCRETE) for each in digests.distinct(name)) > 1 and not is_exempt(name):
+            digests.irreplaceable.append(name)
+    return digests
+
+
+def differing(digests: Digests) -> list[str]:
+    """The entries for which two ranks have different values."""
+    return [name for name in digests.entries if len(digests.distinct(name)) > 1]
+
+
+def _addresses(holders: list[object]) -> set[int]:
+    buffers = [each for model in parts_of(holders, Module) for each in model.buffers()]
+    moments = [each for optimizer in parts_of(holders, Optimizer) for each in moments_of(optimizer)]
+    return {*map(_address, (*parameters_of(holders), *buffers, *moments))} - {0}
+
+
+def _address(value: object) -> int:
+    try:
+        return value.data_ptr() if isinstance(value, Tensor) else 0
+    except RuntimeError:  # it is sparse, or sharded
+        return 0
+
+
+def _copies_of_generators(digests: dict[str, str]) -> set[str]:
+    """The entries in which the program itself saves the global generators."""
+    tensors = [each for each in get_states().values() if isinstance(each, Tensor)]
+    states = {*map(digest_of, (*tensors, random.getstate()[1]))}
+    names = {name for name, each in digests.items() if each in states}
+    if (numpy := sys.modules.get("numpy")) is not None:  # its position is an entry beside its key
+        key = digest_of(numpy.random.get_state(legacy=False)["state"].get("key", ()))
+        parents = tuple(f"{name.rpartition('.')[0]}." for name, each in digests.items() if each == key)
+        names |= {name for name in digests if name.startswith(parents)}
+    return names
+
+
+def own_values(values: State, digests: Digests, whole: Collection[str] = ()) -> State:
+    """What this rank has to save, by name: the differing entries, and the items of `whole`."""
+    names = {*differing(digests)}
+    rest = {key: each for key, each in values.items() if key not in whole} if names else {}
+    return {name: each for name, each in entries_of(rest) if name in names} | {str(key): values[key] for key in whole}
+
+
+def small_items(values: State, digests: Digests) -> list[str]:
+    """The items of a state that differ and have no weights. A rank saves those whole, because their structure may differ too."""
+    by_rank = [f"{name}." for name, each in digests.entries.items() if not isinstance(each, str)]
+    large = [f"{name}." for name in digests.entries if any(each.startswith(_MAY_BE_LARGE) for each in digests.distinct(name))]
+    different = [key for key in values if any(name.startswith(f"{key}.") for name in by_rank)]
+    return [key for key in different if not any(name.startswith(f"{key}.") for name in large)]
+
+
+def with_own(value: Any, own: State, name: str = "") -> Any:
+    """Puts a result of `own_values` into loaded values, and returns them."""
+    if name in own:
+        return filled(value, own[name]) if isinstance(value, Tensor) else own[name]
+    prefix = f"{name}." if name else ""
+    if (items_of(value) is None and not is_stateful(value)) or not any(each.startswith(prefix) for each in own):
+        return value
+    if is_stateful(value):
+        value.load_state_dict(with_own(values_of(value), own, name))
+        return value
+    changed: Any = copy.copy(value) if isinstance(value, Mapping) else [*value]
+    for key, each in items_of(value) or ():
+        changed[key] = with_own(each, own, f"{prefix}{key}")
+    return tuple(changed) if isinstance(value, tuple) else changed

@@ -1,0 +1,148 @@
+"""Saves and loads the state of a loop of your own, so that the load can be verified.
+
+A checkpoint's folder has:
+
+.metadata, *.distcp     torch's checkpoint, which any tool of torch reads
+raftkv-digests.json     the digests of all ranks (digests.py)
+raftkv-rank-N.pt        the global generators of a rank (generators.py), and its own values (rank_values.py)
+"""
+
+import io
+from typing import Any
+
+import torch
+import torch.distributed as dist
+from torch.nn import Module
+from torch.optim import Optimizer
+from torch.utils.data import DataLoader, IterableDataset, Sampler
+
+from raftkv.torch._loop import generators
+from raftkv.torch._loop.agreement import world_rank, world_size
+from raftkv.torch._loop.digests import Digests, listed, verify
+from raftkv.torch._loop.generators import States
+from raftkv.torch._loop.load_planner import load_checkpoint
+from raftkv.torch._loop.program import log
+from raftkv.torch._loop.rank_values import LimitSizes, RankValues, differing, own_values, small_items
+from raftkv.torch._loop.replicas import compare_replicas
+from raftkv.torch._loop.state import ModelAndOptimizer, State, holders_of, is_stateful, parameters_of, parts_of, values_of
+from raftkv.torch._loop.torch_private import save_alone
+from raftkv.training import manifest
+
+
+def is_together(options: dict[str, Any]) -> bool:
+    """Whether all workers take part in a call of torch's `save` or `load` with these options."""
+    if world_size() == 1:
+        return True
+    return dist.is_initialized() and not options.get("no_dist") and options.get("process_group") in {None, dist.group.WORLD}
+
+
+class VerifiedState:
+    """A program's state. The methods are collective calls, unless they say otherwise."""
+
+    def __init__(self, state: State, limit_sizes: LimitSizes = lambda _counts, _reason: None) -> None:
+        self._state = state
+        self.ranks = RankValues(holders_of(state), limit_sizes)
+        self.initial: tuple[dict[str, str], set[str]] | None = None
+        """A result of `describe` from before this process has trained the state; None: it has not."""
+
+    def describe(self) -> tuple[dict[str, str], set[str]]:
+        """As `RankValues.describe`, without the models. Not collective."""
+        return self.ranks.describe(self._beside_models())
+
+    def survey(self) -> None:
+        """Looks for irreplaceable entries without a save."""
+        if world_size() > 1 and dist.is_initialized():
+            self.ranks.survey(self._beside_models())
+
+    def _beside_models(self) -> State:
+        with generators.preserved():
+            return _values(
+                {key: each for key, each in self._state.items() if not isinstance(each, ModelAndOptimizer | Module | Optimizer)}
+            )
+
+    def prepare_save(self, location: str, options: dict[str, Any]) -> State:
+        """Writes raftkv's files, and returns the values for torch's `save`. Raises ConfigError if the replicas have diverged."""
+        values = _values(self._state)
+        if not is_together(options):
+            return values
+        digests = self.ranks.survey(values)
+        if differing(digests):
+            compare_replicas(parameters_of(holders_of(self._state)))
+        own = own_values(values, digests, small_items(values, digests))
+        _write_rank(location, world_rank(), {world_rank(): generators.get_states()}, own)
+        if world_rank() == 0:
+            digests.write(location)
+        return values
+
+    def check_resume(self, saved: Digests | None) -> None:
+        """As `RankValues.check_resume`, before the state is loaded."""
+        self.ranks.check_resume(saved, lambda: self.initial or self.describe())
+
+    def load(self, location: str, step: int, options: dict[str, Any]) -> States:
+        """Loads and verifies a checkpoint. Returns the states with which this rank's global generators should continue."""
+        if not is_together(options):
+            load_checkpoint(self._state, location, **options)
+            log("the state is not verified, and no rank gets its own values, because the workers do not load it together")
+            return {}
+        if (saved := Digests.read(location)) is not None:  # the program may load a part only
+            saved = saved.below(self._state)
+        self.check_resume(saved)
+        drawn, own = _read_rank(location, world_rank())
+        states = generators.continued(drawn, step)
+        loaded = load_checkpoint(self._state, location, own, **options)
+        if saved is None:
+            log(
+                "the checkpoint has no digests and no random states, so the state is not verified and the generators begin anew"
+            )
+        elif options.get("planner") is not None:
+            log("the state is not verified, because the program's planner may change it")
+        else:
+            checked = verifiable(self._state)
+            verify(saved.only(loaded).below(checked), _values(checked), by_rank=True)
+        return states
+
+
+def verifiable(state: State) -> State:
+    """Leaves out loaders. They apply a state only in their next iteration, and `state_dict` may begin that too early."""
+    kinds = DataLoader | IterableDataset | Sampler
+    loaders = [key for key, each in state.items() if any(map(is_stateful, parts_of(holders_of(each), kinds)))]
+    if loaders:
+        log(f"not verified, because a loader applies its state later: {listed([*map(str, loaders)])}")
+    return {key: each for key, each in state.items() if key not in loaders}
+
+
+def save_as_survivor(values: State, drawn: dict[int, States], workers: int, location: str) -> None:
+    """Writes a whole checkpoint without collectives."""
+    save_alone(values, location)
+    _write_rank(location, 0, drawn, {})  # each world has a rank 0, which passes the generators on
+    Digests(workers, Digests.of(values, alone=True).entries).write(location)
+
+
+def use_device_of(state: State) -> None:
+    """Makes the GPU of the state the current one. torch's checkpoints send their plans through that, so NCCL would find all on GPU 0."""
+    devices = {each.device for each in parameters_of(holders_of(state)) if each.is_cuda}
+    if len(devices) == 1:
+        torch.cuda.set_device(*devices)
+
+
+def _values(state: State) -> State:
+    """A `state_dict` may be a collective call, so all workers use one order."""
+    values = {key: values_of(state[key]) for key in sorted(state, key=str)}
+    return {key: values[key] for key in state}
+
+
+def _write_rank(location: str, rank: int, drawn: dict[int, States], own: State) -> None:
+    torch.save({"generators": drawn, "values": own}, content := io.BytesIO())
+    manifest.write_file(f"{location}/raftkv-rank-{rank}.pt", content.getvalue())
+
+
+def _read_rank(location: str, rank: int) -> tuple[dict[int, States], State]:
+    def on_own_device(storage: Any, device: str) -> Any:
+        return storage.cuda() if device.startswith("cuda") and torch.cuda.is_available() else storage
+
+    try:
+        with manifest.open_file(f"{location}/raftkv-rank-{rank}.pt") as file:
+            content = torch.load(file, on_own_device, weights_only=False)  # torch's own files are pickles too
+    except FileNotFoundError:
+        return {}, {}
+    return content["generators"], content["values"]
