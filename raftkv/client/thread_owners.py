@@ -52,8 +52,8 @@ def acquiring_owner() -> ThreadOwner:
 def _end_of_caller() -> Callable[[], bool]:
     """Returns a function that reports whether the caller's job in a ThreadPoolExecutor has ended, or else its thread."""
     for frame, _ in walk_stack(sys._getframe()):
-        if frame.f_code.co_qualname == "_WorkItem.run" and hasattr(job := frame.f_locals.get("self"), "future"):
-            done: Callable[[], bool] = job.future.done
+        if frame.f_code.co_qualname == "_WorkItem.run" and (job := getattr(frame.f_locals.get("self"), "future", None)):
+            done: Callable[[], bool] = job.done
             return done
     lifetime = weakref.ref(_LOCAL.lifetime)
     return lambda: lifetime() is None

@@ -82,7 +82,7 @@ class Callers:
     def _record(self, caller: object) -> _Record:
         if isinstance(caller, asyncio.Task | ThreadOwner):
             return self._records.setdefault(caller, _Record())
-        record = self._named[caller] = self._named.pop(caller, None) or _Record()
+        record = self._named[caller] = self._named.pop(caller, _Record())
         if len(self._named) > MAX_NAMED_OWNERS:
             del self._named[next(iter(self._named))]
         return record

@@ -21,7 +21,7 @@ def test_examples_of_the_guide_work(endpoint: str) -> None:
 
 
 @at_raftkv
-@pytest.mark.parametrize("guide", ["containers.md", "leader-election.md", "leases.md"])
+@pytest.mark.parametrize("guide", ["containers.md", "discovery.md", "leader-election.md", "leases.md"])
 def test_each_example_runs_when_pasted_into_a_file(endpoint: str, guide: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("RAFTKV_ENDPOINTS", endpoint)
     examples = EXAMPLE.findall((DOCS / guide).read_text())

@@ -45,13 +45,14 @@ OTHER_PROGRAMS = {
     "source",
     "torchrun",
 }
-RUN_HERE = ("chaos", "checking", "fencing", "grpc", "tracing")
+RUN_HERE = ("checking", "fencing", "grpc", "simulator", "tracing")
 RUN_BY = {
     "README": "docs/test_tutorial.py",
     "auth": "server/state/auth/test_guide.py",
     "cli": "cli/test_documentation.py",
     "client": "client/test_guide.py",
     "containers": "client/test_recipe_guides.py",
+    "discovery": "client/test_recipe_guides.py",
     "embedded": "embed/test_member.py",
     "frameworks": "frameworks/test_ordinary_week.py",
     "gateway": "server/gateway/test_documentation.py",
@@ -73,6 +74,7 @@ RUN_BY = {
     "training": "server/state/jobs/test_rendezvous_guide.py",
     "tutorial": "docs/test_tutorial.py",
     "watches": "client/test_guide.py",
+    **dict.fromkeys(("checkpoints", "lightning", "loops"), "frameworks/test_guide_fragments.py"),
     **dict.fromkeys(RUN_HERE, "docs/test_blocks.py"),
 }
 

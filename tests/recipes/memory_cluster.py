@@ -232,3 +232,8 @@ async def cancelled(task: "asyncio.Task[Any]") -> None:
     """Cancels a task and waits for it."""
     task.cancel()
     await asyncio.wait([task])
+
+
+def spawn(work: Coroutine[Any, Any, T]) -> "asyncio.Task[T]":
+    """Starts a task that the scenario awaits or cancels."""
+    return asyncio.get_running_loop().create_task(work)

@@ -1,0 +1,115 @@
+"""Holds and their work in threads, electors and whole programs."""
+
+import asyncio
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager
+from queue import Queue
+
+import pytest
+
+from raftkv.client import Client
+from raftkv.errors import ArgumentError, LostError
+from tests.client.programs import run
+
+
+def test_a_thread_that_has_lost_or_timed_out_does_not_release_for_another(client, name):
+    lock = client.lock(name)
+    with ThreadPoolExecutor(1) as thread:
+        lost = thread.submit(lock.acquire).result()
+        client.delete(lost.key)
+        assert lost.lost.wait(30)
+        with lock as held:
+            assert not thread.submit(lock.release).result()
+            assert isinstance(thread.submit(lock.acquire, timeout=0).exception(), TimeoutError)
+            assert not thread.submit(lock.release).result()
+            assert held.verify()
+
+
+def test_threads_may_release_for_each_other(client, name):
+    lock = client.lock(name)
+    with ThreadPoolExecutor(1) as one, ThreadPoolExecutor(1) as other:
+        for acquirer, releaser in [(one, one), (other, one), (one, other)]:
+            acquirer.submit(lock.acquire).result()
+            assert releaser.submit(lock.release).result()
+
+
+def test_an_exit_stack_that_another_thread_closes_releases_its_own_place(client, name):
+    slots = client.semaphore(name, 2)
+    with ExitStack() as first, ExitStack() as second, ThreadPoolExecutor(1) as thread:
+        places = [stack.enter_context(slots) for stack in (first, second)]
+        thread.submit(first.close).result()
+        assert [place.verify() for place in places] == [False, True]
+
+
+def test_the_block_of_an_acquired_lock_reports_its_loss(client, name):
+    held = client.lock(name).acquire()
+    with ExitStack() as block:
+        block.enter_context(held)
+        client.delete(held.key)
+        assert held.lost.wait(30)
+        with pytest.raises(LostError):
+            block.close()
+
+
+async def test_a_resignation_from_another_task_stops_the_work_first_and_the_elector_campaigns_again(cluster, name):
+    terms, events = asyncio.Queue(), []
+
+    async def lead(leadership):
+        try:
+            terms.put_nowait(leadership)
+            await asyncio.Event().wait()
+        finally:
+            events.append(await client.verify(leadership.token))
+
+    async with (
+        Client(cluster.endpoints, timeout=30) as client,
+        client.elector(name, on_started_leading=lead, on_stopped_leading=lambda: events.append("stopped")),
+    ):
+        await (await terms.get()).resign()
+        assert events == [True, "stopped"]
+        await terms.get()
+
+
+def test_a_resignation_from_another_thread_waits_for_the_callback(client, name):
+    terms, still_held = Queue(), threading.Event()
+
+    def lead(leadership):
+        terms.put(leadership)
+        if leadership.ended.wait() and client.verify(leadership.token):
+            still_held.set()
+
+    with client.elector(name, on_started_leading=lead):
+        terms.get(timeout=30).resign()
+        assert still_held.is_set()
+
+
+def test_leader_only_rejects_generators(cluster, client, name):
+    def steps(leadership):
+        yield leadership
+
+    for each in (client, Client(cluster.endpoints)):
+        with pytest.raises(ArgumentError, match="generator"):
+            each.leader_only(name)(steps)
+    with pytest.raises(ArgumentError, match="generator"):
+        client.leader_only(name)(contextmanager(steps))()
+
+
+def test_leases_last_during_the_clean_up_after_sys_exit(cluster, name):
+    output = run(f"""
+        import asyncio, sys
+        from raftkv.client import Client
+
+        async def main():
+            client = Client({cluster.endpoints!r}, timeout=30)
+            async with client.lock({name!r}, ttl=4) as held, client.lease(4) as lease:
+                try:
+                    asyncio.get_running_loop().call_soon(sys.exit)
+                    await asyncio.Event().wait()
+                finally:
+                    await asyncio.sleep(5)
+                    print(await held.verify(), lease.alive)
+
+        asyncio.run(main())
+    """)
+    assert output == "True True\n"

@@ -1,0 +1,100 @@
+"""A hold and its work end together, and no caller ends the hold of another by accident."""
+
+import asyncio
+from contextlib import AsyncExitStack
+
+import pytest
+
+from raftkv.errors import LostError
+from raftkv.recipes.key_names import HAND_OVER
+from raftkv.recipes.lock import Lock
+from raftkv.recipes.requests import put, txn
+from raftkv.recipes.semaphore import Semaphore
+from tests.recipes.memory_cluster import cancelled, client, settle, simulate, spawn
+
+
+async def hold(lock):
+    async with lock:
+        await settle(1000)
+
+
+@pytest.mark.parametrize("before", ["lost", "released", "timed out"])
+def test_a_late_release_does_not_end_the_hold_of_another_task(before):
+    async def scenario(cluster):
+        async with client(cluster) as sessions:
+            lock = Lock(sessions, "x")
+            if before == "lost":
+                cluster.delete((await lock.acquire()).key)
+            elif before == "released":
+                await (await lock.acquire()).release()
+            other = spawn(hold(lock))
+            await settle()
+            if before == "timed out":
+                with pytest.raises(TimeoutError):
+                    await asyncio.wait_for(lock.acquire(), 1)
+            assert [await lock.release(), await lock.release(), await lock.locked()] == [False, False, True]
+            await cancelled(other)
+
+    simulate(scenario)
+
+
+def test_an_exit_stack_releases_its_own_place():
+    async def scenario(cluster):
+        async with client(cluster) as sessions, AsyncExitStack() as first, AsyncExitStack() as second:
+            slots = Semaphore(sessions, "x", 2)
+            places = [await stack.enter_async_context(slots) for stack in (first, second)]
+            await first.pop_all().aclose()
+            assert cluster.keys() == [places[1].key]
+
+    simulate(scenario)
+
+
+@pytest.mark.parametrize("end", ["release", "request", "close", "loss"])
+def test_the_block_of_a_hold_is_cancelled_and_only_a_loss_deletes_the_key_first(end):
+    async def work(cluster, held, seen):
+        async with held:
+            try:
+                await settle(1000)
+            finally:
+                await settle(3)
+                seen.append(held.key in cluster.keys(b"x"))
+
+    async def scenario(cluster):
+        async with client(cluster) as sessions:
+            other, held, seen = await Lock(sessions, "y").acquire(), await Lock(sessions, "x").acquire(), []
+            working = spawn(work(cluster, held, seen))
+            await settle()
+            if end == "request":
+                cluster.txn(txn([], [put(held.key + HAND_OVER, b"")]))
+            elif end == "loss":
+                cluster.delete(held.key)
+            else:
+                await (held.release() if end == "release" else sessions.close())
+            with pytest.raises(LostError):
+                await asyncio.wait_for(working, 10)
+            assert seen == [end != "loss"]
+            assert cluster.keys() == ([] if end == "close" else [other.key])
+
+    simulate(scenario)
+
+
+@pytest.mark.parametrize("through", [asyncio.shield, asyncio.gather, spawn, lambda call: asyncio.wait_for(call, 9)])
+def test_a_block_that_awaits_its_own_release_continues(through):
+    async def scenario(cluster):
+        async with client(cluster) as sessions, Lock(sessions, "x") as held:
+            await through(held.release())
+            await settle()
+            assert cluster.keys() == []
+
+    simulate(scenario)
+
+
+def test_a_lease_lasts_while_its_holder_cleans_up_after_all_tasks_were_cancelled():
+    async def scenario(cluster):
+        async with client(cluster) as sessions, Lock(sessions, "x", ttl=2) as held:
+            for task in asyncio.all_tasks() - {asyncio.current_task()}:
+                task.cancel()
+            await settle(4)
+            assert await held.verify()
+
+    simulate(scenario)
