@@ -114,7 +114,8 @@ class BlockingHeld(BlockingRecipe[Held]):
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
         try:
-            self._end_block(self._blocks.leave(threading.get_ident()), kind)
+            if self._blocks:  # `ExitStack.push` and destructors leave without having entered
+                self._end_block(self._blocks.leave(threading.get_ident()), kind)
         finally:
             self.release()
 

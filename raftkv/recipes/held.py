@@ -123,7 +123,8 @@ class Held:
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         try:
-            self._work.leave(self._blocks.leave(asyncio.current_task()), kind)
+            if self._blocks:  # `ExitStack.push` and destructors leave without having entered
+                self._work.leave(self._blocks.leave(asyncio.current_task()), kind)
         finally:
             await self.release()
 

@@ -31,6 +31,9 @@ class OpenBlocks(Generic[Entry]):
     def __init__(self) -> None:
         self._entries: dict[object, tuple[_Opener, Entry]] = {}
 
+    def __bool__(self) -> bool:
+        return bool(self._entries)
+
     def enter(self, owner: object, entry: Entry) -> None:
         """Called at the start of a block, with its task or thread."""
         self._entries[object()] = _Opener(_site(), owner), entry

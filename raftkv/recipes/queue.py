@@ -259,7 +259,10 @@ class Queue(Cancellable):
         """As `take`, without a block: end the claim with `done`, `failed` or `release` of the result."""
         seconds = arguments.optional_seconds("timeout", timeout)
         async with self._unless_cancelled(), within(seconds or None, lambda: f"no item in the queue {self.name}"):
-            job = await self._sessions.use(LeaseOptions(self._ttl), lambda session: self._claim_first(session, session.calls))
+            try:
+                job = await self._claim_now()
+            except LostError:  # it held nothing, so it continues with a new session
+                job = await self._claim_now()
             if job is not None:
                 return job
             if seconds == 0:
@@ -268,6 +271,9 @@ class Queue(Cancellable):
                 with suppress(LostError, *UNREACHABLE_ERRORS):  # a waiting worker holds nothing, so it outlasts an outage
                     return await self._sessions.use(LeaseOptions(self._ttl), self._wait_in_line)
                 await asyncio.sleep(RETRY_INTERVAL_S)
+
+    async def _claim_now(self) -> Job | None:
+        return await self._sessions.use(LeaseOptions(self._ttl), lambda session: self._claim_first(session, session.calls))
 
     async def _wait_in_line(self, session: Session) -> Job:
         place = await take_turn(session, self.name, session.key(self._line), Waiters(self._line))

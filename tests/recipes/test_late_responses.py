@@ -65,16 +65,14 @@ def test_no_block_begins_if_all_grants_take_longer_than_the_ttl(block):
     simulate(scenario)
 
 
-def test_a_worker_claims_nothing_if_its_session_was_lost_while_it_read_the_items():
+def test_a_worker_claims_with_a_new_session_if_its_session_was_lost_while_it_read_the_items():
     async def scenario(cluster):
         async with client(cluster) as producer, client(cluster) as worker:
             await Queue(producer, "x").put("work")
             delay(worker, "keep_alive", after=TTL)  # the cluster keeps the lease for longer than the worker relies on it
             delay(worker, "txn", after=TTL + 0.5)
-            with pytest.raises(LostError):
-                async with Queue(worker, "x", ttl=TTL).take():
-                    pytest.fail("the block has begun")
-            assert (await Queue(producer, "x").claim(0)).attempt == 1
+            async with Queue(worker, "x", ttl=TTL).take() as job:
+                assert (await job.verify(), job.attempt) == (True, 1)
 
     simulate(scenario)
 
