@@ -18,7 +18,7 @@ class BarrierModel(Model):
     """`Client.barrier`. It is raised at the start."""
 
     async def prepare(self, judge: Task) -> None:
-        await self.hold(judge)
+        await self.call(judge, judge.recipe, "hold")
 
     def make(self, client: Any) -> Any:
         return self.use(client, "barrier")(self.name)
@@ -26,13 +26,11 @@ class BarrierModel(Model):
     def may_stay(self, key: bytes) -> bool:
         return key == self.name.encode()
 
-    @action(4)
-    async def hold(self, task: Task) -> None:
-        await self.call(task, task.recipe, "hold")
-
-    @action(3)
-    async def release(self, task: Task) -> None:
-        await self.call(task, task.recipe, "release")
+    @action(3, after=(0.0, 0.1, 0.3, 0.3), first=("hold", "release"), then=("", "hold", "hold", "release"))
+    async def switch(self, task: Task, after: float, first: str, then: str) -> None:
+        await self.work(task, after)
+        for method in filter(None, (first, then)):
+            await self.call(task, task.recipe, method)
 
     @action(4, timeout=(None,) * 7 + TIMEOUTS_S)
     async def wait(self, task: Task, **options: Any) -> None:
@@ -41,17 +39,21 @@ class BarrierModel(Model):
         if raised_at is not None and all(call.returned and call.ended < raised_at for call in self.calls_of("release")):
             self.report("passed too early", f"{task.name} passes a raised barrier")
 
+    def check(self) -> None:
+        removals = [call for call in self.calls_of("release") if call.returned and self.calm]
+        for wait in self.calls_of("wait"):
+            enough_s = 0.04 + 6 * self.program.delays_s[wait.task.process]  # three round trips
+            ended = min(wait.ended, self.runtime.now())
+            if any(wait.began + enough_s < each.began and each.ended + enough_s < ended for each in removals):
+                self.report("stalled", f"{wait.task.name} has missed a removal of the barrier")
+
     async def stalled(self, judge: Task) -> str:
-        removed_at = max((call.began for call in self.calls_of("release") if call.returned), default=-inf)
-        for call in self.calls_of("wait"):
-            missed = self.calm and call.began + self.runtime.settle_s / 2 < removed_at
-            if call.ended == inf and (missed or not await self.keys(judge)):
-                return f"{call.task.name} still waits, although the barrier was removed"
-        return ""
+        waiting = [call.task.name for call in self.calls_of("wait") if call.ended == inf]
+        return f"{waiting[0]} waits at no barrier" if waiting and not await self.keys(judge) else ""
 
 
 class DoubleBarrierModel(HoldModel):
-    """`Client.double_barrier`. It excludes no other client, so its block is not cancelled after a loss."""
+    """`Client.double_barrier`."""
 
     OPTIONS: ClassVar[Mapping[str, Sequence[Any]]] = {"count": (1, 2, 2, 3), "timeout": (None, None, 0.05, 1.0)}
     WAITS = (*Model.WAITS, "enter", "leave", "__aexit__", "__exit__")
@@ -65,8 +67,7 @@ class DoubleBarrierModel(HoldModel):
     @action(5, has_body=True)
     async def with_object(self, task: Task, body: Steps) -> None:
         hold = self._entered(task, await self.enter(task, task.recipe, (TimeoutError, *self.losses)))
-        hold.in_block = True
-        await self.leave_after(task, task.recipe, self.run_steps(task, body), (TimeoutError, *self.losses))
+        await self.leave_after(task, task.recipe, self.run_body(hold, body, 0.0), (TimeoutError, LostError))
 
     @action(2)
     async def enter_round(self, task: Task) -> None:
@@ -76,6 +77,7 @@ class DoubleBarrierModel(HoldModel):
     @action(2, whose=WHOSE)
     async def leave_round(self, task: Task, whose: str) -> None:
         if not self.runtime.blocking and (hold := self.find(task, whose)) and hold.source is task.recipe:
+            hold.task_knows |= hold.task is task
             await self.call(task, hold.source, "leave", hold.held, raises=(TimeoutError, LostError))
 
     def _entries(self) -> list[Call]:

@@ -1,0 +1,112 @@
+"""Generated programs: they pass, they call every public method of the recipes, and their checks find planted bugs."""
+
+import inspect
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
+from itertools import islice, product
+
+import pytest
+from click.testing import CliRunner
+
+import raftkv.client
+from raftkv.client.recipe_methods import RecipeMethods
+from raftkv.recipes.callers import Callers
+from raftkv.recipes.delivery import Delivery
+from raftkv.recipes.work import Work
+from raftkv.testing import Cluster
+from raftkv_chaos.sim.programs.command import explore, programs
+from raftkv_chaos.sim.programs.drawing import MODELS, draw_program
+from raftkv_chaos.sim.programs.program import Program, Script, Step
+from raftkv_chaos.sim.programs.simulated import simulate
+from raftkv_chaos.sim.programs.threaded import run_on_threads
+from tests.campaigns import campaign
+
+EXCUSED = {
+    "only the client calls it": {"Signal.set", "Signal.clear", "Signal.remove_callback", "Queue.make_dead_letter"},
+    "it only converts a value": {"Token.encode", "Token.decode"},
+    "the method of Held does the same": {"Token.guard", "Token.verify", "RecipeMethods.verify"},
+}
+
+
+def program_of(recipe, *scripts, **options):
+    return Program(0, recipe, options, 1, (0.0,), tuple(Script(0, True, tuple(steps)) for steps in scripts), ())
+
+
+def step(action, body=None, **options):
+    return Step(hash(action), action, options, body)
+
+
+def public_methods():
+    exported = [getattr(raftkv.client, name) for name in raftkv.client.__all__]
+    recipes = [each for each in exported if inspect.isclass(each) and str(each.__module__).startswith("raftkv.recipes")]
+    return {
+        method.__qualname__
+        for each in (*recipes, raftkv.client.Elector, RecipeMethods)
+        for name, method in inspect.getmembers(each, inspect.isroutine)
+        if (not name.startswith("_") or name in {"__aenter__", "__aexit__"})
+        and (getattr(method, "__module__", None) or "").startswith("raftkv")
+        and not method.__qualname__.startswith("ClientPart")
+    }
+
+
+def may_call(recipe, method):
+    """Saves time. Elections have the methods that several recipes share."""
+    name = (
+        method.lower().replace("_", "").replace("job.", "queue.").replace("seat.", "party.").replace("registration.", "party.")
+    )
+    name = name.removeprefix("recipemethods.")
+    return recipe == next((each for each in MODELS if name.startswith(each.replace("_", ""))), "election")
+
+
+def test_every_public_method_is_drawn_or_excused():
+    missing = public_methods().difference(*EXCUSED.values())
+    for seed, recipe in product(range(100), MODELS):
+        if any(may_call(recipe, method) for method in missing):
+            outcome = simulate(replace(draw_program(seed, [recipe]), faults=(), nodes=1))
+            missing -= {getattr(getattr(kind, name), "__qualname__", "") for kind, name in outcome.called}
+    assert not missing
+
+
+@pytest.mark.parametrize("first", range(0, campaign(20, 2000), 20))
+def test_programs_pass(first):
+    result = CliRunner().invoke(programs, ["--seeds", f"{first}..{first + 20}"])
+    assert result.exit_code == 0, result.output
+
+
+def test_programs_pass_on_threads():
+    drawn = (draw_program(seed) for seed in range(1000))
+    short = (each for each in drawn if all(fault.for_s < 1 for fault in each.faults) and "3.5" not in str(each))
+    with Cluster() as cluster, ThreadPoolExecutor(3) as pool:
+        outcomes = list(pool.map(lambda each: run_on_threads(each, cluster.endpoints), islice(short, campaign(6, 100))))
+    assert [(each.violation, each.trace) for each in outcomes if each.violation] == []
+
+
+def test_a_seed_always_gives_the_same_run():
+    program = draw_program(1, ["lock"])
+    assert simulate(program).trace == simulate(program).trace
+
+
+def test_cancelling_at_every_await_finds_a_get_that_loses_its_item(monkeypatch):
+    async def forget(self):
+        pass
+
+    monkeypatch.setattr(Delivery, "_restore", forget)
+    program = program_of("queue", [step("put", count=1, priority=0), step("get")], max_attempts=1)
+    assert simulate(program).violation is None
+    assert explore(program, every_await=True).outcome.violation.found_by == "item lost"
+
+
+def test_a_release_that_guesses_its_owner_is_found_and_reduced(monkeypatch):
+    monkeypatch.setattr(Callers, "to_release", lambda self, caller: next(iter(self.held), None))
+    late = [step("work", seconds=0.1), step("inspect", method="locked"), step("acquire", timeout=0.1), step("release")]
+    result = explore(program_of("lock", [step("acquire")], late))
+    assert result.outcome.violation.found_by == "ended by another"
+    assert "inspect" not in str(result.program)
+
+
+def test_a_key_that_goes_before_its_work_is_found(monkeypatch):
+    leader = [step("start_elector", (), loops=True, clean_up=0.2), step("work", seconds=0.3), step("resign", whose="any")]
+    program = program_of("election", leader, [step("work", seconds=0.1), step("acquire")])
+    assert simulate(program).violation is None
+    monkeypatch.setattr(Work, "running", False)
+    assert simulate(program).violation.found_by == "two holders"
