@@ -229,7 +229,7 @@ def test_row_with_a_user_can_be_read_by_earlier_versions() -> None:
     first = machine.do(machine.as_("rw"), request_id=(CLIENT, 1), **put(b"k"))
     ((_, row),) = machine.state.scan(Table.REQUESTS)
     response = rpc.PutResponse.FromString(row[9:])
-    assert response.header == first.response.header
+    assert response.header == first.build_response().header
 
 
 def test_a_sequence_of_more_than_64_bits_does_not_stop_the_state_machine() -> None:

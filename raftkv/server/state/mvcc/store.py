@@ -246,7 +246,7 @@ class MvccStore(ReadableStore):
         events: list[Event] = []
         for transaction in transactions:
             events += transaction.events
-        prepared = (yield from self._prepare(transactions)) if len(events) > MAX_DIRECT_CHANGES else None
+        prepared = yield from self._prepare(transactions, len(events))
         if self.needs_previous and not all(transaction.keeps_previous for transaction in transactions):
             return (yield from self._delete_groups(groups, keeps_previous=True))
         self._commit_all(transactions, prepared)
@@ -438,7 +438,7 @@ class MvccStore(ReadableStore):
                 yield from transaction.delete_range(request, response, data)
             finally:
                 transaction.release()
-            prepared = (yield from self._prepare([staged])) if len(staged.events) > MAX_DIRECT_CHANGES else None
+            prepared = yield from self._prepare([staged], len(staged.events))
             transaction = self._next_pass(transaction, data)
         self.operations.deletes += 1
         self._commit_all([staged], prepared)
@@ -452,7 +452,7 @@ class MvccStore(ReadableStore):
                 yield from run_txn(transaction, request, response, data, self._lease_exists)
             finally:
                 transaction.release()
-            prepared = (yield from self._prepare([staged])) if len(staged.events) > MAX_DIRECT_CHANGES else None
+            prepared = yield from self._prepare([staged], len(staged.events))
             transaction = self._next_pass(transaction, data)
         self._complete(response, data)
         self._commit_all([staged], prepared)
@@ -495,8 +495,11 @@ class MvccStore(ReadableStore):
             self.size_in_use += transaction.size
             self.revision = transaction.revision
 
-    def _prepare(self, transactions: list[WriteTxn]) -> SlicedWork[PreparedCommit]:
-        return prepare_commit(transactions, self._index, self._attachments)
+    def _prepare(self, transactions: list[WriteTxn], changes: int) -> SlicedWork[PreparedCommit | None]:
+        """Call it before the check for a watcher that needs previous KeyValues, because one may arrive between its slices, too."""
+        if changes <= MAX_DIRECT_CHANGES:
+            return None
+        return (yield from prepare_commit(transactions, self._index, self._attachments))
 
     def _commit_all(self, transactions: list[WriteTxn], prepared: PreparedCommit | None) -> None:
         """A quota may reject only the first transaction."""

@@ -149,7 +149,7 @@ def test_denial_is_not_recorded_so_the_request_can_be_repeated() -> None:
     first = machine.do(machine.as_("rw"), request_id, put=put)
     assert first.error is None
     assert (
-        machine.do(stale, request_id, put=put).response == first.response
+        machine.do(stale, request_id, put=put).response == first.build_response()
     )  # a late copy: it gets the recorded response and is not applied
     assert machine.machine.store.revision == 2
 
