@@ -53,6 +53,7 @@ class LinkOwner(Protocol):
     disconnects: Counter[int]
 
     def hello(self, target: int, purpose: "pb.Hello.Purpose", refusal: str = "") -> bytes: ...
+    def shares_history(self, hello: pb.Hello) -> bool: ...
     def receives_from(self, node_id: int) -> bool: ...
     def unreachable_but_alive(self, node_id: int, url: str) -> None: ...
 
@@ -152,7 +153,7 @@ class Link:
                 answer = await connection.greet(self._owner.hello(self._node_id, pb.Hello.MESSAGES))
         except TimeoutError as error:
             raise PeerError("it accepts connections, but does not respond") from error
-        if answer.removed:
+        if answer.removed and self._owner.shares_history(answer):
             self._owner.receiver.removed_from_cluster()
         if answer.refusal:
             raise PeerError(f"it rejects this node: {answer.refusal}")

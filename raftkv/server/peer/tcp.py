@@ -291,6 +291,10 @@ class TcpTransport:
             earlier.abort()
         self._learn_directories()
 
+    def shares_history(self, hello: pb.Hello) -> bool:
+        """Whether nothing shows that the sender is of another cluster, which may have used the same member ids."""
+        return hello.cluster_id == self.this.cluster_id and not self._directories.conflict(hello)
+
     def receives_from(self, node_id: int) -> bool:
         """Whether a member has a connection to this node."""
         return node_id in self._senders

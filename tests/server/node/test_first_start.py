@@ -3,6 +3,7 @@
 import pytest
 
 from raftkv.client import BlockingClient
+from tests.campaigns import FULL
 from tests.harness.preloaded import run_raftkv
 from tests.harness.raftkv import RaftkvCluster
 from tests.server.node.test_other_histories import EXIT_S, keys, lose, start
@@ -75,3 +76,26 @@ def test_removed_member_joins_again_only_as_another_instance(cluster):
     assert keys(second) == [b"key"]
     assert list(second.data.parent.glob("*.removed-*/CURRENT"))
     assert second.process.terminate() == 0
+
+
+@pytest.mark.skipif(not FULL, reason="starts many processes: part of make test-all")
+def test_member_of_an_earlier_cluster_with_the_same_ids_cannot_remove_a_member(tmp_path):
+    with RaftkvCluster(tmp_path, size=3) as cluster:
+        first, second, third = cluster.nodes
+        with BlockingClient(third.endpoint, timeout=EXIT_S) as client:
+            client.member_remove(client.status(first.endpoint).header.member_id)
+        third.process.terminate()
+        earlier = third.data.rename(tmp_path / "earlier")
+        lose(first, second)
+        for node in cluster.nodes:
+            node.start()
+        cluster.wait_ready()
+        with BlockingClient(first.endpoint, timeout=EXIT_S) as client:
+            cluster.wait_until(lambda: all(each.clientURLs for each in client.members().members), "all have run")
+            first.process.terminate()
+            lose(third)
+            earlier.rename(third.data)
+            third.start()
+            start(cluster, first, AUTO, "--instance-id=new")
+            wait_for_line(cluster, [first], "it rejects this node")
+            assert client.healthy()
