@@ -131,6 +131,8 @@ class ElectionModel(HealthModel):
             candidate.started_terms += 1
             hold = self.begin(candidate.task, leadership, None, may_end=True, check=check)
             steps = body if candidate.started_terms <= MAX_TERMS else ()
+            if self.runtime.blocking:  # a callback that campaigns would wait for its own elector, for ever
+                steps = tuple(step for step in steps if step.body is None and step.action != "acquire")
             await self.run_body(hold, steps, clean_up, then=partial(self._loop, hold, clean_up) if loops else None)
 
         async def stopped() -> None:

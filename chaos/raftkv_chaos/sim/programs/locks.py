@@ -26,6 +26,7 @@ class Attempt:
     task: Task
     source: Any
     hold: Hold | None = None
+    began: float = 0.0
     failed_at: float = inf
     waits: bool = True
     """False if it competes only at times, as an elector does."""
@@ -76,7 +77,7 @@ class LockModel(HoldModel):
         return await super().stalled(judge)
 
     async def _attempt(self, task: Task, acquire: Work) -> Hold:
-        attempt, began = Attempt(task, self.acquirable(task)), self.runtime.now()
+        attempt = Attempt(task, self.acquirable(task), began=self.runtime.now())
         self.attempts.append(attempt)
         raises: Errors = (TimeoutError, NotAcquiredError)
         if any(hold.task is task and hold.ended_at == inf for hold in self.holds) or self.program.faults:
@@ -85,7 +86,7 @@ class LockModel(HoldModel):
             held = await acquire(raises=raises + self.losses)
         except BaseException as error:
             attempt.failed_at = self.runtime.now()
-            rivals = [each.source for each in self.attempts if each.ended_at + self.runtime.settle_s >= began]
+            rivals = [each.source for each in self.attempts if each.ended_at + self.runtime.settle_s >= attempt.began]
             if isinstance(error, NotAcquiredError) and not self.disturbed and self.fit(rivals):
                 self.report("free place refused", f"{task.name} gets {error!r} as one of {len(rivals)} callers")
             raise
@@ -96,6 +97,15 @@ class LockModel(HoldModel):
         attempt.hold = self.begin(task, held, attempt.source, may_end=may_end)  # a helper may be faster than this task
         return attempt.hold
 
+    def _is_passed_on(self, hold: Hold, task: Task) -> bool:
+        """Whether its acquirer leaves the release to others. The first release after a failure or a loss is never meant for it."""
+        last = [each for each in self.attempts if each.task is task and each.source is hold.source][-1]
+        releases = [call for call in self.calls_of("release") if call.target is hold.source]
+        failed = last.hold is None or self.is_lost(last.hold)
+        if failed and not any(call.task is task and call.began >= last.began for call in releases):
+            return False
+        return not hold.in_block and (hold.task.finished or any(call.task is hold.task for call in releases))
+
     # --- actions
 
     @action(3, blocking=(None, None, False), timeout=TIMEOUTS_S, wait_for=WAIT_FOR_S)
@@ -104,12 +114,12 @@ class LockModel(HoldModel):
 
     @action(2)
     async def release(self, task: Task) -> None:
-        """Ends the task's own hold. Only a task that has never tried to acquire means that of another."""
+        """Ends the task's own hold. It means that of another if it has never tried to acquire, or if that was passed on."""
         source = self.acquirable(task)
         holds = [hold for hold in self.holds if hold.source is source and hold.ended_at == inf]
         deliberate = not any(each.task is task and each.source is source for each in self.attempts)
         for hold in holds:
-            hold.may_end |= deliberate or hold.task is task
+            hold.may_end |= deliberate or hold.task is task or self._is_passed_on(hold, task)
             hold.task_knows |= hold.task is task
         if deliberate:
             self._helpers.append(Attempt(task, source, failed_at=self.runtime.now()))
