@@ -45,7 +45,7 @@ from raftkv.torch._loop.state import (
 )
 from raftkv.torch._loop.training import TrainingRun, log_choice, training_run
 from raftkv.torch._loop.verified_state import VerifiedState, save_as_survivor, use_device_of
-from raftkv.torch._survival.finished_step import TrainedWeights, WholeState
+from raftkv.torch._survival.finished_step import TrainedWeights, WholeState, sharding_of
 from raftkv.torch._survival.handover import KEPT
 from raftkv.torch._survival.survivors import Survivor, end_survivors, write_timeout
 from raftkv.training.batches import Batching, Position
@@ -272,7 +272,8 @@ class _Training:
         """Returns the step of the state, the size of the world that has trained it, and the states for the global generators."""
         self._verified = verified = VerifiedState(self._state, run.limit_sizes)
         if KEPT:
-            verified.initial = KEPT[0].remembered(run, verified.describe)
+            if not sharding_of(holders_of(self._state)):
+                verified.initial = KEPT[0].remembered(run, verified.describe)
             if (kept := KEPT[0].restore(run, self._state, saved)) is not None:
                 self._check(Progress(kept.workers))
                 verified.check_resume(Digests(kept.workers, {}))
@@ -291,7 +292,9 @@ class _Training:
             self._survey()
 
     def _survey(self) -> None:
-        self._verified.survey()
+        """A program's own `get_state_dict` would run a step of an optimizer that has no state. Survivors call it in any case."""
+        keeper = self._whole or self._survivor
+        self._verified.survey(with_new_optimizers=keeper is not None and not keeper.obstacle)
         self._drop_survivors_that_lack_values()
 
     def _drop_survivors_that_lack_values(self) -> None:

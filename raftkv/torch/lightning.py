@@ -106,7 +106,8 @@ class RaftkvEnvironment(TorchElasticEnvironment):
 def _use_world(strategy: Any) -> None:
     environment = RaftkvEnvironment()
     if isinstance(strategy, ParallelStrategy):
-        strategy.cluster_environment, strategy.num_nodes = environment, environment.num_nodes()
+        parallel: Any = strategy  # only its subclasses declare `num_nodes`
+        parallel.cluster_environment, parallel.num_nodes = environment, environment.num_nodes()
         private.renew_launcher(strategy)
     elif environment.world_size() > 1:
         raise ConfigError(f'each of the {environment.world_size()} workers would train alone: write Trainer(strategy="ddp")')
@@ -198,10 +199,12 @@ class RaftkvCallback(Callback):
         self._data.setup_data(setup_data)
 
     def on_save_checkpoint(self, trainer: Trainer, _module: Any, checkpoint: dict[str, Any]) -> None:
+        self._data.states.write(checkpoint)
         checkpoint[_METRICS] = dict(private.metrics(trainer))
         checkpoint[_PLATEAU_DUE] = trainer.validating and not (self._validation_due or private.is_accumulating(trainer))
 
     def on_load_checkpoint(self, _trainer: Trainer, _module: Any, checkpoint: dict[str, Any]) -> None:
+        self._data.states.read(checkpoint)
         self._metrics, self._plateau_due = checkpoint.get(_METRICS, {}), checkpoint.get(_PLATEAU_DUE, False)
 
     def _run_loop(self, run_loop: Any) -> None:
@@ -311,6 +314,7 @@ class RaftkvCallback(Callback):
             self.collect_saves(wait=False)
             if self._run.stops.should_stop():
                 self._save_and_stop()
+        self._data.states.before_batch()
         advance(fetcher)
         if self._survivor is not None and self._stepped:
             self._survivor.after_batch()
@@ -346,6 +350,7 @@ class RaftkvCallback(Callback):
         self._validation_due = False
 
     def on_train_epoch_end(self, *_: Any) -> None:
+        self._data.states.end_epoch()
         self._validation_due = False
         self._run.section(self._run.steps.paused())
 

@@ -12,6 +12,7 @@ from torch.utils.data import BatchSampler, DataLoader, DistributedSampler, Itera
 
 from raftkv.errors import ConfigError
 from raftkv.torch._adapters import lightning_private as private
+from raftkv.torch._loop.generators import preserved
 from raftkv.torch._loop.patching import replaced
 from raftkv.torch._loop.program import log
 from raftkv.torch._loop.rank_values import LimitSizes
@@ -33,6 +34,7 @@ class TrainingData:
         self._limit, self._val_interval = trainer.limit_train_batches, trainer.val_check_interval
         self._first: Batching | None = None
         self._workers = 1
+        self.states = LoaderStates(trainer)
         self._order: EpochOrder | None = None
         self._skipping: Skipping | None = None
         self._split: Split | None = None
@@ -185,7 +187,8 @@ class TrainingData:
         for loader in loaders:
             private.set_sampler_epoch(loader, resumed.epoch)
         if any(hasattr(loader, "load_state_dict") for loader in loaders):
-            if private.load_pending_states(trainer, fetcher):
+            were_pending = private.load_pending_states(trainer, fetcher)
+            if self.states.load(fetcher, begins_epoch=not resumed.epoch_step) or were_pending:
                 iter(fetcher)
             return batches
         if self._skipping is not None:
@@ -199,13 +202,63 @@ class TrainingData:
         return batches
 
 
+class LoaderStates:
+    """The states of torchdata's StatefulDataLoaders after the last trained batch.
+
+    Lightning saves their current states. That of a stream is one batch ahead, so a resume would skip that batch. That at the end of
+    an epoch has not seen the end of the data, so the next epoch would be empty.
+    """
+
+    def __init__(self, trainer: Any) -> None:
+        self._trainer = trainer
+        self._states: list[Any] = []
+
+    def before_batch(self) -> None:
+        """If the batch was read ahead, the loaders now stand behind it."""
+        self._states = self._current() if private.has_prefetched(self._trainer) else []
+
+    def end_epoch(self) -> None:
+        """A planned stop may save after the next epoch has started the loaders again."""
+        if not private.has_prefetched(self._trainer):
+            self._states = self._current()
+
+    def write(self, checkpoint: dict[str, Any]) -> None:
+        """Replaces the states that Lightning has put there."""
+        if self._states and self._loaders():
+            private.of_fit_loop(checkpoint)["combined_loader"] = self._states
+
+    def read(self, checkpoint: dict[str, Any]) -> None:
+        """The checkpoint has this rank's states by now."""
+        self._states = copy.deepcopy(private.of_fit_loop(checkpoint).get("combined_loader", []))
+
+    def load(self, fetcher: Any, *, begins_epoch: bool) -> bool:
+        """Returns whether there are such loaders. Their next iteration then has the next batch to train."""
+        if not self._states or not (loaders := self._loaders()):
+            return False
+        for loader, state in zip(loaders, self._states, strict=True):
+            loader.load_state_dict(copy.deepcopy(state))
+        if begins_epoch and not all(state.get("_iterator_finished") for state in self._states):
+            with preserved():
+                iter(fetcher)  # the rest of the last epoch
+        return True
+
+    def _current(self) -> list[Any]:
+        return [copy.deepcopy(each.state_dict()) for each in self._loaders()]
+
+    def _loaders(self) -> list[Any]:
+        """Another class may count the trained batches by itself."""
+        loaders = [each for each in private.training_loaders(self._trainer) if hasattr(each, "load_state_dict")]
+        return loaders if all(each.load_state_dict.__module__.startswith("torchdata.stateful_") for each in loaders) else []
+
+
 def _whole_order(loader: Any, workers: int, *, distributed: bool) -> Any:
     """A sampler of the loader's samples on all workers together; None: the loader does not show them."""
     if not isinstance(loader, DataLoader) or isinstance(loader.dataset, IterableDataset) or hasattr(loader, "load_state_dict"):
         return None
     if type(loader).__iter__ is not DataLoader.__iter__:  # it may not use its batch sampler
         return None
-    if type(loader.batch_sampler) is not BatchSampler or not hasattr(sampler := loader.batch_sampler.sampler, "__len__"):
+    sampler: Any = getattr(loader.batch_sampler, "sampler", None)
+    if type(loader.batch_sampler) is not BatchSampler or not hasattr(sampler, "__len__"):
         return None
     if type(sampler) in {DistributedSampler, DistributedSamplerWrapper} and sampler.num_replicas == workers:
         whole = copy.copy(sampler)

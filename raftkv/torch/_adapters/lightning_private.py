@@ -119,6 +119,22 @@ def wrapped_sampler(sampler: Any) -> Any:
     return getattr(sampler.dataset, "_sampler", None)
 
 
+def training_loaders(trainer: Any) -> list[Any]:
+    """Empty until they are set up."""
+    combined = trainer.fit_loop._combined_loader
+    return [] if combined is None else [*combined.flattened]
+
+
+def has_prefetched(trainer: Any) -> bool:
+    """Whether Lightning has read a batch ahead, as it does from a loader without a length."""
+    return bool(getattr(trainer.fit_loop._data_fetcher, "batches", ()))
+
+
+def of_fit_loop(checkpoint: dict[str, Any]) -> Any:
+    """The dictionary in a checkpoint that has the states of the loaders, as "combined_loader"."""
+    return checkpoint.get("loops", {}).get("fit_loop", {}).get("state_dict", {})
+
+
 def load_pending_states(trainer: Any, fetcher: Any) -> bool:
     """Restores stateful loaders that were set up before the checkpoint was read. Returns whether there were any."""
     if states := trainer.fit_loop._combined_loader_states_to_load:

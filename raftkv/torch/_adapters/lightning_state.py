@@ -93,7 +93,7 @@ class TrainerState:
         parts["state_dict"] = {
             key: each for key, each in checkpoint.get("state_dict", {}).items() if key.endswith("_extra_state")
         }
-        return parts | {_LOADERS: _of_fit_loop(checkpoint).get("combined_loader", [])}
+        return parts | {_LOADERS: private.of_fit_loop(checkpoint).get("combined_loader", [])}
 
     def _own_callbacks(self) -> State:
         return {
@@ -105,7 +105,7 @@ class TrainerState:
     def prepare_load(self, checkpoint: State, *, within_epoch: bool) -> None:
         """Puts this rank's values into a checkpoint that was just read. Raises ConfigError if it lacks an irreplaceable one."""
         if (entry := checkpoint.get(KEY)) is None:
-            if world_size() > 1 and _of_fit_loop(checkpoint).get("combined_loader"):
+            if world_size() > 1 and private.of_fit_loop(checkpoint).get("combined_loader"):
                 log("WARNING: this earlier checkpoint has only the first rank's state of the loaders, so all ranks get that")
             return
         saved = Digests.from_json(entry["parts"])
@@ -116,7 +116,7 @@ class TrainerState:
             mine = entry["ranks"][world_rank()]
             checkpoint.update(with_own(checkpoint, mine["values"]))
             if loaders := mine["values"].get(_LOADERS):
-                _of_fit_loop(checkpoint)["combined_loader"] = loaders
+                private.of_fit_loop(checkpoint)["combined_loader"] = loaders
             self._drawn = mine["generators"]
         self._expected = Digests.from_json(entry["digests"])
         self._saved_dtypes = {name: getattr(each, "dtype", None) for name, each in checkpoint.get("state_dict", {}).items()}
@@ -124,7 +124,8 @@ class TrainerState:
     def _describe_initial(self) -> tuple[dict[str, str], set[str]]:
         data = self._trainer.datamodule
         try:
-            return self.ranks.describe({type(data).__qualname__: data, "callbacks": self._own_callbacks()})
+            with generators.scrambled():
+                return self.ranks.describe({type(data).__qualname__: data, "callbacks": self._own_callbacks()})
         except Exception as error:  # noqa: BLE001  # Lightning calls no `state_dict` this early, so a program need not support it
             log(f"not verified whether each rank needs its own state of the data module or of a callback: {error!r}")
             return {}, set()
@@ -153,10 +154,6 @@ class TrainerState:
         if converted:
             log(f"not verified, because the checkpoint has another dtype: {listed(converted)}")
         return {f"model.{name}" for name in (*unsaved, *converted)}
-
-
-def _of_fit_loop(checkpoint: State) -> Any:
-    return checkpoint.get("loops", {}).get("fit_loop", {}).get("state_dict", {})
 
 
 def _parameters(optimizer: Any) -> list[Any]:

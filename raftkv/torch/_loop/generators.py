@@ -85,6 +85,14 @@ def seed_anew(step: int) -> None:
         each.seed(_checksum(each.get(), step, world_rank()))
 
 
+@contextmanager
+def scrambled() -> Iterator[None]:
+    """In this block, a state equals that of a global generator only if it is read from it, and not because both had one seed."""
+    with preserved():
+        seed_anew(0)
+        yield
+
+
 def continued(saved: Mapping[int, States], step: int) -> States:
     """Returns the states with which this rank continues after a step. A collective call.
 

@@ -144,8 +144,9 @@ def load_state_dicts(state: State, values: State) -> None:
             each.state.clear()  # torch frees the old moments only after it has put all new ones on the device
     for key, holder in state.items():
         if isinstance(holder, ModelAndOptimizer):
-            for each, value in zip(holder.both, values[key], strict=True):
-                each.load_state_dict(value)
+            model, optimizer = holder.both
+            model.load_state_dict(values[key][0])
+            optimizer.load_state_dict(values[key][1])
         elif isinstance(holder, Stateful) and not isinstance(values[key], Stateful):
             holder.load_state_dict(values[key])
         else:

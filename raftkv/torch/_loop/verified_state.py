@@ -8,7 +8,8 @@ raftkv-rank-N.pt        the global generators of a rank (generators.py), and its
 """
 
 import io
-from typing import Any
+from collections.abc import Callable
+from typing import Any, TypeVar
 
 import torch
 import torch.distributed as dist
@@ -17,7 +18,7 @@ from torch.optim import Optimizer
 from torch.utils.data import DataLoader, IterableDataset, Sampler
 
 from raftkv.torch._loop import generators
-from raftkv.torch._loop.agreement import world_rank, world_size
+from raftkv.torch._loop.agreement import any_worker, world_rank, world_size
 from raftkv.torch._loop.digests import Digests, listed, verify
 from raftkv.torch._loop.generators import States
 from raftkv.torch._loop.load_planner import load_checkpoint
@@ -27,6 +28,8 @@ from raftkv.torch._loop.replicas import compare_replicas
 from raftkv.torch._loop.state import ModelAndOptimizer, State, holders_of, is_stateful, parameters_of, parts_of, values_of
 from raftkv.torch._loop.torch_private import save_alone
 from raftkv.training import manifest
+
+Result = TypeVar("Result")
 
 
 def is_together(options: dict[str, Any]) -> bool:
@@ -47,18 +50,16 @@ class VerifiedState:
 
     def describe(self) -> tuple[dict[str, str], set[str]]:
         """As `RankValues.describe`, without the models. Not collective."""
-        return self.ranks.describe(self._beside_models())
+        return _beside_models(self._state, self.ranks.describe)
 
-    def survey(self) -> None:
-        """Looks for irreplaceable entries without a save."""
-        if world_size() > 1 and dist.is_initialized():
-            self.ranks.survey(self._beside_models())
-
-    def _beside_models(self) -> State:
-        with generators.preserved():
-            return _values(
-                {key: each for key, each in self._state.items() if not isinstance(each, ModelAndOptimizer | Module | Optimizer)}
-            )
+    def survey(self, *, with_new_optimizers: bool) -> None:
+        """Looks for irreplaceable entries without a save. `with_new_optimizers`: also in items with an optimizer that has no state."""
+        if world_size() == 1 or not dist.is_initialized():
+            return
+        optimizers = {key: parts_of(holders_of(each), Optimizer) for key, each in self._state.items()}
+        has_new = any_worker(any(not each.state for found in optimizers.values() for each in found))[0]
+        left_out = {key for key, found in optimizers.items() if found and has_new and not with_new_optimizers}
+        _beside_models({key: each for key, each in self._state.items() if key not in left_out}, self.ranks.survey)
 
     def prepare_save(self, location: str, options: dict[str, Any]) -> State:
         """Writes raftkv's files, and returns the values for torch's `save`. Raises ConfigError if the replicas have diverged."""
@@ -123,6 +124,13 @@ def use_device_of(state: State) -> None:
     devices = {each.device for each in parameters_of(holders_of(state)) if each.is_cuda}
     if len(devices) == 1:
         torch.cuda.set_device(*devices)
+
+
+def _beside_models(state: State, inspect: Callable[[State], Result]) -> Result:
+    state = {key: each for key, each in state.items() if not isinstance(each, ModelAndOptimizer | Module | Optimizer)}
+    _values(state)  # a loader's first `state_dict` draws its seed, which must come from the program's generator
+    with generators.scrambled():
+        return inspect(_values(state))
 
 
 def _values(state: State) -> State:

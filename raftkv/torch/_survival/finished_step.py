@@ -29,7 +29,7 @@ from torch.nn import Module, Parameter
 from torch.optim import Optimizer
 
 from raftkv.errors import RoundOverError
-from raftkv.torch._loop.state import moments_of
+from raftkv.torch._loop.state import moments_of, parts_of
 from raftkv.torch._loop.torch_private import has_step_hooks, version_of
 
 SAMPLED_VALUES = 16
@@ -243,7 +243,7 @@ class TrainedWeights:
 
     def __init__(self, optimizers: Iterable[Optimizer]) -> None:
         optimizers = [each for each in optimizers if has_step_hooks(each)]
-        self._parameters: list[Tensor] = []
+        self._parameters: list[Any] = []
         for optimizer in optimizers:
             trained = [each for group in optimizer.param_groups for each in group["params"] if each.requires_grad]
             self._parameters += trained[:: max(1, len(trained) // SAMPLED_PARAMETERS)]
@@ -268,6 +268,11 @@ class TrainedWeights:
         local = [each.detach().to_local() if hasattr(each, "to_local") else each for each in self._parameters]
         plain = [each for each in local if type(each) in {Tensor, Parameter} and each.layout == torch.strided]
         return {(index, each.shape): _view(each).clone() for index, each in enumerate(plain) if each.numel()}
+
+
+def sharding_of(holders: list[object]) -> str:
+    """What divides the state of these objects among the workers; empty: nothing."""
+    return _sharding(parts_of(holders, Module), parts_of(holders, Optimizer), parts_of(holders, Tensor))
 
 
 def _sharding(modules: list[Module], optimizers: list[Optimizer], tensors: list[Tensor]) -> str:

@@ -1,0 +1,61 @@
+"""The fragments of programs in the guides run in a job, with fewer steps and on one CPU."""
+
+import re
+from functools import partial
+from pathlib import Path
+
+import pytest
+
+pytest.importorskip("transformers", reason="make test-frameworks")
+pytest.importorskip("lightning", reason="make test-frameworks")
+
+import lightning.pytorch as pl
+import torch
+from accelerate import Accelerator
+from torch.utils.data import DataLoader
+
+from raftkv.torch import checkpoint
+from raftkv.torch.lightning import attach
+from tests.frameworks import programs, tiny
+from tests.frameworks.worlds import Job
+
+pytestmark = pytest.mark.filterwarnings("ignore")
+
+
+def run_fragments(page, marks):
+    model, data = programs.Module(programs.Script()) if page == "lightning" else tiny.network(), tiny.samples()
+    optimizer = torch.optim.Adam(model.parameters())
+    names = {
+        "Accelerator": Accelerator,
+        "AsyncCheckpointIO": pl.plugins.AsyncCheckpointIO,
+        "DataLoader": DataLoader,
+        "Trainer": partial(pl.Trainer, accelerator="cpu", max_steps=1, logger=False, limit_val_batches=0),
+        "attach": attach,
+        "checkpoint": checkpoint,
+        "data": data,
+        "loader": DataLoader([{"ids": 0, "inputs": data[0][0], "labels": data[0][1]}]),
+        "model": model,
+        "optimizer": optimizer,
+        "scheduler": torch.optim.lr_scheduler.StepLR(optimizer, 1),
+        "state": {"model": model},
+        "torch": torch,
+        "train": lambda _step: None,
+    }
+    blocks = re.findall(r"```python\n(.*?)```", (Path(__file__).parents[2] / f"docs/{page}.md").read_text(), re.DOTALL)
+    for mark in marks:
+        (block,) = [each for each in blocks if mark in each]
+        exec(block.replace("devices=8", "devices=1").replace("total=1000,", "total=2,"), names)
+
+
+@pytest.mark.parametrize(
+    ("page", "marks", "last_step"),
+    [
+        ("lightning", ["attach("], 1),
+        ("loops", ["Accelerator"], 2),
+        ("checkpoints", ["async_save", "AsyncCheckpointIO", "for total"], 300),
+    ],
+)
+def test_fragments_train_and_save(endpoints, tmp_path, page, marks, last_step):
+    job = Job(endpoints, tmp_path, run_fragments, page=page, marks=marks)
+    job.run()
+    assert max(each.step for each in job.checkpoints()) == last_step

@@ -1,0 +1,118 @@
+"""Lightning's checkpoints have each rank's loader and random state, and are verified."""
+
+import os
+import signal
+from functools import partial
+from operator import attrgetter
+
+import pytest
+
+pytest.importorskip("transformers", reason="make test-frameworks")
+pytest.importorskip("lightning", reason="make test-frameworks")
+
+import lightning.pytorch as pl
+import torch
+from lightning.fabric.utilities.distributed import DistributedSamplerWrapper
+from lightning.pytorch.utilities import CombinedLoader
+from torch.utils.data import DataLoader, IterableDataset
+
+from raftkv.torch._adapters import lightning_private
+from raftkv.torch.lightning import attach
+from tests.campaigns import campaign
+from tests.frameworks import tiny
+from tests.frameworks.programs import note
+from tests.frameworks.worlds import Job
+from tests.harness.private_names import missing_names
+
+pytestmark = pytest.mark.filterwarnings("ignore")
+
+
+class Shard(IterableDataset):
+    def __init__(self):
+        self.row = 100 * int(os.environ["RANK"])
+
+    def __iter__(self):
+        while True:
+            self.row += 1
+            yield self.row
+
+    def state_dict(self):
+        return {"row": self.row}
+
+    def load_state_dict(self, state):
+        self.row = state["row"]
+
+
+class Module(pl.LightningModule):
+    def __init__(self, habit, notice):
+        super().__init__()
+        self.network = tiny.network().insert(1, torch.nn.Dropout()).insert(1, torch.nn.BatchNorm1d(16))
+        self.habit, self.notice = habit, notice
+
+    def training_step(self, rows):
+        loss = self.network(tiny.samples()[rows][0]).square().mean()
+        note("trained", [self.global_step, self.global_rank, rows.tolist(), loss.item()], everywhere=True)
+        if self.global_step + 1 == self.notice:
+            signal.raise_signal(signal.SIGTERM)
+        return loss
+
+    def validation_step(self, _rows):
+        torch.rand(1)
+
+    def configure_optimizers(self):
+        return torch.optim.Adam(self.parameters(), 0.01 * (1 + self.global_rank * (self.habit == "two rates")))
+
+    def on_load_checkpoint(self, checkpoint):
+        if self.habit == "loses a weight":
+            self.strict_loading = False
+            del checkpoint["state_dict"]["network.0.bias"]
+
+
+def fit(habit="", notice=0):
+    module, loader = Module(habit, notice), DataLoader(range(32), 4, shuffle=True)
+    if "stateful" in habit:
+        from torchdata.stateful_dataloader import StatefulDataLoader  # noqa: PLC0415
+
+        loader = StatefulDataLoader(Shard(), 4) if "stream" in habit else StatefulDataLoader(range(32), 4, shuffle=True)
+    torch.manual_seed(int(os.environ["RANK"]))
+    quiet = {"logger": False, "enable_progress_bar": False, "enable_model_summary": False}
+    trainer = pl.Trainer(accelerator="cpu", strategy="ddp", devices=int(os.environ["LOCAL_WORLD_SIZE"]), max_steps=14, **quiet)
+    attach(trainer).fit(module, loader, DataLoader(range(4)) if habit == "validates" else None)
+
+
+@pytest.mark.parametrize("habit", ["validates", "stateful", "stateful stream", *campaign([], [""])])
+def test_each_rank_continues_its_samples_and_its_dropout(endpoints, tmp_path, habit):
+    if "stateful" in habit:
+        pytest.importorskip("torchdata.stateful_dataloader")
+    calm, job = (Job(endpoints, tmp_path / name, fit, habit=habit) for name in ("calm", "stopped"))
+    worlds = [job.run(2, notice=step) for step in (4, 6, 0)]  # an epoch has four steps
+    assert sorted(each for world in worlds for each in world.of("trained")) == sorted(calm.run(2).of("trained"))
+    assert not any(text in worlds[-1].output for text in ("raftkv: WARNING", "not verified"))
+    assert all(torch.load(path, weights_only=True) for path in job.folder.glob("checkpoints/*.ckpt"))
+
+
+def test_weight_that_the_load_loses_is_refused(endpoints, tmp_path):
+    job = Job(endpoints, tmp_path, fit, habit="loses a weight")
+    job.run(1, notice=2)
+    assert "has not restored model.network.0.bias:" in job.run(1, fails=True).output
+
+
+def test_diverged_replicas_are_an_error(endpoints, tmp_path):
+    assert "the replicas have diverged" in Job(endpoints, tmp_path, fit, habit="two rates").run(2, fails=True).output
+
+
+def test_node_that_joins_a_training_on_a_stream_stays_a_spare(rehearse, tmp_path):
+    pytest.importorskip("torchdata")
+    verdict = rehearse(partial(fit, "stateful stream"), "grow", at=3)["grow"]
+    assert verdict.result != "different"
+    assert "further nodes stay spares" in "".join(log.read_text() for log in tmp_path.glob("logs/grow-*"))
+
+
+def test_each_private_name_exists():
+    trainer = pl.Trainer(accelerator="cpu", logger=False)
+    owners = [trainer, trainer._checkpoint_connector, trainer._logger_connector, trainer._data_connector, trainer.strategy]
+    owners += [trainer.fit_loop, trainer.fit_loop.epoch_loop, pl.plugins.AsyncCheckpointIO(), pl.callbacks.LearningRateFinder()]
+    owners += [CombinedLoader([]), DistributedSamplerWrapper(range(1), 1, 0).dataset]
+    later = {"_resuming_from_checkpoint"} if pl.__version__.startswith("2.5.") else set()
+    assert missing_names(lightning_private, owners) <= later
+    assert all(callable(attrgetter(path)(trainer)) for path in lightning_private.METHODS.values())

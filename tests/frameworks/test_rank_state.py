@@ -1,0 +1,172 @@
+"""Each rank of a loop gets its own random draws and values back, and replicas that diverge are an error."""
+
+import os
+import random
+import signal
+from contextlib import nullcontext
+from functools import partial
+
+import pytest
+
+pytest.importorskip("transformers", reason="make test-frameworks")
+pytest.importorskip("lightning", reason="make test-frameworks")
+
+import numpy as np
+import torch
+import torch.distributed as dist
+from accelerate import Accelerator
+from torch.utils.data import DataLoader
+
+from raftkv.torch import checkpoint
+from raftkv.torch.worlds import in_each_world
+from tests.frameworks import tiny
+from tests.frameworks.faults import Fault, Nodes
+from tests.frameworks.programs import note, sharded
+from tests.frameworks.worlds import Job
+
+pytestmark = pytest.mark.filterwarnings("ignore")
+
+
+class Draws:
+    def __init__(self, generator):
+        self.generator = generator
+
+    def state_dict(self):
+        return {"state": self.generator.get_state()}
+
+    def load_state_dict(self, state):
+        self.generator.set_state(state["state"])
+
+
+def drawing(habit="", notice=0, before_optimizer=lambda _: None, **options):
+    """Has batch statistics and a mean loss, which differ between the ranks."""
+    dist.init_process_group("gloo")
+    rank, model = dist.get_rank(), tiny.network().insert(1, torch.nn.BatchNorm1d(16))
+    wrapper = sharded(model) if habit == "sharded" else torch.nn.parallel.DistributedDataParallel(model)
+    optimizer = torch.optim.Adam(model.parameters(), 0.01 * (1 + rank * (habit == "two rates")))
+    for seed in (torch.manual_seed, random.seed, np.random.seed):
+        seed(0 if habit == "one seed" else rank)
+    generator = torch.Generator().manual_seed(rank) if habit == "own generator" else torch.default_generator
+    state = checkpoint.state_of(model, optimizer, loss=0.0)
+    if "generator" in habit:
+        state["draws"] = Draws(generator)
+    with checkpoint.steps(state, "saved", total=8, every=4, **options) as loop:
+        for step in loop:
+            rows = torch.randint(320, (4,), generator=generator)
+            note("draws", [step, rank, rows.tolist(), random.random(), np.random.rand()], everywhere=True)  # noqa: NPY002, TID251
+            optimizer.zero_grad()
+            with wrapper.no_sync() if habit == "local SGD" else nullcontext():
+                loss = wrapper(tiny.samples()[rows][0]).square().mean()
+                loss.backward()
+            before_optimizer(step + 1)
+            optimizer.step()
+            state["loss"] += loss.item()
+            if step + 1 == notice:
+                signal.raise_signal(signal.SIGTERM)
+    note("loss", [rank, state["loss"]], everywhere=True)
+
+
+def draws(*worlds):
+    return sorted(each for world in worlds for each in world.of("draws"))
+
+
+def distinct(*worlds):
+    """The number of different draws of torch, Python and NumPy."""
+    return [len({str(each[column]) for each in draws(*worlds)}) for column in (2, 3, 4)]
+
+
+@pytest.mark.parametrize("habit", ["own generator", "local SGD", "sharded"])
+def test_each_rank_continues_its_draws_and_its_values(endpoints, tmp_path, habit):
+    calm = Job(endpoints, tmp_path / "calm", drawing, habit=habit).run(2)
+    job = Job(endpoints, tmp_path / "stopped", drawing, habit=habit)
+    first, second = job.run(2, notice=3), job.run(2)
+    assert draws(first, second) == draws(calm)
+    assert sorted(second.of("loss")) == sorted(calm.of("loss"))
+    assert "not verified" not in second.output
+    assert ("WARNING" in second.output) == (habit == "local SGD")
+
+
+@pytest.mark.parametrize(("habit", "wanted"), [("saves the global generator", 18), ("sharded", 18), ("one seed", 8)])
+def test_new_rank_repeats_the_draws_of_another_only_if_the_program_seeds_them_alike(endpoints, tmp_path, habit, wanted):
+    job = Job(endpoints, tmp_path, drawing, habit=habit)
+    worlds = job.run(2, notice=2), job.run(1, notice=4), job.run(3)
+    assert distinct(*worlds) == [wanted] * 3
+    assert ("not verified" in worlds[2].output) == (habit == "sharded")
+
+
+@pytest.mark.parametrize("workers", [1, 2])
+def test_new_rank_without_a_generator_of_its_own_is_refused(endpoints, tmp_path, workers):
+    job = Job(endpoints, tmp_path, drawing, habit="own generator")
+    job.run(workers, notice=3)
+    assert "each rank has its own draws.state" in job.run(workers + 1, fails=True).output
+    assert job.run(workers + 1, variables={"RAFTKV_UNVERIFIED": "draws"}).of("loss")
+
+
+@pytest.mark.parametrize(("habit", "resumed"), [("", 6), ("own generator", 4)])
+def test_survivor_gives_no_rank_the_draws_of_another(endpoints, tmp_path, habit, resumed):
+    with Nodes(endpoints, tmp_path, drawing, nodes=2, habit=habit, survivors_save=True) as job:
+        first, second = job.world(Fault(6, "forward")), job.world()
+    assert f"resuming after step {resumed} " in second.output, first.output
+    trained = [each for each in draws(first) if each[0] < resumed] + draws(second)
+    assert len({str(each[2]) for each in trained}) == 16
+
+
+def test_diverged_replicas_are_not_saved(endpoints, tmp_path):
+    output = Job(endpoints, tmp_path, drawing, habit="two rates").run(2, fails=True).output
+    assert output.count("the replicas have diverged: the workers have different values of 0.weight") == 2
+    assert not list(tmp_path.glob("saved/step-*"))
+
+
+def by_hand(**options):
+    torch.manual_seed(0)
+    state = {"weight": torch.zeros(1)}
+    step = checkpoint.load(state, folder="saved", **options)
+    note("draws", torch.rand(1).item())
+    checkpoint.save(state, "saved", step + 1)
+
+
+def test_load_restores_the_generators_on_request_and_warns_otherwise(endpoints, tmp_path):
+    job = Job(endpoints, tmp_path, by_hand)
+    first, plain, restored = job.run(), job.run(), job.run(generators=True)
+    assert draws(first) == draws(plain) != draws(restored)
+    assert ["generators=True" in each.output for each in (plain, restored)] == [True, False]
+
+
+def accelerated(*, prepares_scheduler=False, decay=0.9, dropout=0.0, notice=0):
+    """The recipe of docs/loops.md."""
+    accelerator = Accelerator(cpu=True)
+    assert accelerator.num_processes == int(os.environ["WORLD_SIZE"])
+    model, data = tiny.network().insert(1, torch.nn.Dropout(dropout)), tiny.samples()
+    optimizer = torch.optim.Adam(model.parameters(), 0.01)
+    scheduler = torch.optim.lr_scheduler.LambdaLR(optimizer, lambda step: decay**step)
+    state = checkpoint.state_of(model, optimizer, scheduler=scheduler)
+    model, optimizer = accelerator.prepare(model, optimizer)
+    if prepares_scheduler:
+        scheduler = accelerator.prepare(scheduler)
+    loader = DataLoader(data, batch_sampler=checkpoint.ElasticSampler(data, global_batch=12))
+    with checkpoint.steps(state, "saved", total=14, every=4, loader=loader) as loop:
+        for step in loop:
+            optimizer.zero_grad()
+            for (inputs, wanted), weight in loop.batches:
+                accelerator.backward(torch.nn.functional.mse_loss(model(inputs), wanted) * weight)
+            optimizer.step()
+            scheduler.step()
+            if step + 1 == notice:
+                signal.raise_signal(signal.SIGTERM)
+
+
+def staying(**options):
+    in_each_world(accelerated)(**options)
+
+
+@pytest.mark.parametrize(("check", "dropout"), [("grow", 0.0), ("kill", 0.2)])
+def test_recipe_for_accelerate_trains_the_same_with_workers_that_stay(rehearse, check, dropout):
+    verdict = rehearse(partial(staying, dropout=dropout), check, at=6)[check]
+    assert (verdict.result.name, verdict.resumed_after) == ("SAME", 6)
+
+
+@pytest.mark.parametrize("decay", [0.9, 1])
+def test_prepared_scheduler_keeps_the_size_unless_its_rate_is_constant(endpoints, tmp_path, decay):
+    job = Job(endpoints, tmp_path, accelerated, prepares_scheduler=True, decay=decay)
+    for world in (job.run(1, notice=3), job.run(2, fails=decay != 1)):
+        assert ("leave the scheduler out of prepare()" in world.output) == (decay != 1)
