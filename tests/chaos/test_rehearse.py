@@ -54,6 +54,10 @@ def test_steps_of_another_size_must_read_the_same_stream(steps, step):
     assert first_outside_stream(run(*steps.split()), run("ab", "cd", "ef", "gh")) == step
 
 
+def test_the_same_values_in_other_rows_are_the_same_samples():
+    assert Comparison(run("ab cd", checksum=7), 0.01).first(run("xy", checksum=7)).quantity == "gradients"
+
+
 def test_a_mirror_has_everything_but_the_hidden_paths(tmp_path):
     for name in ("data/a", "work/out/run6/b", "work/out/run7/c"):
         (tmp_path / name).parent.mkdir(parents=True)

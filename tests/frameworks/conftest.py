@@ -19,6 +19,13 @@ ROOT = Path(__file__).parents[2]
 CALLER = "import sys\nsys.path.append({root!r})\nfrom {module} import {name}\n{name}(*{args!r}, **{options!r})\n"
 
 
+def pytest_collection_modifyitems(items):
+    """The first rehearsal also waits for the imports of the testbed."""
+    for item in items:
+        if "testbed" in item.fixturenames and item.get_closest_marker("timeout") is None:
+            item.add_marker(pytest.mark.timeout(600))
+
+
 @pytest.fixture(scope="session")
 def testbed():
     modules = ["pytest", "raftkv.torch.lightning", "raftkv.torch.transformers", "transformers.GPT2LMHeadModel"]

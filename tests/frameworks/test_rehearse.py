@@ -113,7 +113,8 @@ def test_a_right_loop_with_dropout_and_batch_norm_is_the_same(rehearse):
     ],
 )
 def test_an_omission_is_reported_with_its_first_step(rehearse, without, fault, step, quantity):
-    verdicts = rehearse(partial(loop, without), fault, at=5, steps=8)
+    decay_every = 100 if without == "optimizer" else 2  # an optimizer also holds the rate, which would differ first
+    verdicts = rehearse(partial(loop, without, decay_every=decay_every), fault, at=5, steps=8)
     assert (verdicts[fault].step, verdicts[fault].quantity) == (step, quantity)
     assert exit_status([*verdicts.values()]) == 1
 

@@ -117,6 +117,10 @@ class Comparison:
         old, new = samples_of(expected), samples_of(found)
         if old.keys() == new.keys():  # a further copy may be a placeholder with the weight 0. The gradients show that
             return
+        if (
+            old.total() != new.total() and _checksum(expected) == _checksum(found) != 0
+        ):  # the rows are time steps, as for an LSTM
+            return
         if _share_batches(found) and not _share_batches(expected):
             yield Quantity.REPEATS, "two workers train the same batches"
         if old.total() != new.total():
@@ -180,6 +184,10 @@ def first_outside_stream(one: Sequence[WorldUpdate], other: Sequence[WorldUpdate
         if mine.keys() - theirs.keys() or (mine.total() == theirs.total() and mine != theirs):
             return update.step
     return None
+
+
+def _checksum(update: WorldUpdate) -> int:
+    return sum(each.checksum for each in update.ranks)
 
 
 def _share_batches(update: WorldUpdate) -> bool:

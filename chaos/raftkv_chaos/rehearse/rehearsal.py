@@ -35,7 +35,7 @@ ROUNDING, ROUNDING_OF_HALVES = 0.01, 0.1
 """Tolerances. Rounding itself is far smaller, but it flips single ReLUs, and grows from step to step."""
 
 _SCHEDULE = (
-    "Put the scheduler into the state: state_of(model, optimizer, scheduler=scheduler). It must step once in each step, and the"
+    "Put the scheduler and its optimizer into the state: state_of(model, optimizer, scheduler=scheduler). It must step once in each step, and the"
     " rate must not depend on the number of workers."
 )
 REMEDIES = {
@@ -48,7 +48,7 @@ REMEDIES = {
     Quantity.SAMPLES: "Pass a loader with an ElasticSampler, or put the position in the data into the state. Fetch no batch"
     " ahead of its step. Seed splits of the data, and seed augmentations by epoch and sample.",
     Quantity.REPLICAS: "Give all workers the same state and learning rate, and average their gradients.",
-    Quantity.DRAWS: "The global random generators differ. Save and restore them for each rank, or seed them in each step.",
+    Quantity.DRAWS: "The global random generators differ. Pass generators=True to checkpoint.load, or seed them in each step.",
     Quantity.GRADIENTS: "Put all that the loss depends on into the state, such as counters, generators and hidden states. After"
     " a change of size, weight each batch's loss by its part of the step; a loss across a batch needs a fixed size.",
     Quantity.WEIGHTS: "The gradients are the same, so the optimizer differs. Put each optimizer into the state.",
@@ -161,7 +161,7 @@ class Rehearsal:
         if (steps := len({update.step for update in trace.updates()})) < LEAST_STEPS:
             raise _UnknownError(f"{steps} steps have called an optimizer of torch", f"Train at least {LEAST_STEPS} steps.")
         if not is_finite(trace.updates()):
-            raise _UnknownError(f'the weights of the run "{name}" are not finite', "Lower the learning rate.")
+            raise _UnknownError(f'the weights of the run "{name}" are not finite', "Initialize all of them, or lower the rate.")
         return trace
 
     def _reference(self, plan: Plan) -> Trace:

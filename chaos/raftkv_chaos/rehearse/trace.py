@@ -97,6 +97,8 @@ class Update:
     """The other tensors of all modules, such as averaged weights. Several modules may have the same name."""
     generators: str
     """A digest of the global random generators."""
+    checksum: int = 0
+    """A sum over the bytes of the samples, which does not depend on how they are cut into rows."""
 
 
 class Event(NamedTuple):

@@ -44,7 +44,7 @@ class Probe:
     def begin_world(self) -> None:
         """Forgets the step that the end of the last world has interrupted."""
         self._samples: list[str] = []
-        self._nested_steps = 0
+        self._checksum = self._nested_steps = 0
         self._before: dict[str, Sketch] = {}
         self._names: weakref.WeakKeyDictionary[Optimizer, dict[int, str]] = weakref.WeakKeyDictionary()
         self._models: list[weakref.ref[Module]] = []
@@ -105,7 +105,10 @@ class Probe:
                 self._uses[Feature.DROPOUT], each.dropout = True, 0.0 if self._per_sample else each.dropout
         if torch.is_grad_enabled() and any(each.requires_grad for each in module.parameters()):
             self._on_batch()
-            self._samples += map(_digest_of_row, next(_batches(inputs), []))
+            for row in next(_batches(inputs), []):
+                data = row.flatten().clone(memory_format=torch.contiguous_format).view(torch.uint8)
+                self._samples.append(digest(ctypes.string_at(data.data_ptr(), len(data))))  # NumPy is optional
+                self._checksum += int(data.long().pow(3).sum())
 
     # --- updates
 
@@ -131,8 +134,9 @@ class Probe:
             weights={name: sketch(each) for name, each in parameters.items()},
             others=self._others(),
             generators=_generators(),
+            checksum=self._checksum,
         )
-        self._samples, self._before = [], {}
+        self._samples, self._checksum, self._before = [], 0, {}
         self._on_update(optimizer, update)
 
     def _parameters(self, optimizer: Optimizer) -> dict[str, Tensor]:
@@ -198,11 +202,6 @@ def _factors(device: torch.device) -> tuple[Tensor, Tensor]:
 def digest(data: bytes) -> str:
     """Of 64 bits."""
     return hashlib.blake2b(data, digest_size=8).hexdigest()
-
-
-def _digest_of_row(row: Tensor) -> str:
-    copy = row.clone(memory_format=torch.contiguous_format)
-    return digest(ctypes.string_at(copy.data_ptr(), copy.nbytes))  # NumPy is optional, and has no bfloat16
 
 
 def _batches(inputs: object) -> Iterator[list[Tensor]]:
