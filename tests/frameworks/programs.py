@@ -3,7 +3,6 @@
 import json
 import os
 import signal
-import sys
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
@@ -316,9 +315,3 @@ class Script:
                         model.module(**batch)
                     model.train()
                     note("evaluated", step + 1)
-
-
-if __name__ == "__main__":
-    Script(**json.loads(sys.argv[2])).run(sys.argv[1])
-    if dist.is_initialized():
-        dist.destroy_process_group()

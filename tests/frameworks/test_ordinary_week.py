@@ -1,10 +1,8 @@
 """Each program goes through a notice, a pause, a requeue, and the loss of a node and of a member, and ends as if undisturbed."""
 
-import json
 import os
 import re
 import signal
-from collections import Counter
 from contextlib import ExitStack
 from pathlib import Path
 
@@ -95,33 +93,24 @@ def test_final_weights_equal_those_of_an_undisturbed_run(cluster, endpoints, tmp
 
 
 @pytest.mark.timeout(900)
-@pytest.mark.parametrize("program", ["loop", "transformers", "lightning"])
-def test_each_sample_is_trained_once_in_each_epoch_while_nodes_come_and_go(endpoints, tmp_path, program):
-    for package in ("transformers", "lightning"):
-        pytest.importorskip(package, reason="make test-frameworks")
-    options = {"samples": 320, "batch": 2, "accumulation": 1, "epochs": 4, "save_every": 100}
-    command = ["--module", "tests.frameworks.programs", program, json.dumps(options)]
-    with Job(endpoints, program, tmp_path / "elastic", nodes="1:2", command=command) as job:
-        (job.folder / "brake").touch()
-        first = trains(job.start())
-        late = trains(job.start())
-        first.process.send_signal(signal.SIGUSR1)
-        assert first.wait() == REQUEUE
-        (job.folder / "brake").unlink()
-        assert late.wait() == 0
-        assert [step for steps in job.rounds() for step in steps] == list(range(1, 641))
-        assert len(job.rounds()) == 3
-    events = [json.loads(line) for line in (job.folder / "events").read_text().splitlines()]
-    assert Counter(sample for kind, batch in events if kind == "samples" for sample in batch) == dict.fromkeys(range(320), 4)
-    assert [rate for kind, rate in events if kind == "rate"] == pytest.approx([0.1 * (1 - step / 640) for step in range(640)])
+@pytest.mark.parametrize("program", ["transformers", "lightning"])
+def test_each_step_stays_the_same_while_nodes_come_and_go(rehearse, program):
+    pytest.importorskip(program, reason="make test-frameworks")
+    verdicts = rehearse(Path(__file__).with_name(f"with_{program}.py"), "options", "kill", "grow", "shrink", steps=8)
+    assert [each for each in verdicts.values() if each.result != "same"] == []
+    assert "from 2 workers to 3" in verdicts["grow"].detail
+    assert "from 2 workers to 1" in verdicts["shrink"].detail
+    assert [verdicts[fault].repeated_steps for fault in ("kill", "grow", "shrink")] == [2, 0, 0]
 
 
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize(("number", "last"), [(0, "checkpoint-1600"), (1, "step-00000400-*")], ids=["transformers", "loop"])
-def test_the_programs_of_the_guide_run(endpoints, tmp_path, number, last):
+@pytest.mark.parametrize(
+    ("page", "last"), [("frameworks", "checkpoint-1600"), ("loops", "step-00000400-*")], ids=["transformers", "loop"]
+)
+def test_the_programs_of_the_guide_run(endpoints, tmp_path, page, last):
     pytest.importorskip("transformers", reason="make test-frameworks")
-    guide = (Path(__file__).parents[2] / "docs/frameworks.md").read_text()
-    with Job(endpoints, f"guide{number}", tmp_path / "guide", nodes="1", command=["train.py"]) as job:
-        (job.folder / "train.py").write_text(re.findall(r"```python\n(.*?)```", guide, re.DOTALL)[number])
+    guide = (Path(__file__).parents[2] / f"docs/{page}.md").read_text()
+    with Job(endpoints, f"guide-{page}", tmp_path / "guide", nodes="1", command=["train.py"]) as job:
+        (job.folder / "train.py").write_text(re.findall(r"```python\n(.*?)```", guide, re.DOTALL)[0])
         assert job.start().wait() == 0
     assert list(job.folder.glob(f"saved/{last}/raftkv.json"))
