@@ -43,9 +43,12 @@ else
         ((SECONDS <= ${TRAINING_START_TIMEOUT:-120})) || { echo "no raftkv cluster at $RAFTKV_ENDPOINTS: $problem" >&2 && exit 1; }
         sleep 1
     done
-    job_state() { raftkv --command-timeout=30s --write-out=simple job show "$run" | awk '$1 == "State:" { print $2 }'; }
+    job_field() { raftkv --command-timeout=30s --write-out=simple job show "$run" | awk -v name="$1:" '$1 == name { print $2 }'; }
     # This script never requeues a job that has succeeded. So Slurm has stopped this one, and its workers have exited with 0 for that.
-    if [[ ${SLURM_RESTART_COUNT:-0} != 0 && $(job_state 2>/dev/null) == succeeded ]]; then raftkv job reopen --succeeded "$run"; fi
+    if [[ ${SLURM_RESTART_COUNT:-0} != 0 && $(job_field State 2>/dev/null) == succeeded ]]; then raftkv job reopen --succeeded "$run"; fi
+    # The pause of an earlier allocation is no outcome of this one: a torchrun that cannot start would be requeued for ever.
+    first_round=$(job_field Round 2>/dev/null) || true
+    job_state() { state=$(job_field State) && [[ $state != paused || $(job_field Round) != "$first_round" ]] && echo "$state"; }
 fi
 conf+=${TRAINING_RDZV_CONF:+,$TRAINING_RDZV_CONF}
 

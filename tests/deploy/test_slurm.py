@@ -12,8 +12,11 @@ from pathlib import Path
 
 import pytest
 
+from raftkv.client import BlockingClient
+from raftkv.pb.rendezvous import FAILED, JobSettings
 from raftkv.testing.ports import Ports
 from tests.embed.leftovers import processes_with, until
+from tests.harness.raftkv import RaftkvCluster
 
 SCRIPT = Path(__file__).parents[2] / "deploy" / "slurm" / "training.sbatch"
 SCONTROL = """#!/bin/sh
@@ -89,3 +92,15 @@ def test_own_options_of_the_rendezvous_do_not_turn_the_members_off(tmp_path, fla
     assert ",embed=true," in last
     assert last.endswith(",join_timeout=9")
     assert words[-1] == "train.py"
+
+
+def test_a_paused_job_whose_launcher_cannot_start_fails_instead_of_being_requeued_for_ever(tmp_path):
+    with RaftkvCluster(tmp_path / "cluster") as cluster, BlockingClient(cluster.endpoints, timeout=30) as client:
+        job = client.rendezvous("42")
+        with job.participant("n1", JobSettings(min_nodes=1, max_nodes=1)) as node:
+            node.next_round()
+        job.close("to pause it", outcome=FAILED)
+        job.reopen()
+        assert job.status().paused
+        done = sbatch(tmp_path, "n1", torchrun="#!/bin/sh\nexit 2\n", TRAINING_ENDPOINTS=cluster.endpoints[0])
+    assert done.returncode == 2, done.stderr
