@@ -29,7 +29,7 @@ from raftkv.server.node.component_settings import raft_config
 from raftkv.server.node.identity import load_or_create_identity, warn_about_peer_urls
 from raftkv.server.node.node import Node
 from raftkv.server.node.removal import record_instance, set_data_aside
-from raftkv.server.node.root_user import read_root_password, require_authentication
+from raftkv.server.node.root_user import read_root_password, require_authentication, until_protected
 from raftkv.server.node.signals import handle_signals
 from raftkv.server.replica.auto_compaction import PeriodicCompactor, RevisionCompactor, run_auto_compaction
 from raftkv.server.replica.components import load_components
@@ -155,7 +155,10 @@ class _Process:
         await self._listen_to_peers(node)
         background: list[asyncio.Task[None]] = []
         if self._root_password:  # this waits for a quorum, and a signal must end that
-            background.append(tasks.create_task(self._listen_to_clients(node, clients)))
+            enabling = tasks.create_task(
+                require_authentication(node.replica, node.authentication.passwords, self._root_password)
+            )
+            background += [enabling, tasks.create_task(self._listen_to_clients(node, clients, enabling))]
         else:
             await self._listen_to_clients(node, clients)
         background += [tasks.create_task(task) for task in background_tasks(node, self._config)]
@@ -175,10 +178,10 @@ class _Process:
                 await node.peers.listen(url.host, url.port, node.replica, secure=url.scheme == "https")
         node.replica.start(node.peers)
 
-    async def _listen_to_clients(self, node: Node, clients: ClientServer) -> None:
+    async def _listen_to_clients(self, node: Node, clients: ClientServer, enabling: "asyncio.Task[None] | None" = None) -> None:
         config, settings = self._config, node.replica.settings
-        if self._root_password:
-            await require_authentication(node.replica, node.authentication.passwords, self._root_password)
+        if enabling is not None:
+            await until_protected(node.replica, enabling)
         await clients.listen()
         log.info(
             "serving", member=f"{settings.node_id:x}", cluster=f"{settings.cluster_id:x}", clients=config.listen_client_urls

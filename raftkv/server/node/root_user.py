@@ -18,6 +18,7 @@ from raftkv.server.state.command import AUTH_ENABLE, USER_ADD, USER_CHANGE_PASSW
 log = structlog.get_logger(__name__)
 
 RETRY_S = 0.2
+CONFIRM_S = 3.0
 ROOT = "root"
 
 
@@ -33,10 +34,12 @@ def read_root_password(path: Path) -> str:
 
 
 async def require_authentication(replica: Replica, passwords: PasswordHasher, password: str) -> None:
-    """Returns when authentication is enabled. A user root from before gets the password, because any client could have added it."""
-    if replica.machine.auth.enabled:
-        return
-    log.info("serving no clients until a quorum has enabled authentication")
+    """Returns when a quorum confirms that authentication is enabled: the member's own data may lack an `auth disable`.
+
+    If it was not, a user root from before gets the password, because any client could have added it.
+    """
+    if not replica.machine.auth.enabled:
+        log.info("serving no clients until a quorum has enabled authentication")
     hashed = await passwords.hash(password)
     steps = [
         body(USER_ADD, rpc.AuthUserAddRequest(name=ROOT, hashedPassword=hashed).SerializeToString()),
@@ -57,3 +60,13 @@ async def require_authentication(replica: Replica, passwords: PasswordHasher, pa
                 reasons.add(str(error))
                 log.info("cannot enable authentication yet", reason=str(error))
             await asyncio.sleep(RETRY_S)
+
+
+async def until_protected(replica: Replica, enabling: asyncio.Task[None]) -> None:
+    """Waits for `require_authentication`. Without a quorum the member's own data decides, because probes and rescues need its port."""
+    while True:
+        await asyncio.wait([enabling], timeout=CONFIRM_S)
+        if enabling.done():
+            enabling.result()
+        if enabling.done() or replica.machine.auth.enabled:
+            return

@@ -26,3 +26,17 @@ def test_a_file_without_one_password_is_refused(tmp_path, content):
     (tmp_path / "password").write_bytes(content)
     with pytest.raises(ConfigError, match="--root-password-file"):
         read_root_password(tmp_path / "password")
+
+
+def test_a_member_that_has_missed_auth_disable_enables_authentication_at_its_start(tmp_path):
+    (tmp_path / "password").write_text("secret")
+    cluster = RaftkvCluster(tmp_path / "cluster", size=3, options={"root-password-file": str(tmp_path / "password")})
+    cluster.wait_ready = lambda: None
+    with cluster, BlockingClient(cluster.endpoints[1:], user="root", password="secret", timeout=60) as root:
+        for endpoint in cluster.endpoints:
+            with BlockingClient(endpoint, user="root", password="secret", timeout=60) as client:
+                client.get("key")
+        cluster.nodes[0].process.terminate()
+        root.auth_disable()
+        cluster.nodes[0].start()
+        cluster.wait_until(lambda: root.auth_status().enabled, "authentication is enabled again")
