@@ -88,7 +88,8 @@ spec:
             - name: POD
               valueFrom:
                 fieldRef: {fieldPath: metadata.name}
-            - name: POD_UID
+            # A removed member stays out until its pod is created anew, as by a scale-up. Earlier images would reject the flag.
+            - name: RAFTKV_INSTANCE_ID
               valueFrom:
                 fieldRef: {fieldPath: metadata.uid}
           command:
@@ -103,8 +104,6 @@ spec:
             - --initial-cluster=raftkv-0=http://raftkv-0.raftkv-peers:2380,raftkv-1=http://raftkv-1.raftkv-peers:2380,raftkv-2=http://raftkv-2.raftkv-peers:2380
             # With an empty volume, a pod replaces its old member as soon as the others have a quorum.
             - --initial-cluster-state=auto
-            # A removed member stays out until its pod is created anew, as by a scale-up.
-            - --instance-id=$(POD_UID)
             - --auto-compaction-retention=1h
             - --log-format=json
           ports:

@@ -53,9 +53,9 @@ class Pods:
                 volume = self.folder / (pod if mount["name"] == "data" else mount["name"])
                 volume.mkdir(exist_ok=True)
                 text = text.replace(mount["mountPath"], str(volume))
-            return text.replace("$(POD)", pod).replace("$(POD_UID)", given["POD_UID"])
+            return text.replace("$(POD)", pod)
 
-        given = {"POD": pod, "POD_UID": uuid.uuid4().hex, "RAFTKV_PASSWORD": PASSWORD}
+        given = {"POD": pod, "RAFTKV_INSTANCE_ID": uuid.uuid4().hex, "RAFTKV_PASSWORD": PASSWORD}
         variables = {
             each["name"]: local(each["value"]) if "value" in each else given[each["name"]] for each in container["env"]
         }

@@ -1,5 +1,8 @@
 {{- $tls := .Values.tls.secretName }}
 {{- $auth := .Values.auth.rootPasswordSecretName }}
+{{- if and $auth (eq (toString .Values.image.tag) "0.2.0") }}
+{{- fail "with auth.rootPasswordSecretName, this chart needs an image of 0.3.0 or later: build it, and set image.tag" }}
+{{- end }}
 {{- $restore := (.Values.restore).snapshot }}
 {{- $scheme := include "raftkv.scheme" . }}
 {{- $domain := include "raftkv.domain" . }}
@@ -50,7 +53,8 @@ spec:
             - name: POD
               valueFrom:
                 fieldRef: {fieldPath: metadata.name}
-            - name: POD_UID
+            # A removed member stays out until its pod is created anew, as by a scale-up. Earlier images would reject the flag.
+            - name: RAFTKV_INSTANCE_ID
               valueFrom:
                 fieldRef: {fieldPath: metadata.uid}
             {{- if $auth }}
@@ -69,8 +73,6 @@ spec:
             - --initial-cluster={{ join "," $members }}
             # With an empty volume, a pod replaces its old member as soon as the others have a quorum.
             - --initial-cluster-state=auto
-            # A removed member stays out until its pod is created anew, as by a scale-up.
-            - --instance-id=$(POD_UID)
             - --auto-compaction-retention=1h
             - --log-format=json
             {{- if $auth }}
