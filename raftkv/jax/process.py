@@ -22,7 +22,7 @@ import jax
 
 from raftkv.client import BlockingParticipant, Client, Participant, Round
 from raftkv.client.environment import Access, wait_until_reached
-from raftkv.client.jobs.agent import NodeAgent
+from raftkv.client.jobs.agent import NodeAgent, explained_wait
 from raftkv.client.jobs.settings import after_close
 from raftkv.client.loop_thread import loop_thread
 from raftkv.embed.job import job_members_from_environment
@@ -126,7 +126,8 @@ class Process:
             self.exit_code = self._settings.requeue_exit_code
             if not self._participant.preempted and await self._agent.finish(timeout=0):
                 if wait:
-                    await self._participant.until(lambda status: status.role != pb.DONE)
+                    with explained_wait(self._settings.job):
+                        await self._participant.until(lambda status: status.role != pb.DONE)
                 status = self._participant.status
                 if status is not None and (status.role == pb.DONE or status.outcome == pb.SUCCEEDED):
                     self.exit_code = 0

@@ -14,8 +14,8 @@ A node whose workers have exited with 0 has finished only when the job has succe
 import asyncio
 import logging
 import math
-from collections.abc import Callable, Collection, Coroutine
-from contextlib import suppress
+from collections.abc import Callable, Collection, Coroutine, Iterator
+from contextlib import contextmanager, suppress
 from typing import Any, TypeVar
 
 from raftkv.client.jobs.calls import HISTORY, LOOK, change
@@ -29,9 +29,22 @@ HISTORY_TIMEOUT_S = 5.0
 WORKER_POLL_S = 0.02
 """The interval at which a handover checks which workers still run."""
 MIN_PROBE_INTERVAL_S = 0.1
+EXPLAIN_S = 60.0
+"""After this time a node that has finished logs what it waits for."""
 
 T = TypeVar("T")
 _LOG = logging.getLogger(__name__)
+
+
+@contextmanager
+def explained_wait(job: str) -> Iterator[None]:
+    """For the wait for a job's outcome, which has no limit."""
+    text = "raftkv: this node has finished, and waits for the other nodes or the cluster: see `raftkv job show %s`"
+    timer = asyncio.get_running_loop().call_later(EXPLAIN_S, _LOG.warning, text, job)
+    try:
+        yield
+    finally:
+        timer.cancel()
 
 
 class NodeAgent:
@@ -170,15 +183,16 @@ class NodeAgent:
         with suppress(TimeoutError):
             async with asyncio.timeout(seconds("delay", delay)):
                 await node.until(lambda status: status.token != token or status.preemption.stopping)
-        try:
-            await node.succeed()
-        except RoundOverError:
-            timeout = None  # the status that shows it is on its way
-        try:
-            async with asyncio.timeout(optional_seconds("timeout", timeout)):
-                status = await node.until(lambda status: status.token != token)
-        except TimeoutError:
-            return node.status is not None and node.status.role == pb.DONE
+        with explained_wait(node.job):
+            try:
+                await node.succeed()
+            except RoundOverError:
+                timeout = None  # the status that shows it is on its way
+            try:
+                async with asyncio.timeout(optional_seconds("timeout", timeout)):
+                    status = await node.until(lambda status: status.token != token)
+            except TimeoutError:
+                return node.status is not None and node.status.role == pb.DONE
         if status.phase == pb.NO_JOB:
             raise JobNotFoundError
         return status.outcome == pb.SUCCEEDED

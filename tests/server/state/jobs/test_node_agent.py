@@ -282,3 +282,10 @@ def test_every_setting_is_an_option_of_launchers():
 def test_an_invalid_option_is_named(name, text):
     with pytest.raises(ConfigError, match=f"{name.upper()}={text}: write"):
         job_settings(1, 1, {name: text}, str.upper)
+
+
+async def test_node_that_has_finished_logs_what_it_waits_for(endpoint, monkeypatch, caplog):
+    monkeypatch.setattr("raftkv.client.jobs.agent.EXPLAIN_S", 0.0)
+    async with pair(endpoint, "uneven") as (_, a, _b):
+        await NodeAgent(a).finish(timeout=0.01)
+    assert "raftkv job show uneven" in caplog.text
