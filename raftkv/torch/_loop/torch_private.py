@@ -24,7 +24,7 @@ from raftkv.torch._loop.patching import replaced
 
 def version_of(tensor: Tensor) -> int:
     """Counts the writes to a tensor, except those through `.data` and those of collectives."""
-    return tensor._version
+    return int(tensor._version)
 
 
 def has_step_hooks(optimizer: Optimizer) -> bool:
