@@ -11,7 +11,7 @@ import sys
 import weakref
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, nullcontext
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any, Self, TypeVar
 
@@ -73,14 +73,18 @@ def save(state: State, folder: Folder, step: int, **options: Any) -> str:
     """Saves a checkpoint below `folder`, records it if this is a job, and returns its location. `options` go to torch's `save`."""
     location = _location(folder, step, "1", place_from().token if in_job() else 0)
     use_device_of(state)
-    values = VerifiedState(state).prepare_save(location, options) if in_job() else for_saving(state)
-    dcp.save(values, checkpoint_id=location, **options)
-    if in_job():
-        writes, job, folder = world_rank() == 0, place_from().job, absolute(folder)
-        serial = last_serial(folder) + 1 if writes else 0
-        saved = Manifest(location, step, job, folder, "1", _BY_HAND, serial, step, progress=Progress(workers=world_size()))
-        together = not options.get("no_dist") and options.get("process_group") is None
-        record_checkpoint(this_program().client, saved, writes=writes, together=together)
+    if not in_job():
+        dcp.save(for_saving(state), checkpoint_id=location, **options)
+        return location
+    writes, program, folder = world_rank() == 0, this_program(), absolute(folder)
+    saved = Manifest(location, step, program.place.job, folder, "1", _BY_HAND, 0, step, progress=Progress(workers=world_size()))
+    if writes:  # in a collective save, the others write nothing without this worker
+        saved = program.manifest_fence.admit(saved)
+    dcp.save(VerifiedState(state).prepare_save(location, options), checkpoint_id=location, **options)
+    if writes:
+        saved = replace(saved, serial=last_serial(folder) + 1)
+    together = not options.get("no_dist") and options.get("process_group") is None
+    record_checkpoint(program.client, saved, writes=writes, together=together)
     return location
 
 
@@ -115,6 +119,8 @@ def load(
         training, partial(read_record, program.client), resume_from=resume_from, patterns=_PATTERNS, group=group
     )
     log_choice(choice, training.job)
+    if world_rank() == 0 and (used := training.folder or next((each.folder for each in choice.usable), "")):
+        program.manifest_fence.enter(used)
     if not choice.usable:
         if folder is None:
             log(

@@ -15,11 +15,14 @@ folder orders them: each world adds a claim, and reads the claims again before e
 import json
 from collections.abc import Callable
 from contextlib import suppress
+from dataclasses import replace
 from typing import NamedTuple
 from urllib.parse import quote
 
 from raftkv.clock import unix_time
+from raftkv.errors import RoundOverError
 from raftkv.training import manifest
+from raftkv.training.resume import last_serial, manifests_in
 
 KEPT_CLAIMS = 64
 """One for each agent."""
@@ -110,3 +113,31 @@ class Fence:
             if self._has_claimed and not isinstance(error, FileNotFoundError):
                 raise
             return b""
+
+
+class ManifestFence:
+    """The fence of `checkpoint.save`. It adds no file of claims, because such programs list and rotate their folders themselves.
+
+    A world has lost a folder when a world that started later has saved there meanwhile. A wrong clock only changes the winner.
+    """
+
+    def __init__(self, writer: str, now: Callable[[], float] = unix_time) -> None:
+        self._writer, self._started_ms = writer, round(1000 * now())
+        self._first_serials: dict[str, int] = {}
+
+    def enter(self, folder: str) -> None:
+        """The checkpoints that the folder has at the first call are those of earlier worlds."""
+        if folder not in self._first_serials:
+            self._first_serials[folder] = last_serial(folder)
+
+    def admit(self, planned: manifest.Manifest) -> manifest.Manifest:
+        """Comes before a save, and returns the manifest with its writer. Raises RoundOverError."""
+        self.enter(planned.folder)
+        for each in manifests_in(planned.folder):
+            is_new = each.job == planned.job and each.serial > self._first_serials[planned.folder]
+            if is_new and each.writer != self._writer and each.writer_started_ms > self._started_ms:
+                raise RoundOverError(
+                    f"a later world of job {each.job} has saved {each.location}, so this one saves no more."
+                    " If the job was started again elsewhere, stop this run"
+                )
+        return replace(planned, writer=self._writer, writer_started_ms=self._started_ms)

@@ -87,6 +87,10 @@ class Manifest:
     """On the checkpoint of a survivor: OFFERED, until it is known that the cluster has ACCEPTED it."""
     unfinished: bool = False
     """Whether the files are still being written."""
+    writer: str = ""
+    """From `checkpoint.save`: the node and the token of the first worker."""
+    writer_started_ms: int = 0
+    """Since 1970."""
 
     def write(self) -> None:
         """Writes the manifest atomically."""

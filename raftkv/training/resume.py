@@ -129,7 +129,12 @@ def warning_about(training: Training, others: Sequence[Manifest], unknown: Seque
 
 def last_serial(folder: str) -> int:
     """The highest serial number in a folder."""
-    return max((each.serial for each in _read_all([folder], "")[0]), default=0)
+    return max((each.serial for each in manifests_in(folder)), default=0)
+
+
+def manifests_in(folder: str) -> list[Manifest]:
+    """Those that are readable."""
+    return _read_all([folder], "")[0]
 
 
 def free_location(location: str, job: str, training: str, extension: str = "", *, marker: str = "") -> str:

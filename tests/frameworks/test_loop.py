@@ -2,6 +2,7 @@
 
 import os
 import signal
+from dataclasses import replace
 from itertools import islice
 
 import pytest
@@ -9,10 +10,11 @@ import torch
 from torch.utils.data import DataLoader
 
 from raftkv.client import BlockingClient
-from raftkv.errors import ConfigError
+from raftkv.errors import ConfigError, RoundOverError
 from raftkv.pb import rendezvous as pb
 from raftkv.torch import checkpoint
 from raftkv.torch._loop.program import this_program
+from raftkv.training import manifest
 
 pytestmark = pytest.mark.filterwarnings("ignore")
 
@@ -105,3 +107,16 @@ def test_a_training_after_a_break_is_not_taken_for_the_one_before(rendezvous, tm
     this_program().trainings.clear()  # as after a restart, in which the program skips the first fold
     this_program().records.clear()
     assert list(checkpoint.steps({"weight": torch.zeros(1)}, tmp_path / "b", total=2, every=2)) == [0, 1]
+
+
+def test_save_stops_when_a_later_run_has_saved_in_its_folder(rendezvous, tmp_path):
+    def save_as_another_run(step):
+        saved = manifest.read(checkpoint.save(state, tmp_path, step))
+        replace(saved, writer="another run", writer_started_ms=saved.writer_started_ms + 1).write()
+
+    state = {"weight": torch.zeros(1)}
+    checkpoint.save(state, tmp_path, 1)
+    save_as_another_run(100)
+    with pytest.raises(RoundOverError, match="a later world"):
+        checkpoint.save(state, tmp_path, 2)
+    assert len(list(tmp_path.glob("step-*"))) == 2

@@ -15,7 +15,7 @@ from raftkv.client.jobs.worker import JOB, TOKEN, Place, place_from
 from raftkv.errors import RaftKVError
 from raftkv.torch._loop.agreement import world_rank
 from raftkv.training import manifest
-from raftkv.training.fence import Claim, Fence
+from raftkv.training.fence import Claim, Fence, ManifestFence
 from raftkv.training.resume import Record
 
 EXIT_WAIT_S = 30.0
@@ -57,6 +57,7 @@ class Program:
     place: Place
     client: BlockingClient
     """It outlives a training, because announcements may follow later."""
+    manifest_fence: ManifestFence
     trainings: Counter[str] = field(default_factory=Counter)
     """How many have begun, by folder."""
     steps: int = 0
@@ -112,7 +113,8 @@ def this_program() -> Program:
     """The state of this process."""
     if not _PROGRAM or _PROGRAM[0].place != place_from():
         _end_program()
-        _PROGRAM.append(Program(place_from(), connect()))
+        place = place_from()
+        _PROGRAM.append(Program(place, connect(), ManifestFence(f"{place.node}/{place.token}")))
         atexit.register(_end_program)  # after the client's own handler, so that it runs before it
     return _PROGRAM[0]
 
