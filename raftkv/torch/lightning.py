@@ -221,7 +221,6 @@ class RaftkvCallback(Callback):
             self._leave_restart(self._data.resumed)
         with self._data.returning_to_saved_size():
             self._data.check_schedulers()
-        self._data.limit_growth()
         self._run.begin_loop(trainer.global_step)
         self._run.stops.has_replaced_weights = self._changes.enter_context(
             closing(TrainedWeights(trainer.optimizers))
@@ -304,6 +303,9 @@ class RaftkvCallback(Callback):
     def on_sanity_check_start(self, *_: Any) -> None:
         """Lightning's handler starts a broadcast in which the other nodes take no part, and saves nothing."""
         signal.signal(signal.SIGTERM, self._sigterm)
+
+    def on_train_start(self, *_: Any) -> None:
+        self._data.limit_growth()
 
     def _advance(self, advance: Any, fetcher: Any) -> None:
         """Before each batch: the validation and the hooks of the last step have finished."""

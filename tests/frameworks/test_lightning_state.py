@@ -87,6 +87,7 @@ def test_each_rank_continues_its_samples_and_its_dropout(endpoints, tmp_path, ha
     calm, job = (Job(endpoints, tmp_path / name, fit, habit=habit) for name in ("calm", "stopped"))
     worlds = [job.run(2, notice=step) for step in (4, 6, 0)]  # an epoch has four steps
     assert sorted(each for world in worlds for each in world.of("trained")) == sorted(calm.run(2).of("trained"))
+    assert ("stay spares" in worlds[0].output) == ("stateful" in habit)
     assert not any(text in worlds[-1].output for text in ("raftkv: WARNING", "not verified"))
     assert all(torch.load(path, weights_only=True) for path in job.folder.glob("checkpoints/*.ckpt"))
 

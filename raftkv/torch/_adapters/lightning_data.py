@@ -58,7 +58,7 @@ class TrainingData:
             raise
 
     def limit_growth(self) -> None:
-        """At the start: a node that joins must not stop a training that could not resume with it."""
+        """Once the loaders are set up: a node that joins must not stop a training that could not resume with it."""
         sizes = range(1, self._trainer.world_size + 1)
         if fixed := self._fixes_accumulation(self.accumulation):
             self._limit_sizes(sizes[-1:], f"{fixed} fixes the accumulation")
