@@ -180,9 +180,10 @@ class NodeAgent:
         """
         node = self.participant
         token = 0 if node.round is None else node.round.token
-        with suppress(TimeoutError):
-            async with asyncio.timeout(seconds("delay", delay)):
-                await node.until(lambda status: status.token != token or status.preemption.stopping)
+        if delay := seconds("delay", delay):
+            with suppress(TimeoutError):
+                async with asyncio.timeout(delay):
+                    await node.until(lambda status: status.token != token or status.preemption.stopping)
         with explained_wait(node.job):
             try:
                 await node.succeed()
