@@ -18,6 +18,7 @@ from raftkv.client.blocking_methods import BlockingTwin
 from raftkv.client.blocking_recipes import BlockingLeadership, off_loop
 from raftkv.client.exit_handlers import HELD_LEASES
 from raftkv.client.loop_thread import ThreadedCallback, close_on_loop, process_ends
+from raftkv.client.pollers import Pollers
 from raftkv.client.transport.dispatcher import CallDispatcher
 from raftkv.errors import ClientClosedError, LostError, RaftKVError
 from raftkv.recipes import arguments
@@ -64,14 +65,16 @@ class Elector:
         self._stopping = False
         self._leadership: Leadership | None = None
         self._disconnected = Signal()
+        self._pollers = Pollers()
 
     def _set_polled(self, *, polled: bool) -> None:
         """A program that polls `is_leader` runs its loop on standby, too, so a watchdog always counts."""
+        self._polled = polled
         if self._candidacy._health is not None:
             self._candidacy._health.works_on_standby = polled
 
     def __repr__(self) -> str:
-        return describe(self, self.name, "stopped" if not self._running else "leader" if self.is_leader else "candidate")
+        return describe(self, self.name, "stopped" if not self._running else "leader" if self._current() else "candidate")
 
     @property
     def is_leader(self) -> bool:
@@ -81,6 +84,12 @@ class Elector:
     @property
     def leadership(self) -> Leadership | None:
         """The leadership with its fencing token while `is_leader`, otherwise None."""
+        self._pollers.add_caller()  # first, because another thread may end the term at any time
+        if (leadership := self._current()) is None:
+            self._pollers.remove_caller()
+        return leadership
+
+    def _current(self) -> Leadership | None:
         if self._generation != forked.generation() and self._campaign is not None and not self._stopping:
             self._stopping = True
             _LOG.warning(
@@ -165,10 +174,11 @@ class Elector:
                     self._disconnected.remove_callback(end)
 
     async def _call_back(self, leadership: Leadership) -> None:
-        self._leadership = leadership
+        self._leadership, polled = leadership, self._polled
         try:
             await _call(self._on_started, leadership)
-            if self.is_leader:  # the callback may have caught the cancellation
+            if self._current():  # the callback may have caught the cancellation
+                polled = True  # the callback has returned, so the work is elsewhere
                 await leadership.ended.wait()
         except Exception as error:  # noqa: BLE001   # any exception of the callback
             if not (isinstance(error, LostError) and error.name == self.name):
@@ -178,6 +188,17 @@ class Elector:
             leadership._announce_release()
             self._ending = asyncio.get_running_loop().create_task(self._end_term())
             await _finished(self._ending)
+            if polled:
+                await self._wait_for_pollers(leadership)
+
+    async def _wait_for_pollers(self, leadership: Leadership) -> None:
+        """In a hand-over, keeps the key until the work that began with a true `is_leader` has ended. A loss and `stop` cancel this."""
+        self._pollers.remove_caller()
+        if self._stopping or not leadership.lost.announced or leadership._key_lost:
+            return
+        health = self._candidacy._health
+        if not await self._pollers.stopped_within(self._election._ttl if health is None else health._stop_timeout_s):
+            _LOG.warning("%s: handing over although a task or thread has not read is_leader again", self.name)
 
     async def _end_term(self) -> None:
         try:
@@ -286,6 +307,7 @@ class BlockingElector(BlockingTwin[Elector]):
             except BaseException as error:  # noqa: BLE001   # raised on the event loop
                 failure = error
             self._callback_thread = work.callback_thread = None
+            self._inner._pollers.remove_caller()
             with suppress(RuntimeError):  # the loop is closed
                 loop.call_soon_threadsafe(outcomes.put_nowait, failure)
 

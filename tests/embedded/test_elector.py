@@ -6,8 +6,9 @@ import threading
 
 import pytest
 
-from raftkv.client import Client, ConnectionState, Put
+from raftkv.client import Client, ConnectionState, HealthCheck, Put
 from raftkv.errors import ArgumentError
+from raftkv.recipes.key_names import HAND_OVER
 from tests.client.programs import run
 
 
@@ -142,3 +143,32 @@ def test_is_leader_is_false_right_after_a_pause_and_a_program_may_end_without_st
 def test_wrong_argument_is_named_at_the_call(client, wrong):
     with pytest.raises(ArgumentError, match=f"^{next(iter(wrong))} "):
         client.elector("x", **wrong)
+
+
+@pytest.mark.parametrize("cause", ["request", "bad health"])
+def test_hand_over_waits_until_a_polling_program_has_seen_it(cluster, client, name, cause):
+    events, healthy = queue.Queue(), [True]
+    check = HealthCheck(lambda: healthy, interval=0.2)
+    with recording(client, name, events, "a", ttl=600, healthy=check) as first:
+        assert take(events, 1) == ["a started"]
+        leadership = first.leadership  # a piece of work begins
+        with recording(client, name, events, "b"):
+            cluster.wait_until(lambda: len(client.election(name).contenders()) == 2)
+            if cause == "request":
+                client.put(leadership.key + HAND_OVER, "")
+            else:
+                healthy.clear()
+            assert take(events, 1) == ["a stopped"]
+            with pytest.raises(queue.Empty):
+                events.get(timeout=0.3)
+            assert not first.is_leader
+            assert take(events, 1) == ["b started"]
+
+
+def test_hand_over_does_not_wait_for_ever_for_a_thread_that_polls_no_more(cluster, client, name, caplog):
+    with client.elector(name, healthy=HealthCheck(lambda: True, stop_timeout=0.1)) as elector:
+        cluster.wait_until(lambda: elector.is_leader)
+        key = elector.leadership.key
+        client.put(key + HAND_OVER, "")
+        cluster.wait_until(lambda: client.get(key) is None)
+    assert "has not read is_leader again" in caplog.text
