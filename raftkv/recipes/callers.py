@@ -2,9 +2,12 @@
 
 the caller                                        releases
 holds it                                          its own newest hold
-has lost it, or its last `acquire` has failed     nothing
+has lost it                                       nothing
+has failed in its last `acquire`                  only a hold that a finished helper has requested after that call
 has never called `acquire`                        the hold of another caller: the call can have no other purpose
 has held it before                                only a hold that was passed on, because the call may be a second release
+
+A pool runs a job on any of its threads. So what an earlier job of that thread has done counts for less (`_means`).
 """
 
 import asyncio
@@ -19,7 +22,7 @@ from raftkv.recipes.work import calling_tasks
 
 MAX_NAMED_OWNERS = 10_000
 """Bounds the records of owners that a program passes itself, because their end cannot be observed."""
-_LOG = ClientLogger("lock")
+_LOG = ClientLogger("release", quiet=False)
 
 
 class ThreadOwner:
@@ -35,10 +38,15 @@ class ThreadOwner:
 class _Record:
     """What one caller has done with the object."""
 
-    has_acquired: bool = False
+    attempt: int = 0
+    """The number of its last `acquire` among those of all callers; 0: it has made none."""
+    done: Callable[[], bool] = bool
+    """Whether the pool job that made that call has ended."""
     failed: bool = False
     """Its last `acquire` has failed, or its hold was lost, and it has not called `release` since."""
     lost: Held | None = None
+    loss_released: bool = False
+    """A block or another caller has made the release that belongs to `lost`."""
     releases_for_others: bool = False
 
 
@@ -46,6 +54,7 @@ class _Hold(NamedTuple):
     held: Held
     acquirer: _Record
     acquirer_done: Callable[[], bool]
+    attempt: int
 
     @property
     def has_block(self) -> bool:
@@ -54,6 +63,22 @@ class _Hold(NamedTuple):
     @property
     def passed_on(self) -> bool:
         return not self.has_block and (self.acquirer_done() or self.acquirer.releases_for_others)
+
+
+def _means(record: _Record, hold: _Hold) -> bool:
+    """Whether the `release` of a caller that holds nothing is meant for this hold of another."""
+    if not record.attempt:
+        return True
+    if hold.has_block:
+        return False
+    in_later_job = record.done()
+    if not record.failed:
+        return in_later_job or hold.passed_on
+    if record.lost is not None:
+        return in_later_job and record.loss_released
+    if hold.attempt > record.attempt:  # so this hold is not the reason for the failure
+        return in_later_job or hold.acquirer_done()
+    return in_later_job and hold.passed_on
 
 
 def task_that_calls(method: Callable[..., object]) -> object:
@@ -71,7 +96,8 @@ class Callers:
         self._records: MutableMapping[object, _Record] = WeakKeyDictionary()
         self._named: dict[object, _Record] = {}
         self._holds: list[_Hold] = []
-        self._unreleased_loss: Held | None = None
+        self._attempts = 0
+        self._unreleased_loss: _Hold | None = None
         """The last hold without a block that was lost, until its `release`, which may come from any caller."""
 
     @property
@@ -90,13 +116,15 @@ class Callers:
     def acquiring(self, caller: object) -> None:
         """Called at the start of `acquire`, which counts as failed until `acquired`."""
         record = self._record(caller)
-        record.has_acquired = record.failed = True
+        self._attempts += 1
+        record.attempt, record.failed = self._attempts, True
+        record.done = caller.done if isinstance(caller, ThreadOwner) else bool
 
     def acquired(self, caller: object, held: Held) -> None:
         """Called when `acquire` has succeeded."""
         record = self._record(caller)
         record.failed, record.lost = False, None
-        hold = _Hold(held, record, caller.done if isinstance(caller, asyncio.Task | ThreadOwner) else bool)
+        hold = _Hold(held, record, caller.done if isinstance(caller, asyncio.Task | ThreadOwner) else bool, record.attempt)
         self._holds.append(hold)
         held.ended.add_callback(lambda: self._on_ended(hold))
 
@@ -104,8 +132,9 @@ class Callers:
         self._holds.remove(hold)
         if hold.held.lost.announced:
             hold.acquirer.failed, hold.acquirer.lost = True, hold.held
+            hold.acquirer.loss_released = hold.has_block
             if not hold.has_block:
-                self._unreleased_loss = hold.held
+                self._unreleased_loss = hold
 
     def to_release(self, caller: object) -> Held | None:
         """The hold that a `release` of this caller refers to. It may be lost."""
@@ -113,16 +142,20 @@ class Callers:
         holds = [hold for hold in self._holds if not hold.held.inherited]
         if own := [hold for hold in holds if hold.acquirer is record]:
             return own[-1].held
-        if record.failed:
-            lost, record.lost, record.failed = record.lost, None, False
-            if lost is self._unreleased_loss:
+        other = max(reversed(holds), key=lambda hold: (_means(record, hold), hold.passed_on, not hold.has_block), default=None)
+        is_meant = other is not None and _means(record, other)
+        failed, lost, loss = record.failed, record.lost, self._unreleased_loss
+        record.failed, record.lost = False, None
+        if failed and not is_meant:
+            if loss is not None and loss.held is lost:
                 self._unreleased_loss = None
             return lost
-        other = max(reversed(holds), key=lambda hold: (hold.passed_on, not hold.has_block), default=None)
-        if other is None or (other.has_block and self._unreleased_loss is not None):
-            lost, self._unreleased_loss = self._unreleased_loss, None
-            return lost
-        if record.has_acquired and not other.passed_on:
+        if loss is not None and (other is None or other.has_block):
+            self._unreleased_loss, loss.acquirer.loss_released = None, True
+            return loss.held
+        if other is None:
+            return None
+        if not is_meant:
             _LOG.warning(
                 "%s: release() ignored: another caller holds it; to end that hold, call its release()", other.held.name
             )

@@ -46,6 +46,8 @@ def calling_tasks() -> list[asyncio.Task[Any]]:
 
 def _referents(callback: object) -> list[object]:
     found = [getattr(callback, "__self__", None), *(callback.args if isinstance(callback, partial) else ())]
+    if isinstance(group := found[0], asyncio.TaskGroup) and len(getattr(group, "_tasks", ())) == 1:  # no other work runs in it
+        found.append(getattr(group, "_on_completed_fut", None))
     for cell in getattr(callback, "__closure__", None) or ():
         with suppress(ValueError):  # the variable has no value yet
             found.append(cell.cell_contents)

@@ -3,7 +3,8 @@
 import asyncio
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
+from contextvars import copy_context
 from queue import Queue
 
 import pytest
@@ -32,6 +33,47 @@ def test_threads_may_release_for_each_other(client, name):
         for acquirer, releaser in [(one, one), (other, one), (one, other)]:
             acquirer.submit(lock.acquire).result()
             assert releaser.submit(lock.release).result()
+
+
+@pytest.mark.parametrize("releaser", ["job", "main"])
+@pytest.mark.parametrize("acquirer", ["job", "other job", "main"])
+def test_a_right_release_works_whatever_the_threads_have_done_before(client, name, acquirer, releaser):
+    lock = client.lock(name)
+
+    def use():
+        with suppress(TimeoutError), lock.acquire(timeout=0):
+            pass
+
+    def lose():
+        with pytest.raises(LostError), lock as held:
+            client.delete(held.key), held.lost.wait(30)
+
+    with ThreadPoolExecutor(1) as one, ThreadPoolExecutor(1) as other:
+
+        def call(caller, function):
+            return function() if caller == "main" else (one if caller == "job" else other).submit(function).result()
+
+        def acquire_and_release():
+            call(acquirer, lock.acquire)
+            assert call(releaser, lock.release)
+            assert not lock.locked()
+
+        call(releaser, use)
+        acquire_and_release()
+        with ExitStack() as rival:
+            other.submit(copy_context().run, rival.enter_context, client.lock(name)).result()
+            call(releaser, use)
+        acquire_and_release()
+        call("job", lose)
+        acquire_and_release()
+
+
+def test_a_release_works_on_the_thread_where_another_job_has_just_timed_out(client, name):
+    lock = client.lock(name)
+    with ThreadPoolExecutor(1) as one, ThreadPoolExecutor(1) as other:
+        one.submit(lock.acquire).result()
+        assert isinstance(other.submit(lock.acquire, timeout=0).exception(), TimeoutError)
+        assert other.submit(lock.release).result()
 
 
 def test_an_exit_stack_that_another_thread_closes_releases_its_own_place(client, name):

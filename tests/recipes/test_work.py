@@ -78,7 +78,12 @@ def test_the_block_of_a_hold_is_cancelled_and_only_a_loss_deletes_the_key_first(
     simulate(scenario)
 
 
-@pytest.mark.parametrize("through", [asyncio.shield, asyncio.gather, spawn, lambda call: asyncio.wait_for(call, 9)])
+async def in_group(call):
+    async with asyncio.TaskGroup() as group:
+        group.create_task(call)
+
+
+@pytest.mark.parametrize("through", [in_group, asyncio.shield, asyncio.gather, spawn, lambda call: asyncio.wait_for(call, 9)])
 def test_a_block_that_awaits_its_own_release_continues(through):
     async def scenario(cluster):
         async with client(cluster) as sessions, Lock(sessions, "x") as held:

@@ -1,6 +1,7 @@
-"""The models of recipes that are used like a lock, with two rules beside those of all holds.
+"""The models of recipes that are used like a lock, with three rules beside those of all holds.
 
 free place refused   a call that does not wait fails, although all callers at that time would have fitted
+release ignored      `release` ends nothing, although it is meant for the hold of a task that has ended
 stalled              a call waits, although all holders and waiting callers would fit
 """
 
@@ -98,12 +99,13 @@ class LockModel(HoldModel):
         return attempt.hold
 
     def _is_passed_on(self, hold: Hold, task: Task) -> bool:
-        """Whether its acquirer leaves the release to others. The first release after a failure or a loss is never meant for it."""
+        """Whether its acquirer leaves the release to others. The first release after a loss is never meant for it."""
         last = [each for each in self.attempts if each.task is task and each.source is hold.source][-1]
         releases = [call for call in self.calls_of("release") if call.target is hold.source]
         failed = last.hold is None or self.is_lost(last.hold)
         if failed and not any(call.task is task and call.began >= last.began for call in releases):
-            return False
+            later = [each.hold for each in self.attempts[self.attempts.index(last) :]]
+            return last.hold is None and hold in later and hold.task.finished and not hold.in_block
         return not hold.in_block and (hold.task.finished or any(call.task is hold.task for call in releases))
 
     # --- actions
@@ -123,7 +125,11 @@ class LockModel(HoldModel):
             hold.task_knows |= hold.task is task
         if deliberate:
             self._helpers.append(Attempt(task, source, failed_at=self.runtime.now()))
-        await self.call(task, source, "release")
+        left = [hold for hold in holds if hold.task.finished and (deliberate or self._is_passed_on(hold, task))]
+        released = await self.call(task, source, "release")
+        is_exact = self.calm and not self.runtime.blocking and not any(map(self.is_lost, self.holds))
+        if is_exact and not released and any(map(self.is_live, left)):
+            self.report("release ignored", f"{task.name} cannot release what {left[0].task.name} has left to it")
 
     @action(3, has_body=True, clean_up=CLEAN_UPS_S)
     async def with_object(self, task: Task, body: Steps, clean_up: float) -> None:
