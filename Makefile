@@ -122,6 +122,14 @@ test-torchft: $(TORCH_VENV)/.frameworks  ## torchft's own client and Manager
 test-frameworks: $(TORCH_VENV)/.frameworks  ## Hugging Face's Trainer, Lightning and torch.distributed.checkpoint through a job's faults; as root with Debian's slurmctld and slurmd, also the Slurm script
 	$(TORCH_VENV)/bin/python -m pytest -o faulthandler_timeout=0 tests/frameworks tests/torch/test_accelerate.py tests/torch/test_submitit.py
 
+test-integrations: $(TORCH_VENV)/.frameworks  ## the short form of test-frameworks, test-jax and test-torchft
+	$(SCRATCH) $(TORCH_VENV)/bin/python -m pytest -n 2 --dist worksteal --durations=10 -o faulthandler_timeout=0 \
+	  $(addprefix tests/frameworks/test_,trainer.py released.py rank_state.py lightning_state.py) \
+	  tests/frameworks/test_samples.py::test_growing_and_shrinking_within_epochs_changes_nothing
+	$(SCRATCH) $(TORCH_VENV)/bin/python -m pytest -n 2 --durations=10 -o faulthandler_timeout=0 \
+	  tests/frameworks/test_rehearse.py tests/jax/test_processes.py tests/torchft/test_guide.py \
+	  -k "right_loop or program_of_the_guide or two_groups"
+
 OLDEST_TORCH ?= .venv-oldest-torch
 test-oldest-torch: $(OLDEST_TORCH)/.done  ## the same tests on the oldest supported torch, transformers and Lightning; needs micromamba, for conda-forge's small CPU build of torch
 	$(OLDEST_TORCH)/bin/python -m pytest tests/torch -n 2 --dist loadfile --no-loadscope-reorder
