@@ -27,7 +27,7 @@ from raftkv.server.rpc.write_costs import MAX_REWRITTEN_BYTES, check_rewritten, 
 from raftkv.server.state.command import UPDATE, UPDATE_2, CommandType, body
 from raftkv.server.state.mvcc import MvccStore
 from raftkv.server.state.mvcc.checks import MAX_VALUE_BYTES
-from raftkv.server.state.updates import pops_behind_deletes
+from raftkv.server.state.updates import overlooks_items, pops_behind_deletes
 
 PATH = "/raftkv.v1.Updates/Update"
 MAX_CHANGES = 1024
@@ -80,10 +80,13 @@ class UpdatesService:
     def _command(self, request: UpdateRequest, call: Call) -> CommandType:
         if not pops_behind_deletes(request) or is_retry(self._replica, call):
             return UPDATE
-        if self._replica.known_commands.by_all(UPDATE_2):
+        # These rules are newer than the command, so they prove that members know it even while they are down.
+        if self._replica.machine.rendezvous.rules.version >= 3 or self._replica.known_commands.by_all(UPDATE_2):
             return UPDATE_2
+        if not overlooks_items(request, self._replica.store):
+            return UPDATE
         raise RequestError(
-            "raftkv: while a member is unreachable or runs an earlier version, an update must delete the items of a queue "
+            "raftkv: while a member may run an earlier version, this update must delete the items of a queue "
             "before its first pop or after its last",
             code=Code.FAILED_PRECONDITION,
         )

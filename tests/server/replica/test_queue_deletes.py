@@ -30,3 +30,17 @@ def test_the_second_pop_finds_the_next_item_or_the_update_is_refused():
         assert [result.value for result in (await call(leader, request)).results] == [b"0", b"", b"", b"3"]
 
     simulate(scenario)
+
+
+@pytest.mark.parametrize(("length", "deleted", "second"), [(5, 4, b"1"), (5, 2, b"1"), (5, 0, b"1"), (2, 1, b"")])
+def test_what_earlier_versions_apply_correctly_works_while_a_member_is_down(length, deleted, second):
+    async def scenario(cluster):
+        leader, follower = await cluster.leader(), await cluster.follower()
+        await call(leader, UpdateRequest(changes=[Change(kind=Change.PUSH, key=b"q", value=b"%d" % n) for n in range(length)]))
+        items, pop = leader.replica.store.first_keys(*queue_range(b"q"), length), Change(kind=Change.POP, key=b"q")
+        follower.crash()
+        await asyncio.sleep(1)
+        response = await call(leader, UpdateRequest(changes=[pop, Change(kind=Change.DELETE, key=items[deleted]), pop]))
+        assert [result.value for result in response.results] == [b"0", b"", second]
+
+    simulate(scenario)
