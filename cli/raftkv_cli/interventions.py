@@ -42,7 +42,7 @@ def hand_over(cli: CliContext, /, *, name: str, token: int | None, without_succe
     """Make a leader or the holder of a lock stop its work and release.
 
     The next client starts only after that, and the holder keeps its other locks. A holder that does not react keeps this one, too,
-    and the exit code is 1.
+    and the exit code is 1. Python work that polls `is_leader` gets only its `stop_timeout`, by default the TTL, to stop.
     """
     if cli.settings.write_out != "simple":
         raise click.UsageError("hand-over supports the format simple only")
@@ -127,6 +127,8 @@ async def _requeue(client: "Client", name: str, ids: Sequence[str]) -> int:
 
     queue, folder = client.queue(name), name.encode() + b"/dead/"
     dead = {each.key async for each in reader_of(client).keys(folder) if queue_part_of(each.key)}
+    if not dead:
+        _check_is_queue(name, await find_named(client, name))
     if unknown := [each for each in ids if folder + each.encode() not in dead]:
         raise click.ClickException(f"{name} has no dead letter {', '.join(unknown)}; nothing was put back")
     moved = 0
@@ -134,3 +136,12 @@ async def _requeue(client: "Client", name: str, ids: Sequence[str]) -> int:
         if (letter := await client.get(key)) is not None:
             moved += await queue.requeue(Item(key, letter.value, letter.mod_revision))
     return moved
+
+
+def _check_is_queue(name: str, found: "Sequence[Summary]") -> None:
+    from raftkv.recipes.key_names import QUEUE
+
+    if not found:
+        raise click.ClickException(f"{name} has no items and no workers; `raftkv locks` lists the names that are in use")
+    if all(summary.kind != QUEUE for summary in found):
+        raise click.ClickException(f"{name} is not a queue; `raftkv describe {shlex.quote(name)}` shows what it is")

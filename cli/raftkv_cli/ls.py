@@ -48,12 +48,14 @@ async def _count_children(client: "Client", prefix: bytes, revision: int) -> Cou
     """Reads at most one page of each folder, and lets the cluster count the rest. All reads are at one revision."""
     from raftkv.recipes.requests import ALL_KEYS, prefix_end
 
+    counts: Counter[bytes] = Counter()
     if prefix and not prefix.endswith(b"/"):
         folder = await client.range(prefix + b"/", prefix=True, count_only=True, revision=revision)
         revision = revision or folder.header.revision
         if folder.count:
+            if (await client.range(prefix, count_only=True, revision=revision)).count:
+                counts[prefix] = 1
             prefix += b"/"
-    counts: Counter[bytes] = Counter()
     first, end = prefix or ALL_KEYS, prefix_end(prefix)
     while True:
         page = await client.range(first, end, limit=PAGE_KEYS, revision=revision, keys_only=True)

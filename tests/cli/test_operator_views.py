@@ -146,3 +146,16 @@ def test_put_with_a_ttl_grants_a_lease(client, raftkv):
     assert "cannot be combined" in raftkv("put", "flag", "on", "--ttl=5", "--lease=7", code=2)
     with pytest.raises(TransactionTextError, match="--ttl is not supported"):
         parse_operation([b"put", b"flag", b"on", b"--ttl=5"])
+
+
+def test_requeue_rejects_a_name_that_is_no_queue(client, raftkv):
+    assert "no items and no workers" in raftkv("requeue", "app/mial", "--all", code=1)
+    assert "not a queue" in raftkv("requeue", "app/gpus", "--all", code=1)
+    client.queue("sound").put("a")
+    assert raftkv("requeue", "sound", "--all") == "0\n"
+
+
+def test_ls_shows_a_key_that_is_named_like_its_folder(client, raftkv):
+    client.txn([], [Put("n", ""), Put("n/a", ""), Put("n.", "")])
+    assert [row["name"] for row in raftkv("ls", "n", "-wjson")] == ["n", "n/a"]
+    assert [row["name"] for row in raftkv("ls", "n/", "-wjson")] == ["n/a"]
