@@ -153,7 +153,7 @@ class Member:
         record, earlier = self.data_dir / "endpoints", self.data_dir / "retired"
         has_data = Path(self.flags["data-dir"]).exists()
         known, retired = (each.read_text().split() if has_data and each.exists() else [] for each in (record, earlier))
-        if known and len(set(self.endpoints) - {self.endpoint, *known}) > len(self.endpoints) // 2:
+        if known and len(set(self.endpoints) - {self.endpoint, *known, *retired}) > len(self.endpoints) // 2:
             raise ConfigError(
                 f"{self.data_dir} has the data of a cluster of {', '.join(known)}, and the new endpoints could form a second one. "
                 f"Add one member at a time, or delete the folder to begin anew. If the members have only moved, delete {record}"

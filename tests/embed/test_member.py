@@ -98,6 +98,8 @@ def test_member_with_data_does_not_start_beside_a_new_majority(tmp_path, endpoin
         start(3)
     start(2)
     start(3)
+    start(1)
+    start(3)  # the way back after "no quorum without"
 
 
 def test_endpoint_must_be_one_of_the_members(tmp_path):
