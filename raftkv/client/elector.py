@@ -69,7 +69,6 @@ class Elector:
 
     def _set_polled(self, *, polled: bool) -> None:
         """A program that polls `is_leader` runs its loop on standby, too, so a watchdog always counts."""
-        self._polled = polled
         if self._candidacy._health is not None:
             self._candidacy._health.works_on_standby = polled
 
@@ -174,11 +173,10 @@ class Elector:
                     self._disconnected.remove_callback(end)
 
     async def _call_back(self, leadership: Leadership) -> None:
-        self._leadership, polled = leadership, self._polled
+        self._leadership = leadership
         try:
             await _call(self._on_started, leadership)
             if self._current():  # the callback may have caught the cancellation
-                polled = True  # the callback has returned, so the work is elsewhere
                 await leadership.ended.wait()
         except Exception as error:  # noqa: BLE001   # any exception of the callback
             if not (isinstance(error, LostError) and error.name == self.name):
@@ -188,8 +186,7 @@ class Elector:
             leadership._announce_release()
             self._ending = asyncio.get_running_loop().create_task(self._end_term())
             await _finished(self._ending)
-            if polled:
-                await self._wait_for_pollers(leadership)
+            await self._wait_for_pollers(leadership)
 
     async def _wait_for_pollers(self, leadership: Leadership) -> None:
         """In a hand-over, keeps the key until the work that began with a true `is_leader` has ended. A loss and `stop` cancel this."""

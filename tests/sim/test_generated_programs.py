@@ -9,6 +9,7 @@ import pytest
 from click.testing import CliRunner
 
 import raftkv.client
+from raftkv.client.pollers import Pollers
 from raftkv.client.recipe_methods import RecipeMethods
 from raftkv.recipes.callers import Callers
 from raftkv.recipes.delivery import Delivery
@@ -109,4 +110,14 @@ def test_a_key_that_goes_before_its_work_is_found(monkeypatch):
     program = program_of("election", leader, [step("work", seconds=0.1), step("acquire")])
     assert simulate(program).violation is None
     monkeypatch.setattr(Work, "running", False)
+    assert simulate(program).violation.found_by == "two holders"
+
+
+@pytest.mark.parametrize("callback", [False, True])
+@pytest.mark.parametrize("cause", [step("request_hand_over"), step("set_health", health="false")], ids=["request", "health"])
+def test_a_hand_over_during_work_that_polls_is_found(monkeypatch, cause, callback):
+    leader = [step("poll_elector", piece=0.5, callback=callback, check="quick")]
+    program = program_of("election", leader, [step("work", seconds=0.3), cause, step("acquire")])
+    assert simulate(program).violation is None
+    monkeypatch.setattr(Pollers, "add_caller", lambda self: None)
     assert simulate(program).violation.found_by == "two holders"

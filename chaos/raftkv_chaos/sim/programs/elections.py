@@ -16,6 +16,7 @@ from raftkv_chaos.sim.programs.model import POLL_INTERVAL_S, ProgramError, Task,
 from raftkv_chaos.sim.programs.program import TTL_S, Steps
 
 FORMS = ("run", "elect", "leader_only")
+POLLS = 5
 MAX_TERMS = 2
 """A function runs its body in so many terms. A body that ends its own term would otherwise never let the program rest."""
 
@@ -32,8 +33,8 @@ class Candidate:
     stopped_terms: int = 0
 
     def is_leader(self) -> bool:
-        """As the elector reports it."""
-        return bool(self.elector.is_leader)
+        """As the elector shows it. Reading its `is_leader` would make a hand-over wait for the task that checks."""
+        return repr(self.elector).endswith(" leader>")
 
 
 class ElectionModel(HealthModel):
@@ -157,7 +158,41 @@ class ElectionModel(HealthModel):
             self.on_worked(hold.task)
         await self.runtime.sleep(clean_up)
 
+    # --- work that polls
+
+    @cached_property
+    def _polled(self) -> dict[int, Hold]:
+        """By token."""
+        return {}
+
+    @action(2, piece=(0.1, 0.5), callback=(False, True), check=("", "quick"))
+    async def poll_elector(self, task: Task, *, piece: float, callback: bool, check: str) -> None:
+        """Works for `piece` seconds whenever it leads. `callback`: `on_started_leading` also runs, for the whole term."""
+        options = self.health_options(task.process, check)
+        if callback:
+            options["on_started_leading"] = lambda leadership: leadership.ended.wait()
+        elector = self.runtime.client(task.process).elector(self.name, ttl=TTL_S, **options)
+        poller = Task(f"loop of {task.name}", task.process, task.recipe)
+        self.attempts.append(Attempt(poller, None, waits=False))
+
+        async def poll() -> None:
+            for _ in range(POLLS):
+                if (leadership := elector.leadership) is None:
+                    await self.work(task, POLL_INTERVAL_S)
+                    continue
+                if leadership.token not in self._polled:
+                    self._polled[leadership.token] = self.begin(poller, leadership, None, may_end=True, check=check)
+                await self.run_body(self._polled[leadership.token], (), 0.0, then=partial(self.work, task, piece))
+
+        await self.enter(task, elector)
+        await self.leave_after(task, elector, poll())
+
     # --- checks
+
+    def is_at_work(self, hold: Hold) -> bool:
+        """`resign` does not wait for work that polls."""
+        resigned = hold in self._polled.values() and not (self.is_live(hold) or self.is_lost(hold))
+        return not resigned and super().is_at_work(hold)
 
     def check(self) -> None:
         super().check()
