@@ -132,7 +132,7 @@ def _bound(method: Callable[..., object], twin: Any) -> Any:
 
 def documented(call: Callable[P, R], method: Callable[..., object]) -> Callable[P, R]:
     """`call` with the name, arguments and documentation of `method`, without `async` and `await`."""
-    update_wrapper(call, method)
+    update_wrapper(call, method, updated=())  # its attributes may mark it as a coroutine function
     call.__doc__ = (method.__doc__ or "").replace("async ", "").replace("await ", "")
     return call
 

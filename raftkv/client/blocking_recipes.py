@@ -20,7 +20,7 @@ from raftkv.client import forked, threads
 from raftkv.client.blocking_methods import BlockingBlock, BlockingTwin, Inner, blocking, closing, direct, on_loop, wrapping
 from raftkv.client.exit_handlers import HELD_LEASES
 from raftkv.client.loop_thread import ThreadedCallback, Undo, close_on_loop, report_errors, run_on_loop
-from raftkv.client.thread_owners import acquiring_owner, current_owner
+from raftkv.client.thread_owners import TaskAttempts, acquiring_owner, current_owner
 from raftkv.errors import InheritedError, LostError
 from raftkv.recipes.acquisition import Acquirable
 from raftkv.recipes.arguments import check_function, check_not_generator, finished, optional_seconds
@@ -160,6 +160,7 @@ class BlockingAcquirable(BlockingRecipe[Acquirable[AnyHeld]], Generic[AnyHeld, T
     def __init__(self, inner: Acquirable[AnyHeld], twin: Callable[[AnyHeld], Twin]) -> None:
         super().__init__(inner)
         self._twin = twin
+        self._attempts = TaskAttempts()
         HELD_LEASES.handle_signals()  # here, because the threads that acquire it may not be the main thread
         self._blocks: OpenBlocks[tuple[Twin, Block]] = OpenBlocks()
         self.name = inner.name
@@ -189,14 +190,21 @@ class BlockingAcquirable(BlockingRecipe[Acquirable[AnyHeld]], Generic[AnyHeld, T
             ClientClosedError: The client was closed during the wait.
             WaitCancelledError: `cancel` was called.
         """
-        return self._twin(self._run(self._inner.acquire(blocking, timeout, owner=acquiring_owner()), Held.release))
+        held = None
+        try:
+            held = self._run(self._inner.acquire(blocking, timeout, owner=acquiring_owner()), Held.release)
+            return self._twin(held)
+        finally:
+            self._attempts.record(held)
 
     def release(self) -> bool:
         """Releases what this thread has acquired through this object.
 
-        A thread that has not used the object releases what another thread has acquired, as `threading.Lock` allows.
+        A thread that holds nothing releases what another thread has acquired, as `threading.Lock` allows.
         Returns False if there was nothing to release: after a loss, after a failed `acquire`, or a second time.
         """
+        if self._attempts.release_is_late(self._inner._callers.held):
+            return False
         return self._run(self._inner.release(owner=current_owner()))
 
     locked = blocking(Acquirable.locked)

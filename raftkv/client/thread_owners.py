@@ -3,13 +3,20 @@
 import asyncio
 import sys
 import threading
+import time
 import weakref
 from collections.abc import Callable
+from concurrent.futures import Future
 from contextvars import ContextVar
 from traceback import walk_stack
+from typing import Any
 
 from raftkv.recipes.callers import ThreadOwner
+from raftkv.recipes.calling_tasks import calling_tasks, running_task
+from raftkv.recipes.held import Held, work_of
 
+AWAITED_WITHIN_MS = 200
+"""A pool may start a job before the task that has submitted it begins to await it."""
 _REQUEST: ContextVar[ThreadOwner | None] = ContextVar("raftkv_work", default=None)
 
 
@@ -51,9 +58,56 @@ def acquiring_owner() -> ThreadOwner:
 
 def _end_of_caller() -> Callable[[], bool]:
     """Returns a function that reports whether the caller's job in a ThreadPoolExecutor has ended, or else its thread."""
-    for frame, _ in walk_stack(sys._getframe()):
-        if frame.f_code.co_qualname == "_WorkItem.run" and (job := getattr(frame.f_locals.get("self"), "future", None)):
-            done: Callable[[], bool] = job.done
-            return done
+    if (job := _current_job()) is not None:
+        return job.done
     lifetime = weakref.ref(_LOCAL.lifetime)
     return lambda: lifetime() is None
+
+
+def _current_job() -> Future[Any] | None:
+    for frame, _ in walk_stack(sys._getframe()):
+        if frame.f_code.co_qualname == "_WorkItem.run":
+            return getattr(frame.f_locals.get("self"), "future", None)
+    return None
+
+
+def _served_tasks(timeout_ms: int = 0) -> list[asyncio.Task[Any]]:
+    """The tasks that wait for the caller, the nearest first."""
+    call = running_task() or _current_job()
+    for _ in range(timeout_ms):
+        if call is None or calling_tasks(call):
+            break
+        time.sleep(0.001)
+    return calling_tasks(call, only_idle=True)
+
+
+def _has_failed(held: Held | None) -> bool:
+    return held is None or held.lost.announced
+
+
+class TaskAttempts:
+    """The result of each task's last `acquire` of a blocking lock. With `to_thread`, only the task connects it to its `release`."""
+
+    def __init__(self) -> None:
+        self._results: weakref.WeakKeyDictionary[asyncio.Task[Any], Held | None] = weakref.WeakKeyDictionary()
+
+    def record(self, held: Held | None) -> None:
+        """Called at the end of `acquire`; None: it has failed."""
+        for task in _served_tasks():
+            earlier = self._results.get(task)
+            if held is not None or earlier is None or earlier.ended.announced:
+                self._results[task] = held
+
+    def release_is_late(self, holds: list[Held]) -> bool:
+        """Called by `release`. Whether its task has failed or lost, and blocks or other running tasks will release all `holds`."""
+        tasks = [task for each in self._results.keyrefs() if (task := each()) is not None and not task.done()]
+        results = {task: self._results.get(task) for task in tasks}
+        if not any(map(_has_failed, results.values())):
+            return False
+        callers = [task for task in _served_tasks(AWAITED_WITHIN_MS) if task in results]
+        if not callers or not _has_failed(results[callers[0]]):
+            return False
+        for task in callers:
+            if _has_failed(results[task]):
+                self._results.pop(task, None)
+        return bool(holds) and all(held in results.values() or work_of(held).has_block for held in holds)

@@ -14,6 +14,7 @@ from typing import Any, Generic, TypeVar
 from raftkv.errors import LostError, NotAcquiredError, SessionExpiredError
 from raftkv.recipes import arguments
 from raftkv.recipes.callers import Callers, task_that_calls
+from raftkv.recipes.calling_tasks import records_caller
 from raftkv.recipes.cancellation import Cancellable
 from raftkv.recipes.contenders import Contender
 from raftkv.recipes.health import Health
@@ -216,10 +217,11 @@ class Acquirable(Cancellable, ABC, Generic[AnyHeld]):
             raise NotAcquiredError(self.name)
         return held
 
+    @records_caller
     async def release(self, *, owner: object = None) -> bool:
         """Releases what this task has acquired through this object.
 
-        A task that has not used the object releases what another task has acquired, as `threading.Lock` allows.
+        A task that holds nothing releases what another task has acquired, as `threading.Lock` allows.
         Returns False if there was nothing to release: after a loss, after a failed `acquire`, or a second time.
         """
         held = self._callers.to_release(owner or task_that_calls(Acquirable.release))

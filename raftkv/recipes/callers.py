@@ -5,7 +5,7 @@ holds it                                          its own newest hold
 has lost it                                       nothing
 has failed in its last `acquire`                  only a hold that a finished helper has requested after that call
 has never called `acquire`                        the hold of another caller: the call can have no other purpose
-has held it before                                only a hold that was passed on, because the call may be a second release
+has held it before                                only a hold without a block, because the call may be a second release
 
 A pool runs a job on any of its threads. So what an earlier job of that thread has done counts for less (`_means`).
 """
@@ -13,12 +13,13 @@ A pool runs a job on any of its threads. So what an earlier job of that thread h
 import asyncio
 from collections.abc import Callable, MutableMapping
 from dataclasses import dataclass
+from inspect import unwrap
 from typing import NamedTuple
 from weakref import WeakKeyDictionary
 
+from raftkv.recipes.calling_tasks import calling_tasks
 from raftkv.recipes.held import Held, work_of
 from raftkv.recipes.log import ClientLogger
-from raftkv.recipes.work import calling_tasks
 
 MAX_NAMED_OWNERS = 10_000
 """Bounds the records of owners that a program passes itself, because their end cannot be observed."""
@@ -71,9 +72,9 @@ def _means(record: _Record, hold: _Hold) -> bool:
         return True
     if hold.has_block:
         return False
-    in_later_job = record.done()
     if not record.failed:
-        return in_later_job or hold.passed_on
+        return True
+    in_later_job = record.done()
     if record.lost is not None:
         return in_later_job and record.loss_released
     if hold.attempt > record.attempt:  # so this hold is not the reason for the failure
@@ -82,10 +83,10 @@ def _means(record: _Record, hold: _Hold) -> bool:
 
 
 def task_that_calls(method: Callable[..., object]) -> object:
-    """The current task; or the one that awaits it, if it runs nothing but the method, as in `wait_for(lock.acquire(), 5)`."""
+    """The current task; or the one that has made the call, if it runs nothing but the method, as in `wait_for(lock.acquire(), 5)`."""
     task = asyncio.current_task()
-    if task is not None and getattr(task.get_coro(), "cr_code", None) is method.__code__:
-        return calling_tasks()[:2][-1]
+    if task is not None and getattr(task.get_coro(), "cr_code", None) is unwrap(method).__code__:
+        return calling_tasks(task)[:2][-1]
     return task
 
 

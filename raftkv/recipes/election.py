@@ -18,6 +18,7 @@ from raftkv.errors import LostError, NoElectedLeaderError, NotElectedError
 from raftkv.recipes import arguments, candidacy
 from raftkv.recipes.acquisition import Acquirable, take_turn
 from raftkv.recipes.arguments import DEFAULT_TTL_S
+from raftkv.recipes.calling_tasks import records_caller
 from raftkv.recipes.cancellation import Cancellable
 from raftkv.recipes.contenders import Contender
 from raftkv.recipes.health import Health, Healthy
@@ -48,6 +49,7 @@ class Leadership(Held):
 
     _LOG, _LEVEL, _BEGUN, _ENDED = ClientLogger("election"), logging.INFO, "elected", "resigned"
     _THREAD_TIMEOUT_S = inf
+    _LEADS = True
 
     def __init__(self, name: str, session: Session, place: Position) -> None:
         super().__init__(name, session, place)
@@ -65,6 +67,7 @@ class Leadership(Held):
         except NotElectedError:
             raise self._lose_key() from None
 
+    @records_caller
     async def resign(self) -> None:
         """Lets the next candidate lead. If other code than the leader's work calls this, that work ends first. Idempotent."""
         await self.release()

@@ -15,6 +15,7 @@ from typing import Any, NoReturn, Self
 
 from raftkv.errors import CompactedError, LostError
 from raftkv.pb import kv, rpc
+from raftkv.recipes.calling_tasks import records_caller
 from raftkv.recipes.key_names import HAND_OVER
 from raftkv.recipes.log import ClientLogger
 from raftkv.recipes.open_blocks import OpenBlocks
@@ -85,6 +86,7 @@ class Held:
 
     _LOG, _LEVEL, _BEGUN, _ENDED = ClientLogger("lock"), logging.DEBUG, "acquired", "released"
     _THREAD_TIMEOUT_S = THREAD_TIMEOUT_S
+    _LEADS = False
 
     def __init__(self, name: str, session: Session, place: Position) -> None:
         session.check(name)  # the response may be late, and a block that begins after the loss would never be cancelled
@@ -217,6 +219,7 @@ class Held:
         result.header.CopyFrom(response.header)
         return result
 
+    @records_caller
     async def release(self) -> None:
         """Releases it, so that the next client gets it at once. Idempotent.
 
@@ -225,6 +228,7 @@ class Held:
         """
         await self.release_in_time()
 
+    @records_caller
     async def release_in_time(self) -> bool:
         """As `release`. Returns whether the cluster has responded within the client's timeout."""
         return await self._end_hold(self._delete_key)
@@ -237,18 +241,22 @@ class Held:
         """Ends the work, and then the hold by `attempt`, unless it has already ended. Returns the same as `release_in_time`."""
         if self._session.abandoned or self._session.inherited:
             return True
-        self._work.excuse_caller()
+        self._work.excuse_releaser(asyncio.current_task(), leads=self._LEADS)
         if self._released or self._key_lost:
             return True
         if self._ending is None:
             self._announce_release()  # first, because a thread enters its block and then checks `ended`
             self._ending = self._session.start(self._end_after_work(attempt))
             if self._work.running:
-                asyncio.get_running_loop().call_later(CANCEL_AFTER_S, lambda: self._work.cancel(only_awaited=True))
+                asyncio.get_running_loop().call_later(CANCEL_AFTER_S, self._cancel_work, asyncio.current_task())
                 self._work.give_up_after(self._THREAD_TIMEOUT_S, self._log_overlap, only_threads=True)
         if not self._work.running:
             self._mark_released()
         return await self._session.finish(self._ending)
+
+    def _cancel_work(self, releaser: asyncio.Task[Any] | None) -> None:
+        self._work.excuse_releaser(releaser, leads=self._LEADS)  # by now, a block may wait for nothing but the release
+        self._work.cancel(only_awaited=True)
 
     async def _end_after_work(self, attempt: Callable[[], Coroutine[Any, Any, Any]]) -> None:
         await self._work.stopped()

@@ -5,53 +5,32 @@ a loss                               is cancelled              sees `lost`      
 a hand-over or bad health            is cancelled              sees `lost`              after the blocks have ended
 a release by other code              is cancelled              sees `ended`             after the blocks have ended
 a release by the block's own code    continues                 continues                at once
+
+A block's own code includes all that inherits its context. For a task that leads, it includes only the calls that the task makes, and a
+helper that it awaits with no other work.
 """
 
 import asyncio
 from collections.abc import Callable
-from contextlib import suppress
 from contextvars import ContextVar
 from functools import partial
 from math import isinf
 from typing import Any
+from weakref import ref
 
+from raftkv.recipes.calling_tasks import calling_tasks
 from raftkv.recipes.signal import PROCESS_ENDS, Signal
 
 CALLING_THREAD: ContextVar[int | None] = ContextVar("raftkv_calling_thread", default=None)
 """The thread for which the blocking client makes the current call."""
+_ENCLOSING: ContextVar[tuple[ref["Block"], ...]] = ContextVar("raftkv_enclosing_blocks", default=())
+"""The blocks in which the current code runs or was started."""
 ANY_THREAD = -1
 """As the caller: gevent's hub, which can wait for no block. As the thread of a block: any release ends the block."""
 CANCEL_AFTER_S = 0.05
 """After a release by other code, a block that waits for `ended` gets this time to end without an error."""
 THREAD_TIMEOUT_S = 2.0
 """How long a release of a lock, or `close`, waits for the block of another thread. That thread may be waiting for the caller."""
-
-
-def calling_tasks() -> list[asyncio.Task[Any]]:
-    """The current task, and the tasks that await it, the nearest first.
-
-    `wait_for`, `shield` and `gather` run a call in a new task, on behalf of their caller. asyncio has no public record of that
-    before Python 3.14, so this follows the futures that the done callbacks refer to.
-    """
-    current = asyncio.current_task()
-    futures: list[asyncio.Future[Any]] = [] if current is None else [current]
-    for future in futures:
-        for callback, _ in getattr(future, "_callbacks", None) or ():
-            for woken in _referents(callback):
-                is_waiting = not isinstance(woken, asyncio.Task) or getattr(woken, "_fut_waiter", None) is future
-                if isinstance(woken, asyncio.Future) and is_waiting and woken not in futures:
-                    futures.append(woken)  # a breadth-first search
-    return [future for future in futures if isinstance(future, asyncio.Task)]
-
-
-def _referents(callback: object) -> list[object]:
-    found = [getattr(callback, "__self__", None), *(callback.args if isinstance(callback, partial) else ())]
-    if isinstance(group := found[0], asyncio.TaskGroup) and len(getattr(group, "_tasks", ())) == 1:  # no other work runs in it
-        found.append(getattr(group, "_on_completed_fut", None))
-    for cell in getattr(callback, "__closure__", None) or ():
-        with suppress(ValueError):  # the variable has no value yet
-            found.append(cell.cell_contents)
-    return found
 
 
 class Block:
@@ -109,6 +88,7 @@ class Work:
         """Called at the start of a block; without `thread`, by its task."""
         block = Block(thread)
         self._blocks.append(block)
+        _ENCLOSING.set((*(each for each in _ENCLOSING.get() if each() is not None), ref(block)))
         return block
 
     def remove(self, block: Block) -> None:
@@ -127,10 +107,20 @@ class Work:
         elif kind is None:
             self._check_lost()
 
+    def excuse_releaser(self, task: asyncio.Task[Any] | None, *, leads: bool) -> None:
+        """As `excuse_caller`, for a release by `task`. Must run in the context of that task."""
+        for block in self._blocks.copy():
+            if ref(block) in _ENCLOSING.get() and (block.task is None or not leads):
+                block.awaited = False
+        self._excuse(task, only_idle=leads)
+
     def excuse_caller(self) -> None:
         """Called by code that ends the hold. Its own blocks are neither cancelled for that nor awaited."""
+        self._excuse(asyncio.current_task(), only_idle=False)
+
+    def _excuse(self, task: asyncio.Task[Any] | None, *, only_idle: bool) -> None:
         if self._blocks:
-            thread, tasks = CALLING_THREAD.get(), calling_tasks()
+            thread, tasks = CALLING_THREAD.get(), calling_tasks(task, only_idle=only_idle)
             runs_all = thread is not None and thread in {self.callback_thread, ANY_THREAD}
             for block in self._blocks.copy():
                 if runs_all or block.task in tasks or (block.task is None and block.thread in {thread, ANY_THREAD}):

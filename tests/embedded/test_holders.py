@@ -155,3 +155,37 @@ def test_leases_last_during_the_clean_up_after_sys_exit(cluster, name):
         asyncio.run(main())
     """)
     assert output == "True True\n"
+
+
+async def test_a_blocking_leader_resigns_through_to_thread(client, name):
+    with client.election(name).campaign() as held:
+        await asyncio.to_thread(held.resign)
+        assert client.election(name).leader() is None
+
+
+@pytest.mark.parametrize("before", ["lost", "timed out"])
+async def test_a_late_release_through_to_thread_leaves_the_hold_of_another_task(client, name, before):
+    lock, holds, finish, loop = client.lock(name), asyncio.Queue(), asyncio.Event(), asyncio.get_running_loop()
+
+    def once_awaited(method, **options):
+        asyncio.run_coroutine_threadsafe(asyncio.sleep(0), loop).result()
+        return method(**options)
+
+    async def hold():
+        holds.put_nowait(await asyncio.to_thread(once_awaited, lock.acquire))
+        await finish.wait()
+        return await asyncio.to_thread(lock.release)
+
+    if before == "lost":
+        lost = await asyncio.to_thread(once_awaited, lock.acquire)
+        client.delete(lost.key)
+        assert lost.lost.wait(30)
+    other = loop.create_task(hold())
+    held = await holds.get()
+    if before == "timed out":
+        with pytest.raises(TimeoutError):
+            await asyncio.to_thread(once_awaited, lock.acquire, timeout=0)
+    assert not await asyncio.to_thread(once_awaited, lock.release)
+    assert held.verify()
+    finish.set()
+    assert await other

@@ -1,11 +1,13 @@
 """A hold and its work end together, and no caller ends the hold of another by accident."""
 
 import asyncio
+import inspect
 from contextlib import AsyncExitStack
 
 import pytest
 
 from raftkv.errors import LostError
+from raftkv.recipes.election import Election, Leadership
 from raftkv.recipes.key_names import HAND_OVER
 from raftkv.recipes.lock import Lock
 from raftkv.recipes.requests import put, txn
@@ -101,5 +103,69 @@ def test_a_lease_lasts_while_its_holder_cleans_up_after_all_tasks_were_cancelled
                 task.cancel()
             await settle(4)
             assert await held.verify()
+
+    simulate(scenario)
+
+
+def test_a_former_holder_releases_for_a_running_task():
+    async def produce(lock):
+        await lock.acquire()
+        await settle(1000)
+
+    async def scenario(cluster):
+        async with client(cluster) as sessions:
+            async with (lock := Lock(sessions, "x")):
+                producer = spawn(produce(lock))
+            await settle()
+            assert [await lock.release(), await lock.locked()] == [True, False]
+            await cancelled(producer)
+
+    simulate(scenario)
+
+
+async def release(held):
+    await held.release()
+
+
+@pytest.mark.parametrize("call", ["held", "object", "resign", "helper of a lock"])
+def test_a_block_that_starts_its_own_release_continues(call):
+    async def scenario(cluster):
+        async with client(cluster) as sessions:
+            source = Lock(sessions, "x") if call == "helper of a lock" else Election(sessions, "x").campaign()
+            async with source as held:
+                calls = {"held": type(held).release, "object": lambda _: source.release(), "resign": Leadership.resign}
+                releasing = spawn(calls.get(call, release)(held))
+                await settle(1)
+                assert cluster.keys() == []
+                await releasing
+
+    simulate(scenario)
+    assert inspect.iscoroutinefunction(Leadership.resign)
+
+
+@pytest.mark.parametrize(
+    "start",
+    [
+        lambda held: asyncio.gather(settle(9), release(held)),
+        lambda held: spawn(release(held)) and settle(9),
+        lambda held: asyncio.get_running_loop().call_later(1, lambda: spawn(held.resign())) and settle(9),
+    ],
+    ids=["gather", "task", "timer"],
+)
+def test_a_leader_stops_when_its_helper_resigns(start):
+    async def scenario(cluster):
+        async with client(cluster) as sessions:
+            with pytest.raises(LostError):
+                async with Election(sessions, "x").campaign() as held:
+                    await start(held)
+
+    simulate(scenario)
+
+
+def test_a_leader_whose_gathered_work_stops_by_itself_gets_no_error():
+    async def scenario(cluster):
+        async with client(cluster) as sessions, Election(sessions, "x").campaign() as held:
+            await asyncio.gather(held.ended.wait(), release(held))
+            assert cluster.keys() == []
 
     simulate(scenario)

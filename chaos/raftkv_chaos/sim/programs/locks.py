@@ -1,7 +1,7 @@
 """The models of recipes that are used like a lock, with three rules beside those of all holds.
 
 free place refused   a call that does not wait fails, although all callers at that time would have fitted
-release ignored      `release` ends nothing, although it is meant for the hold of a task that has ended
+release ignored      `release` ends nothing, although it is meant for a hold without a block
 stalled              a call waits, although all holders and waiting callers would fit
 """
 
@@ -98,15 +98,24 @@ class LockModel(HoldModel):
         attempt.hold = self.begin(task, held, attempt.source, may_end=may_end)  # a helper may be faster than this task
         return attempt.hold
 
+    def _last_attempt(self, task: Task, source: Any) -> Attempt:
+        return [each for each in self.attempts if each.task is task and each.source is source][-1]
+
+    def _has_failed(self, task: Task, source: Any) -> bool:
+        """Whether its last attempt has failed or was lost, and it has not called `release` since."""
+        last = self._last_attempt(task, source)
+        released = any(
+            call.target is source and call.task is task and call.began >= last.began for call in self.calls_of("release")
+        )
+        return (last.hold is None or self.is_lost(last.hold)) and not released
+
     def _is_passed_on(self, hold: Hold, task: Task) -> bool:
-        """Whether its acquirer leaves the release to others. The first release after a loss is never meant for it."""
-        last = [each for each in self.attempts if each.task is task and each.source is hold.source][-1]
-        releases = [call for call in self.calls_of("release") if call.target is hold.source]
-        failed = last.hold is None or self.is_lost(last.hold)
-        if failed and not any(call.task is task and call.began >= last.began for call in releases):
+        """Whether a task that has used the object may release it. The first release after a loss is never meant for it."""
+        if self._has_failed(task, hold.source):
+            last = self._last_attempt(task, hold.source)
             later = [each.hold for each in self.attempts[self.attempts.index(last) :]]
             return last.hold is None and hold in later and hold.task.finished and not hold.in_block
-        return not hold.in_block and (hold.task.finished or any(call.task is hold.task for call in releases))
+        return not hold.in_block
 
     # --- actions
 
@@ -123,9 +132,11 @@ class LockModel(HoldModel):
         for hold in holds:
             hold.may_end |= deliberate or hold.task is task or self._is_passed_on(hold, task)
             hold.task_knows |= hold.task is task
-        if deliberate:
+        if deliberate or not (
+            self._has_failed(task, source) or any(hold.task is task and self.is_live(hold) for hold in holds)
+        ):
             self._helpers.append(Attempt(task, source, failed_at=self.runtime.now()))
-        left = [hold for hold in holds if hold.task.finished and (deliberate or self._is_passed_on(hold, task))]
+        left = [hold for hold in holds if not hold.in_block and (deliberate or self._is_passed_on(hold, task))]
         released = await self.call(task, source, "release")
         is_exact = self.calm and not self.runtime.blocking and not any(map(self.is_lost, self.holds))
         if is_exact and not released and any(map(self.is_live, left)):
