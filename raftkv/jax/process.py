@@ -14,9 +14,11 @@ import os
 import socket
 import sys
 import threading
+from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
+from typing import Any
 
 import jax
 
@@ -51,6 +53,7 @@ class Process:
         loop_thread().run(self._make())
         self.node = BlockingParticipant(self._participant)
         self._opened = False
+        self.awaits_outcome = False
         self.exit_code = 0
         """After `close`: the exit code that makes the launcher start this process again; 0: none is needed, or none is set."""
 
@@ -103,14 +106,22 @@ class Process:
         return await (joining if self._members is None else self._members.next_round(self._settings.node, joining))
 
     def close(self, failure: BaseException | None, *, preempted: bool = False, wait: bool = False) -> None:
-        """Reports the result, and leaves. `wait`: with a requeue exit code, waits for the job's outcome, which decides `exit_code`."""
+        """Reports the result, and leaves. `wait`: with a requeue exit code, a finished process stays, and sets `awaits_outcome`."""
         self._participant.preempted = preempted
-        loop_thread().run(self._close(failure, wait=wait and bool(self._settings.requeue_exit_code)))
+        wait = wait and bool(self._settings.requeue_exit_code)
+        loop_thread().run(self._close_after(lambda: self._report_result(failure, wait=wait)))
 
-    async def _close(self, failure: BaseException | None, *, wait: bool) -> None:
+    def close_after_outcome(self) -> None:
+        """Waits for the job's outcome, which decides `exit_code`, and leaves."""
+        self.awaits_outcome = False
+        loop_thread().run(self._close_after(self._outcome))
+
+    async def _close_after(self, step: Callable[[], Coroutine[Any, Any, None]]) -> None:
         try:
             if self._participant.round is not None:
-                await self._agent.unless_unreachable(self._report_result(failure, wait=wait), LEAVE_S)
+                await self._agent.unless_unreachable(step(), LEAVE_S)
+            if self.awaits_outcome:
+                return
             await asyncio.wait_for(self._participant.close(), LEAVE_S)
         except (RaftKVError, TimeoutError) as error:
             sys.stderr.write(f"raftkv: job {self._settings.job} may not know the result of this process: {error}\n")
@@ -125,12 +136,14 @@ class Process:
                 return
             self.exit_code = self._settings.requeue_exit_code
             if not self._participant.preempted and await self._agent.finish(timeout=0):
-                if wait:
-                    with explained_wait(self._settings.job):
-                        await self._participant.until(lambda status: status.role != pb.DONE)
-                status = self._participant.status
-                if status is not None and (status.role == pb.DONE or status.outcome == pb.SUCCEEDED):
-                    self.exit_code = 0
+                self.exit_code, self.awaits_outcome = 0, wait
+
+    async def _outcome(self) -> None:
+        self.exit_code = self._settings.requeue_exit_code
+        with explained_wait(self._settings.job):
+            status = await self._participant.until(lambda status: status.role != pb.DONE)
+        if status.outcome == pb.SUCCEEDED:
+            self.exit_code = 0
 
 
 class ReservedPort:
@@ -153,6 +166,7 @@ class _Holder:
     def __init__(self) -> None:
         self._lock = threading.Lock()
         self._process: Process | None = None
+        self._finished: Process | None = None
         self._notices: OwnNotices
         self._exit_code = 0
 
@@ -168,18 +182,33 @@ class _Holder:
             process, self._process = self._process, None
         if process is not None:
             process.close(getattr(sys, "last_value", None), preempted=self._notices.close() and at_exit, wait=at_exit)
-            self._exit_code = process.exit_code
+            self._exit_code, self._finished = process.exit_code, process if process.awaits_outcome else None
+
+    def exit_with_outcome(self) -> None:
+        """Enters JAX's last barrier first: others may wait in it, and its timeout ends those that wait in a collective."""
+        if self._finished is not None:
+            try:
+                jax.distributed.shutdown()
+            finally:
+                self._finished.close_after_outcome()
+                _exit_unless_zero(self._finished.exit_code)
 
     def _at_exit(self) -> None:
         self.close(at_exit=True)
         if self._exit_code:  # only os._exit can change the code now, and it skips JAX's own handler
             jax.distributed.shutdown()
-            sys.stdout.flush()
-            sys.stderr.flush()
-            os._exit(self._exit_code)
+            _exit_unless_zero(self._exit_code)
+
+
+def _exit_unless_zero(code: int) -> None:
+    if code:
+        sys.stdout.flush()
+        sys.stderr.flush()
+        os._exit(code)
 
 
 _HOLDER = _Holder()
+atexit.register(_HOLDER.exit_with_outcome)  # now, so that it runs after the program's handlers, which may need JAX
 
 
 def next_round(timeout_s: float | None) -> Round:

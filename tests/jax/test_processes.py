@@ -201,3 +201,15 @@ def test_process_that_has_finished_does_not_exit_with_0_if_another_one_is_stoppe
         cluster.wait_until(lambda: client.rendezvous("train").status("a").role == DONE, "one process has finished")
         b.finish()
         assert (a.end(), b.end()) == (AGAIN, AGAIN)
+
+
+def test_process_that_has_finished_does_not_keep_another_one_in_the_shutdown_of_jax(tmp_path):
+    (tmp_path / "train.py").write_text(f"{BEGINS}if os.environ['RAFTKV_NODE'] == 'b': jax.distributed.shutdown()")
+    variables = {"RAFTKV_MIN_NODES": "2", "RAFTKV_REQUEUE_EXIT_CODE": "75"}
+    with RaftkvCluster(tmp_path / "cluster") as cluster:
+        started = [TrainingProcess(node, cluster.endpoints[0], tmp_path / "train.py", **variables) for node in "ab"]
+        try:
+            assert [process.end() for process in started] == [0, 0]
+        finally:
+            for process in started:
+                process.kill()
