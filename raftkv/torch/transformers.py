@@ -65,7 +65,6 @@ def attach(
             callback = RaftkvCallback(trainer, run, global_batch, timeout_s)
             location = callback.resume(resume_from_checkpoint, options.get("trial"), changes)
             result = train(location, *args, **options)
-            check_replicas(trainer)
             run.finish(early=trainer.state.global_step < trainer.state.max_steps)
             return result
 
@@ -145,8 +144,15 @@ class RaftkvCallback(TrainerCallback):
         )
         changes.enter_context(replaced(trainer.accelerator, backward=partial(data.backward, trainer.accelerator.backward)))
         changes.enter_context(replaced(trainer.args, gradient_accumulation_steps=trainer.args.gradient_accumulation_steps))
+        handler = trainer.callback_handler
+        changes.enter_context(replaced(handler, on_train_end=partial(self._end_training, handler.on_train_end)))
         trainer.add_callback(self)
         changes.callback(trainer.remove_callback, self)
+
+    def _end_training(self, call_callbacks: Any, *args: Any, **options: Any) -> Any:
+        """The program's callbacks may change and export the model on one worker, for which the others must not wait."""
+        check_replicas(self._trainer)
+        return call_callbacks(*args, **options)
 
     def _load_weights(self, load: Any, resume_from_checkpoint: str, *args: Any, **options: Any) -> None:
         with converting_weights(self._trainer, resume_from_checkpoint):

@@ -128,6 +128,18 @@ def test_replicas_that_have_diverged_are_not_saved(job):
     assert not diverged.checkpoints()
 
 
+def test_a_callback_may_change_the_finished_model_on_one_worker(job):
+    class Export(transformers.TrainerCallback):
+        def on_train_end(self, args, state, control, model, **_):
+            if state.is_world_process_zero:
+                model.half()
+
+    def exporting(*args, callbacks, **options):
+        return Noting(*args, callbacks=[*callbacks, Export()], **options)
+
+    assert "different values" not in job(train, kind=exporting).run(2).output
+
+
 def test_workers_without_a_saved_generator_repeat_no_earlier_draw(job):
     growing = job(train, max_steps=6)
     draws = [set(growing.run(workers, notice=step).of("draw")) for workers, step in ((1, 2), (2, 4), (3, 0))]
