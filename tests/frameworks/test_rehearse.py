@@ -220,6 +220,28 @@ def test_a_real_file_changes_only_if_its_folder_is_writable(rehearse, tmp_path):
     assert real.read_text() == "new"
 
 
+GUARDED = """
+import pathlib, sys, types
+from raftkv_chaos.rehearse.worker.guard import Guard
+from raftkv_chaos.rehearse.worker.patches import Patches
+plan = types.SimpleNamespace(hidden=[], writable=[])
+Guard(pathlib.Path("testbed/run").absolute(), plan, lambda *_, **__: sys.exit("stopped")).install(Patches())
+pathlib.Path("cache/download").touch()
+"""
+
+
+@pytest.mark.parametrize("change", ["open('cache/last.pt', 'w')", "import torch; torch.save(1, 'cache/next')"])
+def test_checkpoints_in_a_cache_do_not_change(tmp_path, change):
+    (cache := tmp_path / "cache").mkdir()
+    (cache / "last.pt").write_text("old")
+    variables = os.environ | {"XDG_CACHE_HOME": str(cache), "RAFTKV_ROUND": "1"}
+    result = subprocess.run(
+        [sys.executable, "-c", GUARDED + change], cwd=tmp_path, env=variables, capture_output=True, check=False
+    )
+    assert {each.name: each.read_bytes() for each in cache.iterdir()} == {"last.pt": b"old", "download": b""}, result.stderr
+    assert b"stopped" in result.stderr
+
+
 def test_a_child_process_cannot_change_a_real_file(rehearse, tmp_path):
     if ctypes.CDLL(None).syscall(444, None, ctypes.c_long(0), 1) < 2 or tmp_path.is_relative_to("/dev"):
         pytest.skip("needs Landlock, and a temporary folder outside /dev/shm")

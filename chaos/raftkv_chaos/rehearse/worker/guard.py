@@ -53,6 +53,8 @@ CACHE_VARIABLES = (
     "TRITON_CACHE_DIR",
     "XDG_CACHE_HOME",
 )
+SAVED_STATES = (".ckpt", ".distcp", ".pt", ".pth", ".safetensors")
+"""Some programs keep their checkpoints in a cache."""
 SHARED_MEMORY = Path("/dev/shm")  # noqa: S108  # nothing is created there
 
 
@@ -67,6 +69,7 @@ class Guard:
         """The file of the last `torch.load`, if it is one of the user's."""
         caches = [Path(each).expanduser().resolve() for each in (*CACHES, *filter(None, map(os.getenv, CACHE_VARIABLES)))]
         project = self._mirror.real(self._directory)
+        self._allowed = plan.writable
         self._writable = [*(each for each in caches if not project.is_relative_to(each)), *map(Path, plan.writable)]
 
     def install(self, patches: Patches) -> None:
@@ -121,7 +124,7 @@ class Guard:
             self._stop(self._loaded)
 
     def _check_argument(self, name: str, arguments: Arguments) -> None:
-        self._check_change(_path(arguments[name]))
+        self._check_change(_path(arguments[name]), is_save=True)
 
     def _audit(self, event: str, arguments: tuple[Any, ...]) -> None:
         if event == "open":
@@ -133,12 +136,14 @@ class Guard:
                 if not (event == "os.mkdir" and path is not None and path.exists()):
                     self._check_change(path)
 
-    def _check_change(self, path: Path | None) -> None:
+    def _check_change(self, path: Path | None, *, is_save: bool = False) -> None:
         if path is None or not self._is_real(path):
             return
         real = path.resolve()
         is_device = is_below(real, ["/dev", "/proc"]) and SHARED_MEMORY not in real.parent.parents
-        if is_below(real, self._hidden) or not (is_device or is_below(real, self._writable)):
+        is_checkpoint = is_save or (real.suffix in SAVED_STATES and real.is_file())
+        is_writable = is_below(real, self._allowed if is_checkpoint else self._writable)
+        if is_below(real, self._hidden) or not (is_device or is_writable):
             self._stop(path)
 
     def _check_read(self, path: Path | None) -> None:
