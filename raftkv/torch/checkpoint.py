@@ -267,6 +267,11 @@ class _Training:
         step, workers, drawn = self._load(run, saved)
         check_schedulers(self._state, workers, total, run.limit_sizes)
         if self._saving.restores_generators and not run.has_trained:
+            if self.sampler is None and differ_from(drawn):
+                log(
+                    "the global random generators continue where they were. If the loop shuffles its data again and skips the"
+                    " trained batches, it now gets another order: then pass generators=False to checkpoint.steps"
+                )
             set_states(drawn)
         if self.sampler is not None and self.sampler.split.placeholders:
             log(self.sampler.split.describe())
@@ -276,7 +281,7 @@ class _Training:
 
     def _load(self, run: TrainingRun, saved: Manifest | None) -> tuple[int, int, States]:
         """Returns the step of the state, the size of the world that has trained it, and the states for the global generators."""
-        self._verified = verified = VerifiedState(self._state, run.limit_sizes)
+        self._verified = verified = VerifiedState(self._state, run.limit_sizes, has_sampler=self.sampler is not None)
         if KEPT:
             if not sharding_of(holders_of(self._state)):
                 verified.initial = KEPT[0].remembered(run, verified.describe)

@@ -121,7 +121,7 @@ class RaftkvCallback(Callback):
         self._save = trainer.save_checkpoint
         self._run = run
         self._data = TrainingData(trainer, global_batch, run.limit_sizes, skip_batches=skip_batches)
-        self._state = TrainerState(trainer, run.limit_sizes)
+        self._state = TrainerState(trainer, run.limit_sizes, self._data.divides_samples)
         self._drawn: States = {}
         """The global generators, from the restart until the training has reached the place where they were saved."""
         self._before_validation: States = {}

@@ -62,6 +62,10 @@ class Module(pl.LightningModule):
     def configure_optimizers(self):
         return torch.optim.Adam(self.parameters(), 0.01 * (1 + self.global_rank * (self.habit == "two rates")))
 
+    def on_save_checkpoint(self, checkpoint):
+        if self.habit == "counts":
+            checkpoint["logged"] = self.global_step if self.global_rank == 0 else 0
+
     def on_load_checkpoint(self, checkpoint):
         if self.habit == "loses a weight":
             self.strict_loading = False
@@ -90,6 +94,12 @@ def test_each_rank_continues_its_samples_and_its_dropout(endpoints, tmp_path, ha
     assert ("stay spares" in worlds[0].output) == ("stateful" in habit)
     assert not any(text in worlds[-1].output for text in ("raftkv: WARNING", "not verified"))
     assert all(torch.load(path, weights_only=True) for path in job.folder.glob("checkpoints/*.ckpt"))
+
+
+def test_counter_of_the_first_rank_lets_the_job_grow(endpoints, tmp_path):
+    job = Job(endpoints, tmp_path, fit, habit="counts")
+    assert "stay spares" not in job.run(2, notice=2).output
+    assert job.run(3, notice=3).of("trained")
 
 
 def test_weight_that_the_load_loses_is_refused(endpoints, tmp_path):

@@ -83,6 +83,7 @@ def test_each_rank_continues_its_draws_and_its_values(endpoints, tmp_path, habit
     assert draws(first, second) == draws(calm)
     assert sorted(second.of("loss")) == sorted(calm.of("loss"))
     assert "not verified" not in second.output
+    assert "generators=False" in second.output
     assert ("WARNING" in second.output) == (habit == "local SGD")
 
 
@@ -115,6 +116,33 @@ def test_diverged_replicas_are_not_saved(endpoints, tmp_path):
     output = Job(endpoints, tmp_path, drawing, habit="two rates").run(2, fails=True).output
     assert output.count("the replicas have diverged: the workers have different values of 0.weight") == 2
     assert not list(tmp_path.glob("saved/step-*"))
+
+
+def counting(notice=0, *, has_seed=False, max_norm=None):
+    dist.init_process_group("gloo")
+    model = torch.nn.parallel.DistributedDataParallel(torch.nn.Embedding(24, 2, max_norm=max_norm))
+    optimizer = torch.optim.Adam(model.parameters())
+    state = checkpoint.state_of(model, optimizer, tokens=0, seed=dist.get_rank() * has_seed)
+    loader = DataLoader(range(24), batch_sampler=checkpoint.ElasticSampler(range(24), global_batch=6))
+    with checkpoint.steps(state, "saved", total=3, every=3, loader=loader) as loop:
+        for step in loop:
+            for rows, weight in loop.batches:
+                (model(rows).mean() * weight).backward()
+            optimizer.step()
+            state["tokens"] += dist.get_rank()
+            if step + 1 == notice:
+                signal.raise_signal(signal.SIGTERM)
+
+
+@pytest.mark.parametrize(("has_seed", "message"), [(False, "had their own tokens."), (True, "has its own seed, and only")])
+def test_loop_with_a_sampler_grows_with_a_counter_but_not_with_a_seed(endpoints, tmp_path, has_seed, message):
+    job = Job(endpoints, tmp_path, counting, has_seed=has_seed)
+    assert "has its own tokens" not in job.run(2, notice=2).output
+    assert message in job.run(3, fails=has_seed).output
+
+
+def test_embedding_that_each_rank_rescales_is_only_a_warning(endpoints, tmp_path):
+    assert "WARNING: the workers have different values" in Job(endpoints, tmp_path, counting, max_norm=0.1).run(2).output
 
 
 def by_hand(**options):

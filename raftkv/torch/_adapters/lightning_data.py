@@ -57,6 +57,10 @@ class TrainingData:
                 )
             raise
 
+    def divides_samples(self) -> bool:
+        """Whether raftkv decides which samples each worker gets."""
+        return self._skipping is not None
+
     def limit_growth(self) -> None:
         """Once the loaders are set up: a node that joins must not stop a training that could not resume with it."""
         sizes = range(1, self._trainer.world_size + 1)

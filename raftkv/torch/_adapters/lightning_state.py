@@ -3,6 +3,7 @@
 The digests are those of the live module, optimizers and schedulers, because hooks may save them in another form.
 """
 
+from collections.abc import Callable
 from typing import Any
 
 from lightning.pytorch.strategies import DDPStrategy, SingleDeviceStrategy
@@ -36,8 +37,8 @@ def replicates(strategy: Any) -> bool:
 class TrainerState:
     """The state of one call of `fit`. The methods are collective calls, unless they say otherwise."""
 
-    def __init__(self, trainer: Any, limit_sizes: LimitSizes) -> None:
-        self._trainer = trainer
+    def __init__(self, trainer: Any, limit_sizes: LimitSizes, divides_samples: Callable[[], bool]) -> None:
+        self._trainer, self._divides_samples = trainer, divides_samples
         self.ranks = RankValues([], limit_sizes)
         self._expected: Digests | None = None
         self._saved_dtypes: dict[str, Any] = {}
@@ -51,7 +52,7 @@ class TrainerState:
         if differing(digests):
             compare_replicas(self._trainer.lightning_module.parameters())
         parts = self._parts(checkpoint)
-        of_parts = self.ranks.survey(parts)
+        of_parts = self.ranks.survey(parts, divides_samples=self._divides_samples())
         own = own_values(parts, of_parts, [_LOADERS] if world_size() > 1 else [])
         own = {name: each for name, each in own.items() if each is not None}  # a hook may gather its values on rank 0
         ranks: list[State] = []
@@ -65,7 +66,7 @@ class TrainerState:
 
     def survey(self) -> None:
         """Looks for irreplaceable entries without a save."""
-        self.ranks.survey(self._parts(private.dump_checkpoint(self._trainer)))
+        self.ranks.survey(self._parts(private.dump_checkpoint(self._trainer)), divides_samples=self._divides_samples())
 
     def _trained(self) -> State:
         trainer = self._trainer

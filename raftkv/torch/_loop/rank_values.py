@@ -7,12 +7,15 @@ Each rank saves its own values, and gets them back. A new rank has none, and nei
     a copy of a global generator                        likewise, because generators.py then sets the generator
     personal: any other, such as a mean loss            takes another rank's, with a warning
     irreplaceable: a generator, integers or bytes       cannot train, because it would repeat the samples of another rank
+
+Where raftkv divides the samples, a single integer that begins equal on all ranks is only personal, such as a count of tokens.
 """
 
 import copy
 import random
 import sys
 from collections.abc import Callable, Collection, Mapping, Sequence
+from numbers import Integral
 from typing import Any
 
 from torch import Tensor
@@ -56,9 +59,10 @@ class RankValues:
         """Why no survivor has the state of all ranks; empty: each has."""
         return f"each rank has its own {listed(self.irreplaceable)}" if self.irreplaceable else ""
 
-    def survey(self, values: State) -> Digests:
+    def survey(self, values: State, *, divides_samples: bool) -> Digests:
         """Returns the digests of all ranks, and keeps the job from growing if it finds an irreplaceable entry. A collective call."""
-        digests = from_all_workers(self.describe(values), _classified)
+        counters = {name for name, each in entries_of(values) if _is_counter(each)} if divides_samples else set()
+        digests = from_all_workers(self.describe(values), lambda everyone: _classified(everyone, counters))
         self._add(digests.irreplaceable)
         digests.irreplaceable = [*self.irreplaceable]
         return digests
@@ -80,6 +84,8 @@ class RankValues:
         size, names = world_size(), [] if saved is None else [*saved.irreplaceable]
         if size > 1 and (saved is None or saved.workers == 1):
             names += from_all_workers(initial(), _classified).irreplaceable
+        elif saved is not None and size > saved.workers and saved.personal:  # a seed looks like a counter at a save
+            names += {*from_all_workers(initial(), _classified).irreplaceable} & {*saved.personal}
         names = sorted({name for name in names if not is_exempt(name)})
         if saved is None:
             if names:
@@ -107,12 +113,18 @@ class RankValues:
             )
 
 
-def _classified(everyone: list[tuple[dict[str, str], set[str]]]) -> Digests:
+def _is_counter(value: object) -> bool:
+    """The state of NumPy's generators has larger integers."""
+    return value.numel() == 1 if isinstance(value, Tensor) else isinstance(value, Integral) and int(value).bit_length() < 64
+
+
+def _classified(everyone: list[tuple[dict[str, str], set[str]]], counters: Collection[str] = ()) -> Digests:
     digests = Digests.merged([each for each, _ in everyone])
     common = {name for _, names in everyone for name in names}
     digests.personal = [name for name in differing(digests) if name not in common]
     for name in digests.personal:
-        if sum(kind_of(each).startswith(_DISCRETE) for each in digests.distinct(name)) > 1 and not is_exempt(name):
+        is_discrete = sum(kind_of(each).startswith(_DISCRETE) for each in digests.distinct(name)) > 1
+        if is_discrete and name not in counters and not is_exempt(name):
             digests.irreplaceable.append(name)
     return digests
 

@@ -11,7 +11,7 @@ from typing import NamedTuple
 import torch
 import torch.distributed as dist
 from torch import Tensor
-from torch.nn import Parameter
+from torch.nn import Embedding, EmbeddingBag, Parameter
 from torch.nn.parallel import DistributedDataParallel
 
 from raftkv.errors import ConfigError
@@ -55,11 +55,14 @@ def _replicas(digests: dict[int, str]) -> dict[object, _Replica]:
             ranks, is_synchronized = tuple(dist.get_process_group_ranks(wrapper.process_group)), averages_gradients(wrapper)
         except (KeyError, AttributeError):  # its group was destroyed, or its constructor has failed
             continue
+        embeddings = [each for each in wrapper.modules() if isinstance(each, Embedding | EmbeddingBag)]
+        rescaled = {id(each.weight) for each in embeddings if each.max_norm is not None}  # in the rows that a rank reads
         for name, each in wrapper.module.named_parameters():
             if id(each) in digests and name not in wrapper.parameters_to_ignore and not is_exempt(f"replicas.{name}"):
                 sample = each.detach().flatten()[:: max(1, each.numel() // SAMPLED_VALUES)].real.tolist()
                 rounding = max(ROUNDING, torch.finfo(each.dtype).eps)
-                replicas[ranks, places[id(each)], name] = _Replica(name, digests[id(each)], sample, rounding, is_synchronized)
+                stays_equal = is_synchronized and id(each) not in rescaled
+                replicas[ranks, places[id(each)], name] = _Replica(name, digests[id(each)], sample, rounding, stays_equal)
     return replicas
 
 
@@ -78,7 +81,7 @@ def _compare(everyone: list[dict[object, _Replica]]) -> None:
     if different:
         log_once(
             f"WARNING: the workers have different values of {listed([each[0].name for each in different])}. That is a fault,"
-            f" unless the program uses local SGD or the processors round differently. In those cases, {way_out(['replicas'])}"
+            f" unless the program uses local SGD or max_norm, or the processors round differently. In those cases, {way_out(['replicas'])}"
         )
 
 

@@ -42,7 +42,10 @@ def is_together(options: dict[str, Any]) -> bool:
 class VerifiedState:
     """A program's state. The methods are collective calls, unless they say otherwise."""
 
-    def __init__(self, state: State, limit_sizes: LimitSizes = lambda _counts, _reason: None) -> None:
+    def __init__(
+        self, state: State, limit_sizes: LimitSizes = lambda _counts, _reason: None, *, has_sampler: bool = False
+    ) -> None:
+        self._divides_samples = has_sampler and not _loaders(state)
         self._state = state
         self.ranks = RankValues(holders_of(state), limit_sizes)
         self.initial: tuple[dict[str, str], set[str]] | None = None
@@ -59,14 +62,17 @@ class VerifiedState:
         optimizers = {key: parts_of(holders_of(each), Optimizer) for key, each in self._state.items()}
         has_new = any_worker(any(not each.state for found in optimizers.values() for each in found))[0]
         left_out = {key for key, found in optimizers.items() if found and has_new and not with_new_optimizers}
-        _beside_models({key: each for key, each in self._state.items() if key not in left_out}, self.ranks.survey)
+        _beside_models({key: each for key, each in self._state.items() if key not in left_out}, self._survey)
+
+    def _survey(self, values: State) -> Digests:
+        return self.ranks.survey(values, divides_samples=self._divides_samples)
 
     def prepare_save(self, location: str, options: dict[str, Any]) -> State:
         """Writes raftkv's files, and returns the values for torch's `save`. Raises ConfigError if the replicas have diverged."""
         values = _values(self._state)
         if not is_together(options):
             return values
-        digests = self.ranks.survey(values)
+        digests = self._survey(values)
         if differing(digests):
             compare_replicas(parameters_of(holders_of(self._state)))
         own = own_values(values, digests, small_items(values, digests))
@@ -105,11 +111,14 @@ class VerifiedState:
 
 def verifiable(state: State) -> State:
     """Leaves out loaders. They apply a state only in their next iteration, and `state_dict` may begin that too early."""
-    kinds = DataLoader | IterableDataset | Sampler
-    loaders = [key for key, each in state.items() if any(map(is_stateful, parts_of(holders_of(each), kinds)))]
-    if loaders:
+    if loaders := _loaders(state):
         log(f"not verified, because a loader applies its state later: {listed([*map(str, loaders)])}")
     return {key: each for key, each in state.items() if key not in loaders}
+
+
+def _loaders(state: State) -> list[str]:
+    kinds = DataLoader | IterableDataset | Sampler
+    return [key for key, each in state.items() if any(map(is_stateful, parts_of(holders_of(each), kinds)))]
 
 
 def save_as_survivor(values: State, drawn: dict[int, States], workers: int, location: str) -> None:
