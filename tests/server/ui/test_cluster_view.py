@@ -30,6 +30,7 @@ def open_view(node: ReplicaNode, probes=None) -> ClusterView:
         certificates=Certificates({}),
         peers=SimpleNamespace(connected=[]),
         lag=SimpleNamespace(seconds=Histogram([1.0])),
+        growth=SimpleNamespace(bytes_per_s=0.0),
     )
     view = ClusterView(cast("Sources", sources), LoopClock(asyncio.get_running_loop()))
     view.start()
