@@ -137,14 +137,19 @@ def load(
 
     drawn = VerifiedState(state, limit_sizes).load(saved.location, saved.step, options)
     check_schedulers(state, saved.progress.workers, None, limit_sizes)
-    if generators:
+    _restore_generators(drawn, "load", wanted=generators)
+    return saved.step
+
+
+def _restore_generators(drawn: States, function: str, *, wanted: bool | None) -> None:
+    """Without a decision they stay, because a program may find its place in the data by repeating the draws of its first start."""
+    if wanted:
         set_states(drawn)
-    elif generators is None and differ_from(drawn):
+    elif wanted is None and differ_from(drawn):
         log_once(
             "WARNING: the global random generators are not restored, so a seeded training repeats its first draws."
-            " Pass generators=True to checkpoint.load, or generators=False if that does not matter"
+            f" Pass generators=True to checkpoint.{function}, or generators=False if that is intended"
         )
-    return saved.step
 
 
 def steps(  # keywords
@@ -159,7 +164,7 @@ def steps(  # keywords
     resume_from: str | None = None,
     survivors_save: float = False,
     async_save: bool = False,
-    generators: bool = True,
+    generators: bool | None = None,
 ) -> "Loop":
     """Loads the latest checkpoint, and yields the rest of `range(total)`. Outside a job it is just that range.
 
@@ -174,7 +179,8 @@ def steps(  # keywords
         resume_from: A job whose checkpoints count while this one has none; None: the variable RAFTKV_RESUME_FROM.
         survivors_save: After a failure, a surviving worker saves its last finished step. True, or the seconds that this may take.
         async_save: Copies the state to the CPU's memory, and writes it while the training goes on.
-        generators: Whether each rank's global random generators continue where they were.
+        generators: Whether each rank's global random generators continue where they were. None: they do with `loader`;
+            without it, a resume leaves them, with a warning.
 
     Raises:
         ConfigError: The load has not restored the state, the state does not fit this world, or DDP's replicas have diverged.
@@ -184,6 +190,8 @@ def steps(  # keywords
         raise ConfigError(f"every={every}, keep={keep}: write at least 1")
     if loader is not None and not isinstance(loader.batch_sampler, ElasticSampler):
         raise ConfigError("loader: write DataLoader(data, batch_sampler=ElasticSampler(data, global_batch=...))")
+    if generators is None and loader is not None:
+        generators = True
     training = _Training(state, _Saving(folder, keep, write_timeout(survivors_save), async_save, generators), loader)
     remaining = training.in_job(total, every, name, resume_from) if in_job() else training.alone(total)
     if KEPT:
@@ -199,7 +207,7 @@ class _Saving:
     keep: int | None
     survivor_timeout_s: float | None
     is_async: bool
-    restores_generators: bool
+    restores_generators: bool | None
 
 
 class _Training:
@@ -266,13 +274,8 @@ class _Training:
         saved = run.resume(self._saving.folder, trained=holders_of(self._state), limit=total, patterns=_PATTERNS)
         step, workers, drawn = self._load(run, saved)
         check_schedulers(self._state, workers, total, run.limit_sizes)
-        if self._saving.restores_generators and not run.has_trained:
-            if self.sampler is None and differ_from(drawn):
-                log(
-                    "the global random generators continue where they were. If the loop shuffles its data again and skips the"
-                    " trained batches, it now gets another order: then pass generators=False to checkpoint.steps"
-                )
-            set_states(drawn)
+        if not run.has_trained:
+            _restore_generators(drawn, "steps", wanted=self._saving.restores_generators)
         if self.sampler is not None and self.sampler.split.placeholders:
             log(self.sampler.split.describe())
         run.section(None)

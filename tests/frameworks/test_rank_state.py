@@ -50,7 +50,7 @@ def drawing(habit="", notice=0, before_optimizer=lambda _: None, **options):
     state = checkpoint.state_of(model, optimizer, loss=0.0)
     if "generator" in habit:
         state["draws"] = Draws(generator)
-    with checkpoint.steps(state, "saved", total=8, every=4, **options) as loop:
+    with checkpoint.steps(state, "saved", total=8, every=4, **{"generators": True} | options) as loop:
         for step in loop:
             rows = torch.randint(320, (4,), generator=generator)
             note("draws", [step, rank, rows.tolist(), random.random(), np.random.rand()], everywhere=True)  # noqa: NPY002, TID251
@@ -83,7 +83,6 @@ def test_each_rank_continues_its_draws_and_its_values(endpoints, tmp_path, habit
     assert draws(first, second) == draws(calm)
     assert sorted(second.of("loss")) == sorted(calm.of("loss"))
     assert "not verified" not in second.output
-    assert "generators=False" in second.output
     assert ("WARNING" in second.output) == (habit == "local SGD")
 
 
@@ -198,3 +197,20 @@ def test_prepared_scheduler_keeps_the_size_unless_its_rate_is_constant(endpoints
     job = Job(endpoints, tmp_path, accelerated, prepares_scheduler=True, decay=decay)
     for world in (job.run(1, notice=3), job.run(2, fails=decay != 1)):
         assert ("leave the scheduler out of prepare()" in world.output) == (decay != 1)
+
+
+def reshuffling(notice=0):
+    torch.manual_seed(0)
+    order = []
+    for step in checkpoint.steps({"weight": torch.zeros(1)}, "saved", total=6, every=3):
+        order = order or torch.randperm(6).tolist()
+        note("sample", order[step])
+        if step + 1 == notice:
+            signal.raise_signal(signal.SIGTERM)
+
+
+def test_loop_that_repeats_its_first_shuffle_finds_its_place_and_gets_a_warning(endpoints, tmp_path):
+    job = Job(endpoints, tmp_path, reshuffling)
+    first, second = job.run(notice=3), job.run()
+    assert sorted(first.of("sample") + second.of("sample")) == [*range(6)]
+    assert "Pass generators=True to checkpoint.steps" in second.output

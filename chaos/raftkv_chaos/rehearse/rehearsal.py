@@ -44,11 +44,11 @@ REMEDIES = {
     Quantity.RATE: _SCHEDULE,
     Quantity.SCHEDULER: _SCHEDULE,
     Quantity.COUNT: "Keep the global batch with an ElasticSampler, or give the job a fixed size. Accumulate within one step.",
-    Quantity.REPEATS: "Pass a loader with an ElasticSampler, or put each worker's position or generator into the state.",
+    Quantity.REPEATS: "Pass a loader with an ElasticSampler or generators=True, or put each worker's position or generator into the state.",
     Quantity.SAMPLES: "Pass a loader with an ElasticSampler, or put the position in the data into the state. Fetch no batch"
     " ahead of its step. Seed splits of the data, and seed augmentations by epoch and sample.",
     Quantity.REPLICAS: "Give all workers the same state and learning rate, and average their gradients.",
-    Quantity.DRAWS: "The global random generators differ. Pass generators=True to checkpoint.load, or seed them in each step.",
+    Quantity.DRAWS: "The global random generators differ. Pass generators=True to checkpoint.steps or load, or seed them in each step.",
     Quantity.GRADIENTS: "Put all that the loss depends on into the state, such as counters, generators and hidden states. After"
     " a change of size, weight each batch's loss by its part of the step; a loss across a batch needs a fixed size.",
     Quantity.WEIGHTS: "The gradients are the same, so the optimizer differs. Put each optimizer into the state.",
