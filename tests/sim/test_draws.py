@@ -9,6 +9,7 @@ from raftkv.errors import ArgumentError, ConfigError
 from raftkv.recipes.barrier import Barrier
 from raftkv.recipes.counter import Counter
 from raftkv.recipes.party import Party
+from raftkv.recipes.seats import Seats
 from raftkv.recipes.signal import Signal
 from raftkv_chaos.sim import coverage
 from raftkv_chaos.sim.knobs import API, STORE, draw_setup
@@ -26,7 +27,7 @@ def found_by_the_last_two_clients(workload):
     [
         (Counter, "add", lambda _: asyncio.sleep(0, 1), "counter"),
         (Barrier, "wait", lambda _: asyncio.sleep(0), "barrier"),
-        (Party, "_apply", lambda *_: False, "program hangs"),
+        (Seats, "_apply", lambda *_: False, "program hangs"),
     ],
 )
 def test_a_broken_recipe_is_found(monkeypatch, recipe, name, bug, found_by):
