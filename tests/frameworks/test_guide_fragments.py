@@ -50,9 +50,9 @@ def run_fragments(page, marks):
 @pytest.mark.parametrize(
     ("page", "marks", "last_step"),
     [
-        ("lightning", ["attach("], 1),
+        ("lightning", ["attach("], 64),
         ("loops", ["Accelerator"], 2),
-        ("checkpoints", ["async_save", "AsyncCheckpointIO", "for total"], 300),
+        ("checkpoints", ["async_save", "AsyncCheckpointIO", "for total"], 500),
     ],
 )
 def test_fragments_train_and_save(endpoints, tmp_path, page, marks, last_step):
