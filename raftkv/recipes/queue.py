@@ -76,14 +76,16 @@ class Retries(NamedTuple):
 class Job(Held):
     """A claimed item. The claim ends with `done`, `failed` or `release`."""
 
-    def __init__(self, queue: "Queue", session: Session, delivery: Delivery) -> None:
-        super().__init__(queue.name, session, Position(delivery.keys.claim, delivery.revision))
-        self.value = delivery.item.value
-        self.attempt = delivery.attempts + 1
+    def __init__(
+        self, queue: "Queue", session: Session, place: Position, item: Item, attempt: int, *, delivery: Delivery | None = None
+    ) -> None:
+        super().__init__(queue.name, session, place)
+        self.value = item.value
+        self.attempt = attempt
         """1 for the first worker that gets the item, 2 for the next."""
         self._queue = queue
         self._delivery = delivery
-        self._item = Item(delivery.item.key, self.value, delivery.revision)
+        self._item = item
 
     async def done(self) -> None:
         """Removes the item, because the work is done.
@@ -95,7 +97,8 @@ class Job(Held):
         self.check()
         self._end_watching()
         item = self._item
-        request = txn([self.guard(), changed_at(item.key, item.revision)], map(delete, (item.key, *self._delivery.keys)))
+        keys = [self.key] if self._delivery is None else [*self._delivery.keys]
+        request = txn([self.guard(), changed_at(item.key, item.revision)], map(delete, (item.key, *keys)))
         removed = False
         try:
             removed = (await self._session.calls.txn(request)).succeeded
@@ -124,6 +127,7 @@ class Job(Held):
 
     async def _remove(self) -> bool:
         """As `done`, before a worker has got the item. Unless this returns True, the item stays in the queue."""
+        assert self._delivery is not None
         self._mark_released()
         try:
             removed = await self._delivery.remove()
@@ -136,6 +140,7 @@ class Job(Held):
 
     async def _take_back(self, failure: BaseException | None = None) -> None:
         """Called if no worker gets this job."""
+        assert self._delivery is not None
         self._mark_released()
         await self._delivery.take_back(failure)
 
@@ -332,7 +337,8 @@ class Queue(Cancellable):
             delivery = Delivery(self._sessions, session, item, keys, attempts)
             try:
                 if await delivery.claim():
-                    return Job(self, session, delivery)
+                    place, claimed = Position(keys.claim, delivery.revision), Item(item.key, item.value, delivery.revision)
+                    return Job(self, session, place, claimed, attempts + 1, delivery=delivery)
             except BaseException as error:
                 await delivery.take_back(error)
                 raise
