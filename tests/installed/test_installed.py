@@ -17,6 +17,7 @@ INSTALLED = Path(os.environ["RAFTKV_INSTALLED"])
 OPTIONAL = {
     "raftkv.jax": {"jax"},
     "raftkv.torch": {"torch"},
+    "raftkv_chaos.rehearse.worker": {"torch"},
     "raftkv.testing.fixtures": {"pytest"},
     "raftkv.tracing.otlp": {"opentelemetry"},
     "raftkv.client.transport.spans": {"opentelemetry"},
@@ -63,7 +64,7 @@ def test_every_module_can_be_imported(run):
     missing = json.loads(run("python", "-c", program))
     assert "raftkv.testing.fixtures" in missing, "the environment has more than the dependencies"
     for module, package in missing.items():
-        assert package in OPTIONAL.get(module, OPTIONAL.get(module.rpartition(".")[0], ())), module
+        assert any(package in needs for name, needs in OPTIONAL.items() if f"{module}.".startswith(f"{name}.")), module
 
 
 @pytest.mark.parametrize("transport", ["builtin", "grpcio"])
