@@ -121,3 +121,8 @@ def test_a_hand_over_during_work_that_polls_is_found(monkeypatch, cause, callbac
     assert simulate(program).violation is None
     monkeypatch.setattr(Pollers, "add_caller", lambda self: None)
     assert simulate(program).violation.found_by == "two holders"
+
+
+def test_programs_run_in_several_processes():
+    result = CliRunner().invoke(programs, ["--seeds", "100000..100040", "--jobs", "2"])
+    assert result.exit_code == 0, result.output

@@ -222,7 +222,8 @@ class Model:
 
     def use(self, target: Any, name: str) -> Any:
         """Returns a public attribute, and records that it was drawn."""
-        self.outcome.called.add((type(target), name))
+        if type(target).__module__ != "builtins":  # the types of functions and generators cannot be pickled for --jobs
+            self.outcome.called.add((type(target), name))
         return getattr(target, name)
 
     async def call(
