@@ -32,7 +32,7 @@ from raftkv.embed.member import is_loopback
 from raftkv.embed.run import Runs, RunState
 from raftkv.embed.secret import certificates_from
 from raftkv.embed.settings import OPTIONS, SECRET, EmbedSettings, embed_settings
-from raftkv.errors import ConfigError, DeadlineExceededError, RaftKVError
+from raftkv.errors import ConfigError, DeadlineExceededError, JobInUseError, RaftKVError
 from raftkv.pb import rendezvous as pb
 
 TTL_S = 15
@@ -123,6 +123,11 @@ class JobMembers:
         await self._prepare_round(node)
         return world
 
+    @property
+    def lost(self) -> bool:
+        """Whether the members have lost this node's run. Their job then belongs to another run."""
+        return self._lost.is_set()
+
     def check(self) -> None:
         """Raises ConfigError if the members have lost this node's run. Any thread may call it; it does not block."""
         if self._lost.is_set():
@@ -178,6 +183,8 @@ class JobMembers:
                 entered = state if state.run else await runs.begin()
         except TimeoutError:
             return self._without_quorum()
+        except JobInUseError:  # they have joined the new members, and leave when they find that their run is lost
+            return "nodes of the job's last run have not ended yet"
         self._run = entered.run
         self._describe(entered, first=not state.run)
         return ""

@@ -125,8 +125,10 @@ class Runs:
             return
         if listed or not await self._needs_record():
             await self.job.remove()
-        elif status.phase == pb.CLOSED:
-            await self.job.reopen()
+            return
+        if status.phase != pb.CLOSED:
+            await self.job.close("its run has ended")  # ends the exclusions; reopening resets the limits
+        await self.job.reopen()
 
     async def restore(self, node: str) -> None:
         """Gives the job the checkpoints of the list, once in a run. The job exists, and no worker has started."""

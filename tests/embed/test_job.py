@@ -95,6 +95,18 @@ def test_only_record_of_an_unfinished_job_is_kept_with_a_warning_until_it_succee
 
 
 @long_form
+def test_node_that_was_excluded_takes_part_in_the_next_run_on_kept_data(job):
+    node = job.start("a", 1)
+    send("join", node)
+    send("announce 10", node)
+    with BlockingClient(job.endpoints) as client:
+        client.rendezvous("job").exclude("a")
+    node.kill()
+    until(lambda: not processes_with(job.members))
+    assert send("join", job.start("a", 1)) == ["[(10, '/10')]"]
+
+
+@long_form
 def test_members_outlive_the_node_that_started_them_and_end_after_the_last_is_killed(job):
     job.move(3)
     first = job.start("a", 2)

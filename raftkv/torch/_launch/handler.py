@@ -207,6 +207,7 @@ class RaftkvRendezvous(RendezvousHandler):
         """Leaves the job. For a program that calls the handler without an agent, this reports success, unless it is raising an error."""
         raised = None if sys.exception() is self._outer_error else sys.exception()
         only_leaves = isinstance(raised, SignalException | KeyboardInterrupt | RendezvousTimeoutError)  # the others go on
+        only_leaves |= self._members is not None and self._members.lost
         reported = True
         try:
             if self._resident is not None and not self._left and not only_leaves:
