@@ -296,7 +296,8 @@ def test_a_command_with_a_plain_transaction_has_no_other_fields(
 ) -> None:
     data = Command(proposer=proposer, proposal=proposal, user=user).SerializeToString() + body(TXN, request.SerializeToString())
     plain = parse_plain_txn(data)
-    assert (plain is not None) == (is_plain(request) and bool(proposer) and bool(proposal) and not user)
+    assert (plain is not None) == (is_plain(request) and bool(proposer) and bool(proposal))
+    assert plain is None or plain[0].user == user
     if plain is not None:
         assert (plain[0].proposer, plain[0].proposal) == (proposer, proposal)
 
