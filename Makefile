@@ -61,7 +61,7 @@ test-manual: $(VENV)/.dev $(VENV)/clients/.done  ## what the manual describes: i
 	$(PYTEST) $(MANUAL_TESTS)
 
 test-grpcio: $(VENV)/.dev  ## the client's tests on its other transport
-	RAFTKV_TRANSPORT=grpcio $(PYTEST) tests/client
+	RAFTKV_TRANSPORT=grpcio $(PYTEST) tests/client --ignore tests/client/daily --ignore tests/client/in_programs
 
 COVERAGE = COVERAGE_FILE=$(CURDIR)/build/coverage/data $(BIN)/coverage
 coverage: $(VENV)/.dev $(VENV)/clients/.done  ## branch coverage, with pages in build/coverage/html; of some tests: TESTS=tests/client
@@ -282,9 +282,9 @@ $(VENV)/.run: $(BIN)/uv pyproject.toml
 # Clients of etcd that tests run unchanged and whose dependencies go with nothing else, and Debian's etcdctl, etcd, promtool and nginx.
 CLIENTS_PYTHON ?= $(BIN)/python# their grpcio has wheels up to Python 3.12
 DOWNLOAD = apt-get download -qq etcd-client etcd-server nginx && { apt-get download -qq promtool 2>/dev/null || apt-get download -qq prometheus; }
-$(VENV)/clients/.done: $(BIN)/uv tests/clients/requirements.txt Makefile
+$(VENV)/clients/.done: $(BIN)/uv tests/etcd_clients/requirements.txt Makefile
 	$(CLIENTS_PYTHON) -m venv --without-pip $(VENV)/clients
-	$(call install,$(VENV)/clients,-r tests/clients/requirements.txt)
+	$(call install,$(VENV)/clients,-r tests/etcd_clients/requirements.txt)
 	mkdir -p $(VENV)/clients/debian
 	cd $(VENV)/clients/debian && { { $(DOWNLOAD); } || { apt-get update -qq && $(DOWNLOAD); }; } \
 	  && for package in *.deb; do dpkg -x $$package . && rm $$package || exit; done

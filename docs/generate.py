@@ -6,7 +6,7 @@ from pathlib import Path
 
 from raftkv.client.jobs.options import EMBED_OPTIONS, JOB_OPTIONS, NODE_OPTIONS, TORCHRUN_OPTIONS
 from raftkv.config import ServerConfig
-from raftkv_cli.etcd_flags import ETCD_FLAGS, Support
+from raftkv_cli.options.etcd_flags import ETCD_FLAGS, Support
 
 DOCS = Path(__file__).parent
 MARK = "<!-- docs/generate.py writes what follows -->\n"

@@ -4,7 +4,7 @@ import click
 import pytest
 
 from raftkv.setting_text import duration_s, size_bytes
-from raftkv_cli.parameter_types import Seconds, WholeDuration
+from raftkv_cli.options.parameter_types import Seconds, WholeDuration
 
 
 @pytest.mark.parametrize("text", ["5400s", "90m", "1h30m", "1h 30min", " 1.5 Hours ", "5400000 MS", "90\xa0min", "0.0625d"])

@@ -16,10 +16,10 @@ import click
 
 from raftkv_cli.formats import OutputStyle, PrintableResponse, render
 from raftkv_cli.formats.terminal import visible_bytes
-from raftkv_cli.global_options import GlobalSettings, global_settings
-from raftkv_cli.password import prompt_password
+from raftkv_cli.options.global_options import GlobalSettings, global_settings
+from raftkv_cli.options.password import prompt_password
+from raftkv_cli.processes.signals import run_interruptible
 from raftkv_cli.progress import spinner
-from raftkv_cli.signals import run_interruptible
 
 if TYPE_CHECKING:
     from ssl import SSLContext

@@ -11,8 +11,8 @@ from typing import Any
 
 import click
 
-from raftkv_cli.global_options import GlobalOption, global_options, output_format
-from raftkv_cli.parameter_types import is_unicode
+from raftkv_cli.options.global_options import GlobalOption, global_options, output_format
+from raftkv_cli.options.parameter_types import is_unicode
 
 SYNONYMS = {"set": "put", "rm": "del", "delete": "del", "list": "ls"}
 """Commands of etcd's first API and of other stores, and what to use instead."""

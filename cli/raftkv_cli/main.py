@@ -61,7 +61,7 @@ def _open_closed_streams() -> None:
 
 
 def exit_immediately(number: int, frame: FrameType | None) -> None:  # noqa: ARG001 - a signal handler
-    """Handles Ctrl-C, and the stop signals of process 1, unless raftkv_cli.signals installs another handler.
+    """Handles Ctrl-C, and the stop signals of process 1, unless raftkv_cli.processes.signals installs another handler.
 
     KeyboardInterrupt is not enough: raised in a destructor or at exit, it prints a traceback.
     """

@@ -12,7 +12,7 @@ from click.shell_completion import shell_complete
 from raftkv import __version__
 from raftkv.errors import ConfigError, RaftKVError
 from raftkv_cli.command import LazyCommand, LazyGroup
-from raftkv_cli.version import VERSION_TEXT
+from raftkv_cli.commands.version import VERSION_TEXT
 
 FAILED = 1
 USAGE = 2
@@ -20,76 +20,83 @@ COMPLETION_VARIABLE = "_RAFTKV_COMPLETE"
 
 SECTIONS = {
     "Keys": {
-        "get": LazyCommand("raftkv_cli.key_value:get", "Read a key or a range of keys."),
-        "ls": LazyCommand("raftkv_cli.ls:ls", "List one level of keys, with the number of keys in each folder."),
-        "put": LazyCommand("raftkv_cli.key_value:put", "Write a key."),
-        "del": LazyCommand("raftkv_cli.key_value:delete", "Remove a key or a range of keys."),
-        "txn": LazyCommand("raftkv_cli.transaction:txn", "Execute several operations as one transaction."),
-        "watch": LazyCommand("raftkv_cli.watch:watch", "Print changes of keys, until Ctrl-C."),
-        "lease": LazyCommand("raftkv_cli.lease:lease", "Grant, show, renew and revoke leases."),
-        "compact": LazyCommand("raftkv_cli.key_value:compact", "Discard the history before a revision."),
-        "compaction": LazyCommand("raftkv_cli.key_value:compact", "Discard the history before a revision.", hidden=True),
+        "get": LazyCommand("raftkv_cli.commands.key_value:get", "Read a key or a range of keys."),
+        "ls": LazyCommand("raftkv_cli.commands.ls:ls", "List one level of keys, with the number of keys in each folder."),
+        "put": LazyCommand("raftkv_cli.commands.key_value:put", "Write a key."),
+        "del": LazyCommand("raftkv_cli.commands.key_value:delete", "Remove a key or a range of keys."),
+        "txn": LazyCommand("raftkv_cli.commands.transaction:txn", "Execute several operations as one transaction."),
+        "watch": LazyCommand("raftkv_cli.commands.watch:watch", "Print changes of keys, until Ctrl-C."),
+        "lease": LazyCommand("raftkv_cli.commands.lease:lease", "Grant, show, renew and revoke leases."),
+        "compact": LazyCommand("raftkv_cli.commands.key_value:compact", "Discard the history before a revision."),
+        "compaction": LazyCommand(
+            "raftkv_cli.commands.key_value:compact", "Discard the history before a revision.", hidden=True
+        ),
     },
     "Locks and elections": {
-        "lock": LazyCommand("raftkv_cli.lock:lock", "Acquire a lock, and hold it while a program runs or until Ctrl-C."),
+        "lock": LazyCommand(
+            "raftkv_cli.commands.lock:lock", "Acquire a lock, and hold it while a program runs or until Ctrl-C."
+        ),
         "elect": LazyCommand(
-            "raftkv_cli.lock:elect", "Campaign for leadership, and lead while a program runs or until Ctrl-C."
+            "raftkv_cli.commands.lock:elect", "Campaign for leadership, and lead while a program runs or until Ctrl-C."
         ),
         "locks": LazyCommand(
-            "raftkv_cli.locks:locks", "List the locks, elections, semaphores, parties and queues that are in use."
+            "raftkv_cli.commands.locks:locks", "List the locks, elections, semaphores, parties and queues that are in use."
         ),
         "describe": LazyCommand(
-            "raftkv_cli.locks:describe", "Show the clients of a lock, election or party, or the items of a queue."
+            "raftkv_cli.commands.locks:describe", "Show the clients of a lock, election or party, or the items of a queue."
         ),
         "hand-over": LazyCommand(
-            "raftkv_cli.interventions:hand_over", "Make a leader or the holder of a lock stop its work and release."
+            "raftkv_cli.commands.interventions:hand_over", "Make a leader or the holder of a lock stop its work and release."
         ),
-        "requeue": LazyCommand("raftkv_cli.interventions:requeue", "Put dead letters back into their queue."),
+        "requeue": LazyCommand("raftkv_cli.commands.interventions:requeue", "Put dead letters back into their queue."),
     },
     "Training jobs": {
-        "job": LazyCommand("raftkv_cli.job:job", "Show, close and reopen training jobs, and exclude nodes."),
-        "barrier": LazyCommand("raftkv_cli.barrier:barrier", "Wait until all nodes of a job are at the same point."),
-        "checkpoint": LazyCommand("raftkv_cli.checkpoint:checkpoint", "List and discard the checkpoints of a job."),
-        "store": LazyCommand("raftkv_cli.store:store", "Serve TCPStore, PyTorch's key-value store, from the cluster."),
-        "lighthouse": LazyCommand("raftkv_cli.lighthouse:lighthouse", "Serve torchft's lighthouse from the cluster."),
+        "job": LazyCommand("raftkv_cli.commands.job:job", "Show, close and reopen training jobs, and exclude nodes."),
+        "barrier": LazyCommand("raftkv_cli.commands.barrier:barrier", "Wait until all nodes of a job are at the same point."),
+        "checkpoint": LazyCommand("raftkv_cli.commands.checkpoint:checkpoint", "List and discard the checkpoints of a job."),
+        "store": LazyCommand("raftkv_cli.commands.store:store", "Serve TCPStore, PyTorch's key-value store, from the cluster."),
+        "lighthouse": LazyCommand("raftkv_cli.commands.lighthouse:lighthouse", "Serve torchft's lighthouse from the cluster."),
     },
     "Running members": {
-        "dev": LazyCommand("raftkv_cli.dev:dev", "Run a small cluster on this machine."),
-        "serve": LazyCommand("raftkv_cli.serve:serve", "Run one member of a cluster."),
-        "cert": LazyCommand("raftkv_cli.cert:cert", "Create and renew certificates for members and clients."),
+        "dev": LazyCommand("raftkv_cli.commands.dev:dev", "Run a small cluster on this machine."),
+        "serve": LazyCommand("raftkv_cli.commands.serve:serve", "Run one member of a cluster."),
+        "cert": LazyCommand("raftkv_cli.commands.cert:cert", "Create and renew certificates for members and clients."),
     },
     "Inspecting a cluster": {
-        "status": LazyCommand("raftkv_cli.endpoint:status", "Show the state of each endpoint."),
-        "endpoint": LazyCommand("raftkv_cli.endpoint:endpoint", "Show status and health of single endpoints."),
-        "doctor": LazyCommand("raftkv_cli.doctor:doctor", "Check the cluster for problems, and advise what to do."),
-        "top": LazyCommand("raftkv_cli.top:top", "Show members, request rates, elections and jobs live, until q or Ctrl-C."),
-        "check": LazyCommand("raftkv_cli.check:check", "Test the performance of the cluster by writing to it."),
-        "log": LazyCommand("raftkv_cli.log:log", "Print the Raft log of a stopped member."),
+        "status": LazyCommand("raftkv_cli.commands.endpoint:status", "Show the state of each endpoint."),
+        "endpoint": LazyCommand("raftkv_cli.commands.endpoint:endpoint", "Show status and health of single endpoints."),
+        "doctor": LazyCommand("raftkv_cli.commands.doctor:doctor", "Check the cluster for problems, and advise what to do."),
+        "top": LazyCommand(
+            "raftkv_cli.commands.top:top", "Show members, request rates, elections and jobs live, until q or Ctrl-C."
+        ),
+        "check": LazyCommand("raftkv_cli.commands.check:check", "Test the performance of the cluster by writing to it."),
+        "log": LazyCommand("raftkv_cli.commands.log:log", "Print the Raft log of a stopped member."),
     },
     "Maintaining a cluster": {
-        "member": LazyCommand("raftkv_cli.member:member", "List and change the members of the cluster."),
-        "move-leader": LazyCommand("raftkv_cli.maintenance:move_leader", "Transfer leadership to another member."),
+        "member": LazyCommand("raftkv_cli.commands.member:member", "List and change the members of the cluster."),
+        "move-leader": LazyCommand("raftkv_cli.commands.maintenance:move_leader", "Transfer leadership to another member."),
         "snapshot": LazyCommand(
-            "raftkv_cli.snapshot:snapshot", "Save the data to a file, check it, or create a new cluster from it."
+            "raftkv_cli.commands.snapshot:snapshot", "Save the data to a file, check it, or create a new cluster from it."
         ),
-        "defrag": LazyCommand("raftkv_cli.maintenance:defrag", "Free the disk space of deleted data."),
-        "alarm": LazyCommand("raftkv_cli.maintenance:alarm", "List and clear alarms."),
+        "defrag": LazyCommand("raftkv_cli.commands.maintenance:defrag", "Free the disk space of deleted data."),
+        "alarm": LazyCommand("raftkv_cli.commands.maintenance:alarm", "List and clear alarms."),
         "migrate": LazyCommand(
-            "raftkv_cli.migrate:migrate", "Copy a live etcd cluster to this one, and follow its changes until the cut-over."
+            "raftkv_cli.commands.migrate:migrate",
+            "Copy a live etcd cluster to this one, and follow its changes until the cut-over.",
         ),
         "downgrade": LazyCommand(
-            "raftkv_cli.maintenance:downgrade", "Set or clear etcd's downgrade flag; nothing is downgraded."
+            "raftkv_cli.commands.maintenance:downgrade", "Set or clear etcd's downgrade flag; nothing is downgraded."
         ),
     },
     "Users and limits": {
-        "auth": LazyCommand("raftkv_cli.auth:auth", "Enable and disable authentication."),
-        "user": LazyCommand("raftkv_cli.user:user", "Manage users and their roles."),
-        "role": LazyCommand("raftkv_cli.role:role", "Manage roles and their permissions."),
-        "quota": LazyCommand("raftkv_cli.quota:quota", "Limit the size, watches and request rate of prefixes."),
+        "auth": LazyCommand("raftkv_cli.commands.auth:auth", "Enable and disable authentication."),
+        "user": LazyCommand("raftkv_cli.commands.user:user", "Manage users and their roles."),
+        "role": LazyCommand("raftkv_cli.commands.role:role", "Manage roles and their permissions."),
+        "quota": LazyCommand("raftkv_cli.commands.quota:quota", "Limit the size, watches and request rate of prefixes."),
     },
     "Other commands": {
-        "completion": LazyCommand("raftkv_cli.completion:completion", "Print a completion script for a shell."),
-        "version": LazyCommand("raftkv_cli.version:version", "Print the version."),
+        "completion": LazyCommand("raftkv_cli.commands.completion:completion", "Print a completion script for a shell."),
+        "version": LazyCommand("raftkv_cli.commands.version:version", "Print the version."),
     },
 }
 """In the order of `--help`. Each summary equals the first line of the command's own help, which a test checks."""

@@ -14,7 +14,7 @@ import click
 from raftkv.clock import SystemClock
 from raftkv_cli.formats.terminal import echo
 from raftkv_cli.main import exit_on_signals_as_process_1
-from raftkv_cli.parameter_types import Seconds
+from raftkv_cli.options.parameter_types import Seconds
 from raftkv_jepsen import formats, page
 from raftkv_jepsen.benchmark import HEADING, measure
 from raftkv_jepsen.checkers import CHECKERS, CheckRequest

@@ -5,8 +5,8 @@ from collections import Counter
 import pytest
 
 from raftkv_chaos.rigs.etcd import EtcdCluster
-from raftkv_cli import check
-from raftkv_cli.load_generator import LoadResult
+from raftkv_cli.commands import check
+from raftkv_cli.commands.load_generator import LoadResult
 from raftkv_cli.main import run
 from tests.conftest import StartCluster
 

@@ -16,8 +16,8 @@ from raftkv import __version__, build
 from raftkv.errors import ConfigError, NoSpaceError
 from raftkv_cli import root
 from raftkv_cli.command import Command
-from raftkv_cli.global_options import GlobalSettings, global_settings
 from raftkv_cli.main import BROKEN_PIPE, INTERRUPTED, run
+from raftkv_cli.options.global_options import GlobalSettings, global_settings
 
 Capture = pytest.CaptureFixture[str]
 

@@ -8,8 +8,8 @@ import pytest
 
 from raftkv.config import ServerConfig
 from raftkv.errors import ConfigError
-from raftkv_cli.etcd_flags import IGNORED
-from raftkv_cli.serve import serve
+from raftkv_cli.commands.serve import serve
+from raftkv_cli.options.etcd_flags import IGNORED
 
 ETCD = """\
 # One member of three.

@@ -5,8 +5,8 @@ import re
 import pytest
 
 from raftkv.errors import ConfigError
-from raftkv_cli.etcd_flags import ETCD_FLAGS, IGNORED, Support
-from raftkv_cli.serve import serve
+from raftkv_cli.commands.serve import serve
+from raftkv_cli.options.etcd_flags import ETCD_FLAGS, IGNORED, Support
 
 NAMES = [name for flags in ETCD_FLAGS for name in flags.names]
 

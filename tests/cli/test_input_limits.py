@@ -7,7 +7,7 @@ import pytest
 
 from raftkv.errors import ConfigError
 from raftkv.testing.ports import Ports
-from raftkv_cli.config_file import read_config_file
+from raftkv_cli.options.config_file import read_config_file
 from tests.harness.preloaded import ForkedCommand
 
 DEEP = "nested deeper than the limit of 32 levels"

@@ -11,11 +11,11 @@ from pathlib import Path
 import pytest
 
 from raftkv.pb import rpc
-from raftkv_cli.doctor import diagnose
+from raftkv_cli.commands.doctor import diagnose
+from raftkv_cli.commands.member_watch import differences
+from raftkv_cli.commands.top import CounterRates
 from raftkv_cli.inspection.facts import ClusterFacts, MemberFacts
 from raftkv_cli.inspection.scrape import Scrape
-from raftkv_cli.member_watch import differences
-from raftkv_cli.top import CounterRates
 from tests.cli.interactive_process import RAFTKV, CommandLine
 from tests.conftest import StartCluster
 from tests.harness.preloaded import run_raftkv

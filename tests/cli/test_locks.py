@@ -7,7 +7,7 @@ from urllib.request import ProxyHandler, build_opener
 import pytest
 
 from raftkv.client import BlockingClient
-from raftkv_cli import locks
+from raftkv_cli.commands import locks
 from raftkv_cli.main import run
 from tests.harness.raftkv import RaftkvCluster
 

@@ -9,9 +9,9 @@ from structlog.testing import capture_logs
 from raftkv.clock import ManualClock
 from raftkv.pb import rpc
 from raftkv.server.replica.snapshots import SnapshotProgress
+from raftkv_cli.commands.member_join import JoinProgress, join_progress
 from raftkv_cli.inspection.facts import ClusterFacts, MemberFacts
 from raftkv_cli.inspection.scrape import Scrape
-from raftkv_cli.member_join import JoinProgress, join_progress
 from tests.cli.interactive_process import RAFTKV, CommandLine, Conversation
 from tests.conftest import StartCluster
 from tests.harness.preloaded import run_raftkv

@@ -3,10 +3,10 @@
 from rich.console import Console
 
 from raftkv.pb import rpc
+from raftkv_cli.commands.top import CounterRates, overview
 from raftkv_cli.formats import EndpointStatus, OutputStyle, StatusList, render
 from raftkv_cli.inspection.facts import ClusterFacts, MemberFacts
 from raftkv_cli.inspection.scrape import Scrape
-from raftkv_cli.top import CounterRates, overview
 
 STATUS = rpc.StatusResponse(
     storageVersion="3.6.0", dbSize=10**9, raftTerm=4321, raftIndex=1234567890, raftAppliedIndex=1234567890

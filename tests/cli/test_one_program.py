@@ -11,7 +11,7 @@ import pytest
 
 from raftkv.client import BlockingClient
 from raftkv.testing.link import Link
-from raftkv_cli.health_check import HealthCheck
+from raftkv_cli.processes.health_check import HealthCheck
 from tests.campaigns import campaign
 from tests.cli.interactive_process import PROGRAMS, RAFTKV, CommandLine
 from tests.harness.preloaded import run_raftkv

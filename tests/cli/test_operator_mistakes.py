@@ -8,7 +8,7 @@ from math import inf
 
 from raftkv.client import Client
 from raftkv.pb import rpc
-from raftkv_cli.doctor import diagnose
+from raftkv_cli.commands.doctor import diagnose
 from raftkv_cli.inspection.facts import ClusterFacts, MemberFacts
 from raftkv_cli.inspection.scrape import Scrape
 from raftkv_cli.root import invoke

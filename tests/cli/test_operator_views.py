@@ -11,11 +11,11 @@ from urllib.request import ProxyHandler, build_opener
 import pytest
 
 from raftkv.client import BlockingClient, Put
-from raftkv_cli import locks, ls
+from raftkv_cli.commands import locks, ls
+from raftkv_cli.commands.transaction import parse_operation
 from raftkv_cli.inspection import workload
 from raftkv_cli.main import run
-from raftkv_cli.transaction import parse_operation
-from raftkv_cli.transaction_text import TransactionTextError
+from raftkv_cli.options.transaction_text import TransactionTextError
 from tests.harness.raftkv import RaftkvCluster
 from tests.harness.recipes_in_use import recipes_in_use
 from tests.ui_browser.gateway import Gateway, for_url

@@ -1,7 +1,7 @@
 import click
 import pytest
 
-from raftkv_cli.request_arguments import RangeArguments, delete_arguments, put_arguments, range_arguments
+from raftkv_cli.options.request_arguments import RangeArguments, delete_arguments, put_arguments, range_arguments
 
 
 def ranged(**changed: object) -> RangeArguments:

@@ -8,9 +8,9 @@ import pytest
 
 from raftkv.config import ServerConfig
 from raftkv.pb import rpc
+from raftkv_cli.commands.serve import ignored_variables, serve
 from raftkv_cli.formats.member import MemberAdded
 from raftkv_cli.formats.printable import OutputStyle
-from raftkv_cli.serve import ignored_variables, serve
 
 
 @pytest.fixture

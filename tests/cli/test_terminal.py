@@ -17,7 +17,7 @@ from raftkv import health_rules
 from raftkv.client import BlockingClient
 from raftkv.pb import rendezvous as pb
 from raftkv.pb import rpc
-from raftkv_cli import doctor, top
+from raftkv_cli.commands import doctor, top
 from raftkv_cli.formats import OutputStyle, render
 from raftkv_cli.formats.job import JobDetails, JobHistory, JobList
 from raftkv_cli.formats.terminal import visible

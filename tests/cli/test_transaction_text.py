@@ -1,7 +1,13 @@
 import pytest
 
 from raftkv.pb import rpc
-from raftkv_cli.transaction_text import TransactionText, TransactionTextError, parse_compare, read_transaction, split_words
+from raftkv_cli.options.transaction_text import (
+    TransactionText,
+    TransactionTextError,
+    parse_compare,
+    read_transaction,
+    split_words,
+)
 
 Compare = rpc.Compare
 

@@ -5,7 +5,7 @@ import gc
 
 import pytest
 
-from raftkv_chaos.sim.loop import run
+from raftkv_chaos.sim.machine.loop import run
 from tests.client.cluster_in_memory import ClusterInMemory, Node
 
 

@@ -9,7 +9,7 @@ import pytest
 
 from raftkv.errors import ConnectError, DeadlineExceededError, NotAcquiredError
 from raftkv.recipes.held import Token
-from raftkv_chaos.sim.loop import run
+from raftkv_chaos.sim.machine.loop import run
 from tests.client.cluster_in_memory import Node
 from tests.client.keys_in_memory import KeysInMemory
 

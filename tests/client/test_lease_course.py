@@ -9,7 +9,7 @@ from raftkv.client import LeaseState
 from raftkv.client.transport.method import LEASE_KEEP_ALIVE_PATH
 from raftkv.errors import Code, LeaseLostError, RaftKVError
 from raftkv.recipes.session import LeaseOptions
-from raftkv_chaos.sim.loop import run
+from raftkv_chaos.sim.machine.loop import run
 from tests.client.cluster_in_memory import ClusterInMemory
 
 

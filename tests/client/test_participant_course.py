@@ -6,7 +6,7 @@ import math
 from raftkv.client.jobs.calls import JobStatusWatch
 from raftkv.pb import rendezvous as pb
 from raftkv.pb import rpc
-from raftkv_chaos.sim.loop import run
+from raftkv_chaos.sim.machine.loop import run
 from tests.client.cluster_in_memory import ClusterInMemory
 
 

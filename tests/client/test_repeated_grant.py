@@ -8,7 +8,7 @@ from raftkv.client.transport.channel import CallResult
 from raftkv.client.transport.method import LEASE_GRANT, LEASE_TIME_TO_LIVE
 from raftkv.errors import Code, DeadlineExceededError, LeaseExistsError, LeaseLostError
 from raftkv.pb import rpc
-from raftkv_chaos.sim.loop import run
+from raftkv_chaos.sim.machine.loop import run
 from tests.client.cluster_in_memory import ClusterInMemory
 
 

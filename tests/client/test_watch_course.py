@@ -16,7 +16,7 @@ from raftkv.errors import (
     PermissionDeniedError,
     WatchCompactedError,
 )
-from raftkv_chaos.sim.loop import run
+from raftkv_chaos.sim.machine.loop import run
 from tests.client.cluster_in_memory import ClusterInMemory
 
 

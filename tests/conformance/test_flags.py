@@ -4,7 +4,7 @@ import re
 import subprocess
 
 from raftkv_chaos.rigs.etcd import ETCD
-from raftkv_cli.etcd_flags import ETCD_FLAGS
+from raftkv_cli.options.etcd_flags import ETCD_FLAGS
 
 NAMES = [name for flags in ETCD_FLAGS for name in flags.names]
 

@@ -10,8 +10,8 @@ import yaml
 from prometheus_client.parser import text_string_to_metric_families
 
 from raftkv.server.metrics.calls import WAITING_METHODS
-from tests.clients.programs import ETCDCTL_3_4
 from tests.docs.pages import ROOT
+from tests.etcd_clients.programs import ETCDCTL_3_4
 from tests.harness.certificates import Authority
 from tests.harness.preloaded import run_raftkv
 from tests.harness.raftkv import RaftkvCluster

@@ -40,7 +40,7 @@ def test_a_snapshot_is_saved_and_verified_and_old_ones_are_deleted(
 
 
 def test_a_backup_that_fails_verification_is_deleted(raftkv_node, tmp_path: Path, monkeypatch) -> None:
-    monkeypatch.setattr("raftkv_cli.snapshot.write_all", lambda file, data: file.write(data[:-1]))
+    monkeypatch.setattr("raftkv_cli.commands.snapshot.write_all", lambda file, data: file.write(data[:-1]))
     assert invoke(["snapshot", "backup", str(tmp_path / "backups"), "--endpoints", raftkv_node.endpoints[0]]) == 1
     assert list((tmp_path / "backups").iterdir()) == []
 

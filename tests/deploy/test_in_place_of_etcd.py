@@ -14,8 +14,8 @@ import yaml
 from raftkv.config import ServerConfig
 from raftkv.testing.ports import Ports
 from raftkv.testing.processes import Process
-from raftkv_cli.etcd_flags import IGNORED
-from raftkv_cli.serve import ignored_variables, serve
+from raftkv_cli.commands.serve import ignored_variables, serve
+from raftkv_cli.options.etcd_flags import IGNORED
 from tests.harness.certificates import Authority
 from tests.harness.raftkv import RaftkvCluster
 

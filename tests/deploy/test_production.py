@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 
 from tests.campaigns import FULL
-from tests.clients.programs import ETCDCTL_3_4
 from tests.deploy import machines
 from tests.docs.pages import ROOT, blocks, examples
+from tests.etcd_clients.programs import ETCDCTL_3_4
 
 ISOLATED = ["unshare", "--net", "--pid", "--mount-proc", "--fork", "--kill-child"]
 END = "end-of-command\n"

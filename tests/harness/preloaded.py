@@ -33,7 +33,7 @@ PRELOADED = [
     "encodings.idna",
     "raftkv.recipes.lock",
     "raftkv.recipes.election",
-    "raftkv_cli.member_watch",
+    "raftkv_cli.commands.member_watch",
     *{command.target.partition(":")[0] for command in COMMANDS.values()},
 ]
 TIMEOUT_S = 60.0

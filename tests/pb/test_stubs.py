@@ -13,7 +13,7 @@ import pytest
 
 from raftkv.pb import get_include, rpc, rpc_grpc
 from tests.campaigns import FULL
-from tests.clients.programs import PYTHON
+from tests.etcd_clients.programs import PYTHON
 from tests.harness.raftkv import RaftkvCluster
 
 ROOT = Path(__file__).parents[2]

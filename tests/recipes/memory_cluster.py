@@ -13,7 +13,7 @@ from raftkv.server.state.mvcc.sliced_work import finish
 from raftkv.server.state.mvcc.store import MvccStore
 from raftkv.server.storage.memory import MemoryEngine
 from raftkv.server.storage.overlay import Overlay
-from raftkv_chaos.sim.loop import run
+from raftkv_chaos.sim.machine.loop import run
 
 T = TypeVar("T")
 

@@ -4,7 +4,7 @@ import asyncio
 from unittest.mock import Mock
 
 from raftkv.recipes.lease_keeper import LeaseKeeper
-from raftkv_chaos.sim.loop import run
+from raftkv_chaos.sim.machine.loop import run
 
 
 def test_renewals_of_a_lease_with_a_ttl_of_zero_have_time_for_their_response():

@@ -6,8 +6,8 @@ import pytest
 
 from raftkv.server.raft.messages import AppendReply, Entry, EntryKind
 from raftkv_chaos.rigs.raft_cluster import RaftCluster
-from raftkv_chaos.sim.invariants import SimInvariants, _Seen
-from raftkv_chaos.sim.violation import ViolationError
+from raftkv_chaos.sim.checks.invariants import SimInvariants, _Seen
+from raftkv_chaos.sim.checks.violation import ViolationError
 
 
 def acknowledge(index):

@@ -4,8 +4,8 @@ import asyncio
 
 import pytest
 
-from raftkv_chaos.sim import loop
 from raftkv_chaos.sim.clients.keys import KeyClient
+from raftkv_chaos.sim.machine import loop
 from raftkv_chaos.sim.run import run_seed
 
 

@@ -8,8 +8,8 @@ from raftkv.errors import StorageError
 from raftkv.server.raft.messages import Entry, EntryKind, HardState
 from raftkv.server.storage.engine import Batch, Table
 from raftkv.server.storage.log import LogStore, init_log
-from raftkv_chaos.sim.disk import SimEngine
-from raftkv_chaos.sim.machine_time import PowerLossError
+from raftkv_chaos.sim.machine.disk import SimEngine
+from raftkv_chaos.sim.machine.machine_time import PowerLossError
 
 
 def engine_with_log(count: int) -> SimEngine:

@@ -5,7 +5,7 @@ from contextlib import suppress
 
 import pytest
 
-from raftkv_chaos.sim.loop import DeadlockError, LoopClock, run
+from raftkv_chaos.sim.machine.loop import DeadlockError, LoopClock, run
 
 
 def test_a_simulated_day_takes_no_real_time() -> None:

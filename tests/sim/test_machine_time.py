@@ -2,8 +2,8 @@
 
 import asyncio
 
-from raftkv_chaos.sim.loop import run
-from raftkv_chaos.sim.machine_time import MachineTime, PowerLossError
+from raftkv_chaos.sim.machine.loop import run
+from raftkv_chaos.sim.machine.machine_time import MachineTime, PowerLossError
 
 
 def machine(**options: float) -> tuple[MachineTime, list[str]]:

@@ -7,12 +7,12 @@ import pytest
 
 from raftkv.pb import rpc
 from raftkv.server.state.command import LEASE_GRANT, PUT, body
+from raftkv_chaos.sim.checks.memory import check_memory
+from raftkv_chaos.sim.checks.violation import ViolationError
 from raftkv_chaos.sim.cluster import SimCluster
 from raftkv_chaos.sim.knobs import draw_setup
-from raftkv_chaos.sim.logs import captured_logs
-from raftkv_chaos.sim.loop import run
-from raftkv_chaos.sim.memory import check_memory
-from raftkv_chaos.sim.violation import ViolationError
+from raftkv_chaos.sim.machine.logs import captured_logs
+from raftkv_chaos.sim.machine.loop import run
 
 DAMAGES = {
     "revision": lambda machine: machine.store.bump_revision(1),

@@ -15,12 +15,12 @@ from raftkv.server.state.mvcc.store import MvccStore
 from raftkv.tcpstore.key_watches import KeyWatches
 from raftkv_chaos.faults import CLIENTS, Crash, PacketFaults
 from raftkv_chaos.schedule import Schedule
-from raftkv_chaos.sim import process
 from raftkv_chaos.sim.clients.locks import Holder, Locker
 from raftkv_chaos.sim.cluster import SimCluster
 from raftkv_chaos.sim.knobs import TRAINING, draw_setup
-from raftkv_chaos.sim.logs import captured_logs
-from raftkv_chaos.sim.loop import run
+from raftkv_chaos.sim.machine import process
+from raftkv_chaos.sim.machine.logs import captured_logs
+from raftkv_chaos.sim.machine.loop import run
 from raftkv_chaos.sim.run import OK, run_seed
 
 

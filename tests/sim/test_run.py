@@ -64,7 +64,7 @@ def test_lost_events_are_found_by_the_watch_checker(monkeypatch: pytest.MonkeyPa
             add(self, events)  # type: ignore[arg-type] # what it was given
 
     monkeypatch.setattr(Hub, "add", lose_some)
-    monkeypatch.setattr("raftkv_chaos.sim.memory.check_memory", lambda _: None)  # it would find them first
+    monkeypatch.setattr("raftkv_chaos.sim.checks.memory.check_memory", lambda _: None)  # it would find them first
     monkeypatch.setattr("raftkv_chaos.sim.run._Run._wait_for_programs", lambda _: asyncio.sleep(5.0))  # and so may a program
     result = run_seed(5, kinds=(), duration_s=3.0)
     assert result.verdict == VIOLATION

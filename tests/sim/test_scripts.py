@@ -5,11 +5,11 @@ import asyncio
 import pytest
 
 from raftkv.client.transport.connection import Connection
+from raftkv_chaos.sim.checks.violation import ViolationError
 from raftkv_chaos.sim.knobs import CLIENT
 from raftkv_chaos.sim.run import VIOLATION, run_seed
 from raftkv_chaos.sim.scripts import access, jobs, keys, runner, waits
 from raftkv_chaos.sim.scripts.script import raises, same
-from raftkv_chaos.sim.violation import ViolationError
 
 
 def run_script(monkeypatch, script):

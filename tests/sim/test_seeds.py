@@ -7,8 +7,8 @@ import pytest
 
 from raftkv_chaos.faults import MemberChange
 from raftkv_chaos.schedule import NODE_KINDS, Schedule
-from raftkv_chaos.sim import node
 from raftkv_chaos.sim.knobs import draw_setup
+from raftkv_chaos.sim.machine import node
 from raftkv_chaos.sim.run import OK, VIOLATION, run_seed
 from tests.campaigns import FULL, campaign
 

@@ -2,8 +2,8 @@
 
 from typing import Any
 
-from raftkv_chaos.sim.settling import Commits, SettledHistory, settle
-from raftkv_chaos.sim.translation import LoggedRequest
+from raftkv_chaos.sim.checks.settling import Commits, SettledHistory, settle
+from raftkv_chaos.sim.checks.translation import LoggedRequest
 from raftkv_jepsen.history import Event, Operation, freeze
 from raftkv_jepsen.replay import CommittedRequest, Replay
 from raftkv_jepsen.store import parse_request

@@ -3,10 +3,10 @@
 import asyncio
 from random import Random
 
-from raftkv_chaos.sim.loop import run
-from raftkv_chaos.sim.machine_time import MachineTime
-from raftkv_chaos.sim.network import SimNetwork
-from raftkv_chaos.sim.sockets import Host, Sockets
+from raftkv_chaos.sim.machine.loop import run
+from raftkv_chaos.sim.machine.machine_time import MachineTime
+from raftkv_chaos.sim.machine.network import SimNetwork
+from raftkv_chaos.sim.machine.sockets import Host, Sockets
 
 
 class End(asyncio.Protocol):

@@ -3,8 +3,8 @@
 import pytest
 
 from raftkv_chaos.sim.case import Case
+from raftkv_chaos.sim.checks.recount import count_usage
 from raftkv_chaos.sim.knobs import TRAINING, draw_setup
-from raftkv_chaos.sim.recount import count_usage
 from raftkv_chaos.sim.run import OK, VIOLATION, run_seed
 from tests.campaigns import campaign
 
@@ -50,6 +50,6 @@ def test_a_wrong_quota_count_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
         size, keys = count_usage(machine, prefix)  # type: ignore[arg-type] # a state machine
         return size, keys + 1
 
-    monkeypatch.setattr("raftkv_chaos.sim.recount.count_usage", another)
+    monkeypatch.setattr("raftkv_chaos.sim.checks.recount.count_usage", another)
     result = run_seed(0, workload=TRAINING, duration_s=1.0)
     assert (result.verdict, result.found_by) == (VIOLATION, "quota recount")

@@ -11,7 +11,7 @@ from raftkv.reply import Reply
 from raftkv.server.raft.follower import Follower
 from raftkv.server.replica.corruption import CorruptionChecker
 from raftkv.server.replica.leader.primary_lessor import PrimaryLessor
-from raftkv_chaos.sim import reference
+from raftkv_chaos.sim.checks import reference
 from raftkv_chaos.sim.clients.api import FOCUSES
 from raftkv_chaos.sim.command import sim
 from raftkv_chaos.sim.coverage import obstacle

@@ -3,7 +3,7 @@ import asyncio
 import pytest
 
 from raftkv.tcpstore.batcher import MAX_DELAY_S, ExpectedClients, RequestBatcher
-from raftkv_chaos.sim.loop import VirtualLoop
+from raftkv_chaos.sim.machine.loop import VirtualLoop
 
 
 class Cluster:

@@ -13,7 +13,7 @@ from unittest.mock import patch
 from raftkv.preloaded.server import PreloadedServer, worker_behind
 from tests.torch.agents import Agent, agents, wait_until
 
-PROGRAM = str(Path(__file__).with_name("surviving.py"))
+PROGRAM = str(Path(__file__).parent / "programs" / "surviving.py")
 MODULES = [
     "torch._dynamo",
     "torch.distributed.launcher",

@@ -15,7 +15,7 @@ from tests.campaigns import FULL
 from tests.embed.leftovers import kill_all, processes_with, until
 from tests.harness.namespaces import needs_namespaces
 
-ANNOUNCING = Path(__file__).with_name("announcing.py")
+ANNOUNCING = Path(__file__).parent / "programs" / "announcing.py"
 WITH_MANIFESTS = Path(__file__).parents[1] / "frameworks" / "with_checkpoint.py"
 REQUEUE = 75
 PATIENCE_S = 400

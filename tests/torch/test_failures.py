@@ -8,7 +8,7 @@ from raftkv.client import BlockingClient
 from raftkv.pb import rendezvous as pb
 from tests.torch.agents import Agent, agents, wait_until
 
-PROGRAM = Path(__file__).parent / "failing.py"
+PROGRAM = Path(__file__).parent / "programs" / "failing.py"
 
 
 def agent(name: str, endpoints: str, job: str, folder: Path, restarts: int) -> Agent:

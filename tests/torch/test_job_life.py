@@ -15,7 +15,7 @@ from raftkv.pb import rendezvous as pb
 from raftkv.torch._launch import handler
 from tests.torch.agents import CLOCK, EXAMPLES, Agent, agents, descendants, wait_until
 
-PROGRAM = str(Path(__file__).with_name("light.py"))
+PROGRAM = str(Path(__file__).parent / "programs" / "light.py")
 BEGINS, SAVED = r"begins after (\d+)\.", r"saved (\d+)\."
 
 

@@ -11,7 +11,7 @@ from tests.campaigns import FULL, campaign
 from tests.harness.raftkv import RaftkvCluster
 from tests.torch.agents import CLOCK, Agent, agents, wait_until
 
-PROGRAM = Path(__file__).parent / "outlasting.py"
+PROGRAM = Path(__file__).parent / "programs" / "outlasting.py"
 LIMITS = "ttl=4,store_ttl=4,hang_timeout=4,restart_hung=true,keep_checkpoints=1000"
 
 

@@ -10,7 +10,7 @@ from raftkv.client import BlockingClient
 from tests.campaigns import campaign
 from tests.torch.agents import DECIMAL, Agent, agents
 
-PROGRAM = Path(__file__).parent / "preloaded.py"
+PROGRAM = Path(__file__).parent / "programs" / "preloaded.py"
 
 
 def test_preloaded_workers_train_and_restart(endpoints: str, tmp_path: Path) -> None:

@@ -21,7 +21,7 @@ from raftkv.torch.background import Access
 from raftkv.torch.init_method import rendezvous
 from tests.torch.agents import CLOCK, PATIENCE_S, descendants
 
-WORKER = Path(__file__).with_name("worker_of_group.py")
+WORKER = Path(__file__).parent / "programs" / "worker_of_group.py"
 
 
 def test_three_processes_at_two_endpoints_form_a_group(endpoints: str) -> None:

@@ -17,7 +17,7 @@ def test_a_survivor_saves_between_saves_in_the_background(endpoints, tmp_path):
     ]
     agent = Agent(
         "saving",
-        [*arguments, "-m", "raftkv.preloaded", str(Path(__file__).with_name("saving.py"))],
+        [*arguments, "-m", "raftkv.preloaded", str(Path(__file__).parent / "programs" / "saving.py")],
         folder=tmp_path,
         environment={},
     )

@@ -13,7 +13,7 @@ from raftkv.torch._launch.signals import NoticeSignals
 from tests.harness.raftkv import RaftkvCluster
 from tests.torch.agents import Agent, agents, descendants, wait_until
 
-LIGHT = str(Path(__file__).with_name("light.py"))
+LIGHT = str(Path(__file__).parent / "programs" / "light.py")
 TRAPS = """
 import os, signal, subprocess, sys, time
 from raftkv.client import BlockingClient

@@ -8,7 +8,7 @@ from tests.campaigns import campaign
 from tests.torch.agents import Agent, agents
 from tests.torch.survivor_jobs import PRELOADED, TORCHRUN, preloaded
 
-PROGRAM = str(Path(__file__).with_name("staying.py"))
+PROGRAM = str(Path(__file__).parent / "programs" / "staying.py")
 
 
 @pytest.fixture(scope="module")

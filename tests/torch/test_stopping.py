@@ -12,7 +12,7 @@ from raftkv.pb import rendezvous as pb
 from raftkv.torch._launch.handler import create_handler, job_settings
 from tests.torch.agents import Agent, agents, wait_until
 
-PROGRAM = Path(__file__).parent / "stopping.py"
+PROGRAM = Path(__file__).parent / "programs" / "stopping.py"
 
 
 def agent(name: str, endpoints: str, job: str, folder: Path) -> Agent:

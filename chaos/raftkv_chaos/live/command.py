@@ -29,8 +29,8 @@ from raftkv_chaos.live.target import TARGETS, Target
 from raftkv_chaos.live.workloads import WORKLOADS
 from raftkv_chaos.schedule import Schedule
 from raftkv_cli.cli_context import CliContext
-from raftkv_cli.global_options import GlobalOption, global_options, global_settings
-from raftkv_cli.parameter_types import SIZE, Seconds, is_unicode
+from raftkv_cli.options.global_options import GlobalOption, global_options, global_settings
+from raftkv_cli.options.parameter_types import SIZE, Seconds, is_unicode
 from raftkv_jepsen.verdict import Validity, worst
 
 NO_RESULT = 2

@@ -8,7 +8,7 @@ from raftkv.server.replica.leader.primary_lessor import LeaseSettings, PrimaryLe
 from raftkv.server.replica.renewals import Renewals
 from raftkv.server.state.command import LEASE_GRANT, PUT, body
 from raftkv_chaos.rigs.replicas import ReplicaCluster, ReplicaNode, insist
-from raftkv_chaos.sim.loop import LoopClock
+from raftkv_chaos.sim.machine.loop import LoopClock
 
 ELECTION_S = 1.0
 

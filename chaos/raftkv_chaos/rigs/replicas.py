@@ -20,7 +20,7 @@ from raftkv.server.state.mvcc.sliced_work import finish
 from raftkv.server.storage.identity import Identity
 from raftkv.server.storage.memory import MemoryEngine
 from raftkv.server.storage.thread import InlineExecutor
-from raftkv_chaos.sim.loop import LoopClock, run
+from raftkv_chaos.sim.machine.loop import LoopClock, run
 
 T = TypeVar("T")
 

@@ -4,7 +4,7 @@ from collections import Counter
 from collections.abc import Callable
 from itertools import combinations
 
-from raftkv_chaos.sim.node import NodeInstance
+from raftkv_chaos.sim.machine.node import NodeInstance
 
 Pair = tuple[str, str]
 

@@ -23,18 +23,18 @@ from raftkv.server.state.command import CHANGE_MEMBER, body
 from raftkv.server.storage.identity import Identity
 from raftkv_chaos.faults import AFTER_RESPONSE
 from raftkv_chaos.sim.activities import STOPPING, Activities
-from raftkv_chaos.sim.costs import StepCosts
-from raftkv_chaos.sim.disk import SimEngine
-from raftkv_chaos.sim.invariants import SimInvariants
+from raftkv_chaos.sim.checks.costs import StepCosts
+from raftkv_chaos.sim.checks.invariants import SimInvariants
+from raftkv_chaos.sim.checks.reads import ReadIndexes
+from raftkv_chaos.sim.checks.recount import Recount
+from raftkv_chaos.sim.checks.violation import ViolationError
 from raftkv_chaos.sim.knobs import API, CLIENT, Setup
-from raftkv_chaos.sim.logs import Journal
-from raftkv_chaos.sim.loop import VirtualLoop
-from raftkv_chaos.sim.network import SimNetwork
-from raftkv_chaos.sim.node import Environment, NodeInstance, SimMachine
-from raftkv_chaos.sim.reads import ReadIndexes
-from raftkv_chaos.sim.recount import Recount
-from raftkv_chaos.sim.sockets import Host, Sockets
-from raftkv_chaos.sim.violation import ViolationError
+from raftkv_chaos.sim.machine.disk import SimEngine
+from raftkv_chaos.sim.machine.logs import Journal
+from raftkv_chaos.sim.machine.loop import VirtualLoop
+from raftkv_chaos.sim.machine.network import SimNetwork
+from raftkv_chaos.sim.machine.node import Environment, NodeInstance, SimMachine
+from raftkv_chaos.sim.machine.sockets import Host, Sockets
 from raftkv_chaos.sim.volumes import Volumes, peer_url
 
 RESTART_S = 0.5
@@ -45,7 +45,7 @@ MAX_MACHINES = 9
 
 
 class FaultyProcess(Protocol):
-    """A client's process, as the nemesis sees it (raftkv_chaos.sim.process)."""
+    """A client's process, as the nemesis sees it (raftkv_chaos.sim.machine.process)."""
 
     host: Host
 

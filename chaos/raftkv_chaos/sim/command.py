@@ -21,7 +21,7 @@ from raftkv_chaos.sim.knobs import DURATION_S, STORE, WORKLOADS, workload_in_tur
 from raftkv_chaos.sim.report import CASE, write_report
 from raftkv_chaos.sim.run import OK, UNKNOWN, VIOLATION, VOID, SeedResult
 from raftkv_chaos.sim.shrinking import Shrinker
-from raftkv_cli.parameter_types import Seconds
+from raftkv_cli.options.parameter_types import Seconds
 
 ALL = "all"
 NO_RESULT = 2

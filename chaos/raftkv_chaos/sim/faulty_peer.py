@@ -12,9 +12,9 @@ from raftkv.server.raft.membership import encode_change
 from raftkv.server.raft.messages import ChangeKind, Entry, EntryKind, MembershipChange, Message
 from raftkv.server.raft.status import Status
 from raftkv.server.state.command import ALARM, body
+from raftkv_chaos.sim.checks.violation import ViolationError
 from raftkv_chaos.sim.cluster import SimCluster
-from raftkv_chaos.sim.node import NodeInstance
-from raftkv_chaos.sim.violation import ViolationError
+from raftkv_chaos.sim.machine.node import NodeInstance
 
 MEAN_INTERVAL_S = 0.3
 STRANGER = 99

@@ -32,8 +32,8 @@ from raftkv_chaos.faults import (
 from raftkv_chaos.schedule import Schedule
 from raftkv_chaos.sim.cluster import FaultyProcess, SimCluster
 from raftkv_chaos.sim.knobs import STORE, Knobs
-from raftkv_chaos.sim.logs import LogDisks
-from raftkv_chaos.sim.node import NodeInstance, SimMachine
+from raftkv_chaos.sim.machine.logs import LogDisks
+from raftkv_chaos.sim.machine.node import NodeInstance, SimMachine
 from raftkv_chaos.sim.recorder import SimRecorder
 
 DOWNTIME_S = 0.2

@@ -21,8 +21,22 @@ from typing import Any
 
 from raftkv_chaos.faults import ClockFault
 from raftkv_chaos.schedule import KINDS, Schedule
-from raftkv_chaos.sim.access_checker import AccessChecker
 from raftkv_chaos.sim.activities import Activities, Pair
+from raftkv_chaos.sim.checks.access_checker import AccessChecker
+from raftkv_chaos.sim.checks.convergence import (
+    MAX_RECOVERY_ELECTION_TIMEOUTS,
+    MIN_RECOVERY_S,
+    OFF_OR_HANGING,
+    POWERED_OFF,
+    Convergence,
+)
+from raftkv_chaos.sim.checks.divergence import check_divergence_is_noticed
+from raftkv_chaos.sim.checks.health import Health
+from raftkv_chaos.sim.checks.judge import Verdicts, judge
+from raftkv_chaos.sim.checks.memory import check_memory_at_random
+from raftkv_chaos.sim.checks.reference import judge_api
+from raftkv_chaos.sim.checks.translation import CommittedLogReader
+from raftkv_chaos.sim.checks.violation import Violation, ViolationError
 from raftkv_chaos.sim.clients.api import ApiClient, ApiTraffic
 from raftkv_chaos.sim.clients.appends import Appender
 from raftkv_chaos.sim.clients.client import SimClient
@@ -37,17 +51,7 @@ from raftkv_chaos.sim.clients.requests import RequestMaker
 from raftkv_chaos.sim.clients.users import Administrator, ClientWithUser, Operator, RealUser, SharedKnowledge, Successor, User
 from raftkv_chaos.sim.clients.watches import WatchClient, Watcher
 from raftkv_chaos.sim.cluster import SimCluster
-from raftkv_chaos.sim.convergence import (
-    MAX_RECOVERY_ELECTION_TIMEOUTS,
-    MIN_RECOVERY_S,
-    OFF_OR_HANGING,
-    POWERED_OFF,
-    Convergence,
-)
-from raftkv_chaos.sim.divergence import check_divergence_is_noticed
 from raftkv_chaos.sim.faulty_peer import send_impossible_messages
-from raftkv_chaos.sim.health import Health
-from raftkv_chaos.sim.judge import Verdicts, judge
 from raftkv_chaos.sim.knobs import (
     API,
     CLIENT,
@@ -61,21 +65,17 @@ from raftkv_chaos.sim.knobs import (
     draw_setup,
     needs_connections,
 )
-from raftkv_chaos.sim.logs import Journal, captured_logs, with_leaders, with_node_numbers
-from raftkv_chaos.sim.loop import VirtualLoop
-from raftkv_chaos.sim.memory import check_memory_at_random
+from raftkv_chaos.sim.machine.logs import Journal, captured_logs, with_leaders, with_node_numbers
+from raftkv_chaos.sim.machine.loop import VirtualLoop
+from raftkv_chaos.sim.machine.passwords import seeded_secrets
+from raftkv_chaos.sim.machine.process import simulated_processes
+from raftkv_chaos.sim.machine.python_time import simulated_time
 from raftkv_chaos.sim.nemesis import SimNemesis
-from raftkv_chaos.sim.passwords import seeded_secrets
-from raftkv_chaos.sim.process import simulated_processes
-from raftkv_chaos.sim.python_time import simulated_time
 from raftkv_chaos.sim.recorder import SimRecorder
-from raftkv_chaos.sim.reference import judge_api
 from raftkv_chaos.sim.scripts.runner import ScriptRunner
 from raftkv_chaos.sim.swarm import BiasedRandom
 from raftkv_chaos.sim.thresholds import lowered
 from raftkv_chaos.sim.training import TenantRows, drill, end_load, judge_training, make_clients, tenant_rows
-from raftkv_chaos.sim.translation import CommittedLogReader
-from raftkv_chaos.sim.violation import Violation, ViolationError
 from raftkv_jepsen.history import Event, Operation
 
 MIN_ACKNOWLEDGED = 25

@@ -14,18 +14,18 @@ from raftkv.pb.command import Command
 from raftkv.pb.quota import Quota
 from raftkv.server.raft.messages import Entry, EntryKind
 from raftkv.server.state.mvcc.sliced_work import finish
+from raftkv_chaos.sim.checks.invariants import SimInvariants
+from raftkv_chaos.sim.checks.judge import MAX_STEPS
+from raftkv_chaos.sim.checks.translation import CommittedLogReader, to_row, to_text
+from raftkv_chaos.sim.checks.violation import Violation, ViolationError
 from raftkv_chaos.sim.clients.client import SimClient
 from raftkv_chaos.sim.clients.groups import ReplicaGroup
 from raftkv_chaos.sim.clients.tcpstore import Handovers, StoreUser, TcpStoreModel
 from raftkv_chaos.sim.clients.tenants import ROOT_PREFIX, Tenant
 from raftkv_chaos.sim.clients.trainers import TTL_S, Collectives, Trainer
 from raftkv_chaos.sim.cluster import SimCluster
-from raftkv_chaos.sim.invariants import SimInvariants
-from raftkv_chaos.sim.judge import MAX_STEPS
 from raftkv_chaos.sim.knobs import Traffic, TrainingTraffic
 from raftkv_chaos.sim.recorder import SimRecorder
-from raftkv_chaos.sim.translation import CommittedLogReader, to_row, to_text
-from raftkv_chaos.sim.violation import Violation, ViolationError
 from raftkv_jepsen.checkers.lighthouse import check_lighthouse
 from raftkv_jepsen.checkers.quotas import CommittedEntry, QuotaChange, QuotaLimits, QuotaReplay, check_quotas
 from raftkv_jepsen.checkers.rendezvous import check_rendezvous

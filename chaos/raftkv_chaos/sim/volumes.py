@@ -19,11 +19,11 @@ from raftkv.pb.rpc import Member, MemberListResponse
 from raftkv.server.node.formation import find_by_peer_urls
 from raftkv.server.node.identity import load_or_create_identity
 from raftkv.server.node.rejoining import replace_member
-from raftkv_chaos.sim.disk import SimEngine
-from raftkv_chaos.sim.machine_time import MachineTime
-from raftkv_chaos.sim.node import SimMachine, violation_of
-from raftkv_chaos.sim.sockets import CURRENT_HOST, Host, Sockets
-from raftkv_chaos.sim.violation import ViolationError
+from raftkv_chaos.sim.checks.violation import ViolationError
+from raftkv_chaos.sim.machine.disk import SimEngine
+from raftkv_chaos.sim.machine.machine_time import MachineTime
+from raftkv_chaos.sim.machine.node import SimMachine, violation_of
+from raftkv_chaos.sim.machine.sockets import CURRENT_HOST, Host, Sockets
 
 RESTART_S = 0.5
 """The delay until the supervisor restarts a node that has exited."""

@@ -6,9 +6,9 @@ from typing import TYPE_CHECKING, NamedTuple
 from raftkv.errors import RaftKVError, UnimplementedError
 from raftkv.pb import rendezvous as pb
 from raftkv_cli.cli_context import CliContext
+from raftkv_cli.commands.locks import reader_of, summarize_all, with_processes
 from raftkv_cli.formats.lock import preview, process_of
 from raftkv_cli.inspection.facts import ClusterFacts
-from raftkv_cli.locks import reader_of, summarize_all, with_processes
 
 if TYPE_CHECKING:
     from raftkv.client import Client

@@ -10,8 +10,8 @@ from itertools import islice
 
 from raftkv.errors import StoppedError, StorageError, TooManyRequestsError
 from raftkv.reply import Reply
+from raftkv.server.replica.backup.etcd_snapshot import etcd_snapshot_blobs
 from raftkv.server.replica.components import ReplicaComponents
-from raftkv.server.replica.etcd_snapshot import etcd_snapshot_blobs
 from raftkv.server.replica.metrics import ReplicaMetrics
 from raftkv.server.replica.snapshots import on_storage
 from raftkv.server.state.machine import read_snapshot_metadata
@@ -49,7 +49,7 @@ class DiskMaintenance:
         self._defragmenting: list[Reply[None]] = []
 
     async def archive(self, *, etcd_format: bool = False) -> AsyncGenerator[list[Blob], None]:
-        """The current state as a file in etcd's format (raftkv.server.replica.etcd_snapshot) or our own
+        """The current state as a file in etcd's format (raftkv.server.replica.backup.etcd_snapshot) or our own
         (raftkv.server.storage.snapshot_file), including every write that was acknowledged before the call.
         """
         if self._archives >= MAX_ARCHIVES:

@@ -12,7 +12,7 @@ from raftkv.server.metrics.loop_lag import LAG_BOUNDS_S, LoopLag
 from raftkv.server.metrics.samples import buckets
 from raftkv.server.replica.metrics import Histogram
 from raftkv.server.rpc.method import CODE_NAMES, Kind, RpcMethod
-from raftkv_chaos.sim.loop import run
+from raftkv_chaos.sim.machine.loop import run
 
 
 async def _never(request: Any, call: Any) -> Any:

@@ -5,7 +5,7 @@ from raftkv.pb import rendezvous as pb
 from raftkv.pb.rendezvous import JobSettings, Phase
 from raftkv.server.metrics.jobs import MAX_JOBS_SHOWN, JobTimes, job_samples
 from raftkv.server.state.jobs.job import Job, JobNode, World
-from raftkv_chaos.sim.loop import run
+from raftkv_chaos.sim.machine.loop import run
 
 
 def job(name: str, phase: Phase, *, had_a_world: bool = False) -> Job:

@@ -15,7 +15,7 @@ from raftkv.errors import ConfigError
 from raftkv.pb import rpc
 from raftkv.testing.ports import Ports
 from raftkv_chaos.rigs.calls import Caller, Failure
-from raftkv_cli.dev import check_layout, layout
+from raftkv_cli.commands.dev import check_layout, layout
 from tests.harness.preloaded import PreloadedProcess, run_raftkv
 from tests.server.node.terminal import InTerminal
 

@@ -10,8 +10,8 @@ from raftkv.bbolt import Database
 from raftkv.pb.command import Command
 from raftkv.pb.rpc import CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, PutRequest
 from raftkv.server.raft.messages import Entry, EntryKind
-from raftkv.server.replica.etcd_import import EtcdImport
-from raftkv.server.replica.etcd_snapshot import etcd_snapshot_blobs
+from raftkv.server.replica.backup.etcd_import import EtcdImport
+from raftkv.server.replica.backup.etcd_snapshot import etcd_snapshot_blobs
 from raftkv.server.state.machine import StateMachine
 from raftkv.server.state.mvcc.sliced_work import finish
 from raftkv.server.storage.engine import Batch, Engine, Table

@@ -8,7 +8,7 @@ from raftkv.errors import SnapshotFileError
 from raftkv.pb import files as pb
 from raftkv.pb.command import Command
 from raftkv.pb.rpc import AuthUserAddRequest, PutRequest
-from raftkv.server.replica.etcd_wal import _crc32c, read_wal
+from raftkv.server.replica.backup.etcd_wal import _crc32c, read_wal
 
 SEGMENT_BYTES = 64 * 1024
 

@@ -12,7 +12,7 @@ from raftkv.server.state.command import TXN, body
 from raftkv.server.state.lease import LeaseApplier
 from raftkv.server.state.mvcc.sliced_work import SLICE_ROWS
 from raftkv_chaos.rigs.replicas import ReplicaCluster, ReplicaNode, insist, simulate, until
-from raftkv_chaos.sim.loop import LoopClock
+from raftkv_chaos.sim.machine.loop import LoopClock
 from tests.campaigns import campaign
 
 MANY = campaign(20_000, 50_000)

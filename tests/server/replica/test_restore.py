@@ -9,7 +9,7 @@ from raftkv.errors import ConfigError, SnapshotFileError, StorageError
 from raftkv.pb import rpc
 from raftkv.pb.command import Command
 from raftkv.server.raft.messages import Entry, EntryKind
-from raftkv.server.replica.restore import RestoredMember, restore_file, snapshot_file_status
+from raftkv.server.replica.backup.restore import RestoredMember, restore_file, snapshot_file_status
 from raftkv.server.state.machine import StateMachine, read_snapshot_metadata
 from raftkv.server.state.mvcc.sliced_work import finish
 from raftkv.server.storage.engine import Batch, Table, View

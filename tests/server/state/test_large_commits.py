@@ -10,7 +10,7 @@ from raftkv.server.state import ApplyResult
 from raftkv.server.state.auth.permissions import Permissions
 from raftkv.server.state.mvcc.index import LiveKeyIndex
 from raftkv_chaos.rigs.requests import delete, get, put, txn
-from raftkv_chaos.sim.memory import differences
+from raftkv_chaos.sim.checks.memory import differences
 from raftkv_chaos.sim.thresholds import lowered
 from tests.campaigns import campaign
 from tests.server.state.commands import Machine, command

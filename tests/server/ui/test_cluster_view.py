@@ -13,7 +13,7 @@ from raftkv.server.replica.peer_prober import PeerProber
 from raftkv.server.ui.activity import charts
 from raftkv.server.ui.cluster import RESPONSE_TIMEOUT_S, SILENT_S, ClusterView
 from raftkv_chaos.rigs.replicas import ReplicaCluster, ReplicaNode, simulate
-from raftkv_chaos.sim.loop import LoopClock
+from raftkv_chaos.sim.machine.loop import LoopClock
 
 
 def open_view(node: ReplicaNode, probes=None) -> ClusterView:

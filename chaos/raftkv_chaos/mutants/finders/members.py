@@ -1,7 +1,7 @@
 """Runs of raftkv_chaos.sim.members."""
 
+from raftkv_chaos.sim.checks.violation import ViolationError
 from raftkv_chaos.sim.members.run import run_seed
-from raftkv_chaos.sim.violation import ViolationError
 
 
 def find(seed: int) -> None:

@@ -1,4 +1,4 @@
-"""Clients that call every method of a node with random requests, over HTTP/2. raftkv_chaos.sim.reference checks the responses."""
+"""Clients that call every method of a node with random requests, over HTTP/2. raftkv_chaos.sim.checks.reference checks the responses."""
 
 import asyncio
 from dataclasses import dataclass, field
@@ -16,7 +16,7 @@ from raftkv.server.state.lighthouse.layout import options_key
 from raftkv_chaos.sim.clients.job_requests import fit_to_job
 from raftkv_chaos.sim.clients.load import WireClient
 from raftkv_chaos.sim.clients.requests import RequestMaker
-from raftkv_chaos.sim.http2 import Http2Call, Http2Connection
+from raftkv_chaos.sim.machine.http2 import Http2Call, Http2Connection
 
 AUTH = "/etcdserverpb.Auth/"
 WEIGHTS: dict[str, float] = {

@@ -3,10 +3,10 @@
 import asyncio
 import random
 
-from raftkv_chaos.sim.calls import SimCaller
 from raftkv_chaos.sim.cluster import SimCluster
 from raftkv_chaos.sim.knobs import Traffic
-from raftkv_chaos.sim.node import SimMachine
+from raftkv_chaos.sim.machine.calls import SimCaller
+from raftkv_chaos.sim.machine.node import SimMachine
 from raftkv_chaos.sim.recorder import SimRecorder
 
 

@@ -15,10 +15,10 @@ from typing import Any
 
 from raftkv.client.jobs.settings import SETTINGS, job_settings
 from raftkv.errors import RaftKVError
+from raftkv_chaos.sim.checks.violation import ViolationError
 from raftkv_chaos.sim.clients.program import Program
 from raftkv_chaos.sim.clients.requests import KEYS, USUAL
-from raftkv_chaos.sim.process import CLUSTER_NAME
-from raftkv_chaos.sim.violation import ViolationError
+from raftkv_chaos.sim.machine.process import CLUSTER_NAME
 
 _BY_NAMES: dict[str, Sequence[Any]] = {
     "name role": ("x", "x", "y", b"x"),

@@ -11,10 +11,10 @@ from raftkv.client.transport.method import PUT
 from raftkv.errors import RequestError
 from raftkv.pb import rpc
 from raftkv.pb import torchft as pb
-from raftkv_chaos.sim.calls import RefusedError, UnknownOutcomeError
 from raftkv_chaos.sim.clients.client import SimClient
 from raftkv_chaos.sim.knobs import TrainingTraffic
-from raftkv_chaos.sim.node import SimMachine
+from raftkv_chaos.sim.machine.calls import RefusedError, UnknownOutcomeError
+from raftkv_chaos.sim.machine.node import SimMachine
 
 SERVICE = "/torchft.LighthouseService/"
 JOB = "ft"

@@ -1,7 +1,7 @@
 """Clients that read and write keys: put, delete, compare-and-set, transactions, all kinds of reads, and compaction."""
 
+from raftkv_chaos.sim.checks.translation import Fields
 from raftkv_chaos.sim.clients.program import Program
-from raftkv_chaos.sim.translation import Fields
 
 PREFIX = "k"
 PREFIX_END = "l"

@@ -8,9 +8,9 @@ from raftkv.errors import RaftKVError
 from raftkv.pb import rpc
 from raftkv.server.replica.leader import primary_lessor
 from raftkv.server.rpc.metadata import DISCONNECT_GRACE
-from raftkv_chaos.sim.calls import RefusedError, SimCaller, SimStream, UnknownOutcomeError
 from raftkv_chaos.sim.clients.program import Program
-from raftkv_chaos.sim.node import NodeInstance, SimMachine
+from raftkv_chaos.sim.machine.calls import RefusedError, SimCaller, SimStream, UnknownOutcomeError
+from raftkv_chaos.sim.machine.node import NodeInstance, SimMachine
 
 KEEP_ALIVE = "/etcdserverpb.Lease/LeaseKeepAlive"
 

@@ -20,16 +20,16 @@ from raftkv.pb import rpc
 from raftkv.server.rpc.method import Call
 from raftkv.server.state.mvcc import sliced_work
 from raftkv_chaos.sim.activities import HASHING, READING, STOPPING, Activities
-from raftkv_chaos.sim.calls import RefusedError, UnknownOutcomeError
+from raftkv_chaos.sim.checks.health import Health
+from raftkv_chaos.sim.checks.translation import METHODS, Fields, request_message
+from raftkv_chaos.sim.checks.violation import ViolationError
 from raftkv_chaos.sim.clients.client import SimClient
 from raftkv_chaos.sim.clients.leases import renew
 from raftkv_chaos.sim.clients.watches import WATCH
 from raftkv_chaos.sim.cluster import RESTART_S
-from raftkv_chaos.sim.health import Health
-from raftkv_chaos.sim.http2 import Http2Call, Http2Connection
-from raftkv_chaos.sim.node import SLICE_S, NodeInstance, SimMachine
-from raftkv_chaos.sim.translation import METHODS, Fields, request_message
-from raftkv_chaos.sim.violation import ViolationError
+from raftkv_chaos.sim.machine.calls import RefusedError, UnknownOutcomeError
+from raftkv_chaos.sim.machine.http2 import Http2Call, Http2Connection
+from raftkv_chaos.sim.machine.node import SLICE_S, NodeInstance, SimMachine
 
 POLITE_S = 2.0
 """In addition to two election timeouts, because the operator may move the leader."""

@@ -16,11 +16,11 @@ from raftkv.errors import RaftKVError
 from raftkv.pb import election, lock, rpc
 from raftkv.recipes.held import Held
 from raftkv.server.state.mvcc.sliced_work import finish
+from raftkv_chaos.sim.checks.translation import to_bytes, to_text
+from raftkv_chaos.sim.checks.violation import ViolationError
 from raftkv_chaos.sim.clients.program import Program
-from raftkv_chaos.sim.process import ClientProcess
+from raftkv_chaos.sim.machine.process import ClientProcess
 from raftkv_chaos.sim.recorder import SimRecorder
-from raftkv_chaos.sim.translation import to_bytes, to_text
-from raftkv_chaos.sim.violation import ViolationError
 
 LOCK = Method("/v3lockpb.Lock/Lock", lock.LockResponse)
 UNLOCK = Method("/v3lockpb.Lock/Unlock", lock.UnlockResponse)

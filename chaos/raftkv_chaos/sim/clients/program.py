@@ -12,12 +12,12 @@ from raftkv.client.transport.endpoint import DEFAULT_PORT
 from raftkv.client.transport.method import Method
 from raftkv.errors import AnswerNotKeptError, OutcomeUnknownError, RaftKVError
 from raftkv_chaos.faults import ClockFault
+from raftkv_chaos.sim.checks.translation import METHODS, Fields, request_message, response_fields
 from raftkv_chaos.sim.clients.client import SimClient
 from raftkv_chaos.sim.cluster import MAX_MACHINES
 from raftkv_chaos.sim.knobs import STORE
-from raftkv_chaos.sim.process import CLUSTER_NAME, ClientProcess
-from raftkv_chaos.sim.proxy import Proxy
-from raftkv_chaos.sim.translation import METHODS, Fields, request_message, response_fields
+from raftkv_chaos.sim.machine.process import CLUSTER_NAME, ClientProcess
+from raftkv_chaos.sim.machine.proxy import Proxy
 
 T = TypeVar("T", bound=Message)
 

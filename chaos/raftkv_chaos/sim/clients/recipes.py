@@ -16,10 +16,10 @@ from raftkv.pb.kv import KeyValue
 from raftkv.recipes.barrier import DoubleBarrier
 from raftkv.recipes.candidacy import observe
 from raftkv.recipes.held import Held
+from raftkv_chaos.sim.checks.translation import to_bytes, to_text
+from raftkv_chaos.sim.checks.violation import ViolationError
 from raftkv_chaos.sim.clients.keys import PREFIX
 from raftkv_chaos.sim.clients.locks import OFFICE, TTL_S, WAIT_TIMEOUT_S, Holder
-from raftkv_chaos.sim.translation import to_bytes, to_text
-from raftkv_chaos.sim.violation import ViolationError
 
 T = TypeVar("T")
 

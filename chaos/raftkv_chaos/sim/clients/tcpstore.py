@@ -13,9 +13,9 @@ from raftkv.tcpstore import protocol
 from raftkv.tcpstore.endpoint import serve
 from raftkv.tcpstore.keyspace import Namespace
 from raftkv.tcpstore.protocol import Query, Request
+from raftkv_chaos.sim.checks.translation import to_bytes, to_text
+from raftkv_chaos.sim.checks.violation import ViolationError
 from raftkv_chaos.sim.clients.program import POLL_INTERVAL_S, Program
-from raftkv_chaos.sim.translation import to_bytes, to_text
-from raftkv_chaos.sim.violation import ViolationError
 from raftkv_jepsen.history import Operation
 from raftkv_jepsen.models.model import Action, Model, State
 

@@ -2,9 +2,9 @@
 
 from raftkv.client.transport.method import Method, Repeat
 from raftkv.pb import quota as pb
+from raftkv_chaos.sim.checks.translation import Fields, to_bytes
 from raftkv_chaos.sim.clients.program import Program
 from raftkv_chaos.sim.knobs import TrainingTraffic
-from raftkv_chaos.sim.translation import Fields, to_bytes
 
 SET = Method("/raftkv.v1.Quotas/Set", pb.SetQuotaResponse)
 REMOVE = Method("/raftkv.v1.Quotas/Remove", pb.RemoveQuotaResponse)

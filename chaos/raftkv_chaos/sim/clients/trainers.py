@@ -31,10 +31,10 @@ from raftkv.errors import (
     UnimplementedError,
 )
 from raftkv.pb import rendezvous as pb
+from raftkv_chaos.sim.checks.violation import ViolationError
 from raftkv_chaos.sim.clients.program import Program
 from raftkv_chaos.sim.clients.survivors import JobRecord, State, Survivors, is_from_survivor
 from raftkv_chaos.sim.knobs import TrainingTraffic
-from raftkv_chaos.sim.violation import ViolationError
 
 TTL_S = 4
 HANG_TIMEOUT_MS = 3000

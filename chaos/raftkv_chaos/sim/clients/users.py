@@ -21,12 +21,12 @@ from raftkv.errors import (
 from raftkv.pb import rpc
 from raftkv.pb.auth import Permission
 from raftkv.recipes.requests import prefix_end
-from raftkv_chaos.sim.access_checker import AccessChecker
-from raftkv_chaos.sim.access_model import READ, ROOT, WRITE, Login, Need
-from raftkv_chaos.sim.calls import RefusedError, SimStream, UnknownOutcomeError
+from raftkv_chaos.sim.checks.access_checker import AccessChecker
+from raftkv_chaos.sim.checks.access_model import READ, ROOT, WRITE, Login, Need
+from raftkv_chaos.sim.checks.violation import ViolationError
 from raftkv_chaos.sim.clients.client import SimClient
 from raftkv_chaos.sim.clients.program import Program
-from raftkv_chaos.sim.violation import ViolationError
+from raftkv_chaos.sim.machine.calls import RefusedError, SimStream, UnknownOutcomeError
 
 USERS = ("u1", "u2")
 ROLES = ("r1", "r2")

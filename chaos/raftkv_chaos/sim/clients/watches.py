@@ -11,13 +11,13 @@ from typing import Any
 
 from raftkv.errors import RaftKVError
 from raftkv.pb import kv, rpc
-from raftkv_chaos.sim.calls import SimStream
+from raftkv_chaos.sim.checks.translation import Fields, to_bytes, to_row, to_text
+from raftkv_chaos.sim.checks.violation import ViolationError
 from raftkv_chaos.sim.clients.client import SimClient
 from raftkv_chaos.sim.clients.keys import PREFIX, PREFIX_END
 from raftkv_chaos.sim.clients.program import Program
-from raftkv_chaos.sim.node import NodeInstance
-from raftkv_chaos.sim.translation import Fields, to_bytes, to_row, to_text
-from raftkv_chaos.sim.violation import ViolationError
+from raftkv_chaos.sim.machine.calls import SimStream
+from raftkv_chaos.sim.machine.node import NodeInstance
 
 WATCH = "/etcdserverpb.Watch/Watch"
 MEAN_STREAM_S = 6.0

@@ -8,9 +8,9 @@ import random
 from collections.abc import Callable
 
 from raftkv.membership import ABSENT_S, SILENT_S, STRAGGLER_S
+from raftkv_chaos.sim.checks.violation import ViolationError
 from raftkv_chaos.sim.members.processes import Keeper, reconcile, serve
 from raftkv_chaos.sim.members.world import TICK_S, Disk, Host, Record, State, World, first_state
-from raftkv_chaos.sim.violation import ViolationError
 
 NAMES = "abcdefg"
 KINDS = CHART, COPIES, JOB = "chart", "copies", "job"

@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from itertools import count
 from typing import NamedTuple
 
-from raftkv_chaos.sim.violation import ViolationError
+from raftkv_chaos.sim.checks.violation import ViolationError
 
 TICK_S = 0.5
 LAG = 0.1

@@ -16,7 +16,7 @@ from raftkv.clock import SystemClock
 from raftkv.testing import Cluster
 from raftkv_chaos.command import Names
 from raftkv_chaos.sim.command import PROGRESS_INTERVAL_S, Seeds
-from raftkv_chaos.sim.logs import captured_logs
+from raftkv_chaos.sim.machine.logs import captured_logs
 from raftkv_chaos.sim.programs.drawing import MODELS, cancelled_everywhere, draw_program
 from raftkv_chaos.sim.programs.model import Outcome
 from raftkv_chaos.sim.programs.program import Program

@@ -15,8 +15,8 @@ from typing import Any, ClassVar, NamedTuple, Protocol, TypeVar
 
 from raftkv.errors import LostError, WaitCancelledError
 from raftkv.recipes.session import UNREACHABLE_ERRORS
+from raftkv_chaos.sim.checks.violation import Violation
 from raftkv_chaos.sim.programs.program import Fault, Program, Step, Steps
-from raftkv_chaos.sim.violation import Violation
 
 Work = Callable[..., Coroutine[Any, Any, Any]]
 AnyWork = TypeVar("AnyWork", bound=Work)

@@ -14,8 +14,8 @@ from raftkv.client import Client
 from raftkv_chaos.faults import CLIENTS, PacketFaults
 from raftkv_chaos.sim.cluster import SimCluster
 from raftkv_chaos.sim.knobs import Knobs, draw_setup
-from raftkv_chaos.sim.loop import VirtualLoop
-from raftkv_chaos.sim.process import ClientProcess
+from raftkv_chaos.sim.machine.loop import VirtualLoop
+from raftkv_chaos.sim.machine.process import ClientProcess
 from raftkv_chaos.sim.programs.drawing import MODELS
 from raftkv_chaos.sim.programs.model import JUDGE, Outcome, Work
 from raftkv_chaos.sim.programs.program import Cancellation, Fault, Program, Step

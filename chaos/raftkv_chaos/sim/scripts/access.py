@@ -15,8 +15,8 @@ from raftkv import errors
 from raftkv.client import Client, Leadership, TLSConfig
 from raftkv.client.environment import wait_until_reached
 from raftkv.client.transport.endpoint import ServerAddress
+from raftkv_chaos.sim.machine.tls import certificates
 from raftkv_chaos.sim.scripts.script import TTL_S, Stage, eventually, raises, same
-from raftkv_chaos.sim.tls import certificates
 
 SPELLINGS: dict[str, tuple[Any, ...]] = {
     "n1:2379": ("n1", "N1:2379", "http://n1:2379/", "dns:///n1", "n1: 2379", ("n1", 2379), ServerAddress("n1", 2379)),

@@ -3,9 +3,9 @@
 import inspect
 
 from raftkv_chaos.sim.clients.program import Program
+from raftkv_chaos.sim.machine.tls import certificates
 from raftkv_chaos.sim.scripts import access, jobs, keys, recipes, tcpstore, waits
 from raftkv_chaos.sim.scripts.script import EXCUSED, Stage
-from raftkv_chaos.sim.tls import certificates
 
 SCRIPTS = [
     script

@@ -12,10 +12,10 @@ from typing import Any, TypeVar
 
 from raftkv.client import Client
 from raftkv.errors import AnswerNotKeptError, CorruptClusterError, NoSpaceError, OutcomeUnknownError
+from raftkv_chaos.sim.checks.violation import ViolationError
 from raftkv_chaos.sim.clients.program import Program
-from raftkv_chaos.sim.process import CLUSTER_NAME
-from raftkv_chaos.sim.proxy import Proxy
-from raftkv_chaos.sim.violation import ViolationError
+from raftkv_chaos.sim.machine.process import CLUSTER_NAME
+from raftkv_chaos.sim.machine.proxy import Proxy
 
 T = TypeVar("T")
 

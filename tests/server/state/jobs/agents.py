@@ -15,7 +15,7 @@ from raftkv.server.replica.leader.primary_lessor import LeaseSettings, PrimaryLe
 from raftkv.server.replica.renewals import Renewals
 from raftkv.server.state.command import LEASE_GRANT, RENDEZVOUS, body
 from raftkv_chaos.rigs.replicas import ReplicaCluster, ReplicaNode
-from raftkv_chaos.sim.loop import LoopClock
+from raftkv_chaos.sim.machine.loop import LoopClock
 from raftkv_jepsen.history import Operation
 
 JOB = "job"

@@ -11,7 +11,7 @@ from raftkv.pb import rpc
 from raftkv.reply import Reply
 from raftkv.server.state.command import LEASE_GRANT, RENDEZVOUS, body
 from raftkv_chaos.rigs.replicas import ReplicaCluster, simulate
-from raftkv_chaos.sim.loop import LoopClock
+from raftkv_chaos.sim.machine.loop import LoopClock
 from tests.campaigns import campaign
 from tests.server.state.jobs.jobs import JOB, Jobs, settings
 

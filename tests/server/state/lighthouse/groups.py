@@ -13,7 +13,7 @@ from raftkv.server.replica.pending_quorum_calls import PendingQuorumCalls
 from raftkv.server.state.command import PUT, body
 from raftkv.server.state.lighthouse import options_key
 from raftkv_chaos.rigs.replicas import ReplicaCluster, ReplicaNode, insist
-from raftkv_chaos.sim.loop import LoopClock
+from raftkv_chaos.sim.machine.loop import LoopClock
 
 JOB = "job"
 HEARTBEAT_S = 0.1

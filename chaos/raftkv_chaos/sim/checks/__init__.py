@@ -1,0 +1,1 @@
+"""The invariants, models and checkers that judge a run."""

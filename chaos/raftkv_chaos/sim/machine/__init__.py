@@ -1,0 +1,1 @@
+"""The simulated surroundings of members and clients: time, disks, networks and processes."""

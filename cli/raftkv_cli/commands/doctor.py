@@ -1,0 +1,100 @@
+"""`raftkv doctor`: checks a cluster and advises what to do about each problem."""
+
+import json
+import shutil
+import sys
+import textwrap
+from collections.abc import Iterator
+
+import click
+
+from raftkv.health_rules import Finding, Severity
+from raftkv_cli.cli_context import CliContext, with_cli_context
+from raftkv_cli.command import Command
+from raftkv_cli.formats.terminal import visible
+from raftkv_cli.inspection import cluster_checks, member_checks
+from raftkv_cli.inspection.facts import ClusterFacts
+from raftkv_cli.inspection.gather import inspect_cluster
+from raftkv_cli.processes.signals import run_interruptible
+
+COLOURS = {Severity.CRITICAL: "red", Severity.WARNING: "yellow", Severity.NOTE: "cyan"}
+
+
+@click.command(
+    "doctor",
+    cls=Command,
+    examples="""
+    raftkv doctor
+    raftkv --endpoints 10.0.0.1:2379 doctor -w json
+    """,
+)
+@click.option("--hashes/--no-hashes", default=True, help="Compare the data of the members, which causes some load.")
+@with_cli_context
+def doctor(cli: CliContext, /, *, hashes: bool) -> None:
+    """Check the cluster for problems, and advise what to do.
+
+    Queries every member and changes nothing. The exit code is 1 if there are findings other than notes.
+    """
+    if cli.settings.write_out not in {"simple", "json"}:
+        raise click.UsageError("doctor supports the formats simple and json")
+    with cli.working_on("inspecting"):
+        cluster = run_interruptible(inspect_cluster(cli, hashes=hashes))
+    findings = diagnose(cluster)
+    if cli.settings.write_out == "json":
+        click.echo(json.dumps([_row(finding) for finding in findings]))
+    else:
+        _print(cluster, findings)
+    if any(finding.severity != Severity.NOTE for finding in findings):
+        raise click.exceptions.Exit(1)
+
+
+def diagnose(cluster: ClusterFacts) -> list[Finding]:
+    """Runs all checks; returns the findings, most severe first."""
+    found = [finding for check in (*cluster_checks.CHECKS, *member_checks.CHECKS) for finding in check(cluster)]
+    order = list(Severity)
+    return sorted(found, key=lambda finding: order.index(finding.severity))
+
+
+def _row(finding: Finding) -> dict[str, str]:
+    return {
+        "severity": finding.severity.value,
+        "check": finding.check,
+        "subject": finding.subject,
+        "problem": finding.problem,
+        "advice": finding.advice,
+    }
+
+
+def wrapped(findings: list[Finding], width: int) -> Iterator[str]:
+    """Yields lines for a terminal. Members with the same problem share a line, and problems with the same advice share that."""
+    groups: dict[tuple[Severity, str, str], dict[str, list[str]]] = {}
+    for finding in findings:
+        problems = groups.setdefault((finding.severity, finding.check, finding.advice), {})
+        problems.setdefault(finding.problem, []).append(finding.subject)
+
+    def wrap(text: str, first: str, rest: str) -> list[str]:
+        return textwrap.wrap(
+            visible(text), width, initial_indent=first, subsequent_indent=rest, break_long_words=False, break_on_hyphens=False
+        )
+
+    for (severity, check, advice), problems in groups.items():
+        word = severity.value.upper()
+        for problem, subjects in problems.items():
+            first, *more = wrap(f"{word} {check}: {', '.join(subjects)}: {problem}", "", "  ")
+            yield click.style(word, fg=COLOURS[severity], bold=True) + first.removeprefix(word)
+            yield from more
+        yield from wrap(advice, "    ", "    ")
+
+
+def _print(cluster: ClusterFacts, findings: list[Finding]) -> None:
+    if sys.stdout.isatty():
+        for line in wrapped(findings, shutil.get_terminal_size().columns):
+            click.echo(line)
+    else:
+        for finding in findings:
+            click.echo(
+                f"{finding.severity.value.upper()} {finding.check}: {finding.subject}: {finding.problem}\n    {finding.advice}"
+            )
+    responses = f"{len(cluster.responding)} of {len(cluster.members)} members responded"
+    checks = len(cluster_checks.CHECKS) + len(member_checks.CHECKS)
+    click.echo(f"{responses}; {checks} groups of checks; " + (f"{len(findings)} findings" if findings else "nothing found"))

@@ -1,0 +1,147 @@
+"""`raftkv hand-over` and `raftkv requeue`: an operator steps in at a lock or a queue.
+
+A hand-over is a request: a key beside that of the holder, which the holder watches. Only the holder deletes its own key, after its
+work has stopped. The request has the lease of this command, so it does not outlast the command.
+"""
+
+import asyncio
+import shlex
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+import click
+
+from raftkv_cli.cli_context import CliContext, with_cli_context
+from raftkv_cli.command import Command
+from raftkv_cli.commands.locks import find_named, reader_of
+from raftkv_cli.options.parameter_types import DURATION, Number
+
+if TYPE_CHECKING:
+    from raftkv.client import Client
+    from raftkv.recipes.contenders import Contender
+    from raftkv.recipes.inventory import Summary
+
+REQUEST_TTL_S = 10
+
+
+@click.command(
+    "hand-over",
+    cls=Command,
+    examples="""
+    raftkv hand-over scheduler
+    raftkv hand-over gpus --token 4711 --timeout 5m
+    """,
+)
+@click.argument("name")
+@click.option("--token", type=Number(min=1), help="Only the holder with this token, as `raftkv describe` shows it.")
+@click.option("--without-successor", is_flag=True, help="Stop the holder even if no other client waits.")
+@click.option("--timeout", type=DURATION, default="30s", show_default=True, help="Maximum wait for the holder's work to stop.")
+@with_cli_context
+def hand_over(cli: CliContext, /, *, name: str, token: int | None, without_successor: bool, timeout: float) -> None:
+    """Make a leader or the holder of a lock stop its work and release.
+
+    The next client starts only after that, and the holder keeps its other locks. A holder that does not react keeps this one, too,
+    and the exit code is 1. Python work that polls `is_leader` gets only its `stop_timeout`, by default the TTL, to stop.
+    """
+    if cli.settings.write_out != "simple":
+        raise click.UsageError("hand-over supports the format simple only")
+
+    async def request(client: "Client") -> int:
+        summary, holder = _choose(name, await find_named(client, name), token)
+        if not summary.waiting and not without_successor:
+            raise click.ClickException(f"no client waits for {name}; to stop its holder anyway, add --without-successor")
+        if not await _request(client, holder, timeout):
+            raise click.ClickException(
+                f"the holder of {name} has not released it within {timeout:g} s. Its work may still be stopping, or it ignores "
+                f"the request, as clients of etcd and of earlier versions do. `raftkv describe {shlex.quote(name)}` shows its process"
+            )
+        return holder.token
+
+    with cli.working_on("waiting for the holder"):
+        ended = cli.call(request)
+    cli.write(f"{name}: the hold with token {ended} has ended\n".encode())
+
+
+def _choose(name: str, found: "Sequence[Summary]", token: int | None) -> "tuple[Summary, Contender]":
+    from raftkv.recipes.key_names import LOCK_KINDS
+
+    holders = [(summary, holder) for summary in found if summary.kind in LOCK_KINDS for holder in summary.holders]
+    if not holders:
+        raise click.ClickException(f"{name} has no holder: " + (f"it is a {found[0].kind}" if found else "see `raftkv locks`"))
+    chosen = [(summary, holder) for summary, holder in holders if token in {None, holder.token}]
+    if len(chosen) != 1:
+        problem = "several holders" if chosen else f"no holder with token {token}"
+        raise click.ClickException(f"{name} has {problem}; take --token from `raftkv describe {shlex.quote(name)}`")
+    return chosen[0]
+
+
+async def _request(client: "Client", holder: "Contender", timeout_s: float) -> bool:
+    """Returns whether the hold has ended in time."""
+    from raftkv.client.recipe_methods import WaitingKV
+    from raftkv.recipes.key_names import HAND_OVER
+    from raftkv.recipes.requests import created_at, put
+    from raftkv.recipes.waiters import DELETES, changed
+
+    holds = [created_at(holder.key, holder.token)]
+    async with client.lease(REQUEST_TTL_S) as lease:
+        response = await client.txn(holds, [put(holder.key + HAND_OVER, b"", lease.id)])
+        with suppress(TimeoutError):
+            async with asyncio.timeout(timeout_s):
+                while response.succeeded:
+                    await changed(WaitingKV(client), holder.key, b"", response.header.revision, DELETES)
+                    response = await client.txn(holds, [])
+    return not response.succeeded
+
+
+@click.command(
+    "requeue",
+    cls=Command,
+    examples="""
+    raftkv requeue mail --all
+    raftkv requeue mail 80000000000000000000002a-694d5765fc71500b
+    """,
+)
+@click.argument("name")
+@click.argument("ids", metavar="[ID]...", nargs=-1)
+@click.option("--all", "every", is_flag=True, help="Put back all dead letters.")
+@with_cli_context
+def requeue(cli: CliContext, /, *, name: str, ids: tuple[str, ...], every: bool) -> None:
+    """Put dead letters back into their queue.
+
+    They return to their old positions, with a new count of attempts. `raftkv describe NAME` shows their ids. Prints their number.
+    """
+    if cli.settings.write_out not in {"simple", "json"}:
+        raise click.UsageError("requeue supports the formats simple and json")
+    if every == bool(ids):
+        raise click.UsageError(f"give either --all or ids of dead letters, which `raftkv describe {shlex.quote(name)}` shows")
+    with cli.working_on("requeueing"):
+        moved = cli.call(lambda client: _requeue(client, name, ids))
+    cli.write(b"%d\n" % moved)
+
+
+async def _requeue(client: "Client", name: str, ids: Sequence[str]) -> int:
+    """Reads one value at a time, because all together may exceed a response. Without `ids`: all."""
+    from raftkv.recipes.key_names import queue_part_of
+    from raftkv.recipes.queue import Item
+
+    queue, folder = client.queue(name), name.encode() + b"/dead/"
+    dead = {each.key async for each in reader_of(client).keys(folder) if queue_part_of(each.key)}
+    if not dead:
+        _check_is_queue(name, await find_named(client, name))
+    if unknown := [each for each in ids if folder + each.encode() not in dead]:
+        raise click.ClickException(f"{name} has no dead letter {', '.join(unknown)}; nothing was put back")
+    moved = 0
+    for key in sorted({folder + each.encode() for each in ids} or dead):
+        if (letter := await client.get(key)) is not None:
+            moved += await queue.requeue(Item(key, letter.value, letter.mod_revision))
+    return moved
+
+
+def _check_is_queue(name: str, found: "Sequence[Summary]") -> None:
+    from raftkv.recipes.key_names import QUEUE
+
+    if not found:
+        raise click.ClickException(f"{name} has no items and no workers; `raftkv locks` lists the names that are in use")
+    if all(summary.kind != QUEUE for summary in found):
+        raise click.ClickException(f"{name} is not a queue; `raftkv describe {shlex.quote(name)}` shows what it is")

@@ -1,0 +1,271 @@
+"""`raftkv job`: shows and manages training jobs."""
+
+import asyncio
+import shlex
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+import click
+
+from raftkv.errors import JobNotFoundError, RaftKVError, RoundOverError, UnimplementedError
+from raftkv.membership import loss_warning
+from raftkv.pb import rendezvous as pb
+from raftkv_cli.cli_context import CliContext, with_cli_context
+from raftkv_cli.command import Group
+from raftkv_cli.commands.job_check import check
+from raftkv_cli.commands.job_config import config
+from raftkv_cli.formats.job import JobDetails, JobHistory, JobList, WorkerSteps
+from raftkv_cli.formats.terminal import echo
+from raftkv_cli.options.parameter_types import DURATION, Number
+
+if TYPE_CHECKING:
+    from raftkv.client import Client
+
+PROBE_TIMEOUT_S = 2.0
+REASON_HELP = "Reason, which the nodes of the job receive."
+NO_HEARTBEATS = (
+    "no worker of {} has reported a step. Workers report steps with `with client.job().steps() as steps: steps.done(step)` "
+    "in the training loop"
+)
+NO_WORLD = "job {0} has no running world, so it got no notice. `raftkv job show {0}` shows its state"
+SUCCEEDED = (
+    "job {} has succeeded, so it stays closed. Another run needs another name. If it has ended too early, add --succeeded"
+)
+NOT_STOPPABLE = "Warning: no worker of {} uses preemption() so far. The job goes on until all of its nodes answer the notice"
+
+
+async def _existing(client: "Client", name: str) -> pb.Standing:
+    """Returns the status of a job. Raises JobNotFoundError."""
+    standing = await client.rendezvous(name).status()
+    if standing.phase == pb.NO_JOB:
+        raise JobNotFoundError
+    return standing
+
+
+async def _warn_about_members(cli: CliContext, client: "Client") -> None:
+    """Warns if members do not respond. If none does, their URLs are not meant for this machine, which shows nothing about them."""
+
+    async def responds(urls: Sequence[str]) -> bool:
+        if urls:
+            with suppress(RaftKVError):
+                async with cli.client(*urls) as member:
+                    await member.status(timeout=PROBE_TIMEOUT_S)
+                    return True
+        return False
+
+    with suppress(RaftKVError):
+        voters = [
+            each for each in (await client.members(linearizable=False, timeout=PROBE_TIMEOUT_S)).members if not each.isLearner
+        ]
+        if len(voters) == 1:
+            return
+        answers = await asyncio.gather(*(responds(each.clientURLs) for each in voters))
+        missing = [(each.clientURLs or each.peerURLs)[0] for each, answer in zip(voters, answers, strict=True) if not answer]
+        if missing and any(answers):
+            echo(f"Warning: {loss_warning(len(voters), sum(answers), missing)}", err=True)
+
+
+def _show(cli: CliContext, details: JobDetails) -> None:
+    cli.show(details)
+    if details.message.warning:
+        echo(f"Warning: {details.message.warning}", err=True)
+
+
+@click.group("job", cls=Group)
+def job() -> None:
+    """Show, close and reopen training jobs, and exclude nodes."""
+
+
+@job.command("list", tabular=True, examples="raftkv job list")
+@with_cli_context
+def job_list(cli: CliContext, /) -> None:
+    """List all jobs with their state, number of nodes, and progress."""
+
+    async def fetch(client: "Client") -> JobList:
+        jobs = pb.ListResponse(jobs=await client.jobs())
+        try:
+            return JobList(jobs, {steps.job: steps for steps in await client.steps()})
+        except UnimplementedError:  # a node of an earlier version
+            return JobList(jobs, {})
+
+    cli.show(cli.call(fetch))
+
+
+@job.command("show", tabular=True, examples="raftkv job show mnist")
+@click.argument("name", metavar="JOB")
+@with_cli_context
+def show(cli: CliContext, /, *, name: str) -> None:
+    """Show the state of a job, its lost time, and the ranks of its nodes."""
+
+    async def fetch(client: "Client") -> JobDetails:
+        if cli.settings.write_out == "simple":
+            await _warn_about_members(cli, client)
+        rendezvous = client.rendezvous(name)
+        standing = await _existing(client, name)
+        steps, history = None, None
+        with suppress(UnimplementedError):  # a node of an earlier version
+            steps = await rendezvous.steps()
+            history = await rendezvous.history()
+        return JobDetails(standing, await rendezvous.world(), steps, history)
+
+    details = cli.call(fetch)
+    _show(cli, details)
+    if details.message.outcome == pb.FAILED and cli.settings.write_out == "simple":
+        echo(f"To go on from its checkpoints, run `raftkv job reopen {shlex.quote(name)}` and start it again.", err=True)
+
+
+@job.command("history", tabular=True, examples="raftkv job history mnist")
+@click.argument("name", metavar="JOB")
+@with_cli_context
+def job_history(cli: CliContext, /, *, name: str) -> None:
+    """Show why the last 16 rounds ended, with the stacks of hung workers."""
+
+    async def fetch(client: "Client") -> JobHistory:
+        await _existing(client, name)
+        return JobHistory(await client.rendezvous(name).history())
+
+    cli.show(cli.call(fetch))
+
+
+@job.command(
+    "steps",
+    tabular=True,
+    examples="""
+    raftkv job steps mnist
+    raftkv job steps mnist --slowest 10 --watch
+    """,
+)
+@click.argument("name", metavar="JOB")
+@click.option("--slowest", type=Number(1, 10_000), default=1000, help="Show only this number of workers, slowest first.")
+@click.option("--watch", "watched", is_flag=True, help="Refresh until Ctrl-C.")
+@click.option("--interval", type=DURATION, default="2s", show_default=True, help="Refresh interval of --watch.")
+@with_cli_context
+def steps(cli: CliContext, /, *, name: str, slowest: int, watched: bool, interval: float) -> None:
+    """Show step, step time, stragglers and hangs of the workers that send heartbeats."""
+
+    async def follow(client: "Client") -> None:
+        await _existing(client, name)
+        async for found in client.rendezvous(name).watch_steps(interval=interval, limit=slowest):
+            cli.show(WorkerSteps(found))
+            if cli.settings.write_out == "simple":
+                cli.write(b"\n")
+
+    async def fetch(client: "Client") -> WorkerSteps:
+        await _existing(client, name)
+        found = await client.rendezvous(name).steps(limit=slowest)
+        if not found.workers:
+            raise click.ClickException(NO_HEARTBEATS.format(name))
+        return WorkerSteps(found)
+
+    if watched:
+        cli.call(follow)
+    else:
+        cli.show(cli.call(fetch))
+
+
+@job.command("watch", examples="raftkv job watch mnist")
+@click.argument("name", metavar="JOB")
+@with_cli_context
+def watch(cli: CliContext, /, *, name: str) -> None:
+    """Print the state of a job each time it changes, until the job is closed or Ctrl-C."""
+
+    async def follow(client: "Client") -> None:
+        await _existing(client, name)
+        async for standing in client.rendezvous(name).watch():
+            cli.show(JobDetails(standing))
+            if cli.settings.write_out == "simple":
+                cli.write(b"\n")
+            if standing.phase in {pb.CLOSED, pb.NO_JOB}:
+                return
+
+    cli.call(follow)
+
+
+@job.command("close", tabular=True, examples="raftkv job close mnist --reason 'new code'")
+@click.argument("name", metavar="JOB")
+@click.option("--reason", default="", help=REASON_HELP)
+@click.option("--failed", is_flag=True, help="Close the job as FAILED instead of CANCELED.")
+@with_cli_context
+def close(cli: CliContext, /, *, name: str, reason: str, failed: bool) -> None:
+    """Close a job. Its nodes stop and receive the reason."""
+    outcome = pb.FAILED if failed else pb.CANCELED
+    _show(cli, JobDetails(cli.call(lambda client: client.rendezvous(name).close(reason, outcome=outcome))))
+
+
+@job.command("reopen", tabular=True, examples="raftkv job reopen mnist")
+@click.argument("name", metavar="JOB")
+@click.option("--succeeded", is_flag=True, help="Also reopen a job whose workers have exited with 0 too early.")
+@with_cli_context
+def reopen(cli: CliContext, /, *, name: str, succeeded: bool) -> None:
+    """Reopen a failed or canceled job, with its checkpoints.
+
+    The job is then paused until its command is run again. Its restarts count from 0, and it takes the settings of that command.
+    """
+    status = cli.call(lambda client: client.rendezvous(name).reopen(succeeded=succeeded))
+    if status.outcome == pb.SUCCEEDED:
+        raise click.ClickException(SUCCEEDED.format(name))
+    _show(cli, JobDetails(status))
+
+
+@job.command("remove", examples="raftkv job remove mnist")
+@click.argument("name", metavar="JOB")
+@with_cli_context
+def remove(cli: CliContext, /, *, name: str) -> None:
+    """Remove a job that is closed or has no nodes, with its checkpoints and keys."""
+    cli.call(lambda client: client.rendezvous(name).remove())
+    cli.write(b"Job %s removed\n" % name.encode())
+
+
+@job.command(
+    "preempt",
+    tabular=True,
+    examples="""
+    raftkv job preempt mnist --reason 'maintenance at noon'
+    raftkv job preempt mnist --node node-7
+    """,
+)
+@click.argument("name", metavar="JOB")
+@click.option("--node", default="", help="Node or machine that is about to be preempted.  [default: the whole job]")
+@click.option("--reason", default="", help=REASON_HELP)
+@with_cli_context
+def preempt(cli: CliContext, /, *, name: str, node: str, reason: str) -> None:
+    """Announce a preemption: all nodes agree on a step, finish it, save a checkpoint, and stop.
+
+    The job is then paused until its command is run again. With --node, the other nodes go on at once.
+    """
+
+    async def give_notice(client: "Client") -> pb.Standing:
+        try:
+            return await client.rendezvous(name).preempt(reason, node=node)
+        except RoundOverError:
+            raise click.ClickException(NO_WORLD.format(name)) from None
+
+    status = cli.call(give_notice)
+    _show(cli, JobDetails(status))
+    if status.rules and not status.stoppable:
+        echo(NOT_STOPPABLE.format(name), err=True)
+
+
+@job.command("exclude", tabular=True, examples="raftkv job exclude mnist node-7 --reason 'ECC errors' --cool-down 1h")
+@click.argument("name", metavar="JOB")
+@click.argument("node")
+@click.option("--reason", default="", help="Reason, which the other nodes see, too.")
+@click.option("--cool-down", type=DURATION, help="Duration of the exclusion.  [default: until the node is readmitted]")
+@with_cli_context
+def exclude(cli: CliContext, /, *, name: str, node: str, reason: str, cool_down: float | None) -> None:
+    """Exclude a node or machine from a job. If it is in the current world, the next round starts at once without it."""
+    _show(cli, JobDetails(cli.call(lambda client: client.rendezvous(name).exclude(node, reason, cool_down=cool_down or 0.0))))
+
+
+@job.command("readmit", tabular=True, examples="raftkv job readmit mnist node-7")
+@click.argument("name", metavar="JOB")
+@click.argument("node")
+@with_cli_context
+def readmit(cli: CliContext, /, *, name: str, node: str) -> None:
+    """Allow an excluded node or machine to join again."""
+    _show(cli, JobDetails(cli.call(lambda client: client.rendezvous(name).readmit(node))))
+
+
+job.add_command(check)
+job.add_command(config)

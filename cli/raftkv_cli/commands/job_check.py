@@ -1,0 +1,108 @@
+"""`raftkv job check`: preflight checks of this machine."""
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING
+
+import click
+from google.protobuf.message import Message
+
+from raftkv.errors import NodeUnfitError
+from raftkv.pb import rendezvous as pb
+from raftkv.preflight import CheckResult, failures, parse_checks
+from raftkv_cli.cli_context import CliContext, with_cli_context
+from raftkv_cli.command import Command
+from raftkv_cli.formats.printable import Field, OutputStyle, Tabular, columns
+from raftkv_cli.options.parameter_types import DURATION_OR_ZERO
+
+if TYPE_CHECKING:
+    from raftkv.client import Client
+
+MAX_REASON = 1000
+NO_JOB = "-"
+"""Stands for the job if none is given. No job can have this name."""
+
+
+@dataclass(frozen=True, slots=True)
+class CheckResults(Tabular):
+    """Results of the checks."""
+
+    results: Sequence[CheckResult]
+    message: Message = field(default_factory=pb.ListResponse)
+    """Empty, because no response of the cluster belongs to the results."""
+
+    def table(self) -> tuple[list[str], list[list[str]]]:
+        rows = [
+            [result.check, "pass" if result.passed else "FAIL", f"{result.seconds:.1f}s", result.text]
+            for result in self.results
+        ]
+        return ["CHECK", "RESULT", "TOOK", "FOUND"], rows
+
+    def lines(self, style: OutputStyle) -> Iterator[bytes]:  # noqa: ARG002 - nothing to choose
+        names, rows = self.table()
+        yield from columns([names, *rows])
+        for result in self.results:
+            if result.output and not result.passed:
+                yield b""
+                yield f"{result.check} reported:".encode()
+                yield result.output.encode()
+
+    def fields(self) -> Iterator[Field]:
+        for result in self.results:
+            yield from (("Check", result.check), ("Passed", result.passed), ("Found", result.text))
+
+    def value(self) -> object:
+        return [
+            {
+                "check": each.check,
+                "passed": each.passed,
+                "seconds": round(each.seconds, 3),
+                "found": each.text,
+                "output": each.output,
+            }
+            for each in self.results
+        ]
+
+
+@click.command(
+    "check",
+    cls=Command,
+    tabular=True,
+    examples="""
+    raftkv job check --check gpu:8 --check 'disk:/ckpt?free_gib=500&write_mib_s=200' --check network
+    raftkv job check mnist --node node-7 --check 'command:/opt/check.sh --quick' --cool-down 1h
+    """,
+)
+@click.argument("name", metavar="[JOB]", required=False)
+@click.option(
+    "--check",
+    "checks",
+    multiple=True,
+    help="gpu[:COUNT], disk:FOLDER, network or command:WORDS; may be repeated.  [default: gpu and network]",
+)
+@click.option("--node", default="", help="Node of the job that runs on this machine; it is excluded if a check fails.")
+@click.option(
+    "--cool-down",
+    type=DURATION_OR_ZERO,
+    default="10m",
+    show_default=True,
+    help="Duration of the exclusion; 0s: until the node is readmitted.",
+)
+@with_cli_context
+def check(cli: CliContext, /, *, name: str | None, checks: Sequence[str], node: str, cool_down: float) -> None:
+    """Check whether this machine is ready for training. The exit code is 1 if a check fails."""
+    if node and not name:
+        raise click.UsageError("--node needs the name of a job")
+    spec = ";".join(checks) or "gpu;network"
+    parse_checks(spec)
+
+    async def run_checks(client: "Client") -> list[CheckResult]:
+        return await client.rendezvous(name or NO_JOB).check(spec, node=node)
+
+    results = cli.call(run_checks)
+    cli.show(CheckResults(results))
+    if problems := failures(results):
+        if name and node:
+            reason = "; ".join(problems)[:MAX_REASON]
+            cli.call(lambda client: client.rendezvous(name).exclude(node, reason, cool_down=cool_down))
+        raise NodeUnfitError(name or "any", node or "this machine", problems)

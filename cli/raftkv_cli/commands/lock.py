@@ -1,0 +1,300 @@
+"""`raftkv lock` and `raftkv elect`: hold a lock or leadership while a program runs, or until Ctrl-C."""
+
+import asyncio
+import shlex
+import socket
+from collections.abc import Callable, Sequence
+from contextlib import aclosing
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from raftkv_cli.cli_context import CliContext, with_cli_context
+from raftkv_cli.commands.locks import find_named, with_processes
+from raftkv_cli.formats.lock import ContenderList
+from raftkv_cli.formats.terminal import echo
+from raftkv_cli.options.parameter_types import DURATION, DURATION_OR_ZERO, Number, WholeDuration
+from raftkv_cli.processes import holding
+from raftkv_cli.processes.health_check import HealthCheck, parse_probe
+from raftkv_cli.processes.program_command import ProgramCommand, program_arguments
+from raftkv_cli.processes.signals import FORWARDED_SIGNALS, STOP_SIGNALS, SignalQueue
+from raftkv_cli.processes.supervisor import Program
+
+if TYPE_CHECKING:
+    from raftkv.client import Client
+    from raftkv.recipes.acquisition import Acquirable
+    from raftkv.recipes.held import Held
+
+DISCONNECT_HELP = (
+    "Time after the connection of the holder has closed, as when it is killed, until the hold ends.  [default: --ttl]"
+)
+TIMEOUT_HELP = "Maximum wait for another holder, then exit code 75; 0s: do not wait.  [default: no limit]"
+STATUS_HELP = "Only print the holder and the waiting clients in order, with host, process and since when."
+GRACE_HELP = (
+    "Time between SIGTERM and SIGKILL when the hold ends, and for processes that a stopped program leaves behind. "
+    "If a holder with a program is cut off, the next one waits for --ttl, this time, and a second."
+)
+HEALTH_FAILURES = 3
+
+
+def _health_options(command: Callable[..., None]) -> Callable[..., None]:
+    options = (
+        click.option(
+            "--health-check",
+            metavar="COMMAND|URL",
+            help="Wait and hold only while this shell command exits with 0, or this URL responds with a status of 2xx.",
+        ),
+        click.option(
+            "--health-interval", type=DURATION, help="Time between checks, and the timeout of each.  [default: --ttl / 4]"
+        ),
+        click.option(
+            "--health-failures",
+            type=Number(min=1),
+            help=f"Failed checks in a row until it hands over.  [default: {HEALTH_FAILURES}]",
+        ),
+        click.option(
+            "--health-start-period",
+            type=DURATION_OR_ZERO,
+            help="For a check of the program itself: check only while it runs, and give it this time to pass once.",
+        ),
+    )
+    for option in reversed(options):
+        command = option(command)
+    return command
+
+
+def _health_check(name: str, ttl: int, options: dict[str, Any]) -> HealthCheck | None:
+    if options["health_check"] is None:
+        if given := [option for option, value in options.items() if value is not None]:
+            raise click.UsageError(f"--{given[0].replace('_', '-')} needs --health-check")
+        return None
+    return HealthCheck(
+        name=name,
+        probe=parse_probe(options["health_check"]),
+        interval_s=options["health_interval"] or ttl / 4,
+        failures=options["health_failures"] or HEALTH_FAILURES,
+        start_period_s=options["health_start_period"],
+    )
+
+
+@click.command(
+    "lock",
+    cls=ProgramCommand,
+    examples="""
+    raftkv lock backup -- ./backup.sh --full
+    raftkv lock backup --ttl 30 -- ./backup.sh
+    raftkv lock backup --timeout 0s -- ./backup.sh
+    raftkv lock backup --health-check 'mountpoint -q /backup' -- ./backup.sh
+    raftkv lock backup
+    raftkv lock backup --status
+    """,
+)
+@click.argument("name")
+@click.argument("words", metavar="[PROGRAM [ARGUMENTS]...]", nargs=-1)
+@click.option(
+    "--ttl",
+    type=WholeDuration("s", min=1),
+    default=10,
+    show_default=True,
+    help="Seconds without a renewal after which the lock is lost; see also --grace.",
+)
+@click.option(
+    "--lock-delay", type=DURATION_OR_ZERO, help="Time for which the lock stays closed after its holder was lost.  [default: 0s]"
+)
+@click.option("--disconnect-grace", type=DURATION, help=DISCONNECT_HELP)
+@click.option("--timeout", type=DURATION_OR_ZERO, help=TIMEOUT_HELP)
+@click.option("--grace", type=DURATION, default="5s", show_default=True, help=GRACE_HELP)
+@_health_options
+@click.option("--status", is_flag=True, help=STATUS_HELP)
+@with_cli_context
+def lock(
+    cli: CliContext,
+    /,
+    *,
+    name: str,
+    words: tuple[str, ...],
+    ttl: int,
+    lock_delay: float | None,
+    disconnect_grace: float | None,
+    timeout: float | None,
+    grace: float,
+    status: bool,
+    **health: Any,
+) -> None:
+    """Acquire a lock, and hold it while a program runs or until Ctrl-C.
+
+    The program gets ETCD_LOCK_KEY, ETCD_LOCK_REV and the fencing token RAFTKV_LOCK_TOKEN in its environment, and its exit code is
+    returned. If the lock is lost or handed over, the program is terminated, and the exit code is 1.
+    Without a program, prints the key of the lock once it is acquired.
+    """
+    task = _Task(
+        [*words, *program_arguments(click.get_current_context())],
+        timeout,
+        grace,
+        _health_check(name, ttl, health),
+        lock_delay or 0.0,
+    )
+    if status:
+        if task.program:
+            raise click.UsageError("--status runs no program; put the program and its options after --")
+        cli.show(cli.call(lambda client: _status(client, client.lock(name))))
+        return
+
+    async def hold(client: "Client") -> int:
+        resource = client.lock(name, ttl=ttl, delay=task.delay, disconnect_grace=disconnect_grace)
+        return await _hold(cli, client, resource, task)
+
+    _exit(cli.call(hold))
+
+
+@click.command(
+    "elect",
+    cls=ProgramCommand,
+    examples="""
+    raftkv elect scheduler node-1
+    raftkv elect scheduler node-1 -- ./scheduler
+    raftkv elect api --health-check http://localhost:8080/health --health-start-period 1m -- ./api
+    raftkv elect scheduler --listen
+    raftkv elect scheduler --status
+    """,
+)
+@click.argument("name")
+@click.argument("proposal", required=False)
+@click.option("-l", "--listen", is_flag=True, help="Print the leader and every change, instead of campaigning.")
+@click.option(
+    "--ttl",
+    type=WholeDuration("s", min=1),
+    default=60,
+    show_default=True,
+    help="Seconds without a renewal after which leadership is lost; see also --grace.",
+)
+@click.option("--disconnect-grace", type=DURATION, help=DISCONNECT_HELP)
+@click.option("--timeout", type=DURATION_OR_ZERO, help=TIMEOUT_HELP)
+@click.option("--grace", type=DURATION, default="5s", show_default=True, help=GRACE_HELP)
+@_health_options
+@click.option("--status", is_flag=True, help=STATUS_HELP)
+@with_cli_context
+def elect(
+    cli: CliContext,
+    /,
+    *,
+    name: str,
+    proposal: str | None,
+    listen: bool,
+    ttl: int,
+    disconnect_grace: float | None,
+    timeout: float | None,
+    grace: float,
+    status: bool,
+    **health: Any,
+) -> None:
+    """Campaign for leadership, and lead while a program runs or until Ctrl-C.
+
+    PROPOSAL is the value that observers see; with a program, the default is the host name. The program gets ETCD_LOCK_KEY,
+    ETCD_LOCK_REV and the fencing token RAFTKV_LOCK_TOKEN in its environment, and its exit code is returned. If leadership is lost,
+    the program is terminated. Without a program, prints the proposal once it leads.
+
+    After a failed health check or `raftkv hand-over`, it stops the program, resigns, and campaigns again.
+    """
+    task = _Task(program_arguments(click.get_current_context()), timeout, grace, _health_check(name, ttl, health))
+    if status:
+        if listen or proposal is not None or task.program:
+            raise click.UsageError("--status takes no proposal, program or --listen")
+        cli.show(cli.call(lambda client: _status(client, client.election(name).campaign())))
+        return
+    if listen:
+        if proposal is not None or task.program:
+            raise click.UsageError("proposal given but -l is set")
+        cli.call(lambda client: _listen(cli, client, name))
+        return
+    if proposal is None and not task.program:
+        raise click.UsageError("no proposal argument but -l not set")
+    value = socket.gethostname() if proposal is None else proposal
+
+    async def lead(client: "Client") -> int:
+        election = client.election(name, ttl=ttl, disconnect_grace=disconnect_grace)
+        while True:
+            try:
+                return await _hold(cli, client, election.campaign(value), task)
+            except holding.HandOver as reason:
+                echo(f"{reason.message}; campaigning again", err=True)
+
+    _exit(cli.call(lead))
+
+
+@dataclass(frozen=True, slots=True)
+class _Task:
+    """The task while the lock is held: a program, or waiting for Ctrl-C."""
+
+    program: Sequence[str]
+    timeout: float | None
+    """Maximum wait for the lock."""
+    grace: float
+    health: HealthCheck | None
+    delay: float = 0.0
+
+
+async def _hold(cli: CliContext, client: "Client", resource: "Acquirable[holding.AnyHeld]", task: _Task) -> int:
+    """Acquires, runs the work, and releases; returns the exit code. A second Ctrl-C interrupts the release."""
+    held = None
+    if task.program:
+        holding.reserve_grace(resource, task.grace)
+    try:
+        with SignalQueue(FORWARDED_SIGNALS if task.program else STOP_SIGNALS) as signals:
+            held = await holding.acquire(resource, signals, task.timeout, task.health)
+            return await _run_task(cli, client, held, signals, task)
+    finally:
+        if held is not None:
+            await held.release()
+
+
+async def _run_task(cli: CliContext, client: "Client", held: "Held", signals: SignalQueue, task: _Task) -> int:
+    if not task.program:
+        cli.show(await client.range(held.key))
+        await holding.hold_until_signal(held, signals, task.health)
+        return 0
+    token = held.token.encode().encode()
+    variables = {
+        "ETCD_LOCK_KEY": held.key,
+        "ETCD_LOCK_REV": b"%d" % int(held.token),
+        "RAFTKV_LOCK_TOKEN": token,
+        "RAFTKV_TOKEN": token,  # the name of earlier versions
+    }
+    program = Program(task.program, variables, task.grace)
+    return await holding.run(held, signals, program, lambda: holding.kept_alive(client, held.lease, task.delay), task.health)
+
+
+async def _status(client: "Client", resource: "Acquirable[holding.AnyHeld]") -> ContenderList:
+    """Returns the clients of the lock, or else those of a semaphore or read-write lock with its name."""
+    from raftkv.recipes.key_names import LOCK_KINDS
+
+    if not (contenders := await resource.contenders()):
+        for other in await find_named(client, resource.name):
+            if other.kind in LOCK_KINDS:
+                contenders += await with_processes(client, other.clients)
+            else:
+                echo(f"{resource.name} is a {other.kind}: see `raftkv describe {shlex.quote(resource.name)}`", err=True)
+    return ContenderList(contenders)
+
+
+async def _listen(cli: CliContext, client: "Client", name: str) -> None:
+    """Prints every leader until a signal arrives."""
+    from raftkv.client.recipe_methods import WaitingKV
+    from raftkv.pb import rpc
+    from raftkv.recipes import candidacy
+
+    async def follow() -> None:
+        async with aclosing(candidacy.observe(WaitingKV(client), name.encode() + b"/")) as leaders:
+            async for observed in leaders:
+                cli.show(rpc.RangeResponse(header=observed.header, kvs=[observed.key_value], count=1))
+
+    async with asyncio.TaskGroup() as tasks:
+        following = tasks.create_task(follow())
+        with SignalQueue(STOP_SIGNALS) as signals, signals.handled_by(lambda _: following.cancel()):
+            await asyncio.wait([following])
+
+
+def _exit(code: int) -> None:
+    if code:
+        raise click.exceptions.Exit(code)

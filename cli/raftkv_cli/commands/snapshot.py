@@ -1,0 +1,215 @@
+"""The commands `snapshot save`, `snapshot backup`, `snapshot status` and `snapshot restore`."""
+
+import asyncio
+import hashlib
+import sys
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, nullcontext, redirect_stdout
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import BinaryIO
+
+import click
+
+from raftkv.config import parse_cluster, parse_urls
+from raftkv.errors import SnapshotFileError
+from raftkv.server.storage.data_dir import close_to_others, hide_new_files
+from raftkv_cli.cli_context import CliContext, with_cli_context, write_all
+from raftkv_cli.command import Group
+from raftkv_cli.files import as_regular_file, is_regular_file, open_output
+from raftkv_cli.formats.snapshot import SnapshotStatus
+from raftkv_cli.options.parameter_types import Number, PathType
+from raftkv_cli.processes.signals import keyboard_interrupts, run_interruptible
+from raftkv_cli.progress import ProgressBar
+
+_FILE = click.argument("file", type=PathType(dir_okay=False))
+_WRITE_BYTES = 512 * 1024
+"""Received data that is written at once, on a thread because the disk or a pipe may block.
+
+A change of threads costs more than receiving a piece.
+"""
+
+
+@click.group("snapshot", cls=Group)
+def snapshot() -> None:
+    """Save the data to a file, check it, or create a new cluster from it."""
+
+
+@snapshot.command(
+    "save",
+    examples="""
+    raftkv snapshot save backup.snapshot
+    raftkv snapshot save - | gzip > backup.snapshot.gz
+    raftkv snapshot save --format etcd backup.db
+    """,
+)
+@_FILE
+@click.option(
+    "--format",
+    "file_format",
+    type=click.Choice(["raftkv", "etcd"]),
+    default="raftkv",
+    show_default=True,
+    help="etcd: a file that etcdutl reads, too, without jobs, quotas and request ids.",
+)
+@with_cli_context
+def save(cli: CliContext, /, *, file: Path, file_format: str) -> None:
+    """Save the data of one member to a file.
+
+    A regular file appears only when it is complete and its checksum matches. FILE may also be a pipe, or - for standard output.
+    """
+    with open_output(file) as target:
+        run_interruptible(_download(cli, target, etcd_format=file_format == "etcd"))
+    click.echo(f"Snapshot saved at {file}", err=not is_regular_file(file))
+
+
+@snapshot.command("backup", examples="raftkv snapshot backup /var/backups/raftkv --keep 48")
+@click.argument("directory", type=PathType(file_okay=False))
+@click.option("--keep", type=Number(1), default=24, show_default=True, help="Number of snapshots to keep.")
+@with_cli_context
+def backup(cli: CliContext, /, *, directory: Path, keep: int) -> None:
+    """Save a snapshot in a directory, verify it, and delete the oldest ones.
+
+    The file gets its name, raftkv-TIME.snapshot, only after it was read again. If anything fails, no snapshot is deleted.
+    """
+    from raftkv.server.replica.backup.restore import snapshot_file_status
+
+    directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+    if not close_to_others(directory):
+        click.echo(f"Warning: cannot change the mode of {directory}: other users can list its files", err=True)
+    file = directory / f"raftkv-{datetime.now(UTC):%Y%m%dT%H%M%SZ}.snapshot"
+    unchecked = directory / f".{file.name}.unchecked"
+    try:
+        with open_output(unchecked) as target:
+            run_interruptible(_download(cli, target, etcd_format=False))
+        with keyboard_interrupts(), _progress("checked") as report:
+            found = snapshot_file_status(unchecked, report)
+        unchecked.rename(file)
+    finally:
+        unchecked.unlink(missing_ok=True)
+    if cli.settings.write_out == "simple":
+        click.echo(f"Snapshot saved at {file}\n{file.name}: ", nl=False)
+    cli.show(SnapshotStatus(found.checksum, found.revision, found.keys, found.size))
+    for old in sorted(set(directory.glob("raftkv-[0-9]*Z.snapshot")) - {file}, reverse=True)[keep - 1 :]:
+        try:
+            old.unlink(missing_ok=True)
+        except OSError as error:
+            click.echo(f"Warning: cannot delete {old}: {error.strerror}", err=True)
+
+
+async def _download(cli: CliContext, file: BinaryIO, *, etcd_format: bool) -> None:
+    digest, last, size = hashlib.sha256(), b"", 0
+    unwritten = bytearray()
+    async with cli.client() as client:
+        with _progress("received") as report:
+            async for piece in client.snapshot(etcd_format=etcd_format):
+                digest.update(last)
+                last = piece.blob
+                unwritten += last
+                if len(unwritten) >= _WRITE_BYTES:
+                    await asyncio.to_thread(write_all, file, bytes(unwritten))
+                    unwritten = bytearray()
+                size += len(last)
+                report(size, size + piece.remaining_bytes)
+            await asyncio.to_thread(write_all, file, bytes(unwritten))
+    if last != digest.digest():
+        raise SnapshotFileError("checksum mismatch: the snapshot was damaged or truncated on its way")
+
+
+@snapshot.command(
+    "status",
+    tabular=True,
+    examples="""
+    raftkv snapshot status backup.snapshot -w table
+    ssh node1 raftkv snapshot save - | raftkv snapshot status -
+    """,
+)
+@_FILE
+@with_cli_context
+def status(cli: CliContext, /, *, file: Path) -> None:
+    """Check a snapshot file, or standard input for -, and show its hash, revision, number of keys and size.
+
+    FILE may come from raftkv or from etcd.
+    """
+    from raftkv.server.replica.backup.restore import snapshot_file_status
+
+    with keyboard_interrupts(), as_regular_file(file) as plain, _progress("checked") as report:
+        found = snapshot_file_status(plain, report)
+    cli.show(SnapshotStatus(found.checksum, found.revision, found.keys, found.size))
+
+
+@snapshot.command(
+    "restore",
+    examples="""
+    raftkv snapshot restore backup.snapshot --data-dir /var/lib/raftkv
+    raftkv snapshot restore backup.snapshot --name a --data-dir a.raftkv \\
+      --initial-cluster a=http://10.0.0.1:2380,b=http://10.0.0.2:2380 \\
+      --initial-advertise-peer-urls http://10.0.0.1:2380
+    raftkv snapshot restore /var/lib/etcd --data-dir /var/lib/raftkv
+    """,
+)
+@click.argument("file", type=PathType())
+@click.option("--name", default="default", show_default=True, help="Name of the new member.")
+@click.option("--data-dir", type=PathType(file_okay=False), help="Default: <name>.raftkv.")
+@click.option(
+    "--initial-cluster", default="default=http://localhost:2380", show_default=True, help="The members of the new cluster."
+)
+@click.option("--initial-cluster-token", default="etcd-cluster", show_default=True, help="Token of the new cluster.")
+@click.option(
+    "--initial-advertise-peer-urls", default="http://localhost:2380", show_default=True, help="Peer URLs of the new member."
+)
+@click.option(
+    "--skip-hash-check",
+    is_flag=True,
+    help="Accept a file without a valid checksum at its end, such as a copy of member/snap/db.",
+)
+@click.option("--bump-revision", type=Number(0), default=0, help="Number to add to the revision.")
+@click.option("--mark-compacted", is_flag=True, help="Mark all history as compacted; needed with --bump-revision.")
+def restore(
+    *,
+    file: Path,
+    name: str,
+    data_dir: Path | None,
+    initial_cluster: str,
+    initial_cluster_token: str,
+    initial_advertise_peer_urls: str,
+    skip_hash_check: bool,
+    bump_revision: int,
+    mark_compacted: bool,
+) -> None:
+    """Create the data directory of a new cluster's member from a snapshot.
+
+    FILE is a snapshot of raftkv or etcd, - for standard input, or the data directory of a stopped etcd. Restore each member from the
+    same FILE, with its own name and URLs, then start all of them. To replace one member of a running cluster, do not restore:
+    start it with an empty data directory and --initial-cluster-state auto.
+    """
+    from raftkv.server.replica.backup.restore import RestoredMember, restore_file
+
+    new = RestoredMember(
+        name=name,
+        members=parse_cluster(initial_cluster),
+        peer_urls=[str(url) for url in parse_urls(initial_advertise_peer_urls, "initial-advertise-peer-urls")],
+        token=initial_cluster_token,
+        bump_revision=bump_revision,
+        mark_compacted=mark_compacted,
+    )
+    directory = data_dir if data_dir is not None else Path(f"{name}.raftkv")
+    hide_new_files()
+    source = nullcontext(file) if file.is_dir() else as_regular_file(file)
+    with keyboard_interrupts(), source as plain, _progress("restored") as report, redirect_stdout(sys.stderr):  # for warnings
+        identity = restore_file(plain, directory, new, report, check=not skip_hash_check)
+    click.echo(f"Restored {file} to {directory}: member {identity.node_id:x} of cluster {identity.cluster_id:x}")
+    if len(new.members) == 1:
+        click.echo(
+            "Note: this is a new cluster of one member, which cannot join another cluster. To replace a member that has lost its "
+            "disk, start it with an empty data directory and --initial-cluster-state auto instead. To restore several members, "
+            "give --initial-cluster.",
+            err=True,
+        )
+
+
+@contextmanager
+def _progress(what: str) -> Iterator[Callable[[int, int], None]]:
+    """Shows the processed bytes and the approximate total on a terminal."""
+    with ProgressBar(what, as_bytes=True) as bar:
+        yield lambda done, total: bar.show(what, done, total)

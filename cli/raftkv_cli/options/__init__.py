@@ -1,0 +1,1 @@
+"""The input of commands: options, arguments, passwords and files of settings."""

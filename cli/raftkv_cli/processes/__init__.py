@@ -1,0 +1,1 @@
+"""Signals, and the programs that commands run."""

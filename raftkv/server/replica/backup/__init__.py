@@ -1,0 +1,1 @@
+"""Backups in etcd's format, and the restore of every format."""
