@@ -177,7 +177,7 @@ test-jax: $(TORCH_VENV)/.frameworks  ## processes of JAX that find each other th
 
 # torch looks up the name of each address that it connects to, so a slow name server would decide the figures.
 bench-torch: TORCH_BENCH = RES_OPTIONS=attempts:0 PYTHONPATH=$(CURDIR)/.native $(TORCH_VENV)/bin/python -m
-bench-torch: native $(TORCH_VENV)/.done  ## kills and rendezvous beside c10d and etcd, TCPStore beside torch's own server: docs/torch.md
+bench-torch: native $(TORCH_VENV)/.done  ## kills and rendezvous beside c10d and etcd, TCPStore beside torch's own server: docs/training/torch.md
 	$(TORCH_BENCH) benchmarks.kills
 	$(TORCH_BENCH) benchmarks.stores
 	$(TORCH_BENCH) benchmarks.rendezvous
@@ -250,7 +250,7 @@ test-newest:  ## both builds on the newest Python, with the newest version of ea
 
 MUTANT_JOBS ?= 4
 mutants: $(VENV)/.dev  ## every planted bug of the catalogue, and what found it (an hour on 4 cores): build/mutants.md
-	RAFTKV_CAMPAIGNS=full $(BIN)/raftkv-chaos mutants --budget 5000 --seconds 85 --jobs $(MUTANT_JOBS) --write docs/mutants.md
+	RAFTKV_CAMPAIGNS=full $(BIN)/raftkv-chaos mutants --budget 5000 --seconds 85 --jobs $(MUTANT_JOBS) --write docs/internals/mutants.md
 
 bench: native  ## both builds beside etcd and ZooKeeper on this machine; some parts: make bench BENCH="--parts python old"
 	$(call install,$(VENV),kazoo)

@@ -44,73 +44,73 @@ validation:
   links: {not_found: warn, anchors: warn, unrecognized_links: warn}
   omitted_files: warn
 not_in_nav: |
-  /mutants.md
+  /internals/mutants.md
 nav:
   - Home: index.md
   - Start:
-      - Tutorial: tutorial.md
-      - Concepts: concepts.md
-      - Installation: install.md
+      - Tutorial: start/tutorial.md
+      - Concepts: start/concepts.md
+      - Installation: start/install.md
   - Training:
-      - PyTorch: torch.md
-      - Embedded members: embedded.md
-      - Frameworks: frameworks.md
-      - Hugging Face's Trainer: trainer.md
-      - Lightning: lightning.md
-      - A loop of your own: loops.md
-      - Rehearsals: rehearse.md
-      - Workers that stay: survivors.md
-      - Schedulers: schedulers.md
-      - torchft: torchft.md
-      - JAX: jax.md
-      - Training loops: training.md
-      - Rendezvous: rendezvous.md
-      - A launcher of your own: launchers.md
+      - PyTorch: training/torch.md
+      - Embedded members: training/embedded.md
+      - Frameworks: training/frameworks.md
+      - Hugging Face's Trainer: training/trainer.md
+      - Lightning: training/lightning.md
+      - A loop of your own: training/loops.md
+      - Rehearsals: training/rehearse.md
+      - Workers that stay: training/survivors.md
+      - Schedulers: training/schedulers.md
+      - torchft: training/torchft.md
+      - JAX: training/jax.md
+      - Training loops: training/training.md
+      - Rendezvous: training/rendezvous.md
+      - A launcher of your own: training/launchers.md
   - Applications:
-      - Python client: client.md
-      - Watches: watches.md
-      - Leases: leases.md
-      - Leader election: leader-election.md
-      - Locks, queues and more: recipes.md
-      - Service discovery: discovery.md
-      - Fencing tokens: fencing.md
-      - Containers and proxies: containers.md
-      - Testing: testing.md
-      - Command line: cli.md
+      - Python client: applications/client.md
+      - Watches: applications/watches.md
+      - Leases: applications/leases.md
+      - Leader election: applications/leader-election.md
+      - Locks, queues and more: applications/recipes.md
+      - Service discovery: applications/discovery.md
+      - Fencing tokens: applications/fencing.md
+      - Containers and proxies: applications/containers.md
+      - Testing: applications/testing.md
+      - Command line: applications/cli.md
   - Operations:
-      - Production: production.md
-      - Configuration: configuration.md
-      - Deployment: deployment.md
-      - Kubernetes on raftkv: kubernetes.md
-      - Backup and members: operations.md
-      - Monitoring: monitoring.md
-      - Tracing: tracing.md
-      - Dashboard: dashboard.md
-      - Troubleshooting: troubleshooting.md
-      - Failures: failures.md
-      - Game days: game-days.md
-      - Security: security.md
-      - Users and roles: auth.md
-      - Quotas: quotas.md
-      - Migration from etcd: migration.md
+      - Production: operations/production.md
+      - Configuration: operations/configuration.md
+      - Deployment: operations/deployment.md
+      - Kubernetes on raftkv: operations/kubernetes.md
+      - Backup and members: operations/operations.md
+      - Monitoring: operations/monitoring.md
+      - Tracing: operations/tracing.md
+      - Dashboard: operations/dashboard.md
+      - Troubleshooting: operations/troubleshooting.md
+      - Failures: operations/failures.md
+      - Game days: operations/game-days.md
+      - Security: operations/security.md
+      - Users and roles: operations/auth.md
+      - Quotas: operations/quotas.md
+      - Migration from etcd: operations/migration.md
   - Reference:
       - Commands: reference/cli.md
       - Python API: reference/python.md
-      - gRPC services: reference/grpc.md
-      - gRPC clients: grpc.md
-      - HTTP and JSON: gateway.md
-      - Compatibility with etcd: compatibility.md
-      - Consistency: consistency.md
-      - Limits: limits.md
-      - Job options: job-options.md
-      - Checkpoints: checkpoints.md
-      - Verified resumes: verification.md
-      - Benchmarks: benchmarks.md
+      - gRPC services: reference/services.md
+      - gRPC clients: reference/grpc.md
+      - HTTP and JSON: reference/gateway.md
+      - Compatibility with etcd: reference/compatibility.md
+      - Consistency: reference/consistency.md
+      - Limits: reference/limits.md
+      - Job options: reference/job-options.md
+      - Checkpoints: reference/checkpoints.md
+      - Verified resumes: reference/verification.md
+      - Benchmarks: reference/benchmarks.md
   - Internals:
       - Architecture: architecture.md
-      - Raft: raft.md
-      - Chaos tests: chaos.md
-      - Simulator: simulator.md
-      - Generated programs: generated-programs.md
-      - Checking histories: checking.md
+      - Raft: internals/raft.md
+      - Chaos tests: internals/chaos.md
+      - Simulator: internals/simulator.md
+      - Generated programs: internals/generated-programs.md
+      - Checking histories: internals/checking.md
       - Changelog: changelog.md

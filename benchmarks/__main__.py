@@ -1,4 +1,4 @@
-"""`python -m benchmarks`: measures, prints, and with --write updates docs/benchmarks.md."""
+"""`python -m benchmarks`: measures, prints, and with --write updates docs/reference/benchmarks.md."""
 
 import argparse
 import sys
@@ -29,8 +29,8 @@ from raftkv_chaos.rigs.server_cluster import NotReadyError, ServerCluster
 
 ROOT = Path(__file__).parent.parent
 PROGRAM = ROOT / "build" / "etcdload"
-DOCUMENT = ROOT / "docs" / "benchmarks.md"
-CHART = ROOT / "docs" / "latency.svg"
+DOCUMENT = ROOT / "docs" / "reference/benchmarks.md"
+CHART = ROOT / "docs" / "pictures/latency.svg"
 TARGETS: dict[str, type[ServerCluster]] = {"etcd": EtcdCluster, "raftkv": RaftkvCluster, "interpreted": InterpretedCluster}
 OPERATIONS = ("put", "range", "srange", "txn", "mixed", "scan", "count", "page", "keepalive", "renew")
 PARTS = ("rounds", "python", "polite", "watches", "locks", "storm", "failover", "store", "old", "offered")
@@ -132,7 +132,7 @@ def _parser() -> argparse.ArgumentParser:
     )
     parser.add_argument("--directory", type=Path, help="folder for the servers' data (default: a temporary folder)")
     output = parser.add_mutually_exclusive_group()
-    output.add_argument("--write", action="store_true", help="also write the parts' sections of docs/benchmarks.md")
+    output.add_argument("--write", action="store_true", help="also write the parts' sections of docs/reference/benchmarks.md")
     output.add_argument("--baseline", type=_build_folder, help="compare with the build of raftkv in this folder, not with etcd")
     return parser
 

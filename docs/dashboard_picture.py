@@ -1,4 +1,4 @@
-"""Draws docs/dashboard.svg from the dashboard of a real cluster, after `make test-ui`: `.venv/bin/python docs/dashboard_picture.py`.
+"""Draws docs/pictures/dashboard.svg from the dashboard of a real cluster, after `make test-ui`: `.venv/bin/python docs/dashboard_picture.py`.
 
 Chromium lays the page out, and each box, text and chart is copied with its position and computed style.
 """
@@ -67,7 +67,7 @@ def main() -> None:
         for number in range(300):
             client.put(f"/jobs/{number}/state", "running")
             page.wait_for_timeout(30)
-        Path(__file__).with_name("dashboard.svg").write_text(page.evaluate(TO_SVG))
+        (Path(__file__).parent / "pictures/dashboard.svg").write_text(page.evaluate(TO_SVG))
 
 
 if __name__ == "__main__":

@@ -57,9 +57,9 @@ def job_options() -> Iterator[str]:
 
 
 TABLES: Mapping[str, Callable[[], Iterator[str]]] = {
-    "configuration.md": settings,
-    "compatibility.md": etcd_flags,
-    "job-options.md": job_options,
+    "operations/configuration.md": settings,
+    "reference/compatibility.md": etcd_flags,
+    "reference/job-options.md": job_options,
 }
 
 

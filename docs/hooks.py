@@ -26,10 +26,10 @@ SERVICE, METHOD = 6, 2  # field numbers in FileDescriptorProto and ServiceDescri
 PYTHON_API = """# The Python API
 
 The names on this page are public: a program that uses them keeps working with later versions. So are the messages and stubs in `raftkv.pb`
-that belong to the [gRPC services](grpc.md), `raftkv.pb.get_include()`, and the command `-m raftkv.preloaded`.
+that belong to the [gRPC services](services.md), `raftkv.pb.get_include()`, and the command `-m raftkv.preloaded`.
 **All other modules and names are internal**, and may change in any release.
 
-The guides begin with [the Python client](../client.md) and [PyTorch](../torch.md).
+The guides begin with [the Python client](../applications/client.md) and [PyTorch](../training/torch.md).
 """
 
 
@@ -38,7 +38,7 @@ def on_files(files: Files, config: MkDocsConfig) -> Files:
     pages = {
         "reference/cli.md": command_line(),
         "reference/python.md": python_api(),
-        "reference/grpc.md": services(),
+        "reference/services.md": services(),
         "architecture.md": (ROOT / "ARCHITECTURE.md").read_text().replace("](docs/", "]("),
         "changelog.md": (ROOT / "CHANGELOG.md").read_text().replace("](docs/", "]("),
     }
@@ -56,8 +56,8 @@ def on_page_markdown(markdown: str, *, page: Page, config: MkDocsConfig, files: 
     del config, files
     up = "../" * page.file.src_uri.count("/")
     for name in ("ARCHITECTURE.md", "CHANGELOG.md"):
-        markdown = markdown.replace(f"](../{name}", f"]({up}{name.lower()}")
-    return markdown.replace("](../", f"]({up}")
+        markdown = markdown.replace(f"]({up}../{name}", f"]({up}{name.lower()}")
+    return markdown.replace(f"]({up}../", f"]({up}")
 
 
 def command_line() -> str:
@@ -104,7 +104,7 @@ def services() -> str:
     """Every method of every service, with the comments of its .proto file and the fields of what it takes and gives."""
     files = _descriptors()
     messages = {f".{file.package}.{message.name}": message for file in files for message in file.message_type}
-    parts = ["# gRPC services\n\nAll of them are on the client port. The same methods as JSON: [gateway](../gateway.md).\n"]
+    parts = ["# gRPC services\n\nAll of them are on the client port. The same methods as JSON: [gateway](gateway.md).\n"]
     parts += [part for file in files for part in _services(file, messages)]
     return "\n".join(parts)
 

@@ -3,7 +3,7 @@
 Start it several times. One instance leads and counts steps. Stop it, and another one continues at the same step.
 
 A killed leader is replaced after the rest of its TTL. `disconnect_grace=0.5` makes that half a second, but also replaces a leader
-whose connection broke while it still works: so fence its writes (docs/leader-election.md).
+whose connection broke while it still works: so fence its writes (docs/applications/leader-election.md).
 """
 
 # ruff: noqa: INP001, T201 (a program, not a package, and it prints)

@@ -1,4 +1,4 @@
-# docs/monitoring.md explains each alert. If one scrape job has several clusters, give their targets a label such as `cluster`.
+# docs/operations/monitoring.md explains each alert. If one scrape job has several clusters, give their targets a label such as `cluster`.
 groups:
   - name: raftkv
     rules:

@@ -1,4 +1,4 @@
-"""The Python client: `Client` for asyncio, `BlockingClient` for all other programs. The guide is docs/client.md.
+"""The Python client: `Client` for asyncio, `BlockingClient` for all other programs. The guide is docs/applications/client.md.
 
     client.py           Client, composed of key_methods, lease, watch, recipe_methods and admin_methods
     blocking.py         BlockingClient; its methods are generated from those of Client (blocking_methods.py)

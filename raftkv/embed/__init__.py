@@ -1,4 +1,4 @@
-"""Members that a program or a training job starts itself. The guide is docs/embedded.md.
+"""Members that a program or a training job starts itself. The guide is docs/training/embedded.md.
 
     process.py            the command line of a member, and a server process that ends with its owner
     member.py             Member: such a process with persistent data, which is restarted if it dies

@@ -1,4 +1,4 @@
-"""JAX integration: needs `raftkv[jax]`. The guide is docs/jax.md.
+"""JAX integration: needs `raftkv[jax]`. The guide is docs/training/jax.md.
 
     import jax
     import raftkv.jax  # registers "raftkv" with JAX

@@ -1,4 +1,4 @@
-"""Real clusters for tests. The guide is docs/testing.md.
+"""Real clusters for tests. The guide is docs/applications/testing.md.
 
     cluster.py      Cluster: temporary nodes, and the faults that an application has to survive
     link.py         Link: a path from clients to the cluster that a test can cut

@@ -1,10 +1,10 @@
-"""PyTorch integration: needs `raftkv[torch]`. The guide is docs/torch.md.
+"""PyTorch integration: needs `raftkv[torch]`. The guide is docs/training/torch.md.
 
 StoreServer   serves TCPStore's clients from a thread of this process; workers connect to it
 Store         a torch.distributed.Store over the same keys, for use in this process
 
-The modules `checkpoint`, `lightning` and `transformers` connect training frameworks to a job (docs/frameworks.md).
-The module `worlds` keeps the processes of workers when their world ends (docs/survivors.md).
+The modules `checkpoint`, `lightning` and `transformers` connect training frameworks to a job (docs/training/frameworks.md).
+The module `worlds` keeps the processes of workers when their world ends (docs/training/survivors.md).
 raftkv.tcpstore implements the endpoint, and does not need torch.
 """
 

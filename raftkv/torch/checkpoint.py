@@ -1,4 +1,4 @@
-"""torch.distributed.checkpoint with the job's registry of checkpoints. The guide is docs/loops.md.
+"""torch.distributed.checkpoint with the job's registry of checkpoints. The guide is docs/training/loops.md.
 
     for step in raftkv.torch.checkpoint.steps(state, "/ckpt/run7", total=10_000, every=500):
         train(step)

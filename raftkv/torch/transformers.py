@@ -1,4 +1,4 @@
-"""Hugging Face's Trainer in a job: `raftkv.torch.transformers.attach(trainer)`. The guide is docs/trainer.md."""
+"""Hugging Face's Trainer in a job: `raftkv.torch.transformers.attach(trainer)`. The guide is docs/training/trainer.md."""
 
 import posixpath
 from collections.abc import Iterator

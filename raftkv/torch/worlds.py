@@ -1,4 +1,4 @@
-"""Keeps a worker's process when its world ends, and calls the program's function again in the next one. The guide is docs/survivors.md.
+"""Keeps a worker's process when its world ends, and calls the program's function again in the next one. The guide is docs/training/survivors.md.
 
     @in_each_world
     def main():

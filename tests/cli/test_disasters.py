@@ -1,4 +1,4 @@
-"""The steps of docs/operations.md for the worst moments, typed on a cluster of real processes."""
+"""The steps of docs/operations/operations.md for the worst moments, typed on a cluster of real processes."""
 
 import re
 import shlex
@@ -18,7 +18,7 @@ from raftkv_cli.main import run
 from tests.docs.pages import FENCE, ROOT
 from tests.harness.raftkv import RaftkvCluster
 
-PAGE = (ROOT / "docs" / "operations.md").read_text()
+PAGE = (ROOT / "docs" / "operations/operations.md").read_text()
 
 
 def commands(heading: str) -> list[list[str]]:

@@ -1,4 +1,4 @@
-"""The examples of docs/cli.md, run by a shell as a reader would run them."""
+"""The examples of docs/applications/cli.md, run by a shell as a reader would run them."""
 
 import doctest
 import os
@@ -16,7 +16,7 @@ from tests.campaigns import campaign
 from tests.conftest import StartCluster
 from tests.harness.raftkv import RaftkvCluster
 
-DOCUMENT = Path(__file__).parents[2] / "docs" / "cli.md"
+DOCUMENT = Path(__file__).parents[2] / "docs" / "applications/cli.md"
 SET_ENDPOINTS = "export RAFTKV_ENDPOINTS=..."
 
 

@@ -1,4 +1,4 @@
-"""A cluster of real processes grows from one node to five and shrinks back, by the commands of docs/operations.md."""
+"""A cluster of real processes grows from one node to five and shrinks back, by the commands of docs/operations/operations.md."""
 
 import re
 import shlex
@@ -13,7 +13,7 @@ from tests.docs.pages import FENCE, ROOT
 from tests.harness.raftkv import RaftkvCluster
 
 EXIT_S = 60.0
-SECTION = (ROOT / "docs" / "operations.md").read_text().partition("\n## Members\n")[2].partition("\n## ")[0]
+SECTION = (ROOT / "docs" / "operations/operations.md").read_text().partition("\n## Members\n")[2].partition("\n## ")[0]
 GROW, SHRINK = (found[3] for found in FENCE.finditer(SECTION))
 ADD, SERVE = (shlex.split(line) for line in GROW.replace("\\\n", " ").splitlines() if not line.startswith("#"))
 REMOVE = shlex.split(SHRINK)

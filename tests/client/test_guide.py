@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 DOCS = Path(__file__).parents[2] / "docs"
-GUIDE = DOCS / "client.md"
-WATCHES = DOCS / "watches.md"
+GUIDE = DOCS / "applications/client.md"
+WATCHES = DOCS / "applications/watches.md"
 EXAMPLE = re.compile(r"^```python\n(.*?)^```", re.MULTILINE | re.DOTALL)
 
 

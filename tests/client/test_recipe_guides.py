@@ -17,11 +17,14 @@ EXAMPLES = Path(__file__).parents[2] / "examples"
 
 
 def test_examples_of_the_guide_work(endpoint: str) -> None:
-    run(DOCS / "recipes.md", endpoint)
+    run(DOCS / "applications/recipes.md", endpoint)
 
 
 @at_raftkv
-@pytest.mark.parametrize("guide", ["containers.md", "discovery.md", "leader-election.md", "leases.md"])
+@pytest.mark.parametrize(
+    "guide",
+    ["applications/containers.md", "applications/discovery.md", "applications/leader-election.md", "applications/leases.md"],
+)
 def test_each_example_runs_when_pasted_into_a_file(endpoint: str, guide: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("RAFTKV_ENDPOINTS", endpoint)
     examples = EXAMPLE.findall((DOCS / guide).read_text())

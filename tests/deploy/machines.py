@@ -1,4 +1,4 @@
-"""Three machines for docs/production.md, inside the private network, mount and process namespaces of its test.
+"""Three machines for docs/operations/production.md, inside the private network, mount and process namespaces of its test.
 
 Each machine has its own /etc, /opt and /var, so users, owners and modes are real. This program stands in for ssh, scp, systemctl (which reads the
 installed units, but applies no sandbox) and the installer (which links the raftkv under test): machines.py FOLDER PROGRAM ARGUMENT...

@@ -130,7 +130,9 @@ def test_every_alert_fires_for_its_fault_only(series, tmp_path):
 
 def test_every_alert_has_cases_and_a_line_in_the_manual():
     assert {f"Raftkv{name}" for name in CASES} == set(RULES)
-    assert set(re.findall(r"^\| `(Raftkv\w+)`", (ROOT / "docs" / "monitoring.md").read_text(), re.MULTILINE)) == set(RULES)
+    assert set(re.findall(r"^\| `(Raftkv\w+)`", (ROOT / "docs" / "operations/monitoring.md").read_text(), re.MULTILINE)) == set(
+        RULES
+    )
 
 
 def test_alerts_and_dashboards_leave_out_the_same_waiting_calls():

@@ -12,6 +12,7 @@ import pytest
 from raftkv_cli.root import raftkv
 from tests.cli.test_documentation import SET_ENDPOINTS, examples
 from tests.conftest import StartCluster
+from tests.docs.pages import page_named
 from tests.harness.raftkv import RaftkvCluster
 
 ROOT = Path(__file__).parents[2]
@@ -23,7 +24,7 @@ COMPARE = doctest.OutputChecker().check_output
 def test_examples_print_the_output_on_the_page(page: str, start_cluster: StartCluster, shell_path: str) -> None:
     cluster = start_cluster(RaftkvCluster)
     environment = {**os.environ, "PATH": shell_path, "RAFTKV_ENDPOINTS": cluster.endpoints[0]}
-    for example in examples((ROOT / "docs" / f"{page}.md").read_text()):
+    for example in examples(page_named(page).read_text()):
         if example.command == SET_ENDPOINTS:
             continue
         done = subprocess.run(
@@ -40,7 +41,7 @@ def test_examples_print_the_output_on_the_page(page: str, start_cluster: StartCl
 
 @pytest.mark.parametrize("page", PAGES)
 def test_commands_on_a_page_have_valid_options(page: str) -> None:
-    text = (ROOT / "docs" / f"{page}.md").read_text()
+    text = page_named(page).read_text()
     for block in re.findall(r"^ *```bash\n(.*?)^ *```", text, re.DOTALL | re.MULTILINE):
         for line in block.replace("\\\n", "").splitlines():
             words = shlex.split(line)
@@ -53,15 +54,15 @@ def test_commands_on_a_page_have_valid_options(page: str) -> None:
 
 @pytest.mark.parametrize("page", PAGES)
 def test_files_and_links_on_a_page_exist(page: str) -> None:
-    text = (ROOT / "docs" / f"{page}.md").read_text()
+    text = page_named(page).read_text()
     for name in set(re.findall(r"(?<![\w/])(deploy/[\w./-]*\w/?)", text)):
         assert (ROOT / name).exists(), name
     for link in re.findall(r"\]\(([\w./-]+)\)", text):
-        assert (ROOT / "docs" / link).exists(), link
+        assert (page_named(page).parent / link).exists(), link
 
 
 def test_metrics_on_the_page_exist() -> None:
-    text = (ROOT / "docs" / "monitoring.md").read_text().partition("## Metrics of etcd that")[0]
+    text = (ROOT / "docs" / "operations/monitoring.md").read_text().partition("## Metrics of etcd that")[0]
     modules = (ROOT / "raftkv" / "server" / "metrics").glob("*.py")
     source = "".join(file.read_text() for file in modules)
     for name in set(re.findall(r"`((?:raftkv|etcd)_[a-z_]+)", text)) - {"raftkv_job_"}:

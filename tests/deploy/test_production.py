@@ -1,4 +1,4 @@
-"""Runs the commands of docs/production.md as they stand, on the machines of machines.py."""
+"""Runs the commands of docs/operations/production.md as they stand, on the machines of machines.py."""
 
 import doctest
 import os
@@ -23,7 +23,7 @@ END = "end-of-command\n"
 def test_the_page_leads_from_empty_machines_to_an_upgraded_cluster(tmp_path):
     if not shutil.which("ip") or subprocess.run([*ISOLATED, "true"], check=False).returncode:
         pytest.skip("needs root, namespaces and iproute2")
-    steps = [example for block in blocks(ROOT / "docs" / "production.md") for example in examples(block.text)]
+    steps = [example for block in blocks(ROOT / "docs" / "operations/production.md") for example in examples(block.text)]
     script = f"umask 022\n{sys.executable} {machines.__file__} {tmp_path} create\n"
     script += "".join(f"{step.command}\ntest $? = 0\necho {END}" for step in steps)
     (tmp_path / "deploy").symlink_to(ROOT / "deploy")

@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 ROOT = Path(__file__).parents[2]
-PAGES = (ROOT / "README.md", *sorted((ROOT / "docs").glob("*.md")))
+PAGES = (ROOT / "README.md", *sorted((ROOT / "docs").rglob("*.md")))
 FENCE = re.compile(r"^( *)```(\w*)[^\n]*\n(.*?)^\1```$", re.MULTILINE | re.DOTALL)
 
 
@@ -22,6 +22,12 @@ class Example(NamedTuple):
 
     command: str
     output: str
+
+
+def page_named(name: str) -> Path:
+    """Returns the page with this stem, in whichever folder it is."""
+    (page,) = (page for page in PAGES if page.stem == name)
+    return page
 
 
 def blocks(page: Path) -> list[Block]:

@@ -21,7 +21,7 @@ from raftkv_cli.root import raftkv
 from raftkv_jepsen.command import cli as raftkv_jepsen
 from tests.client.test_guide import run_program
 from tests.conftest import StartCluster
-from tests.docs.pages import PAGES, ROOT, blocks, examples
+from tests.docs.pages import PAGES, ROOT, blocks, examples, page_named
 from tests.docs.shell import Shell
 from tests.harness.raftkv import RaftkvCluster
 
@@ -92,7 +92,7 @@ def test_each_block_that_runs_has_a_test_that_runs_it(page: Path) -> None:
 def test_blocks_of_pages_without_a_test_of_their_own(
     name: str, start_cluster: StartCluster, shell_path: str, tmp_path: Path
 ) -> None:
-    page = ROOT / "docs" / f"{name}.md"
+    page = page_named(name)
     text = page.read_text()
     endpoint = start_cluster(RaftkvCluster).endpoints[0] if "raftkv " in text or "Client(" in text else ""
     with Shell(tmp_path, os.environ | {"PATH": shell_path, "RAFTKV_ENDPOINTS": endpoint}) as shell:

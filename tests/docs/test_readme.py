@@ -1,4 +1,4 @@
-"""The figures in README.md are those of docs/benchmarks.md and docs/torch.md."""
+"""The figures in README.md are those of docs/reference/benchmarks.md and docs/training/torch.md."""
 
 from pathlib import Path
 
@@ -19,7 +19,7 @@ def table(page: str, marker: str) -> list[list[str]]:
 
 def test_figures_are_those_of_the_benchmarks_page() -> None:
     shown = [row[1:] for row in table("README.md", "**The store.**")]
-    measured = [[*row[1:4], row[5]] for row in rows((ROOT / "docs/benchmarks.md").read_text()) if len(row) == 6]
+    measured = [[*row[1:4], row[5]] for row in rows((ROOT / "docs/reference/benchmarks.md").read_text()) if len(row) == 6]
     assert len(shown) >= 5
     assert [row for row in shown if row not in measured] == []
 
@@ -31,4 +31,4 @@ def test_ratios_follow_from_the_columns_beside_them() -> None:
 
 
 def test_goodput_is_that_of_the_guide_to_torch() -> None:
-    assert table("README.md", "**Training.**") == [row[:3] for row in table("docs/torch.md", "<!-- goodput -->")]
+    assert table("README.md", "**Training.**") == [row[:3] for row in table("docs/training/torch.md", "<!-- goodput -->")]

@@ -1,4 +1,4 @@
-"""Follows README.md and docs/tutorial.md, starting with an empty directory."""
+"""Follows README.md and docs/start/tutorial.md, starting with an empty directory."""
 
 import os
 import re
@@ -91,7 +91,7 @@ def commands_of(page: Path) -> list[Example]:
 
 @pytest.mark.timeout(300)  # installs raftkv with its dependencies
 def test_the_tutorial_from_an_empty_directory(tmp_path: Path, reader: dict[str, str]) -> None:
-    page = ROOT / "docs" / "tutorial.md"
+    page = ROOT / "docs" / "start/tutorial.md"
     commands = commands_of(page)
     (program,) = (block.text for block in blocks(page) if block.language == "python")
     start = next(number for number, example in enumerate(commands) if example.command == "raftkv dev --data-dir cluster")

@@ -1,4 +1,4 @@
-"""docs/client.md as users try it: typed into a notebook, IPython or `python -m asyncio`, and row by row of the table for users of other clients."""
+"""docs/applications/client.md as users try it: typed into a notebook, IPython or `python -m asyncio`, and row by row of the table for users of other clients."""
 
 import ast
 import json

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.docs.pages import ROOT, blocks
+from tests.docs.pages import ROOT, blocks, page_named
 
 GUIDES = ("tutorial", "client")
 STANDARD = {
@@ -46,7 +46,7 @@ def programs(tmp_path_factory: pytest.TempPathFactory) -> list[str]:
     folder = tmp_path_factory.mktemp("programs")
     found = [str(ROOT / "examples")]
     for guide in GUIDES:
-        texts = [block.text for block in blocks(ROOT / "docs" / f"{guide}.md") if block.language == "python"]
+        texts = [block.text for block in blocks(page_named(guide)) if block.language == "python"]
         for number, text in enumerate(filter(is_program, texts)):
             file = folder / f"{guide}_{number}.py"
             file.write_text(text)

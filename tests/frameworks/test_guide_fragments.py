@@ -2,9 +2,10 @@
 
 import re
 from functools import partial
-from pathlib import Path
 
 import pytest
+
+from tests.docs.pages import page_named
 
 pytest.importorskip("transformers", reason="make test-frameworks")
 pytest.importorskip("lightning", reason="make test-frameworks")
@@ -41,7 +42,7 @@ def run_fragments(page, marks):
         "torch": torch,
         "train": lambda _step: None,
     }
-    blocks = re.findall(r"```python\n(.*?)```", (Path(__file__).parents[2] / f"docs/{page}.md").read_text(), re.DOTALL)
+    blocks = re.findall(r"```python\n(.*?)```", page_named(page).read_text(), re.DOTALL)
     for mark in marks:
         (block,) = [each for each in blocks if mark in each]
         exec(block.replace("devices=8", "devices=1").replace("total=1000,", "total=2,"), names)

@@ -10,6 +10,7 @@ import pytest
 
 from raftkv.client import BlockingClient
 from raftkv.pb import rendezvous as pb
+from tests.docs.pages import page_named
 from tests.torch import agents as torchrun
 from tests.torch.agents import Agent, agents, kill_leader, wait_until
 
@@ -109,7 +110,7 @@ def test_each_step_stays_the_same_while_nodes_come_and_go(rehearse, program):
 )
 def test_the_programs_of_the_guide_run(endpoints, tmp_path, page, last):
     pytest.importorskip("transformers", reason="make test-frameworks")
-    guide = (Path(__file__).parents[2] / f"docs/{page}.md").read_text()
+    guide = page_named(page).read_text()
     with Job(endpoints, f"guide-{page}", tmp_path / "guide", nodes="1", command=["train.py"]) as job:
         (job.folder / "train.py").write_text(re.findall(r"```python\n(.*?)```", guide, re.DOTALL)[0])
         assert job.start().wait() == 0

@@ -160,7 +160,7 @@ def test_load_restores_the_generators_on_request_and_warns_otherwise(endpoints, 
 
 
 def accelerated(*, prepares_scheduler=False, decay=0.9, dropout=0.0, notice=0):
-    """The recipe of docs/loops.md."""
+    """The recipe of docs/training/loops.md."""
     accelerator = Accelerator(cpu=True)
     assert accelerator.num_processes == int(os.environ["WORLD_SIZE"])
     model, data = tiny.network().insert(1, torch.nn.Dropout(dropout)), tiny.samples()

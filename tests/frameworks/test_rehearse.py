@@ -31,7 +31,7 @@ from tests.torch.agents import Agent, agents, descendants, wait_until
 
 pytestmark = [pytest.mark.filterwarnings("ignore"), pytest.mark.timeout(600)]
 
-GUIDE = (Path(__file__).parents[2] / "docs/rehearse.md").read_text()
+GUIDE = (Path(__file__).parents[2] / "docs/training/rehearse.md").read_text()
 COMMAND = ("-m", "raftkv_chaos.command", "rehearse")
 
 

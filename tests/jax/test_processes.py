@@ -17,7 +17,7 @@ from raftkv.pb.rendezvous import CLOSED, DONE, SUCCEEDED
 from tests.client.test_guide import DOCS, EXAMPLE
 from tests.harness.raftkv import RaftkvCluster
 
-GUIDE = DOCS / "jax.md"
+GUIDE = DOCS / "training/jax.md"
 SCRIPT = Path(__file__).with_name("training_process.py")
 AGAIN = 75
 PATIENCE_S = 60.0

@@ -118,7 +118,7 @@ def test_an_interrupted_campaign_keeps_its_results_and_is_resumed(worker, monkey
 
 def test_the_record_has_a_line_for_each_bug_and_the_manual_is_made_from_it():
     assert list(tomllib.loads(FOUND.read_text())) == [each.id for each in MUTANTS]
-    assert (ROOT / "docs" / "mutants.md").read_text() == page(list(RECORD.values()))
+    assert (ROOT / "docs" / "internals/mutants.md").read_text() == page(list(RECORD.values()))
 
 
 def test_the_tests_that_the_record_names_exist():

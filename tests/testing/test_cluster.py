@@ -92,7 +92,9 @@ def test_used(raftkv_client):
         raftkv_client.txn([], [Put("a", ""), Put("b", "")], timeout=60)
     assert "grpc" not in sys.modules
 """)
-    (tmp_path / "test_guide.py").write_text("\n".join(block.text for block in blocks(ROOT / "docs" / "testing.md")))
+    (tmp_path / "test_guide.py").write_text(
+        "\n".join(block.text for block in blocks(ROOT / "docs" / "applications/testing.md"))
+    )
     command = [sys.executable, "-m", "pytest", "-p", "raftkv.testing.fixtures", "--strict-markers", "-W", "error"]
     environment = {**os.environ, "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "RAFTKV_TRANSPORT": "builtin"}
     done = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True, check=False, timeout=100)

@@ -1,4 +1,4 @@
-"""Compares docs/security.md and docs/limits.md with the flags and their defaults."""
+"""Compares docs/operations/security.md and docs/reference/limits.md with the flags and their defaults."""
 
 import re
 from dataclasses import fields
@@ -11,8 +11,8 @@ from raftkv.server.peer.framing import MAX_FRAME_BYTES
 from raftkv.server.replica.components import ReplicaSettings
 from raftkv_cli.root import raftkv
 
-TEXT = (Path(__file__).parents[2] / "docs" / "security.md").read_text()
-LIMITS = (Path(__file__).parents[2] / "docs" / "limits.md").read_text()
+TEXT = (Path(__file__).parents[2] / "docs" / "operations/security.md").read_text()
+LIMITS = (Path(__file__).parents[2] / "docs" / "reference/limits.md").read_text()
 CONFIG = ServerConfig()
 
 

@@ -1,16 +1,16 @@
-"""The programs and commands of docs/torch.md and docs/schedulers.md, for a cluster on this machine."""
+"""The programs and commands of docs/training/torch.md and docs/training/schedulers.md, for a cluster on this machine."""
 
 import re
 import shlex
 
-from tests.docs.pages import ROOT, blocks
+from tests.docs.pages import blocks, page_named
 
 WAITS_FOR_FINISH = "time.sleep(0 if os.path.exists('finish') else 1)"
 
 
 def recipe(page, containing, endpoints):
     """The first block of a page that contains this text."""
-    text = next(block.text for block in blocks(ROOT / "docs" / f"{page}.md") if containing in block.text)
+    text = next(block.text for block in blocks(page_named(page)) if containing in block.text)
     return re.sub(r"h1:2379,h2:2379,h3:2379|127\.0\.0\.1:2379", endpoints, text)
 
 

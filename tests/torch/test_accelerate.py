@@ -1,4 +1,4 @@
-"""The recipe for accelerate in docs/schedulers.md."""
+"""The recipe for accelerate in docs/training/schedulers.md."""
 
 from raftkv.client import BlockingClient
 from raftkv.pb import rendezvous as pb

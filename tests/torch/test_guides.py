@@ -1,4 +1,4 @@
-"""The programs and commands of docs/torch.md and docs/schedulers.md run as they are written."""
+"""The programs and commands of docs/training/torch.md and docs/training/schedulers.md run as they are written."""
 
 import subprocess
 import sys

@@ -1,4 +1,4 @@
-"""The recipe for submitit in docs/schedulers.md, with its local executor."""
+"""The recipe for submitit in docs/training/schedulers.md, with its local executor."""
 
 import os
 import re

@@ -1,4 +1,4 @@
-"""The first job of docs/torchft.md."""
+"""The first job of docs/training/torchft.md."""
 
 import os
 import subprocess
@@ -21,7 +21,7 @@ def group(folder, endpoint):
 
 
 def test_two_groups_train_together_and_one_goes_on_alone(tmp_path):
-    program = next(block.text for block in blocks(ROOT / "docs" / "torchft.md") if block.language == "python")
+    program = next(block.text for block in blocks(ROOT / "docs" / "training/torchft.md") if block.language == "python")
     (tmp_path / "group.py").write_text(program)
     with RaftkvCluster(tmp_path) as cluster, group(tmp_path, cluster.endpoints[0]) as lines:
         with group(tmp_path, cluster.endpoints[0]):

@@ -23,7 +23,7 @@ EXAMPLES = """
 Examples:
   raftkv-chaos mutants --only R3,W --jobs 4   the bug R3, and all of watches
   raftkv-chaos mutants --kept                 only the seeds that found the bugs before
-  raftkv-chaos mutants --write docs/mutants.md --resume
+  raftkv-chaos mutants --write docs/internals/mutants.md --resume
   raftkv-chaos mutants --plant bugs.toml --seconds 300
 
 \b

@@ -84,7 +84,7 @@ def finders_table() -> str:
 
 
 def page(outcomes: Sequence[MutantOutcome]) -> str:
-    """Returns the text of docs/mutants.md."""
+    """Returns the text of docs/internals/mutants.md."""
     found = Counter((one.mutant.id[0], kind_of(one.find.finder)) for one in outcomes if one.verified and one.find is not None)
     planted = Counter(one.mutant.id[0] for one in outcomes)
     rows = {name: [planted[letter], *(found[letter, kind] for kind in KINDS[::-1])] for letter, name in GROUPS.items()}

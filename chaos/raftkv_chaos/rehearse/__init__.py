@@ -1,4 +1,4 @@
-"""`raftkv-chaos rehearse`: runs the first steps of a user's training under faults. The guide is docs/rehearse.md.
+"""`raftkv-chaos rehearse`: runs the first steps of a user's training under faults. The guide is docs/training/rehearse.md.
 
 command.py      the options, the progress and the table
 rehearsal.py    which runs a fault needs, and its verdict

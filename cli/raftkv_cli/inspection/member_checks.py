@@ -121,7 +121,7 @@ def check_build(cluster: ClusterFacts) -> Iterator[Finding]:
                 check="interpreted",
                 subject=member.name,
                 problem=f"it runs the interpreted build, and has used {share:.0%} of a core since its start",
-                advice="Install the compiled build, which needs less CPU time: see docs/install.md",
+                advice="Install the compiled build, which needs less CPU time: see docs/start/install.md",
             )
 
 

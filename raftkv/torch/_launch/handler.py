@@ -79,7 +79,7 @@ CLOCK = SystemClock()
 
 
 def create_handler(parameters: RendezvousParameters) -> "RaftkvRendezvous":
-    """Makes the handler for torchrun's options; docs/torch.md lists those of --rdzv-conf.
+    """Makes the handler for torchrun's options; docs/training/torch.md lists those of --rdzv-conf.
 
     Raises ConfigError for invalid options, before anything is sent.
     """

@@ -1,10 +1,10 @@
-"""docs/troubleshooting.md has the error texts of the source."""
+"""docs/operations/troubleshooting.md has the error texts of the source."""
 
 import re
 from pathlib import Path
 
 ROOT = Path(__file__).parents[3]
-PAGE = ROOT / "docs" / "troubleshooting.md"
+PAGE = ROOT / "docs" / "operations/troubleshooting.md"
 ROW = re.compile(r"^\| `([^`]+)` \| [^|]+ \| [^|]+ \|$")
 
 

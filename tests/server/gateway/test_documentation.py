@@ -1,4 +1,4 @@
-"""The examples of docs/gateway.md, from top to bottom."""
+"""The examples of docs/reference/gateway.md, from top to bottom."""
 
 import re
 import shlex
@@ -7,7 +7,7 @@ from pathlib import Path
 from raftkv_chaos.rigs.server_cluster import ServerCluster
 from tests.server.gateway.plain import Plain
 
-GUIDE = Path(__file__).parents[3] / "docs" / "gateway.md"
+GUIDE = Path(__file__).parents[3] / "docs" / "reference/gateway.md"
 BLOCK = re.compile(r"^```console\n(.*?)^```", re.DOTALL | re.MULTILINE)
 EXAMPLE = re.compile(r"^\$ curl -s (.*)\n((?:(?!\$ ).*\n)*)", re.MULTILINE)
 

@@ -1,6 +1,6 @@
 """Bugs that raftkv had with large states, slow disks and impolite clients, and at first starts and rollbacks.
 
-Those with tests as finders need what the simulator lacks; docs/simulator.md has the reasons.
+Those with tests as finders need what the simulator lacks; docs/internals/simulator.md has the reasons.
 """
 
 from raftkv_chaos.mutants.mutant import Edit, Impossible, Mutant, OneEdit

@@ -1,4 +1,4 @@
-"""Runs the examples of docs/auth.md."""
+"""Runs the examples of docs/operations/auth.md."""
 
 import doctest
 import os
@@ -11,7 +11,7 @@ from raftkv_chaos.rigs.server_cluster import ServerCluster
 from tests.conftest import StartCluster
 from tests.harness.raftkv import RaftkvCluster
 
-GUIDE = Path(__file__).parents[4] / "docs" / "auth.md"
+GUIDE = Path(__file__).parents[4] / "docs" / "operations/auth.md"
 BLOCK = re.compile(r"^```(console|python)\n(.*?)^```", re.DOTALL | re.MULTILINE)
 PYTHON_PRINTS = "etcdserver: permission denied\n"
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.client.test_guide import DOCS, run
-from tests.docs.pages import blocks
+from tests.docs.pages import blocks, page_named
 from tests.harness.raftkv import RaftkvCluster
 
 
@@ -19,8 +19,8 @@ def endpoint(tmp_path: Path) -> Iterator[str]:
 
 
 def test_examples_of_the_guides_work(endpoint: str) -> None:
-    run(DOCS / "rendezvous.md", endpoint)
-    run(DOCS / "training.md", endpoint)
+    run(DOCS / "training/rendezvous.md", endpoint)
+    run(DOCS / "training/training.md", endpoint)
 
 
 @pytest.mark.parametrize(
@@ -28,6 +28,6 @@ def test_examples_of_the_guides_work(endpoint: str) -> None:
 )
 def test_the_first_program_of_a_guide_runs_when_pasted_into_a_file(endpoint, tmp_path, guide, last_line):
     program = tmp_path / "first.py"
-    program.write_text(blocks(DOCS / f"{guide}.md")[0].text.replace("127.0.0.1:2379", endpoint))
+    program.write_text(blocks(page_named(guide))[0].text.replace("127.0.0.1:2379", endpoint))
     done = subprocess.run([sys.executable, program], capture_output=True, text=True, check=True)
     assert (done.stdout.splitlines()[-1], done.stderr) == (last_line, "")

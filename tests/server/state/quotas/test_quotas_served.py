@@ -1,4 +1,4 @@
-"""Quotas on a real node: the examples of docs/quotas.md, watches, permissions, the gateway, metrics."""
+"""Quotas on a real node: the examples of docs/operations/quotas.md, watches, permissions, the gateway, metrics."""
 
 import doctest
 import json
@@ -22,7 +22,7 @@ from raftkv_chaos.rigs.server_cluster import ServerCluster
 from tests.conftest import StartCluster
 from tests.harness.raftkv import RaftkvCluster
 
-GUIDE = Path(__file__).parents[4] / "docs" / "quotas.md"
+GUIDE = Path(__file__).parents[4] / "docs" / "operations/quotas.md"
 BLOCK = re.compile(r"^```(console|python)\n(.*?)^```", re.DOTALL | re.MULTILINE)
 PYTHON_PRINTS = 'raftkv: quota of prefix "/jobs/" exceeded: 2 of 2 keys are used, and the request needs 1 more\n3\n'
 
