@@ -103,9 +103,11 @@ nav:
       - Consistency: reference/consistency.md
       - Limits: reference/limits.md
       - Job options: reference/job-options.md
+      - Rules of jobs: reference/jobs.md
       - Checkpoints: reference/checkpoints.md
       - Verified resumes: reference/verification.md
-      - Benchmarks: reference/benchmarks.md
+      - Benchmarks of the store: reference/benchmarks.md
+      - Benchmarks of training: reference/training-benchmarks.md
   - Internals:
       - Architecture: architecture.md
       - Raft: internals/raft.md

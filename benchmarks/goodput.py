@@ -257,14 +257,14 @@ def _table(rows: list[list[str]]) -> list[str]:
 
 
 def main() -> None:
-    """Prints the tables, and with --write inserts them into docs/training/torch.md."""
+    """Prints the tables, and with --write inserts them into docs/reference/training-benchmarks.md."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--faults", type=int, default=10, help="number of faults (10)")
     parser.add_argument("--interval", type=float, default=60, help="seconds from one fault to the next (60)")
     parser.add_argument("--targets", nargs="+", choices=TARGETS, default=list(TARGETS))
     parser.add_argument("--checkpoints", type=Path, help="folder for the checkpoints, 400 MB for each target (a temporary one)")
     parser.add_argument("--logs", type=Path, help="a new folder in which to keep the logs of the agents")
-    parser.add_argument("--write", action="store_true", help="insert the tables into docs/training/torch.md")
+    parser.add_argument("--write", action="store_true", help="insert the tables into docs/reference/training-benchmarks.md")
     options = parser.parse_args()
     faults = list(islice(cycle(FAULTS), options.faults))
     folders = Folders(options.checkpoints, options.logs)

@@ -48,7 +48,7 @@ DEAD = 5
 """The node that dies, by the number of its lease."""
 REJOIN_ENTRIES = 10
 """The log entries in which the nodes join again. With three members and 10,000 nodes it is about this number."""
-DOCUMENT = Path(__file__).parent.parent / "docs" / "training/rendezvous.md"
+DOCUMENT = Path(__file__).parent.parent / "docs" / "reference/training-benchmarks.md"
 CLOCK = SystemClock()
 
 
@@ -149,13 +149,13 @@ def replica_row(size: int) -> list[str]:
 
 
 def main() -> None:
-    """Prints a table; with --write it goes to docs/training/rendezvous.md as well."""
+    """Prints a table; with --write it goes to docs/reference/training-benchmarks.md as well."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument(
         "--nodes", type=int, nargs="+", default=[100, 300, 1000, 3000, 10_000], help="sizes of jobs for one replica"
     )
     parser.add_argument("--agents", type=int, nargs="*", default=[], help="sizes of jobs for simulated agents and a cluster")
-    parser.add_argument("--write", action="store_true", help="put the tables into docs/training/rendezvous.md")
+    parser.add_argument("--write", action="store_true", help="put the tables into docs/reference/training-benchmarks.md")
     options = parser.parse_args()
     with tempfile.TemporaryDirectory() as folder:
         lines = [f"{'; '.join(facts(Path(folder)))}. Load {os.getloadavg()[0]:.1f} at the beginning.", ""]

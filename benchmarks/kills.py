@@ -29,7 +29,7 @@ from raftkv_chaos.rigs.raftkv import RaftkvCluster
 AGENTS = 3
 LIMIT_S = 180.0
 POLL_S = 0.02
-DOCUMENT = Path(__file__).parent.parent / "docs" / "training/torch.md"
+DOCUMENT = Path(__file__).parent.parent / "docs" / "reference/training-benchmarks.md"
 WORKER = str(Path(__file__).with_name("killed_worker.py"))
 CLOCK = SystemClock()
 TARGETS = {"c10d": "c10d", "raftkv": "raftkv", "preloaded": "raftkv, preloaded workers"}
@@ -152,11 +152,11 @@ def _medians(seen: Sequence[Pause]) -> tuple[str, str]:
 
 
 def main() -> None:
-    """Prints a table, and with --write inserts it into docs/training/torch.md."""
+    """Prints a table, and with --write inserts it into docs/reference/training-benchmarks.md."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--times", type=int, default=1, help="number of jobs for the median")
     parser.add_argument("--targets", nargs="+", choices=TARGETS, default=list(TARGETS))
-    parser.add_argument("--write", action="store_true", help="insert the table into docs/training/torch.md")
+    parser.add_argument("--write", action="store_true", help="insert the table into docs/reference/training-benchmarks.md")
     options = parser.parse_args()
     heading = "Seconds from `kill -9` until the new workers have started, and until they have trained their first step"
     lines = [

@@ -36,7 +36,7 @@ from raftkv_chaos.rigs.raftkv import RaftkvCluster
 
 PROCESSES = 4
 LIMIT_S = 180.0
-DOCUMENT = Path(__file__).parent.parent / "docs" / "training/torch.md"
+DOCUMENT = Path(__file__).parent.parent / "docs" / "reference/training-benchmarks.md"
 CLOCK = SystemClock()
 
 Make = Callable[[RendezvousParameters, int], RendezvousHandler]
@@ -146,12 +146,12 @@ TARGETS = {"c10d": 1000, "etcd-blob": 64, "raftkv": 1000}
 
 
 def main() -> None:
-    """Prints a table, and with --write inserts it into docs/training/torch.md."""
+    """Prints a table, and with --write inserts it into docs/reference/training-benchmarks.md."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--members", type=int, nargs="+", default=[16, 64], help="sizes of the rounds (default 16 64)")
     parser.add_argument("--times", type=int, default=3, help="number of rounds for the median")
     parser.add_argument("--targets", nargs="+", choices=TARGETS, default=list(TARGETS))
-    parser.add_argument("--write", action="store_true", help="insert the table into docs/training/torch.md")
+    parser.add_argument("--write", action="store_true", help="insert the table into docs/reference/training-benchmarks.md")
     options = parser.parse_args()
     lines = [
         f"Seconds until a round has formed; the median of {options.times}; {os.cpu_count()} CPUs, load {os.getloadavg()[0]:.1f} at the beginning.",

@@ -31,7 +31,7 @@ PROCESSES = 4
 GROUPS = 20
 TIMEOUT = timedelta(seconds=60)
 CLOCK = SystemClock()
-DOCUMENT = Path(__file__).parent.parent / "docs" / "training/torch.md"
+DOCUMENT = Path(__file__).parent.parent / "docs" / "reference/training-benchmarks.md"
 CONTEXT = multiprocessing.get_context("forkserver")
 """Importing torch takes longer than most measurements, so all processes are forked from one that has imported it."""
 
@@ -225,7 +225,7 @@ def _groups_table(servers: Sequence[Serve], worlds: Sequence[int], rounds: int) 
 
 
 def main() -> None:
-    """Prints the tables, and with --write inserts them into docs/training/torch.md."""
+    """Prints the tables, and with --write inserts them into docs/reference/training-benchmarks.md."""
     parser = argparse.ArgumentParser(
         prog="python -m benchmarks.stores",
         description="Measure raftkv's TCPStore endpoint and torch's own server with torch's client.",
@@ -237,7 +237,7 @@ def main() -> None:
         "--ranks", type=int, nargs="*", default=[8], help="sizes of the groups; 64 overload two CPUs (default 8)"
     )
     parser.add_argument("--rounds", type=int, default=3, help="measurements for each median (default 3)")
-    parser.add_argument("--write", action="store_true", help="insert the tables into docs/training/torch.md")
+    parser.add_argument("--write", action="store_true", help="insert the tables into docs/reference/training-benchmarks.md")
     options = parser.parse_args()
     CONTEXT.set_forkserver_preload(["torch.distributed", "raftkv_chaos.rigs.raftkv"])
     method = f"{options.clients} clients, {options.count} operations each; medians of {options.rounds} alternating rounds"

@@ -1,4 +1,4 @@
-"""`python -m benchmarks.transports`: the CPU time that a read costs the client's process on each transport (docs/reference/grpc.md)."""
+"""`python -m benchmarks.transports`: the CPU time that a read costs the client's process on each transport (docs/reference/benchmarks.md)."""
 
 import asyncio
 import time

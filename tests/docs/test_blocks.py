@@ -58,6 +58,7 @@ RUN_BY = {
     "gateway": "server/gateway/test_documentation.py",
     "troubleshooting": "deploy/test_documentation.py",
     "jax": "jax/test_processes.py",
+    "jobs": "server/state/jobs/test_rendezvous_guide.py",
     "kubernetes": "kubernetes/test_documentation.py",
     "leader-election": "client/test_recipe_guides.py",
     "leases": "client/test_recipe_guides.py",

@@ -1,4 +1,4 @@
-"""The figures in README.md are those of docs/reference/benchmarks.md and docs/training/torch.md."""
+"""The figures in README.md are those of docs/reference/benchmarks.md and docs/reference/training-benchmarks.md."""
 
 from pathlib import Path
 
@@ -31,4 +31,6 @@ def test_ratios_follow_from_the_columns_beside_them() -> None:
 
 
 def test_goodput_is_that_of_the_guide_to_torch() -> None:
-    assert table("README.md", "**Training.**") == [row[:3] for row in table("docs/training/torch.md", "<!-- goodput -->")]
+    assert table("README.md", "**Training.**") == [
+        row[:3] for row in table("docs/reference/training-benchmarks.md", "<!-- goodput -->")
+    ]

@@ -36,11 +36,11 @@ def check_reference_has_every_command(site: Path) -> None:
 
 
 def check_reference_describes_methods_and_settings(site: Path) -> None:
-    grpc = (site / "reference" / "grpc" / "index.html").read_text()
+    grpc = (site / "reference" / "services" / "index.html").read_text()
     assert "raftkv.v1.Rendezvous" in grpc
     assert "Leaves a job." in grpc  # a comment of the .proto file
     assert "etcdserverpb.KV" in grpc
-    assert "--quota-backend-bytes" in (site / "configuration" / "index.html").read_text()
+    assert "--quota-backend-bytes" in (site / "operations" / "configuration" / "index.html").read_text()
     assert "leader_only" in (site / "reference" / "python" / "index.html").read_text()
 
 

@@ -99,7 +99,7 @@ JOB_OPTIONS: Mapping[str, Option] = {
     "max_rounds_without_progress": Option(NUMBER, "so many failed rounds in a row without a higher step fail the job", unset="no limit"),
     "max_node_failures": Option(NUMBER, "failures after which a node is excluded", unset="no limit"),
     "cool_down": Option(MILLISECONDS, "how long such a node is excluded", unset="until it is readmitted"),
-    "rank_order": Option(_choice("stable", "natural", "topology"), "the order of [ranks](../training/rendezvous.md#ranks)", "stable"),
+    "rank_order": Option(_choice("stable", "natural", "topology"), "the order of [ranks](jobs.md#ranks)", "stable"),
     "keep_checkpoints": Option(NUMBER, "complete checkpoints that the job remembers; at most 1,000", unset="100"),
     "same_program": Option(FLAG, "rejects a node with another script, instead of warning", "false"),
     "startup_timeout": Option(MILLISECONDS, "the [time limit](../training/rendezvous.md#time-limits) until the first step", unset="no limit"),

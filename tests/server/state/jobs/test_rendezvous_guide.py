@@ -20,6 +20,7 @@ def endpoint(tmp_path: Path) -> Iterator[str]:
 
 def test_examples_of_the_guides_work(endpoint: str) -> None:
     run(DOCS / "training/rendezvous.md", endpoint)
+    run(DOCS / "reference/jobs.md", endpoint)
     run(DOCS / "training/training.md", endpoint)
 
 
