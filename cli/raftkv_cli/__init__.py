@@ -1,4 +1,4 @@
-"""The command line: one file for each group of commands."""
+"""The command line: root.py lists the commands."""
 
 from importlib import import_module
 from importlib.util import find_spec
