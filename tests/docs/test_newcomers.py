@@ -2,6 +2,7 @@
 
 import ast
 import re
+import tomllib
 from importlib import import_module
 
 import pytest
@@ -46,3 +47,17 @@ def test_guides_and_examples_import_only_what_the_reference_lists():
     }
     assert ("raftkv.client", "Client") in imports
     assert sorted(each for each in imports if not is_public(*each)) == []
+
+
+def test_install_lines_name_a_project_of_the_clone_and_its_extras():
+    lines = [
+        (page, *found)
+        for page in PAGES
+        for found in re.findall(r"""pip install (?:--quiet )?['"]?(\.[\w/-]*)(?:\[([\w,]+)\])?""", page.read_text())
+    ]
+    assert len(lines) >= 10
+    for page, path, extras in lines:
+        clone = "./raftkv" if page.stem == "tutorial" else "."  # only the tutorial works beside the clone
+        assert path.startswith(clone), page.name
+        project = tomllib.loads((ROOT / path.replace(clone, ".", 1) / "pyproject.toml").read_text())["project"]
+        assert not extras or set(extras.split(",")) <= set(project["optional-dependencies"]), page.name
