@@ -8,10 +8,22 @@ from pathlib import Path
 
 import pytest
 
+from tests.client.targets import OPTIONS, TARGETS
+
 DOCS = Path(__file__).parents[2] / "docs"
 GUIDE = DOCS / "applications/client.md"
 WATCHES = DOCS / "applications/watches.md"
 EXAMPLE = re.compile(r"^```python\n(.*?)^```", re.MULTILINE | re.DOTALL)
+
+
+@pytest.fixture(scope="module", params=TARGETS)
+def cluster(request, tmp_path_factory):
+    """The guides begin with `raftkv dev`, which starts three members."""
+    name = request.param
+    with TARGETS[name](
+        tmp_path_factory.mktemp("guides"), size=3 if name == "raftkv" else 1, options=OPTIONS.get(name)
+    ) as cluster:
+        yield cluster
 
 
 def program(guide: Path, endpoint: str, *, at_etcd: bool = False) -> str:

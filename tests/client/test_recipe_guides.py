@@ -9,7 +9,7 @@ import pytest
 from raftkv.client import BlockingClient
 from tests.client import programs
 from tests.client.targets import at_raftkv
-from tests.client.test_guide import DOCS, EXAMPLE, run
+from tests.client.test_guide import DOCS, EXAMPLE, cluster, run  # noqa: F401 - a fixture
 from tests.conftest import StartCluster
 from tests.harness.raftkv import RaftkvCluster
 

@@ -95,7 +95,7 @@ def test_blocks_of_pages_without_a_test_of_their_own(
 ) -> None:
     page = page_named(name)
     text = page.read_text()
-    endpoint = start_cluster(RaftkvCluster).endpoints[0] if "raftkv " in text or "Client(" in text else ""
+    endpoint = start_cluster(RaftkvCluster, size=3).endpoints[0] if "raftkv " in text or "Client(" in text else ""
     with Shell(tmp_path, os.environ | {"PATH": shell_path, "RAFTKV_ENDPOINTS": endpoint}) as shell:
         for block in blocks(page):
             if block.language == "python":

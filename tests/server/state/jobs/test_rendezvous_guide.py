@@ -14,7 +14,7 @@ from tests.harness.raftkv import RaftkvCluster
 
 @pytest.fixture
 def endpoint(tmp_path: Path) -> Iterator[str]:
-    with RaftkvCluster(tmp_path) as cluster:
+    with RaftkvCluster(tmp_path, size=3) as cluster:
         yield cluster.endpoints[0]
 
 
