@@ -45,6 +45,7 @@ class _GlobalOptionsCommand(GoFlagCommand):
     def __init__(self, *args: Any, examples: str = "", **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
         self.examples = cleandoc(examples)
+        self.context_settings["help_option_names"] = ["-h", "--help"]  # not inherited: click keeps those of the first context
         self.params.extend(global_options(from_environment=False))
 
     def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
