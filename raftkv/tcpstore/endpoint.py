@@ -54,11 +54,19 @@ class Endpoint:
 
 @asynccontextmanager
 async def serve(
-    client: Client, namespace: Namespace, *, host: str = "127.0.0.1", port: int = 0, bound: socket | None = None
+    client: Client,
+    namespace: Namespace,
+    *,
+    host: str = "127.0.0.1",
+    port: int = 0,
+    bound: socket | None = None,
+    lazy: bool = False,
 ) -> AsyncIterator[Endpoint]:
     """Serves the keys of a namespace to TCPStore's clients while the block runs. Port 0 selects a free one.
 
     `bound`: a bound socket, which replaces host and port and stays open.
+
+    `lazy`: another endpoint opens the round at the same time, so this one need not contact the cluster before it serves.
 
     `client` needs `timeout=math.inf`, because TCPStore's clients have timeouts for `wait` only. If a node dies or the leader
     changes, it repeats pending requests under their request ids.
@@ -67,7 +75,7 @@ async def serve(
         LeaseLostError: Cancels the block: the round's lease has ended, and its keys with it.
         OSError: The port is not available.
     """
-    async with opened(client, namespace) as space, asyncio.TaskGroup() as tasks:
+    async with opened(client, namespace, lazy=lazy) as space, asyncio.TaskGroup() as tasks:
         endpoint = Endpoint(space, tasks)
         server = await endpoint.listen(host, port, bound)
         try:

@@ -7,7 +7,9 @@ Any etcd client can read and watch them. Job and round are quoted as in a URL. I
 non-ASCII bytes are quoted.
 
 All keys are attached to one lease, which every endpoint of the round renews. So the keys expire when the last endpoint has been
-closed for the TTL, and an endpoint that ends does not delete the keys of the others.
+closed for the TTL, and an endpoint that ends does not delete the keys of the others. Each attempt to grant the lease is a log
+entry. So in a large round one endpoint grants it, and the others are `lazy`: they begin to renew it with their first request, or after
+a third of the TTL, and grant it only if it does not exist then.
 
 Everything is linearizable but `check` of the keys in POLLED, which NCCL's monitor calls every second on every rank. While such a key
 does not exist, a watch stands in for the reads: an idle job sends no request, and learns of the key when the watch reports it.
@@ -23,7 +25,7 @@ from typing import NamedTuple
 from urllib.parse import quote, quote_from_bytes, unquote_to_bytes
 
 from raftkv.client import Client
-from raftkv.errors import Code, CompactedError, LeaseExistsError, RaftKVError, RequestError, WriteTooCostlyError
+from raftkv.errors import Code, CompactedError, LeaseExistsError, LeaseLostError, RaftKVError, RequestError, WriteTooCostlyError
 from raftkv.pb.kv import KeyValue
 from raftkv.pb.rpc import RangeResponse, TxnRequest, TxnResponse
 from raftkv.pb.update import Change, ChangeResult, UpdateResponse
@@ -143,6 +145,9 @@ class Space:
         self._key_watches = KeyWatches(client, self._read_first, tasks, self._prefix)
         self._absent: dict[bytes, asyncio.Future[KeyValue]] = {}
         """The polled keys that do not exist as far as their watches know, with the wait for their first put."""
+        self._used = asyncio.Event()
+        self._leased: asyncio.Event | None = None
+        """Requests wait for it until a lazy endpoint has the lease, so that it notices the loss of any key that it has seen."""
 
     # --- writes, in the order in which they are submitted
 
@@ -296,10 +301,12 @@ class Space:
 
     async def queue_length(self, name: bytes) -> int:
         """Returns the length of a queue."""
+        await self._until_leased()
         return (await self._client.range(self._key(name) + b" ", prefix=True, count_only=True)).count
 
     async def names(self) -> list[bytes]:
         """Returns all keys except queues."""
+        await self._until_leased()
         found = await self._client.range(self._prefix, prefix=True, keys_only=True)
         return [self._namespace.name(kv.key) for kv in found.kvs if b" " not in kv.key]
 
@@ -314,6 +321,7 @@ class Space:
 
     async def _update(self, changes: list[Change]) -> UpdateResponse:
         """If appends to large values are too much together, it splits before one of them, and so never within a `multi_set`."""
+        await self._until_leased()
         try:
             return await self._client.update(changes, prefix=self._prefix, lease=self._lease_id)
         except WriteTooCostlyError:
@@ -327,6 +335,7 @@ class Space:
 
     async def _read(self, keys: list[bytes], revision: int = 0) -> TxnResponse:
         """At an old revision it leaves out queues, because the cluster would read all versions in their ranges."""
+        await self._until_leased()
         request = TxnRequest()
         for key in keys:
             read = request.success.add().request_range
@@ -359,17 +368,45 @@ class Space:
 
         A local timeout does not count, because the keys exist as long as the cluster keeps the lease.
         """
-        namespace = self._namespace
         try:
-            await self._client.lease_grant(namespace.ttl_s, namespace.lease_id)
-        except LeaseExistsError:
-            pass  # another endpoint has granted it
+            await self._grant_lease()
         except RaftKVError as error:
             granted.set_exception(error)
             return
         granted.set_result(None)
+        await self._renew_lease()
+
+    async def hold_lease_lazily(self, started: "asyncio.Future[None]") -> None:
+        """Does the same as `hold_lease` from the first request on, and raises the error of the grant."""
+        leased = self._leased = asyncio.Event()
+        started.set_result(None)
+        with suppress(TimeoutError):
+            async with asyncio.timeout(self._namespace.ttl_s / 3):
+                await self._used.wait()
+        try:
+            await self._renew_lease()
+        except LeaseLostError:
+            if leased.is_set():
+                raise
+            await self._grant_lease()
+            await self._renew_lease()
+        finally:
+            leased.set()  # no request may wait for an endpoint that has ended
+
+    async def _until_leased(self) -> None:
+        if self._leased is not None:
+            self._used.set()
+            await self._leased.wait()
+
+    async def _grant_lease(self) -> None:
+        with suppress(LeaseExistsError):  # another endpoint has granted it
+            await self._client.lease_grant(self._namespace.ttl_s, self._lease_id)
+
+    async def _renew_lease(self) -> None:
         while True:
-            async with self._client.adopt_lease(namespace.lease_id) as lease:
+            async with self._client.adopt_lease(self._lease_id) as lease:
+                if self._leased is not None:
+                    self._leased.set()
                 await lease.lost.wait()
 
 
@@ -394,12 +431,13 @@ def _held(key: bytes, first: KeyValue, revision: int) -> Found:
 
 
 @asynccontextmanager
-async def opened(client: Client, namespace: Namespace) -> AsyncIterator[Space]:
+async def opened(client: Client, namespace: Namespace, *, lazy: bool = False) -> AsyncIterator[Space]:
     """Opens the keys of a namespace. A failure, such as a lost lease, cancels the block and is raised from it."""
     async with asyncio.TaskGroup() as tasks:
         space = Space(client, namespace, tasks)
         granted: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        background = [tasks.create_task(space.hold_lease(granted)), tasks.create_task(space.run())]
+        hold_lease = space.hold_lease_lazily if lazy else space.hold_lease
+        background = [tasks.create_task(hold_lease(granted)), tasks.create_task(space.run())]
         try:
             await granted
             yield space

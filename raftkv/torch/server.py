@@ -29,6 +29,7 @@ class StoreServer:
         port: int = 0,
         bound: socket | None = None,
         client: Client | None = None,
+        lazy: bool = False,
     ) -> None:
         """Serves from now on.
 
@@ -39,12 +40,15 @@ class StoreServer:
             port: 0: any free one.
             bound: A socket that has its address already, to use in place of host and port; it stays open.
             client: A client that runs on the loop of the blocking clients and outlives this server; None: the server opens its own.
+            lazy: Whether another server opens the round at the same time, so that this one need not grant its lease.
         """
         self._access = access
         self._namespace = namespace
         self._store: Store | None = None
         self._resident = Resident(
-            lambda: with_client(access, lambda client: serve(client, namespace, host=host, port=port, bound=bound), client),
+            lambda: with_client(
+                access, lambda client: serve(client, namespace, host=host, port=port, bound=bound, lazy=lazy), client
+            ),
             f"store of {namespace.job}, round {namespace.round}",
         )
 

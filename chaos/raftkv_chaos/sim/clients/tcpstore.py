@@ -89,7 +89,7 @@ class StoreUser(Program):
     handovers: Handovers
 
     async def main(self) -> None:
-        async with serve(self.client, Namespace("store", "1")), asyncio.TaskGroup() as tasks:
+        async with serve(self.client, Namespace("store", "1"), lazy=self.rng.random() < 0.5), asyncio.TaskGroup() as tasks:
             self._connections = [StoreConnection(self) for _ in range(3)]
             tasks.create_task(self._wait_for_keys(StoreConnection(self)))
             tasks.create_task(self._set_keys(StoreConnection(self)))
