@@ -28,6 +28,7 @@ from raftkv.torch._adapters.accelerate_loops import check_schedulers
 from raftkv.torch._loop.agreement import ALONE, any_worker, from_first_worker, world_rank, world_size
 from raftkv.torch._loop.async_saves import AsyncSaves, copied, group_for_saves
 from raftkv.torch._loop.digests import Digests
+from raftkv.torch._loop.draws import Draws
 from raftkv.torch._loop.generators import States, differ_from, get_states, set_states
 from raftkv.torch._loop.patching import is_older
 from raftkv.torch._loop.program import absolute, in_job, log, log_once, this_program
@@ -80,7 +81,8 @@ def save(state: State, folder: Folder, step: int, **options: Any) -> str:
     saved = Manifest(location, step, program.place.job, folder, "1", _BY_HAND, 0, step, progress=Progress(workers=world_size()))
     if writes:  # in a collective save, the others write nothing without this worker
         saved = program.manifest_fence.admit(saved)
-    dcp.save(VerifiedState(state).prepare_save(location, options), checkpoint_id=location, **options)
+    verified = VerifiedState(state) if program.has_limited_sizes else VerifiedState(state, program.limit_sizes)
+    dcp.save(verified.prepare_save(location, options), checkpoint_id=location, **options)
     if writes:
         saved = replace(saved, serial=last_serial(folder) + 1)
     together = not options.get("no_dist") and options.get("process_group") is None
@@ -137,19 +139,14 @@ def load(
 
     drawn = VerifiedState(state, limit_sizes).load(saved.location, saved.step, options)
     check_schedulers(state, saved.progress.workers, None, limit_sizes)
-    _restore_generators(drawn, "load", wanted=generators)
-    return saved.step
-
-
-def _restore_generators(drawn: States, function: str, *, wanted: bool | None) -> None:
-    """Without a decision they stay, because a program may find its place in the data by repeating the draws of its first start."""
-    if wanted:
+    if generators:
         set_states(drawn)
-    elif wanted is None and differ_from(drawn):
+    elif generators is None and differ_from(drawn):  # the program may find its place by repeating the draws of its first start
         log_once(
             "WARNING: the global random generators are not restored, so a seeded training repeats its first draws."
-            f" Pass generators=True to checkpoint.{function}, or generators=False if that is intended"
+            " Pass generators=True to checkpoint.load, or generators=False if that is intended"
         )
+    return saved.step
 
 
 def steps(  # keywords
@@ -180,7 +177,7 @@ def steps(  # keywords
         survivors_save: After a failure, a surviving worker saves its last finished step. True, or the seconds that this may take.
         async_save: Copies the state to the CPU's memory, and writes it while the training goes on.
         generators: Whether each rank's global random generators continue where they were. None: they do with `loader`;
-            without it, a resume leaves them, with a warning.
+            without it, the draws of the first steps decide, and a warning reports a doubt.
 
     Raises:
         ConfigError: The load has not restored the state, the state does not fit this world, or DDP's replicas have diverged.
@@ -216,6 +213,8 @@ class _Training:
     def __init__(self, state: State, saving: _Saving, loader: DataLoader | None) -> None:
         self._state, self._saving, self._loader = state, saving, loader
         self._verified: VerifiedState
+        self._draws = Draws()
+        self._drawn = self._draws.states if saving.restores_generators is None else get_states
         self._async: AsyncSaves | None = None
         self._survivor: Survivor | None = None
         self._whole: WholeState | None = None
@@ -247,7 +246,10 @@ class _Training:
                 if run.step // every > saved_step // every or saved_step < run.step == total:
                     self._save(run)  # a failure has prevented this save, and survivors have passed their state on
                 for step in self.alone(total, first := run.step):
+                    if self._saving.restores_generators is None:
+                        self._draws.begin_step()
                     yield step
+                    self._draws.end_step()
                     run.step_done(step + 1)
                     self._mark_whole(run)
                     if step == first:  # positions in the data often begin equal
@@ -274,8 +276,10 @@ class _Training:
         saved = run.resume(self._saving.folder, trained=holders_of(self._state), limit=total, patterns=_PATTERNS)
         step, workers, drawn = self._load(run, saved)
         check_schedulers(self._state, workers, total, run.limit_sizes)
-        if not run.has_trained:
-            _restore_generators(drawn, "steps", wanted=self._saving.restores_generators)
+        if self._saving.restores_generators is None:
+            self._draws.resume(drawn | get_states() if drawn and run.has_trained else drawn)
+        elif self._saving.restores_generators and not run.has_trained:
+            set_states(drawn)
         if self.sampler is not None and self.sampler.split.placeholders:
             log(self.sampler.split.describe())
         run.section(None)
@@ -284,14 +288,16 @@ class _Training:
 
     def _load(self, run: TrainingRun, saved: Manifest | None) -> tuple[int, int, States]:
         """Returns the step of the state, the size of the world that has trained it, and the states for the global generators."""
-        self._verified = verified = VerifiedState(self._state, run.limit_sizes, has_sampler=self.sampler is not None)
-        if KEPT:
-            if not sharding_of(holders_of(self._state)):
-                verified.initial = KEPT[0].remembered(run, verified.describe)
-            if (kept := KEPT[0].restore(run, self._state, saved)) is not None:
-                self._check(Progress(kept.workers))
-                verified.check_resume(Digests(kept.workers, {}))
-                return kept.step, kept.workers, KEPT[0].generators
+        self._verified = verified = VerifiedState(
+            self._state, run.limit_sizes, has_sampler=self.sampler is not None, drawn=self._drawn
+        )
+        if (KEPT or self._saving.survivor_timeout_s is not None) and not sharding_of(holders_of(self._state)):
+            verified.initial = KEPT[0].remembered(run, verified.describe) if KEPT else verified.describe()
+            verified.ranks.note_seeds(verified.initial)
+        if KEPT and (kept := KEPT[0].restore(run, self._state, saved)) is not None:
+            self._check(Progress(kept.workers))
+            verified.check_resume(Digests(kept.workers, {}))
+            return kept.step, kept.workers, KEPT[0].generators
         if saved is None:
             return 0, 0, {}
         self._check(saved.progress)
@@ -299,7 +305,7 @@ class _Training:
 
     def _prepare_survivors(self, run: TrainingRun) -> None:
         if KEPT:
-            self._whole = KEPT[0].watch(run, self._state)
+            self._whole = KEPT[0].watch(run, self._state, self._drawn)
             self._survey()
         elif self._saving.survivor_timeout_s is not None:
             self._start_survivor(run, self._saving.survivor_timeout_s)
@@ -321,10 +327,10 @@ class _Training:
             log(f"{obstacle}, so after a failure the workers load the last checkpoint")
 
     def _start_survivor(self, run: TrainingRun, timeout_s: float) -> None:
-        state, rank, workers = self._state, world_rank(), world_size()
+        state, get_drawn, rank, workers = self._state, self._drawn, world_rank(), world_size()
 
         def capture() -> tuple[State, Callable[[], States]]:
-            drawn = get_states()
+            drawn = get_drawn()
             return state_dicts(state), lambda: drawn  # a function is not copied again
 
         def write(captured: Any, location: str) -> None:
@@ -344,6 +350,7 @@ class _Training:
             loop.__exit__(None, error, None)
 
     def begin_evaluation(self, run: TrainingRun) -> None:
+        self._draws.end_step()
         run.step_done(self.step + 1)
         if not run.stops.has_replaced_weights():
             self._mark_whole(run)

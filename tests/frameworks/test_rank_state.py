@@ -17,8 +17,10 @@ import torch.distributed as dist
 from accelerate import Accelerator
 from torch.utils.data import DataLoader
 
+from raftkv.errors import ConfigError
 from raftkv.torch import checkpoint
 from raftkv.torch.worlds import in_each_world
+from tests.campaigns import campaign
 from tests.frameworks import tiny
 from tests.frameworks.faults import Fault, Nodes
 from tests.frameworks.programs import note, sharded
@@ -50,7 +52,7 @@ def drawing(habit="", notice=0, before_optimizer=lambda _: None, **options):
     state = checkpoint.state_of(model, optimizer, loss=0.0)
     if "generator" in habit:
         state["draws"] = Draws(generator)
-    with checkpoint.steps(state, "saved", total=8, every=4, **{"generators": True} | options) as loop:
+    with checkpoint.steps(state, "saved", total=8, every=4, **options) as loop:
         for step in loop:
             rows = torch.randint(320, (4,), generator=generator)
             note("draws", [step, rank, rows.tolist(), random.random(), np.random.rand()], everywhere=True)  # noqa: NPY002, TID251
@@ -75,7 +77,7 @@ def distinct(*worlds):
     return [len({str(each[column]) for each in draws(*worlds)}) for column in (2, 3, 4)]
 
 
-@pytest.mark.parametrize("habit", ["own generator", "local SGD", "sharded"])
+@pytest.mark.parametrize("habit", ["own generator", "local SGD", *campaign([], ["sharded"])])
 def test_each_rank_continues_its_draws_and_its_values(endpoints, tmp_path, habit):
     calm = Job(endpoints, tmp_path / "calm", drawing, habit=habit).run(2)
     job = Job(endpoints, tmp_path / "stopped", drawing, habit=habit)
@@ -86,7 +88,9 @@ def test_each_rank_continues_its_draws_and_its_values(endpoints, tmp_path, habit
     assert ("WARNING" in second.output) == (habit == "local SGD")
 
 
-@pytest.mark.parametrize(("habit", "wanted"), [("saves the global generator", 18), ("sharded", 18), ("one seed", 8)])
+@pytest.mark.parametrize(
+    ("habit", "wanted"), [("saves the global generator", 18), ("sharded", 18), *campaign([], [("one seed", 8)])]
+)
 def test_new_rank_repeats_the_draws_of_another_only_if_the_program_seeds_them_alike(endpoints, tmp_path, habit, wanted):
     job = Job(endpoints, tmp_path, drawing, habit=habit)
     worlds = job.run(2, notice=2), job.run(1, notice=4), job.run(3)
@@ -117,27 +121,67 @@ def test_diverged_replicas_are_not_saved(endpoints, tmp_path):
     assert not list(tmp_path.glob("saved/step-*"))
 
 
-def counting(notice=0, *, has_seed=False, max_norm=None):
+def counting(notice=0, *, has_loader=True, stride=0, max_norm=None, **options):
     dist.init_process_group("gloo")
     model = torch.nn.parallel.DistributedDataParallel(torch.nn.Embedding(24, 2, max_norm=max_norm))
     optimizer = torch.optim.Adam(model.parameters())
-    state = checkpoint.state_of(model, optimizer, tokens=0, seed=dist.get_rank() * has_seed)
+    state = checkpoint.state_of(model, optimizer, tokens=0, seed=dist.get_rank())
     loader = DataLoader(range(24), batch_sampler=checkpoint.ElasticSampler(range(24), global_batch=6))
-    with checkpoint.steps(state, "saved", total=3, every=3, loader=loader) as loop:
+    with checkpoint.steps(state, "saved", total=3, every=3, loader=loader if has_loader else None, **options) as loop:
         for step in loop:
-            for rows, weight in loop.batches:
+            for rows, weight in loop.batches if has_loader else [(torch.tensor([step]), 1)]:
                 (model(rows).mean() * weight).backward()
             optimizer.step()
             state["tokens"] += dist.get_rank()
+            state["seed"] += stride
+            note("seed", state["seed"], everywhere=True)
             if step + 1 == notice:
                 signal.raise_signal(signal.SIGTERM)
 
 
-@pytest.mark.parametrize(("has_seed", "message"), [(False, "had their own tokens."), (True, "has its own seed, and only")])
-def test_loop_with_a_sampler_grows_with_a_counter_but_not_with_a_seed(endpoints, tmp_path, has_seed, message):
-    job = Job(endpoints, tmp_path, counting, has_seed=has_seed)
-    assert "has its own tokens" not in job.run(2, notice=2).output
-    assert message in job.run(3, fails=has_seed).output
+@pytest.mark.parametrize(("has_loader", "workers"), [(False, 2), (True, 1), *campaign([], [(False, 1), (True, 2)])])
+def test_loop_grows_with_a_counter_and_a_new_rank_keeps_its_seed(endpoints, tmp_path, has_loader, workers):
+    job = Job(endpoints, tmp_path, counting, has_loader=has_loader)
+    assert "stay spares" not in job.run(workers, notice=2).output
+    grown = job.run(workers + 1)
+    assert sorted(grown.of("seed")) == [*range(workers + 1)]
+    assert ("had their own tokens." in grown.output) == (workers > 1)
+
+
+def test_new_rank_is_refused_if_an_integer_differs_from_the_start_and_advances(endpoints, tmp_path):
+    job = Job(endpoints, tmp_path, counting, stride=2)
+    assert "each rank has its own seed" in job.run(2, notice=2, survivors_save=True).output
+    assert "has its own seed, and only" in job.run(3, fails=True).output
+
+
+class Mean:
+    def __init__(self, error):
+        self.values, self.error = torch.rand(100), error
+
+    def state_dict(self):
+        dist.all_reduce(total := self.values.clone())
+        return {"values": total / dist.get_world_size()}
+
+    def load_state_dict(self, state):
+        self.values = state["values"] * (1 + self.error)
+
+
+def reducing():
+    dist.init_process_group("gloo")
+    if checkpoint.load(state := {"mean": Mean(0)}, folder="saved"):
+        with pytest.raises(ConfigError, match=r"has not restored mean\.values"):
+            checkpoint.load({"mean": Mean(1e-5)}, folder="saved")
+        state["draws"] = Draws(torch.Generator().manual_seed(dist.get_rank()))
+        checkpoint.save(state, "saved", 2)
+    checkpoint.save(state, "saved", 1 + 2 * ("draws" in state))
+
+
+def test_state_may_differ_by_the_rounding_of_a_reduction_and_a_save_limits_the_size(endpoints, tmp_path):
+    job = Job(endpoints, tmp_path, reducing)
+    assert "stay spares" not in job.run().output
+    output = job.run(3).output
+    assert "restored up to rounding: mean.values" in output
+    assert output.count("needs at most 3 workers") == 1
 
 
 def test_embedding_that_each_rank_rescales_is_only_a_warning(endpoints, tmp_path):
@@ -186,7 +230,7 @@ def staying(**options):
     in_each_world(accelerated)(**options)
 
 
-@pytest.mark.parametrize(("check", "dropout"), [("grow", 0.0), ("kill", 0.2)])
+@pytest.mark.parametrize(("check", "dropout"), [("grow", 0.0), *campaign([], [("kill", 0.2)])])
 def test_recipe_for_accelerate_trains_the_same_with_workers_that_stay(rehearse, check, dropout):
     verdict = rehearse(partial(staying, dropout=dropout), check, at=6)[check]
     assert (verdict.result.name, verdict.resumed_after) == ("SAME", 6)
@@ -209,8 +253,17 @@ def reshuffling(notice=0):
             signal.raise_signal(signal.SIGTERM)
 
 
-def test_loop_that_repeats_its_first_shuffle_finds_its_place_and_gets_a_warning(endpoints, tmp_path):
+def test_loop_that_repeats_its_first_shuffle_finds_its_place(endpoints, tmp_path):
     job = Job(endpoints, tmp_path, reshuffling)
     first, second = job.run(notice=3), job.run()
     assert sorted(first.of("sample") + second.of("sample")) == [*range(6)]
-    assert "Pass generators=True to checkpoint.steps" in second.output
+    assert "WARNING" not in second.output
+
+
+def drawing_and_staying():
+    in_each_world(drawing)("one seed")
+
+
+def test_loop_that_draws_its_batches_trains_the_same_with_workers_that_stay(rehearse):
+    verdict = rehearse(drawing_and_staying, "kill", at=3, steps=6)["kill"]
+    assert (verdict.result.name, verdict.resumed_after) == ("SAME", 3)

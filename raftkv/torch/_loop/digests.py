@@ -20,9 +20,10 @@ import os
 import pickle
 import sys
 from collections import defaultdict
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from fnmatch import fnmatchcase
+from itertools import compress
 from typing import Any
 
 import torch
@@ -31,7 +32,7 @@ from torch.nn import Parameter
 from xxhash import xxh3_64_hexdigest
 
 from raftkv.errors import ConfigError
-from raftkv.torch._loop.agreement import from_all_workers
+from raftkv.torch._loop.agreement import any_worker, from_all_workers, world_size
 from raftkv.torch._loop.generators import state_of_generator
 from raftkv.torch._loop.program import log
 from raftkv.torch._loop.state import is_stateful, values_of
@@ -44,6 +45,8 @@ UNVERIFIED = "RAFTKV_UNVERIFIED"
 COUNT, VALUE, OBJECT, GENERATOR, SHARD = "count", "value", "object", "generator", "shard"
 NAMED_ENTRIES = 5
 """In a message."""
+MAX_ROUNDING = 0.02
+"""Relative. It limits the tolerance for half precision in large worlds."""
 _SCALARS = frozenset({int, float, bool, str, bytes, type(None)})
 
 
@@ -116,7 +119,9 @@ class Digests:
         return Digests(self.workers, entries, personal, irreplaceable)
 
 
-def verify(saved: Digests | None, values: Any, *, by_rank: bool = False, alone: bool = False) -> None:
+def verify(
+    saved: Digests | None, values: Any, *, by_rank: bool = False, alone: bool = False, read: Callable[[str], Any] | None = None
+) -> None:
     """Compares a state that was just loaded with its digests, and logs what it cannot verify.
 
     Args:
@@ -124,6 +129,7 @@ def verify(saved: Digests | None, values: Any, *, by_rank: bool = False, alone: 
         values: As for `Digests.of`. Entries that were not saved are ignored.
         by_rank: Whether each rank has got its own values. Otherwise it may have those of any rank.
         alone: Otherwise this is a collective call.
+        read: Returns the saved value of an entry, or None. With it, floats may differ by the rounding of a sum over the workers.
 
     Raises:
         ConfigError: A tensor or a generator differs or is missing.
@@ -145,7 +151,7 @@ def verify(saved: Digests | None, values: Any, *, by_rank: bool = False, alone: 
             unverified.append(name)
         else:
             wrong.append(name)
-    if wrong:
+    if wrong := _beyond_rounding(saved.only({*wrong}), values, read, alone=alone):
         raise ConfigError(
             f"the load has not restored {listed(wrong)}: the values differ from those that were saved. Check that"
             f" load_state_dict restores all that state_dict returns. If the change is intended, {way_out(wrong)}"
@@ -155,6 +161,27 @@ def verify(saved: Digests | None, values: Any, *, by_rank: bool = False, alone: 
         log(text, on_any_worker=alone)
     if unverified:
         log(f"not verified, because of another dtype or sharding, an unknown class, or {UNVERIFIED}: {listed(unverified)}")
+
+
+def _beyond_rounding(saved: Digests, values: Any, read: Callable[[str], Any] | None, *, alone: bool) -> list[str]:
+    if not saved.entries or read is None or world_size() == 1:
+        return [*saved.entries]
+    live = dict(entries_of(values))
+    differs = [not _is_rounded(live.get(name), read(name), saved.distinct(name)) for name in saved.entries]
+    if not (names := [*compress(saved.entries, differs if alone else any_worker(*differs))]):
+        log(f"restored up to rounding: {listed([*saved.entries])}")
+    return names
+
+
+def _is_rounded(live: Any, original: Any, digests: set[str]) -> bool:
+    """A `state_dict` that reduces over the workers returns other last bits than `load_state_dict` has got."""
+    digest = digest_of(original)
+    if {digest} != digests or not digest.startswith(("float", "bfloat")) or kind_of(digest) != kind_of(digest_of(live)):
+        return False
+    live, original = (torch.as_tensor(each, device="cpu") for each in (live, original))
+    precision = torch.finfo(live.dtype)
+    tolerance = min(MAX_ROUNDING, precision.eps * world_size())
+    return bool(live.double().allclose(original.double(), tolerance, tolerance * precision.tiny, equal_nan=True))
 
 
 def _is_restored(name: str, saved: Digests, live: Digests, *, by_rank: bool) -> bool:

@@ -24,6 +24,8 @@ from raftkv.torch._loop.program import log
 
 States = dict[str, Any]
 """By the name of the generator. `torch.load` accepts them with `weights_only`."""
+COUNTS = "counts"
+"""The key under which saved states may have the observations of draws.py."""
 
 
 class _Generator(NamedTuple):
@@ -102,12 +104,13 @@ def continued(saved: Mapping[int, States], step: int) -> States:
     """
     seeded = {name: _checksum(state) for name, state in get_states().items()}
     plans = from_all_workers((saved, seeded), lambda everyone: _plan(everyone, step))
+    rank = dist.get_rank() if dist.is_initialized() else 0
     with preserved():
         for name, generator in _generators().items():
             if name in plans:
-                plan = plans[name][dist.get_rank() if dist.is_initialized() else 0]
+                plan = plans[name][rank]
                 generator.seed(plan) if isinstance(plan, int) else generator.set(plan)
-        return get_states()
+        return get_states() | ({COUNTS: plans[COUNTS][rank]} if COUNTS in plans else {})
 
 
 def _plan(everyone: list[tuple[Mapping[int, States], dict[str, int]]], step: int) -> dict[str, list[Any]]:
@@ -118,7 +121,9 @@ def _plan(everyone: list[tuple[Mapping[int, States], dict[str, int]]], step: int
         states = {rank: each[name] for rank, each in saved.items() if name in each}
         checksums = [_checksum(each) for each in states.values()]
         evidence = checksums if len(states) > 1 else [seeded.get(name, 0) for _, seeded in everyone]
-        if len({*evidence}) == 1:
+        if name == COUNTS:
+            plans[name] = [states.get(rank, states[min(states)]) for rank in ranks]
+        elif len({*evidence}) == 1:
             plans[name] = [states[min(states)]] * len(ranks)
         else:
             plans[name] = [states.get(rank, _checksum(min(checksums), step, rank)) for rank in ranks]

@@ -5,6 +5,7 @@ import math
 import os
 import sys
 from collections import Counter
+from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import cache
@@ -72,6 +73,14 @@ class Program:
     """By folder, on the first worker."""
 
     has_limited_sizes: bool = False
+
+    def limit_sizes(self, worker_counts: Sequence[int], reason: str) -> None:
+        """Keeps the job at these numbers of workers, and logs the reason."""
+        counts = sorted(worker_counts)
+        sizes = f"at most {counts[-1]}" if 1 < len(counts) == counts[-1] else " or ".join(map(str, counts))
+        log(f"this training needs {sizes} workers, so further nodes stay spares: {reason}")
+        self.client.job().limit_sizes(counts)
+        self.has_limited_sizes = True
 
     def add_fence(self, folder: str) -> None:
         """Only the first one may wait for the cluster. A world that has lost any folder has lost all."""

@@ -8,7 +8,9 @@ Each rank saves its own values, and gets them back. A new rank has none, and nei
     personal: any other, such as a mean loss            takes another rank's, with a warning
     irreplaceable: a generator, integers or bytes       cannot train, because it would repeat the samples of another rank
 
-Where raftkv divides the samples, a single integer that begins equal on all ranks is only personal, such as a count of tokens.
+A single integer that begins equal on all ranks is only personal, such as a count of tokens, unless the state has a loader. Where the
+program divides the samples it may be a position, so a rank that has had one never takes a survivor's. In a loop, a new rank keeps
+its own integers if the other ranks have never changed theirs, as with a seed.
 """
 
 import copy
@@ -53,19 +55,29 @@ class RankValues:
         self._holders, self._limit_sizes = holders, limit_sizes
         self.irreplaceable: list[str] = []
         """An entry stays in the list, also in a world of one worker."""
+        self._positions: set[str] = set()
+        """The personal integers that may be positions in the data, or seeds."""
 
     @property
     def obstacle(self) -> str:
         """Why no survivor has the state of all ranks; empty: each has."""
-        return f"each rank has its own {listed(self.irreplaceable)}" if self.irreplaceable else ""
+        names = sorted({*self.irreplaceable, *self._positions})
+        return f"each rank has its own {listed(names)}" if names else ""
 
-    def survey(self, values: State, *, divides_samples: bool) -> Digests:
+    def survey(self, values: State, *, divides_samples: bool, has_loader: bool = True) -> Digests:
         """Returns the digests of all ranks, and keeps the job from growing if it finds an irreplaceable entry. A collective call."""
-        counters = {name for name, each in entries_of(values) if _is_counter(each)} if divides_samples else set()
+        allows_counters = divides_samples or not has_loader
+        counters = {name for name, each in entries_of(values) if _is_counter(each)} if allows_counters else set()
         digests = from_all_workers(self.describe(values), lambda everyone: _classified(everyone, counters))
+        if not divides_samples:
+            self._positions.update(name for name in digests.personal if _is_discrete(digests, name))
         self._add(digests.irreplaceable)
         digests.irreplaceable = [*self.irreplaceable]
         return digests
+
+    def note_seeds(self, initial: tuple[dict[str, str], set[str]]) -> None:
+        """Keeps survivors from passing on integers that differ from the start. Takes a result of `describe`. A collective call."""
+        self._positions.update(from_all_workers(initial, _classified).irreplaceable)
 
     def describe(self, values: State) -> tuple[dict[str, str], set[str]]:
         """This worker's digests, and the names of the entries that any rank may take from another."""
@@ -123,10 +135,20 @@ def _classified(everyone: list[tuple[dict[str, str], set[str]]], counters: Colle
     common = {name for _, names in everyone for name in names}
     digests.personal = [name for name in differing(digests) if name not in common]
     for name in digests.personal:
-        is_discrete = sum(kind_of(each).startswith(_DISCRETE) for each in digests.distinct(name)) > 1
-        if is_discrete and name not in counters and not is_exempt(name):
+        if _is_discrete(digests, name) and name not in counters:
             digests.irreplaceable.append(name)
     return digests
+
+
+def _is_discrete(digests: Digests, name: str) -> bool:
+    return sum(kind_of(each).startswith(_DISCRETE) for each in digests.distinct(name)) > 1 and not is_exempt(name)
+
+
+def constants(saved: Digests, initial: list[dict[str, str]]) -> set[str]:
+    """The integers that differ between the ranks from the start, and that each rank has saved as the program builds them."""
+    now, of_savers = Digests.merged(initial), Digests.merged(initial[: saved.workers])
+    integers = [name for name in differing(now) if name in saved.entries and _is_discrete(now, name)]
+    return {name for name in integers if saved.entries[name] == of_savers.entries.get(name)}
 
 
 def differing(digests: Digests) -> list[str]:

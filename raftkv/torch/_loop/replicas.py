@@ -6,7 +6,7 @@ differ on purpose. A sample of the values then distinguishes a divergence from t
 
 from collections import defaultdict
 from collections.abc import Iterable
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import torch
 import torch.distributed as dist
@@ -36,14 +36,25 @@ class _Replica(NamedTuple):
     is_synchronized: bool
 
 
-def compare_replicas(parameters: Iterable[Tensor]) -> None:
-    """Raises ConfigError on all workers if DDP replicates some of these parameters, and they have diverged. A collective call."""
+def compare_replicas(parameters: Iterable[Tensor], hashed: Iterable[tuple[object, object]] = ()) -> None:
+    """Raises ConfigError on all workers if DDP replicates some of these parameters, and they have diverged. A collective call.
+
+    `hashed`: values with their entries in `Digests`, so that no parameter is hashed twice.
+    """
     if not dist.is_initialized() or dist.get_world_size() == 1:
         return
     trained = {id(each): each for each in parameters if type(each) is Parameter and each.requires_grad and each.numel()}
-    digests = {key: digest_of(each) for key, each in trained.items()}
+    known = {_memory(each): digest for each, digest in hashed if isinstance(digest, str)}
+    known.pop(None, None)
+    digests = {key: known.get(_memory(each)) or digest_of(each) for key, each in trained.items()}
     if not from_all_workers(digest_of([*digests.values()]), lambda everyone: len({*everyone}) == 1):
         from_all_workers(_replicas(digests), _compare)
+
+
+def _memory(value: Any) -> object:
+    if type(value) not in {Tensor, Parameter} or value.layout != torch.strided:
+        return None
+    return value.device, value.data_ptr(), value.dtype, value.shape, value.stride()
 
 
 def _replicas(digests: dict[int, str]) -> dict[object, _Replica]:

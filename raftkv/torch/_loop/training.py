@@ -161,11 +161,7 @@ class TrainingRun:
 
     def limit_sizes(self, worker_counts: Sequence[int], reason: str) -> None:
         """Keeps the job at these numbers of workers until the next training. All workers call it, also before they refuse a size."""
-        counts = sorted(worker_counts)
-        sizes = f"at most {counts[-1]}" if 1 < len(counts) == counts[-1] else " or ".join(map(str, counts))
-        log(f"this training needs {sizes} workers, so further nodes stay spares: {reason}")
-        self._job.limit_sizes(counts)
-        self._program.has_limited_sizes = True
+        self._program.limit_sizes(worker_counts, reason)
 
     def _lift_limit(self) -> None:
         if self._program.has_limited_sizes:

@@ -7,8 +7,10 @@ raftkv-digests.json     the digests of all ranks (digests.py)
 raftkv-rank-N.pt        the global generators of a rank (generators.py), and its own values (rank_values.py)
 """
 
+import copy
 import io
 from collections.abc import Callable
+from functools import partial
 from typing import Any, TypeVar
 
 import torch
@@ -18,12 +20,12 @@ from torch.optim import Optimizer
 from torch.utils.data import DataLoader, IterableDataset, Sampler
 
 from raftkv.torch._loop import generators
-from raftkv.torch._loop.agreement import any_worker, world_rank, world_size
-from raftkv.torch._loop.digests import Digests, listed, verify
+from raftkv.torch._loop.agreement import any_worker, from_all_workers, world_rank, world_size
+from raftkv.torch._loop.digests import Digests, entries_of, listed, verify
 from raftkv.torch._loop.generators import States
-from raftkv.torch._loop.load_planner import load_checkpoint
+from raftkv.torch._loop.load_planner import load_checkpoint, read_entry
 from raftkv.torch._loop.program import log
-from raftkv.torch._loop.rank_values import LimitSizes, RankValues, differing, own_values, small_items
+from raftkv.torch._loop.rank_values import LimitSizes, RankValues, constants, differing, own_values, small_items
 from raftkv.torch._loop.replicas import compare_replicas
 from raftkv.torch._loop.state import ModelAndOptimizer, State, holders_of, is_stateful, parameters_of, parts_of, values_of
 from raftkv.torch._loop.torch_private import save_alone
@@ -43,10 +45,15 @@ class VerifiedState:
     """A program's state. The methods are collective calls, unless they say otherwise."""
 
     def __init__(
-        self, state: State, limit_sizes: LimitSizes = lambda _counts, _reason: None, *, has_sampler: bool = False
+        self,
+        state: State,
+        limit_sizes: LimitSizes = lambda _counts, _reason: None,
+        *,
+        has_sampler: bool = False,
+        drawn: Callable[[], States] = generators.get_states,
     ) -> None:
         self._divides_samples = has_sampler and not _loaders(state)
-        self._state = state
+        self._state, self._drawn = state, drawn
         self.ranks = RankValues(holders_of(state), limit_sizes)
         self.initial: tuple[dict[str, str], set[str]] | None = None
         """A result of `describe` from before this process has trained the state; None: it has not."""
@@ -65,7 +72,7 @@ class VerifiedState:
         _beside_models({key: each for key, each in self._state.items() if key not in left_out}, self._survey)
 
     def _survey(self, values: State) -> Digests:
-        return self.ranks.survey(values, divides_samples=self._divides_samples)
+        return self.ranks.survey(values, divides_samples=self._divides_samples, has_loader=bool(_loaders(self._state)))
 
     def prepare_save(self, location: str, options: dict[str, Any]) -> State:
         """Writes raftkv's files, and returns the values for torch's `save`. Raises ConfigError if the replicas have diverged."""
@@ -74,9 +81,10 @@ class VerifiedState:
             return values
         digests = self._survey(values)
         if differing(digests):
-            compare_replicas(parameters_of(holders_of(self._state)))
+            hashed = [(each, digests.entries.get(name)) for name, each in entries_of(values)]
+            compare_replicas(parameters_of(holders_of(self._state)), hashed)
         own = own_values(values, digests, small_items(values, digests))
-        _write_rank(location, world_rank(), {world_rank(): generators.get_states()}, own)
+        _write_rank(location, world_rank(), {world_rank(): self._drawn()}, own)
         if world_rank() == 0:
             digests.write(location)
         return values
@@ -93,8 +101,12 @@ class VerifiedState:
             return {}
         if (saved := Digests.read(location)) is not None:  # the program may load a part only
             saved = saved.below(self._state)
-        self.check_resume(saved)
         drawn, own = _read_rank(location, world_rank())
+        if saved is not None and world_size() > saved.workers:
+            saved, kept = self._check_growth(saved)
+            own = kept | own
+        else:
+            self.check_resume(saved)
         states = generators.continued(drawn, step)
         loaded = load_checkpoint(self._state, location, own, **options)
         if saved is None:
@@ -105,8 +117,18 @@ class VerifiedState:
             log("the state is not verified, because the program's planner may change it")
         else:
             checked = verifiable(self._state)
-            verify(saved.only(loaded).below(checked), _values(checked), by_rank=True)
+            read = partial(read_entry, location, options.get("storage_reader"))
+            verify(saved.only(loaded).below(checked), _values(checked), by_rank=True, read=read)
         return states
+
+    def _check_growth(self, saved: Digests) -> tuple[Digests, State]:
+        """As `check_resume`. Returns the digests of what is to be loaded, and the values that this rank keeps."""
+        initial, common = self.initial or self.describe()
+        names = from_all_workers({} if _loaders(self._state) else initial, partial(constants, saved))
+        saved = saved.only(saved.entries.keys() - names)
+        self.ranks.check_resume(saved, lambda: (initial, common | names))
+        entries = _beside_models(self._state, lambda values: dict(entries_of(values))) if names else {}
+        return saved, {name: copy.deepcopy(each) for name, each in entries.items() if name in names}
 
 
 def verifiable(state: State) -> State:

@@ -11,7 +11,7 @@ import sys
 import weakref
 import zlib
 from collections.abc import Callable, Generator
-from functools import partial
+from functools import cache, partial
 from typing import Any, NamedTuple, TypeVar
 
 import torch
@@ -24,7 +24,7 @@ from raftkv.client.jobs.blocking import BlockingHandover
 from raftkv.client.jobs.worker import place_from
 from raftkv.errors import RaftKVError, RoundOverError
 from raftkv.torch._loop.agreement import world_rank, world_size
-from raftkv.torch._loop.digests import verify
+from raftkv.torch._loop.digests import entries_of, verify
 from raftkv.torch._loop.generators import States, continued, get_states
 from raftkv.torch._loop.program import log
 from raftkv.torch._loop.state import State, holders_of, keys_of, labelled, load_state_dicts, parts_of, state_dicts
@@ -130,7 +130,7 @@ class KeptState:
         log(f"continuing after step {best.step} from memory{instead}: {len(sources)} of {len(labels)} workers had that state")
         return best
 
-    def watch(self, run: TrainingRun, state: State) -> WholeState:
+    def watch(self, run: TrainingRun, state: State, drawn: Callable[[], States] = get_states) -> WholeState:
         """The training has loaded its state, and goes on after `run.step`. It reports each step to the result. A collective call.
 
         Raises:
@@ -141,7 +141,7 @@ class KeptState:
         loaded = set(map(id, parts))
         self._trained = [each for each in self._trained if each() is not None and id(each()) not in loaded]
         self._has_loaded, self._overwritten = True, False
-        whole = WholeState(partial(self._capture, state), holders_of(state))
+        whole = WholeState(partial(self._capture, state, drawn), holders_of(state))
         token, first, workers, layout = run.client.job().place.token, run.first_job_step, world_size(), _layout(state)
         training = run.training.folder, run.training.name
         self._continued_later.discard(training)
@@ -222,10 +222,10 @@ class KeptState:
         trained = {id(each()) for each in self._trained}
         return self._overwritten or any(id(part) in trained for part in _parts(state))
 
-    def _capture(self, state: State) -> State:
+    def _capture(self, state: State, drawn: Callable[[], States]) -> State:
         self._check_not_aborted()
         values = state_dicts(state)
-        self._drawn = {world_rank(): get_states()}
+        self._drawn = {world_rank(): drawn()}
         return values
 
     def _check_not_aborted(self) -> None:
@@ -241,9 +241,10 @@ KEPT: list[KeptState] = []
 
 
 def _load_and_verify(state: State, copy: Copy) -> None:
-    load_state_dicts(state, copy.values())
+    load_state_dicts(state, values := copy.values())
+    sent = cache(lambda: dict(entries_of(labelled(state, values))))
     checked = verifiable(state)
-    verify(copy.digests.below(checked), labelled(checked, state_dicts(checked)), alone=True)
+    verify(copy.digests.below(checked), labelled(checked, state_dicts(checked)), alone=True, read=lambda name: sent().get(name))
 
 
 def _from_last_step(watched: _Watched, make: Callable[[Label, State], Result]) -> Result | None:

@@ -1,0 +1,151 @@
+"""Decides when a loop that chooses its own samples gets its saved global generators back.
+
+A loop that draws each batch needs them before its first step. A loop that finds its place by shuffling again in that step needs
+the states that the program has seeded. So a training counts the random words that its first steps draw, and saves the counts:
+
+    a generator's counts                             a resume restores it
+    the first step draws as an ordinary one does     before the first step, and checks that this step is ordinary too
+    the first step draws another number of words     after that step, with a warning
+    ordinary steps draw nothing, or set a seed       never, with a warning
+
+In the last two cases a generator is left without a warning if the first step takes it to its saved state or beyond.
+"""
+
+import random
+import struct
+import sys
+from typing import Any
+
+import torch
+
+from raftkv.torch._loop.generators import COUNTS, States, get_states, set_states
+from raftkv.torch._loop.program import log
+
+COUNTED_STEPS = 8
+SEARCHED_WORDS = (1 << 12, 1 << 17, 1 << 22)
+"""The last search takes some tens of milliseconds."""
+WORD_BYTES = 4
+
+
+class Draws:
+    """Observes the generators of one worker. No method is a collective call."""
+
+    def __init__(self) -> None:
+        self._counts: dict[str, list[int | None]] = {}
+        """By generator: the words of a process's first step, and then those of later steps."""
+        self._used: set[str] = set()
+        self._at_start: States = {}
+        self._before_step: States = {}
+        self._postponed: States = {}
+        self._restored: list[str] = []
+        self._steps = 0
+
+    def resume(self, saved: States) -> None:
+        """Takes a result of `generators.continued`."""
+        counts, used = saved.get(COUNTS, ({}, saved))
+        self._counts, self._used = {name: [*each] for name, each in counts.items()}, {*used}
+        for name in sorted(self._used.intersection(_changed(saved, get_states()))):
+            if (ordinary := self._ordinary(name)) and self._counts[name][0] in {0, ordinary}:
+                self._restored.append(name)
+                set_states({name: saved[name]})
+            else:
+                self._postponed[name] = saved[name]
+        if self._restored:
+            log(f"restored {_named(self._restored)}. A batch that is drawn ahead of its step must be in the state")
+
+    def states(self) -> States:
+        """Returns what a checkpoint or a survivor keeps."""
+        states = get_states()
+        self._used.update(_changed(self._at_start, states), states.keys() - (self._at_start or states).keys())
+        counts = {name: [*each] for name, each in self._counts.items()}
+        return states | self._postponed | {COUNTS: (counts, sorted(self._used))}
+
+    def begin_step(self) -> None:
+        """Does nothing after the first steps."""
+        if self._steps < COUNTED_STEPS:
+            self._before_step = get_states()
+            self._at_start = self._at_start or self._before_step
+
+    def end_step(self) -> None:
+        """Only the first call in a step has an effect."""
+        before, self._before_step = self._before_step, {}
+        if not before:
+            return
+        after = get_states()
+        for name, state in before.items():
+            counts = self._counts.setdefault(name, [])
+            if not counts or (self._steps and len(counts) < COUNTED_STEPS and None not in counts[1:]):
+                counts.append(words_between(name, state, after[name]))
+        if not self._steps:
+            self._check_restored(before, after)
+            self._settle_postponed(before, after)
+        self._steps += 1
+
+    def _ordinary(self, name: str) -> int | None:
+        """The least count of a later step, because some steps also evaluate or shuffle. None: it is unknown."""
+        return min((each for each in self._counts.get(name, [])[1:] if each is not None), default=None)
+
+    def _check_restored(self, before: States, after: States) -> None:
+        if names := [name for name in self._restored if words_between(name, before[name], after[name]) != self._ordinary(name)]:
+            _warn(f"the first step has not drawn from {_named(names)} as others do. If it repeats draws, it has got new ones")
+
+    def _settle_postponed(self, before: States, after: States) -> None:
+        postponed, self._postponed = self._postponed, {}
+        for name, saved in postponed.items():
+            beyond, ordinary = words_between(name, saved, after[name]), self._ordinary(name)
+            if beyond or beyond == ordinary == 0:
+                continue
+            if ordinary and words_between(name, before[name], after[name]) is not None:
+                set_states({name: saved})
+                _warn(f"{_named([name])} is restored only after the first step, which may have repeated earlier draws")
+            else:
+                _warn(f"{_named([name])} is not restored, so a seeded training may repeat its first draws")
+
+
+def words_between(name: str, earlier: Any, later: Any) -> int | None:
+    """Returns how far a generator has advanced between two states. None: it was seeded, has gone back, or has gone too far."""
+    if _are_equal(earlier, later):
+        return 0
+    if name == "cuda":
+        (seed, start), (later_seed, end) = (struct.unpack("QQ", bytes(each[-16:].tolist())) for each in (earlier, later))
+        return end - start if seed == later_seed and start <= end else None
+    if name == "numpy" and {earlier["bit_generator"], later["bit_generator"]} != {"MT19937"}:
+        return None
+    following = _output(name, later, 4)
+    for words in SEARCHED_WORDS:
+        if (place := _output(name, earlier, words).find(following)) >= 0:
+            return place // WORD_BYTES
+    return None
+
+
+def _output(name: str, state: Any, words: int) -> bytes | bytearray:
+    """Draws from a copy, because another thread may use the generator itself."""
+    if name == "torch":
+        output = bytearray(words * WORD_BYTES)
+        torch.frombuffer(output, dtype=torch.int32).random_(generator=torch.Generator("cpu").set_state(state))
+        return output
+    if name == "numpy":
+        (of_numpy := sys.modules["numpy"].random.RandomState(0)).set_state(state)
+        return bytes(of_numpy.bytes(words * WORD_BYTES))
+    (of_python := random.Random(0)).setstate(state)  # noqa: S311  # no secret
+    return of_python.randbytes(words * WORD_BYTES)
+
+
+def _are_equal(one: Any, other: Any) -> bool:
+    return bool(one.equal(other) if isinstance(one, torch.Tensor) else one == other)
+
+
+def _changed(earlier: States, later: States) -> list[str]:
+    return [name for name in later if name in earlier and not _are_equal(earlier[name], later[name])]
+
+
+def _named(names: list[str]) -> str:
+    return f"the global generator of {' and '.join(names)}"
+
+
+def _warn(finding: str) -> None:
+    log(
+        f"WARNING: {finding}. Pass generators=True to checkpoint.steps if the loop draws its batches,"
+        " or generators=False if it finds its place by seeding or by repeating its draws",
+        on_any_worker=True,
+    )
