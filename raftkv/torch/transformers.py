@@ -130,7 +130,7 @@ class RaftkvCallback(TrainerCallback):
             private.OUTPUT_FOLDER: lambda *_, **__: self._folder,
             private.LOAD_WEIGHTS: self._load_weights,
             private.LOAD_BEST_WEIGHTS: self._load_best_weights,
-            private.LOAD_OPTIMIZER: partial(load_and_verify, trainer),
+            private.LOAD_OPTIMIZER: partial(load_and_verify, trainer, is_named=not self._run.saves.checkpoints),
             private.LOAD_GENERATORS: partial(load_generators, trainer),
             private.LOAD_CALLBACKS: self._load_callback_state,
         }

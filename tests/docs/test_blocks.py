@@ -72,6 +72,7 @@ RUN_BY = {
     "testing": "testing/test_cluster.py",
     "torch": "torch/test_guides.py",
     "torchft": "torchft/test_guide.py",
+    "trainer": "frameworks/test_trainer.py",
     "training": "server/state/jobs/test_rendezvous_guide.py",
     "tutorial": "docs/test_tutorial.py",
     "watches": "client/test_guide.py",

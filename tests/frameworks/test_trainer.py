@@ -16,6 +16,8 @@ import torch
 
 from raftkv.torch._adapters import transformers_private as private
 from raftkv.torch.transformers import attach
+from tests.campaigns import campaign
+from tests.docs.pages import page_named
 from tests.frameworks.programs import note
 from tests.frameworks.worlds import Job, trained
 
@@ -61,10 +63,10 @@ def network(name):
     return transformers.AutoModelForCausalLM.from_config(MODELS[name])
 
 
-def train(*, model="gpt2", data=ROWS, notice=0, kind=Noting, change=lambda model: model, **options):
+def train(*, model="gpt2", data=ROWS, notice=0, named=None, kind=Noting, change=lambda model: model, **options):
     settings = transformers.TrainingArguments(**arguments(**options))
     trainer = kind(change(network(model)), settings, train_dataset=data, eval_dataset=ROWS[:2], callbacks=[Notice(notice)])
-    attach(trainer).train()
+    attach(trainer).train(named)
     note("weights", torch.cat([each.flatten() for each in trainer.model.parameters()]).tolist())
 
 
@@ -79,6 +81,12 @@ def test_the_private_names_exist():
     }
     assert len(names) > 10
     assert names - defined == set()
+
+
+def test_the_program_of_the_guide_trains_and_saves(job):
+    guide = job(lambda: exec(re.findall(r"```python\n(.*?)```", page_named("trainer").read_text(), re.DOTALL)[0], {}))
+    guide.run()
+    assert sorted(each.step for each in guide.checkpoints()) == [10, 20]
 
 
 def test_weights_that_are_saved_under_other_names_are_restored(job):
@@ -112,6 +120,14 @@ def test_a_load_that_loses_a_weight_is_refused_and_names_the_way_out(job):
     assert "has not restored model.transformer.ln_f.weight" in refused.output
     assert not trained(refused)
     assert forgetful.run(variables={"RAFTKV_UNVERIFIED": re.search(r"RAFTKV_UNVERIFIED='(.+)'", refused.output)[1]}).weights
+
+
+def test_an_edited_checkpoint_that_the_program_names_loads_with_a_warning(job):
+    (first := job(train)).run(notice=2)
+    network("gpt2").save_pretrained(edited := first.folder / "saved/checkpoint-2")
+    second = job(train, "second").run(named=str(edited))
+    assert "was edited, the load has not restored model." in second.output
+    assert len(second.of("samples")) == 2
 
 
 def test_adapters_are_verified_without_the_weights_below_them(job):
@@ -159,7 +175,7 @@ class StreamWithEpochs(CountingStream):
         self.passes = epoch
 
 
-@pytest.mark.parametrize("stream", [CountingStream, StreamWithEpochs])
+@pytest.mark.parametrize("stream", [CountingStream, *campaign([], [StreamWithEpochs])])
 def test_a_stream_continues_within_and_at_the_end_of_its_later_passes(job, stream):
     stopped, undisturbed = (job(train, folder, data=stream(), max_steps=11) for folder in ("job", "undisturbed"))
     worlds = [stopped.run(notice=step) for step in (3, 4, 6, 0)]

@@ -9,6 +9,7 @@ import torch
 from transformers import Trainer, set_seed
 from transformers.trainer import OPTIMIZER_NAME, SCHEDULER_NAME
 
+from raftkv.errors import ConfigError
 from raftkv.torch._adapters import transformers_private as private
 from raftkv.torch._loop import generators
 from raftkv.torch._loop.agreement import any_worker, from_first_worker
@@ -47,15 +48,23 @@ def write_digests(trainer: Trainer, location: str) -> None:
         digests.write(location)
 
 
-def load_and_verify(trainer: Trainer, load: Callable[[str | None], None], checkpoint: str | None) -> None:
-    """Replaces the Trainer's last load, that of the optimizer and the scheduler. Raises ConfigError."""
+def load_and_verify(trainer: Trainer, load: Callable[[str | None], None], checkpoint: str | None, *, is_named: bool) -> None:
+    """Replaces the Trainer's last load, that of the optimizer and the scheduler.
+
+    A difference raises ConfigError. It is a warning if the program names the checkpoint, because its user may have edited that.
+    """
     load(checkpoint)
     if checkpoint is None:
         return
     if library := sharded_by(trainer):
         log(f"the state is not verified, because {library} saves and loads it")
-    else:
+        return
+    try:
         verify(from_first_worker(lambda: _read_digests(str(checkpoint))), _state(trainer, trainer.model.state_dict()))
+    except ConfigError as error:
+        if not is_named:
+            raise
+        log(f"WARNING: unless {checkpoint} was edited, {error}")
 
 
 def _read_digests(location: str) -> Digests | None:
