@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from raftkv.training import manifest
+from tests.campaigns import campaign
 from tests.torch.agents import CLOCK
 
 pytest.importorskip("transformers", reason="make test-frameworks")
@@ -48,7 +49,7 @@ def truncate(location):
 
 
 @each_program
-@pytest.mark.parametrize("options", [{}, {"max_steps": 11, "samples": 51, "drop_last": True}], ids=["epochs", "max_steps"])
+@pytest.mark.parametrize("options", [{}, *campaign([], [{"max_steps": 11, "samples": 51, "drop_last": True}])])
 def test_growing_and_shrinking_within_epochs_changes_nothing(job, options):
     undisturbed, elastic = job("undisturbed", **options).run(), job(**options)
     worlds = [elastic.run(1, notice=2), elastic.run(3, notice=7), elastic.run(2, notice=9), elastic.run(1)]

@@ -3,6 +3,7 @@
 The workers are forked from this process, which has imported the frameworks, so a world costs a fraction of a second.
 """
 
+import gc
 import json
 import multiprocessing
 import os
@@ -119,6 +120,7 @@ class Job:
 
 
 def work(folder, variables, program, options):
+    gc.freeze()  # the Trainer's collections would otherwise copy the parent's heap, which takes longer than its training
     os.chdir(folder)
     torch.set_num_threads(1)  # OpenMP hangs after a fork if an earlier test has used it
     os.environ.update({name: str(value) for name, value in variables.items()}, TORCHELASTIC_RUN_ID="test", OMP_NUM_THREADS="1")

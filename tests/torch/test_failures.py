@@ -6,6 +6,7 @@ import pytest
 
 from raftkv.client import BlockingClient
 from raftkv.pb import rendezvous as pb
+from tests.campaigns import campaign
 from tests.torch.agents import Agent, agents, wait_until
 
 PROGRAM = Path(__file__).parent / "programs" / "failing.py"
@@ -18,7 +19,7 @@ def agent(name: str, endpoints: str, job: str, folder: Path, restarts: int) -> A
     return Agent(f"{job}-{name}", arguments, folder=folder, environment={})
 
 
-@pytest.mark.parametrize("restarts", [0, 3])
+@pytest.mark.parametrize("restarts", campaign([0], [0, 3]))
 def test_first_failed_worker_is_the_reason_with_the_end_of_its_traceback(endpoints: str, tmp_path: Path, restarts: int) -> None:
     name = f"failing-{restarts}"
     made = [agent(node, endpoints, name, tmp_path, restarts) for node in ("a", "b")]

@@ -102,7 +102,7 @@ class Faults:
 
 OF_ANY_JOB = ["anywhere", "in_collective", "in_optimizer", "exception", "two_at_once", "with_leader", "of_node", "notice"]
 STAYING = [*OF_ANY_JOB, "while_forming", "of_new_worker", "of_receiver", "of_sender"]
-SHORT = ["with_leader", "of_sender", "of_new_worker", "two_at_once", "notice"]
+SHORT = ["with_leader", "of_sender", "of_new_worker", "notice"]
 
 
 def undisturbed(job_of, steps):
@@ -141,12 +141,13 @@ def assert_nothing_leaks(steps):
     assert (max(threads) - min(threads) <= 1, max(files) - min(files) <= 2, set(wrappers)) == (True, True, {1}), least
 
 
-@pytest.mark.timeout(campaign(300, 1800))
+@pytest.mark.skipif(not FULL, reason="test_saving.py has its short form")
+@pytest.mark.timeout(1800)
 def test_survivors_save_through_faults_and_end_with_the_weights_of_an_undisturbed_run(job_of, cluster):
     with job_of(mode="save", options=TWO_BY_TWO) as job:
         job.start(2)
         world, faults = job.world(), Faults(job, cluster, 4)
-        for name in campaign(["in_collective"], OF_ANY_JOB * 2):
+        for name in OF_ANY_JOB * 2:
             faults.cause(name, world)
             world = job.world(after=world[0].round)
         weights, steps = job.finish()
