@@ -198,11 +198,10 @@ class SimulatedNode:
         """Goes from the death of another node to the next round."""
         count = self._plan.workers
         async with asyncio.TaskGroup() as tasks:
-            survivors = [tasks.create_task(worker.survive(step)) for worker in self._workers]
+            for worker in self._workers:  # each gets to make its offer, as it would on a machine of its own
+                tasks.create_task(worker.survive(step))
             await self._participant.round_over()
             await self._agent.hand_over(lambda: range(count), workers=count, timeout=LIMIT_S)
-            for survivor in survivors:
-                survivor.cancel()
         return await self.next_round()
 
     async def stop(self, step: int) -> Round | None:
