@@ -202,8 +202,41 @@ def test_a_real_checkpoint_in_the_format_of_the_program_is_hidden(rehearse, tmp_
     moments = torch.optim.Adam(model.parameters()).state_dict() | {"state": {} if saves else {0: {"step": 19}}}
     torch.save((model.state_dict(), moments, 19), tmp_path / "work/out/snapshot.pt")
     before = files(tmp_path / "work")
-    assert rehearse(partial(by_hand, saves=saves))["undisturbed"].detail == "two runs of 12 steps, bit for bit"
+    assert (
+        rehearse(partial(by_hand, saves=saves), readable=(str(tmp_path),))["undisturbed"].detail
+        == "two runs of 12 steps, bit for bit"
+    )
     assert files(tmp_path / "work") == before
+
+
+def reads(pattern):
+    for path in Path("out").glob(pattern):
+        sys.exit(f"has read {path.read_bytes() if path.suffix else torch.load(path)}")
+    loop()
+
+
+@pytest.mark.parametrize("pattern", ["step-*", "*.pkl"])
+def test_what_may_be_a_checkpoint_is_not_read(rehearse, tmp_path, pattern):
+    (out := tmp_path / "work/out").mkdir()
+    for step in range(30):
+        torch.save(step, out / pattern.replace("*", str(step)))
+    verdict = rehearse(partial(reads, pattern), steps=4)["undisturbed"]
+    assert verdict.result == "same"
+    assert f"; without {out}/" in verdict.detail
+
+
+def needs(path):
+    torch.load(path)
+    loop()
+
+
+@pytest.mark.parametrize("is_absolute", [False, True])
+def test_an_input_that_looks_like_a_checkpoint_must_be_named(rehearse, tmp_path, is_absolute):
+    torch.save(1, data := tmp_path / "work/data.pt")
+    program = partial(needs, str(data) if is_absolute else data.name)
+    refused = rehearse(program)["undisturbed"]
+    assert (refused.result, "--readable" in refused.remedy) == ("cannot tell", True)
+    assert rehearse(program, readable=(str(data),), steps=4)["undisturbed"].result == "same"
 
 
 def writes(path=None):
@@ -224,7 +257,7 @@ GUARDED = """
 import pathlib, sys, types
 from raftkv_chaos.rehearse.worker.guard import Guard
 from raftkv_chaos.rehearse.worker.patches import Patches
-plan = types.SimpleNamespace(hidden=[], writable=[])
+plan = types.SimpleNamespace(hidden=[], writable=[], readable=[])
 Guard(pathlib.Path("testbed/run").absolute(), plan, lambda *_, **__: sys.exit("stopped")).install(Patches())
 pathlib.Path("cache/download").touch()
 """

@@ -25,6 +25,7 @@ from raftkv_chaos.rehearse.testbed import OF_REAL_JOBS, imports_of, running_test
 
 _COLORS = {Result.SAME: "green", Result.DIFFERENT: "red", Result.UNKNOWN: "yellow"}
 _FOLDER = click.Path(file_okay=False, resolve_path=True)
+_INPUT = click.Path(exists=True, resolve_path=True)
 _COUNT = click.IntRange(1)
 
 
@@ -42,6 +43,7 @@ def _seconds(text: str) -> float:
 @click.option("--nproc-per-node", "--nproc_per_node", type=_COUNT, default=1, help="Workers of each node.")
 @click.option("--timeout", type=_seconds, metavar="DURATION", default="10m", help="The longest time without progress.")
 @click.option("--writable", type=_FOLDER, multiple=True, help="A real folder that the program may change, such as a cache.")
+@click.option("--readable", type=_INPUT, multiple=True, help="A real file or folder with inputs that look like checkpoints.")
 @click.option("--logs", type=_FOLDER, help="Keep the program's output here.  [default: only if the status is not 0]")
 @click.option("--preload/--no-preload", default=True, help="Import the frameworks once for all workers.")
 @click.option("--json", "as_json", is_flag=True, help="Print JSON instead of the table.")
@@ -57,6 +59,7 @@ def rehearse(
     nproc_per_node: int,
     timeout: float,
     writable: tuple[str, ...],
+    readable: tuple[str, ...],
     logs: str | None,
     preload: bool,
     as_json: bool,
@@ -87,7 +90,9 @@ def rehearse(
     for number in (signal.SIGTERM, signal.SIGHUP):
         if signal.getsignal(number) != signal.SIG_IGN:
             signal.signal(number, signal.default_int_handler)
-    options = Options([*["-m"] * module, program, *args], Path.cwd(), nodes, nproc_per_node, steps, at, timeout, writable)
+    options = Options(
+        [*["-m"] * module, program, *args], Path.cwd(), nodes, nproc_per_node, steps, at, timeout, writable, readable
+    )
     script = Path(f"{program.replace('.', '/')}.py" if module else program)
     with _progress() as on_progress, running_testbed(imports_of(script) if preload else []) as testbed:
         output = Path(logs or testbed.folder / "logs")

@@ -18,10 +18,11 @@ from pathlib import Path
 class RealPathError(Exception):
     """The program was about to change these paths of the user, or to read checkpoints there."""
 
-    def __init__(self, paths: list[str], *, through_mirror: bool) -> None:
+    def __init__(self, paths: list[str], *, through_mirror: bool, may_be_input: bool = False) -> None:
         super().__init__(paths[0])
         self.paths = paths
         self.through_mirror = through_mirror
+        self.may_be_input = may_be_input
 
 
 def absolute(path: str | os.PathLike[str]) -> Path:

@@ -56,6 +56,7 @@ REMEDIES = {
 }
 _RESUME = "Use attach(trainer) or checkpoint.steps, or save within the first steps and load that checkpoint at the start."
 _PATH = "Make the path relative, or pass it as an argument. If its folder has no checkpoints, allow that with --writable."
+_INPUT = "If it is an input, such as data or pretrained weights, name it or its folder with --readable."
 _SEED = "Seed each generator that the program creates, and call torch.use_deterministic_algorithms(True)."
 _FIT = "Remove global_batch=, or set a batch size and an accumulation that give it. raftkv also seeds samplers by epoch."
 
@@ -104,7 +105,12 @@ class Rehearsal:
     ) -> None:
         """`logs` gets the output of each node in each run. `on_progress` gets the name of a run, and its step."""
         self._testbed, self._options, self._logs, self._on_progress = testbed, options, logs, on_progress
-        self._plan = Plan(options.program, options.nodes * options.workers_per_node, writable=list(options.writable))
+        self._plan = Plan(
+            options.program,
+            options.nodes * options.workers_per_node,
+            writable=list(options.writable),
+            readable=list(options.readable),
+        )
         self._references: dict[tuple[int, bool], Trace] = {}
         self._irreproducible: set[Quantity] = set()
         self._has_equal_bits = False
@@ -112,17 +118,22 @@ class Rehearsal:
     def verdicts(self, checks: Sequence[str] = CHECKS) -> list[Verdict]:
         """The first one is that of the undisturbed runs."""
         outside: set[Path] = set()
+        unread: list[str] = []
         for _ in range(MOST_ATTEMPTS):
             try:
-                return self._attempt(checks)
+                first, *others = self._attempt(checks)
             except RealPathError as error:
                 path, hidden = error.paths[0], self._plan.hidden
+                unread += [path] * error.may_be_input
                 if path in hidden or (not error.through_mirror and Path(path).parent in outside):
                     break
                 if not error.through_mirror:  # it moves into the mirror only if it comes from an argument
                     outside.add(Path(path).parent)
                 self._plan = replace(self._plan, hidden=[*hidden, *error.paths])
-        return [Verdict(UNDISTURBED, Result.UNKNOWN, f"the program was stopped before it used {path}", _PATH)]
+            else:
+                return [_with_unread(first, unread), *others]
+        remedy = f"The file may be a checkpoint: make its path relative. {_INPUT}" if path in unread else _PATH
+        return [Verdict(UNDISTURBED, Result.UNKNOWN, f"the program was stopped before it used {path}", remedy)]
 
     def _attempt(self, checks: Sequence[str]) -> list[Verdict]:
         self._references.clear()
@@ -290,6 +301,13 @@ class Rehearsal:
         if self._irreproducible:
             return Verdict(check, Result.UNKNOWN, "the same in what two undisturbed runs reproduce", _SEED)
         return Verdict(check, Result.SAME, "up to rounding" if Comparison(expected, 0).first(found) else "bit for bit")
+
+
+def _with_unread(verdict: Verdict, paths: list[str]) -> Verdict:
+    if not paths:
+        return verdict
+    remedy = f"A file was hidden because it may be a checkpoint. {_INPUT} {verdict.remedy}".rstrip()
+    return replace(verdict, detail=f"{verdict.detail}; without {', '.join(paths)}", remedy=remedy)
 
 
 def _different(check: str, found: Difference) -> Verdict:

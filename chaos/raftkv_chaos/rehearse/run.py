@@ -38,6 +38,7 @@ class Options:
     at: int | None = None
     timeout_s: float = 600
     writable: tuple[str, ...] = ()
+    readable: tuple[str, ...] = ()
 
 
 class _Agent(Process):

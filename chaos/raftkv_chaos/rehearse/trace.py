@@ -70,6 +70,7 @@ class Plan:
     """Hides the job from the program, so that raftkv's adapters do nothing. Each update then counts as a step."""
     hidden: list[str] = field(default_factory=list)
     writable: list[str] = field(default_factory=list)
+    readable: list[str] = field(default_factory=list)
 
     def write(self, folder: Path) -> None:
         """Before the workers start."""

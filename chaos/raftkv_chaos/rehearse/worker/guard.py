@@ -1,12 +1,13 @@
 """Keeps a program away from the user's files, in three layers.
 
 1. The folders that it passes to raftkv and to the frameworks move into the run's mirror.
-2. An audit hook stops it before Python changes a real file, or opens a real checkpoint.
+2. An audit hook stops it before Python changes a real file, or opens one that may be a checkpoint.
 3. Landlock makes the kernel reject the writes of native code and of child processes, from Linux 5.19 on.
 """
 
 import ctypes
 import os
+import re
 import struct
 import sys
 from collections.abc import Callable, Iterable
@@ -29,6 +30,7 @@ FOLDERS = {
     "lightning.pytorch.trainer.trainer:Trainer.__init__": "default_root_dir",
 }
 NATIVE_WRITES = {"torch:save": "f", "safetensors.torch:save_file": "filename"}
+LOADS = {"torch:load": "f", "safetensors.torch:load_file": "filename"}
 CHANGES: dict[str, dict[int, int | None]] = {
     "os.link": {0: 2, 1: 3},
     "os.mkdir": {0: 2},
@@ -55,6 +57,8 @@ CACHE_VARIABLES = (
 )
 SAVED_STATES = (".ckpt", ".distcp", ".pt", ".pth", ".safetensors")
 """Some programs keep their checkpoints in a cache."""
+SERIALIZED = (*SAVED_STATES, ".joblib", ".msgpack", ".npz", ".pickle", ".pkl")
+"""Such a file may be a checkpoint or an input, which only its user knows."""
 SHARED_MEMORY = Path("/dev/shm")  # noqa: S108  # nothing is created there
 
 
@@ -71,6 +75,8 @@ class Guard:
         project = self._mirror.real(self._directory)
         self._allowed = plan.writable
         self._writable = [*(each for each in caches if not project.is_relative_to(each)), *map(Path, plan.writable)]
+        packages = [Path(each).resolve() for each in sys.path if each.endswith("-packages")]
+        self._readable = [*self._writable, *packages, *map(Path, plan.readable)]
 
     def install(self, patches: Patches) -> None:
         """Call it before the process has threads."""
@@ -78,6 +84,8 @@ class Guard:
             patches.before(target, partial(self._move, name))
         for target, name in NATIVE_WRITES.items():
             patches.before(target, partial(self._check_argument, name))
+        for target, name in LOADS.items():
+            patches.before(target, partial(self._check_load, name))
         patches.before("transformers.training_args:TrainingArguments.__post_init__", self._move_output_dir)
         patches.before("raftkv.training.manifest:locations_in", lambda call: self._check_folder(call["folder"]))
         if os.environ[ROUND] == "1":
@@ -113,13 +121,24 @@ class Guard:
         elif self._is_real(path) or (path.is_dir() and any(map(self._is_real, path.iterdir()))):
             self._stop(path)
 
+    def _check_load(self, name: str, arguments: Arguments) -> None:
+        self._check_input(_path_of_file(arguments[name]))
+
+    def _check_input(self, path: Path | None) -> None:
+        """Also hides the files whose names differ only in numbers, because the program would try those next."""
+        if path is None or not self._is_real(path) or not path.is_file() or is_below(path.resolve(), self._readable):
+            return
+        series = [each for each in path.parent.iterdir() if re.split(r"\d+", each.name) == re.split(r"\d+", path.name)]
+        self._stop(
+            path, *(each for each in series if each != path and not is_below(each.resolve(), self._readable)), may_be_input=True
+        )
+
     def _note_load(self, call: Arguments) -> None:
-        file = call["f"]
-        path = _path(file) or _path(getattr(file, "name", None))
+        path = _path_of_file(call["f"])
         self._loaded = path if path is not None and self._is_real(path) else None
 
     def _check_resume(self, call: Arguments) -> None:
-        """A checkpoint in the program's own format looks like any input, until an optimizer gets its moments from it."""
+        """A readable file, such as one in a cache, is a checkpoint if an optimizer gets its moments from it."""
         if self._loaded is not None and call["state_dict"].get("state") and not call["self"].state:
             self._stop(self._loaded)
 
@@ -147,6 +166,8 @@ class Guard:
             self._stop(path)
 
     def _check_read(self, path: Path | None) -> None:
+        if path is not None and path.suffix in SERIALIZED:
+            self._check_input(path)
         if path is None or not (path.name.endswith(OF_CHECKPOINTS) or is_below(path, self._hidden)):
             return
         if self._is_real(path) and path.is_file():
@@ -155,9 +176,11 @@ class Guard:
     def _is_real(self, path: Path) -> bool:
         return not path.resolve().is_relative_to(self._testbed)
 
-    def _stop(self, *paths: Path) -> NoReturn:
+    def _stop(self, *paths: Path, may_be_input: bool = False) -> NoReturn:
         self._refuse(
-            [str(self._mirror.real(each)) for each in paths], through_mirror=paths[0].is_relative_to(self._mirror.root)
+            [str(self._mirror.real(each)) for each in paths],
+            through_mirror=paths[0].is_relative_to(self._mirror.root),
+            may_be_input=may_be_input,
         )
 
 
@@ -167,6 +190,10 @@ def _path(value: object, descriptor: int | None = None) -> Path | None:
         return None
     folder = Path() if descriptor is None or descriptor < 0 else Path(f"/proc/self/fd/{descriptor}").readlink()
     return absolute(folder / os.fsdecode(value))
+
+
+def _path_of_file(file: object) -> Path | None:
+    return _path(file) or _path(getattr(file, "name", None))
 
 
 def _restrict_writes(folders: Iterable[Path]) -> None:

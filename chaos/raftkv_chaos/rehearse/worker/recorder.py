@@ -56,9 +56,9 @@ class Recorder:
         with (self._folder / f"events-{os.getpid()}.jsonl").open("ab", buffering=0) as file:
             file.write(json.dumps(event).encode() + b"\n")
 
-    def refuse(self, paths: list[str], *, through_mirror: bool) -> NoReturn:
+    def refuse(self, paths: list[str], *, through_mirror: bool, may_be_input: bool = False) -> NoReturn:
         """Raises no exception, because the program could catch it."""
-        self.write(Kind.REAL_PATH, {"paths": paths, "through_mirror": through_mirror})
+        self.write(Kind.REAL_PATH, {"paths": paths, "through_mirror": through_mirror, "may_be_input": may_be_input})
         _wait_for_kill()
 
     # --- calls of raftkv
