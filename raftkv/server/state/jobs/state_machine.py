@@ -452,7 +452,10 @@ class JobStateMachine:
             if agreed != job.agreed:
                 self.write(job)
             return
+        stopping = job.stopping
         if not self.stops.answer(job, request):
+            if stopping != job.stopping:  # the last interrupted loop has ended by itself, which changes no field of the head
+                self.moved[job.name] = job
             return
         self.affected[job.name, ""] = None
         if job.agreed:
