@@ -31,6 +31,12 @@ def evaluating(first, draw):
         yield [draw() for _ in range(1 if step % EPOCH else 3)][-1]
 
 
+def evaluating_afterwards(first, draw):
+    for step in count(first):
+        sample, *_ = (draw() for _ in range(20 if step == 3 else 1))
+        yield sample
+
+
 def skipping(first, draw):
     return islice(drawing(0, draw), first, None)
 
@@ -87,7 +93,7 @@ def test_loop_that_finds_its_place_keeps_its_samples(capsys, program):
     assert ("WARNING" in capsys.readouterr().err) == (program in {with_dropout, seeding})
 
 
-@pytest.mark.parametrize("program", [drawing, evaluating, skipping, augmenting])
+@pytest.mark.parametrize("program", [drawing, evaluating, evaluating_afterwards, skipping, augmenting])
 @pytest.mark.parametrize("source", SOURCES)
 def test_other_samples_come_with_a_warning_and_at_most_one_step_repeats(capsys, program, source):
     undisturbed = train(program, source)

@@ -8,7 +8,7 @@ the states that the program has seeded. So a training counts the random words th
     the first step draws another number of words     after that step, with a warning
     ordinary steps draw nothing, or set a seed       never, with a warning
 
-In the last two cases a generator is left without a warning if the first step takes it to its saved state or beyond.
+In the last two cases a generator is left without a warning if the first step takes it one step beyond its saved state.
 """
 
 import random
@@ -93,9 +93,9 @@ class Draws:
         postponed, self._postponed = self._postponed, {}
         for name, saved in postponed.items():
             beyond, ordinary = words_between(name, saved, after[name]), self._ordinary(name)
-            if beyond or beyond == ordinary == 0:
+            if beyond is not None and beyond in self._counts.get(name, ()):
                 continue
-            if ordinary and words_between(name, before[name], after[name]) is not None:
+            if ordinary and not beyond and words_between(name, before[name], after[name]) is not None:
                 set_states({name: saved})
                 _warn(f"{_named([name])} is restored only after the first step, which may have repeated earlier draws")
             else:
