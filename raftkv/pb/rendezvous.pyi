@@ -118,7 +118,7 @@ class JobSettings(_message.Message):
     def __init__(self, min_nodes: _Optional[int] = ..., max_nodes: _Optional[int] = ..., last_call_ms: _Optional[int] = ..., gather_timeout_ms: _Optional[int] = ..., max_restarts: _Optional[int] = ..., max_rounds_without_progress: _Optional[int] = ..., max_node_failures: _Optional[int] = ..., cool_down_ms: _Optional[int] = ..., rank_order: _Optional[_Union[RankOrder, str]] = ..., keep_checkpoints: _Optional[int] = ..., hang_timeout_ms: _Optional[int] = ..., hang_factor: _Optional[int] = ..., restart_hung: _Optional[bool] = ..., startup_timeout_ms: _Optional[int] = ..., restore_timeout_ms: _Optional[int] = ..., save_timeout_ms: _Optional[int] = ..., stop_timeout_ms: _Optional[int] = ..., grow_interval_ms: _Optional[int] = ..., same_program: _Optional[bool] = ..., node_multiple: _Optional[int] = ..., hang_factor_thousandths: _Optional[int] = ...) -> None: ...
 
 class JoinRequest(_message.Message):
-    __slots__ = ("job", "node", "incarnation", "lease", "after_token", "settings", "address", "data", "segments", "slot", "failure", "failed_at_ms", "more_settings", "machine", "temporary_name", "program", "keep_paused")
+    __slots__ = ("job", "node", "incarnation", "lease", "after_token", "settings", "address", "data", "segments", "slot", "failure", "failed_at_ms", "more_settings", "machine", "temporary_name", "program", "keep_paused", "local_world_size", "role")
     JOB_FIELD_NUMBER: _ClassVar[int]
     NODE_FIELD_NUMBER: _ClassVar[int]
     INCARNATION_FIELD_NUMBER: _ClassVar[int]
@@ -136,6 +136,8 @@ class JoinRequest(_message.Message):
     TEMPORARY_NAME_FIELD_NUMBER: _ClassVar[int]
     PROGRAM_FIELD_NUMBER: _ClassVar[int]
     KEEP_PAUSED_FIELD_NUMBER: _ClassVar[int]
+    LOCAL_WORLD_SIZE_FIELD_NUMBER: _ClassVar[int]
+    ROLE_FIELD_NUMBER: _ClassVar[int]
     job: str
     node: str
     incarnation: str
@@ -153,7 +155,9 @@ class JoinRequest(_message.Message):
     temporary_name: bool
     program: str
     keep_paused: bool
-    def __init__(self, job: _Optional[str] = ..., node: _Optional[str] = ..., incarnation: _Optional[str] = ..., lease: _Optional[int] = ..., after_token: _Optional[int] = ..., settings: _Optional[_Union[JobSettings, _Mapping]] = ..., address: _Optional[str] = ..., data: _Optional[str] = ..., segments: _Optional[_Iterable[str]] = ..., slot: _Optional[int] = ..., failure: _Optional[str] = ..., failed_at_ms: _Optional[int] = ..., more_settings: _Optional[_Union[JobSettings, _Mapping]] = ..., machine: _Optional[str] = ..., temporary_name: _Optional[bool] = ..., program: _Optional[str] = ..., keep_paused: _Optional[bool] = ...) -> None: ...
+    local_world_size: int
+    role: str
+    def __init__(self, job: _Optional[str] = ..., node: _Optional[str] = ..., incarnation: _Optional[str] = ..., lease: _Optional[int] = ..., after_token: _Optional[int] = ..., settings: _Optional[_Union[JobSettings, _Mapping]] = ..., address: _Optional[str] = ..., data: _Optional[str] = ..., segments: _Optional[_Iterable[str]] = ..., slot: _Optional[int] = ..., failure: _Optional[str] = ..., failed_at_ms: _Optional[int] = ..., more_settings: _Optional[_Union[JobSettings, _Mapping]] = ..., machine: _Optional[str] = ..., temporary_name: _Optional[bool] = ..., program: _Optional[str] = ..., keep_paused: _Optional[bool] = ..., local_world_size: _Optional[int] = ..., role: _Optional[str] = ...) -> None: ...
 
 class LeaveRequest(_message.Message):
     __slots__ = ("job", "node", "incarnation", "reason", "preempted")
@@ -266,7 +270,7 @@ class PreemptRequest(_message.Message):
     def __init__(self, job: _Optional[str] = ..., node: _Optional[str] = ..., reason: _Optional[str] = ..., token: _Optional[int] = ..., grow: _Optional[bool] = ...) -> None: ...
 
 class AcknowledgePreemptionRequest(_message.Message):
-    __slots__ = ("job", "node", "token", "step", "worker", "workers", "leaving", "returning")
+    __slots__ = ("job", "node", "token", "step", "worker", "workers", "leaving", "returning", "others")
     JOB_FIELD_NUMBER: _ClassVar[int]
     NODE_FIELD_NUMBER: _ClassVar[int]
     TOKEN_FIELD_NUMBER: _ClassVar[int]
@@ -275,6 +279,7 @@ class AcknowledgePreemptionRequest(_message.Message):
     WORKERS_FIELD_NUMBER: _ClassVar[int]
     LEAVING_FIELD_NUMBER: _ClassVar[int]
     RETURNING_FIELD_NUMBER: _ClassVar[int]
+    OTHERS_FIELD_NUMBER: _ClassVar[int]
     job: str
     node: str
     token: int
@@ -283,7 +288,8 @@ class AcknowledgePreemptionRequest(_message.Message):
     workers: int
     leaving: bool
     returning: bool
-    def __init__(self, job: _Optional[str] = ..., node: _Optional[str] = ..., token: _Optional[int] = ..., step: _Optional[int] = ..., worker: _Optional[int] = ..., workers: _Optional[int] = ..., leaving: _Optional[bool] = ..., returning: _Optional[bool] = ...) -> None: ...
+    others: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, job: _Optional[str] = ..., node: _Optional[str] = ..., token: _Optional[int] = ..., step: _Optional[int] = ..., worker: _Optional[int] = ..., workers: _Optional[int] = ..., leaving: _Optional[bool] = ..., returning: _Optional[bool] = ..., others: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class BarrierRequest(_message.Message):
     __slots__ = ("job", "node", "token", "name", "nodes", "timeout_ms")
@@ -372,7 +378,7 @@ class CancelBarrierRequest(_message.Message):
     def __init__(self, job: _Optional[str] = ..., token: _Optional[int] = ..., name: _Optional[str] = ..., reason: _Optional[str] = ...) -> None: ...
 
 class AnnounceRequest(_message.Message):
-    __slots__ = ("job", "node", "token", "step", "location", "data", "worker", "workers", "earlier")
+    __slots__ = ("job", "node", "token", "step", "location", "data", "worker", "workers", "earlier", "others")
     JOB_FIELD_NUMBER: _ClassVar[int]
     NODE_FIELD_NUMBER: _ClassVar[int]
     TOKEN_FIELD_NUMBER: _ClassVar[int]
@@ -382,6 +388,7 @@ class AnnounceRequest(_message.Message):
     WORKER_FIELD_NUMBER: _ClassVar[int]
     WORKERS_FIELD_NUMBER: _ClassVar[int]
     EARLIER_FIELD_NUMBER: _ClassVar[int]
+    OTHERS_FIELD_NUMBER: _ClassVar[int]
     job: str
     node: str
     token: int
@@ -391,10 +398,11 @@ class AnnounceRequest(_message.Message):
     worker: int
     workers: int
     earlier: Checkpoint
-    def __init__(self, job: _Optional[str] = ..., node: _Optional[str] = ..., token: _Optional[int] = ..., step: _Optional[int] = ..., location: _Optional[str] = ..., data: _Optional[str] = ..., worker: _Optional[int] = ..., workers: _Optional[int] = ..., earlier: _Optional[_Union[Checkpoint, _Mapping]] = ...) -> None: ...
+    others: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, job: _Optional[str] = ..., node: _Optional[str] = ..., token: _Optional[int] = ..., step: _Optional[int] = ..., location: _Optional[str] = ..., data: _Optional[str] = ..., worker: _Optional[int] = ..., workers: _Optional[int] = ..., earlier: _Optional[_Union[Checkpoint, _Mapping]] = ..., others: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class HandOverRequest(_message.Message):
-    __slots__ = ("job", "node", "token", "kind", "worker", "workers", "timeout_ms", "stay", "step", "origin", "location", "data")
+    __slots__ = ("job", "node", "token", "kind", "worker", "workers", "timeout_ms", "stay", "step", "origin", "location", "data", "others")
     class Kind(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
         __slots__ = ()
         OPT_IN: _ClassVar[HandOverRequest.Kind]
@@ -419,6 +427,7 @@ class HandOverRequest(_message.Message):
     ORIGIN_FIELD_NUMBER: _ClassVar[int]
     LOCATION_FIELD_NUMBER: _ClassVar[int]
     DATA_FIELD_NUMBER: _ClassVar[int]
+    OTHERS_FIELD_NUMBER: _ClassVar[int]
     job: str
     node: str
     token: int
@@ -431,7 +440,8 @@ class HandOverRequest(_message.Message):
     origin: int
     location: str
     data: str
-    def __init__(self, job: _Optional[str] = ..., node: _Optional[str] = ..., token: _Optional[int] = ..., kind: _Optional[_Union[HandOverRequest.Kind, str]] = ..., worker: _Optional[int] = ..., workers: _Optional[int] = ..., timeout_ms: _Optional[int] = ..., stay: _Optional[bool] = ..., step: _Optional[int] = ..., origin: _Optional[int] = ..., location: _Optional[str] = ..., data: _Optional[str] = ...) -> None: ...
+    others: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, job: _Optional[str] = ..., node: _Optional[str] = ..., token: _Optional[int] = ..., kind: _Optional[_Union[HandOverRequest.Kind, str]] = ..., worker: _Optional[int] = ..., workers: _Optional[int] = ..., timeout_ms: _Optional[int] = ..., stay: _Optional[bool] = ..., step: _Optional[int] = ..., origin: _Optional[int] = ..., location: _Optional[str] = ..., data: _Optional[str] = ..., others: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class Survivor(_message.Message):
     __slots__ = ("node", "worker", "rank", "origin", "step")
@@ -594,7 +604,7 @@ class Hang(_message.Message):
     def __init__(self, nodes: _Optional[_Iterable[str]] = ..., workers: _Optional[int] = ..., whole_job: _Optional[bool] = ..., step: _Optional[int] = ..., still_ms: _Optional[int] = ..., section: _Optional[_Union[Section, str]] = ..., suspects: _Optional[int] = ...) -> None: ...
 
 class JobStatus(_message.Message):
-    __slots__ = ("job", "phase", "round", "token", "role", "rank", "world_size", "master_node", "master_address", "master_data", "ready", "waiting", "spares", "reason", "outcome", "restarts", "step", "preemption", "settings", "awaited", "hang", "incarnation", "rules", "paused", "planned_stop", "preempted", "stoppable", "growth_delayed", "hangs", "warning", "answered", "handover", "handover_answers", "sizes")
+    __slots__ = ("job", "phase", "round", "token", "role", "rank", "world_size", "master_node", "master_address", "master_data", "ready", "waiting", "spares", "reason", "outcome", "restarts", "step", "preemption", "settings", "awaited", "hang", "incarnation", "rules", "paused", "planned_stop", "preempted", "stoppable", "growth_delayed", "hangs", "warning", "answered", "handover", "handover_answers", "sizes", "identical_workers")
     JOB_FIELD_NUMBER: _ClassVar[int]
     PHASE_FIELD_NUMBER: _ClassVar[int]
     ROUND_FIELD_NUMBER: _ClassVar[int]
@@ -629,6 +639,7 @@ class JobStatus(_message.Message):
     HANDOVER_FIELD_NUMBER: _ClassVar[int]
     HANDOVER_ANSWERS_FIELD_NUMBER: _ClassVar[int]
     SIZES_FIELD_NUMBER: _ClassVar[int]
+    IDENTICAL_WORKERS_FIELD_NUMBER: _ClassVar[int]
     job: str
     phase: Phase
     round: int
@@ -663,7 +674,8 @@ class JobStatus(_message.Message):
     handover: HandoverStatus
     handover_answers: HandoverAnswers
     sizes: _containers.RepeatedScalarFieldContainer[int]
-    def __init__(self, job: _Optional[str] = ..., phase: _Optional[_Union[Phase, str]] = ..., round: _Optional[int] = ..., token: _Optional[int] = ..., role: _Optional[_Union[Role, str]] = ..., rank: _Optional[int] = ..., world_size: _Optional[int] = ..., master_node: _Optional[str] = ..., master_address: _Optional[str] = ..., master_data: _Optional[str] = ..., ready: _Optional[int] = ..., waiting: _Optional[int] = ..., spares: _Optional[int] = ..., reason: _Optional[str] = ..., outcome: _Optional[_Union[Outcome, str]] = ..., restarts: _Optional[int] = ..., step: _Optional[int] = ..., preemption: _Optional[_Union[Preemption, _Mapping]] = ..., settings: _Optional[_Union[JobSettings, _Mapping]] = ..., awaited: _Optional[int] = ..., hang: _Optional[_Union[Hang, _Mapping]] = ..., incarnation: _Optional[str] = ..., rules: _Optional[int] = ..., paused: _Optional[bool] = ..., planned_stop: _Optional[bool] = ..., preempted: _Optional[bool] = ..., stoppable: _Optional[bool] = ..., growth_delayed: _Optional[bool] = ..., hangs: _Optional[int] = ..., warning: _Optional[str] = ..., answered: _Optional[bool] = ..., handover: _Optional[_Union[HandoverStatus, _Mapping]] = ..., handover_answers: _Optional[_Union[HandoverAnswers, _Mapping]] = ..., sizes: _Optional[_Iterable[int]] = ...) -> None: ...
+    identical_workers: bool
+    def __init__(self, job: _Optional[str] = ..., phase: _Optional[_Union[Phase, str]] = ..., round: _Optional[int] = ..., token: _Optional[int] = ..., role: _Optional[_Union[Role, str]] = ..., rank: _Optional[int] = ..., world_size: _Optional[int] = ..., master_node: _Optional[str] = ..., master_address: _Optional[str] = ..., master_data: _Optional[str] = ..., ready: _Optional[int] = ..., waiting: _Optional[int] = ..., spares: _Optional[int] = ..., reason: _Optional[str] = ..., outcome: _Optional[_Union[Outcome, str]] = ..., restarts: _Optional[int] = ..., step: _Optional[int] = ..., preemption: _Optional[_Union[Preemption, _Mapping]] = ..., settings: _Optional[_Union[JobSettings, _Mapping]] = ..., awaited: _Optional[int] = ..., hang: _Optional[_Union[Hang, _Mapping]] = ..., incarnation: _Optional[str] = ..., rules: _Optional[int] = ..., paused: _Optional[bool] = ..., planned_stop: _Optional[bool] = ..., preempted: _Optional[bool] = ..., stoppable: _Optional[bool] = ..., growth_delayed: _Optional[bool] = ..., hangs: _Optional[int] = ..., warning: _Optional[str] = ..., answered: _Optional[bool] = ..., handover: _Optional[_Union[HandoverStatus, _Mapping]] = ..., handover_answers: _Optional[_Union[HandoverAnswers, _Mapping]] = ..., sizes: _Optional[_Iterable[int]] = ..., identical_workers: _Optional[bool] = ...) -> None: ...
 
 class RendezvousResponse(_message.Message):
     __slots__ = ("header", "standing")
@@ -819,7 +831,7 @@ class StepMemory(_message.Message):
     def __init__(self, step_seconds: _Optional[float] = ..., work_seconds: _Optional[float] = ..., usual_seconds: _Optional[float] = ...) -> None: ...
 
 class HeartbeatRequest(_message.Message):
-    __slots__ = ("job", "node", "token", "worker", "workers", "step", "step_seconds", "work_seconds", "paused", "memory", "section", "stack", "in_collective", "still_seconds")
+    __slots__ = ("job", "node", "token", "worker", "workers", "step", "step_seconds", "work_seconds", "paused", "memory", "section", "stack", "in_collective", "still_seconds", "sent_at_us")
     JOB_FIELD_NUMBER: _ClassVar[int]
     NODE_FIELD_NUMBER: _ClassVar[int]
     TOKEN_FIELD_NUMBER: _ClassVar[int]
@@ -834,6 +846,7 @@ class HeartbeatRequest(_message.Message):
     STACK_FIELD_NUMBER: _ClassVar[int]
     IN_COLLECTIVE_FIELD_NUMBER: _ClassVar[int]
     STILL_SECONDS_FIELD_NUMBER: _ClassVar[int]
+    SENT_AT_US_FIELD_NUMBER: _ClassVar[int]
     job: str
     node: str
     token: int
@@ -848,7 +861,8 @@ class HeartbeatRequest(_message.Message):
     stack: str
     in_collective: bool
     still_seconds: float
-    def __init__(self, job: _Optional[str] = ..., node: _Optional[str] = ..., token: _Optional[int] = ..., worker: _Optional[int] = ..., workers: _Optional[int] = ..., step: _Optional[int] = ..., step_seconds: _Optional[float] = ..., work_seconds: _Optional[float] = ..., paused: _Optional[bool] = ..., memory: _Optional[_Union[StepMemory, _Mapping]] = ..., section: _Optional[_Union[Section, str]] = ..., stack: _Optional[str] = ..., in_collective: _Optional[bool] = ..., still_seconds: _Optional[float] = ...) -> None: ...
+    sent_at_us: int
+    def __init__(self, job: _Optional[str] = ..., node: _Optional[str] = ..., token: _Optional[int] = ..., worker: _Optional[int] = ..., workers: _Optional[int] = ..., step: _Optional[int] = ..., step_seconds: _Optional[float] = ..., work_seconds: _Optional[float] = ..., paused: _Optional[bool] = ..., memory: _Optional[_Union[StepMemory, _Mapping]] = ..., section: _Optional[_Union[Section, str]] = ..., stack: _Optional[str] = ..., in_collective: _Optional[bool] = ..., still_seconds: _Optional[float] = ..., sent_at_us: _Optional[int] = ...) -> None: ...
 
 class HeartbeatResponse(_message.Message):
     __slots__ = ("again_ms", "memory", "relative_score", "individual_score", "send_stack")
@@ -945,10 +959,12 @@ class StepsResponse(_message.Message):
     def __init__(self, header: _Optional[_Union[_rpc_pb2.ResponseHeader, _Mapping]] = ..., jobs: _Optional[_Iterable[_Union[JobSteps, _Mapping]]] = ...) -> None: ...
 
 class Heartbeats(_message.Message):
-    __slots__ = ("each",)
+    __slots__ = ("each", "nodes")
     EACH_FIELD_NUMBER: _ClassVar[int]
+    NODES_FIELD_NUMBER: _ClassVar[int]
     each: _containers.RepeatedCompositeFieldContainer[HeartbeatRequest]
-    def __init__(self, each: _Optional[_Iterable[_Union[HeartbeatRequest, _Mapping]]] = ...) -> None: ...
+    nodes: _containers.RepeatedCompositeFieldContainer[Heartbeats]
+    def __init__(self, each: _Optional[_Iterable[_Union[HeartbeatRequest, _Mapping]]] = ..., nodes: _Optional[_Iterable[_Union[Heartbeats, _Mapping]]] = ...) -> None: ...
 
 class HeartbeatAnswer(_message.Message):
     __slots__ = ("response", "code", "error")
@@ -961,10 +977,12 @@ class HeartbeatAnswer(_message.Message):
     def __init__(self, response: _Optional[_Union[HeartbeatResponse, _Mapping]] = ..., code: _Optional[int] = ..., error: _Optional[str] = ...) -> None: ...
 
 class HeartbeatAnswers(_message.Message):
-    __slots__ = ("each",)
+    __slots__ = ("each", "nodes")
     EACH_FIELD_NUMBER: _ClassVar[int]
+    NODES_FIELD_NUMBER: _ClassVar[int]
     each: _containers.RepeatedCompositeFieldContainer[HeartbeatAnswer]
-    def __init__(self, each: _Optional[_Iterable[_Union[HeartbeatAnswer, _Mapping]]] = ...) -> None: ...
+    nodes: _containers.RepeatedCompositeFieldContainer[HeartbeatAnswers]
+    def __init__(self, each: _Optional[_Iterable[_Union[HeartbeatAnswer, _Mapping]]] = ..., nodes: _Optional[_Iterable[_Union[HeartbeatAnswers, _Mapping]]] = ...) -> None: ...
 
 class JobChange(_message.Message):
     __slots__ = ("join", "leave", "report", "close", "remove", "exclude", "readmit", "preempt", "acknowledge_preemption", "barrier", "cancel_barrier", "announce", "discard", "reopen", "hand_over")
@@ -1009,6 +1027,41 @@ class Rejoin(_message.Message):
     token: int
     ranks: _containers.RepeatedScalarFieldContainer[int]
     def __init__(self, job: _Optional[str] = ..., token: _Optional[int] = ..., ranks: _Optional[_Iterable[int]] = ...) -> None: ...
+
+class NodeReportRequest(_message.Message):
+    __slots__ = ("change", "incarnation", "sequence")
+    CHANGE_FIELD_NUMBER: _ClassVar[int]
+    INCARNATION_FIELD_NUMBER: _ClassVar[int]
+    SEQUENCE_FIELD_NUMBER: _ClassVar[int]
+    change: JobChange
+    incarnation: str
+    sequence: int
+    def __init__(self, change: _Optional[_Union[JobChange, _Mapping]] = ..., incarnation: _Optional[str] = ..., sequence: _Optional[int] = ...) -> None: ...
+
+class NodeReports(_message.Message):
+    __slots__ = ("job", "each")
+    JOB_FIELD_NUMBER: _ClassVar[int]
+    EACH_FIELD_NUMBER: _ClassVar[int]
+    job: str
+    each: _containers.RepeatedCompositeFieldContainer[NodeReportRequest]
+    def __init__(self, job: _Optional[str] = ..., each: _Optional[_Iterable[_Union[NodeReportRequest, _Mapping]]] = ...) -> None: ...
+
+class NodeReportsResult(_message.Message):
+    __slots__ = ("header", "rejections")
+    class Rejection(_message.Message):
+        __slots__ = ("position", "code", "error")
+        POSITION_FIELD_NUMBER: _ClassVar[int]
+        CODE_FIELD_NUMBER: _ClassVar[int]
+        ERROR_FIELD_NUMBER: _ClassVar[int]
+        position: int
+        code: int
+        error: str
+        def __init__(self, position: _Optional[int] = ..., code: _Optional[int] = ..., error: _Optional[str] = ...) -> None: ...
+    HEADER_FIELD_NUMBER: _ClassVar[int]
+    REJECTIONS_FIELD_NUMBER: _ClassVar[int]
+    header: _rpc_pb2.ResponseHeader
+    rejections: _containers.RepeatedCompositeFieldContainer[NodeReportsResult.Rejection]
+    def __init__(self, header: _Optional[_Union[_rpc_pb2.ResponseHeader, _Mapping]] = ..., rejections: _Optional[_Iterable[_Union[NodeReportsResult.Rejection, _Mapping]]] = ...) -> None: ...
 
 class JobTimeouts(_message.Message):
     __slots__ = ("term", "timers", "hangs", "goodputs")
@@ -1071,6 +1124,7 @@ class JobTimer(_message.Message):
         GROW: _ClassVar[JobTimer.Kind]
         HANDOVER: _ClassVar[JobTimer.Kind]
         DISCONNECTED: _ClassVar[JobTimer.Kind]
+        SWEEP: _ClassVar[JobTimer.Kind]
     LAST_CALL: JobTimer.Kind
     GATHER: JobTimer.Kind
     COOL_DOWN: JobTimer.Kind
@@ -1079,6 +1133,7 @@ class JobTimer(_message.Message):
     GROW: JobTimer.Kind
     HANDOVER: JobTimer.Kind
     DISCONNECTED: JobTimer.Kind
+    SWEEP: JobTimer.Kind
     JOB_FIELD_NUMBER: _ClassVar[int]
     KIND_FIELD_NUMBER: _ClassVar[int]
     SUBJECT_FIELD_NUMBER: _ClassVar[int]

@@ -66,6 +66,12 @@ class RendezvousStub:
         self.Heartbeat: grpc.UnaryUnaryMultiCallable[rendezvous.HeartbeatRequest, rendezvous.HeartbeatResponse] = channel.unary_unary(
             "/raftkv.v1.Rendezvous/Heartbeat", rendezvous.HeartbeatRequest.SerializeToString, rendezvous.HeartbeatResponse.FromString
         )
+        self.NodeHeartbeat: grpc.UnaryUnaryMultiCallable[rendezvous.Heartbeats, rendezvous.HeartbeatAnswers] = channel.unary_unary(
+            "/raftkv.v1.Rendezvous/NodeHeartbeat", rendezvous.Heartbeats.SerializeToString, rendezvous.HeartbeatAnswers.FromString
+        )
+        self.NodeReport: grpc.UnaryUnaryMultiCallable[rendezvous.NodeReportRequest, rendezvous.RendezvousResponse] = channel.unary_unary(
+            "/raftkv.v1.Rendezvous/NodeReport", rendezvous.NodeReportRequest.SerializeToString, rendezvous.RendezvousResponse.FromString
+        )
         self.Steps: grpc.UnaryUnaryMultiCallable[rendezvous.StepsRequest, rendezvous.StepsResponse] = channel.unary_unary(
             "/raftkv.v1.Rendezvous/Steps", rendezvous.StepsRequest.SerializeToString, rendezvous.StepsResponse.FromString
         )
@@ -146,6 +152,12 @@ class RendezvousAsyncStub:
         )
         self.Heartbeat: grpc.aio.UnaryUnaryMultiCallable[rendezvous.HeartbeatRequest, rendezvous.HeartbeatResponse] = channel.unary_unary(
             "/raftkv.v1.Rendezvous/Heartbeat", rendezvous.HeartbeatRequest.SerializeToString, rendezvous.HeartbeatResponse.FromString
+        )
+        self.NodeHeartbeat: grpc.aio.UnaryUnaryMultiCallable[rendezvous.Heartbeats, rendezvous.HeartbeatAnswers] = channel.unary_unary(
+            "/raftkv.v1.Rendezvous/NodeHeartbeat", rendezvous.Heartbeats.SerializeToString, rendezvous.HeartbeatAnswers.FromString
+        )
+        self.NodeReport: grpc.aio.UnaryUnaryMultiCallable[rendezvous.NodeReportRequest, rendezvous.RendezvousResponse] = channel.unary_unary(
+            "/raftkv.v1.Rendezvous/NodeReport", rendezvous.NodeReportRequest.SerializeToString, rendezvous.RendezvousResponse.FromString
         )
         self.Steps: grpc.aio.UnaryUnaryMultiCallable[rendezvous.StepsRequest, rendezvous.StepsResponse] = channel.unary_unary(
             "/raftkv.v1.Rendezvous/Steps", rendezvous.StepsRequest.SerializeToString, rendezvous.StepsResponse.FromString

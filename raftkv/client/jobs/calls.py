@@ -2,7 +2,7 @@
 
 import math
 from collections.abc import Callable, Sequence
-from typing import Protocol, TypeVar
+from typing import Any, Protocol, TypeVar
 
 from google.protobuf.message import Message
 
@@ -37,6 +37,8 @@ CHECKPOINTS = Method(_SERVICE + "Checkpoints", pb.CheckpointsResponse, Repeat.AL
 HISTORY = Method(_SERVICE + "History", pb.HistoryResponse, Repeat.ALWAYS)
 LOOK = Method(_SERVICE + "Look", pb.RendezvousResponse, Repeat.ALWAYS)
 HEARTBEAT = Method(_SERVICE + "Heartbeat", pb.HeartbeatResponse, Repeat.ALWAYS)
+NODE_HEARTBEAT = Method(_SERVICE + "NodeHeartbeat", pb.HeartbeatAnswers, Repeat.ALWAYS)
+NODE_REPORT = Method(_SERVICE + "NodeReport", pb.RendezvousResponse, Repeat.ALWAYS)
 STEPS = Method(_SERVICE + "Steps", pb.StepsResponse, Repeat.ALWAYS)
 
 
@@ -70,6 +72,24 @@ async def list_steps(calls: JobClient, timeout: float | None) -> Sequence[pb.Job
 def change(name: str) -> Method[pb.RendezvousResponse]:
     """A method that changes a job, through the Raft log."""
     return Method(_SERVICE + name, pb.RendezvousResponse, Repeat.BY_ID)
+
+
+REPORTS = {
+    "Report": "report",
+    "Preempt": "preempt",
+    "AcknowledgePreemption": "acknowledge_preemption",
+    "Announce": "announce",
+    "HandOver": "hand_over",
+}
+"""The methods whose requests NodeReport takes, with their fields in JobChange."""
+RELAYED: dict[str, tuple[type[Message], Method[Any]]] = {
+    **{name: (getattr(pb, f"{name}Request"), change(name)) for name in (*REPORTS, "Discard")},
+    "Heartbeat": (pb.HeartbeatRequest, HEARTBEAT),
+    "Barrier": (pb.BarrierRequest, BARRIER),
+    "Checkpoints": (pb.CheckpointsRequest, CHECKPOINTS),
+    "Look": (pb.LookRequest, LOOK),
+}
+"""The methods that a worker calls through its agent, with the types of their requests."""
 
 
 async def call_change(calls: JobClient, name: str, request: Message, timeout: float | None = None) -> pb.RendezvousResponse:
@@ -167,6 +187,12 @@ class JobStatusWatch(ServerStream):
     def revision(self) -> int:
         """Of `standing`."""
         return self._revision
+
+    def encoded(self) -> bytes:
+        """Returns `standing` as an encoded response, for `take` in another process."""
+        response = RendezvousResponse(standing=self.standing)
+        response.header.cluster_id, response.header.revision = self._cluster_id, self._revision
+        return response.SerializeToString()
 
     def take_change(self, response: RendezvousResponse, sent_at: int) -> None:
         """As `take`, for a change that was sent at `revision`. If it was applied before that revision, the cluster has been

@@ -16,6 +16,7 @@ from types import TracebackType
 from typing import Self
 
 from raftkv.client.jobs.calls import JobClient, JobStatusWatch, call_change
+from raftkv.client.jobs.relay_link import watch_for
 from raftkv.client.transport.dispatcher import CallDispatcher
 from raftkv.errors import JobNotFoundError, RaftKVError, RoundOverError, UnimplementedError
 from raftkv.pb import rendezvous as pb
@@ -45,7 +46,7 @@ class Handover:
     async def open(self) -> None:
         """Opts in for this round, without waiting for the cluster."""
         dispatcher = self._opened_with = self._dispatcher()
-        self._status_watch = JobStatusWatch(dispatcher.stream_context, self._about.job, self._about.node)
+        self._status_watch = watch_for(self._calls, dispatcher, self._about.job, self._about.node)
         self._status_watch.begin()
         self._opting_in = dispatcher.background.start(self._opt_in(), f"handover of {self._about.node}")
 

@@ -6,6 +6,7 @@ Rendezvous (a job) --participant--> Participant (a node: its lease, the job's st
 import asyncio
 import logging
 import os
+from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
@@ -16,6 +17,8 @@ from typing import Protocol, Self
 from google.protobuf.message import Message
 
 from raftkv.client.jobs.calls import (
+    NODE_REPORT,
+    REPORTS,
     JobClient,
     JobStatusWatch,
     barrier_request,
@@ -69,6 +72,8 @@ class Round:
     """The `data` with which rank 0 has joined."""
     restarts: int = 0
     """Rounds of the job that have failed before this one."""
+    identical_workers: bool = False
+    """Whether all nodes have joined with the same `role` and number of `workers`."""
 
 
 class NodeLease(Protocol):
@@ -141,7 +146,10 @@ class Participant:
         self._observers: dict[int, Callable[[pb.JobStatus], None]] = {}
         self._numbers = count()
         self._round_began = 0.0
-        self._warning = ""
+        self._warnings: deque[str] = deque(maxlen=4)
+        """The last ones that were logged. A response and the watch may have different ones in turn."""
+        self._reporting = asyncio.Lock()
+        self._report_numbers = count(1)
 
     # --- start and end
 
@@ -431,8 +439,8 @@ class Participant:
             raise NodeReplacedError
 
     def _warn(self, text: str) -> None:
-        if text and text != self._warning:
-            self._warning = text
+        if text and text not in self._warnings:
+            self._warnings.append(text)
             _LOG.warning("raftkv: %s", text)
 
     def _time_in_round(self, at: float) -> int:
@@ -463,7 +471,7 @@ class Participant:
         return self._lease.id
 
     async def _report(
-        self, kind: "pb.ReportRequest.Kind", *, step: int = 0, reason: str = "", failed_at_ms: int = 0
+        self, kind: "pb.ReportRequest.Kind", *, step: int = 0, reason: str = "", failed_at_ms: int = 0, together: bool = False
     ) -> pb.JobStatus:
         token = 0 if self.round is None else self.round.token
         request = pb.ReportRequest(
@@ -476,7 +484,18 @@ class Participant:
             failed_at_ms=failed_at_ms,
             incarnation=self._join.incarnation,
         )
+        if together and self.status is not None and self.status.rules >= 4 and not self._reporting.locked():
+            return (await self._report_together("Report", request, None)).standing
         return await self._request("Report", request)
+
+    async def _report_together(self, name: str, request: Message, timeout: float | None) -> pb.RendezvousResponse:
+        """Makes a change in a log entry that other nodes share. It needs version 4 of the rules."""
+        async with self._reporting:  # the cluster ignores a report that a later one has overtaken
+            report = pb.NodeReportRequest(incarnation=self._join.incarnation, sequence=next(self._report_numbers))
+            getattr(report.change, REPORTS[name]).CopyFrom(request)
+            response = await self._calls.call(NODE_REPORT, report, timeout=timeout)
+        self._opened_status_watch().take(response)
+        return response
 
     async def _request(self, name: str, request: Message) -> pb.JobStatus:
         self._check_process()
@@ -503,4 +522,5 @@ def _round_of(standing: pb.JobStatus) -> Round:
         master_address=standing.master_address,
         master_data=standing.master_data,
         restarts=standing.restarts,
+        identical_workers=standing.identical_workers,
     )

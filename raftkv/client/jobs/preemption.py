@@ -30,6 +30,7 @@ from google.protobuf.message import Message
 
 from raftkv.client.jobs.calls import JobClient, JobStatusWatch, call_change, change
 from raftkv.client.jobs.outbox import WAIT_S, Outbox, ends_in_order, outbox_of
+from raftkv.client.jobs.relay_link import watch_for
 from raftkv.client.jobs.signals import SignalCatcher
 from raftkv.client.transport.dispatcher import CallDispatcher
 from raftkv.errors import DeadlineExceededError, JobNotFoundError, RaftKVError, RoundOverError
@@ -134,9 +135,7 @@ class Preemption:
         self._active_dispatcher = self._dispatcher()
         self._outbox = outbox_of(self._active_dispatcher, self._about)
         self._outbox.blocks += 1
-        status_watch = self._status_watch = JobStatusWatch(
-            self._active_dispatcher.stream_context, self._about.job, self._about.node
-        )
+        status_watch = self._status_watch = watch_for(self._calls, self._active_dispatcher, self._about.job, self._about.node)
         status_watch.on_change = self._on_status
         status_watch.begin()
 

@@ -144,6 +144,8 @@ class Rendezvous:
         temporary_name: bool = False,
         program: str = "",
         reopen: bool = False,
+        workers: int = 0,
+        role: str = "",
     ) -> "Participant":
         """A node of the job, for `async with`.
 
@@ -164,6 +166,8 @@ class Rendezvous:
             temporary_name: Whether `node` is different after each start. Its failures then count for the machine.
             program: What the node runs. Nodes with different programs get a warning, or are rejected with `same_program`.
             reopen: Whether this node reopens the job if that has failed before the node first joins.
+            workers: The number of the node's workers, for `Round.identical_workers`; 0: unknown.
+            role: The role of those workers, as in torchrun.
         """
         first, more = split(pb.JoinRequest(settings=settings).settings)
         join = pb.JoinRequest(
@@ -178,6 +182,8 @@ class Rendezvous:
             machine=machine,
             temporary_name=temporary_name,
             program=program,
+            local_world_size=whole("workers", workers),
+            role=role,
         )
         return Participant(
             self._calls,

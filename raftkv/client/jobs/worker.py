@@ -25,6 +25,7 @@ from raftkv.client.jobs.config import JobConfig
 from raftkv.client.jobs.handover import SAVE_TIMEOUT_S, Handover
 from raftkv.client.jobs.outbox import WAIT_S, outbox_of
 from raftkv.client.jobs.preemption import Preemption
+from raftkv.client.jobs.relay_link import RelayedCalls
 from raftkv.client.jobs.signals import DEFAULT_SIGNALS
 from raftkv.client.jobs.steps import Steps
 from raftkv.client.transport.dispatcher import CallDispatcher
@@ -39,6 +40,7 @@ TOKEN, _OLD_TOKEN = "RAFTKV_WORLD_TOKEN", "RAFTKV_TOKEN"
 for its round's.
 """
 ROUND, RESTARTS = "RAFTKV_ROUND", "RAFTKV_RESTARTS"
+RELAY = "RAFTKV_RELAY"
 _LOCAL_RANK, _LOCAL_WORLD_SIZE = "LOCAL_RANK", "LOCAL_WORLD_SIZE"
 """Set by torchrun."""
 _LONGEST_SAVE_S = 1e9
@@ -61,11 +63,14 @@ class Place:
     """The number of the round, the same on all nodes; 0: the agent has not passed it on."""
     restarts: int = field(default=0, compare=False)
     """Rounds of the job that have failed before this one."""
+    relay: str = field(default="", compare=False)
+    """The address at which the agent speaks for its workers; empty: each worker connects to the cluster."""
 
     def environment(self) -> dict[str, str]:
         """The variables that an agent passes to its workers. torchrun adds the worker's number."""
         counts = {ROUND: str(self.round), RESTARTS: str(self.restarts)} if self.round else {}
-        return {JOB: self.job, NODE: self.node, TOKEN: str(self.token), _OLD_TOKEN: str(self.token), **counts}
+        relay = {RELAY: self.relay} if self.relay else {}
+        return {JOB: self.job, NODE: self.node, TOKEN: str(self.token), _OLD_TOKEN: str(self.token), **counts, **relay}
 
 
 def place_from(environment: Mapping[str, str] = os.environ) -> Place:
@@ -83,6 +88,7 @@ def place_from(environment: Mapping[str, str] = os.environ) -> Place:
             int(environment.get(_LOCAL_WORLD_SIZE, "1")),
             int(environment.get(ROUND, "0")),
             int(environment.get(RESTARTS, "0")),
+            environment.get(RELAY, ""),
         )
     except KeyError as missing:
         raise ConfigError(f"{missing.args[0]} is not set: was this process started by an agent of raftkv?") from None
@@ -106,7 +112,7 @@ class Worker:
         self.place = place = place_from() if place is None else place
         self.config = JobConfig(calls, session, place.job)
         """The job's configuration."""
-        self._calls = calls
+        self._calls: JobClient = RelayedCalls(calls, session, place) if place.relay else calls
         self._dispatcher = session
         self._has_current_rules = False
 

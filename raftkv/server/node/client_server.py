@@ -58,15 +58,15 @@ class ClientServer:
     def __init__(self, node: Node, config: ServerConfig, recorder: Recorder | None) -> None:
         """`recorder` exports the spans of traced requests; None without tracing."""
         self._config = config
-        methods = _methods(node, config)
+        http_apart = bool(config.listen_client_http_urls)
+        max_connections = connections_within_limit(config.max_connections, servers=1 + http_apart)
+        methods = _methods(node, config, max_connections)
         if recorder is not None:
             methods = _traced(node, methods, recorder, config.sample_ratio)
         calls = CallCounts(methods)
         sources = _sources(node, config, calls)
         self._certificates = sources.certificates
         self._expiry_check: asyncio.TimerHandle | None = None
-        http_apart = bool(config.listen_client_http_urls)
-        max_connections = connections_within_limit(config.max_connections, servers=1 + http_apart)
         options = replace(server_options(config), max_connections=max_connections)
         hooks = Hooks(started=calls.started, handled=calls.handled, received=calls.received, sent=calls.sent)
         dashboard = Dashboard(sources, node.authentication.authorizer, methods, clock=node.clock, unix_time=unix_time)
@@ -122,7 +122,7 @@ class ClientServer:
                 tasks.create_task(part.stop(grace_s))
 
 
-def _methods(node: Node, config: ServerConfig) -> list[RpcMethod]:
+def _methods(node: Node, config: ServerConfig, max_connections: int) -> list[RpcMethod]:
     replica = node.replica
     quota = BackendQuota(config.quota_bytes, lambda: replica.store.size_in_use, lambda: _raise_no_space(replica))
     return services(
@@ -135,6 +135,7 @@ def _methods(node: Node, config: ServerConfig) -> list[RpcMethod]:
         quota_limiter=node.quota_limiter,
         lighthouse=node.pending_quorum_calls,
         rng=node.rng,
+        max_connections=max_connections,
     )
 
 

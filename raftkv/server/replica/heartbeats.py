@@ -14,10 +14,11 @@ BATCH_WINDOW_S = 0.02
 """The least time between two batches. A heartbeat after a longer pause is sent at once, because a worker that enters a section waits."""
 MAX_BATCH: Threshold = 5_000
 MAX_WAITING = 100_000
+USUAL_WORKERS = 8
+"""The limits for the heartbeats of whole nodes are lower by this factor."""
 
 
-def heartbeats(replica: Replica, loop: AbstractEventLoop) -> LeaderRequestBatcher[HeartbeatRequest, HeartbeatResponse]:
-    """A batcher for workers' heartbeats."""
+def _in_windows(loop: AbstractEventLoop) -> Callable[[Callable[[], None]], None]:
     next_at = loop.time()
 
     def schedule(flush: Callable[[], None]) -> None:
@@ -27,16 +28,37 @@ def heartbeats(replica: Replica, loop: AbstractEventLoop) -> LeaderRequestBatche
         next_at = now + wait_s + BATCH_WINDOW_S
         loop.call_later(wait_s, flush)
 
+    return schedule
+
+
+def heartbeats(replica: Replica, loop: AbstractEventLoop) -> LeaderRequestBatcher[HeartbeatRequest, HeartbeatResponse]:
+    """A batcher for workers' heartbeats."""
     return LeaderRequestBatcher(
         replica.call_leader,
         BatchSettings(
             kind=PeerMethod.HEARTBEATS,
             pack=lambda requests: Heartbeats(each=requests).SerializeToString(),
             unpack=_unpack,
-            schedule=schedule,
+            schedule=_in_windows(loop),
             max_batch=MAX_BATCH,
             max_waiting=MAX_WAITING,
             size=HeartbeatRequest.ByteSize,  # it may have a stack trace
+        ),
+    )
+
+
+def node_heartbeats(replica: Replica, loop: AbstractEventLoop) -> LeaderRequestBatcher[Heartbeats, HeartbeatAnswers]:
+    """A batcher for the heartbeats that agents send for their workers."""
+    return LeaderRequestBatcher(
+        replica.call_leader,
+        BatchSettings(
+            kind=PeerMethod.HEARTBEATS,
+            pack=lambda requests: Heartbeats(nodes=requests).SerializeToString(),
+            unpack=lambda data: HeartbeatAnswers.FromString(data).nodes,
+            schedule=_in_windows(loop),
+            max_batch=max(1, MAX_BATCH // USUAL_WORKERS),
+            max_waiting=MAX_WAITING // USUAL_WORKERS,
+            size=Heartbeats.ByteSize,
         ),
     )
 

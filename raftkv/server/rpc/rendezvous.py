@@ -10,9 +10,16 @@ from functools import lru_cache
 from typing import Any
 
 from raftkv.clock import unix_time
-from raftkv.errors import NotAllowedError, RequestError, RequestTooLargeError, RoundOverError, UnimplementedError
+from raftkv.errors import (
+    NotAllowedError,
+    RequestError,
+    RequestTooLargeError,
+    RoundOverError,
+    UnavailableError,
+    UnimplementedError,
+)
 from raftkv.pb import rendezvous as pb
-from raftkv.pb.rpc import RangeRequest, ResponseHeader
+from raftkv.pb.rpc import DeleteRangeRequest, RangeRequest, ResponseHeader
 from raftkv.recipes.requests import prefix_end
 from raftkv.reply import Reply
 from raftkv.server.encoding.tags import tag
@@ -20,16 +27,20 @@ from raftkv.server.replica.backend_quota import BackendQuota
 from raftkv.server.replica.leader.job_timers import known_rules, rules_entry
 from raftkv.server.replica.replica import Replica
 from raftkv.server.rpc.authorizer import Authorizer
+from raftkv.server.rpc.job_limits import limits_warning
 from raftkv.server.rpc.leader_monitor import LeaderMonitor
 from raftkv.server.rpc.metadata import needs_leader, request_id
 from raftkv.server.rpc.method import Call, Kind, RpcMethod
+from raftkv.server.rpc.node_reports import NodeReportBatcher
 from raftkv.server.rpc.rejoins import Rejoins
 from raftkv.server.state.command import RENDEZVOUS, body
 from raftkv.server.state.jobs import Job, JobStore, barrier_states, check_change, ranks_of, rules
 from raftkv.server.state.jobs.barriers import barrier_topic
+from raftkv.server.state.jobs.handovers import changes_nothing
 from raftkv.server.state.jobs.job import Checkpoint
 from raftkv.server.state.jobs.keys import check_name, job_prefix
 from raftkv.server.state.jobs.status import job_status, node_status
+from raftkv.server.state.jobs.validation import check_report
 from raftkv.server.stragglers import goodput
 from raftkv.wire import bytes_field
 
@@ -49,15 +60,19 @@ _STANDING = tag(pb.RendezvousResponse, "standing")
 class RendezvousService:
     """The gRPC service."""
 
-    def __init__(self, replica: Replica, quota: BackendQuota, authorizer: Authorizer, *, election_timeout_s: float) -> None:
+    def __init__(
+        self, replica: Replica, quota: BackendQuota, authorizer: Authorizer, *, election_timeout_s: float, max_connections: int
+    ) -> None:
+        self._max_connections = max_connections
         self._replica = replica
         self._quota = quota
         self._authorizer = authorizer
         self._rendezvous = replica.machine.rendezvous
-        self._subscribers = JobSubscribers()
+        self._subscribers = JobSubscribers(self._status)
         self._rendezvous.observer = self._subscribers
         self._latest = LatestCheckpoints(self._rendezvous)
         self._rejoins = Rejoins(replica, self._response)
+        self._reports = NodeReportBatcher(replica, self._response)
         self._new_rules: Reply[Any] | None = None
         self._join = self._change("join")
         self._arrive = self._change("barrier")
@@ -88,6 +103,7 @@ class RendezvousService:
             RpcMethod(SERVICE + "Barriers", unary, pb.BarriersRequest, pb.BarriersResponse, self.barriers),
             RpcMethod(SERVICE + "Announce", unary, pb.AnnounceRequest, answer, self._change("announce")),
             RpcMethod(SERVICE + "HandOver", unary, pb.HandOverRequest, answer, self._change("hand_over")),
+            RpcMethod(SERVICE + "NodeReport", unary, pb.NodeReportRequest, answer, self.node_report),
             RpcMethod(SERVICE + "Discard", unary, pb.DiscardRequest, answer, self._change("discard")),
             RpcMethod(SERVICE + "History", unary, pb.HistoryRequest, pb.HistoryResponse, self.history),
             RpcMethod(SERVICE + "Checkpoints", unary, pb.CheckpointsRequest, pb.CheckpointsResponse, self.checkpoints),
@@ -108,12 +124,38 @@ class RendezvousService:
                 raise RequestTooLargeError
             if self._rendezvous.rules.version < rules.VERSION:
                 self._update_rules(needed=rules.CHANGE_SINCE.get(kind, 0))
+            if kind == "hand_over" and (reply := self._without_entry(request, call)):
+                return reply
             if kind in _TAKE_ROOM:
                 self._quota.check(COST_BYTES + 2 * len(call.body))
             entry = body(RENDEZVOUS, bytes_field(field, call.body))
             return self._replica.propose(entry, request_id(call.metadata), call.auth_info)
 
         return change
+
+    def node_report(self, report: pb.NodeReportRequest, call: Call) -> Reply[Any]:
+        """Makes a change together with those of other nodes."""
+        kind, request = check_report(report)
+        if len(call.body) > MAX_REQUEST_BYTES:
+            raise RequestTooLargeError
+        if self._rendezvous.rules.version < 4:  # the client has seen that version, so this member lags
+            raise UnavailableError("raftkv: this member does not follow version 4 of the rules of jobs yet")
+        if kind == "hand_over" and (reply := self._without_entry(request, call)):
+            return reply
+        if kind in _TAKE_ROOM:
+            self._quota.check((COST_BYTES + 2 * len(call.body)) * (1 + len(request.others)))
+        return self._reports.add(request.job, request.node, call)
+
+    def _without_entry(self, request: pb.HandOverRequest, call: Call) -> Reply[bytes] | None:
+        """Responds to a request that changes nothing; returns None for others."""
+        job = self._rendezvous.jobs.get(request.job)
+        if job is None or not changes_nothing(job, request):
+            return None
+        keys = _all_keys(job.name)
+        self._authorizer.check(call, DeleteRangeRequest(key=keys.key, range_end=keys.range_end))
+        reply: Reply[bytes] = Reply()
+        reply.set_result(self._response(job.name, request.node))
+        return reply
 
     def _update_rules(self, *, needed: int) -> None:
         """Does not wait for the leader to do so, because a job may start with its cluster. Raises UnimplementedError if a member
@@ -290,6 +332,16 @@ class RendezvousService:
         self._replica.fill_header(header)
         return header
 
+    def _status(self, job: Job) -> pb.Standing:
+        status, members = job_status(job), len(self._replica.machine.members)
+        if job.phase != pb.CLOSED and (
+            warning := limits_warning(
+                job, members=members, max_connections=self._max_connections, quota_bytes=self._quota.limit
+            )
+        ):
+            status.warning = f"{job.warning}; {warning}" if job.warning else warning
+        return status
+
     def _response(self, name: str, node: str) -> bytes:
         job = self._rendezvous.jobs.get(name)
         if job is None:
@@ -364,7 +416,8 @@ class JobSubscriber:
 class JobSubscribers:
     """All subscribed streams of this node. It is the JobObserver of the state machine."""
 
-    def __init__(self) -> None:
+    def __init__(self, status_of: Callable[[Job], pb.Standing] = job_status) -> None:
+        self._status_of = status_of
         self._by_job: dict[str, dict[str, dict[JobSubscriber, None]]] = {}
         self._encoded: dict[str, bytes] = {}
         """Encoded status of jobs without the part for a single node. Removed when the job changes."""
@@ -388,7 +441,7 @@ class JobSubscribers:
         """Returns the encoded status of a job, without the part for a single node."""
         known = self._encoded.get(job.name)
         if known is None:
-            known = self._encoded[job.name] = job_status(job).SerializeToString()
+            known = self._encoded[job.name] = self._status_of(job).SerializeToString()
         return known
 
     def changed(self, jobs: Iterable[str], nodes: Iterable[tuple[str, str]]) -> None:

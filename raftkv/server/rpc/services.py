@@ -41,6 +41,7 @@ def services(
     quota_limiter: QuotaLimiter,
     lighthouse: PendingQuorumCalls,
     rng: Random,
+    max_connections: int = 10_000,
 ) -> list[RpcMethod]:
     """Returns all methods, wrapped in the interceptors."""
     authorizer = authentication.authorizer
@@ -67,7 +68,9 @@ def services(
         *watches.methods(),
         *UpdatesService(replica, quota, limits).methods(),
         *LeaseService(replica, quota, authorizer, election_timeout_s=watch.election_timeout_s, rng=rng).methods(),
-        *RendezvousService(replica, quota, authorizer, election_timeout_s=watch.election_timeout_s).methods(),
+        *RendezvousService(
+            replica, quota, authorizer, election_timeout_s=watch.election_timeout_s, max_connections=max_connections
+        ).methods(),
         *JobStepsService(replica, authorizer).methods(),
         *LighthouseService(lighthouse, authorizer).methods(),
         *QuotasService(replica, quota_limiter, authorizer).methods(),

@@ -5,7 +5,7 @@ replicas the same answer. Each command's row in raftkv.server.state.command has 
 from typing import Any
 
 from raftkv.errors import UserEmptyError
-from raftkv.pb.rendezvous import JobChange, Rejoin
+from raftkv.pb.rendezvous import JobChange, NodeReports, Rejoin
 from raftkv.pb.rpc import AlarmRequest, DeleteRangeRequest, PutRequest
 from raftkv.recipes.requests import prefix_end
 from raftkv.server.encoding.kv import PlainPut
@@ -58,10 +58,10 @@ def allows_plain_txn(permissions: Permissions, txn: PlainTxn | list[PlainPut], l
     return permissions.may_read(txn.key)
 
 
-def _check_job(auth: AuthStore, change: JobChange | Rejoin, auth_info: AuthInfo) -> None:
+def _check_job(auth: AuthStore, change: JobChange | Rejoin | NodeReports, auth_info: AuthInfo) -> None:
     """A change of a job needs write permission for all keys of the job; joining needs permission for the lease too, as a put does."""
-    kind = "rejoin" if isinstance(change, Rejoin) else change.WhichOneof("change")
-    request: Any = change if kind == "rejoin" else getattr(change, kind or "join")
+    kind = change.WhichOneof("change") if isinstance(change, JobChange) else "batch"
+    request: Any = change if kind == "batch" else getattr(change, kind or "join")
     prefix = job_prefix(request.job).encode()
     auth.check(auth_info, DeleteRangeRequest(key=prefix, range_end=prefix_end(prefix)))
     if kind == "join":

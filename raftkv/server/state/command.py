@@ -156,12 +156,14 @@ RENDEZVOUS = _command(
     "rendezvous", JOB, lambda state, request: state.rendezvous.apply(request), (44, RendezvousResponse), writes=True
 )
 REJOIN = _command("rejoin", JOB, lambda state, request: state.rendezvous.rejoin(request), writes=True)
+NODE_REPORTS = _command("node_reports", JOB, lambda state, request: state.rendezvous.apply_reports(request), writes=True)
 RENDEZVOUS_TIMEOUTS = _command(
     "rendezvous_timeouts", INTERNAL, lambda state, request: state.rendezvous.time_out(request, state.entry_term)
 )
 SET_JOB_RULES = _command("set_job_rules", INTERNAL, lambda state, request: state.rendezvous.set_rules(request))
 SET_JOB_RULES_2 = _command("set_job_rules_2", INTERNAL, lambda state, request: state.rendezvous.set_rules(request))
 SET_JOB_RULES_3 = _command("set_job_rules_3", INTERNAL, lambda state, request: state.rendezvous.set_rules(request))
+SET_JOB_RULES_4 = _command("set_job_rules_4", INTERNAL, lambda state, request: state.rendezvous.set_rules(request))
 FORM_QUORUM = _command(
     "form_quorum", INTERNAL, lambda state, request: state.lighthouses.form(request, state.entry_term), writes=True
 )
@@ -213,9 +215,7 @@ USER_REVOKE_ROLE = _auth_command(
     "user_revoke_role", lambda state, request: state.auth.user_revoke_role(request), 38, rpc.AuthUserRevokeRoleResponse
 )
 ROLE_ADD = _auth_command("role_add", lambda state, request: state.auth.role_add(request), 39, rpc.AuthRoleAddResponse)
-ROLE_DELETE = _auth_command(
-    "role_delete", lambda state, request: state.auth.role_delete(request), 40, rpc.AuthRoleDeleteResponse
-)
+ROLE_DELETE = _command("role_delete", ROOT, lambda state, request: state.delete_role(request), (40, rpc.AuthRoleDeleteResponse))
 ROLE_GRANT_PERMISSION = _auth_command(
     "role_grant_permission",
     lambda state, request: state.auth.role_grant_permission(request),

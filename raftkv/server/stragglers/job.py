@@ -34,7 +34,7 @@ from raftkv.pb.rendezvous import (
 from raftkv.server.stragglers.worker import STRAGGLER_SCORE, WorkerHeartbeats
 
 HEARTBEAT_MS = 1000
-WORKERS_PER_MS = 2
+SENDERS_PER_MS = 2
 """Limits the heartbeats of one job: larger jobs get a longer interval."""
 MIN_HANG_INTERVALS = 3
 """A hang lasts at least this many heartbeat intervals before it is reported."""
@@ -54,6 +54,10 @@ class JobHeartbeats:
         self.token = token
         """The world that the workers are in; 0: none is running."""
         self.workers: dict[Key, WorkerHeartbeats] = {}
+        self._senders: set[Key] = set()
+        """The workers that send their own heartbeats, and one for each agent that sends those of its workers."""
+        self.again_ms = HEARTBEAT_MS
+        """The heartbeat interval."""
         self.median_s = 0.0
         """Median of the workers' work_s, as of the last `evaluate`."""
         self.hung: list[WorkerHeartbeats] = []
@@ -84,31 +88,40 @@ class JobHeartbeats:
         """Whether a worker is restoring a checkpoint."""
         return bool(self._restoring)
 
-    def record(self, request: HeartbeatRequest, now: float) -> HeartbeatResponse:
-        """Records a heartbeat of a worker in this world, and returns the response."""
+    def record(
+        self, request: HeartbeatRequest, now: float, response: HeartbeatResponse | None = None, *, relayed: bool = False
+    ) -> HeartbeatResponse:
+        """Records a heartbeat of a worker in this world. Fills and returns the response. `relayed`: its agent has sent it."""
         key = request.node, request.worker
         worker = self.workers.get(key)
         if worker is None:
             worker = self.workers[key] = WorkerHeartbeats(request, now)
             if request.section == STARTUP:
                 worker.step_changed_at = self.began_at
+            self._senders.add((worker.node, 0) if relayed else key)
+            self.again_ms = max(HEARTBEAT_MS, len(self._senders) // SENDERS_PER_MS)
+        if not 0 < request.sent_at_us < worker.sent_at_us:  # a stalled agent delivers it after the worker has bypassed it
+            self._update(key, worker, request, now)
+        if response is None:
+            response = HeartbeatResponse()
+        response.send_stack = now < self._stacks_until
+        response.again_ms = self.again_ms if worker.step_changed_at == now else self._watch_limit(worker, now)
+        response.relative_score = worker.relative_score(self.median_s or worker.work_s)
+        response.individual_score = worker.individual_score
+        worker.fill_memory(response.memory)
+        return response
+
+    def _update(self, key: Key, worker: WorkerHeartbeats, request: HeartbeatRequest, now: float) -> None:
         worker.record(request, now)
-        if request.section == RESTORING:
+        if worker.section == RESTORING:
             self._restoring.add(key)
         else:
             self._restoring.discard(key)
-        if request.section in {STEP, UNWATCHED} or request.step:
+        if worker.step or worker.section in {STEP, UNWATCHED}:
             self.started = True
-            if request.step > self.highest_step:
-                self.highest_step, self.stepped_at = request.step, now
+            if worker.step > self.highest_step:
+                self.highest_step, self.stepped_at = worker.step, now
         self._take_stack(worker, request, now)
-        return HeartbeatResponse(
-            send_stack=now < self._stacks_until,
-            again_ms=self.again_ms if worker.step_changed_at == now else self._watch_limit(worker, now),
-            memory=worker.memory(),
-            relative_score=worker.relative_score(self.median_s or worker.work_s),
-            individual_score=worker.individual_score,
-        )
 
     def _watch_limit(self, worker: WorkerHeartbeats, now: float) -> int:
         """For a worker that stands still. Returns the milliseconds until its next heartbeat."""
@@ -135,11 +148,6 @@ class JobHeartbeats:
         if request.stack and len(self._stacks) < MAX_STACKS:
             self._stacks.setdefault(request.stack, request.stack)
         worker.stack, worker.in_collective = self._stacks.get(request.stack, ""), request.in_collective
-
-    @property
-    def again_ms(self) -> int:
-        """The heartbeat interval."""
-        return max(HEARTBEAT_MS, len(self.workers) // WORKERS_PER_MS)
 
     def evaluate(self, settings: JobSettings, now: float, done: Container[str] = ()) -> None:
         """Drops the workers of nodes in `done`, and recomputes median, stragglers and hangs of the others."""

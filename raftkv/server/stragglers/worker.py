@@ -35,8 +35,9 @@ def check_heartbeat(request: HeartbeatRequest) -> None:
     """
     memory = request.memory
     times = (request.step_seconds, request.work_seconds, memory.step_seconds, memory.work_seconds, memory.usual_seconds)
-    if not all(0 <= seconds <= MAX_SECONDS for seconds in (*times, request.still_seconds)):
-        raise InvalidArgumentError("raftkv: the times of a heartbeat are seconds, not below 0")
+    for seconds in (*times, request.still_seconds):
+        if not 0 <= seconds <= MAX_SECONDS:
+            raise InvalidArgumentError("raftkv: the times of a heartbeat are seconds, not below 0")
 
 
 class WorkerHeartbeats:
@@ -50,6 +51,7 @@ class WorkerHeartbeats:
         "node",
         "paused",
         "section",
+        "sent_at_us",
         "stack",
         "step",
         "step_changed_at",
@@ -76,6 +78,7 @@ class WorkerHeartbeats:
         """The age of its step or section at its last heartbeat, by its own clock. Only time that this leader has watched counts."""
         self._changed_after = now
         self.last_heartbeat_at = now
+        self.sent_at_us = 0
         self.paused = first.paused
         memory = first.memory
         self.step_s, self.work_s, self.usual_s = memory.step_seconds, memory.work_seconds, memory.usual_seconds
@@ -91,6 +94,7 @@ class WorkerHeartbeats:
             self._changed_after = self.last_heartbeat_at
         self.still_s = min(request.still_seconds, now - self._changed_after)
         self.step, self.paused, self.last_heartbeat_at = request.step, request.paused, now
+        self.sent_at_us = request.sent_at_us
         if request.step_seconds:
             self._heartbeats += 1
             self.step_s = _smoothed(self.step_s, request.step_seconds, SMOOTHING)
@@ -101,9 +105,9 @@ class WorkerHeartbeats:
         """Seconds since its step or section last changed."""
         return max(now - self.step_changed_at, self.still_s + now - self.last_heartbeat_at)
 
-    def memory(self) -> StepMemory:
-        """Returns the state that the worker returns with its next heartbeat."""
-        return StepMemory(step_seconds=self.step_s, work_seconds=self.work_s, usual_seconds=self.usual_s)
+    def fill_memory(self, memory: StepMemory) -> None:
+        """Sets the state that the worker returns with its next heartbeat."""
+        memory.step_seconds, memory.work_seconds, memory.usual_seconds = self.step_s, self.work_s, self.usual_s
 
     @property
     def settled(self) -> bool:

@@ -13,10 +13,11 @@ Each message is a line of JSON. The address is in Linux's abstract namespace, so
 import json
 import os
 import socket
-import struct
 import sys
 from contextlib import suppress
 from typing import Any
+
+from raftkv.client.jobs.relay_frames import user_of
 
 ADDRESS = "RAFTKV_AGENT_LINK"
 """The variable with the agent's address and the worker's local rank."""
@@ -107,7 +108,7 @@ class WorkerLinks:
         with suppress(OSError):
             while True:
                 connection = self._listener.accept()[0]
-                if _user_of(connection) == os.geteuid():  # an abstract address has no permissions
+                if user_of(connection) == os.geteuid():
                     self._unnamed.append(Link(connection))
                 else:
                     connection.close()
@@ -135,8 +136,3 @@ class WorkerLinks:
         for link in (*self._unnamed, *self.links.values()):
             link.close()
         self._unnamed, self.links, self.stopped = [], {}, set()
-
-
-def _user_of(connection: socket.socket) -> int:
-    _process, user, _group = struct.unpack("iII", connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12))
-    return int(user)

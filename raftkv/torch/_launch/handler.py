@@ -8,8 +8,8 @@ shutdown          reports the failure that ends the job, if there is one, and le
 If this node's round has ended, num_nodes_waiting returns at least 1, which makes the agent restart its workers. agent.py has
 what this interface lacks for planned stops.
 
-One client, and so one connection to the cluster, carries the node's lease, its status and the rounds' stores. Streams have their own
-flow-control windows, so neither a slow watch nor a long response delays a heartbeat.
+One client, and so one connection to the cluster, carries the node's lease, its status, its workers' calls and the rounds' stores.
+Streams have their own flow-control windows, so neither a slow watch nor a long response delays a heartbeat.
 """
 
 import asyncio
@@ -44,7 +44,9 @@ from raftkv.client.jobs.agent import NodeAgent
 from raftkv.client.jobs.options import Options
 from raftkv.client.jobs.outbox import FINISH_TIMEOUT
 from raftkv.client.jobs.participant import Participant
+from raftkv.client.jobs.relay import Relay
 from raftkv.client.jobs.rendezvous import unique_node_name
+from raftkv.client.jobs.worker import RELAY
 from raftkv.client.loop_thread import run_on_loop
 from raftkv.client.transport.endpoint import parse_endpoints
 from raftkv.clock import SystemClock, unix_time
@@ -64,6 +66,7 @@ from raftkv.tcpstore import Namespace
 from raftkv.torch._launch.agent import REPORT_S, AgentHooks
 from raftkv.torch._launch.launcher import WorkerFailure, calling_agent, program_of, under_torchrun
 from raftkv.torch._launch.outcome_file import OutcomeFile
+from raftkv.torch._launch.ranks import WorkerRanks
 from raftkv.torch._launch.rdzv_conf import check_names, label
 from raftkv.torch._launch.signals import NoticeSignals
 from raftkv.torch.background import Resident, connected
@@ -72,6 +75,8 @@ from raftkv.torch.server import StoreServer
 BACKEND = "raftkv"
 EMBEDDED_FINISH_TIMEOUT_S = 60.0
 """An operator repairs a cluster of its own, but a job's members are lost with their hosts."""
+MAX_ROLE = 1000
+"""Nodes with a longer role exchange their ranks through the store."""
 LOCAL = "127.0.0.1"
 TORCHRUNS_DEFAULT = "none"
 """The --rdzv-id if none is given. Unrelated jobs would join each other under it."""
@@ -103,6 +108,7 @@ class Agent(NamedTuple):
     """Carries all requests of the agent."""
     participant: Participant
     node: NodeAgent
+    relay: Relay
 
 
 class RaftkvRendezvous(RendezvousHandler):
@@ -137,6 +143,7 @@ class RaftkvRendezvous(RendezvousHandler):
         self._signals = NoticeSignals(options.text("notice_signals"))
         self._hooks: AgentHooks | None = None
         self._program = ""
+        self._ranks = WorkerRanks()
         self._max_hangs = 0
         self._left = False
         self._outer_error: BaseException | None = None
@@ -165,16 +172,20 @@ class RaftkvRendezvous(RendezvousHandler):
         self._hook_agent()
         with _translated():
             world = self._next_round()
-            client, participant, node = self._joined().value
+            client, participant, node, relay = self._joined().value
             namespace = Namespace(self._job, f"{world.number}.{world.token}", self._store_ttl_s)
             bound = self._bound if world.rank == 0 else None
-            self._server = StoreServer(self._access, namespace, host=LOCAL, bound=bound, client=client)
+            self._ranks.identical = world.identical_workers
+            lazy = world.identical_workers and world.rank > 0
+            self._server = StoreServer(self._access, namespace, host=LOCAL, bound=bound, client=client, lazy=lazy)
         if self._hooks is not None:
             self._hooks.begin_round(node)
         if self._outcome_file is not None and world.rank == 0:
             self._outcome_file.clear()
         place = Place(self._job, participant.node, world.token, round=world.number, restarts=world.restarts)
-        os.environ.update(self._access.environment() | place.environment())  # the workers inherit these
+        os.environ.update(
+            self._access.environment() | place.environment() | {RELAY: relay.address}
+        )  # the workers inherit these
         address = RendezvousStoreInfo(self._server.host, self._server.port)
         if self._bound is not None:
             if not world.master_data:
@@ -235,6 +246,8 @@ class RaftkvRendezvous(RendezvousHandler):
                 leave=self._leave,
             )
             self._program, self._max_hangs = program_of(agent), agent.get_worker_group().spec.max_restarts
+            if self._resident is None:
+                self._ranks = WorkerRanks(agent)
             if self._requeue_code and under_torchrun():
                 self._hooks.catch_sigterm()
 
@@ -319,7 +332,7 @@ class RaftkvRendezvous(RendezvousHandler):
         if self._resident is None:
             if self._members is not None:
                 run_on_loop(self._members.enter(self._join_timeout_s))
-            take_part = partial(self._take_part, self._program)
+            take_part = partial(self._take_part, self._program, self._ranks)
             agent = partial(_agent, self._access, take_part, self._join_timeout_s, outage_timeout_s=self._outage_timeout_s)
             self._resident = Resident(agent, f"agent of {self._job}")
         return self._resident
@@ -337,8 +350,8 @@ class RaftkvRendezvous(RendezvousHandler):
 async def _agent(
     access: Access, take_part: Callable[[Client], Participant], timeout_s: float, *, outage_timeout_s: float | None
 ) -> AsyncIterator[Agent]:
-    async with connected(access, timeout=timeout_s) as client, take_part(client) as participant:
-        yield Agent(client, participant, NodeAgent(participant, outage_timeout=outage_timeout_s))
+    async with connected(access, timeout=timeout_s) as client, take_part(client) as participant, Relay(participant) as relay:
+        yield Agent(client, participant, NodeAgent(participant, outage_timeout=outage_timeout_s), relay)
 
 
 def _bound(host: str) -> socket.socket:
@@ -354,7 +367,9 @@ def _bound(host: str) -> socket.socket:
     return bound
 
 
-def _participation(parameters: RendezvousParameters, address: str, data: str) -> Callable[[str, Client], Participant]:
+def _participation(
+    parameters: RendezvousParameters, address: str, data: str
+) -> Callable[[str, WorkerRanks, Client], Participant]:
     """Parses the node's options at once, so that an invalid one fails before anything is sent."""
     options = Options(parameters.config, label)
     of_job = job_settings(parameters)
@@ -364,7 +379,7 @@ def _participation(parameters: RendezvousParameters, address: str, data: str) ->
     checks, cool_down = options.text("health_check"), options["health_check_cool_down"]
     reopen = options["reopen"]
 
-    def take_part(program: str, client: Client) -> Participant:
+    def take_part(program: str, ranks: WorkerRanks, client: Client) -> Participant:
         job = client.rendezvous(parameters.run_id)
         return job.participant(
             node,
@@ -381,6 +396,8 @@ def _participation(parameters: RendezvousParameters, address: str, data: str) ->
             checks=checks,
             check_cool_down=cool_down,
             reopen=reopen,
+            workers=ranks.workers if len(ranks.role) <= MAX_ROLE else 0,
+            role=ranks.role[:MAX_ROLE],
         )
 
     return take_part

@@ -66,7 +66,7 @@ def test_new_leader_continues_with_the_scores_of_the_last_one() -> None:
     new = JobHeartbeats(100.0)
     for key, worker in old.workers.items():
         request = beat(key[0], 21, 1.0, worker.work_s)
-        request.memory.CopyFrom(worker.memory())
+        worker.fill_memory(request.memory)
         new.record(request, 100.0)
     new.evaluate(JobSettings(), 0.0)
     assert {key: round(each.score(new.median_s), 3) for key, each in new.workers.items()} == {

@@ -6,7 +6,7 @@
 
 Some nodes start late, and some have a new name in each process. Some worlds hang before their first step, or go back to an older
 checkpoint. A job that has failed is reopened. In most jobs the survivors save, stay, or both (survivors.py).
-Collectives takes the place of NCCL.
+Most workers call through the relay of their agent, which sometimes stalls or ends. Collectives takes the place of NCCL.
 """
 
 import asyncio
@@ -19,6 +19,7 @@ from dataclasses import dataclass, field, replace
 from raftkv.client.jobs.agent import NodeAgent
 from raftkv.client.jobs.participant import DISCONNECT_GRACE_S, Participant, Round
 from raftkv.client.jobs.preemption import Preemption
+from raftkv.client.jobs.relay import Relay
 from raftkv.client.jobs.worker import Place, Worker
 from raftkv.clock import unix_time
 from raftkv.errors import (
@@ -83,6 +84,7 @@ class Trainer(Program):
     collectives: Collectives
     node: Participant
     survivors: Survivors
+    relay: Relay
     calm = False
     """Whether the node no longer fails or leaves. Worlds that begin then train until a notice."""
     endless_world: Round | None = None
@@ -135,10 +137,11 @@ class Trainer(Program):
             machine=f"host-{self.number // 4}-{self._requeues}",
             temporary_name=temporary,
             reopen=True,
+            workers=traffic.workers,
         )
         record = JobRecord(saves=self.rng.random() < 0.5, stays=self.rng.random() < 0.6)  # the first node decides
         self.survivors = Survivors(self.client, self.node, self.collectives.records.setdefault(self.node.job, record), self.rng)
-        async with self.node:
+        async with self.node, Relay(self.node) as self.relay:
             try:
                 await self._launch(NodeAgent(self.node))
             except PreemptedError:
@@ -186,7 +189,9 @@ class Trainer(Program):
     async def _supervise(self, agent: NodeAgent, world: Round) -> str:
         """Runs the workers of a round. Returns finished, stopped, trapped, signalled, failed, restart or leave."""
         loop, count = self.loop, self.training_traffic.workers
-        place = Place(self.node.job, self.node.node, world.token, workers=count)
+        place = Place(
+            self.node.job, self.node.node, world.token, workers=count, relay=self.relay.address if self.number % 4 else ""
+        )
         restored = loop.create_task(self._restore(world, place))
         places = [replace(place, worker=each) for each in range(count)]
         workers = [loop.create_task(self._train(world, each, restored)) for each in places]
@@ -215,10 +220,18 @@ class Trainer(Program):
                 return "trapped"
             if agent.must_restart():
                 return "restart"
+            if not self.calm:
+                self._disturb_relay()
             if not self.calm and self.loop.time() > event_at:
                 event_at = self.loop.time() + self.rng.expovariate(1 / 3.0)
                 if outcome := await self._disturb(workers):
                     return outcome
+
+    def _disturb_relay(self) -> None:
+        if (drawn := self.rng.random()) < 0.003:
+            self.relay.close()
+        elif drawn < 0.03:
+            self.loop.local_stall_until = self.loop.time() + self.rng.choice((0.1, 0.6, 2.0))
 
     def _draw_event(self) -> str:
         event = self.rng.choice(("notice", "notice", "pause", "killed", "failed", "fatal", "restart", "leave", "signalled"))

@@ -27,6 +27,7 @@ from raftkv.client.exit_handlers import HELD_LEASES
 from raftkv.clock import _BOOT_CLOCK
 from raftkv_chaos.faults import CLIENTS
 from raftkv_chaos.sim.cluster import SimCluster
+from raftkv_chaos.sim.machine.local_socket import LocalSocket
 from raftkv_chaos.sim.machine.loop import NumberedTask, Timer
 from raftkv_chaos.sim.machine.node import CANCEL_INTERVAL_S
 from raftkv_chaos.sim.machine.sockets import Host
@@ -61,6 +62,9 @@ class ClientProcess(asyncio.AbstractEventLoop):
         """Callbacks that came due during a pause."""
         self._tasks: dict[asyncio.Task[Any], None] = {}
         self._task_numbers = count()
+        self._accept_local: Any = None
+        self.local_stall_until = 0.0
+        """Unix sockets deliver nothing before this time."""
         self._dialled: dict[socket.socket, tuple[int, int]] = {}
 
     # --- time and callbacks ----------------------------------------------------------------------------------------
@@ -154,6 +158,8 @@ class ClientProcess(asyncio.AbstractEventLoop):
 
     async def sock_connect(self, sock: socket.socket, address: Any) -> None:
         sock.close()
+        if isinstance(address, str):
+            return
         number = int(address[0].removeprefix(_SUBNET))
         self._dialled[sock] = number, address[1]
         await self._cluster.sockets.reach(self.host.number, number)
@@ -180,6 +186,16 @@ class ClientProcess(asyncio.AbstractEventLoop):
     async def create_server(self, accept: Any, **_options: Any) -> Any:  # type: ignore[override] # as above
         self.accept = accept
         return SimpleNamespace(sockets=[SimpleNamespace(getsockname=lambda: ("localhost", 0))], close=lambda: None)
+
+    async def create_unix_server(self, accept: Any, _path: str) -> Any:  # type: ignore[override] # as the relay calls it
+        self._accept_local = accept
+        return SimpleNamespace(close=lambda: setattr(self, "_accept_local", None))
+
+    async def create_unix_connection(self, make: Any, **_options: Any) -> Any:  # type: ignore[override] # as above
+        if self._accept_local is None:
+            raise ConnectionRefusedError(errno.ECONNREFUSED, "connection refused")
+        near, far = (LocalSocket(self, each(), lambda: self.local_stall_until) for each in (make, self._accept_local))
+        near.connect(far)
 
     # --- faults ----------------------------------------------------------------------------------------------------
 

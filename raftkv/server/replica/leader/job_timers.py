@@ -15,7 +15,14 @@ from raftkv.server.replica.known_commands import KnownCommands
 from raftkv.server.replica.leader.leader_task import LeaderTask
 from raftkv.server.replica.leader.straggler_monitor import StragglerMonitor
 from raftkv.server.replica.replica import Replica
-from raftkv.server.state.command import RENDEZVOUS_TIMEOUTS, SET_JOB_RULES, SET_JOB_RULES_2, SET_JOB_RULES_3, body
+from raftkv.server.state.command import (
+    RENDEZVOUS_TIMEOUTS,
+    SET_JOB_RULES,
+    SET_JOB_RULES_2,
+    SET_JOB_RULES_3,
+    SET_JOB_RULES_4,
+    body,
+)
 from raftkv.server.state.jobs import Timer, rules
 from raftkv.server.threshold import Threshold
 
@@ -23,7 +30,7 @@ POLL_INTERVAL_S = 0.05
 """How often the timers are checked."""
 MAX_EXPIRED: Threshold = 1000
 """Expired timers in one entry."""
-_SET_RULES = {1: SET_JOB_RULES, 2: SET_JOB_RULES_2, 3: SET_JOB_RULES_3}
+_SET_RULES = {1: SET_JOB_RULES, 2: SET_JOB_RULES_2, 3: SET_JOB_RULES_3, 4: SET_JOB_RULES_4}
 """By version. Each has a command of its own, because members report the commands that they know."""
 
 

@@ -1,6 +1,6 @@
 """Monitors the steps of all jobs on the leader: heartbeats arrive from every node, and are not written to the log.
 
-    worker -> any node -> (heartbeats in batches) -> leader: raftkv.server.stragglers, in memory
+    worker -> its agent -> any node -> (batches) --> leader: raftkv.server.stragglers, in memory
                                                                      |-- a hang, or its end: one entry, for its own term
                                                                      '-- a change of activity (goodput): likewise
 
@@ -17,7 +17,6 @@ from google.protobuf.message import DecodeError
 from raftkv.errors import (
     MalformedRequestError,
     NotLeaderError,
-    RequestError,
     RoundOverError,
     TooManyRequestsError,
 )
@@ -106,33 +105,41 @@ class StragglerMonitor:
             raise MalformedRequestError from None
         answers, now = HeartbeatAnswers(), self._now()
         for request in received.each:
-            answer = answers.each.add()
-            try:
-                answer.response.CopyFrom(self._take(request, now))
-            except RequestError as error:
-                answer.code, answer.error = error.code, str(error)
+            self._take([request], now, answers, relayed=False)
+        for node in received.nodes:
+            self._take(node.each, now, answers.nodes.add(), relayed=True)
         reply: Reply[bytes] = Reply()
         reply.set_result(answers.SerializeToString())
         return reply
 
-    def _take(self, request: HeartbeatRequest, now: float) -> HeartbeatResponse:
-        job = self._jobs.get(request.job)
-        newest = 0 if job is None or job.world is None else job.world.token
-        if request.token > newest:  # the entry that formed the world is not applied here yet
-            return HeartbeatResponse(again_ms=UNKNOWN_WORLD_RETRY_MS, memory=request.memory)
-        if job is None or job.token != request.token or not job.works(request.node):
-            raise RoundOverError
+    def _take(self, requests: Sequence[HeartbeatRequest], now: float, answers: HeartbeatAnswers, *, relayed: bool) -> None:
+        """Records heartbeats of one node in one world, and adds an answer for each."""
+        if not requests:
+            return
+        first, add = requests[0], answers.each.add
+        job, node = self._jobs.get(first.job), first.node
+        if first.token > (0 if job is None else job.last_token):  # the entry that formed the world is not applied here yet
+            for request in requests:
+                add(response=HeartbeatResponse(again_ms=UNKNOWN_WORLD_RETRY_MS, memory=request.memory))
+            return
+        if job is None or job.token != first.token or not job.works(node):
+            for _ in requests:
+                add(code=RoundOverError.code, error=RoundOverError.text)
+            return
         progress = self.by_job.get(job.name) or self._progress_of(job, now)
         heartbeats = progress.heartbeats
-        if (request.node, request.worker) not in heartbeats.workers:
-            if self._workers >= MAX_WORKERS:
-                raise TooManyRequestsError
-            self._workers += 1
-        response = heartbeats.record(request, now)
+        for request in requests:
+            is_new = (node, request.worker) not in heartbeats.workers
+            if request.node != node:
+                add(code=MalformedRequestError.code, error=MalformedRequestError.text)
+            elif is_new and self._workers >= MAX_WORKERS:
+                add(code=TooManyRequestsError.code, error=TooManyRequestsError.text)
+            else:
+                self._workers += is_new
+                heartbeats.record(request, now, add().response, relayed=relayed)
         progress.update(now)
         if heartbeats.overdue and job.name not in self._overdue:
             self._overdue.append(job.name)
-        return response
 
     def _progress_of(self, job: Job, now: float) -> JobProgress:
         progress = self.by_job.get(job.name)

@@ -7,28 +7,42 @@
     a survivor saves it is complete with one shard, which has the whole state and serves all ranks
 
 So a checkpoint never has shards of two worlds, and `latest` can always be loaded. The nodes store the files; only their locations are here.
+
+Equal shards share a row (common_shards.py). If a dropped checkpoint has many rows, a timer deletes them over several entries.
 """
 
 import json
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
+from functools import lru_cache
+from itertools import groupby, islice
+from operator import attrgetter
 
 from raftkv.errors import InvalidArgumentError, TooManyCheckpointsError
-from raftkv.pb.rendezvous import AnnounceRequest, CheckpointShard, HandOverRequest
+from raftkv.pb.rendezvous import AnnounceRequest, CheckpointShard, HandOverRequest, JobTimer
+from raftkv.server.state.jobs import history
+from raftkv.server.state.jobs.common_shards import COMMON, CommonShard
 from raftkv.server.state.jobs.job import Checkpoint, Job, PartialCheckpoint, encode
-from raftkv.server.state.jobs.keys import checkpoint_key, shards_prefix
+from raftkv.server.state.jobs.keys import announced_key, checkpoint_key, dropped_key, shards_prefix, world_key
+from raftkv.server.state.jobs.timers import Timer, Timers
 from raftkv.server.state.jobs.validation import MAX_NODES, MAX_STEP, MAX_TEXT_BYTES, MAX_WORKERS_OF_NODE
 from raftkv.server.state.jobs.writer import JobWriter
+from raftkv.server.threshold import Threshold
 
 KEPT = 100
 """Complete checkpoints that a job keeps if its settings have no number."""
 MAX_BEING_WRITTEN = 16
+MAX_LISTED_SHARDS: Threshold = 32
+"""A checkpoint with more shards has a common one. All members need the same value, so another one needs new rules."""
+SWEPT_SHARDS: Threshold = 1000
+"""One entry deletes this many shards of a dropped checkpoint. Another value needs new rules, too."""
 
 
 class Checkpoints:
     """Changes the checkpoints of jobs."""
 
-    def __init__(self, writer: JobWriter) -> None:
+    def __init__(self, writer: JobWriter, timers: Timers) -> None:
         self._writer = writer
+        self._timers = timers
 
     def announce(self, job: Job, request: AnnounceRequest) -> bool:
         """A node of the world has saved its shard. Returns whether the checkpoint is complete now.
@@ -46,19 +60,57 @@ class Checkpoints:
         if partial is None:
             if len(job.being_written) >= MAX_BEING_WRITTEN:
                 raise TooManyCheckpointsError
-            partial = job.being_written[step] = PartialCheckpoint(staged=known is not None)
-        key = f"{shards_prefix(job.name, step, staged=partial.staged)}{rank:06d}"
-        shard = {"node": request.node, "token": request.token, "location": request.location, "data": request.data}
-        if request.workers:
-            self._check_workers(key, partial.workers.get(rank), request)
-            key += f".{request.worker:02d}"
-            shard.update(worker=request.worker, workers=request.workers)
-        partial.add(rank, request.worker, request.workers)
-        self._writer.put(key, encode(shard))
+            partial = self._begin(job, request)
+        workers = [request.worker, *request.others]
+        if not self._add_to_common(job, partial, rank, request, workers):
+            key = f"{shards_prefix(job.name, step, staged=partial.staged)}{rank:06d}"
+            if request.workers:
+                self._check_workers(key, partial.workers.get(rank), request)
+            self._put_shards(key, request, request, workers)
+        for worker in workers:
+            partial.add(rank, worker, request.workers)
         if len(partial.ranks) < job.world_size:
             return False
         self._complete(job, step)
         return True
+
+    def _begin(self, job: Job, request: AnnounceRequest) -> PartialCheckpoint:
+        partial = job.being_written[request.step] = PartialCheckpoint(staged=request.step in job.checkpoints)
+        prefix = shards_prefix(job.name, request.step, staged=partial.staged)
+        self._finish_sweep(job, prefix)
+        if job.rules >= 4 and job.world_size * (request.workers or 1) > MAX_LISTED_SHARDS:
+            partial.common = CommonShard(request.location, request.data, request.workers)
+            self._writer.put(prefix + COMMON, encode(partial.common.row()))
+        return partial
+
+    def _add_to_common(
+        self, job: Job, partial: PartialCheckpoint, rank: int, request: AnnounceRequest, workers: list[int]
+    ) -> bool:
+        """Returns False if the node needs rows of its own. Its earlier shards then have them."""
+        if (common := partial.common) is None:
+            return False
+        is_first, matches = rank not in partial.ranks and rank not in partial.workers, common.matches(request)
+        before = [] if is_first else common.announced(rank)
+        if not before and not (is_first and matches):
+            return False
+        if not matches:
+            _check_number(request, common.workers)
+            self._put_shards(
+                f"{shards_prefix(job.name, request.step, staged=partial.staged)}{rank:06d}", request, common, before
+            )
+        group = common.set_announced(rank, before + workers if matches else ())
+        self._writer.put_row(announced_key(job.name, request.step, group), f'"{common.groups[group]:x}"')
+        return matches
+
+    def _put_shards(
+        self, node_key: str, sender: AnnounceRequest, shard: AnnounceRequest | CommonShard, workers: list[int]
+    ) -> None:
+        row = {"node": sender.node, "token": sender.token, "location": shard.location, "data": shard.data}
+        if not shard.workers:
+            self._writer.put(node_key, encode(row))
+            return
+        for worker in workers:
+            self._writer.put(f"{node_key}.{worker:02d}", encode({**row, "worker": worker, "workers": shard.workers}))
 
     def adopt(self, job: Job, request: AnnounceRequest) -> None:
         """Adds a complete checkpoint that the job had in another cluster. Its token is 0, so those of all worlds are later.
@@ -71,6 +123,7 @@ class Checkpoints:
             raise InvalidArgumentError("raftkv: an earlier checkpoint needs shards within the limits of an announcement")
         if step in job.checkpoints or step in job.being_written:
             return
+        self._finish_sweep(job, shards_prefix(job.name, step))
         workers = {shard.rank: shard.worker + 1 for shard in sorted(shards, key=lambda shard: shard.worker)}
         for shard in shards:
             key = f"{shards_prefix(job.name, step)}{shard.rank:06d}"
@@ -85,6 +138,7 @@ class Checkpoints:
         """Adds the checkpoint of a handover as one of the world that has ended."""
         assert job.world is not None, "a handover follows a world"
         self.discard(job, request.step)
+        self._finish_sweep(job, shards_prefix(job.name, request.step))
         self._writer.put(_first_shard_key(job, request.step), _survivor_row(request))
         self._record(job, Checkpoint(request.step, job.world.round, job.world.token, 1))
 
@@ -94,14 +148,19 @@ class Checkpoints:
 
     def _check_workers(self, node_key: str, announced: set[int] | None, request: AnnounceRequest) -> None:
         row = self._writer.read(f"{node_key}.{min(announced):02d}") if announced else None
-        if row is not None and (workers := json.loads(row)["workers"]) != request.workers:
-            raise InvalidArgumentError(
-                f"raftkv: {request.node} has announced a shard of {workers} workers, not {request.workers}"
-            )
+        if row is not None:
+            _check_number(request, json.loads(row)["workers"])
+
+    def _end_writing(self, job: Job, step: int) -> PartialCheckpoint:
+        partial = job.being_written.pop(step)
+        for group in sorted(partial.common.groups) if partial.common else ():
+            self._writer.delete_row(announced_key(job.name, step, group))
+        return partial
 
     def _complete(self, job: Job, step: int) -> None:
-        if job.being_written.pop(step).staged:
+        if self._end_writing(job, step).staged:
             self.discard(job, step)
+            self._finish_sweep(job, shards_prefix(job.name, step))
             for name, row in self._writer.take(shards_prefix(job.name, step, staged=True)):
                 self._writer.put(shards_prefix(job.name, step) + name, row)
         self._record(job, Checkpoint(step, job.round, job.token, job.world_size))
@@ -114,28 +173,108 @@ class Checkpoints:
 
     def discard(self, job: Job, step: int) -> bool:
         """Forgets a complete checkpoint. Returns whether the step had one."""
-        if job.checkpoints.pop(step, None) is None:
+        if (checkpoint := job.checkpoints.pop(step, None)) is None:
             return False
-        self._writer.take(shards_prefix(job.name, step))
+        if self._has_common(job, step):
+            self.release_world(job, checkpoint.round)
+        self.sweep(job, shards_prefix(job.name, step))
         self._writer.delete(checkpoint_key(job.name, step))
         return True
 
     def clear(self, job: Job) -> None:
         """Drops the incomplete checkpoints of a world that has ended."""
         for step in sorted(job.being_written):
-            self._writer.take(shards_prefix(job.name, step, staged=job.being_written[step].staged))
-        job.being_written = {}
+            self.sweep(job, shards_prefix(job.name, step, staged=self._end_writing(job, step).staged))
+
+    def release_world(self, job: Job, number: int) -> None:
+        """Deletes a world that is older than those that a job keeps, unless a common shard needs the names of its nodes."""
+        needed = any(each.round == number and self._has_common(job, each.step) for each in job.checkpoints.values())
+        if job.world is not None and number <= job.world.round - history.MAX_WORLDS and not needed:
+            self._writer.delete(world_key(job.name, number))
+
+    def _has_common(self, job: Job, step: int) -> bool:
+        return self._writer.read(shards_prefix(job.name, step) + COMMON) is not None
+
+    # --- shards of dropped checkpoints -----------------------------------------------------------------------------
+
+    def sweep(self, job: Job, prefix: str) -> None:
+        """Deletes the shards under a prefix, or the first ones: the leader proposes a timer again while it is running."""
+        keys = [key for key, _ in islice(self._writer.rows(prefix), SWEPT_SHARDS + 1)]
+        if job.rules < 4 or len(keys) <= SWEPT_SHARDS:
+            self._delete_all(job, prefix)
+            return
+        for key in keys[:-1]:
+            self._writer.delete(key)
+        if prefix not in job.dropped:
+            job.dropped.add(prefix)
+            self._writer.put_row(dropped_key(job.name, prefix), "{}")
+            self._timers.arm(_sweep_timer(job, prefix), 0)
+
+    def _finish_sweep(self, job: Job, prefix: str) -> None:
+        """Makes room for another checkpoint of the same step."""
+        if prefix in job.dropped:
+            self._delete_all(job, prefix)
+
+    def _delete_all(self, job: Job, prefix: str) -> None:
+        self._writer.take(prefix)
+        if prefix in job.dropped:
+            job.dropped.remove(prefix)
+            self._writer.delete_row(dropped_key(job.name, prefix))
+            self._timers.disarm(_sweep_timer(job, prefix))
+
+    def resume(self, job: Job) -> None:
+        """Starts the timers of a job that was read from the storage."""
+        for prefix in sorted(job.dropped):
+            self._timers.arm(_sweep_timer(job, prefix), 0)
+
+    def disarm(self, job: Job) -> None:
+        """Cancels the timers of a job that is being removed."""
+        for prefix in sorted(job.dropped):
+            self._timers.disarm(_sweep_timer(job, prefix))
+
+    # --- queries ---------------------------------------------------------------------------------------------------
 
     def shards(self, job: Job, step: int, only_rank: int | None) -> Iterator[CheckpointShard]:
         """Yields the shards of a complete checkpoint by rank, then by worker."""
         prefix = shards_prefix(job.name, step)
         if only_rank and (first := self._writer.read(_first_shard_key(job, step))) and "survivor" in (row := json.loads(first)):
             yield CheckpointShard(rank=only_rank, node=row["node"], location=row["location"], data=row["data"])
+        listed = self._listed(prefix, only_rank)
+        if step not in job.checkpoints or (stored := self._writer.read(prefix + COMMON)) is None:
+            yield from listed
+            return
+        common, nodes = CommonShard.read(json.loads(stored)), _nodes_of(self._writer, job.name, job.checkpoints[step])
+        by_rank = {rank: list(shards) for rank, shards in groupby(listed, key=attrgetter("rank"))}
+        ranks = range(len(nodes))
+        for rank in ranks if only_rank is None else ranks[only_rank : only_rank + 1]:
+            yield from by_rank.get(rank) or [
+                CheckpointShard(rank=rank, node=nodes[rank], location=common.location, data=common.data, worker=worker)
+                for worker in range(common.workers or 1)
+            ]
+
+    def _listed(self, prefix: str, only_rank: int | None) -> Iterator[CheckpointShard]:
         for key, value in self._writer.rows(prefix if only_rank is None else f"{prefix}{only_rank:06d}"):
+            if key == prefix + COMMON:
+                return
             row, rank = json.loads(value), int(key[len(prefix) :].partition(".")[0])
             yield CheckpointShard(
                 rank=rank, node=row["node"], location=row["location"], data=row["data"], worker=row.get("worker")
             )
+
+
+@lru_cache(maxsize=2)
+def _nodes_of(writer: JobWriter, job: str, checkpoint: Checkpoint) -> Sequence[str]:
+    """The result is cached, because all nodes of a world read the same checkpoint. Its token identifies a world, which never changes."""
+    return list(json.loads(writer.read(world_key(job, checkpoint.round)) or "")["nodes"])
+
+
+def _sweep_timer(job: Job, prefix: str) -> Timer:
+    return Timer(job.name, JobTimer.SWEEP, prefix, 0)
+
+
+def _check_number(request: AnnounceRequest, workers: int) -> None:
+    if workers and request.workers not in {0, workers}:
+        raise InvalidArgumentError(f"raftkv: {request.node} has announced a shard of {workers} workers, not {request.workers}")
 
 
 def _first_shard_key(job: Job, step: int) -> str:

@@ -16,6 +16,7 @@ the world cannot go on anyway, and the node is dropped at once. Its lease keeps 
 """
 
 from collections.abc import Container, Mapping, Sequence
+from operator import attrgetter
 
 from raftkv.errors import InvalidArgumentError, RoundOverError
 from raftkv.pb.rendezvous import CLOSED, HandOverRequest, HandoverStatus, JobHang, JobTimer
@@ -93,24 +94,28 @@ class Handovers:
             self._writer.put(handover_key(job.name), encode(handover.row()))
 
     def _answer(self, job: Job, handover: Handover, request: HandOverRequest) -> None:
-        node, worker, workers = request.node, request.worker, max(1, request.workers)
+        node, workers = request.node, max(1, request.workers)
         offers = handover.nodes.get(node) or NodeOffers()
         if offers.workers not in {0, workers}:
             raise InvalidArgumentError(f"raftkv: {node} has answered for {offers.workers} workers, not {workers}")
-        offer = Offer(request.origin or request.token, request.step)
-        before = offers.answers.get(worker, offer)
-        if request.kind == HandOverRequest.DECLINE or before is None or node == handover.failed_node:
-            offers.answers[worker] = None
-        elif job.token and not handover.stay:
-            raise InvalidArgumentError("raftkv: a worker that does not stay offers its state after the end of its round")
-        else:
-            offer = max(offer, before)  # a late copy of an earlier offer changes nothing
-            offers.answers[worker] = offer if offer >= _latest_checkpoint(job) else None
+        offer, latest = Offer(request.origin or request.token, request.step), _latest_checkpoint(job)
+        declines = request.kind == HandOverRequest.DECLINE or node == handover.failed_node
+        answers: dict[int, Offer | None] = {}
+        for worker in (request.worker, *request.others):
+            before = offers.answers.get(worker, offer)
+            if declines or before is None:
+                answers[worker] = None
+            elif job.token and not handover.stay:
+                raise InvalidArgumentError("raftkv: a worker that does not stay offers its state after the end of its round")
+            else:
+                best = max(offer, before)  # a late copy of an earlier offer changes nothing
+                answers[worker] = best if best >= latest else None
+        offers.answers.update(answers)
         offers.workers = workers
         if offers.complete:
             handover.unanswered.discard(node)
         self._write_offers(job, handover, node, offers)
-        if handover.phase == COLLECTING and offers.answers[worker] is not None and not handover.offered:
+        if handover.phase == COLLECTING and any(answers.values()) and not handover.offered:
             handover.offered = True
             self._arm(job, handover, min(OTHER_OFFERS_MS, handover.timer_ms))
             self._writer.put(handover_key(job.name), encode(handover.row()))
@@ -264,6 +269,16 @@ class Handovers:
         self._affected[job.name, node] = None
 
 
+def changes_nothing(job: Job, request: HandOverRequest) -> bool:
+    """Whether a request needs no log entry. It has no effect in any later state either, so a member that lags may decide that."""
+    handover = job.handover
+    if handover is None or not _takes_part(job, request.node, request.token):
+        return False
+    if request.kind == HandOverRequest.OPT_IN:
+        return bool(job.token) and request.stay <= handover.stay and request.timeout_ms <= handover.save_timeout_ms
+    return request.kind == HandOverRequest.COLLECTIVE_FAILED and bool(handover.witness or not job.token)
+
+
 def is_suspect(job: Job, node: str) -> bool:
     """Whether a node of the running world counts as dead as soon as its connection has closed."""
     witness = "" if job.handover is None else job.handover.witness
@@ -284,7 +299,7 @@ def _takes_part(job: Job, node: str, token: int) -> bool:
 
 
 def _latest_checkpoint(job: Job) -> Offer:
-    return max((Offer(each.token, each.step) for each in job.checkpoints.values()), default=Offer(0, 0))
+    return Offer(*max(map(attrgetter("token", "step"), job.checkpoints.values()), default=(0, 0)))
 
 
 def _furthest(job: Job, handover: Handover, among: Container[str], ranks: Mapping[str, int]) -> Survivor | None:

@@ -20,6 +20,7 @@ docs/training/rendezvous.md has the table of all states and events.
 """
 
 import json
+from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple, Self, cast
@@ -37,6 +38,7 @@ from raftkv.pb.rendezvous import (
     Phase,
     RankOrder,
 )
+from raftkv.server.state.jobs.common_shards import CommonShard
 from raftkv.server.state.jobs.offers import Handover
 from raftkv.server.state.jobs.ranks import NO_LAST_WORLD, EligibleNode, LastWorld, Path
 from raftkv.server.state.jobs.rules import LAST_LEGACY_SETTING, SETTING_SINCE, VERSION
@@ -47,7 +49,7 @@ _SETTINGS = [each.name for each in JobSettings.DESCRIPTOR.fields if each.name !=
 _LEGACY_SETTINGS = [name for name in _SETTINGS if JobSettings.DESCRIPTOR.fields_by_name[name].number <= LAST_LEGACY_SETTING]
 _NEWER_FIELDS = (
     "has_all_settings", "program", "warning", "paused", "pausing", "planned_stop", "stoppable", "stop_timer", "grow_timer", "hangs", "proven_token",
-    "sizes",
+    "sizes", "identical_workers",
 )  # fmt: skip
 """Of the head row, which has them unless they are empty. Under the legacy rules they always are."""
 
@@ -68,6 +70,8 @@ class JobNode:
         "lease",
         "machine",
         "node",
+        "reported",
+        "role",
         "round",
         "segments",
         "sequence",
@@ -75,6 +79,7 @@ class JobNode:
         "slot",
         "survivor",
         "temporary_name",
+        "workers",
     )
 
     def __init__(self, row: Json) -> None:
@@ -95,6 +100,10 @@ class JobNode:
         """The revision of this incarnation's first join; 0: that was under the legacy rules."""
         self.machine: str = row.get("machine", "")
         self.temporary_name: bool = row.get("temporary_name", False)
+        self.workers: int = row.get("workers", 0)
+        self.role: str = row.get("role", "")
+        self.reported: int = row.get("reported", 0)
+        """The sequence number of its last NodeReport that has succeeded."""
 
     @property
     def lasting_name(self) -> str:
@@ -107,6 +116,10 @@ class JobNode:
         newer = f',"since":{self.since}' if self.since else ""
         if self.machine:
             newer += f',"machine":{quote(self.machine)},"temporary_name":{"true" if self.temporary_name else "false"}'
+        if self.workers or self.role:
+            newer += f',"workers":{self.workers},"role":{quote(self.role)}'
+        if self.reported:
+            newer += f',"reported":{self.reported}'
         return (
             f'{{"node":{quote(self.node)},"incarnation":{quote(self.incarnation)},"lease":{self.lease}'
             f',"address":{quote(self.address)},"data":{quote(self.data)},"segments":[{segments}],"slot":{self.slot}'
@@ -238,6 +251,7 @@ class PartialCheckpoint:
     """Nodes that have announced all of their shards."""
     workers: dict[int, set[int]] = field(default_factory=dict)
     """Workers that have announced their own shard, by the rank of their node."""
+    common: CommonShard | None = None
 
     def add(self, rank: int, worker: int, workers: int) -> None:
         """Counts a shard. `workers`: 0 for that of a whole node."""
@@ -267,6 +281,8 @@ class Job:
         """The last one that formed."""
         self.master_data = ""
         """The `data` with which rank 0 joined."""
+        self.identical_workers = False
+        """Whether all nodes of the last world have joined with the same role and number of workers."""
         self.members: dict[str, JobNode] = {}
         self.ready: dict[str, JobNode] = {}
         """In the order in which they joined."""
@@ -305,8 +321,12 @@ class Job:
         """By step."""
         self.being_written: dict[int, PartialCheckpoint] = {}
         """By step."""
+        self.dropped: set[str] = set()
+        """The prefixes under which dropped checkpoints still have shards."""
         self.acknowledged: dict[str, int] = {}
         """The step that each node answered the notice of preemption with."""
+        self.acknowledged_steps: Counter[int] = Counter()
+        """How often each value occurs in `acknowledged`, so that no status visits all nodes."""
         self.answering: dict[str, dict[int, int]] = {}
         """Answers by worker, for nodes whose workers have not all answered yet."""
         self.interrupted: dict[str, set[int]] = {}
@@ -315,6 +335,8 @@ class Job:
         """Nodes of the last world that have had a notice of their own."""
         self.stopped: dict[str, bool] = {}
         """Nodes that have stopped at the agreed step; True: by leaving or joining again."""
+        self.any_gone = False
+        """Whether a value of `stopped` is True."""
         self.pausing = False
         """Whether the whole job has had a notice."""
         self.paused = False
@@ -413,7 +435,7 @@ class Job:
 
     @property
     def stop_step(self) -> int:
-        return max(self.acknowledged.values(), default=0) if self.agreed else 0
+        return max(self.acknowledged_steps, default=0) if self.agreed else 0
 
     # --- its row ---------------------------------------------------------------------------------------------------
 

@@ -102,5 +102,8 @@ class Joins:
                 "since": known.since if known is not None else 0 if job.legacy else self._writer.revision,
                 "machine": request.machine,
                 "temporary_name": request.temporary_name and bool(request.machine),  # stored only with a machine
+                "workers": request.local_world_size,
+                "role": request.role,
+                "reported": 0 if known is None else known.reported,
             }
         )

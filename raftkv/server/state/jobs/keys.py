@@ -10,6 +10,7 @@
     /raftkv/rendezvous/JOB/arrived/NAME/NODE     a node that has arrived at an undecided barrier
     /raftkv/rendezvous/JOB/checkpoints/STEP      a complete checkpoint
     /raftkv/rendezvous/JOB/shards/STEP/RANK      a shard of a checkpoint, complete or not; RANK.WORKER for that of one worker
+    /raftkv/rendezvous/JOB/shards/STEP/common    in a large world, the shards of all ranks that have no key of their own
     /raftkv/rendezvous/JOB/staged/STEP/RANK      a shard of an incomplete checkpoint whose step has a complete one
     /raftkv/rendezvous/JOB/preempted/NODE        a node that has had a notice of preemption
     /raftkv/rendezvous/JOB/stopped/NODE          a node that has stopped at the agreed step, while others are saving
@@ -124,6 +125,16 @@ def history_prefix(job: str) -> str:
 def goodput_key(job: str) -> str:
     """The name of the row with a job's goodput. It has no key: measurements make no revisions."""
     return f"{PREFIX}{job}/goodput"
+
+
+def announced_key(job: str, step: int, group: int) -> str:
+    """The name of the row with the workers of some ranks that have announced the common shard. It has no key."""
+    return f"{PREFIX}{job}/announced/{step:020d}/{group}"
+
+
+def dropped_key(job: str, shards: str) -> str:
+    """The name of the row that marks the shards under a prefix as dropped. It has no key."""
+    return f"{PREFIX}{job}/dropped/{shards}"
 
 
 def parts_of(key: str) -> tuple[str, str, str]:

@@ -12,6 +12,7 @@ from operator import itemgetter
 from typing import Any
 
 from raftkv.pb.rendezvous import Goodput, HandoverStatus
+from raftkv.server.state.jobs.common_shards import COMMON, GROUP_RANKS, CommonShard
 from raftkv.server.state.jobs.job import Checkpoint, Exclusion, Job, JobNode, PartialCheckpoint, World, WorldBarrier
 from raftkv.server.state.jobs.keys import parts_of, shards_prefix
 from raftkv.server.state.jobs.offers import Handover, NodeOffers
@@ -70,6 +71,9 @@ def _read_job(name: str, kinds: dict[str, list[tuple[str, Any]]]) -> Job:
             job.answering[node] = {int(worker): step for worker, step in row["answers"].items()}
         else:
             job.acknowledged[node] = row["step"]
+    job.acknowledged_steps.update(job.acknowledged.values())
+    job.any_gone = any(job.stopped.values())
+    job.dropped = {prefix for prefix, _ in kinds["dropped"]}
     job.checkpoints = {row["step"]: Checkpoint(**row) for _, row in kinds["checkpoints"]}
     _read_barriers(job, kinds)
     _read_shards(job, kinds)
@@ -92,6 +96,22 @@ def _read_shards(job: Job, kinds: dict[str, list[tuple[str, Any]]]) -> None:
     for staged in (False, True):
         for place, row in kinds["staged" if staged else "shards"]:
             step, _, shard = place.partition("/")
+            if job.dropped and shards_prefix(job.name, int(step), staged=staged) in job.dropped:
+                continue
             if staged or int(step) not in job.checkpoints:
                 partial = job.being_written.setdefault(int(step), PartialCheckpoint(staged))
-                partial.add(int(shard.partition(".")[0]), row.get("worker", 0), row.get("workers", 0))
+                if shard == COMMON:
+                    partial.common = CommonShard.read(row)
+                else:
+                    partial.add(int(shard.partition(".")[0]), row.get("worker", 0), row.get("workers", 0))
+    for place, bits in kinds["announced"]:
+        step, _, group = place.partition("/")
+        _read_announced(job.being_written[int(step)], int(group), int(bits, 16))
+
+
+def _read_announced(partial: PartialCheckpoint, group: int, bits: int) -> None:
+    assert partial.common is not None, "the bits are those of a common shard"
+    partial.common.groups[group] = bits
+    for rank in range(group * GROUP_RANKS, (group + 1) * GROUP_RANKS):
+        for worker in partial.common.announced(rank):
+            partial.add(rank, worker, partial.common.workers)

@@ -9,6 +9,7 @@ from collections.abc import Iterable
 
 from raftkv.pb.rendezvous import CLOSED, Goodput
 from raftkv.server.state.jobs.job import Job
+from raftkv.server.state.mvcc.sliced_work import SLICE_ROWS, SlicedWork
 
 MAX_CLOSED_JOBS = 256
 
@@ -49,10 +50,15 @@ class JobGroups:
         return jobs[:-MAX_CLOSED_JOBS]
 
 
-def least_needed(jobs: Iterable[Job]) -> Job | None:
+def least_needed(jobs: Iterable[Job]) -> SlicedWork[Job | None]:
     """The job that makes room for a new one; None: all are needed."""
-    idle = (job for job in jobs if not job.members and (job.phase == CLOSED or not job.checkpoints))
-    return min(idle, key=lambda job: (bool(job.checkpoints), _age(job)), default=None)
+    least: Job | None = None
+    for number, job in enumerate(jobs, start=1):
+        if not job.members and (job.phase == CLOSED or not job.checkpoints):
+            least = min(least or job, job, key=lambda each: (bool(each.checkpoints), _age(each)))
+        if number % SLICE_ROWS == 0:
+            yield
+    return least
 
 
 def _age(job: Job) -> tuple[int, str]:

@@ -6,6 +6,8 @@
         checkpoints from another cluster, handovers, `stopping` in the status
     3   the sizes that workers can train with, a pause when the last node is preempted, reopening after a success,
         fractions of hang_factor
+    4   reports for several workers and nodes, one row for equal shards, shards and evicted jobs deleted in slices,
+        `identical_workers`
 
 All members must apply an entry alike, also during an upgrade. So a cluster follows a version only when its leader has seen that all
 members know it, and has written that to the log (JobRules). Until then
@@ -20,7 +22,7 @@ from google.protobuf.message import Message
 
 from raftkv.pb.rendezvous import AnnounceRequest, JoinRequest, LeaveRequest, ReopenRequest
 
-VERSION = 3
+VERSION = 4
 MAX_JOBS = 10_000
 """Including closed ones. The limit of the legacy rules, and the default."""
 CHANGE_SINCE = {"discard": 1, "reopen": 2, "hand_over": 2}
@@ -42,6 +44,10 @@ def clear_newer_fields(message: Message, version: int = 0) -> None:
     """Leaves what a member reads that has only this version of the rules."""
     if isinstance(message, JoinRequest):
         _clear_newer_settings(message, version)
+        if version < 4:
+            message.local_world_size, message.role = 0, ""
+    if version < 4 and "others" in message.DESCRIPTOR.fields_by_name:
+        message.ClearField("others")
     if version < 3 and isinstance(message, LeaveRequest):
         message.preempted = False
     if version < 3 and isinstance(message, ReopenRequest):

@@ -49,7 +49,7 @@ class JobStateMachine:
         self._writer = writer
         self._round_timers = RoundTimers(writer, timers)
         self._by_lease = by_lease
-        self.checkpoints = Checkpoints(writer)
+        self.checkpoints = Checkpoints(writer, timers)
         self.stops = stops.Stops(writer, timers)
         self.moved: dict[str, Job] = {}
         """Jobs whose status has changed for all of their nodes."""
@@ -173,6 +173,7 @@ class JobStateMachine:
         self.stops.allow_growth(job)
         self.barriers.clear(job)
         self.exclusions.disarm(job)
+        self.checkpoints.disarm(job)
 
     def _attach(self, job: Job, member: JobNode) -> None:
         self._by_lease.setdefault(member.lease, {})[job.name, member.node] = None
@@ -255,6 +256,8 @@ class JobStateMachine:
             job.proven_token = world.token
         job.phase, job.world = FORMED, world
         job.master_data = job.members[world.nodes[0]].data
+        kinds = {(job.members[node].workers, job.members[node].role) for node in world.nodes}
+        job.identical_workers = len(kinds) == 1 and job.members[world.nodes[0]].workers > 0
         job.step_at_forming = job.step
         job.cause, job.deaths = None, 0
         for node in world.nodes:
@@ -266,7 +269,7 @@ class JobStateMachine:
         self._round_timers.disarm(job)
         self._writer.put(world_key(job.name, world.round), encode(world.row()))
         if world.round > MAX_WORLDS:
-            self._writer.delete(world_key(job.name, world.round - MAX_WORLDS))
+            self.checkpoints.release_world(job, world.round - MAX_WORLDS)
         self.write(job)
 
     def _make_spares(self, job: Job) -> None:
@@ -464,8 +467,11 @@ class JobStateMachine:
 
     def stop(self, job: Job, node: str, *, gone: bool) -> None:
         """A node has stopped at the agreed step. `gone`: it has left or joined again."""
+        changes_head = not job.stop_timer
         self.stops.stop(job, node, gone=gone)
-        self._save(job)
+        if changes_head or job.rules < 4:
+            self._save(job)
+        self.affected[job.name, ""] = None
         self.consider_stop(job)
 
     def consider_stop(self, job: Job) -> None:
@@ -521,3 +527,4 @@ class JobStateMachine:
         for name, barrier in job.barriers.items():
             self.barriers.resume(job, name, barrier)
         self.exclusions.resume(job)
+        self.checkpoints.resume(job)

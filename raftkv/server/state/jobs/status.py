@@ -63,7 +63,7 @@ def fill_job_status(status: Standing, job: Job) -> None:
         status.spares = len(job.ready)
     if job.token and job.world is not None:
         status.master_node, status.master_address = job.world.nodes[0], job.world.addresses[0]
-        status.master_data = job.master_data
+        status.master_data, status.identical_workers = job.master_data, job.identical_workers
     if job.preemption is not None:
         node, reason = job.preemption
         answers = len(job.acknowledged)

@@ -33,33 +33,36 @@ class Stops:
             self._writer.put(preempted_key(job.name, node), "{}")
 
     def answer(self, job: Job, request: AcknowledgePreemptionRequest) -> bool:
-        """Records a worker's answer. Returns whether its node has answered with this one."""
-        node, worker = request.node, request.worker
-        if request.leaving and not job.stopped and worker in job.interrupted.get(node, ()):
-            job.interrupted[node].remove(worker)  # its loop has ended before the step that it had counted as begun
+        """Records the answer of some workers. Returns whether their node has answered with it."""
+        node, workers = request.node, {request.worker, *request.others}
+        if request.leaving and not job.stopped and not workers.isdisjoint(job.interrupted.get(node, ())):
+            job.interrupted[node] -= workers  # their loops have ended before the step that they had counted as begun
             if not job.interrupted[node]:
                 del job.interrupted[node]
             self._write_answers(job, node)
         if node in job.acknowledged:
             return False
         answers = job.answering.setdefault(node, {})
-        if worker not in answers and not request.leaving and not job.legacy:
-            job.interrupted.setdefault(node, set()).add(worker)
-        answers.setdefault(worker, request.step)
+        if (new := workers.difference(answers)) and not request.leaving and not job.legacy:
+            job.interrupted.setdefault(node, set()).update(new)
+        answers.update(dict.fromkeys(sorted(new), request.step))
         if len(answers) >= request.workers:
             job.acknowledged[node] = max(job.answering.pop(node).values())
+            job.acknowledged_steps[job.acknowledged[node]] += 1
         self._write_answers(job, node)
         return node in job.acknowledged
 
     def take_back(self, job: Job, request: AcknowledgePreemptionRequest) -> None:
-        """Drops what a worker answered at the end of an earlier loop, unless other workers are stopping by it."""
+        """Drops what some workers answered at the end of an earlier loop, unless other workers are stopping by it."""
         node = request.node
-        if job.stopping or request.worker in job.interrupted.get(node, ()):
+        workers = {request.worker, *request.others}.difference(job.interrupted.get(node, ()))
+        if job.stopping or not workers:
             return
-        if node in job.acknowledged:
-            job.answering[node] = dict.fromkeys(range(request.workers), job.acknowledged.pop(node))
+        if (step := _pop_acknowledged(job, node)) is not None:
+            job.answering[node] = dict.fromkeys(range(request.workers), step)
         if node in job.answering:
-            job.answering[node].pop(request.worker, None)
+            for worker in workers:
+                job.answering[node].pop(worker, None)
             self._write_answers(job, node)
 
     def _write_answers(self, job: Job, node: str) -> None:
@@ -73,12 +76,13 @@ class Stops:
     def withdraw(self, job: Job, node: str) -> None:
         """Drops the answers of a node."""
         job.interrupted.pop(node, None)
-        if job.acknowledged.pop(node, None) is not None or job.answering.pop(node, None) is not None:
+        if _pop_acknowledged(job, node) is not None or job.answering.pop(node, None) is not None:
             self._writer.delete(acknowledged_key(job.name, node))
 
     def stop(self, job: Job, node: str, *, gone: bool) -> None:
         """Records that a node has stopped. One that has reported success never counts as gone, so that the others can report, too."""
         gone = job.stopped.setdefault(node, gone)
+        job.any_gone |= gone
         self._writer.put(stopped_key(job.name, node), encode({"gone": gone}))
         self.arm(job)
 
@@ -92,6 +96,7 @@ class Stops:
         for node in sorted(job.stopped):
             self._writer.delete(stopped_key(job.name, node))
         job.preemption, job.stopped, job.pausing, job.stoppable = None, {}, False, False
+        job.any_gone = False
         self.disarm(job)
         self.allow_growth(job)
 
@@ -132,11 +137,19 @@ class Stops:
             self._timers.arm(_grow_timer(job), job.settings.grow_interval_ms)
 
 
+def _pop_acknowledged(job: Job, node: str) -> int | None:
+    if (step := job.acknowledged.pop(node, None)) is not None:
+        job.acknowledged_steps[step] -= 1
+        if not job.acknowledged_steps[step]:
+            del job.acknowledged_steps[step]
+    return step
+
+
 def is_complete(job: Job) -> bool:
     """Whether a world in which a node has stopped can end without losing a step."""
     if len(job.stopped) + len(job.succeeded) == job.world_size:
         return True
-    return not job.being_written and any(job.stopped.values()) and _is_saved(job)
+    return not job.being_written and job.any_gone and _is_saved(job)
 
 
 def _is_saved(job: Job) -> bool:

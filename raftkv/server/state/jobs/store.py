@@ -19,6 +19,7 @@ from raftkv.errors import (
     LeaseNotFoundError,
     NodeReplacedError,
     NotLeaderError,
+    RequestError,
     RoundOverError,
     TooManyJobsError,
 )
@@ -43,6 +44,9 @@ from raftkv.pb.rendezvous import (
     JobTimer,
     JoinRequest,
     LeaveRequest,
+    NodeReportRequest,
+    NodeReports,
+    NodeReportsResult,
     Outcome,
     PreemptRequest,
     ReadmitRequest,
@@ -57,12 +61,12 @@ from raftkv.pb.rendezvous import (
 from raftkv.server.state.jobs import admission, failures, handovers, history, retention, rules, stops
 from raftkv.server.state.jobs.job import REPORTED, WORKER_FAILED, Cause, Job, World, encode, read_settings
 from raftkv.server.state.jobs.joins import Joins
-from raftkv.server.state.jobs.keys import goodput_key, head_key, world_key
+from raftkv.server.state.jobs.keys import goodput_key, head_key, member_key, world_key
 from raftkv.server.state.jobs.reader import read_jobs
 from raftkv.server.state.jobs.state_machine import JobStateMachine
 from raftkv.server.state.jobs.status import fill_job_status, fill_node_status
 from raftkv.server.state.jobs.timers import Timer, Timers
-from raftkv.server.state.jobs.validation import MAX_SIZES, check_change
+from raftkv.server.state.jobs.validation import MAX_SIZES, check_change, check_report
 from raftkv.server.state.jobs.writer import RULES, JobWriter
 from raftkv.server.state.lease import Lessor
 from raftkv.server.state.mvcc import Event, MvccStore, SlicedWork
@@ -162,6 +166,8 @@ class JobStore:
             return None
         if job.settings != (request.settings if job.legacy else admission.settings_of(request)):
             return None
+        if job.rules >= 4 and (member.workers, member.role) != (request.local_world_size, request.role):
+            return None
         # Only a likelier cause than the known one has an effect, and the known one only gives way to likelier ones.
         if request.failure and job.cause is not None and Cause(WORKER_FAILED, request.failed_at_ms, node) < job.cause:
             return None
@@ -196,19 +202,24 @@ class JobStore:
 
     # --- changes, in the log's order -------------------------------------------------------------------------------
 
-    def set_rules(self, request: JobRules) -> tuple[None, Sequence[Event]]:
+    def set_rules(self, request: JobRules) -> tuple[None, Sequence[Event]] | SlicedWork[tuple[None, Sequence[Event]]]:
         """Moves on to newer rules, or changes the limit of jobs."""
+        return begin(self._set_rules(request))
+
+    def _set_rules(self, request: JobRules) -> SlicedWork[tuple[None, Sequence[Event]]]:
         # Any member may propose rules, so an entry with version 1 may follow one with version 2.
         version = max(request.version, self.rules.version) if self.rules.version >= 2 else request.version
-        self.rules = JobRules(version=version, max_jobs=request.max_jobs)
-        self._writer.put_row(RULES, encode({"version": version, "max_jobs": request.max_jobs}))
-        for job in self._jobs.values():
+        for number, job in enumerate(self._jobs.values(), start=1):
             job.rules = version
             self.groups.update(job)
             # Under the legacy rules these two may differ from the row, and so from a replica that has restarted.
             stored = json.loads(self._writer.read(head_key(job.name)) or "")
             job.settings, job.failures = read_settings(stored["settings"]), stored["failures"]
-        self.observer.changed(list(self._jobs), ())
+            self.observer.changed([job.name], ())
+            if number % SLICE_ROWS == 0:
+                yield
+        self.rules = JobRules(version=version, max_jobs=request.max_jobs)
+        self._writer.put_row(RULES, encode({"version": version, "max_jobs": request.max_jobs}))
         return None, ()
 
     def apply(self, change: JobChange) -> Changed | SlicedWork[Changed]:
@@ -226,7 +237,23 @@ class JobStore:
         if self.rules.version < rules.VERSION:
             rules.clear_newer_fields(request, self.rules.version)
         check_change(request)
+        if kind == "join" and request.job not in self._jobs and len(self._jobs) >= self.rules.max_jobs:
+            return begin(self._evict_and_join(request))
         return begin(self._remove_in_slices(request)) if kind == "remove" else self._change(kind, request)
+
+    def _evict_and_join(self, request: JoinRequest) -> SlicedWork[Changed]:
+        """Before version 4 of the rules both share a revision, so the keys cannot be deleted in slices."""
+        if not self._lessor.exists(request.lease):
+            raise LeaseNotFoundError
+        unneeded = yield from retention.least_needed(self._jobs.values())
+        if unneeded is None or not self.rules.version:
+            raise TooManyJobsError
+        events: Sequence[Event] = ()
+        if self.rules.version >= 4:
+            events = yield from self._writer.empty_job(unneeded.name)
+        self._remove(RemoveRequest(job=unneeded.name))
+        response, later = self._change("join", request)
+        return response, [*events, *later]
 
     def _remove_in_slices(self, request: RemoveRequest) -> SlicedWork[Changed]:
         events = yield from self._writer.empty_job(self._removable(request.job).name)
@@ -245,6 +272,38 @@ class JobStore:
         events = self._flush()
         response.header.revision = self._writer.settled
         return response, events
+
+    def apply_reports(self, reports: NodeReports) -> tuple[NodeReportsResult, Sequence[Event]]:
+        """Applies each report as if it had an entry of its own, and so with its own revision."""
+        if self.rules.version < 4:
+            raise InvalidArgumentError("raftkv: a change of a kind that this version does not know")
+        result = NodeReportsResult()
+        events: list[Event] = []
+        for position, report in enumerate(reports.each):
+            try:
+                events += self._apply_report(self._job(reports.job), report)
+            except RequestError as error:
+                result.rejections.add(position=position, code=error.code, error=str(error))
+        return result, events
+
+    def _apply_report(self, job: Job, report: NodeReportRequest) -> Sequence[Event]:
+        kind, request = check_report(report)
+        if request.job != job.name:  # the user's permission was checked for that one
+            raise InvalidArgumentError("raftkv: the reports of an entry belong to one job")
+        member = job.members.get(request.node)
+        if member is not None and member.incarnation != report.incarnation:
+            member = None
+        if member is not None and report.sequence <= member.reported:
+            return ()
+        self._handlers[kind](request)
+        self._remark.Clear()
+        if job.phase == CLOSED:
+            self.groups.update(job)
+        events = self._flush()
+        if member is not None and member.node in job.members and job.name in self._jobs:
+            member.reported = report.sequence
+            self._writer.put_row(member_key(job.name, member.node), member.encode())
+        return events
 
     def rejoin(self, request: Rejoin) -> tuple[None, Sequence[Event]]:
         """Applies the joins for which `rank_if_unchanged` returned these ranks. A node that is not awaited any more is left out: it
@@ -309,6 +368,8 @@ class JobStore:
             self._machine.form(job)
         elif timer.kind == JobTimer.COOL_DOWN:
             self._machine.exclusions.readmit(job, timer.subject)
+        elif timer.kind == JobTimer.SWEEP:
+            self._machine.checkpoints.sweep(job, timer.subject)
         elif timer.kind == JobTimer.GROW:
             self._machine.stops.allow_growth(job)
             self._machine.write(job)
@@ -367,11 +428,6 @@ class JobStore:
         return job
 
     def _begin(self, request: JoinRequest) -> Job:
-        if len(self._jobs) >= self.rules.max_jobs:
-            unneeded = retention.least_needed(self._jobs.values()) if self.rules.version else None
-            if unneeded is None:
-                raise TooManyJobsError
-            self._remove(RemoveRequest(job=unneeded.name))
         job = self._jobs[request.job] = Job(request.job, request.settings)
         job.rules = self.rules.version
         self._machine.begin(job)

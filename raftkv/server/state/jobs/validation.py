@@ -5,7 +5,7 @@ from functools import cache, lru_cache
 from typing import Any
 
 from raftkv.errors import InvalidArgumentError
-from raftkv.pb.rendezvous import HandOverRequest, JobSettings, JoinRequest
+from raftkv.pb.rendezvous import HandOverRequest, JobSettings, JoinRequest, NodeReportRequest
 from raftkv.server.state.jobs.keys import check_name
 from raftkv.server.state.jobs.rules import LAST_LEGACY_SETTING
 
@@ -17,8 +17,9 @@ MAX_CHECKPOINTS = 1000
 MAX_WORKERS_OF_NODE = 64
 MAX_STEP = 1 << 62
 """Upper limit of steps and of times in milliseconds."""
-_TEXTS = ("reason", "address", "data", "incarnation", "location", "failure", "program", "stack")
+_TEXTS = ("reason", "address", "data", "incarnation", "location", "failure", "program", "stack", "role")
 _NUMBERS = ("step", "cool_down_ms", "timeout_ms", "failed_at_ms")
+_OF_NODE_REPORTS = {"report", "preempt", "acknowledge_preemption", "announce", "hand_over"}
 _NODE_IS_OPTIONAL = {"PreemptRequest", "LookRequest"}
 
 
@@ -47,6 +48,18 @@ def check_change(request: Any) -> None:
         raise InvalidArgumentError("raftkv: a handover needs a known kind, and an origin that is not after its round")
     if "workers" in fields and (request.worker >= max(1, request.workers) or request.workers > MAX_WORKERS_OF_NODE):
         raise InvalidArgumentError(f"raftkv: a node has at most {MAX_WORKERS_OF_NODE} workers, numbered from 0 on")
+    if "others" in fields and (others := request.others) and max(len(others), *others) >= request.workers:
+        raise InvalidArgumentError("raftkv: `others` needs the numbers of further workers of the node")
+
+
+def check_report(report: NodeReportRequest) -> tuple[str, Any]:
+    """Returns the kind of its change, and the request. Raises InvalidArgumentError."""
+    kind = report.change.WhichOneof("change") or ""
+    if kind not in _OF_NODE_REPORTS or not report.sequence:
+        raise InvalidArgumentError("raftkv: the report of a node needs a sequence number, and a change that a worker can make")
+    request = getattr(report.change, kind)
+    check_change(request)
+    return kind, request
 
 
 def _check_join(request: JoinRequest) -> None:

@@ -49,6 +49,10 @@ class JobWriter:
         """Writes only the row, at once; the key keeps its value."""
         self._state.put(Table.STATE, _ROW + key.encode(), value.encode())
 
+    def delete_row(self, key: str) -> None:
+        """Deletes a row that has no key, at once."""
+        self._state.delete(Table.STATE, _ROW + key.encode())
+
     def delete(self, key: str) -> None:
         self._puts.pop(key, None)
         self._deletes[key] = None

@@ -1,0 +1,181 @@
+"""Workers that call through their agent, against a real member: what they cost it, and what happens without the agent."""
+
+import asyncio
+import signal
+import sys
+from contextlib import AsyncExitStack, asynccontextmanager
+from dataclasses import replace
+
+import pytest
+
+from raftkv.client import Client, NodeAgent, Place
+from raftkv.client.jobs import relay, relay_link
+from raftkv.client.jobs.relay import Relay
+from raftkv.errors import InvalidArgumentError, RoundOverError
+from raftkv.pb import rendezvous as pb
+from tests.harness.raftkv import RaftkvCluster
+
+pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="the relay needs abstract sockets")
+NODES = 5
+AGENT = """
+import asyncio, sys
+from raftkv.client import Client
+from raftkv.client.jobs.relay import Relay
+from raftkv.pb.rendezvous import JobSettings
+
+async def main():
+    job = Client(sys.argv[1], timeout=60).rendezvous("stalls")
+    async with job.participant("a", JobSettings(min_nodes=1, max_nodes=1), ttl=99, disconnect_grace=99) as node, Relay(node) as relay:
+        print((await node.next_round()).token, relay.address, flush=True)
+        await asyncio.Event().wait()
+
+asyncio.run(main())
+"""
+
+
+@pytest.fixture(scope="module")
+def endpoint(tmp_path_factory):
+    with RaftkvCluster(tmp_path_factory.mktemp("relay"), options={"max-connections": "100"}) as cluster:
+        yield cluster.endpoints[0]
+
+
+@pytest.fixture
+async def client(endpoint):
+    async with Client(endpoint, timeout=60) as client:
+        yield client
+
+
+@asynccontextmanager
+async def world_of(endpoint, name, workers, size=NODES):
+    """Yields the nodes, the workers and the clients of all of them."""
+    async with AsyncExitStack() as stack:
+        enter, chosen = stack.enter_async_context, pb.JobSettings(min_nodes=size, max_nodes=size, last_call_ms=60_000)
+        clients = [await enter(Client(endpoint, timeout=60)) for _ in range(size * (1 + workers))]
+        nodes = [
+            await enter(clients[number].rendezvous(name).participant(f"n{number}", chosen, ttl=60)) for number in range(size)
+        ]
+        token = (await each(node.next_round() for node in nodes))[0].token
+        addresses = {node.node: (await enter(Relay(node))).address for node in nodes}
+        places = [
+            Place(name, node, token, number, workers, relay=addresses[node]) for node in addresses for number in range(workers)
+        ]
+        yield nodes, [client.job(place) for client, place in zip(clients[size:], places, strict=True)], clients
+
+
+def each(calls):
+    return asyncio.gather(*calls)
+
+
+def connected(clients):
+    return sum(bool(client._get_dispatcher()._channels) for client in clients)
+
+
+@asynccontextmanager
+async def costs_at_most(client, *, entries, stored):
+    """The leader may add entries for timers and goodput."""
+    before = await client.status()
+    yield
+    after = await client.status()
+    assert after.raftIndex - before.raftIndex <= entries + 3
+    assert after.dbSizeInUse - before.dbSizeInUse <= stored
+
+
+@pytest.fixture
+def _in_lockstep(monkeypatch):
+    """On a busy machine, a window could end between two workers."""
+    monkeypatch.setattr(relay, "REPORT_WINDOW_S", 0.5)
+    monkeypatch.setattr(relay_link, "PATIENCE_S", 60)
+
+
+@pytest.mark.usefixtures("_in_lockstep")
+@pytest.mark.parametrize("count", [1, 8])
+async def test_checkpoints_and_stops_cost_entries_bytes_and_connections_by_node(endpoint, client, count):
+    async with world_of(endpoint, f"stops-{count}", count) as (nodes, workers, clients):
+        job = client.rendezvous(nodes[0].job)
+        notices, timers = (
+            [worker.preemption((), vote=lambda _: True) for worker in workers],
+            [worker.steps() for worker in workers],
+        )
+        await each(block.open() for block in (*notices, *timers))
+        await nodes[0].until(lambda status: status.stoppable)
+        async with costs_at_most(client, entries=NODES, stored=3000):
+            assert all(await each(worker.announce(1, "/1", by_worker=True, wait=60) for worker in workers))
+        assert len((await workers[0].latest()).shards) == NODES * count
+        await each(timer.close() for timer in timers)
+        assert [worker.rank for worker in (await job.steps()).each] == list(range(NODES * count))
+        async with costs_at_most(client, entries=4 * NODES, stored=12_000):
+            for notice in notices:
+                notice.give("signal")
+                assert notice.decided(2)
+            await each(worker.announce(2, "/2", by_worker=True, wait=60) for worker in workers)
+            await each(notice.end(SystemExit) for notice in notices)
+            assert not any(await each(NodeAgent(node).finish() for node in nodes))
+        assert (await job.status()).reason.startswith("paused after step 2")
+        assert connected(clients) == NODES
+
+
+@pytest.mark.usefixtures("_in_lockstep")
+@pytest.mark.parametrize("count", [1, 8])
+async def test_a_failure_costs_entries_bytes_and_connections_by_node(endpoint, client, count):
+    async def survive(handover):
+        await handover.round_over()
+        return await handover.offer(7) and await handover.granted() and await handover.saved("/7")
+
+    async with world_of(endpoint, f"fails-{count}", count) as (nodes, workers, clients):
+        handovers = [worker.handover() for worker in workers[count:]]
+        await each(handover.open() for handover in handovers)
+        await each(handover._opting_in for handover in handovers)
+        async with costs_at_most(client, entries=NODES + 2, stored=9000):
+            for handover in handovers:
+                await handover.collective_failed()
+                await handover._reporting
+            await nodes[0].leave()
+            assert sum(await each(map(survive, handovers))) == 1
+        assert connected(clients) == NODES
+
+
+async def test_a_checkpoint_needs_every_worker_and_errors_reach_their_sender(endpoint):
+    async with world_of(endpoint, "errors", 3, size=1) as ((node,), workers, _):
+        await each(worker.announce(1, "/1", by_worker=True) for worker in workers[:2])
+        with pytest.raises(InvalidArgumentError, match="location is longer"):
+            await workers[2].announce(1, "x" * 5000, by_worker=True)
+        assert await workers[0].latest() is None
+        await node.next_round()
+        with pytest.raises(RoundOverError):
+            await workers[2].announce(1, "/1", by_worker=True)
+
+
+async def test_a_client_of_another_user_or_without_a_relay_calls_the_cluster_itself(endpoint):
+    async with world_of(endpoint, "others", 1, size=1) as (_, (worker,), _):
+        for user, place in (("alice", worker.place), (None, replace(worker.place, relay=f"{worker.place.relay}-ended"))):
+            async with Client(endpoint, user=user, password="x", timeout=60) as other:
+                assert await other.job(place).announce(1, "/1")
+                assert connected([other])
+
+
+async def test_steps_and_notices_pass_an_agent_that_is_stopped_or_dead(endpoint, client):
+    agent = await asyncio.create_subprocess_exec(sys.executable, "-c", AGENT, endpoint, stdout=asyncio.subprocess.PIPE)
+    try:
+        token, address = (await agent.stdout.readline()).decode().split()
+        worker, job = client.job(Place("stalls", "a", int(token), relay=address)), client.rendezvous("stalls")
+        link = worker._calls.link()
+        async with asyncio.timeout(60), worker.steps() as steps, worker.preemption(()) as notice:
+            for step, sent in enumerate((signal.SIGCONT, signal.SIGSTOP, signal.SIGCONT, signal.SIGKILL), start=1):
+                agent.send_signal(sent)
+                steps.done(step)
+                while (await job.steps()).highest_step < step or link.bypassed != (sent != signal.SIGCONT):
+                    await steps.report()
+            await job.preempt()
+            await notice._until(lambda status: status.HasField("preemption"))
+            assert await notice.stop_at(4)
+    finally:
+        if agent.returncode is None:
+            agent.kill()
+        await agent.wait()
+
+
+@pytest.mark.parametrize(("size", "warns"), [(100, False), (101, True)])
+async def test_a_job_beyond_the_limit_of_connections_gets_a_warning_that_names_the_flag(client, caplog, size, warns):
+    async with client.rendezvous(f"of-{size}").participant("a", pb.JobSettings(min_nodes=1, max_nodes=size)) as node:
+        await node.next_round()
+    assert caplog.text.count("raise --max-connections") == warns
