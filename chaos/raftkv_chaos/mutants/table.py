@@ -24,6 +24,9 @@ FOOT = """\
 A bug counts for the first check that found it, although other checks may find it, too. The *simulator* runs its general workloads, and
 knows nothing of the bug. The *rigs* run Raft cores through random elections and messages that are too rare in whole clusters. The *tests*
 are those of the test suite, and the record names the one that failed.
+
+The counts are those of the record, which has the latest search for each bug. A seed may draw another run after the code has changed, so only
+a new campaign shows that a bug is still found.
 """
 LINE_LENGTH = 140
 
