@@ -1,7 +1,7 @@
 """Memory against disk: what a node holds in memory equals what a fresh load of its rows gives.
 
 The comparison follows every attribute of the state machine, so new state is checked without a change here. Caches are empty after a
-load; each of their entries is computed again instead.
+load; each of their entries is computed again instead. The loaded jobs must also satisfy their invariants.
 """
 
 import asyncio
@@ -24,6 +24,7 @@ from raftkv.server.state.mvcc.sliced_work import finish
 from raftkv.server.storage.engine import Table
 from raftkv.server.storage.overlay import Overlay
 from raftkv_chaos.sim.checks.costs import check_read_cost
+from raftkv_chaos.sim.checks.job_invariants import check_jobs
 from raftkv_chaos.sim.checks.violation import ViolationError
 from raftkv_chaos.sim.clients.requests import RequestMaker
 from raftkv_chaos.sim.cluster import SimCluster
@@ -82,6 +83,7 @@ def check_memory(instance: NodeInstance) -> None:
         for name, held, loaded in (("machine", instance.machine, fresh), *_cached(instance, fresh)):
             for difference in differences(name, held, loaded, set()):
                 raise ViolationError("memory", f"node {instance.number} differs from its rows in {difference}")
+        check_jobs(fresh.rendezvous)  # of the copy, because it reads rows
     finally:
         rows.release()
 

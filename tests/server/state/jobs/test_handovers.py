@@ -4,10 +4,7 @@ import pytest
 
 from raftkv.errors import InvalidArgumentError, RoundOverError
 from raftkv.pb import rendezvous as pb
-from tests.campaigns import campaign
-from tests.server.state.commands import Machine
 from tests.server.state.jobs.jobs import JOB, Jobs, settings
-from tests.server.state.jobs.random_log import RandomLog
 
 
 class World(Jobs):
@@ -244,39 +241,3 @@ def test_a_failed_collective_counts_in_its_own_world_only():
     world.send("a", "COLLECTIVE_FAILED")
     late()
     assert (world.look().token, world.world()) == (world.token, ["a", "b", "c"])
-
-
-class RandomHandovers(RandomLog):
-    def step(self):
-        job = self.log.machine.rendezvous.jobs.get(self.name)
-        if job is None or not (job.token or job.handover) or self.chance(0.4 if job.phase == pb.GATHERING else 0.6):
-            super().step()
-            return
-        kind = self.rng.choice((*["OFFER"] * 4, "DECLINE", "OPT_IN", "COLLECTIVE_FAILED")) if job.handover else "OPT_IN"
-        request = pb.HandOverRequest(job=self.name, token=job.last_token, kind=kind, workers=self.workers, stay=self.chance())
-        request.node, request.worker = self.rng.choice(job.world.nodes), self.rng.randrange(self.workers or 1)
-        request.timeout_ms, request.step, request.origin = (
-            self.rng.choice((0, 9, 9)),
-            self.rng.randrange(6),
-            int(self.chance(0.2)),
-        )
-        if job.handover and (writer := job.handover.writer) and self.chance():
-            request.kind, request.node, request.worker, request.step = "SAVED", writer.node, writer.worker, writer.step
-        self.change(hand_over=request)
-
-
-@pytest.mark.parametrize("seed", campaign([1, 2], range(100)))
-def test_a_replica_that_restarts_after_each_entry_has_the_same_handovers(seed):
-    drawn, restless = RandomHandovers(seed, version=2), Machine()
-    drawn.log.apply(set_job_rules_2=pb.JobRules(version=2, max_jobs=5))
-    for _ in range(150):
-        drawn.step()
-        for entry in drawn.log.fed[restless.machine.applied_index :]:
-            restless.apply_entry(entry)
-        restless = restless.restarted()
-        steady, loaded = drawn.log.machine.rendezvous, restless.machine.rendezvous
-        assert loaded.timers.running == steady.timers.running
-        for name, job in steady.jobs.items():
-            assert (loaded.jobs[name].handover, loaded.jobs[name].row()) == (job.handover, job.row())
-            assert not (job.handover and job.handover.phase and (job.token or job.last_call))
-    assert restless.rows() == drawn.log.rows()

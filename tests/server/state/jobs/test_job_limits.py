@@ -61,3 +61,9 @@ def test_a_limit_is_exact(path):
         jobs.change(**change_with(jobs, path, LIMITS[path] + 1))
     assert jobs.log.machine.store.revision == revision
     jobs.change(**change_with(jobs, path, LIMITS[path]))
+
+
+@pytest.mark.parametrize(("low", "high"), [(0, 1), (2, 1)])
+def test_settings_admit_a_world_of_at_least_one_node(low, high):
+    with pytest.raises(InvalidArgumentError):
+        Jobs(settings(low, high)).join("a")

@@ -1,0 +1,90 @@
+"""Adds handovers, barriers and rarer requests to RandomLog, whose own draws are fixed by the digests of the oldest releases."""
+
+from raftkv.pb import rendezvous as pb
+from tests.server.state.jobs.random_log import RandomLog
+
+LOW_LIMITS = {
+    "state.jobs.barriers.MAX_OPEN": 2,
+    "state.jobs.barriers.MAX_DECIDED": 2,
+    "state.jobs.checkpoints.MAX_BEING_WRITTEN": 1,
+    "state.jobs.failures.MAX_FAILURES": 1,
+    "state.jobs.history.MAX_WORLDS": 2,
+    "state.jobs.state_machine.MAX_WORLDS": 2,
+    "state.jobs.state_machine.MAX_NAMED": 1,
+}
+"""A short log reaches these limits."""
+
+
+class WideLog(RandomLog):
+    def run(self, steps):
+        """Begins under the legacy rules, and upgrades early."""
+        upgrade = self.rng.randrange(8)
+        for number in range(steps):
+            if number >= upgrade and (number == upgrade or self.chance(0.02)):
+                self.set_rules(self.version if number == upgrade else self.rng.randint(1, self.version))
+            self.step()
+
+    def set_rules(self, version):
+        field = "set_job_rules" if version == 1 else f"set_job_rules_{version}"
+        self.log.apply(**{field: pb.JobRules(version=version, max_jobs=5)})
+
+    def step(self):
+        job = self.log.machine.rendezvous.jobs.get(self.name)
+        if self.chance(0.015):
+            self.change(close=pb.CloseRequest(job=self.name, outcome=self.rng.choice(pb.Outcome.values())))
+        elif self.version >= 3 and job is not None and self.chance(0.05):
+            sizes = [size for size in range(5) if self.chance(0.7)]
+            self.change(report=pb.ReportRequest(job=self.name, node="a", token=job.last_token, kind="SIZES", sizes=sizes))
+        elif job is None or not (job.token or job.handover) or self.chance(0.35):
+            super().step()
+        elif not job.token or self.chance(0.3):
+            self.hand_over(job)
+        else:
+            self.rng.choice((self.arrive, self.arrive, self.answer, self.answer, self.adopt, self.time_out))(job)
+
+    def change(self, **change):
+        for _ in range(1 + self.chance(0.15)):  # a client may repeat a request under another id
+            super().change(**change)
+
+    def worker(self, job):
+        node, worker = self.rng.choice(job.world.nodes), self.rng.randrange(self.workers or 1)
+        return {"job": self.name, "token": job.last_token, "node": node, "worker": worker, "workers": self.workers}
+
+    def hand_over(self, job):
+        kind = self.rng.choice((*["OFFER"] * 4, "DECLINE", "OPT_IN", "COLLECTIVE_FAILED")) if job.handover else "OPT_IN"
+        request = pb.HandOverRequest(**self.worker(job), kind=kind, stay=self.chance(), origin=int(self.chance(0.2)))
+        request.timeout_ms, request.step = self.rng.choice((0, 9, 20_000)), self.rng.randrange(6)
+        if job.handover and (writer := job.handover.writer) and self.chance():
+            request.kind, request.node, request.worker, request.step = "SAVED", writer.node, writer.worker, writer.step
+        self.change(hand_over=request)
+
+    def arrive(self, job):
+        for name in self.rng.sample("wxyz", 2):
+            barrier = {"job": self.name, "token": job.token, "name": name}
+            if self.chance(0.15):
+                self.change(cancel_barrier=pb.CancelBarrierRequest(**barrier, reason="canceled"))
+            else:
+                nodes = self.rng.sample("abcd", self.rng.choice((0, 0, 0, 2)))
+                node, timeout_ms = self.rng.choice(job.world.nodes), self.rng.choice((0, 4, 4))
+                self.change(barrier=pb.BarrierRequest(**barrier, node=node, nodes=nodes, timeout_ms=timeout_ms))
+
+    def answer(self, job):
+        flags = self.rng.choice(({}, {"leaving": True}, {"returning": True}))
+        request = pb.AcknowledgePreemptionRequest(**self.worker(job), step=self.rng.randrange(3), **flags)
+        self.change(acknowledge_preemption=request)
+
+    def adopt(self, job):
+        request = pb.AnnounceRequest(**self.worker(job))
+        request.earlier.step, request.earlier.world_size = self.rng.randrange(6), 2
+        for number in range(self.rng.randrange(4)):
+            request.earlier.shards.add(rank=number % 2, worker=number // 2, location="/earlier")
+        self.change(announce=request)
+
+    def time_out(self, job):
+        entry, worker = pb.JobTimeouts(term=3), self.worker(job)
+        if self.chance():
+            hang = entry.hangs.add(job=self.name, token=job.token, hang=pb.Hang(nodes=[worker["node"]], workers=1, still_ms=9))
+            hang.suspects.add(rank=self.rng.randint(0, job.world_size), worker=worker["worker"])
+        else:
+            entry.timers.add(job=self.name, kind="DISCONNECTED", subject=worker["node"], number=job.token)
+        self.log.apply(rendezvous_timeouts=entry)
