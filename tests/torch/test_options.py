@@ -49,6 +49,16 @@ def test_options_of_c10d_are_accepted_and_said_to_have_no_effect(capsys):
     assert "read_timeout: no effect" in capsys.readouterr().err
 
 
+def test_limits_in_the_form_of_other_launchers_are_not_ignored_silently(capsys, monkeypatch):
+    monkeypatch.setenv("RAFTKV_HANG_TIMEOUT", "5m")
+    agent("127.0.0.1:1", timeout=900, hang_timeout="5m")
+    assert "no effect" not in capsys.readouterr().err
+    agent("127.0.0.1:1", timeout="1500")
+    said = capsys.readouterr().err
+    assert "write join_timeout" in said
+    assert "write --rdzv-conf hang_timeout=5m" in said
+
+
 def test_every_time_takes_a_unit():
     handler = agent("127.0.0.1:1", **{name: "2m" for name, option in OPTIONS.items() if option.type.name == "time"}, embed="no")
     assert (handler._store_ttl_s, handler._join_timeout_s) == (120, 120)

@@ -18,7 +18,7 @@ from collections.abc import Callable, Collection, Coroutine, Iterator
 from contextlib import contextmanager, suppress
 from typing import Any, TypeVar
 
-from raftkv.client.jobs.calls import HISTORY, LOOK, change
+from raftkv.client.jobs.calls import HISTORY, LOOK, STEPS, change
 from raftkv.client.jobs.participant import Participant, Round
 from raftkv.client.jobs.stacks import format_stacks
 from raftkv.errors import DeadlineExceededError, JobNotFoundError, RaftKVError, RoundOverError
@@ -30,7 +30,7 @@ WORKER_POLL_S = 0.02
 """The interval at which a handover checks which workers still run."""
 MIN_PROBE_INTERVAL_S = 0.1
 EXPLAIN_S = 60.0
-"""After this time a node that has finished logs what it waits for."""
+"""After this time a node that has finished logs what it waits for, and a node whose workers report no steps logs that."""
 
 T = TypeVar("T")
 _LOG = logging.getLogger(__name__)
@@ -59,6 +59,9 @@ class NodeAgent:
         self._calls, self._dispatcher = participant._calls, participant._dispatcher
         self._loop: asyncio.AbstractEventLoop | None = None
         self._making_room = False
+        self._hang_logged = False
+        self._check_steps_at: float | None = None
+        """When to check that the workers of this round report steps; infinity after that check."""
 
     async def next_round(
         self, *, timeout: float | None = None, failure: str = "", failed_at: float = 0.0, max_hangs: int = 0
@@ -77,6 +80,7 @@ class NodeAgent:
         node, timeout = self.participant, optional_seconds("timeout", timeout)
         loop = self._loop = asyncio.get_running_loop()
         limit, self.cut_off = asyncio.timeout(timeout), False
+        self._check_steps_at = None
 
         def on_status(status: pb.JobStatus) -> None:
             if timeout is None or limit.expired():
@@ -109,6 +113,7 @@ class NodeAgent:
             return status.outcome != pb.SUCCEEDED
         if self._outage_is_too_long(self._loop.time()):
             return True
+        self._explain_time_limits(status, self._loop)
         if not status.waiting or status.growth_delayed:
             return False
         if status.stoppable and world.rank == 0 and not status.HasField("preemption"):
@@ -186,7 +191,7 @@ class NodeAgent:
                     await node.until(lambda status: status.token != token or status.preemption.stopping)
         with explained_wait(node.job):
             try:
-                await node.succeed()
+                await node._report(pb.ReportRequest.SUCCESS, together=True)
             except RoundOverError:
                 timeout = None  # the status that shows it is on its way
             try:
@@ -227,6 +232,29 @@ class NodeAgent:
             self.cut_off = True
             _LOG.warning("raftkv: the cluster has not responded within outage_timeout=%g, so the workers are killed", limit_s)
         return self.cut_off
+
+    def _explain_time_limits(self, status: pb.JobStatus, loop: asyncio.AbstractEventLoop) -> None:
+        """Logs the two cases in which a job can stand still although it has a limit for hangs."""
+        if status.HasField("hang") and not self._hang_logged:
+            text = "raftkv: workers hang at step %d, and go on waiting because restart_hung is not set: see `raftkv job history %s`"
+            _LOG.warning(text, status.hang.step, status.job)
+        self._hang_logged = status.HasField("hang")
+        settings = status.settings
+        if status.rank == 0 and (settings.hang_timeout_ms or settings.hang_factor):
+            if self._check_steps_at is None:
+                self._check_steps_at = loop.time() + max(EXPLAIN_S, settings.hang_timeout_ms / 1000)
+            if loop.time() >= self._check_steps_at:
+                self._check_steps_at = math.inf
+                loop.call_soon_threadsafe(lambda: self._dispatcher().background.start(self._check_steps(), "check for steps"))
+
+    async def _check_steps(self) -> None:
+        with suppress(RaftKVError):
+            response = await self._calls.call(STEPS, pb.StepsRequest(job=self.participant.job, limit=1))
+            if not any(each.workers for each in response.jobs):
+                _LOG.warning(
+                    "raftkv: no worker reports its steps so far, and until then hang_timeout and hang_factor have no effect. "
+                    "A program reports them with attach, checkpoint.steps or job.steps"
+                )
 
     async def _after_hang(self, max_hangs: int) -> None:
         """Logs the stacks if the last round has hung, and fails the job if that happens too often."""

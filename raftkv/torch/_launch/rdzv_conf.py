@@ -1,16 +1,19 @@
 """Options of `torchrun --rdzv-conf name=value,...`. torch passes them on unchecked, as texts."""
 
+import os
 import sys
 from collections.abc import Mapping
 from difflib import get_close_matches
 from typing import Any
 
-from raftkv.client.jobs.options import OPTIONS
+from raftkv.client.jobs.options import JOB_OPTIONS, OPTIONS
 from raftkv.errors import ConfigError
 
 KNOWN = frozenset(OPTIONS)
 BY_TORCH = frozenset({"timeout", "rank"})
 """Options that torch's launcher adds for other backends."""
+TORCHS_TIMEOUT = "900"
+"""The `timeout` that torch adds if the user has given none."""
 IGNORED_C10D_OPTIONS = frozenset(
     {
         "close_timeout",
@@ -27,7 +30,7 @@ IGNORED_C10D_OPTIONS = frozenset(
 
 
 def check_names(given: Mapping[str, Any]) -> None:
-    """Raises ConfigError for an unknown option."""
+    """Raises ConfigError for an unknown option, and names the options and variables that have no effect."""
     for name in given:
         if name not in KNOWN | BY_TORCH | IGNORED_C10D_OPTIONS:
             near = get_close_matches(name, KNOWN, 1, 0.5)
@@ -35,6 +38,11 @@ def check_names(given: Mapping[str, Any]) -> None:
             raise ConfigError(f"--rdzv-conf has no option {name}: {hint}")
     if without_effect := sorted(IGNORED_C10D_OPTIONS.intersection(given)):
         sys.stderr.write(f"raftkv: --rdzv-conf: {', '.join(without_effect)}: no effect with this backend\n")
+    if str(given.get("timeout", TORCHS_TIMEOUT)) != TORCHS_TIMEOUT and "join_timeout" not in given:
+        sys.stderr.write("raftkv: --rdzv-conf: timeout: no effect with this backend; write join_timeout\n")
+    for name in (*JOB_OPTIONS, "ttl"):
+        if name not in given and (value := os.environ.get(f"RAFTKV_{name.upper()}")):
+            sys.stderr.write(f"raftkv: RAFTKV_{name.upper()}: no effect on torchrun; write {label(name)}={value}\n")
 
 
 def label(name: str) -> str:

@@ -211,6 +211,33 @@ async def test_restarts_for_hangs_end_at_the_limit(job):
             await agent.next_round(max_hangs=1)
 
 
+@pytest.mark.parametrize("limit", ["hang_timeout", "hang_factor"])
+async def test_a_limit_that_watches_no_worker_is_logged(job, caplog, monkeypatch, limit):
+    monkeypatch.setattr("raftkv.client.jobs.agent.EXPLAIN_S", 0.0)
+    async with job.participant("a", job_settings(1, 1, {limit: "0.001" if limit == "hang_timeout" else "5"})) as node:
+        agent = NodeAgent(node)
+        await agent.next_round()
+        await poll_until_logged(agent, caplog, "no worker reports its steps")
+
+
+async def test_a_hang_that_ends_no_round_is_logged(job, caplog):
+    async with job.participant("a", job_settings(1, 1, {"hang_timeout": "1ms"})) as node:
+        agent = NodeAgent(node)
+        await agent.next_round()
+        async with node.worker().steps() as steps:
+            steps.done(7)
+            await poll_until_logged(agent, caplog, "hang at step 7")
+            assert not agent.must_restart()
+    assert caplog.text.count("restart_hung") == 1
+
+
+async def poll_until_logged(agent, caplog, text):
+    async with asyncio.timeout(20):
+        while text not in caplog.text:
+            assert not agent.must_restart()
+            await asyncio.sleep(0.01)
+
+
 async def test_a_worker_that_has_left_its_loop_does_not_hang(job):
     async with job.participant("a", job_settings(1, 1, {"hang_timeout": "1ms"})) as node:
         await node.next_round()
