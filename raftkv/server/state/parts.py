@@ -15,7 +15,7 @@ from raftkv.pb.command import (
     SetMember,
 )
 from raftkv.pb.quota import SetQuotaRequest
-from raftkv.pb.rpc import AlarmRequest, LeaseRevokeRequest, Member
+from raftkv.pb.rpc import AlarmRequest, AuthRoleDeleteRequest, LeaseRevokeRequest, Member
 from raftkv.server.raft.messages import Membership
 from raftkv.server.state.alarms import AlarmStore
 from raftkv.server.state.auth.permissions import Keys
@@ -126,6 +126,14 @@ class StateParts:
     def drop_recorded_responses(self, request: DropRecordedResponses) -> Result:
         """As `limit_recorded_responses`."""
         raise NotImplementedError
+
+    def delete_role(self, request: AuthRoleDeleteRequest) -> Result | SlicedWork[Result]:
+        return begin(self._delete_role(request))
+
+    def _delete_role(self, request: AuthRoleDeleteRequest) -> SlicedWork[Result]:
+        response = yield from self.auth.delete_role(request)
+        response.header.revision = self.store.revision
+        return response, ()
 
     def issue_token(self, request: IssueToken) -> Result:
         response = self.auth.issue_token(request, self.applied_index + 1)

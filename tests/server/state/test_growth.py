@@ -4,6 +4,7 @@ from raftkv.pb import rpc
 from raftkv.recipes.requests import get, put, txn
 from raftkv.recipes.waiters import FRONT, Waiters
 from raftkv.server.state.auth.store import AuthStore
+from raftkv.server.state.mvcc.sliced_work import finish
 from raftkv.server.storage.memory import MemoryEngine
 from raftkv.server.storage.overlay import Overlay
 from raftkv_chaos.rigs.requests import new_store, run
@@ -30,7 +31,7 @@ def test_a_role_is_deleted_without_reading_all_users():
         auth.user_delete(rpc.AuthUserDeleteRequest(name="0"))
         auth.user_revoke_role(rpc.AuthUserRevokeRoleRequest(name="1", role="1"))
         for name in names:
-            auth.role_delete(rpc.AuthRoleDeleteRequest(role=name))
+            finish(auth.delete_role(rpc.AuthRoleDeleteRequest(role=name)))
         assert not any(user.roles for user in auth.users.values())
 
     assert_linear(delete_roles, 30)

@@ -36,7 +36,8 @@ from raftkv.pb.auth import Permission, Role, User
 from raftkv.pb.command import IssueToken
 from raftkv.server.state.auth.access import LeaseKeys, is_allowed
 from raftkv.server.state.auth.permissions import Permissions, is_range
-from raftkv.server.storage.engine import Table
+from raftkv.server.state.mvcc.sliced_work import SLICE_ROWS, SlicedWork
+from raftkv.server.storage.engine import Rows, Table
 from raftkv.server.storage.overlay import Overlay
 
 ROOT = "root"
@@ -109,9 +110,9 @@ class AuthStore:
         row = self._state.get(Table.AUTH, _REVISION)
         self.revision = _FIRST_REVISION if row is None else int.from_bytes(row, "big")
         self.enabled = self._state.get(Table.AUTH, _ENABLED) is not None
-        users = (User.FromString(row) for _, row in self._state.scan(Table.AUTH, _USER, b"user0"))
+        users = [User.FromString(row) for _, row in self._state.scan(Table.AUTH, _USER, b"user0")]
         self.users = {user.name.decode(): user for user in users}
-        roles = (Role.FromString(row) for _, row in self._state.scan(Table.AUTH, _ROLE, b"role0"))
+        roles = [Role.FromString(row) for _, row in self._state.scan(Table.AUTH, _ROLE, b"role0")]
         self.roles = {role.name.decode(): role for role in roles}
         self._permissions = {}
         self._users_by_role = {}
@@ -307,16 +308,27 @@ class AuthStore:
         self._changed()
         return rpc.AuthRoleAddResponse()
 
-    def role_delete(self, request: rpc.AuthRoleDeleteRequest) -> rpc.AuthRoleDeleteResponse:
+    def delete_role(self, request: rpc.AuthRoleDeleteRequest) -> SlicedWork[rpc.AuthRoleDeleteResponse]:
+        """Changes copies of the role's users in slices. The last slice makes all changes visible."""
         if self.enabled and request.role == ROOT:
             raise InvalidAuthManagementError
         self.role(request.role)
-        del self.roles[request.role]
-        self._state.delete(Table.AUTH, _ROLE + request.role.encode())
-        for name in sorted(self._users_by_role.pop(request.role, ())):
-            user = self.users[name]
+        users: dict[str, User] = {}
+        rows: Rows = {_ROLE + request.role.encode(): None}
+        size = 0
+        for name in sorted(self._users_by_role.get(request.role, ())):
+            user = users[name] = User()
+            user.CopyFrom(self.users[name])
             user.roles.remove(request.role)
-            self._put_user(user)
+            row = user.SerializeToString(deterministic=True)
+            rows[_USER + user.name] = row
+            size += len(name) + len(row)
+            if len(users) % SLICE_ROWS == 0:
+                yield
+        del self.roles[request.role]
+        self._users_by_role.pop(request.role, None)
+        self.users.update(users)
+        self._state.adopt({Table.AUTH: rows}, size)
         self._changed()
         return rpc.AuthRoleDeleteResponse()
 
@@ -374,7 +386,7 @@ class AuthStore:
 
 def _without(role: Role, key: bytes, range_end: bytes) -> list[Permission]:
     """Returns copies of the role's permissions except the one for this range."""
-    kept = (grant for grant in role.keyPermission if (grant.key, grant.range_end) != (key, range_end))
+    kept = [grant for grant in role.keyPermission if (grant.key, grant.range_end) != (key, range_end)]
     return [_copy(grant) for grant in kept]
 
 
