@@ -23,7 +23,7 @@ _MAX_UINT64: Final = (1 << 64) - 1
 class CommandHead:
     """The fields before the request of a plain command."""
 
-    __slots__ = ("at", "auth_revision", "client", "proposal", "proposer", "sequence", "user")
+    __slots__ = ("at", "auth_revision", "client", "proposal", "proposer", "sequence", "tag", "user")
 
     def __init__(self, proposer: int, proposal: int) -> None:
         self.proposer = proposer
@@ -33,33 +33,37 @@ class CommandHead:
         self.sequence = 0
         self.user = ""
         self.auth_revision = 0
+        self.tag = 0
+        """The tag of the request."""
         self.at = 0
         """The offset of the request."""
 
 
-def parse_plain_put(data: bytes) -> tuple[CommandHead, bytes, bytes, int] | None:
-    """Head, key, value and lease of an encoded Command that is a plain put. None: it has more (a trace, an option), or it is another
-    command. Most commands are plain puts, and protobuf's parser costs several times as much.
+def plain_put_after(head: CommandHead, data: bytes) -> tuple[bytes, bytes, int] | None:
+    """Key, value and lease of an encoded Command that is a plain put. None: it has an option, or it is another command. Most commands
+    are plain puts, and protobuf's parser costs several times as much.
     """
-    head = _parse_head(data, _PUT_TAG)
-    if head is None:
+    if head.tag != _PUT_TAG:
         return None
     try:
-        put = read_plain_put(data, head.at)
+        return read_plain_put(data, head.at)
     except IndexError:
         return None
-    return None if put is None else (head, put[0], put[1], put[2])
 
 
-def parse_plain_txn(data: bytes) -> tuple[CommandHead, PlainTxn | list[PlainPut]] | None:
-    """As `parse_plain_put`, for a plain transaction (raftkv.server.encoding.txn)."""
-    head = _parse_head(data, _TXN_TAG)
-    txn = None if head is None else read_plain_txn(data, head.at)
-    return None if head is None or txn is None else (head, txn)
+def plain_txn_after(head: CommandHead, data: bytes) -> PlainTxn | list[PlainPut] | None:
+    """As `plain_put_after`, for a plain transaction (raftkv.server.encoding.txn)."""
+    return read_plain_txn(data, head.at) if head.tag == _TXN_TAG else None
 
 
-def _parse_head(data: bytes, tag: int) -> CommandHead | None:
-    """The head of a Command that has nothing but its proposal, perhaps a request id and a user, and a request with this tag."""
+def is_plain(data: bytes) -> bool:
+    """Returns whether an encoded Command is a plain put or transaction, and thus well formed."""
+    head = parse_head(data)
+    return head is not None and (plain_put_after(head, data) is not None or plain_txn_after(head, data) is not None)
+
+
+def parse_head(data: bytes) -> CommandHead | None:
+    """The head of a Command that has nothing but its proposal, perhaps a request id and a user, and a put or a transaction."""
     if data[0] != _PROPOSER:
         return None
     try:
@@ -75,7 +79,8 @@ def _parse_head(data: bytes, tag: int) -> CommandHead | None:
             head.user, at = data[at + 2 : end].decode(), end
         if data[at] == _AUTH_REVISION:
             head.auth_revision, at = read_varint(data, at + 1)
-        if data[at] != tag or head.auth_revision > _MAX_UINT64:
+        head.tag = data[at]
+        if head.tag not in (_PUT_TAG, _TXN_TAG) or head.auth_revision > _MAX_UINT64:
             return None
         length, at = read_varint(data, at + 1)
     except (IndexError, UnicodeDecodeError):

@@ -27,7 +27,6 @@ from raftkv.errors import (
 )
 from raftkv.pb.command import Command, RequestId
 from raftkv.reply import Reply
-from raftkv.server.encoding.command import parse_plain_put, parse_plain_txn
 from raftkv.server.encoding.tags import tag
 from raftkv.server.state.auth.store import AuthInfo
 from raftkv.tracing import TraceContext, pack
@@ -143,8 +142,7 @@ class Proposals:
         if trace is not None:
             data += Command(trace=pack(trace)).SerializeToString()
         data += body
-        if parse_plain_put(data) is None and parse_plain_txn(data) is None:
-            _check_readable(data)
+        _check_readable(data)
         reply: Reply[Any] = Reply()
         proposal = Proposal(identifier, data, reply, now, now + self._timeout_s)
         proposal.trace = trace

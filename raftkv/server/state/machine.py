@@ -36,7 +36,7 @@ from raftkv.errors import (
 from raftkv.pb.command import Command, DropRecordedResponses, LimitRecordedResponses
 from raftkv.pb.raft import MembershipChange
 from raftkv.pb.rpc import Member, PutResponse, TxnResponse
-from raftkv.server.encoding.command import CommandHead, parse_plain_put, parse_plain_txn
+from raftkv.server.encoding.command import CommandHead, parse_head, plain_put_after, plain_txn_after
 from raftkv.server.encoding.kv import PlainPut
 from raftkv.server.encoding.txn import PlainTxn
 from raftkv.server.raft.messages import ChangeKind, Entry, EntryKind, Membership, SnapshotMetadata
@@ -203,11 +203,14 @@ class StateMachine(StateParts):
 
     def _apply_plain(self, entry: Entry, data: bytes) -> ApplyResult | None:
         """Applies a plain put or transaction. None: it is another command, a retry, or it must be answered with an error."""
-        put = parse_plain_put(data)
+        head = parse_head(data)
+        if head is None:
+            return None
+        put = plain_put_after(head, data)
         if put is not None:
-            return self._apply_plain_put(entry, put[0], put[1], put[2], put[3])
-        txn = parse_plain_txn(data)
-        return None if txn is None else self._apply_plain_txn(entry, txn[0], txn[1])
+            return self._apply_plain_put(entry, head, put[0], put[1], put[2])
+        txn = plain_txn_after(head, data)
+        return None if txn is None else self._apply_plain_txn(entry, head, txn)
 
     def _apply_plain_put(self, entry: Entry, head: CommandHead, key: bytes, value: bytes, lease: int) -> ApplyResult | None:
         if self.auth.enabled:

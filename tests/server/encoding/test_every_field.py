@@ -9,7 +9,7 @@ from raftkv.pb import raft as pb
 from raftkv.pb import rpc
 from raftkv.pb.command import Command
 from raftkv.server.encoding import txn
-from raftkv.server.encoding.command import parse_plain_put, parse_plain_txn
+from raftkv.server.encoding.command import parse_head, plain_put_after, plain_txn_after
 from raftkv.server.encoding.events import event_field
 from raftkv.server.encoding.frames import decode_plain, encode_plain
 from raftkv.server.encoding.kv import is_plain_get, plain_version
@@ -62,10 +62,11 @@ def operations(plain):
 
 
 def read_command(data):
-    plain = parse_plain_put(data) or parse_plain_txn(data)
+    head = parse_head(data)
+    plain = head and (plain_put_after(head, data) or plain_txn_after(head, data))
     if plain is None:
         return None
-    head, request, *value = plain
+    request, *value = plain if isinstance(plain, tuple) else (plain,)
     if value:
         body = {"put": {"key": request, "value": value[0], "lease": value[1]}}
     elif isinstance(request, list):

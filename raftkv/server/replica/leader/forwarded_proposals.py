@@ -10,7 +10,7 @@ import structlog
 from google.protobuf.message import DecodeError
 
 from raftkv.pb.command import ChangeMember, Command
-from raftkv.server.encoding.command import parse_plain_put, parse_plain_txn
+from raftkv.server.encoding.command import is_plain
 from raftkv.server.raft.messages import EntryKind, Propose
 
 log = structlog.get_logger(__name__)
@@ -37,7 +37,7 @@ def is_valid_conf_change(data: bytes) -> bool:
 def _is_command(kind: EntryKind, data: bytes) -> bool:
     if kind != EntryKind.NORMAL or not data:
         return False
-    if parse_plain_put(data) is not None or parse_plain_txn(data) is not None:
+    if is_plain(data):
         return True
     command = _read(data)
     return command is not None and command.WhichOneof("body") not in {None, "change_member"}

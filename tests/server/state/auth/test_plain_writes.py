@@ -7,7 +7,7 @@ import pytest
 
 from raftkv.pb.auth import Permission
 from raftkv.pb.rpc import Compare
-from raftkv.server.encoding.command import parse_plain_put
+from raftkv.server.encoding.command import parse_head
 from raftkv.server.state.auth.store import AuthInfo
 from raftkv_chaos.rigs.requests import delete, get, put, txn
 from tests.campaigns import campaign
@@ -56,4 +56,4 @@ def test_results_and_rows_are_those_of_the_general_path(seed):
 
 
 def test_a_user_that_is_not_text_is_left_to_protobuf():
-    assert parse_plain_put(command(user="name", put=put(b"k")).replace(b"name", b"\xed\xa0\x80x")) is None
+    assert parse_head(command(user="name", put=put(b"k")).replace(b"name", b"\xed\xa0\x80x")) is None

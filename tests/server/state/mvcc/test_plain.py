@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from raftkv.pb.command import Command, RequestId
 from raftkv.pb.kv import KeyValue
 from raftkv.pb.rpc import Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, TxnResponse
-from raftkv.server.encoding.command import CommandHead, parse_plain_put, parse_plain_txn
+from raftkv.server.encoding.command import CommandHead, parse_head, plain_put_after, plain_txn_after
 from raftkv.server.encoding.kv import (
     PlainPut,
     compared_number,
@@ -109,6 +109,18 @@ def test_plain_gets_are_answered_as_any_other() -> None:
         response.ClearField("header")
         assert store.get_plain(key) == response.SerializeToString()
     assert store.operations.ranges == 8
+
+
+def parse_plain_put(data):
+    head = parse_head(data)
+    put = head and plain_put_after(head, data)
+    return put and (head, *put)
+
+
+def parse_plain_txn(data):
+    head = parse_head(data)
+    txn = head and plain_txn_after(head, data)
+    return txn and (head, txn)
 
 
 def command_of(plain: tuple[CommandHead, bytes, bytes, int]) -> Command:
