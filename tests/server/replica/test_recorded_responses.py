@@ -5,9 +5,10 @@ import asyncio
 import pytest
 
 from raftkv.errors import AnswerNotKeptError, TooManyRequestsError
-from raftkv.pb.command import LimitRecordedResponses, RequestId
+from raftkv.pb.command import Command, LimitRecordedResponses, RequestId
 from raftkv.pb.update import Change, UpdateRequest
 from raftkv.server.peer.rpc import PeerMethod
+from raftkv.server.replica import known_commands
 from raftkv.server.replica.leader import recorded_responses
 from raftkv.server.rpc import response_room
 from raftkv.server.state.command import LIMIT_RECORDED_RESPONSES, UPDATE, body
@@ -84,6 +85,19 @@ def test_nothing_is_dropped_while_a_member_has_an_earlier_version():
         assert await recorded_bytes(cluster) > 10 * ITEM
         follower.restart()
         assert await recorded_bytes(cluster) < LIMIT
+
+    simulate(scenario)
+
+
+def test_responses_are_bounded_while_members_know_only_the_earlier_limit(monkeypatch):
+    monkeypatch.setattr(known_commands, "NEWEST", Command.LIMIT_RECORDED_RESPONSES_FIELD_NUMBER)
+    monkeypatch.setattr(recorded_responses, "MAX_MIXED_BYTES", 2 * LIMIT)
+
+    async def scenario(cluster):
+        leader = await cluster.leader()
+        for sequence in range(1, 21):
+            await push_and_pop(leader, sequence)
+        assert LIMIT < await recorded_bytes(cluster) < 2 * LIMIT
 
     simulate(scenario)
 
