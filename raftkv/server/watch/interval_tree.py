@@ -6,6 +6,7 @@
 Priorities come from the given random source, so no order of additions makes the tree deep.
 """
 
+from bisect import bisect_left
 from random import Random
 from typing import Generic, TypeVar
 
@@ -78,6 +79,10 @@ class IntervalTree(Generic[T]):
         """Appends the values of all ranges that contain the key to `found`."""
         _find(self._root, key, found)
 
+    def find_any(self, keys: list[bytes], found: list[T]) -> None:
+        """Appends the values of all ranges that contain one of the sorted keys to `found`, each once."""
+        _find_any(self._root, keys, 0, found)
+
     def _node(self, first: bytes, end: bytes | None) -> _Node[T] | None:
         node, place = self._root, (first, end)
         while node is not None:
@@ -96,6 +101,16 @@ def _find(node: _Node[T] | None, key: bytes, found: list[T]) -> None:
             if node.right is not None:
                 _find(node.right, key, found)
         node = node.left
+
+
+def _find_any(node: _Node[T] | None, keys: list[bytes], at: int, found: list[T]) -> None:
+    """All keys before `keys[at]` precede the ranges of the subtree."""
+    while node is not None and at < len(keys) and (node.reach is None or keys[at] < node.reach):
+        _find_any(node.left, keys, at, found)
+        at = bisect_left(keys, node.first, at)
+        if at < len(keys) and (node.end is None or keys[at] < node.end):
+            found += node.values
+        node = node.right
 
 
 def _before(one: KeyInterval, other: KeyInterval) -> bool:

@@ -1,14 +1,14 @@
 """The groups that get events as they are applied, and which of a turn's events each of them gets.
 
     ordinary turn   each event finds its filters in the index
-    large turn      each filter finds its events among the sorted keys: a few are sent at once, and many are left to history
+    large turn      each matching filter finds its events among the sorted keys: a few are sent at once, and many are left to history
 
 A delete of a million keys must not block the event loop. But a group that reads history can be overtaken by a compaction, so only
 the groups that have many of those events fall behind.
 """
 
 from bisect import bisect_left
-from collections.abc import Iterable
+from collections.abc import Sequence
 from operator import itemgetter
 from random import Random
 from typing import NamedTuple
@@ -95,15 +95,14 @@ class SyncedIndex:
         return concerned
 
     def _assign_by_filter(self, events: list[Event]) -> list[SyncedGroups]:
-        keys: list[bytes] = list(map(itemgetter(0), events))
-        numbers = sorted(range(len(keys)), key=keys.__getitem__)
-        keys.sort()
+        unsorted: list[bytes] = list(map(itemgetter(0), events))
+        keys = sorted(unsorted)
+        numbers: Sequence[int] = range(len(keys)) if keys == unsorted else sorted(range(len(keys)), key=unsorted.__getitem__)
         spans: list[_Span] = []
-        for synced in self._candidates(keys):
+        for synced in self._index.match_any(keys):
             first, end = bounds(synced.watch_filter.key, synced.watch_filter.range_end)
             low, high = bisect_left(keys, first), len(keys) if end is None else bisect_left(keys, end)
-            if low < high:
-                spans.append(_Span(synced, low, high))
+            spans.append(_Span(synced, low, high))
         share = min(MAX_LIVE_EVENTS, max(FEW_EVENTS, MAX_LIVE_MATCHES // max(1, len(spans))))
         concerned: list[SyncedGroups] = []
         for synced, low, high in spans:
@@ -116,17 +115,3 @@ class SyncedIndex:
                     synced.events = taken
             concerned.append(synced)
         return concerned
-
-    def _candidates(self, keys: list[bytes]) -> Iterable[SyncedGroups]:
-        """Returns at least the groups that match one of the keys, at a cost that the fewer of keys and filters determine."""
-        if len(self.by_filter) <= len(keys):
-            return self.by_filter.values()
-        found: dict[SyncedGroups, None] = {}
-        matches = 0
-        for key in keys:
-            for synced in self._index.match(key):
-                found[synced] = None
-                matches += 1
-            if matches > len(self.by_filter):
-                return self.by_filter.values()
-        return found

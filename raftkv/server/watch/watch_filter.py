@@ -65,3 +65,12 @@ class FilterIndex(Generic[T]):
         found = list(exact) if exact else []
         self._ranges.find(key, found)
         return found
+
+    def match_any(self, keys: list[bytes]) -> list[T]:
+        """Returns the values whose filters match one of the sorted keys, each once. Ranges in a gap between the keys are skipped together."""
+        found: list[T] = []
+        if self._exact:
+            for key in sorted(self._exact.keys() & keys):
+                found += self._exact[key]
+        self._ranges.find_any(keys, found)
+        return found

@@ -41,6 +41,7 @@ SLICES = {
     "state.mvcc.large_commit.MAX_DIRECT_CHANGES": 4,
     "state.mvcc.compaction.STEP_CHANGES": 4,
     "state.lease.lessor.MAX_UNORDERED_KEYS": 4,
+    "state.jobs.checkpoints.SWEPT_SHARDS": 4,
     "storage.overlay.MAX_REMEMBERED_ROWS": 4,
     "watch.synced_groups.MAX_LIVE_EVENTS": 4,
     "watch.recent_events.MAX_MEASURED_EVENTS": 4,
@@ -59,14 +60,6 @@ VALUES = {
     "leaving": True,
 }
 """By the name of a field, with or without its message. Other fields are left out."""
-GROWING = {
-    "rendezvous.discard": "the shards of the checkpoint",
-    "role_delete": "the users with the role",
-    **{name: "all jobs, once after an upgrade" for name in COMMANDS if name.startswith("set_job_rules")},
-}
-"""The known exceptions, with what one turn visits."""
-UNCOUNTED = "_assign_by_filter"
-"""Another one: after a large change, this function visits the watched ranges, or the changed keys if those are fewer."""
 
 
 @cache
@@ -134,8 +127,6 @@ class LongestTurn:
     def call(self, frame, *_):
         if frame.f_back.f_code.co_name == "_run_turns":
             self.turns.append(Counter())
-        if UNCOUNTED in {frame.f_code.co_name, frame.f_back.f_code.co_name}:
-            return None
         file = frame.f_code.co_filename
         return self._line if "raftkv/server" in file and not file.endswith("storage/memory.py") else None
 
@@ -156,6 +147,7 @@ async def start(cluster, size):
     stream = WatchStream(replica.watches, SimpleNamespace(backlog=0, send=lambda *_: None), 600)
     for number in range(size):
         stream.create(WatchCreateRequest(key=b"watched %d" % number))
+        stream.create(WatchCreateRequest(key=b"watched %d/" % number, range_end=b"watched %d0" % number))
     await asyncio.sleep(1.5)
     return replica
 
@@ -189,7 +181,7 @@ def cases():
     for name in commands():
         permission = COMMANDS[name.partition(".")[0]].permission
         users = ["large", "root"] if permission in {KEYS, JOB, USER} else ["root"]
-        yield from [(name, user) for user in users[: campaign(int(permission is not ROOT), 2)]]
+        yield from [(name, user) for user in users[: campaign(int(permission is not ROOT or name == "role_delete"), 2)]]
 
 
 @pytest.mark.skipif(not applier.__file__.endswith(".py"), reason="compiled lines cannot be counted")
@@ -198,4 +190,4 @@ def test_the_longest_turn_does_not_grow_with_the_state(name, user, monkeypatch):
     monkeypatch.setattr(applier, "MAX_TURN_SHARE_S", 0)
     with lowered({each: value for each, value in SLICES.items() if each in find_thresholds()}):
         small, large = longest_turn(name, user, N), longest_turn(name, user, 10 * N)
-    assert (large.total() - small.total() >= 9 * N) == (name in GROWING), (large - small).most_common(3)
+    assert large.total() - small.total() < 9 * N, (large - small).most_common(3)

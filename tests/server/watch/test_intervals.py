@@ -27,6 +27,11 @@ def test_interval_tree_finds_the_same_ranges_as_a_list(
             intervals.add(first, end, number)
             plain.append((first, end, number))
     assert len(intervals) == len({(first, end) for first, end, _ in plain})
+    any_found: list[int] = []
+    intervals.find_any(sorted(keys), any_found)
+    assert sorted(any_found) == [
+        n for first, end, n in plain if any(first <= key and (end is None or key < end) for key in keys)
+    ]
     for key in keys:
         found: list[int] = []
         intervals.find(key, found)
