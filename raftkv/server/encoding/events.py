@@ -15,6 +15,16 @@ _KV: Final = tag(Event, "kv")
 _PREV_KV: Final = tag(Event, "prev_kv")
 _KEY: Final = tag(KeyValue, "key")
 _MOD_REVISION: Final = tag(KeyValue, "mod_revision")
+_SMALL_BYTES: Final = 2048
+
+
+def _put_head(size: int) -> bytes:
+    head = _KV + varint(size)
+    return _EVENTS + varint(len(head) + size) + head
+
+
+_PUT_HEADS: Final = [_put_head(size) for size in range(_SMALL_BYTES)]
+"""These bytes precede a small KeyValue of each size in an event that has nothing else."""
 
 
 def event_field(key: bytes, revision: int, kv: bytes | None, prev_kv: bytes | None) -> bytes:
@@ -22,6 +32,8 @@ def event_field(key: bytes, revision: int, kv: bytes | None, prev_kv: bytes | No
     if kv is None:
         kv = b"".join((_KEY, varint(len(key)), key, _MOD_REVISION, varint(revision)))
         head = _TYPE_DELETE + _KV + varint(len(kv))
+    elif prev_kv is None and len(kv) < _SMALL_BYTES:
+        return _PUT_HEADS[len(kv)] + kv
     else:
         head = _KV + varint(len(kv))
     size = len(head) + len(kv)

@@ -14,6 +14,7 @@ History is cheaper to read in large windows (raftkv.server.state.mvcc.events), a
 memory is ample, a scan for few groups sends each of them several responses of small values at once.
 """
 
+from bisect import bisect_right
 from collections.abc import Callable, Generator
 from random import Random
 from typing import Protocol
@@ -21,6 +22,7 @@ from typing import Protocol
 from raftkv.reply import Reply
 from raftkv.server.state.mvcc import Event, MvccStore
 from raftkv.server.state.mvcc.events import LARGE_VERSION_BYTES, EventSelector
+from raftkv.server.state.mvcc.layout import bounds
 from raftkv.server.threshold import Threshold
 from raftkv.server.watch.backlog_limit import BacklogLimit
 from raftkv.server.watch.encoding import MAX_RESPONSE_BYTES, MAX_SEND_BYTES, batches, bodies, event_piece
@@ -105,6 +107,10 @@ class CatchUp:
         share_bytes = MAX_COLLECTED_BYTES // len(groups) if hub.backlog_limit.has_ample_room() else 0
         for group in groups:
             self._join(group, max(MAX_RESPONSE_BYTES, share_bytes))
+        ends = {end for group in groups for end in bounds(group.watch_filter.key, group.watch_filter.range_end)}
+        self._bounds: list[bytes] = sorted([end for end in ends if end is not None])
+        self._matches: dict[int, list[CatchUpGroup]] = {}
+        """All keys between two adjacent bounds match the same groups, so the index is searched once for them."""
         self.scan = self._scan()
         """The scan, to be run to its end or ended with `stop`."""
 
@@ -161,10 +167,17 @@ class CatchUp:
         """Returns whether a group still takes part and has not got this revision."""
         return any(each.position < revision for each in self._catch_up_groups.values())
 
+    def _match(self, key: bytes) -> list[CatchUpGroup]:
+        at = bisect_right(self._bounds, key)
+        found = self._matches.get(at)
+        if found is None:
+            found = self._matches[at] = list(self._index.match(key))
+        return found
+
     def _selector(self, key: bytes, revision: int) -> bool | None:
         """Returns whether any watcher needs the previous KeyValue; None if no watcher needs the event."""
         needed = None
-        for catch_up_group in self._index.match(key):
+        for catch_up_group in self._match(key):
             if revision > catch_up_group.position:
                 if catch_up_group.watch_filter.previous:
                     return True
@@ -181,14 +194,18 @@ class CatchUp:
         return max(0, wanted) // copies
 
     def _add(self, event: Event) -> None:
-        pieces: dict[bool, bytes] = {}
-        for catch_up_group in self._index.match(event.key):
+        plain = with_previous = b""
+        for catch_up_group in self._match(event.key):
             self._slice_matches += 1
             if event.revision > catch_up_group.position and catch_up_group.watch_filter.takes(event):
                 previous = catch_up_group.watch_filter.previous
-                piece = pieces.get(previous)
-                if piece is None:
-                    piece = pieces[previous] = event_piece(event, previous=previous)
+                piece = with_previous if previous else plain
+                if not piece:
+                    piece = event_piece(event, previous=previous)
+                    if previous:
+                        with_previous = piece
+                    else:
+                        plain = piece
                     self._collected_bytes += len(piece)
                     self._slice_bytes += len(piece)
                 catch_up_group.pieces.append((event.revision, piece))
@@ -220,6 +237,7 @@ class CatchUp:
                 assert not catch_up_group.pieces, "everything collected was sent"
                 del self._catch_up_groups[place]
                 self._index.remove(catch_up_group.watch_filter, catch_up_group)
+                self._matches.clear()
 
     def _send(self, catch_up_group: CatchUpGroup, position: int) -> None:
         """Sends the collected events, which end with revision `position`, to the streams that have room."""

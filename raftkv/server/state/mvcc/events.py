@@ -12,6 +12,7 @@ misleading, reading ahead stops at its limit in bytes, and the other values are 
 
 from collections.abc import Callable, Iterator
 from struct import Struct
+from typing import Any, Final
 
 from raftkv.errors import StorageError
 from raftkv.server.state.mvcc.layout import CREATE, DELETE, Event, decode_revision, version_prefix
@@ -36,7 +37,10 @@ MIN_VERSION_BYTES = 200
 EventSelector = Callable[[bytes, int], bool | None]
 """Whether the event of a key at a revision needs the previous KeyValue; None: the event is not needed at all."""
 
-_unpack_main = Struct(">Q").unpack_from
+_unpack_main: Final = Struct(">Q").unpack_from
+_new_tuple: Final[Any] = tuple.__new__
+"""The constructor of a NamedTuple is interpreted code, also in the compiled build."""
+_DELETE_KIND: Final = DELETE[0]
 
 Version = tuple[bytes, bytes, bytes | None]
 """Key and value of a row of REVISIONS, and the KeyValue; None for a deletion."""
@@ -54,15 +58,15 @@ def read_events(
         events: list[Event] = []
         lookups = size = 0
         for row, change, encoded in versions:
-            key, main = change[1:], _main(row)
+            key, main = change[1:], _unpack_main(row)[0]
             before = None
-            if row in with_previous:
+            if with_previous and row in with_previous:
                 with_previous.remove(row)
                 before = _before(read_view, key, main)
                 lookups += 1
                 size += len(before or b"")
-            events.append(Event(key, main, encoded, before))
-            if lookups == LOOKUPS or size >= SLICE_EVENT_BYTES:
+            events.append(_new_tuple(Event, (key, main, encoded, before)))
+            if lookups and (lookups == LOOKUPS or size >= SLICE_EVENT_BYTES):
                 yield events
                 events, lookups, size = [], 0, 0
         yield events
@@ -106,66 +110,90 @@ class _Window:
         self.key_bytes = 0
         self.size = 0
         """The size of the keys and KeyValues that were returned."""
-        self._rows: list[bytes] = []
-        """The HISTORY row of each change; empty for a deletion, which needs none."""
-        self._rows_by_key: dict[bytes, list[bytes]] = {}
-        self._values: dict[bytes, bytes] = {}
+        self._numbers_by_key: dict[bytes, list[int]] = {}
+        """The positions of each key's puts in `changes`."""
+        self._values: list[bytes | None] = []
+        """The KeyValue of each change, if it was read ahead."""
 
     def extend(self, changes: list[Row]) -> None:
+        number, numbers_by_key = len(self.changes), self._numbers_by_key
         self.changes += changes
-        for revision, change in changes:
+        self._values += [None] * len(changes)
+        for _, change in changes:
             self.key_bytes += len(change)
-            if change[:1] == DELETE:
-                self._rows.append(b"")
-                continue
-            key = change[1:]
-            row = version_prefix(key) + revision
-            self._rows.append(row)
-            rows = self._rows_by_key.get(key)
-            if rows is None:
-                self._rows_by_key[key] = [row]
-            else:
-                rows.append(row)
+            if change[0] != _DELETE_KIND:
+                numbers = numbers_by_key.get(change[1:])
+                if numbers is None:
+                    numbers_by_key[change[1:]] = [number]
+                else:
+                    numbers.append(number)
+            number += 1
 
     def read_ahead(self, max_bytes: int) -> Iterator[list[Version]]:
-        """Reads values in slices, and yields an empty list after each. Only a slice is sorted, because a whole window would take too
-        long.
-        """
-        all_rows: list[bytes] = []
-        for rows in self._rows_by_key.values():
-            if len(rows) >= MIN_RUN:
-                all_rows += rows
-        for first in range(0, len(all_rows), SLICE_VERSIONS):
-            rows = sorted(all_rows[first : first + SLICE_VERSIONS])
-            size, max_size = 0, min(max_bytes, SLICE_BYTES)
-            for number, encoded in enumerate(self._reader.get_many(Table.HISTORY, rows)):
-                self._values[rows[number]] = encoded
-                size += len(encoded)
-                if size >= max_size:
-                    break
+        """Reads values in slices, and yields an empty list after each."""
+        for runs in self._slices():
+            max_size = min(max_bytes, SLICE_BYTES)
+            size = self._read_runs(runs, max_size)
             yield []
             if size >= max_size:
                 return
             max_bytes -= size
 
+    def _slices(self) -> Iterator[dict[bytes, list[int]]]:
+        runs: dict[bytes, list[int]] = {}
+        room = SLICE_VERSIONS
+        for key, numbers in self._numbers_by_key.items():
+            at = 0
+            while len(numbers) >= MIN_RUN and at < len(numbers):
+                run = runs[key] = numbers[at : at + room]
+                at += len(run)
+                room -= len(run)
+                if not room:
+                    yield runs
+                    runs, room = {}, SLICE_VERSIONS
+        if runs:
+            yield runs
+
+    def _read_runs(self, runs: dict[bytes, list[int]], max_size: int) -> int:
+        """Returns the size of the values. Only the keys of a slice are sorted, because those of a whole window would take too long."""
+        changes, values, size = self.changes, self._values, 0
+        rows: list[bytes] = []
+        numbers: list[int] = []
+        for key in sorted(runs):
+            prefix = version_prefix(key)
+            numbers += runs[key]
+            rows += [prefix + changes[number][0] for number in runs[key]]
+        for at, encoded in enumerate(self._reader.get_many(Table.HISTORY, rows)):
+            values[numbers[at]] = encoded
+            size += len(encoded)
+            if size >= max_size:
+                break
+        return size
+
     def versions(self) -> Iterator[list[Version]]:
+        first = 0
+        while first < len(self.changes):
+            versions = self._versions_from(first)
+            first += len(versions)
+            yield versions
+
+    def _versions_from(self, first: int) -> list[Version]:
         versions: list[Version] = []
-        size = lookups = 0
-        for number, (revision, change) in enumerate(self.changes):
-            row = self._rows[number]
-            encoded = self._values.pop(row, None)
-            if encoded is None and row:
-                encoded = self._look_up(row)
-                lookups += 1
+        changes, values, max_size, lookups_left = self.changes, self._values, SLICE_EVENT_BYTES, SLICE_VERSIONS
+        size = 0
+        for number in range(first, min(len(changes), first + SLICE_ROWS)):
+            revision, change = changes[number]
+            encoded = values[number]
+            values[number] = None
+            if encoded is None and change[0] != _DELETE_KIND:
+                encoded = self._look_up(version_prefix(change[1:]) + revision)
+                lookups_left -= 1
             versions.append((revision, change, encoded))
             size += len(change) if encoded is None else len(change) + len(encoded)
-            if size >= SLICE_EVENT_BYTES or lookups == SLICE_VERSIONS or len(versions) == SLICE_ROWS:
-                self.size += size
-                yield versions
-                versions, size, lookups = [], 0, 0
+            if size >= max_size or not lookups_left:
+                break
         self.size += size
-        if versions:
-            yield versions
+        return versions
 
     def _look_up(self, row: bytes) -> bytes:
         encoded = self._reader.get(Table.HISTORY, row)
@@ -180,17 +208,12 @@ def _selected(changes: Iterator[list[Row]], selector: EventSelector, with_previo
         selected: list[Row] = []
         for row in batch:
             revision, change = row
-            previous = selector(change[1:], _main(revision))
+            previous = selector(change[1:], _unpack_main(revision)[0])
             if previous is not None:
                 selected.append(row)
                 if previous and change[:1] != CREATE:
                     with_previous.add(revision)
         yield selected
-
-
-def _main(revision: bytes) -> int:
-    main: int = _unpack_main(revision)[0]
-    return main
 
 
 def _before(read_view: ReadView, key: bytes, revision: int) -> bytes | None:
