@@ -8,6 +8,7 @@ from typing import ClassVar
 
 from benchmarks.figures import BASELINE, CONTROL, INTERPRETED, Figures
 from benchmarks.load import Load, LoadFailedError, LoadStats
+from raftkv_chaos.rigs.etcd import EtcdCluster
 from raftkv_chaos.rigs.raftkv import RaftkvCluster
 from raftkv_chaos.rigs.server_cluster import ServerCluster
 
@@ -35,6 +36,15 @@ def baseline_cluster(python_path: str) -> type[ServerCluster]:
         program: ClassVar[Sequence[str]] = ("env", f"PYTHONPATH={python_path}", *RaftkvCluster.program)
 
     return BaselineCluster
+
+
+def etcd_cluster(file: str) -> type[ServerCluster]:
+    """Returns the target whose nodes run this program of etcd."""
+
+    class ChosenEtcdCluster(EtcdCluster):
+        program: ClassVar[Sequence[str]] = (file,)
+
+    return ChosenEtcdCluster
 
 
 def leader_first(cluster: ServerCluster) -> list[str]:

@@ -47,6 +47,8 @@ class Load:
     """A compiled etcdload."""
 
     program: Path
+    access: Sequence[str] = ()
+    """These options name the certificates of every workload."""
 
     def run(
         self, operation: str, endpoints: Sequence[str], *, clients: int, seconds: float, options: Sequence[str] = ()
@@ -58,6 +60,7 @@ class Load:
             f"-op={operation}",
             f"-clients={clients}",
             f"-dur={seconds}s",
+            *self.access,
             *options,
         ]
         try:

@@ -7,9 +7,15 @@ import subprocess
 import sys
 import sysconfig
 import time
+from collections.abc import Sequence
 from pathlib import Path
 
 PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
+DEFERRED_S = 0.15
+"""Both targets write changes to their tables up to 0.1 s after the response. That work counts."""
+IDLE_SHARE = 0.05
+"""A member that uses less of a core has finished its background work."""
+MAX_IDLE_POLLS = 100
 
 
 def cpu_seconds(pid: int) -> float:
@@ -18,6 +24,15 @@ def cpu_seconds(pid: int) -> float:
     if error := ctypes.CDLL(None).clock_getcpuclockid(pid, ctypes.byref(clock)):
         raise OSError(error, os.strerror(error))
     return time.clock_gettime(clock.value)
+
+
+def wait_until_idle(pids: Sequence[int], share: float = IDLE_SHARE) -> None:
+    """Waits until each process has used less than this share of a core for DEFERRED_S."""
+    for _ in range(MAX_IDLE_POLLS):
+        before_s = {pid: cpu_seconds(pid) for pid in pids}
+        time.sleep(DEFERRED_S)
+        if all(cpu_seconds(pid) - used_s < share * DEFERRED_S for pid, used_s in before_s.items()):
+            return
 
 
 def resident_bytes(pid: int) -> int:

@@ -5,7 +5,6 @@ the speed of a machine changes from minute to minute. A cell is slow if it needs
 grows if its CPU time grows more than 1.5 times as fast as its answer.
 """
 
-import time
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
@@ -20,7 +19,7 @@ import grpc
 from benchmarks.aged_store import SHAPES, TRANSACTIONS, AgedStore, WrongAnswerError
 from benchmarks.bench import Bench
 from benchmarks.figures import INTERPRETED, TARGET, Figures, Quantity, Row
-from benchmarks.machine import cpu_seconds, peak_resident_bytes, reset_peak_resident_bytes
+from benchmarks.machine import cpu_seconds, peak_resident_bytes, reset_peak_resident_bytes, wait_until_idle
 from benchmarks.report import MISSING, markdown_table, ratio_cell, rounded, with_failures
 from raftkv.clock import SystemClock
 from raftkv_chaos.rigs.calls import CallFailedError
@@ -31,11 +30,6 @@ READ_SAMPLES = 5
 WRITE_SAMPLES = 3
 REPEAT_S = 0.05
 """One sample repeats a read for at least this time."""
-DEFERRED_S = 0.15
-"""Both targets write changes to their tables up to 0.1 s after the response. That work counts."""
-IDLE_SHARE = 0.05
-"""A member that uses less of a core has finished its background work."""
-MAX_IDLE_POLLS = 100
 CLOCK = SystemClock()
 
 CPU = Quantity("CPU time", "ms", more_is_better=False)
@@ -138,7 +132,7 @@ def _filled_members(bench: Bench, stack: ExitStack, store: str, size: int) -> li
 
 def _measure(members: list[_Member], request: Request) -> Iterator[dict[Quantity, float]]:
     """Returns the figures of each member."""
-    _wait_until_idle(members)
+    wait_until_idle([member.pid for member in members])
     with ThreadPoolExecutor(len(members) if request.waits else 1) as threads:
         turns = [
             list(threads.map(partial(_sample, request), members))
@@ -152,27 +146,16 @@ def _measure(members: list[_Member], request: Request) -> Iterator[dict[Quantity
 def _sample(request: Request, member: _Member) -> _Sample:
     request.prepare(member.store)
     if request.writes and not request.waits:
-        _wait_until_idle([member])
+        wait_until_idle([member.pid])
     reset_peak_resident_bytes(member.pid)
     used_s, end = cpu_seconds(member.pid), CLOCK.now() + REPEAT_S
     answer, count = request.run(member.store), request.writes or 1
     if request.writes:
-        _wait_until_idle([member])
+        wait_until_idle([member.pid])
     while not request.writes and CLOCK.now() < end:
         request.run(member.store)
         count += 1
     return _Sample((cpu_seconds(member.pid) - used_s) * 1000 / count, peak_resident_bytes(member.pid) / 2**20, answer)
-
-
-def _wait_until_idle(members: list[_Member]) -> None:
-    """Waits at least DEFERRED_S."""
-    for _ in range(MAX_IDLE_POLLS):
-        before_s = [cpu_seconds(member.pid) for member in members]
-        time.sleep(DEFERRED_S)
-        if all(
-            cpu_seconds(member.pid) - used_s < IDLE_SHARE * DEFERRED_S for member, used_s in zip(members, before_s, strict=True)
-        ):
-            return
 
 
 # --- the report ---------------------------------------------------------------------------------------------------------

@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"go.etcd.io/etcd/clientv3"
+	"go.etcd.io/etcd/pkg/transport"
 )
 
 var (
@@ -30,6 +31,9 @@ var (
 	batch     = flag.Int("batch", 100, "load only: puts in one transaction")
 	offered   = flag.Float64("offered", 0, "requests per second, open loop (0: closed loop)")
 	rate      = flag.Float64("rate", 0, "watch only: writes per second (0: as fast as one writer can)")
+	caFile    = flag.String("cacert", "", "use TLS, and trust this authority")
+	certFile  = flag.String("cert", "", "the clients' certificate, which names their user")
+	keyFile   = flag.String("key", "", "its key")
 )
 
 func operations() []string {
@@ -47,16 +51,26 @@ func key(r *rand.Rand) string { return keyNumber(r.Intn(*keys)) }
 func dial() []*clientv3.Client { return dialTo(strings.Split(*endpoints, ",")) }
 
 func dialTo(endpoints []string) []*clientv3.Client {
+	config := clientv3.Config{Endpoints: endpoints, DialTimeout: 5 * time.Second}
+	if *caFile != "" {
+		var err error
+		config.TLS, err = transport.TLSInfo{TrustedCAFile: *caFile, CertFile: *certFile, KeyFile: *keyFile}.ClientConfig()
+		exitOn(err)
+	}
 	var cs []*clientv3.Client
 	for i := 0; i < *conns; i++ {
-		c, err := clientv3.New(clientv3.Config{Endpoints: endpoints, DialTimeout: 5 * time.Second})
-		if err != nil {
-			fmt.Fprintln(os.Stderr, err)
-			os.Exit(1)
-		}
+		c, err := clientv3.New(config)
+		exitOn(err)
 		cs = append(cs, c)
 	}
 	return cs
+}
+
+func exitOn(err error) {
+	if err != nil {
+		fmt.Fprintln(os.Stderr, err)
+		os.Exit(1)
+	}
 }
 
 func main() {

@@ -49,8 +49,8 @@ def test_writing_one_part_keeps_the_machine_of_the_others(tmp_path, monkeypatch)
 
 def test_requests_get_their_answers_from_a_real_member(tmp_path, monkeypatch):
     monkeypatch.setattr("benchmarks.old_store.FACTORS", {"N": 1})
-    for name in ("REPEAT_S", "DEFERRED_S", "MAX_IDLE_POLLS"):
-        monkeypatch.setattr(f"benchmarks.old_store.{name}", 0)
+    for name in ("old_store.REPEAT_S", "machine.MAX_IDLE_POLLS"):
+        monkeypatch.setattr(f"benchmarks.{name}", 0)
     for name in ("READ_SAMPLES", "WRITE_SAMPLES"):
         monkeypatch.setattr(f"benchmarks.old_store.{name}", 2)
     monkeypatch.setattr("benchmarks.aged_store.TRANSACTIONS", 2)
