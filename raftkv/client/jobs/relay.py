@@ -108,6 +108,7 @@ class _Worker:
 
     def _on_close(self) -> None:
         self._relay._workers.pop(self, None)
+        self._relay._ended += self.token == self._relay._token
         for number in list(self.calls):
             self._cancel(number)
 
@@ -132,6 +133,8 @@ class Relay:
         """For each kind of report that counts once for a node, the last one that has succeeded."""
         self._token = self._left_in = self._answered_in = 0
         """The last world with a worker, with one that has left a loop, and with one that has answered a notice."""
+        self._ended = 0
+        """The connections of the last world that have closed. No call waits for their workers."""
         self._heartbeats_at = 0.0
         """When the next heartbeats are due."""
 
@@ -184,7 +187,7 @@ class Relay:
         if world.token != self._token:  # a process that stays leaves a connection behind in each round
             for each in [each for each in self._workers if each.token not in {None, self._token, world.token}]:
                 each.connection.close()
-            self._token = world.token
+            self._token, self._ended = world.token, 0
 
     def _status(self) -> bytes:
         return self._node._opened_status_watch().encoded()
@@ -254,7 +257,8 @@ class Relay:
             self._gatherings[key] = _Gathering(asyncio.get_running_loop().call_later(window_s, self._end_gathering, key))
         calls = self._gatherings[key].calls
         calls.append(call)
-        if len(calls) >= min(workers, MAX_HEARTBEATS):
+        running = max(workers - self._ended, sum(each.token == call.worker.token for each in self._workers))
+        if len(calls) >= min(workers, running, MAX_HEARTBEATS):
             self._end_gathering(key)
 
     def _end_gathering(self, key: tuple[str, int, int]) -> None:

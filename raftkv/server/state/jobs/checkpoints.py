@@ -32,7 +32,7 @@ KEPT = 100
 """Complete checkpoints that a job keeps if its settings have no number."""
 MAX_BEING_WRITTEN = 16
 MAX_LISTED_SHARDS: Threshold = 32
-"""A checkpoint with more shards has a common one. All members need the same value, so another one needs new rules."""
+"""A checkpoint with more equal shards has a common one. All members need the same value, so another one needs new rules."""
 SWEPT_SHARDS: Threshold = 1000
 """One entry deletes this many shards of a dropped checkpoint. Another value needs new rules, too."""
 
@@ -158,12 +158,23 @@ class Checkpoints:
         return partial
 
     def _complete(self, job: Job, step: int) -> None:
-        if self._end_writing(job, step).staged:
+        partial = self._end_writing(job, step)
+        if partial.common is not None and partial.common.count <= MAX_LISTED_SHARDS:
+            self._list_common(job, shards_prefix(job.name, step, staged=partial.staged), partial.common)
+        if partial.staged:
             self.discard(job, step)
             self._finish_sweep(job, shards_prefix(job.name, step))
             for name, row in self._writer.take(shards_prefix(job.name, step, staged=True)):
                 self._writer.put(shards_prefix(job.name, step) + name, row)
         self._record(job, Checkpoint(step, job.round, job.token, job.world_size))
+
+    def _list_common(self, job: Job, prefix: str, common: CommonShard) -> None:
+        """Replaces a common shard that few workers have, so that a checkpoint of different shards has a key for each."""
+        assert job.world is not None, "only a world writes checkpoints"
+        self._writer.delete(prefix + COMMON)
+        for rank, workers in common.by_rank():
+            sender = AnnounceRequest(node=job.world.nodes[rank], token=job.token)
+            self._put_shards(f"{prefix}{rank:06d}", sender, common, workers)
 
     def _record(self, job: Job, checkpoint: Checkpoint) -> None:
         job.checkpoints[checkpoint.step] = checkpoint
@@ -193,7 +204,7 @@ class Checkpoints:
             self._writer.delete(world_key(job.name, number))
 
     def _has_common(self, job: Job, step: int) -> bool:
-        return self._writer.read(shards_prefix(job.name, step) + COMMON) is not None
+        return self._writer.exists(shards_prefix(job.name, step) + COMMON)
 
     # --- shards of dropped checkpoints -----------------------------------------------------------------------------
 

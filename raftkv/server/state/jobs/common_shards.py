@@ -4,7 +4,7 @@ The first announcement of a large world becomes the common shard. A worker that 
 deleted when the checkpoint is complete. A node whose workers announce anything else has a row for each shard, as in a small world.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from typing import Any, Self
 
@@ -42,6 +42,18 @@ class CommonShard:
         width = self.workers or 1
         bits = self.groups.get(rank // GROUP_RANKS, 0) >> (rank % GROUP_RANKS * width)
         return [worker for worker in range(width) if bits >> worker & 1]
+
+    @property
+    def count(self) -> int:
+        """The number of shards that it stands for."""
+        return sum(bits.bit_count() for bits in self.groups.values())
+
+    def by_rank(self) -> Iterator[tuple[int, list[int]]]:
+        """Yields each rank that has announced it, with those workers."""
+        for group in sorted(self.groups):
+            for rank in range(group * GROUP_RANKS, (group + 1) * GROUP_RANKS) if self.groups[group] else ():
+                if workers := self.announced(rank):
+                    yield rank, workers
 
     def set_announced(self, rank: int, workers: Iterable[int]) -> int:
         """Replaces the bits of a node, and returns its group."""

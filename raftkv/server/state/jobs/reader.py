@@ -12,7 +12,7 @@ from operator import itemgetter
 from typing import Any
 
 from raftkv.pb.rendezvous import Goodput, HandoverStatus
-from raftkv.server.state.jobs.common_shards import COMMON, GROUP_RANKS, CommonShard
+from raftkv.server.state.jobs.common_shards import COMMON, CommonShard
 from raftkv.server.state.jobs.job import Checkpoint, Exclusion, Job, JobNode, PartialCheckpoint, World, WorldBarrier
 from raftkv.server.state.jobs.keys import parts_of, shards_prefix
 from raftkv.server.state.jobs.offers import Handover, NodeOffers
@@ -104,14 +104,14 @@ def _read_shards(job: Job, kinds: dict[str, list[tuple[str, Any]]]) -> None:
                     partial.common = CommonShard.read(row)
                 else:
                     partial.add(int(shard.partition(".")[0]), row.get("worker", 0), row.get("workers", 0))
-    for place, bits in kinds["announced"]:
-        step, _, group = place.partition("/")
-        _read_announced(job.being_written[int(step)], int(group), int(bits, 16))
+    _read_announced(job, kinds["announced"])
 
 
-def _read_announced(partial: PartialCheckpoint, group: int, bits: int) -> None:
-    assert partial.common is not None, "the bits are those of a common shard"
-    partial.common.groups[group] = bits
-    for rank in range(group * GROUP_RANKS, (group + 1) * GROUP_RANKS):
-        for worker in partial.common.announced(rank):
-            partial.add(rank, worker, partial.common.workers)
+def _read_announced(job: Job, rows: list[tuple[str, str]]) -> None:
+    for step, groups in groupby(rows, key=lambda row: int(row[0].partition("/")[0])):
+        partial = job.being_written[step]
+        assert partial.common is not None, "the bits are those of a common shard"
+        partial.common.groups = {int(place.partition("/")[2]): int(bits, 16) for place, bits in groups}
+        for rank, workers in partial.common.by_rank():
+            for worker in workers:
+                partial.add(rank, worker, partial.common.workers)

@@ -124,6 +124,10 @@ class JobWriter:
         row = self._state.get(Table.STATE, _ROW + key.encode())
         return None if row is None else row.decode()
 
+    def exists(self, key: str) -> bool:
+        """Whether a key has a row. Sees the puts and deletes of this entry."""
+        return key not in self._deletes and self.read(key) is not None
+
     def take(self, prefix: str) -> list[tuple[str, str]]:
         """Deletes the keys under a prefix, including those of this entry. Returns the rest of their names and their rows, in order."""
         found = {key: value for key, value in self.rows(prefix) if key not in self._deletes}

@@ -7,7 +7,7 @@ import pytest
 
 from raftkv.errors import InvalidArgumentError, RequestError, RoundOverError
 from raftkv.pb import rendezvous as pb
-from raftkv.server.state.jobs import checkpoints, common_shards, history, reader, retention, writer
+from raftkv.server.state.jobs import checkpoints, common_shards, history, retention, writer
 from raftkv.server.state.mvcc import finish
 from raftkv.server.storage.engine import Table
 from raftkv.server.stragglers.job import JobHeartbeats
@@ -58,10 +58,9 @@ def sweep(jobs):
 
 @pytest.mark.parametrize("seed", range(campaign(3, 200)))
 def test_clients_see_the_checkpoints_that_one_row_for_each_shard_gives(seed, monkeypatch):
-    monkeypatch.setattr(checkpoints, "MAX_LISTED_SHARDS", 1)
+    monkeypatch.setattr(checkpoints, "MAX_LISTED_SHARDS", 2)
     monkeypatch.setattr(checkpoints, "SWEPT_SHARDS", 1)
-    for module in (common_shards, reader):
-        monkeypatch.setattr(module, "GROUP_RANKS", 2)
+    monkeypatch.setattr(common_shards, "GROUP_RANKS", 2)
     rng, seen = random.Random(seed), 0
     old, new, restless = (formed(3, version, keep_checkpoints=2) for version in (3, 4, 4))
 
@@ -149,6 +148,7 @@ def test_no_entry_deletes_more_than_a_slice_of_a_dropped_checkpoint(monkeypatch)
     monkeypatch.setattr(checkpoints, "SWEPT_SHARDS", 10)
     jobs = formed(8)
     report(jobs, 1, *[announcement(jobs, node, location=node) for node in jobs.world()])
+    assert sum(key.startswith("shards") for key in jobs.keys()) == 64  # noqa: SIM118
     result = jobs.log.apply(rendezvous=pb.JobChange(discard={"job": JOB, "step": 1}))
     while result:
         assert len(result.events) <= 11
