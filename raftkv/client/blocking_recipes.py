@@ -1,10 +1,4 @@
-"""The blocking versions of the recipes, for `with`. The client's thread renews their leases, however busy the program's threads
-are.
-
-A thread cannot be cancelled from outside, so a `with` block continues after a lock was lost. Code that must stop then calls
-`held.check()`, polls `held.lost`, or registers a callback with `held.lost.add_callback`. At the end of the block a LostError is
-raised, unless another exception is already propagating. Fencing (`held.txn`, `held.guard`) works in any case.
-"""
+"""The blocking versions of the recipes, for `with`. The client's thread renews their leases, however busy the program is."""
 
 import asyncio
 import threading
@@ -16,11 +10,13 @@ from functools import partial, wraps
 from types import TracebackType
 from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar, overload
 
-from raftkv.client import forked, threads
-from raftkv.client.blocking_methods import BlockingBlock, BlockingTwin, Inner, blocking, closing, direct, on_loop, wrapping
-from raftkv.client.exit_handlers import HELD_LEASES
-from raftkv.client.loop_thread import ThreadedCallback, Undo, close_on_loop, report_errors, run_on_loop
-from raftkv.client.thread_owners import TaskAttempts, acquiring_owner, current_owner
+from raftkv.client import forked
+from raftkv.client.blocking_holds import BlockingAcquirable as BlockingAcquirable  # noqa: PLC0414
+from raftkv.client.blocking_holds import BlockingHeld as BlockingHeld  # noqa: PLC0414
+from raftkv.client.blocking_holds import BlockingRecipe
+from raftkv.client.blocking_holds import BlockingSignal as BlockingSignal  # noqa: PLC0414
+from raftkv.client.blocking_methods import BlockingBlock, blocking, closing, direct, wrapping
+from raftkv.client.loop_thread import close_on_loop, report_errors
 from raftkv.errors import InheritedError, LostError
 from raftkv.recipes.acquisition import Acquirable
 from raftkv.recipes.arguments import check_function, check_not_generator, finished, optional_seconds
@@ -29,199 +25,20 @@ from raftkv.recipes.counter import Counter
 from raftkv.recipes.discovery import PartyObserver, Registration
 from raftkv.recipes.election import Campaign, Election, Leader, Leadership
 from raftkv.recipes.health import HealthCheck, Healthy, Watchdog
-from raftkv.recipes.held import Held, Token, work_of
+from raftkv.recipes.held import Held
 from raftkv.recipes.lock import ReadWriteLock
 from raftkv.recipes.open_blocks import OpenBlocks
 from raftkv.recipes.party import Member, Party, Seat
 from raftkv.recipes.queue import Job, Queue
 from raftkv.recipes.session import RETRY_INTERVAL_S, UNREACHABLE_ERRORS
-from raftkv.recipes.signal import Signal, is_method_call
-from raftkv.recipes.waiters import WaitingFor, within
+from raftkv.recipes.signal import is_method_call
+from raftkv.recipes.waiters import within
 from raftkv.recipes.work import Block
 
 P = ParamSpec("P")
 Result = TypeVar("Result")
 Element = TypeVar("Element")
 Owner = TypeVar("Owner")
-AnyHeld = TypeVar("AnyHeld", bound=Held)
-Twin = TypeVar("Twin", bound="BlockingHeld")
-
-
-class BlockingRecipe(BlockingTwin[Inner]):
-    """Base of the blocking recipes."""
-
-    def _run(self, work: Coroutine[Any, Any, Result], undo: Undo[Result] | None = None) -> Result:
-        HELD_LEASES.handle_signals()  # before the wait: a client that waits for a lock already has a lease
-        return run_on_loop(work, undo)
-
-
-class BlockingSignal(BlockingRecipe[Signal]):
-    """A condition that threads can poll, wait for or register callbacks for, such as the loss of a lock."""
-
-    is_set = direct(Signal.is_set)
-
-    def wait(self, timeout: float | None = None) -> bool:
-        """Returns True when the signal is set, or False after `timeout` seconds."""
-        is_set = threads.Event()
-        remove = self._add(is_set.set)
-        try:
-            return is_set.wait(timeout) or self.is_set()  # after a pause, no timer may have run yet
-        finally:
-            remove()
-
-    def add_callback(self, callback: Callable[[], object]) -> None:
-        """Calls `callback` when the signal is set, on a thread of its own: it may block and call the client."""
-        self._add(ThreadedCallback(callback))
-
-    def _add(self, callback: Callable[[], object]) -> Callable[[], None]:
-        async def add() -> None:
-            self._inner.add_callback(callback)
-
-        async def remove() -> None:
-            self._inner.remove_callback(callback)
-
-        self._run(add())
-        return lambda: self._run(remove())
-
-
-class BlockingHeld(BlockingRecipe[Held]):
-    """A lock, a place in a semaphore, a leadership or the like, held by a thread.
-
-    `ended`, `lost` and `at_risk` have the methods `is_set()`, `wait(timeout)` and `add_callback(function)`, for any thread.
-    """
-
-    def __init__(self, held: Held) -> None:
-        super().__init__(held)
-        self.name = held.name
-        self.key = held.key
-        self.token: Token = held.token
-        """The fencing token. Send it to the protected resource, which rejects smaller ones."""
-        self.lease = held.lease
-        """The id of its lease. Keys that are put with this lease are deleted together with it."""
-        self.lost = BlockingSignal(held.lost)
-        """Set when it is lost; not set when it is released."""
-        self.ended = BlockingSignal(held.ended)
-        """Set when it is lost or released. The holder's helper threads wait for this one."""
-        self.at_risk = BlockingSignal(held.at_risk)
-        """Set while the lease has not been renewed for two thirds of its TTL."""
-        self.hand_over_requested = BlockingSignal(held.hand_over_requested)
-        """Set when an operator requests a hand-over. A block then ends as after a loss; code without a block should release it."""
-        self._blocks: OpenBlocks[Block] = OpenBlocks()
-
-    def __enter__(self) -> Self:
-        self._blocks.enter(threading.get_ident(), self._begin_block())
-        return self
-
-    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
-        try:
-            if self._blocks:  # `ExitStack.push` and destructors leave without having entered
-                self._end_block(self._blocks.leave(threading.get_ident()), kind)
-        finally:
-            self.release()
-
-    def _begin_block(self) -> Block:
-        """Raises LostError if the hold has ended. Otherwise a release by another thread waits for `_end_block`."""
-        block = work_of(self._inner).enter(threading.get_ident())
-        if self.ended.is_set():
-            try:
-                self.check()
-            except LostError:
-                work_of(self._inner).remove(block)
-                self.release()
-                raise
-        return block
-
-    def _end_block(self, block: Block, kind: type[BaseException] | None) -> None:
-        """Raises LostError if the hold was lost during a block that ends normally. A release must follow."""
-        work_of(self._inner).remove(block)
-        if kind is None and self.lost.is_set():  # the check costs two switches of threads
-            self.check_lost()
-
-    @property
-    def remaining(self) -> float:
-        """The seconds for which it is held at least, even if no further renewal succeeds; 0 after its end."""
-        return self._inner.remaining
-
-    check = on_loop(Held.check)
-    check_lost = on_loop(Held.check_lost)
-    verify = blocking(Held.verify)
-    guard = direct(Held.guard)
-    txn = blocking(Held.txn)
-    release = closing(Held.release)
-
-
-class BlockingAcquirable(BlockingRecipe[Acquirable[AnyHeld]], Generic[AnyHeld, Twin]):
-    """A lock, or something that is used like one: `with lock:`, or `lock.acquire()` and `lock.release()`. The owner is the
-    thread, or the request that a thread of a web framework's pool works for.
-
-    `waiting_for` may be set to a function, which is called with the key of the client that this one waits for.
-    """
-
-    def __init__(self, inner: Acquirable[AnyHeld], twin: Callable[[AnyHeld], Twin]) -> None:
-        super().__init__(inner)
-        self._twin = twin
-        self._attempts = TaskAttempts()
-        HELD_LEASES.handle_signals()  # here, because the threads that acquire it may not be the main thread
-        self._blocks: OpenBlocks[tuple[Twin, Block]] = OpenBlocks()
-        self.name = inner.name
-
-    @property
-    def waiting_for(self) -> WaitingFor | None:
-        """Called on a thread of its own with the key that a wait is for, and again when that changes."""
-        return self._inner.waiting_for
-
-    @waiting_for.setter
-    def waiting_for(self, callback: WaitingFor | None) -> None:
-        self._inner.waiting_for = None if callback is None else ThreadedCallback(callback)
-
-    def acquire(self, blocking: bool | None = None, timeout: float | None = None) -> Twin:  # noqa: FBT001 # as threading has it
-        """Waits until this thread holds it. Release it with `release()` of the result or of this object.
-
-        Args:
-            blocking: False: do not wait for another holder. None: as given to the constructor.
-            timeout: Maximum wait in seconds; 0: do not wait. None: as given to the constructor.
-
-        Raises:
-            TimeoutError: It was not acquired within `timeout`.
-            NotAcquiredError: Another client or thread holds it, and `blocking` is false.
-            HeldAlreadyError: This thread already holds it.
-            ConnectError, DeadlineExceededError: The cluster did not respond within the client's timeout.
-            LostError: The lease ended during the wait.
-            ClientClosedError: The client was closed during the wait.
-            WaitCancelledError: `cancel` was called.
-        """
-        held = None
-        try:
-            held = self._run(self._inner.acquire(blocking, timeout, owner=acquiring_owner()), Held.release)
-            return self._twin(held)
-        finally:
-            self._attempts.record(held)
-
-    def release(self) -> bool:
-        """Releases what this thread has acquired through this object.
-
-        A thread that holds nothing releases what another thread has acquired, as `threading.Lock` allows.
-        Returns False if there was nothing to release: after a loss, after a failed `acquire`, or a second time.
-        """
-        if self._attempts.release_is_late(self._inner._callers.held):
-            return False
-        return self._run(self._inner.release(owner=current_owner()))
-
-    locked = blocking(Acquirable.locked)
-    contenders = blocking(Acquirable.contenders)
-    cancel = direct(Acquirable.cancel)
-
-    def __enter__(self) -> Twin:
-        held = self.acquire()
-        self._blocks.enter(threading.get_ident(), (held, held._begin_block()))
-        return held
-
-    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
-        held, block = self._blocks.leave(threading.get_ident())
-        try:
-            held._end_block(block, kind)
-        finally:
-            held.release()
 
 
 def off_loop(healthy: Healthy | None) -> HealthCheck | None:

@@ -10,6 +10,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from inspect import isawaitable
+from math import inf
 from types import TracebackType
 from typing import Self
 
@@ -18,19 +19,22 @@ from raftkv.client.blocking_methods import BlockingTwin
 from raftkv.client.blocking_recipes import BlockingLeadership, off_loop
 from raftkv.client.exit_handlers import HELD_LEASES
 from raftkv.client.loop_thread import ThreadedCallback, close_on_loop, process_ends
-from raftkv.client.pollers import Pollers
+from raftkv.client.pollers import POLL_INTERVAL_S, Pollers
 from raftkv.client.transport.dispatcher import CallDispatcher
 from raftkv.errors import ClientClosedError, LostError, RaftKVError
 from raftkv.recipes import arguments
-from raftkv.recipes.election import Election, Leadership
+from raftkv.recipes.election import CALLBACK_TERM, Election, Leadership
 from raftkv.recipes.health import Healthy
-from raftkv.recipes.held import describe, work_of
+from raftkv.recipes.held import REQUESTED, describe, work_of
 from raftkv.recipes.log import ClientLogger
 from raftkv.recipes.signal import PROCESS_ENDS, Signal
 from raftkv.recipes.waiters import within
+from raftkv.recipes.work import CALLING_THREAD
 
 RETRY_INTERVAL_S = 1.0
 """Pause before the next campaign after an error."""
+MAX_POLLER_WAIT_S = 10.0
+"""Without a health check, the end of a term waits at most this long for work that polls, which may be only a status page."""
 _LOG = ClientLogger("elector", quiet=False)
 
 
@@ -65,7 +69,11 @@ class Elector:
         self._stopping = False
         self._leadership: Leadership | None = None
         self._disconnected = Signal()
-        self._pollers = Pollers()
+        self._pollers = Pollers(self.name)
+        self._stop_deadline = inf
+        """Limits the wait for work that polls, so that `stop` can return within its timeout."""
+        if self._candidacy._health is not None:
+            self._candidacy._health.overdue = self._pollers.overdue
 
     def _set_polled(self, *, polled: bool) -> None:
         """A program that polls `is_leader` runs its loop on standby, too, so a watchdog always counts."""
@@ -109,6 +117,7 @@ class Elector:
             raise RuntimeError(f"the elector of {self.name} is running")
         dispatcher = self._get_dispatcher()
         self._generation, self._stopping, self._leadership = forked.generation(), False, None
+        self._stop_deadline = inf
         self._disconnected = dispatcher.keepalives(self._election._disconnect_grace).grace_passed
         # Not a background task of the dispatcher, which waits for those: a callback may close the client.
         self._campaign = dispatcher.loop.create_task(self._run(), name=f"elector {self.name}")
@@ -121,6 +130,9 @@ class Elector:
             TimeoutError: The callbacks have not returned within `timeout` seconds. It resigns when they do.
         """
         seconds = arguments.optional_seconds("timeout", timeout)
+        if seconds is not None:
+            self._stop_deadline = asyncio.get_running_loop().time() + seconds / 2
+            self._pollers.deadline = min(self._pollers.deadline, self._stop_deadline)
         campaign = await self._begin_stop()
         if campaign is not None and asyncio.current_task() not in {campaign, self._ending}:
             async with within(seconds, lambda: f"the elector of {self.name} has not stopped"):
@@ -130,6 +142,7 @@ class Elector:
         self._stopping = True
         if self._campaign is None or not self._running:
             return None
+        self._pollers.excuse_caller()
         self._campaign.cancel()
         return self._campaign
 
@@ -143,6 +156,8 @@ class Elector:
         await self.stop()
 
     async def _run(self) -> None:
+        CALLING_THREAD.set(None)  # the thread that has called `start` does not wait for this task
+        CALLBACK_TERM.set(None)
         failure = None
         while not self._stopping:
             try:
@@ -173,6 +188,8 @@ class Elector:
                     self._disconnected.remove_callback(end)
 
     async def _call_back(self, leadership: Leadership) -> None:
+        leadership._polled = self._pollers
+        leadership.ended.add_callback(self._set_deadline)
         self._leadership = leadership
         try:
             await _call(self._on_started, leadership)
@@ -188,14 +205,32 @@ class Elector:
             await _finished(self._ending)
             await self._wait_for_pollers(leadership)
 
-    async def _wait_for_pollers(self, leadership: Leadership) -> None:
-        """In a hand-over, keeps the key until the work that began with a true `is_leader` has ended. A loss and `stop` cancel this."""
-        self._pollers.remove_caller()
-        if self._stopping or not leadership.lost.announced or leadership._key_lost:
-            return
+    def _set_deadline(self) -> None:
         health = self._candidacy._health
-        if not await self._pollers.stopped_within(self._election._ttl if health is None else health._stop_timeout_s):
-            _LOG.warning("%s: handing over although a task or thread has not read is_leader again", self.name)
+        seconds = min(self._election._ttl, MAX_POLLER_WAIT_S) if health is None else health._stop_timeout_s
+        self._pollers.deadline = min(asyncio.get_running_loop().time() + seconds, self._stop_deadline)
+
+    async def _wait_for_pollers(self, leadership: Leadership) -> None:
+        """Keeps the key until the work that began with a true `is_leader` has ended. Refuses an operator that gives up first."""
+        self._pollers.remove_caller()
+        while self._pollers.working and self._may_refuse(leadership):
+            if not leadership._request_pending:
+                _LOG.warning("%s: hand-over refused, leading again: %s", self.name, self._pollers.describe())
+                self._candidacy._refuse_hand_over(leadership)
+                return
+            self._set_deadline()  # for a `stop` during this wait
+            await asyncio.sleep(POLL_INTERVAL_S)
+        if self._disconnected.announced:  # the cluster has ended the lease, so a wait protects nothing
+            leadership._polled = None
+        elif not leadership._key_lost:
+            await self._pollers.stopped()
+
+    def _may_refuse(self, leadership: Leadership) -> bool:
+        """Whether an operator's request is the only reason for the end of the term."""
+        health = self._candidacy._health
+        if self._stopping or leadership._released or (health is not None and health.unhealthy):
+            return False
+        return leadership.lost_reason == REQUESTED
 
     async def _end_term(self) -> None:
         try:
@@ -276,6 +311,7 @@ class BlockingElector(BlockingTwin[Elector]):
         Raises:
             TimeoutError: The callbacks have not returned within `timeout` seconds. It resigns when they do.
         """
+        self._inner._pollers.remove_caller()
         cannot_wait = threading.get_ident() == self._callback_thread or threads.in_hub()
         close_on_loop(self._inner._begin_stop() if cannot_wait else self._inner.stop(timeout))
 
@@ -298,6 +334,7 @@ class BlockingElector(BlockingTwin[Elector]):
         def call() -> None:
             work, failure = work_of(self._term), None
             self._callback_thread = work.callback_thread = threading.get_ident()
+            CALLBACK_TERM.set(self._term)
             try:
                 if callback is not None:
                     callback(*args)

@@ -93,15 +93,19 @@ class TaskAttempts:
 
     def record(self, held: Held | None) -> None:
         """Called at the end of `acquire`; None: it has failed."""
-        for task in _served_tasks():
+        outdates_failure = held is not None and any(map(_has_failed, self._of_running_tasks().values()))
+        for task in _served_tasks(AWAITED_WITHIN_MS if outdates_failure else 0):
             earlier = self._results.get(task)
             if held is not None or earlier is None or earlier.ended.announced:
                 self._results[task] = held
 
-    def release_is_late(self, holds: list[Held]) -> bool:
-        """Called by `release`. Whether its task has failed or lost, and blocks or other running tasks will release all `holds`."""
+    def _of_running_tasks(self) -> dict[asyncio.Task[Any], Held | None]:
         tasks = [task for each in self._results.keyrefs() if (task := each()) is not None and not task.done()]
-        results = {task: self._results.get(task) for task in tasks}
+        return {task: self._results.get(task) for task in tasks}
+
+    def release_is_late(self, holds: list[Held]) -> bool:
+        """Called by `release`. Whether its task has lost, or has failed and blocks or other running tasks will release all `holds`."""
+        results = self._of_running_tasks()
         if not any(map(_has_failed, results.values())):
             return False
         callers = [task for task in _served_tasks(AWAITED_WITHIN_MS) if task in results]
@@ -110,4 +114,5 @@ class TaskAttempts:
         for task in callers:
             if _has_failed(results[task]):
                 self._results.pop(task, None)
-        return bool(holds) and all(held in results.values() or work_of(held).has_block for held in holds)
+        has_lost = results[callers[0]] is not None
+        return bool(holds) and all(has_lost or held in results.values() or work_of(held).has_block for held in holds)

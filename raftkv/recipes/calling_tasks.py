@@ -8,6 +8,7 @@ import asyncio
 import concurrent.futures
 import inspect
 import sys
+import threading
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial, wraps
@@ -15,12 +16,21 @@ from typing import Any, TypeVar, cast
 from weakref import WeakKeyDictionary, ref
 
 Method = TypeVar("Method", bound=Callable[..., Any])
+Caller = asyncio.Task[Any] | threading.Thread
 _CREATORS: WeakKeyDictionary[object, ref[asyncio.Task[Any]]] = WeakKeyDictionary()
 
 
 def running_task() -> asyncio.Task[Any] | None:
     """The current task; None also on a thread without an event loop."""
     return None if asyncio._get_running_loop() is None else asyncio.current_task()  # noqa: SLF001   # exported by asyncio
+
+
+def current_caller() -> Caller | None:
+    """The current task or thread. None in a plain callback of an event loop, which ends before the loop continues."""
+    try:
+        return asyncio.current_task()
+    except RuntimeError:
+        return threading.current_thread()
 
 
 def records_caller(method: Method) -> Method:
@@ -47,32 +57,56 @@ def calling_tasks(
 ) -> list[asyncio.Task[Any]]:
     """`call` if it is a task, and the tasks that have made or await it, the nearest first.
 
-    `only_idle`: omits a task that awaits other work in the same `gather`.
+    `only_idle`: omits a task that awaits it together with other work, even if that task has made the call.
     """
-    futures: list[object] = [call]
-    if isinstance(call, asyncio.Task) and call.get_coro() in _CREATORS:
-        futures.append(_CREATORS[call.get_coro()]())
+    creator = _CREATORS[call.get_coro()]() if isinstance(call, asyncio.Task) and call.get_coro() in _CREATORS else None
+    if creator is None or (only_idle and creator in _awaiting([call], only_idle=False)):
+        return _awaiting([call], only_idle=only_idle)
+    return _awaiting([call, creator], only_idle=only_idle)
+
+
+def _awaiting(futures: list[object], *, only_idle: bool) -> list[asyncio.Task[Any]]:
     for future in futures:
-        callbacks = [callback for callback, _ in getattr(future, "_callbacks", None) or ()]
-        for callback in callbacks or getattr(future, "_done_callbacks", []):
+        for callback in _callbacks(future):
             for woken in _referents(callback):
                 if not isinstance(woken, asyncio.Future) or woken in futures:
                     continue
                 is_waiting = not isinstance(woken, asyncio.Task) or getattr(woken, "_fut_waiter", None) is future
-                if is_waiting and not (only_idle and _gathers_other_work(woken, future)):
+                if is_waiting and not (only_idle and _awaits_other_work(woken, future, callback)):
                     futures.append(woken)  # a breadth-first search
     return [future for future in futures if isinstance(future, asyncio.Task)]
 
 
-def _gathers_other_work(parent: object, child: object) -> bool:
-    return any(each is not child and not each.done() for each in getattr(parent, "_children", ()))
+def _awaits_other_work(parent: asyncio.Future[Any], child: object, callback: object) -> bool:
+    """Whether a `gather`, a `wait` or a TaskGroup has more to wait for than `child` and other releases."""
+    variables = _closure(callback)
+    if variables.get("return_when") in (asyncio.ALL_COMPLETED, asyncio.FIRST_EXCEPTION):
+        releases = [each for each in asyncio.all_tasks(parent.get_loop()) if _is_release(each) and callback in _callbacks(each)]
+        return variables.get("counter") != len({child, *releases})
+    group = getattr(callback, "__self__", None)
+    children = getattr(group, "_tasks", ()) if isinstance(group, asyncio.TaskGroup) else getattr(parent, "_children", ())
+    return any(each is not child and not each.done() and not _is_release(each) for each in list(children))
+
+
+def _is_release(future: object) -> bool:
+    return isinstance(future, asyncio.Task) and future.get_coro() in _CREATORS
+
+
+def _callbacks(future: object) -> list[object]:
+    return [callback for callback, _ in getattr(future, "_callbacks", None) or ()] or getattr(future, "_done_callbacks", [])
 
 
 def _referents(callback: object) -> list[object]:
     found = [getattr(callback, "__self__", None), *(callback.args if isinstance(callback, partial) else ())]
-    if isinstance(group := found[0], asyncio.TaskGroup) and len(getattr(group, "_tasks", ())) == 1:  # no other work runs in it
+    if isinstance(group := found[0], asyncio.TaskGroup):
         found.append(getattr(group, "_on_completed_fut", None))
-    for cell in getattr(callback, "__closure__", None) or ():
-        with suppress(ValueError):  # the variable has no value yet
-            found.append(cell.cell_contents)
-    return found
+    return [*found, *_closure(callback).values()]
+
+
+def _closure(callback: object) -> dict[str, object]:
+    variables = {}
+    if inspect.isfunction(callback):
+        for name, cell in zip(callback.__code__.co_freevars, callback.__closure__ or (), strict=True):
+            with suppress(ValueError):  # the variable has no value yet
+                variables[name] = cell.cell_contents
+    return variables

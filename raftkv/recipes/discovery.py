@@ -9,7 +9,7 @@ from types import TracebackType
 from typing import Self
 
 from raftkv.clock import suspended_s
-from raftkv.errors import ClientClosedError, InheritedError, LostError, RaftKVError
+from raftkv.errors import ClientClosedError, InheritedError, LostError, RaftKVError, RequestTooLargeError
 from raftkv.recipes import arguments
 from raftkv.recipes.held import describe
 from raftkv.recipes.seats import LOG, Joining, Member, Seat, Seats
@@ -81,6 +81,8 @@ class Registration(_Repeating):
         self._joining = joining
         self._seat: Seat | None = None
         self._changed = asyncio.Event()
+        self._former_data = joining.data
+        """The last data that the cluster has accepted, or else the first."""
 
     def __repr__(self) -> str:
         return describe(self, self.name, "not registered" if self.seat is None else "registered")
@@ -100,7 +102,10 @@ class Registration(_Repeating):
         await self._stop()
 
     async def update(self, data: bytes | str) -> None:
-        """Replaces the data, also for later seats. Returns at once; the data is published in the background."""
+        """Replaces the data, also for later seats. Returns at once; the data is published in the background.
+
+        If the cluster rejects it as too large, an error is logged, and the member stays with its former data.
+        """
         self._joining.data = arguments.data(data)
         self._changed.set()
 
@@ -109,9 +114,25 @@ class Registration(_Repeating):
         return self
 
     async def _step(self) -> None:
+        data = self._joining.data
+        try:
+            await self._stay()
+        except RaftKVError as error:
+            if _is_too_large(error):
+                self._on_rejected(data, error)
+            raise
+
+    def _on_rejected(self, data: bytes, error: RaftKVError) -> None:
+        if data is self._joining.data and data is not self._former_data:
+            LOG.error("%s: update of %d bytes rejected, keeping the former data: %s", self.name, len(data), error)
+            self._joining.data = self._former_data
+
+    async def _stay(self) -> None:
         changed = self._changed = asyncio.Event()
         async with self._joining as seat:
             former, self._seat = self._seat, seat
+            if not changed.is_set():
+                self._former_data = self._joining.data
             if self._failure is not None:
                 self._failure = None
                 LOG.warning("%s: registered again", self.name)
@@ -119,7 +140,14 @@ class Registration(_Repeating):
                 await withdraw(seat.store, former.key)
             while await changed.wait():
                 changed.clear()
-                await seat.update(self._joining.data)
+                data = self._joining.data
+                try:
+                    await seat.update(data)
+                    self._former_data = data
+                except RaftKVError as error:
+                    if not _is_too_large(error):
+                        raise
+                    self._on_rejected(data, error)
 
 
 class PartyObserver(_Repeating):
@@ -181,6 +209,11 @@ class PartyObserver(_Repeating):
                 async with asyncio.timeout(sent_at + self._ttl / 3 - _now()):
                     async for members in lists:
                         self._members = members
+
+
+def _is_too_large(error: RaftKVError) -> bool:
+    """The limit of gRPC has no code of its own, only a text."""
+    return isinstance(error, RequestTooLargeError) or "larger than max" in str(error)
 
 
 def _now() -> float:

@@ -8,13 +8,14 @@ The keys are those of etcd (`candidacy`), so etcd's clients and `etcdctl elect` 
 
 import asyncio
 import logging
-from collections.abc import AsyncGenerator, Awaitable, Callable
+from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine
 from contextlib import aclosing
+from contextvars import ContextVar
 from inspect import isawaitable
 from math import inf
-from typing import NamedTuple, TypeVar
+from typing import Any, NamedTuple, Protocol, TypeVar
 
-from raftkv.errors import LostError, NoElectedLeaderError, NotElectedError
+from raftkv.errors import HeldAlreadyError, LostError, NoElectedLeaderError, NotElectedError
 from raftkv.recipes import arguments, candidacy
 from raftkv.recipes.acquisition import Acquirable, take_turn
 from raftkv.recipes.arguments import DEFAULT_TTL_S
@@ -22,17 +23,30 @@ from raftkv.recipes.calling_tasks import records_caller
 from raftkv.recipes.cancellation import Cancellable
 from raftkv.recipes.contenders import Contender
 from raftkv.recipes.health import Health, Healthy
-from raftkv.recipes.held import Held, Token, describe
+from raftkv.recipes.held import Held, Token, describe, work_of
 from raftkv.recipes.log import ClientLogger
 from raftkv.recipes.requests import get, one, txn
 from raftkv.recipes.session import RETRY_INTERVAL_S, UNREACHABLE_ERRORS, Session, retry_until_known
 from raftkv.recipes.sessions import Sessions
 from raftkv.recipes.signal import call_back
 from raftkv.recipes.waiters import Position, Waiters, WaitingFor
+from raftkv.recipes.work import CALLING_THREAD
 
 Result = TypeVar("Result")
 READS_PER_TXN = 64
 """Servers allow 128 operations by default."""
+CALLBACK_TERM: ContextVar["Leadership | None"] = ContextVar("raftkv_callback_term", default=None)
+"""The term for which a blocking elector runs the current callback."""
+
+
+class PolledWork(Protocol):
+    """The work of a term that is in no block, because it polls `is_leader`."""
+
+    def excuse_caller(self) -> None:
+        """Called by code that ends the term, which cannot wait for itself."""
+
+    async def stopped(self) -> None:
+        """Returns when the key may be deleted."""
 
 
 class Leader(NamedTuple):
@@ -54,6 +68,7 @@ class Leadership(Held):
     def __init__(self, name: str, session: Session, place: Position) -> None:
         super().__init__(name, session, place)
         self._candidacy = place
+        self._polled: PolledWork | None = None
 
     async def proclaim(self, value: bytes | str) -> None:
         """Publishes a new value to all clients that observe the election. Raises LostError."""
@@ -71,6 +86,26 @@ class Leadership(Held):
     async def resign(self) -> None:
         """Lets the next candidate lead. If other code than the leader's work calls this, that work ends first. Idempotent."""
         await self.release()
+
+    async def _end_hold(self, attempt: Callable[[], Coroutine[Any, Any, Any]]) -> bool:
+        if self._polled is not None and not (self._released or self._key_lost):
+            self._polled.excuse_caller()
+        return await super()._end_hold(attempt)
+
+    async def _delete_key(self) -> None:
+        if self._polled is not None and not self._key_lost:
+            await self._polled.stopped()
+            self._polled = None  # a retry must not wait for the work of a later term
+        await super()._delete_key()
+
+    def _next_term(self) -> "Leadership":
+        """Abandons a hand-over that waits for the work. Returns a new term with the same key and token."""
+        assert self._ending is not None
+        self._ending.cancel()
+        self._mark_released()
+        term = Leadership(self.name, self._session, self._candidacy)
+        term._watched_revision = self._watched_revision
+        return term
 
     def _lose_key(self) -> LostError:
         self._lose("its key was deleted")
@@ -97,6 +132,7 @@ class Campaign(Acquirable[Leadership]):
         self._parents = () if election is None else (election,)
         self._health = None if healthy is None else Health(sessions, self.name, healthy, ttl)
         self._value = value
+        self._kept: Leadership | None = None
         self._prefix = self.name.encode() + b"/"
 
     @property
@@ -113,8 +149,28 @@ class Campaign(Acquirable[Leadership]):
             values.update((each.key, each.value) for read in response.responses for each in read.response_range.kvs)
         return [each._replace(value=values[each.key]) for each in found if each.key in values]
 
+    def _refuse_hand_over(self, leadership: Leadership) -> None:
+        """Keeps the key for the next `acquire`, which must follow at once."""
+        self._kept = leadership._next_term()  # noqa: SLF001   # of this module
+        if self._health is not None:
+            self._health.check_holder(self._kept)
+
+    async def _acquire_if_healthy(self, session: Session, *, blocking: bool, waiting_for: WaitingFor) -> Leadership:
+        kept, self._kept = self._kept, None
+        if kept is not None and not kept.ended.is_set():
+            return kept
+        if blocking and self._waits_for_own_callback():
+            raise HeldAlreadyError(self.name)
+        return await super()._acquire_if_healthy(session, blocking=blocking, waiting_for=waiting_for)
+
+    def _waits_for_own_callback(self) -> bool:
+        term = CALLBACK_TERM.get()
+        if term is None or term.name != self.name or term.store is not self._sessions.store or term._key_lost:  # noqa: SLF001
+            return False
+        return work_of(term).running and work_of(term).callback_thread == CALLING_THREAD.get()
+
     async def _acquire(self, session: Session, *, blocking: bool, waiting_for: WaitingFor) -> Leadership:
-        key = session.key(self._prefix)
+        key = session.key(self._prefix, marked=not self._value)
         place = await take_turn(session, self.name, key, self._ahead, self._value, blocking=blocking, waiting_for=waiting_for)
         return Leadership(self.name, session, place)
 

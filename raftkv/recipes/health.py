@@ -6,7 +6,7 @@ unhealthy --a check passes--> candidate --elected--> holder --several checks fai
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Container
 from concurrent.futures import Future
 from contextlib import suppress
 from contextvars import ContextVar, copy_context
@@ -15,9 +15,11 @@ from functools import partial
 from inspect import isawaitable, iscoroutinefunction
 from math import inf
 from typing import TypeVar
+from weakref import ref
 
 from raftkv.clock import SystemClock
 from raftkv.recipes import arguments
+from raftkv.recipes.calling_tasks import Caller, current_caller
 from raftkv.recipes.held import Held
 from raftkv.recipes.log import ClientLogger
 from raftkv.recipes.session import Session
@@ -29,6 +31,8 @@ MAX_PENDING_CHECKS = 8
 """Bounds the threads and tasks of checks that hang and cannot be cancelled."""
 _WORKED_S: ContextVar[float] = ContextVar("raftkv_worked_s", default=inf)
 """During a check: for how long the work has been able to feed a watchdog."""
+_OVERDUE: ContextVar[Container[object]] = ContextVar("raftkv_overdue", default=())
+"""During a check: `Health.overdue`."""
 _LOG = ClientLogger("health", quiet=False)
 
 AnyHeld = TypeVar("AnyHeld", bound=Held)
@@ -63,6 +67,7 @@ class Watchdog:
     """A check for `healthy=` that fails if `feed` was not called for `timeout` seconds.
 
     The time on standby does not count for work that runs only during a term: with `leader_only` or `on_started_leading`.
+    It does count while the task or thread that feeds it is still in a piece of work that began with a true `is_leader`.
     """
 
     def __init__(self, timeout: float) -> None:
@@ -72,14 +77,17 @@ class Watchdog:
         except RuntimeError:
             self._now = SystemClock().now
         self._fed_at = self._now()
+        self._feeder: ref[Caller] | None = None
 
     def feed(self) -> None:
         """Reports that the work makes progress. Makes no call; for any thread."""
         self._fed_at = self._now()
+        self._feeder = None if (caller := current_caller()) is None else ref(caller)
 
     def __call__(self) -> bool:
         """Whether it was fed in time."""
-        return min(self._now() - self._fed_at, _WORKED_S.get()) <= self.timeout
+        is_stuck = (feeder := self._feeder) is not None and feeder() in _OVERDUE.get()
+        return min(self._now() - self._fed_at, inf if is_stuck else _WORKED_S.get()) <= self.timeout
 
     def __repr__(self) -> str:
         return f"<Watchdog timeout={self.timeout:g}s>"
@@ -94,6 +102,8 @@ class Health:
         default_stop_timeout_s = ttl if exclusive else 0.0
         self.works_on_standby = not exclusive
         """Whether the program can feed a watchdog while it holds nothing."""
+        self.overdue: Container[object] = ()
+        """The tasks and threads whose work has outlasted its term."""
         self._sessions, self._name = sessions, name
         self._check, self._failures = options.check, options.failures
         self._interval_s = options.interval or ttl / CHECKS_PER_TTL
@@ -105,11 +115,15 @@ class Health:
         """Calls `acquire` while the checks pass, and then checks its holder. None: it is unhealthy, and `wait` is false."""
         while True:
             if await self._passes() and (held := await self._campaign(acquire, session)) is not None:
-                held._hand_over_after(partial(self._until_failed, self._failures, holds=True), self._stop_timeout_s)  # noqa: SLF001
+                self.check_holder(held)
                 return held
             if not wait:
                 return None
             await session.run(self._name, asyncio.sleep(self._interval_s))
+
+    def check_holder(self, held: Held) -> None:
+        """Runs the checks until the hold ends, and makes it hand over if they fail."""
+        held._hand_over_after(partial(self._until_failed, self._failures, holds=True), self._stop_timeout_s)  # noqa: SLF001
 
     async def _campaign(self, acquire: Callable[[], Awaitable[AnyHeld]], session: Session) -> AnyHeld | None:
         scope = asyncio.timeout(None)
@@ -181,6 +195,7 @@ class Health:
 
     async def _run_check(self, worked_s: float) -> str:
         _WORKED_S.set(inf if self.works_on_standby else worked_s)
+        _OVERDUE.set(self.overdue)
         check = self._check
         if isinstance(check, Watchdog):
             return "" if check() else f"the watchdog was not fed for {check.timeout:g} s"

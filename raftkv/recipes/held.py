@@ -24,9 +24,10 @@ from raftkv.recipes.requests import created_at, delete, found, get, one, txn
 from raftkv.recipes.session import CLOSED, Session, retry_until_known
 from raftkv.recipes.signal import PROCESS_ENDS, Signal
 from raftkv.recipes.waiters import Position
-from raftkv.recipes.work import ANY_THREAD, CANCEL_AFTER_S, THREAD_TIMEOUT_S, Block, Work
+from raftkv.recipes.work import ANY_THREAD, CANCEL_AFTER_S, OTHER_WORK_TIMEOUT_S, THREAD_TIMEOUT_S, Block, Work
 
 RELEASED = "it was released"
+REQUESTED = "a hand-over was requested"
 _OVERLAP_LOG = ClientLogger("overlap", quiet=False)
 
 WATCH_AFTER_S = 0.05
@@ -103,7 +104,10 @@ class Held:
         """Set when an operator requests a hand-over. A block then ends as after a loss; code without a block should release it."""
         self._session = session
         self._released = self._releasing = self._key_lost = False
-        self._work = Work(self.check, self.check_lost)
+        self._request_pending = False
+        """Whether an operator still waits for a hand-over."""
+        self._watched_revision = place.revision
+        self._work = Work(self.check, self.check_lost, exclusive=self._THREAD_TIMEOUT_S > 0)
         self._blocks: OpenBlocks[Block] = OpenBlocks()
         self._ending: asyncio.Task[None] | None = None
         """Waits for the work, and then ends the hold in the cluster."""
@@ -241,22 +245,26 @@ class Held:
         """Ends the work, and then the hold by `attempt`, unless it has already ended. Returns the same as `release_in_time`."""
         if self._session.abandoned or self._session.inherited:
             return True
-        self._work.excuse_releaser(asyncio.current_task(), leads=self._LEADS)
+        releaser = asyncio.current_task()
+        self._work.excuse_releaser(releaser, leads=self._LEADS)
         if self._released or self._key_lost:
             return True
         if self._ending is None:
             self._announce_release()  # first, because a thread enters its block and then checks `ended`
             self._ending = self._session.start(self._end_after_work(attempt))
             if self._work.running:
-                asyncio.get_running_loop().call_later(CANCEL_AFTER_S, self._cancel_work, asyncio.current_task())
+                asyncio.get_running_loop().call_later(CANCEL_AFTER_S, self._cancel_work, releaser, OTHER_WORK_TIMEOUT_S)
                 self._work.give_up_after(self._THREAD_TIMEOUT_S, self._log_overlap, only_threads=True)
         if not self._work.running:
             self._mark_released()
         return await self._session.finish(self._ending)
 
-    def _cancel_work(self, releaser: asyncio.Task[Any] | None) -> None:
+    def _cancel_work(self, releaser: asyncio.Task[Any] | None, left_s: float) -> None:
         self._work.excuse_releaser(releaser, leads=self._LEADS)  # by now, a block may wait for nothing but the release
-        self._work.cancel(only_awaited=True)
+        if left_s > 0 and self._work.awaits(releaser):
+            asyncio.get_running_loop().call_later(CANCEL_AFTER_S, self._cancel_work, releaser, left_s - CANCEL_AFTER_S)
+        else:
+            self._work.cancel(only_awaited=True)
 
     async def _end_after_work(self, attempt: Callable[[], Coroutine[Any, Any, Any]]) -> None:
         await self._work.stopped()
@@ -310,7 +318,7 @@ class Held:
 
     async def _watch(self) -> None:
         """Watches the key, because another client may delete it or revoke the lease long before the next renewal would show that."""
-        revision: int | None = int(self.token)
+        revision: int | None = self._watched_revision
         while revision is not None:
             try:
                 await self._watch_after(revision)
@@ -324,25 +332,26 @@ class Held:
         request = rpc.WatchCreateRequest(key=self.key, range_end=self.key + HAND_OVER + b"\0", start_revision=revision + 1)
         async with aclosing(self._session.store.watch(request)) as responses:
             async for response in responses:
-                changes = {(event.type, event.kv.key) for event in response.events}
-                if (kv.Event.DELETE, self.key) in changes:
+                if any(event.type == kv.Event.DELETE and event.kv.key == self.key for event in response.events):
                     return
-                if (kv.Event.PUT, self.key + HAND_OVER) in changes:
-                    self._on_request()
+                if requests := [event for event in response.events if event.kv.key == self.key + HAND_OVER]:
+                    self._on_request(requests[-1].kv.mod_revision, pending=requests[-1].type == kv.Event.PUT)
 
     async def _read_keys(self) -> int | None:
         """Replaces events that were compacted. Returns the current revision; None: the key was deleted."""
         response = await self._session.store.txn(txn([self.guard()], [get(one(self.key + HAND_OVER))]))
         if not response.succeeded:
             return None
-        if found(response, 0) is not None:
-            self._on_request()
+        self._on_request(response.header.revision, pending=found(response, 0) is not None)
         return response.header.revision
 
-    def _on_request(self) -> None:
+    def _on_request(self, revision: int, *, pending: bool) -> None:
+        self._watched_revision, self._request_pending = revision, pending
+        if not pending:
+            return
         self.hand_over_requested.set()
         if self._work.running:
-            self._hand_over("a hand-over was requested")
+            self._hand_over(REQUESTED)
 
     def _session_lost(self) -> None:
         self._lose(self._session.lost_reason)

@@ -176,7 +176,7 @@ async def summarize(reader: Reader, recipe: Recipe) -> Summary:
     keys = [each for folder in folders async for each in reader.keys(prefix + folder) if _is_client(each, kind)]
     keys.sort(key=lambda each: each.create_revision)
     holders = key_names.owner_keys(kind, prefix, keys)
-    if kind == LOCK and keys and (oldest := await reader.get(keys[0].key)) is not None and oldest.value:
+    if kind == LOCK and keys and (oldest := await reader.get(keys[0].key)) is not None and not key_names.is_plain_lock(oldest):
         if oldest.value == key_names.AT_BARRIER:
             name, kind = name.removesuffix(b"/in"), DOUBLE_BARRIER
             holders = set() if await reader.get(name + b"/ready") is None else {each.key for each in keys}

@@ -3,6 +3,7 @@
 A lock is only a set of keys (raftkv.recipes.waiters), so there is no list of locks. The names of these keys end with their lease:
 
     NAME/694d81                       a lock; with a value, an election
+    NAME/694d81-01                    with a leading zero, an election without a value
     NAME/694d81-seat                  a party
     NAME/in/694d81                    with the value AT_BARRIER, a double barrier
     NAME/read/694d81  NAME/write/...  a read-write lock
@@ -44,6 +45,11 @@ def queue_of(key: bytes, lease: int) -> tuple[bytes, str] | None:
     if name and part in _KIND_OF_PART:
         return name + b"/", _KIND_OF_PART[part]
     return prefix + b"/", LOCK
+
+
+def is_plain_lock(found: KeyValue) -> bool:
+    """Whether the key of an apparent lock belongs neither to an election nor to a double barrier."""
+    return not found.value and b"-0" not in found.key.rpartition(b"/")[2]
 
 
 def queue_part_of(key: bytes) -> tuple[bytes, bytes] | None:

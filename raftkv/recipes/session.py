@@ -84,6 +84,8 @@ class Session:
         self.lost_reason = ""
         self.abandoned = False
         """Whether its event loop has ended."""
+        self.left_to_expire = False
+        """Whether `close` has not revoked the lease, because a thread was still in its block."""
         self.owners = Owners()
         self.on_risk: dict[Callable[[], None], None] = {}
         """Called whenever `at_risk` has changed."""
@@ -126,9 +128,14 @@ class Session:
             return LeaseState.LOST
         return LeaseState.REVOKED if self._closed else self._keeper.state
 
-    def key(self, prefix: bytes) -> bytes:
-        """A key under the prefix that no other client uses: named after the lease, with a number from the second key on."""
+    def key(self, prefix: bytes, *, marked: bool = False) -> bytes:
+        """A key under the prefix that no other client uses: named after the lease, with a number from the second key on.
+
+        `marked`: the number begins with a zero, which distinguishes a candidate without a value from a client of a lock.
+        """
         self._serial += 1
+        if marked:
+            return prefix + b"%x-0%x" % (self.lease, self._serial)
         number = b"" if self._serial == 1 else b"-%x" % self._serial
         return prefix + b"%x" % self.lease + number
 
@@ -158,14 +165,18 @@ class Session:
             await _cancelled(task)
         if not was_lost:
             await self._wait_for_work()
+        if not (was_lost or self.left_to_expire):
             with suppress(RaftKVError, TimeoutError):  # if the cluster is unreachable, the lease expires
                 async with asyncio.timeout(CLOSE_TIMEOUT_S):
                     await self.store.revoke(self.lease)
 
     async def _wait_for_work(self) -> None:
+        def leave_to_expire() -> None:
+            self.left_to_expire = True
+
         running = [work for work in self.work if work.running]
         for work in running:
-            work.give_up_after(THREAD_TIMEOUT_S, only_threads=True)
+            work.give_up_after(THREAD_TIMEOUT_S, leave_to_expire if work.exclusive else bool, only_threads=True)
             work.give_up_after(self._keeper.remaining)
         for work in running:
             await work.stopped()

@@ -117,6 +117,11 @@ class Sessions:
             for work in list(session.work):
                 work.excuse_caller()
 
+    def to_revoke(self, leases: list[int]) -> list[int]:
+        """After `close`: the leases without those under which a thread is still at work."""
+        at_work = {session.lease for session in self._sessions.values() if session.left_to_expire}
+        return [lease for lease in leases if lease not in at_work]
+
     def of_lease(self, lease: int) -> Session | None:
         """The open session with this lease."""
         self._reset_if_replaced()

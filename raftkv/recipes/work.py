@@ -7,7 +7,7 @@ a release by other code              is cancelled              sees `ended`     
 a release by the block's own code    continues                 continues                at once
 
 A block's own code includes all that inherits its context. For a task that leads, it includes only the calls that the task makes, and a
-helper that it awaits with no other work.
+helper that it awaits. If it awaits other work together with either, that work ends first, or is cancelled after OTHER_WORK_TIMEOUT_S.
 """
 
 import asyncio
@@ -29,6 +29,8 @@ ANY_THREAD = -1
 """As the caller: gevent's hub, which can wait for no block. As the thread of a block: any release ends the block."""
 CANCEL_AFTER_S = 0.05
 """After a release by other code, a block that waits for `ended` gets this time to end without an error."""
+OTHER_WORK_TIMEOUT_S = 2.0
+"""The time for `other` in `gather(other(), leadership.resign())` to end without an error."""
 THREAD_TIMEOUT_S = 2.0
 """How long a release of a lock, or `close`, waits for the block of another thread. That thread may be waiting for the caller."""
 
@@ -49,6 +51,11 @@ class Block:
         """Whether a release must wait for it. The task of a fixture or a generator may end before its block does."""
         return self.awaited and (self.task is None or not self.task.done())
 
+    @property
+    def cancelled(self) -> bool:
+        """Whether it is between `cancel` and `uncancel`."""
+        return self._requests > 0
+
     def cancel(self) -> None:
         """Cancels the task, unless that is the caller, which gets an exception instead."""
         if self.task is not None and self.task is not asyncio.current_task() and not PROCESS_ENDS.is_set():
@@ -60,14 +67,21 @@ class Block:
             return False
         for _ in range(self._requests):
             self.task.uncancel()
+        self._requests = 0
         return self.task.cancelling() <= self._earlier_requests
+
+
+def block_is_cancelled() -> bool:
+    """Whether the current code belongs to a block that was cancelled because its hold has ended."""
+    return any(block is not None and block.cancelled for block in (each() for each in _ENCLOSING.get()))
 
 
 class Work:
     """The open blocks of one hold. Threads may call `enter` and `remove`; all else runs on the event loop."""
 
-    def __init__(self, check: Callable[[], None], check_lost: Callable[[], None]) -> None:
-        """The arguments are the methods of the hold."""
+    def __init__(self, check: Callable[[], None], check_lost: Callable[[], None], *, exclusive: bool) -> None:
+        """The functions are the methods of the hold. `exclusive`: whether a successor must wait for this work."""
+        self.exclusive = exclusive
         self.callback_thread: int | None = None
         """The thread that runs the body of a task's block, as for a blocking elector."""
         self._check, self._check_lost = check, check_lost
@@ -114,9 +128,14 @@ class Work:
                 block.awaited = False
         self._excuse(task, only_idle=leads)
 
+    def awaits(self, task: asyncio.Task[Any] | None) -> bool:
+        """Whether a running block waits for this task."""
+        tasks = calling_tasks(task)
+        return any(block.running and block.task in tasks for block in self._blocks.copy())
+
     def excuse_caller(self) -> None:
         """Called by code that ends the hold. Its own blocks are neither cancelled for that nor awaited."""
-        self._excuse(asyncio.current_task(), only_idle=False)
+        self._excuse(asyncio.current_task(), only_idle=True)
 
     def _excuse(self, task: asyncio.Task[Any] | None, *, only_idle: bool) -> None:
         if self._blocks:

@@ -143,3 +143,22 @@ def test_leader_is_elected_observed_and_followed(cluster: ServerCluster, client:
 def test_invalid_arguments_are_rejected(tmp_path: Path, arguments: tuple[str, ...], error_text: bytes) -> None:
     with CommandLine(RAFTKV, ["127.0.0.1:1"], *arguments) as command:
         assert command.end() == (2, b"", error_text)
+
+
+def test_candidate_whose_lease_ends_campaigns_again(cluster: ServerCluster, client: BlockingClient) -> None:
+    election = client.election("patient")
+    with (
+        election.campaign() as leadership,
+        CommandLine(RAFTKV, cluster.endpoints, "elect", "patient", "--", "true", one_output=True) as waiting,
+    ):
+        waiting.read_until(b"waiting for")
+        client.lease_revoke(election.contenders()[1].lease)
+        leadership.resign()
+        code, output, _ = waiting.end()
+    assert code == 0
+    assert b"campaigning again" in output
+
+
+def test_election_without_a_value_is_not_listed_as_a_lock(cluster: ServerCluster, client: BlockingClient) -> None:
+    with client.election("plain").campaign(), CommandLine(RAFTKV, cluster.endpoints, "locks", "plain") as listing:
+        assert b"election" in listing.end()[1]

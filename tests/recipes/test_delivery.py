@@ -6,6 +6,7 @@ import pytest
 
 from raftkv.errors import NotAcquiredError
 from raftkv.recipes.barrier import Barrier
+from raftkv.recipes.counter import Counter
 from raftkv.recipes.queue import Queue
 from raftkv.recipes.semaphore import Semaphore
 from tests.recipes.memory_cluster import cancelled, client, kv_of, settle, simulate, spawn
@@ -74,5 +75,24 @@ def test_waiters_pass_a_barrier_that_is_raised_again_at_once():
             await barrier.hold()
             kv_of(others).resume()
             await waiting
+
+    simulate(scenario)
+
+
+@pytest.mark.parametrize("recipe", [Queue, Counter])
+def test_a_cancelled_loop_of_writes_ends_and_knows_of_each_write(recipe):
+    async def write(target, known):
+        while True:
+            known.append(await (target.put("x") if recipe is Queue else target.add()))
+
+    async def scenario(cluster):
+        async with client(cluster) as sessions:
+            target, known = recipe(sessions, "x"), []
+            for step in range(1, 40):
+                with pytest.raises(TimeoutError):
+                    async with asyncio.timeout(step / 2000):
+                        await write(target, known)
+            await settle()
+            assert 0 < len(known) == await (target.qsize() if recipe is Queue else target.get())
 
     simulate(scenario)

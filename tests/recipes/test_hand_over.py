@@ -13,7 +13,7 @@ from tests.campaigns import campaign
 from tests.recipes.memory_cluster import client, kv_of, settle, simulate
 
 
-def test_a_turn_costs_two_requests():
+def test_a_turn_costs_two_requests_and_two_commits():
     async def contend(cluster):
         async with client(cluster) as sessions:
             for _ in range(20):
@@ -22,9 +22,10 @@ def test_a_turn_costs_two_requests():
             return kv_of(sessions).calls
 
     async def scenario(cluster):
-        return await asyncio.gather(*(contend(cluster) for _ in range(4)))
+        before = cluster.store.revision
+        return await asyncio.gather(*(contend(cluster) for _ in range(4))), cluster.store.revision - before
 
-    assert simulate(scenario) == [40] * 4
+    assert simulate(scenario) == ([40] * 4, 160)
 
 
 @pytest.mark.parametrize("together", [True, False])

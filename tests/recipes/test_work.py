@@ -2,7 +2,7 @@
 
 import asyncio
 import inspect
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, nullcontext
 
 import pytest
 
@@ -166,6 +166,56 @@ def test_a_leader_whose_gathered_work_stops_by_itself_gets_no_error():
     async def scenario(cluster):
         async with client(cluster) as sessions, Election(sessions, "x").campaign() as held:
             await asyncio.gather(held.ended.wait(), release(held))
+            assert cluster.keys() == []
+
+    simulate(scenario)
+
+
+async def all_in_group(*calls):
+    async with asyncio.TaskGroup() as group:
+        for call in calls:
+            group.create_task(call)
+
+
+async def all_by_wait(*calls):
+    tasks = [spawn(call) for call in calls]
+    try:
+        await asyncio.wait(tasks)
+    finally:
+        for task in tasks:
+            task.cancel()
+
+
+@pytest.mark.parametrize("together", [asyncio.gather, all_in_group, all_by_wait])
+@pytest.mark.parametrize("resign", [Leadership.resign, release])
+@pytest.mark.parametrize("seconds", [1, 9])
+def test_work_beside_a_resignation_ends_before_the_key_is_deleted(together, resign, seconds):
+    async def work(cluster, seen):
+        try:
+            await settle(seconds)
+        finally:
+            seen.extend(cluster.keys())
+
+    async def scenario(cluster):
+        async with client(cluster) as sessions:
+            with nullcontext() if seconds == 1 else pytest.raises(LostError):
+                async with Election(sessions, "x").campaign() as held:
+                    await together(work(cluster, seen := []), resign(held))
+                    assert cluster.keys() == []
+            assert seen == [held.key]
+
+    simulate(scenario)
+
+
+@pytest.mark.parametrize("together", [asyncio.gather, all_in_group, all_by_wait])
+def test_two_resignations_do_not_wait_for_each_other(together):
+    async def scenario(cluster):
+        async with (
+            client(cluster) as sessions,
+            Election(sessions, "x").campaign() as x,
+            Election(sessions, "y").campaign() as y,
+        ):
+            await together(x.resign(), y.resign())
             assert cluster.keys() == []
 
     simulate(scenario)

@@ -24,6 +24,7 @@ from raftkv_cli.processes.supervisor import Program
 if TYPE_CHECKING:
     from raftkv.client import Client
     from raftkv.recipes.acquisition import Acquirable
+    from raftkv.recipes.election import Election
     from raftkv.recipes.held import Held
 
 DISCONNECT_HELP = (
@@ -195,7 +196,8 @@ def elect(
     ETCD_LOCK_REV and the fencing token RAFTKV_LOCK_TOKEN in its environment, and its exit code is returned. If leadership is lost,
     the program is terminated. Without a program, prints the proposal once it leads.
 
-    After a failed health check or `raftkv hand-over`, it stops the program, resigns, and campaigns again.
+    After a failed health check or `raftkv hand-over`, it stops the program, resigns, and campaigns again. Without --timeout, a
+    waiting candidate outlasts an outage of the cluster.
     """
     task = _Task(program_arguments(click.get_current_context()), timeout, grace, _health_check(name, ttl, health))
     if status:
@@ -213,12 +215,7 @@ def elect(
     value = socket.gethostname() if proposal is None else proposal
 
     async def lead(client: "Client") -> int:
-        election = client.election(name, ttl=ttl, disconnect_grace=disconnect_grace)
-        while True:
-            try:
-                return await _hold(cli, client, election.campaign(value), task)
-            except holding.HandOver as reason:
-                echo(f"{reason.message}; campaigning again", err=True)
+        return await _campaign(cli, client, client.election(name, ttl=ttl, disconnect_grace=disconnect_grace), value, task)
 
     _exit(cli.call(lead))
 
@@ -233,6 +230,25 @@ class _Task:
     grace: float
     health: HealthCheck | None
     delay: float = 0.0
+
+
+async def _campaign(cli: CliContext, client: "Client", election: "Election", value: str, task: _Task) -> int:
+    """As `_hold`, and campaigns again after a hand-over, or if the candidate has lost its place."""
+    from raftkv.errors import LostError
+    from raftkv.recipes.session import RETRY_INTERVAL_S, UNREACHABLE_ERRORS
+
+    has_campaigned = False
+    while True:
+        try:
+            return await _hold(cli, client, election.campaign(value), task)
+        except holding.HandOver as reason:
+            echo(f"{reason.message}; campaigning again", err=True)
+        except (LostError, *UNREACHABLE_ERRORS) as error:  # of a candidate: a leader's loss is a ClickException
+            if task.timeout is not None or not (has_campaigned or isinstance(error, LostError)):
+                raise
+            echo(f"{error}; campaigning again", err=True)
+            await asyncio.sleep(RETRY_INTERVAL_S)
+        has_campaigned = True
 
 
 async def _hold(cli: CliContext, client: "Client", resource: "Acquirable[holding.AnyHeld]", task: _Task) -> int:

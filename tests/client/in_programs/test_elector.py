@@ -6,8 +6,8 @@ import threading
 
 import pytest
 
-from raftkv.client import Client, ConnectionState, HealthCheck, Put
-from raftkv.errors import ArgumentError
+from raftkv.client import Client, ConnectionState, HealthCheck, Put, Watchdog
+from raftkv.errors import ArgumentError, HeldAlreadyError
 from raftkv.recipes.key_names import HAND_OVER
 from tests.client.programs import run
 
@@ -145,7 +145,7 @@ def test_wrong_argument_is_named_at_the_call(client, wrong):
         client.elector("x", **wrong)
 
 
-@pytest.mark.parametrize("cause", ["request", "bad health"])
+@pytest.mark.parametrize("cause", ["request", "bad health", "resign", "stop"])
 def test_hand_over_waits_until_a_polling_program_has_seen_it(cluster, client, name, cause):
     events, healthy = queue.Queue(), [True]
     check = HealthCheck(lambda: healthy, interval=0.2)
@@ -156,8 +156,10 @@ def test_hand_over_waits_until_a_polling_program_has_seen_it(cluster, client, na
             cluster.wait_until(lambda: len(client.election(name).contenders()) == 2)
             if cause == "request":
                 client.put(leadership.key + HAND_OVER, "")
-            else:
+            elif cause == "bad health":
                 healthy.clear()
+            else:
+                threading.Thread(target=leadership.resign if cause == "resign" else first.stop).start()
             assert take(events, 1) == ["a stopped"]
             with pytest.raises(queue.Empty):
                 events.get(timeout=0.3)
@@ -165,10 +167,47 @@ def test_hand_over_waits_until_a_polling_program_has_seen_it(cluster, client, na
             assert take(events, 1) == ["b started"]
 
 
-def test_hand_over_does_not_wait_for_ever_for_a_thread_that_polls_no_more(cluster, client, name, caplog):
-    with client.elector(name, healthy=HealthCheck(lambda: True, stop_timeout=0.1)) as elector:
-        cluster.wait_until(lambda: elector.is_leader)
-        key = elector.leadership.key
-        client.put(key + HAND_OVER, "")
-        cluster.wait_until(lambda: client.get(key) is None)
-    assert "has not read is_leader again" in caplog.text
+def test_request_that_is_withdrawn_during_a_piece_of_work_is_refused(client, name, caplog):
+    events = queue.Queue()
+    with recording(client, name, events, "a", healthy=HealthCheck(lambda: True, stop_timeout=0)) as first:
+        assert take(events, 1) == ["a started"]
+        leadership = first.leadership
+        with recording(client, name, events, "b"):
+            client.put(leadership.key + HAND_OVER, "")
+            assert take(events, 1) == ["a stopped"]
+            client.delete(leadership.key + HAND_OVER)
+            assert take(events, 1) == ["a started"]
+            assert first.leadership.token == leadership.token
+            client.put(leadership.key + HAND_OVER, "")
+            assert take(events, 1) == ["a stopped"]
+            assert not first.is_leader
+            assert take(events, 1) == ["b started"]
+    assert "refused, leading again: MainThread has not read is_leader again" in caplog.text
+
+
+def test_copy_whose_polling_thread_is_stuck_does_not_lead_again(cluster, client, name):
+    events, watchdog, polled = queue.Queue(), Watchdog(0.1), threading.Event()
+    check = HealthCheck(lambda: not polled.is_set() or watchdog(), interval=0.2, stop_timeout=0)
+    with recording(client, name, events, "a", healthy=check) as elector:
+        assert take(events, 1) == ["a started"]
+        assert elector.is_leader
+        watchdog.feed()
+        polled.set()
+        assert take(events, 1) == ["a stopped"]
+        with pytest.raises(queue.Empty):
+            events.get(timeout=0.5)
+        assert not elector.is_leader
+        assert take(events, 1) == ["a started"]
+
+
+def test_callback_that_campaigns_in_its_own_election_gets_an_error(client, name):
+    rejected = threading.Event()
+
+    def campaign(_):
+        try:
+            client.election(name).campaign(timeout=20).acquire()
+        except HeldAlreadyError:
+            rejected.set()
+
+    with client.elector(name, on_started_leading=campaign):
+        assert rejected.wait(30)

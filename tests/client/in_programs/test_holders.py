@@ -189,3 +189,23 @@ async def test_a_late_release_through_to_thread_leaves_the_hold_of_another_task(
     assert held.verify()
     finish.set()
     assert await other
+
+
+async def test_a_release_through_to_thread_after_a_loss_leaves_the_hold_of_a_thread(client, name):
+    lock, loop = client.lock(name), asyncio.get_running_loop()
+    lost = await asyncio.to_thread(lambda: asyncio.run_coroutine_threadsafe(asyncio.sleep(0), loop).result() or lock.acquire())
+    client.delete(lost.key)
+    assert lost.lost.wait(30)
+    with ThreadPoolExecutor(1) as thread:
+        held = thread.submit(lock.acquire).result()
+        assert not await asyncio.to_thread(lock.release)
+        assert held.verify()
+        held.release()
+
+
+def test_close_leaves_the_key_of_a_thread_that_is_still_in_its_block(cluster, client, name):
+    with cluster.client() as closed, ThreadPoolExecutor(1) as thread, suppress(LostError), closed.lock(name, ttl=60) as held:
+        thread.submit(closed.close).result()
+        assert held.lost.is_set()
+        assert client.verify(held.token)
+    client.lease_revoke(held.lease)

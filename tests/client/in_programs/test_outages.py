@@ -68,6 +68,16 @@ def test_three_servers_return_to_their_party_after_an_outage(record_property):
         record_property("seconds_until_back", SystemClock().now() - healed_at)
 
 
+@pytest.mark.parametrize("size", [1_600_000, 5_000_000])
+def test_a_member_keeps_its_seat_and_data_if_an_update_is_too_large(cluster, client, name, caplog, size):
+    with client.party(name).register("v1") as member:
+        cluster.wait_until(lambda: member.seat, "a seat")
+        before = client.party(name).members()
+        member.update(bytes(size))
+        cluster.wait_until(lambda: "rejected, keeping the former data" in caplog.text, "the error")
+        assert client.party(name).members() == before
+
+
 @pytest.fixture
 def ports():
     with Ports() as ports:
