@@ -68,6 +68,18 @@ def test_every_public_method_is_drawn_or_excused():
     assert not missing
 
 
+def test_every_method_of_a_blocking_recipe_is_one_that_the_models_draw():
+    """The same models run on threads. Only a stream has other methods there, which `Model.first_of` calls."""
+    drawn = public_methods().difference(*EXCUSED.values())
+    for name in set(raftkv.client.__all__) - {"BlockingStream"}:
+        kind = getattr(raftkv.client, name)
+        if name.startswith("Blocking") and kind.__module__.endswith((".blocking_recipes", ".blocking_holds", ".elector")):
+            twin = getattr(raftkv.client, name.removeprefix("Blocking").replace("Acquirable", "Lock"))
+            for method, _ in inspect.getmembers(kind, inspect.isroutine):
+                if not method.startswith("_") and method != "only":  # `leader_only` calls that
+                    assert getattr(twin, method).__qualname__ in drawn
+
+
 @pytest.mark.parametrize("first", range(0, campaign(20, 2000), 20))
 def test_programs_pass(first):
     result = CliRunner().invoke(programs, ["--seeds", f"{first}..{first + 20}"])
@@ -114,7 +126,11 @@ def test_a_key_that_goes_before_its_work_is_found(monkeypatch):
 
 
 @pytest.mark.parametrize("callback", [False, True])
-@pytest.mark.parametrize("cause", [step("request_hand_over"), step("set_health", health="false")], ids=["request", "health"])
+@pytest.mark.parametrize(
+    "cause",
+    [step("request_hand_over"), step("set_health", health="false"), step("resign", whose="any")],
+    ids=["request", "health", "resign"],
+)
 def test_a_hand_over_during_work_that_polls_is_found(monkeypatch, cause, callback):
     leader = [step("poll_elector", piece=0.5, callback=callback, check="quick")]
     program = program_of("election", leader, [step("work", seconds=0.3), cause, step("acquire")])
@@ -126,3 +142,11 @@ def test_a_hand_over_during_work_that_polls_is_found(monkeypatch, cause, callbac
 def test_programs_run_in_several_processes():
     result = CliRunner().invoke(programs, ["--seeds", "100000..100040", "--jobs", "2"])
     assert result.exit_code == 0, result.output
+
+
+def test_a_leader_whose_helper_works_after_its_resignation_is_found(monkeypatch):
+    body = (step("work", seconds=0.3), step("release_in_helper", form="wait", direct=True, beside=0.3))
+    program = program_of("election", [step("with_object", body, clean_up=0)], [step("work", seconds=0.1), step("acquire")])
+    assert simulate(program).violation is None
+    monkeypatch.setattr("raftkv.recipes.calling_tasks._awaits_other_work", lambda *_: False)
+    assert simulate(program).violation.found_by == "two holders"

@@ -132,7 +132,7 @@ class ElectionModel(HealthModel):
             candidate.started_terms += 1
             hold = self.begin(candidate.task, leadership, None, may_end=True, check=check)
             steps = body if candidate.started_terms <= MAX_TERMS else ()
-            if self.runtime.blocking:  # a callback that campaigns would wait for its own elector, for ever
+            if self.runtime.blocking:  # after a loss, a callback that campaigns would keep its own elector from stopping
                 steps = tuple(step for step in steps if step.body is None and step.action != "acquire")
             await self.run_body(hold, steps, clean_up, then=partial(self._loop, hold, clean_up) if loops else None)
 
@@ -188,11 +188,6 @@ class ElectionModel(HealthModel):
         await self.leave_after(task, elector, poll())
 
     # --- checks
-
-    def is_at_work(self, hold: Hold) -> bool:
-        """`resign` does not wait for work that polls."""
-        resigned = hold in self._polled.values() and not (self.is_live(hold) or self.is_lost(hold))
-        return not resigned and super().is_at_work(hold)
 
     def check(self) -> None:
         super().check()

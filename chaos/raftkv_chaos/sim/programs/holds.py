@@ -7,7 +7,10 @@ lost for nothing   a hold was lost without a fault
 """
 
 import asyncio
+from collections.abc import Coroutine
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from contextvars import copy_context
 from dataclasses import dataclass
 from functools import cached_property, partial
 from math import inf
@@ -45,6 +48,21 @@ class Hold:
     ended_at: float = inf
     check: str = ""
     """The kind of its health check."""
+
+
+async def _together(form: str, *calls: Coroutine[Any, Any, None]) -> None:
+    """Runs the calls in tasks, which are cancelled with the caller."""
+    if form == "group":
+        async with asyncio.TaskGroup() as group:
+            for call in calls:
+                group.create_task(call)
+        return
+    tasks = [asyncio.get_running_loop().create_task(call) for call in calls]
+    try:
+        await (asyncio.gather(*tasks) if form == "gather" else asyncio.wait(tasks))
+    finally:
+        for task in tasks:
+            task.cancel()
 
 
 class HoldModel(Model):
@@ -165,6 +183,32 @@ class HoldModel(Model):
     async def release_held(self, task: Task, whose: str, method: str) -> None:
         if hold := self.find(task, whose):
             await self.end(task, hold, "release" if self.runtime.blocking else method)
+
+    @action(form=("gather", "wait", "group"), direct=(False, True), beside=(0.0, 0.3, 3.5))
+    async def release_in_helper(self, task: Task, form: str, *, direct: bool, beside: float) -> None:
+        """Releases its own hold in a thread of a pool, or in a helper task while another one works for `beside` seconds."""
+        if (hold := self.find(task, "own")) is None:
+            return
+        hold.may_end = True
+        hold.task_knows |= self.runtime.blocking or self.program.recipe != "election"  # only a leader's helpers are awaited
+        self.note(task, f"a helper releases {hold.held!r}")
+        if self.runtime.blocking:
+            with ThreadPoolExecutor(1) as pool:
+                await self.runtime.invoke(pool.submit(copy_context().run, hold.held.release).result)
+            return
+
+        async def work() -> None:
+            await self.work(task, beside)
+            self.check()
+            hold.task_knows = True
+
+        async def release() -> None:
+            await hold.held.release()
+
+        try:
+            await _together(form, work(), hold.held.release() if direct else release())
+        finally:
+            hold.task_knows = True
 
     @action(whose=WHOSE, method=("check", "check_lost", "verify", "txn", "guard"))
     async def use_held(self, task: Task, whose: str, method: str) -> None:

@@ -28,6 +28,8 @@ class Attempt:
     source: Any
     hold: Hold | None = None
     began: float = 0.0
+    earlier_calls: int = 0
+    """The number of calls before it. Times cannot order them, because a call may take no simulated time."""
     failed_at: float = inf
     waits: bool = True
     """False if it competes only at times, as an elector does."""
@@ -78,7 +80,7 @@ class LockModel(HoldModel):
         return await super().stalled(judge)
 
     async def _attempt(self, task: Task, acquire: Work) -> Hold:
-        attempt = Attempt(task, self.acquirable(task), began=self.runtime.now())
+        attempt = Attempt(task, self.acquirable(task), began=self.runtime.now(), earlier_calls=len(self.calls))
         self.attempts.append(attempt)
         raises: Errors = (TimeoutError, NotAcquiredError)
         if any(hold.task is task and hold.ended_at == inf for hold in self.holds) or self.program.faults:
@@ -105,7 +107,8 @@ class LockModel(HoldModel):
         """Whether its last attempt has failed or was lost, and it has not called `release` since."""
         last = self._last_attempt(task, source)
         released = any(
-            call.target is source and call.task is task and call.began >= last.began for call in self.calls_of("release")
+            call.target is source and call.task is task and call.method == "release"
+            for call in self.calls[last.earlier_calls :]
         )
         return (last.hold is None or self.is_lost(last.hold)) and not released
 
@@ -116,6 +119,12 @@ class LockModel(HoldModel):
             later = [each.hold for each in self.attempts[self.attempts.index(last) :]]
             return last.hold is None and hold in later and hold.task.finished and not hold.in_block
         return not hold.in_block
+
+    def _must_release(self, hold: Hold, task: Task) -> bool:
+        """As `_is_passed_on`, where there is no doubt. A hold that was requested before the task's attempt failed is a rival's."""
+        last = self._last_attempt(task, hold.source)
+        is_rival = last.hold is None and any(each.hold is hold and each.began <= last.failed_at for each in self.attempts)
+        return not is_rival and self._is_passed_on(hold, task)
 
     # --- actions
 
@@ -136,7 +145,7 @@ class LockModel(HoldModel):
             self._has_failed(task, source) or any(hold.task is task and self.is_live(hold) for hold in holds)
         ):
             self._helpers.append(Attempt(task, source, failed_at=self.runtime.now()))
-        left = [hold for hold in holds if not hold.in_block and (deliberate or self._is_passed_on(hold, task))]
+        left = [hold for hold in holds if not hold.in_block and (deliberate or self._must_release(hold, task))]
         released = await self.call(task, source, "release")
         is_exact = self.calm and not self.runtime.blocking and not any(map(self.is_lost, self.holds))
         if is_exact and not released and any(map(self.is_live, left)):
