@@ -104,9 +104,11 @@ def is_range(key: bytes, range_end: bytes) -> bool:
 
 def _key_ranges(grants: Iterable[Permission], kinds: Sequence[int]) -> KeyRanges:
     return KeyRanges(
-        _key_range(grant.key, grant.range_end)
-        for grant in grants
-        if grant.permType in kinds and is_range(grant.key, grant.range_end)
+        [
+            _key_range(grant.key, grant.range_end)
+            for grant in grants
+            if grant.permType in kinds and is_range(grant.key, grant.range_end)
+        ]
     )
 
 

@@ -29,7 +29,8 @@ from raftkv.server.state.mvcc.quota_accounting import content_bytes
 from raftkv.server.storage.engine import Table
 from raftkv.server.storage.overlay import Overlay
 
-MAX_QUOTAS = 1000
+MAX_QUOTAS: int = 1000
+"""The annotation keeps the compiled build from inlining the value, which the simulator lowers."""
 _QUOTA, _QUOTA_END = b"quota/", b"quota0"
 _USE, _USE_END = b"quota_use/", b"quota_use0"
 _numbers = Struct(">QQ")
@@ -99,7 +100,7 @@ class TenantQuotas:
 
     def load(self) -> None:
         """Loads the quotas and their usage from the table."""
-        quotas = (Quota.FromString(row) for _, row in self._state.scan(Table.STATE, _QUOTA, _QUOTA_END))
+        quotas = [Quota.FromString(row) for _, row in self._state.scan(Table.STATE, _QUOTA, _QUOTA_END)]
         self.quotas = {(quota.prefix, quota.role): quota for quota in quotas}
         uses = self._state.scan(Table.STATE, _USE, _USE_END)
         self.usage = {row[len(_USE) :]: Usage(*_numbers.unpack(value)) for row, value in uses}
