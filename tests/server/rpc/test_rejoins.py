@@ -56,7 +56,7 @@ class Job:
 def service(node: ReplicaNode) -> RendezvousService:
     tokens = SimpleTokenProvider(node.cluster.now, 300.0)
     quota = BackendQuota(None, lambda: 0, lambda: None)
-    return RendezvousService(node.replica, quota, Authorizer(node.replica, tokens), election_timeout_s=1.0)
+    return RendezvousService(node.replica, quota, Authorizer(node.replica, tokens), election_timeout_s=1.0, max_connections=100)
 
 
 def status_of(answer: bytes) -> pb.Standing:

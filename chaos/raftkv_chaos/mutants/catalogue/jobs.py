@@ -91,8 +91,8 @@ MUTANTS = (
         "all workers stop after the lowest step that any had begun",
         JOB,
         "Job.stop_step",
-        "return max(self.acknowledged.values(), default=0) if self.agreed else 0",
-        "return min(self.acknowledged.values(), default=0) if self.agreed else 0",
+        "return max(self.acknowledged_steps, default=0) if self.agreed else 0",
+        "return min(self.acknowledged_steps, default=0) if self.agreed else 0",
     ),
     _one(
         "J9",
@@ -251,8 +251,8 @@ MUTANTS = (
         "heartbeats from the previous world are counted",
         "raftkv.server.replica.leader.straggler_monitor",
         "StragglerMonitor._take",
-        "if job is None or job.token != request.token or not job.works(request.node):",
-        "if job is None or not job.works(request.node):",
+        "if job is None or job.token != first.token or not job.works(node):",
+        "if job is None or not job.works(node):",
         PROGRESS_TESTS,
     ),
     _one(
