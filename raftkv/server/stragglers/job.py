@@ -34,8 +34,10 @@ from raftkv.pb.rendezvous import (
 from raftkv.server.stragglers.worker import STRAGGLER_SCORE, WorkerHeartbeats
 
 HEARTBEAT_MS = 1000
-SENDERS_PER_MS = 2
+HEARTBEATS_PER_MS = 2
 """Limits the heartbeats of one job: larger jobs get a longer interval."""
+MAX_RELAYED_MS = 5000
+"""Above this interval, the heartbeats that an agent sends together count as one."""
 MIN_HANG_INTERVALS = 3
 """A hang lasts at least this many heartbeat intervals before it is reported."""
 LATE_INTERVALS = 1.5
@@ -99,7 +101,8 @@ class JobHeartbeats:
             if request.section == STARTUP:
                 worker.step_changed_at = self.began_at
             self._senders.add((worker.node, 0) if relayed else key)
-            self.again_ms = max(HEARTBEAT_MS, len(self._senders) // SENDERS_PER_MS)
+            by_workers_ms = min(MAX_RELAYED_MS, len(self.workers) // HEARTBEATS_PER_MS)
+            self.again_ms = max(HEARTBEAT_MS, by_workers_ms, len(self._senders) // HEARTBEATS_PER_MS)
         if not 0 < request.sent_at_us < worker.sent_at_us:  # a stalled agent delivers it after the worker has bypassed it
             self._update(key, worker, request, now)
         if response is None:
