@@ -27,7 +27,7 @@ from raftkv.pb import rpc
 from raftkv.pb.rendezvous import JobSettings
 from raftkv.recipes.requests import prefix_end, put
 from raftkv.server.state.jobs.keys import job_prefix
-from raftkv_chaos.rigs.calls import CHANNEL_OPTIONS, Caller, Failure
+from raftkv_chaos.rigs.calls import CHANNEL_OPTIONS, Caller, CallFailedError, Failure
 from raftkv_chaos.rigs.server_cluster import ServerCluster
 
 WAIT = Quantity("Longest wait of a keepalive", "ms", more_is_better=False)
@@ -35,6 +35,7 @@ INTERVAL_S = 0.005
 TIMEOUT_S = 600
 TXN_OPS = 128
 IN_FLIGHT = 8
+MAX_ATTEMPTS = 20
 OWN_LEASE, LARGE_LEASE = 1, 2
 JOB = "large"
 CLOCK = SystemClock()
@@ -126,15 +127,24 @@ class _Member:
             try:
                 began.wait()
                 yield
+                if self._count(prefix) != keys_after:
+                    raise LoadFailedError(f"{self._target}: {label}: the change was not applied")
                 wait_until_idle(pids, share=0.25)  # the keepalives need some of a core
             finally:
                 ended.set()
-        found = self._root.call(rpc.RangeRequest(key=prefix, range_end=prefix_end(prefix), count_only=True))
-        if isinstance(found, Failure) or found.count != keys_after:
-            raise LoadFailedError(f"{self._target}: {label}: the change was not applied")
         wait_ms = longest_s.result() * 1000
         self._bench.log(f"  {label}: {wait_ms:.1f} ms")
         self._bench.figures.add(Row(WAIT, label), self._target, wait_ms, round_number=self._round_number)
+
+    def _count(self, prefix: bytes) -> int:
+        """The count is part of a write, which waits until the change is on the disk. So it may time out, too."""
+        count = rpc.RangeRequest(key=prefix, range_end=prefix_end(prefix), count_only=True)
+        request = rpc.TxnRequest(success=[rpc.RequestOp(request_range=count), put(b"counted", b"", 0)])
+        for _ in range(MAX_ATTEMPTS):
+            response = self._root.call(request, timeout_s=TIMEOUT_S)
+            if not isinstance(response, Failure):
+                return int(response.responses[0].response_range.count)
+        raise CallFailedError(request, response)
 
     def _keep_alive(self, began: Event, ended: Event) -> float:
         """Returns the longest wait in seconds, without the first one, which includes the handshake."""
