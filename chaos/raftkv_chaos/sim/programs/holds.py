@@ -18,7 +18,7 @@ from typing import Any
 
 from raftkv.client import Put
 from raftkv.errors import LeaseNotFoundError, LostError
-from raftkv_chaos.sim.programs.model import PATIENCE_S, Model, Task, Work, action
+from raftkv_chaos.sim.programs.model import PATIENCE_S, Call, Model, Task, Work, action
 from raftkv_chaos.sim.programs.program import Steps
 
 HAND_OVER = b"+hand-over"
@@ -191,6 +191,7 @@ class HoldModel(Model):
             return
         hold.may_end = True
         hold.task_knows |= self.runtime.blocking or self.program.recipe != "election"  # only a leader's helpers are awaited
+        self.calls.append(Call(task, hold.held, "release", self.runtime.now(), self.runtime.now()))
         self.note(task, f"a helper releases {hold.held!r}")
         if self.runtime.blocking:
             with ThreadPoolExecutor(1) as pool:
