@@ -50,6 +50,8 @@ class RelayLink:
         self._pending: dict[int, tuple[asyncio.Future[_Result], bool]] = {}
         """By number: the result, and whether a bypass repeats the call."""
         self._frames = 0
+        self._bypasses = 0
+        """Those since the connections to the cluster were last closed."""
         self._status: pb.RendezvousResponse | None = None
         self._watches: dict[RelayedStatusWatch, None] = {}
         task = dispatcher.background.start(self._run(address, token, identity), "link to the agent")
@@ -103,10 +105,13 @@ class RelayLink:
             self._connection.send(frames.HELLO, token, identity)
             self._dialled.set()
             while not self._closed:
-                before = self._frames
+                before, ended = self._frames, 0 if self.bypassed else self._bypasses
                 await asyncio.sleep(IDLE_PING_S)
                 if before == self._frames:
                     self._ping()
+                if 0 < ended == self._bypasses:  # otherwise each stall would add connections for the rest of the round
+                    self._bypasses = 0
+                    self.dispatcher.close_idle_connections()
 
     async def _connect(self, address: str) -> None:
         loop, connection = self.dispatcher.loop, socket.socket(socket.AF_UNIX)
@@ -139,6 +144,7 @@ class RelayLink:
         if bypassed == self.bypassed:
             return
         self.bypassed = bypassed
+        self._bypasses += bypassed
         for watch in self._watches:
             watch.use_stream(wanted=bypassed)
         for result, repeatable in self._pending.values():

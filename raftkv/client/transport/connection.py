@@ -102,6 +102,12 @@ class Connection(asyncio.Protocol):
         """Whether it accepts new calls."""
         return self._state is State.OPEN
 
+    def close_if_idle(self) -> None:
+        """Closes it unless it carries a call."""
+        if self._state is State.OPEN and not self._exchanges:
+            self._state = State.DRAINING
+            self._close_if_drained()
+
     async def unary(self, call: UnaryCall) -> CallResult:
         """As `Channel.unary`."""
         while self._free_streams() <= 0:

@@ -305,6 +305,12 @@ class CallDispatcher:
         self.close_keepalives()
         await self.disconnect()
 
+    def close_idle_connections(self) -> None:
+        """Frees the members of connections that this client does not expect to need. A channel need not support that."""
+        for channel in self._channels.values():
+            if (close := getattr(channel, "close_if_idle", None)) is not None:
+                close()
+
     def close_keepalives(self) -> None:
         """Ends all renewals for good, and notifies their leases. Idempotent."""
         self._keepalives_closed = True

@@ -321,6 +321,11 @@ class Http2Channel:
     def endpoint(self) -> ServerAddress:
         return self._endpoint
 
+    def close_if_idle(self) -> None:
+        """Closes a built-in connection that carries no call. The next call opens another one."""
+        if isinstance(self._connection, _connection_class()):
+            self._connection.close_if_idle()
+
     async def unary(self, call: UnaryCall) -> CallResult:
         connection = self._connection
         if connection is None or not connection.usable:

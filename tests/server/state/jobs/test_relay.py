@@ -67,7 +67,7 @@ def each(calls):
 
 
 def connected(clients):
-    return sum(bool(client._get_dispatcher()._channels) for client in clients)
+    return sum(len(channel._alive) for client in clients for channel in client._get_dispatcher()._channels.values())
 
 
 @asynccontextmanager
@@ -153,17 +153,18 @@ async def test_a_client_of_another_user_or_without_a_relay_calls_the_cluster_its
                 assert connected([other])
 
 
-async def test_steps_and_notices_pass_an_agent_that_is_stopped_or_dead(endpoint, client):
+async def test_steps_and_notices_pass_an_agent_that_is_stopped_or_dead(endpoint, client, monkeypatch):
+    monkeypatch.setattr(relay_link, "IDLE_PING_S", 0.05)
+    own = Client(endpoint, timeout=60)
     agent = await asyncio.create_subprocess_exec(sys.executable, "-c", AGENT, endpoint, stdout=asyncio.subprocess.PIPE)
     try:
         token, address = (await agent.stdout.readline()).decode().split()
-        worker, job = client.job(Place("stalls", "a", int(token), relay=address)), client.rendezvous("stalls")
-        link = worker._calls.link()
-        async with asyncio.timeout(60), worker.steps() as steps, worker.preemption(()) as notice:
+        worker, job = own.job(Place("stalls", "a", int(token), relay=address)), client.rendezvous("stalls")
+        async with asyncio.timeout(60), own, worker.steps() as steps, worker.preemption(()) as notice:
             for step, sent in enumerate((signal.SIGCONT, signal.SIGSTOP, signal.SIGCONT, signal.SIGKILL), start=1):
                 agent.send_signal(sent)
                 steps.done(step)
-                while (await job.steps()).highest_step < step or link.bypassed != (sent != signal.SIGCONT):
+                while (await job.steps()).highest_step < step or connected([own]) != (sent != signal.SIGCONT):
                     await steps.report()
             await job.preempt()
             await notice._until(lambda status: status.HasField("preemption"))
