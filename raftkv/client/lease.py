@@ -25,7 +25,7 @@ from raftkv.client.transport.method import (
     NAMED_LEASE_GRANT,
 )
 from raftkv.client.transport.reconnecting_stream import NEEDS_LEADER
-from raftkv.client.transport.retry import backoff
+from raftkv.client.transport.retry import REJECTED_UNPROCESSED, backoff
 from raftkv.errors import (
     ClientClosedError,
     ConnectError,
@@ -477,7 +477,7 @@ class _Renewal:
                     raise
                 self.failure = error
             except RaftKVError as error:
-                if not error.retryable:
+                if not (error.retryable or isinstance(error, REJECTED_UNPROCESSED)):
                     raise
                 self.failure = error
             await asyncio.sleep(backoff(attempts, self._dispatcher.rng))

@@ -13,6 +13,7 @@ ONCE_FAILED = (
     20,  # a group that had failed to commit received the quorum in which it had failed
     46,  # a group's earlier request arrived last and was counted, and its current one got that quorum
     47,  # the leader had not applied the options yet that a group had set before its request
+    5310005,  # a single keepalive that reached a learner failed, and did not try another member
     700151,  # the leader read a damaged row of options in a timer, and did not stop
 )
 
