@@ -11,6 +11,7 @@ import os
 import tempfile
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import ExitStack, asynccontextmanager, closing
+from math import ceil
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -19,12 +20,16 @@ from benchmarks.machine import cpu_seconds, facts, resident_bytes
 from benchmarks.section import write_section
 from raftkv.client import Client, Round
 from raftkv.clock import SystemClock
+from raftkv.config import ServerConfig
 from raftkv.pb.rendezvous import JobStatus
+from raftkv.server.node.descriptors import RESERVED
 from raftkv.testing import Cluster
 
 CLIENTS_PER_PROCESS = 4500
 """Each needs two or three file descriptors."""
 POLL_S = 0.25
+HEARTBEAT, CHECKPOINT = "a heartbeat of each worker", "a checkpoint"
+FAILURE, STOP = "a failure, with survivors", "a planned stop"
 DOCUMENT = Path(__file__).parent.parent / "docs" / "reference/training-benchmarks.md"
 CLOCK = SystemClock()
 
@@ -97,16 +102,17 @@ class JobLife:
             _expect("the values", set(await self._all("share_key")), {JOB.encode()})
         async with self._phase("the workers start"):
             await self._start_workers()
-        async with self._phase(f"{self._plan.steps} steps of {self._plan.step_s:g} s"):
-            heartbeat_s = await self._train()
+        async with self._phase(HEARTBEAT):
+            self._step += 1
+            heartbeat_s = max(await self._all("step", self._step)) / 1000
         await self._until_step_is_reported()
-        async with self._phase("a checkpoint"):
+        async with self._phase(CHECKPOINT):
             await self._all("save", self._step)
             await self._check_checkpoint(writers=self._size)
-        async with self._phase("a failure, with survivors"):
+        async with self._phase(FAILURE):
             await self._fail()
         await self._start_workers()
-        async with self._phase("a planned stop"):
+        async with self._phase(STOP):
             await self._stop(kill_leader=False)
         await self._start_workers()
         async with self._phase("a planned stop that loses the leader"):
@@ -121,17 +127,11 @@ class JobLife:
         await self._until(lambda status: status.stoppable and status.handover.token == status.token)
         await self._until_step_is_reported()
 
-    async def _train(self) -> float:
-        """Returns the interval of heartbeats in seconds."""
-        intervals_ms = [0]
-        for _ in range(self._plan.steps):
-            self._step += 1
-            intervals_ms, _ = await asyncio.gather(self._all("step", self._step), asyncio.sleep(self._plan.step_s))
-        return max(intervals_ms) / 1000
-
     async def _fail(self) -> None:
         self._step += 1
-        self._processes.pop().kill()
+        dying = self._processes.pop()
+        await self._all("fail_collective")  # after the kill, a busy process could learn of the round's end first, and skip this
+        dying.kill()
         self._check_round(await self._all("survive", self._step), restarts=1)
         await self._check_checkpoint(writers=1)
 
@@ -186,7 +186,7 @@ class JobLife:
                     return
                 status = await self._job.status()
                 _expect(f"the round after '{status.reason}'", status.round, self._round)
-                await asyncio.sleep(POLL_S + steps.workers / 10_000)  # the leader reads all workers for each request
+                await asyncio.sleep(POLL_S + steps.workers / 5000)  # the leader reads all workers for each request
 
     # --- their costs
 
@@ -232,13 +232,16 @@ def measure(plan: Plan, flags: Mapping[str, str] | None = None, log: Callable[[s
 
     with Cluster(3, options=flags) as cluster, ExitStack() as stack:
         processes = [stack.enter_context(closing(NodeProcess(plan, cluster.endpoints, share))) for share in shares]
+        if count > (os.cpu_count() or 1):  # otherwise the members would hardly run
+            for process in processes[:count]:
+                os.setpriority(os.PRIO_PROCESS, process.pid, max(10, os.nice(0)))
         return asyncio.run(run(cluster, processes))
 
 
 # --- the tables
 
-MEMBER_COLUMNS = ["CPU of a member, s", "log entries", "stored, kB", "connections", "memory of a member, MiB"]
-COLUMNS = [*MEMBER_COLUMNS, "CPU of the nodes, s", "wall time, s"]
+COLUMNS = ["CPU of a member, s", "log entries", "stored, kB", "connections", "memory of a member, MiB"]
+COLUMNS += ["CPU of the nodes, s", "wall time, s"]
 
 
 def _cells(cost: Cost) -> list[str]:
@@ -258,19 +261,43 @@ def measured_table(result: Result) -> str:
     """Returns the figures of one job as Markdown."""
     rows = {name: _cells(cost) for name, cost in result.phases.items()}
     table = _table(f"{result.plan.nodes:,} nodes", COLUMNS, rows)
-    return f"{table}\n\nThe interval of heartbeats was {result.heartbeat_s:g} s. Elections: {result.elections}."
+    return f"{table}\n\nThe leader requests a heartbeat every {result.heartbeat_s:.1f} s. Elections: {result.elections}."
 
 
-def extrapolated_table(small: Result, large: Result, nodes: int) -> str:
-    """Continues the line through two measured sizes, but never downwards. Wall times are left out, because they are mostly those
-    of the simulated nodes.
-    """
+def extrapolate(small: Result, large: Result, nodes: int) -> dict[str, Cost]:
+    """Continues the line through two measured sizes, but never downwards."""
     factor = (nodes - large.plan.nodes) / (large.plan.nodes - small.plan.nodes)
-    rows = {}
-    for name, cost in large.phases.items():
-        continued = Cost(*(high + factor * max(0, high - low) for low, high in zip(small.phases[name], cost, strict=True)))
-        rows[name] = [f"~{cell}" for cell in _cells(continued)[: len(MEMBER_COLUMNS)]]
-    return _table(f"{nodes:,} nodes, extrapolated from {small.plan.nodes:,} and {large.plan.nodes:,}", MEMBER_COLUMNS, rows)
+    return {
+        name: Cost(*(high + factor * max(0, high - low) for low, high in zip(small.phases[name], cost, strict=True)))
+        for name, cost in large.phases.items()
+    }
+
+
+def sizes_table(results: Sequence[Result], extrapolated: int | None = None) -> str:
+    """Returns what an operator plans with, for ascending sizes. The figures of the extrapolated size begin with `~`."""
+    columns = {f"{each.plan.nodes:,} nodes": _needs(each.plan.nodes, each.phases, "") for each in results}
+    if extrapolated:
+        phases = extrapolate(results[0], results[-1], extrapolated)
+        columns[f"{extrapolated:,} nodes, extrapolated"] = _needs(extrapolated, phases, "~")
+    names = next(iter(columns.values()))
+    return _table("", list(columns), {name: [column[name] for column in columns.values()] for name in names})
+
+
+def _needs(nodes: int, phases: Mapping[str, Cost], mark: str) -> dict[str, str]:
+    connections = ceil(phases[HEARTBEAT].connections / 2)  # with a member down
+    return {
+        "flags of the members": "the defaults"
+        if connections < ServerConfig().max_connections
+        else f"`--max-connections={2 * connections}`",
+        "`ulimit -Hn` of a member, more than": f"{mark}{connections + RESERVED:,}",
+        "`--rdzv-conf`": "`ttl=30`" if nodes > 1000 else "the defaults",
+        "memory of a member, MiB": f"{mark}{max(cost.memory_bytes for cost in phases.values()) / 2**20:,.0f}",
+        **{
+            f"{name}: CPU of a member, s": f"{mark}{phases[name].member_cpu_s:.2f}"
+            for name in (HEARTBEAT, CHECKPOINT, FAILURE, STOP)
+        },
+        "stored by a failure, MB": f"{mark}{phases[FAILURE].stored_bytes / 1e6:.2f}",
+    }
 
 
 def main() -> None:
@@ -281,7 +308,7 @@ def main() -> None:
     parser.add_argument("--ttl", type=int, default=30, help="seconds of a node's lease (default 30)")
     parser.add_argument("--direct", action="store_true", help="use the cluster as the agents and workers of version 0.2 do")
     parser.add_argument("--flag", action="append", default=[], metavar="NAME=VALUE", help="a flag of the members")
-    parser.add_argument("--extrapolate", type=int, metavar="NODES", help="add a table for this size, without measuring it")
+    parser.add_argument("--extrapolate", type=int, metavar="NODES", help="add a column for this size, without measuring it")
     parser.add_argument("--write", action="store_true", help="put the tables into docs/reference/training-benchmarks.md")
     options = parser.parse_args()
     sizes = sorted(set(options.nodes))
@@ -295,11 +322,11 @@ def main() -> None:
     plans = [Plan(size, options.workers, options.ttl, direct=options.direct) for size in sizes]
     results = [measure(plan, flags, lambda row: print(row, flush=True)) for plan in plans]
     parts = [f"{machine} Workers on each node: {options.workers}. Settings: {setup}.", *map(measured_table, results)]
-    if options.extrapolate:
-        parts.append(extrapolated_table(results[0], results[-1], options.extrapolate))
-    print("", *parts, sep="\n\n")
+    needs = sizes_table(results, options.extrapolate)
+    print("", *parts, needs, sep="\n\n")
     if options.write:
-        write_section(DOCUMENT, "job life", "\n\n".join(parts))
+        write_section(DOCUMENT, "job life", f"{parts[0]}\n\n{parts[-1]}")
+        write_section(DOCUMENT, "sizes", needs)
 
 
 if __name__ == "__main__":

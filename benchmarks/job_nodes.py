@@ -2,6 +2,9 @@
 
 Each agent and each worker has a `Client` of its own, and makes the calls that it makes under torchrun with `survivors_save`.
 Nothing trains or writes files, and a command of the benchmark takes the place of the workers' collectives.
+
+Thousands of clients share a core, so a phase takes far longer than on machines of their own. Its cost must not grow with that time.
+So the clients' timeouts are long, they send no pings, and the periodic heartbeats are sent on a command, in a phase of their own.
 """
 
 import asyncio
@@ -15,15 +18,14 @@ import resource
 import traceback
 from collections.abc import Sequence
 from contextlib import AsyncExitStack
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from itertools import accumulate
 from multiprocessing.connection import Connection
 from typing import Any
 
 import uvloop
 
-from raftkv.client import Client, Place, Round
-from raftkv.client.environment import wait_until_reached
+from raftkv.client import Client, Participant, Place, Round
 from raftkv.client.jobs import steps
 from raftkv.client.jobs.agent import NodeAgent
 from raftkv.client.jobs.settings import job_settings
@@ -36,7 +38,7 @@ JOB = "large"
 LEAVING = 3
 """The number of nodes that the job loses: one fails, and two get a notice."""
 LIMIT_S = 300.0
-"""The limit of each phase. The clients wait as long for a connection, because thousands of them share a core."""
+"""The limit of each phase."""
 
 
 class PhaseFailedError(Exception):
@@ -51,9 +53,6 @@ class Plan:
     workers: int = 8
     """The number on each node."""
     ttl_s: int = 30
-    steps: int = 10
-    """The number of steps in the phase that only trains."""
-    step_s: float = 1.0
     direct: bool = False
     """Whether each worker connects to the cluster, and the agents exchange their ranks through the store, as in version 0.2."""
 
@@ -69,7 +68,7 @@ def node_name(number: int) -> str:
 
 
 def _client(endpoints: Sequence[str]) -> Client:
-    return Client(endpoints, timeout=math.inf, dial_timeout=LIMIT_S, keepalive_timeout=LIMIT_S)
+    return Client(endpoints, timeout=math.inf, dial_timeout=LIMIT_S, keepalive_after=LIMIT_S, keepalive_timeout=LIMIT_S)
 
 
 class SimulatedWorker:
@@ -102,9 +101,12 @@ class SimulatedWorker:
             await self.steps.report()
         await self._job.announce(step, location_of(step), by_worker=True, wait=LIMIT_S)
 
+    async def fail_collective(self) -> None:
+        """Begins to report that a collective has failed."""
+        await self._handover.collective_failed()
+
     async def survive(self, step: int) -> None:
         """Offers its state after a collective has failed."""
-        await self._handover.collective_failed()
         await self._notice.close()
         await self.steps.close()
         await self._handover.round_over()
@@ -132,27 +134,32 @@ class SimulatedNode:
         self._plan, self._endpoints, self._name = plan, endpoints, node_name(number)
         self._client = _client(endpoints)
         settings = job_settings(plan.nodes - LEAVING, plan.nodes, {"last_call_timeout": LIMIT_S})
+        newer: dict[str, Any] = {} if plan.direct else {"workers": plan.workers, "role": "default"}
         self._participant = self._client.rendezvous(JOB).participant(
-            self._name, settings, address=f"{self._name}.cluster", machine=self._name, ttl=plan.ttl_s
+            self._name, settings, address=f"{self._name}.cluster", machine=self._name, ttl=plan.ttl_s, **newer
         )
         self._agent = NodeAgent(self._participant)
         self._store = AsyncExitStack()
         self._workers: list[SimulatedWorker] = []
+        self._relay = ""
         self._world: Round
         self._space: Space
 
     async def connect(self) -> None:
-        """Waits for the cluster's first response."""
-        await wait_until_reached(self._client, timeout=LIMIT_S)
+        """Waits for the cluster's first response, with the request of `wait_until_reached`."""
+        await self._client.get("\0")
 
     async def join(self) -> Round | None:
         """Joins for the first time."""
         await self._participant.open()
+        if not self._plan.direct:
+            self._relay = await _open_relay(self._participant)
         return await self.next_round()
 
     async def next_round(self) -> Round | None:
         """Returns None if this node has left after its notice."""
         await asyncio.gather(*(worker.exit() for worker in self._workers))
+        self._workers = []
         await self._store.aclose()
         try:
             self._world = await self._agent.next_round()
@@ -166,9 +173,10 @@ class SimulatedNode:
         """Opens the round's store, and returns the rank of this node's first worker."""
         world = self._world
         namespace = Namespace(JOB, f"{world.number}.{world.token}")
-        endpoint = await self._store.enter_async_context(serve(self._client, namespace))
-        self._space = endpoint.space
-        return await _exchange_ranks(self._space, world, self._plan.workers)
+        identical = not self._plan.direct and world.identical_workers
+        serving = serve(self._client, namespace, lazy=world.rank > 0) if identical else serve(self._client, namespace)
+        self._space = (await self._store.enter_async_context(serving)).space
+        return world.rank * self._plan.workers if identical else await _exchange_ranks(self._space, world, self._plan.workers)
 
     async def share_key(self) -> bytes | None:
         """Returns a value that rank 0 sets, as NCCL does with its id. The workers of a node share one read."""
@@ -180,19 +188,27 @@ class SimulatedNode:
         """Starts workers whose first step is this one."""
         world, count = self._world, self._plan.workers
         places = [Place(JOB, self._name, world.token, worker, count, world.number) for worker in range(count)]
+        if self._relay:
+            places = [replace(place, relay=self._relay) for place in places]
         self._workers = [SimulatedWorker(self._endpoints, place) for place in places]
         for worker in self._workers:
             await worker.start(step)
 
     async def step(self, step: int) -> int:
-        """Finishes a step, and returns the interval of heartbeats in milliseconds."""
+        """Finishes a step, reports it, and returns the interval of heartbeats in milliseconds."""
         for worker in self._workers:
             worker.step(step)
+        await asyncio.gather(*(worker.steps.report() for worker in self._workers))
         return max(worker.steps.scores.again_ms for worker in self._workers)
 
     async def save(self, step: int) -> None:
         """Announces a checkpoint."""
         await asyncio.gather(*(worker.save(step) for worker in self._workers))
+
+    async def fail_collective(self) -> None:
+        """Lets a collective fail on all workers."""
+        for worker in self._workers:
+            await worker.fail_collective()
 
     async def survive(self, step: int) -> Round | None:
         """Goes from the death of another node to the next round."""
@@ -210,6 +226,17 @@ class SimulatedNode:
         if await self._agent.finish():
             raise PhaseFailedError("the cluster has taken a planned stop for the success of the job")
         return await self.next_round()
+
+
+async def _open_relay(participant: Participant) -> str:
+    """Returns its address. Its waits are longer than usual, because a turn of this event loop serves hundreds of nodes."""
+    from raftkv.client.jobs import relay, relay_link  # noqa: PLC0415 (with `direct`, the benchmark also runs on version 0.2)
+
+    relay_link.PATIENCE_S = relay_link.IDLE_PING_S = LIMIT_S
+    relay.HEARTBEAT_WINDOW_S = relay.REPORT_WINDOW_S = 5.0
+    opened = relay.Relay(participant)
+    await opened.open()
+    return opened.address
 
 
 async def _exchange_ranks(space: Space, world: Round, workers: int) -> int:
@@ -279,7 +306,7 @@ def _main(plan: Plan, endpoints: Sequence[str], numbers: range, pipe: Connection
     _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
     logging.disable(logging.WARNING)  # each client would report the loss of the leader
-    steps.TIMEOUT_S = LIMIT_S  # otherwise the workers of a busy process would take their member for silent, and reconnect
+    vars(steps).update(TIMEOUT_S=LIMIT_S, WAIT_S=LIMIT_S, FIRST_HEARTBEAT_S=LIMIT_S)
     gc.disable()  # a collection would pause all nodes of this process
     uvloop.run(_execute(plan, endpoints, numbers, pipe))
 
@@ -290,6 +317,8 @@ async def _execute(plan: Plan, endpoints: Sequence[str], numbers: range, pipe: C
         pipe.send([])
         while True:
             command, arguments = await _receive(pipe)
+            if command == "start_workers":
+                gc.collect()  # frees those of the last round
             pipe.send(await asyncio.gather(*(getattr(node, command)(*arguments) for node in nodes)))
     except Exception:  # noqa: BLE001 (the parent raises it)
         pipe.send(traceback.format_exc())
