@@ -195,10 +195,16 @@ class Relay:
     def _on_status(self, _status: pb.JobStatus) -> None:
         if self._node._opened_status_watch().failure is not None:
             self.close()
+        self._close_spare_connections()
         status = self._status()
         for worker in self._workers:
             if worker.token is not None and not worker.connection.congested:
                 worker.connection.send(frames.STATUS, 0, status)
+
+    def _close_spare_connections(self) -> None:
+        """A client dials other members while its own is slow. If they stayed connected, each member would have all nodes."""
+        assert self._node._opened_with is not None, "the participant is open"
+        self._node._opened_with.close_idle_connections(keep_current=True)
 
     # --- calls
 
@@ -278,6 +284,7 @@ class Relay:
         except RaftKVError as error:
             self._fail("Heartbeat", calls, error)
             return
+        self._close_spare_connections()
         now = asyncio.get_running_loop().time()
         if self._heartbeats_at < now + steps.FIRST_HEARTBEAT_S or len(calls) >= calls[0].request.workers:
             self._heartbeats_at = now + max(answer.response.again_ms for answer in answers) / 1000

@@ -305,9 +305,11 @@ class CallDispatcher:
         self.close_keepalives()
         await self.disconnect()
 
-    def close_idle_connections(self) -> None:
+    def close_idle_connections(self, *, keep_current: bool = False) -> None:
         """Frees the members of connections that this client does not expect to need. A channel need not support that."""
         for channel in self._channels.values():
+            if keep_current and channel.endpoint == self._endpoints.current:
+                continue
             if (close := getattr(channel, "close_if_idle", None)) is not None:
                 close()
 

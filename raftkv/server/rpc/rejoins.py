@@ -37,7 +37,7 @@ class Rejoins:
 
     def take(self, request: JoinRequest, call: Call) -> Reply[bytes] | None:
         """Joins with the others of this turn; returns None if the request needs a log entry of its own."""
-        if not self._known.by_all(REJOIN):
+        if self._jobs.rules.version < 4 and not self._known.by_all(REJOIN):  # the rules also show it while a member is down
             return None
         rank = self._jobs.rank_if_unchanged(request)
         if rank is None:

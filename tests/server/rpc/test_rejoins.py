@@ -124,3 +124,11 @@ def test_rejoins_fail_with_their_proposal() -> None:
         await until(lambda: all(write.done() for write in writes))
 
     with_job(scenario)
+
+
+def test_rejoins_share_an_entry_while_the_version_of_a_member_is_unknown() -> None:
+    async def scenario(job: Job) -> None:
+        job.replica.known_commands.forget(1)  # as when its connection is lost
+        assert (await job.join_all())[1] == 1
+
+    with_job(scenario)

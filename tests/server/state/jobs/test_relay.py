@@ -153,6 +153,14 @@ async def test_a_client_of_another_user_or_without_a_relay_calls_the_cluster_its
                 assert connected([other])
 
 
+async def test_an_agent_closes_a_connection_that_it_no_longer_uses(endpoint):
+    async with world_of(endpoint, "spare", 0, size=1) as ((node,), _, clients):
+        await clients[0].status(endpoint=endpoint.replace("127.0.0.1", "localhost"))
+        await node.next_round()
+        await clients[0].status()
+        assert connected(clients) == 1
+
+
 async def test_steps_and_notices_pass_an_agent_that_is_stopped_or_dead(endpoint, client, monkeypatch):
     monkeypatch.setattr(relay_link, "IDLE_PING_S", 0.05)
     own = Client(endpoint, timeout=60)
