@@ -107,6 +107,8 @@ class _Member:
             client.rendezvous(JOB).remove()
 
     def _fill(self, prefix: bytes, keys: int, lease: int) -> None:
+        """Authentication is off meanwhile, because a server may check all keys of the lease for each put."""
+        self._root.ask(rpc.AuthDisableRequest())
         calls: deque[Any] = deque()
         for first in range(0, keys, TXN_OPS):
             request = _puts(prefix, range(first, min(keys, first + TXN_OPS)), lease)
@@ -115,6 +117,7 @@ class _Member:
                 calls.popleft().result()
         for call in calls:
             call.result()
+        self._root.ask(rpc.AuthEnableRequest())
 
     @contextmanager
     def _measured(self, label: str, prefix: bytes, keys_after: int) -> Iterator[None]:
