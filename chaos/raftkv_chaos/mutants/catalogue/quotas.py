@@ -46,8 +46,8 @@ MUTANTS = (
         "a key that is written again counts twice",
         TENANT_QUOTAS,
         "TenantQuotas.put",
-        "size = content_bytes(key, encoded) - content_bytes(key, previous)",
-        "size = content_bytes(key, encoded)",
+        "size = new_bytes - content_bytes(key, previous)",
+        "size = new_bytes",
     ),
     _one(
         "Q5",

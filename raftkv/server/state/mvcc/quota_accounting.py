@@ -37,8 +37,8 @@ class QuotaAccounting(Protocol):
         """Whether any quota counts the key. Changes of other keys need not be reported."""
         ...
 
-    def put(self, key: bytes, encoded: bytes, previous: bytes | None) -> None:
-        """Counts one change. Raises QuotaExceededError and counts nothing if a quota would be exceeded."""
+    def put(self, key: bytes, new_bytes: int, previous: bytes | None) -> None:
+        """Counts a put with these `content_bytes`. Raises QuotaExceededError and counts nothing if a quota would be exceeded."""
         ...
 
     def txn_usage(self) -> TxnUsage:

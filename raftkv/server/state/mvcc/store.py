@@ -38,7 +38,7 @@ from raftkv.server.state.mvcc.layout import (
     encode_revision,
     version_prefix,
 )
-from raftkv.server.state.mvcc.quota_accounting import QuotaAccounting
+from raftkv.server.state.mvcc.quota_accounting import QuotaAccounting, content_bytes
 from raftkv.server.state.mvcc.readable_store import ReadableStore, stamp_of_row
 from raftkv.server.state.mvcc.response_data import UNLIMITED, ResponseData
 from raftkv.server.state.mvcc.sliced_work import SLICE_BYTES, SLICE_ROWS, SlicedWork, begin
@@ -170,7 +170,7 @@ class MvccStore(ReadableStore):
         previous = self._state.get(_LIVE, key)
         encoded = next_version(request, previous, main)
         if self.quota_accounting is not None:
-            self.quota_accounting.put(key, encoded, previous)
+            self.quota_accounting.put(key, content_bytes(key, encoded), previous)
         self._index.add(key, stamp_of_row(key, encoded))
         self._write(key, encoded, created=previous is None)
         response.header.revision = main
@@ -183,8 +183,8 @@ class MvccStore(ReadableStore):
     def put_plain(self, key: bytes, value: bytes, lease: int = 0) -> Event:
         """Puts a key and a value without any option but a lease, which must exist. The response has only the event's revision."""
         accounting = self.quota_accounting
-        if accounting is not None and accounting.counts(key):  # it may raise, so it comes first; revisions do not count
-            accounting.put(key, plain_version(key, value, 1, 1, 1), self._state.get(_LIVE, key))
+        if accounting is not None and accounting.counts(key):  # it may raise, so it comes first
+            accounting.put(key, len(key) + len(value), self._state.get(_LIVE, key))
         main = self.revision + 1
         stamp = self._index.count_put(key, main)
         encoded, previous = self._plain_version(key, value, lease, stamp)

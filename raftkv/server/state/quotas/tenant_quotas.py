@@ -181,13 +181,15 @@ class TenantQuotas:
         """As QuotaAccounting."""
         return bool(self._prefixes.prefixes_of(key))
 
-    def put(self, key: bytes, encoded: bytes, previous: bytes | None) -> None:
+    def put(self, key: bytes, new_bytes: int, previous: bytes | None) -> None:
         """As QuotaAccounting."""
         prefixes = self._prefixes.prefixes_of(key)
         if not prefixes:
             return
-        size = content_bytes(key, encoded) - content_bytes(key, previous)
+        size = new_bytes - content_bytes(key, previous)
         keys = int(previous is None)
+        if not size and not keys:
+            return
         for prefix in prefixes:
             self._check(prefix, size, keys)
         for prefix in prefixes:
