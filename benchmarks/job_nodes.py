@@ -153,7 +153,7 @@ class SimulatedNode:
         """Joins for the first time."""
         await self._participant.open()
         if not self._plan.direct:
-            self._relay = await _open_relay(self._participant)
+            self._relay = await _open_relay(self._participant, self._plan.nodes)
         return await self.next_round()
 
     async def next_round(self) -> Round | None:
@@ -228,12 +228,12 @@ class SimulatedNode:
         return await self.next_round()
 
 
-async def _open_relay(participant: Participant) -> str:
+async def _open_relay(participant: Participant, nodes: int) -> str:
     """Returns its address. Its waits are longer than usual, because a turn of this event loop serves hundreds of nodes."""
     from raftkv.client.jobs import relay, relay_link  # noqa: PLC0415 (with `direct`, the benchmark also runs on version 0.2)
 
     relay_link.PATIENCE_S = relay_link.IDLE_PING_S = LIMIT_S
-    relay.HEARTBEAT_WINDOW_S = relay.REPORT_WINDOW_S = 5.0
+    relay.HEARTBEAT_WINDOW_S = relay.REPORT_WINDOW_S = nodes / 200
     opened = relay.Relay(participant)
     await opened.open()
     return opened.address
