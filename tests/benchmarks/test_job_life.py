@@ -7,7 +7,7 @@ from benchmarks.job_nodes import Plan
 def test_each_phase_has_its_outcome_and_is_counted() -> None:
     result = measure(Plan(nodes=5, workers=2))
     assert result.elections >= 1
-    assert result.phases[HEARTBEAT].connections == 5
+    assert 5 <= result.phases[HEARTBEAT].connections < 15, "the workers have none; an election can add some"
     checkpoint = result.phases[CHECKPOINT]
     assert min(checkpoint.entries, checkpoint.stored_bytes, checkpoint.member_cpu_s) > 0
 
