@@ -61,3 +61,9 @@ def test_install_lines_name_a_project_of_the_clone_and_its_extras():
         assert path.startswith(clone), page.name
         project = tomllib.loads((ROOT / path.replace(clone, ".", 1) / "pyproject.toml").read_text())["project"]
         assert not extras or set(extras.split(",")) <= set(project["optional-dependencies"]), page.name
+
+
+def test_the_tests_of_torch_get_no_package_that_its_extra_lacks():
+    (others,) = re.findall(r"--no-compile torch==\S+(.*)", (ROOT / "Makefile").read_text())
+    extra = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["optional-dependencies"]["torch"]
+    assert set(others.split()) <= {re.split("[<>=]", each)[0] for each in extra}
