@@ -75,6 +75,7 @@ nav:
       - Service discovery: applications/discovery.md
       - Fencing tokens: applications/fencing.md
       - Containers and proxies: applications/containers.md
+      - Members in your program: applications/own-members.md
       - Testing: applications/testing.md
       - Command line: applications/cli.md
   - Operations:
@@ -104,6 +105,9 @@ nav:
       - Limits: reference/limits.md
       - Job options: reference/job-options.md
       - Rules of jobs: reference/jobs.md
+      - Agents and their store: reference/agents.md
+      - Rules of embedded members: reference/embedded-runs.md
+      - Rules of trainings: reference/trainings.md
       - Checkpoints: reference/checkpoints.md
       - Verified resumes: reference/verification.md
       - Benchmarks of the store: reference/benchmarks.md
