@@ -60,7 +60,6 @@ class Elector:
         self._election = election
         self._get_dispatcher = dispatcher
         self._candidacy = election.campaign(arguments.data(value, "value"), healthy=healthy)
-        self._set_polled(polled=on_started_leading is None)
         self._on_started, self._on_stopped = on_started_leading, on_stopped_leading
         self._generation = forked.generation()
         self._campaign: asyncio.Task[None] | None = None
@@ -70,13 +69,18 @@ class Elector:
         self._leadership: Leadership | None = None
         self._disconnected = Signal()
         self._pollers = Pollers(self.name)
+        self._set_polled(polled=on_started_leading is None)
         self._stop_deadline = inf
         """Limits the wait for work that polls, so that `stop` can return within its timeout."""
         if self._candidacy._health is not None:
             self._candidacy._health.overdue = self._pollers.overdue
 
     def _set_polled(self, *, polled: bool) -> None:
-        """A program that polls `is_leader` runs its loop on standby, too, so a watchdog always counts."""
+        """A program that polls `is_leader` runs its loop on standby, too, so a watchdog always counts.
+
+        Another program reads it for its status. That delays `stop` only if a health check provides a `stop_timeout`.
+        """
+        self._pollers.only_with_token = not polled and self._candidacy._health is None
         if self._candidacy._health is not None:
             self._candidacy._health.works_on_standby = polled
 
@@ -86,12 +90,15 @@ class Elector:
     @property
     def is_leader(self) -> bool:
         """False as soon as the lease may have ended, by the clock, so also right after a pause. Makes no call; for any thread."""
-        return self.leadership is not None
+        return self._poll(with_token=False) is not None
 
     @property
     def leadership(self) -> Leadership | None:
         """The leadership with its fencing token while `is_leader`, otherwise None."""
-        self._pollers.add_caller()  # first, because another thread may end the term at any time
+        return self._poll(with_token=True)
+
+    def _poll(self, *, with_token: bool) -> Leadership | None:
+        self._pollers.add_caller(with_token=with_token)  # first, because another thread may end the term at any time
         if (leadership := self._current()) is None:
             self._pollers.remove_caller()
         return leadership

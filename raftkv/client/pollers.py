@@ -41,8 +41,11 @@ class Pollers:
         """The time of the event loop at which `stopped` gives up."""
         self.overdue = _Callers()
         """Those that `stopped` has given up, until they poll again."""
+        self.only_with_token = False
+        """Whether `stopped` waits only for those that have taken the leadership, and not for readers of `is_leader`."""
         self._name = name
         self._callers = _Callers()
+        self._with_token = _Callers()
 
     @property
     def working(self) -> list[Caller]:
@@ -54,9 +57,11 @@ class Pollers:
         names = (each.name if isinstance(each, threading.Thread) else each.get_name() for each in self.working)
         return f"{', '.join(sorted(names))} has not read is_leader again"
 
-    def add_caller(self) -> None:
+    def add_caller(self, *, with_token: bool) -> None:
         """From now on, the current task or thread may be at work."""
         if (caller := current_caller()) is not None:
+            if with_token:
+                self._with_token.add(caller)
             self._callers.add(caller)
             self.overdue.discard(caller)
 
@@ -64,6 +69,7 @@ class Pollers:
         """The current task or thread is not at work."""
         if (caller := current_caller()) is not None:
             self._callers.discard(caller)
+            self._with_token.discard(caller)
             self.overdue.discard(caller)
 
     def excuse_caller(self) -> None:
@@ -76,7 +82,8 @@ class Pollers:
     async def stopped(self) -> None:
         """Waits until each was removed or has ended, or until the deadline."""
         while working := self.working:
-            if asyncio.get_running_loop().time() >= self.deadline:
+            waits = not self.only_with_token or not set(working).isdisjoint(self._with_token.alive())
+            if not waits or asyncio.get_running_loop().time() >= self.deadline:
                 _LOG.warning("%s: handing over although %s", self._name, self.describe())
                 for each in working:
                     self.overdue.add(each)

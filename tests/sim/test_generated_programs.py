@@ -135,7 +135,7 @@ def test_a_hand_over_during_work_that_polls_is_found(monkeypatch, cause, callbac
     leader = [step("poll_elector", piece=0.5, callback=callback, check="quick")]
     program = program_of("election", leader, [step("work", seconds=0.3), cause, step("acquire")])
     assert simulate(program).violation is None
-    monkeypatch.setattr(Pollers, "add_caller", lambda self: None)
+    monkeypatch.setattr(Pollers, "add_caller", lambda self, **_: None)
     assert simulate(program).violation.found_by == "two holders"
 
 

@@ -211,3 +211,18 @@ def test_callback_that_campaigns_in_its_own_election_gets_an_error(client, name)
 
     with client.elector(name, on_started_leading=campaign):
         assert rejected.wait(30)
+
+
+@pytest.mark.parametrize("cause", ["resign", "stop"])
+def test_status_page_does_not_delay_an_elector_whose_callback_works(client, name, cause, monkeypatch):
+    monkeypatch.setattr("raftkv.client.elector.MAX_POLLER_WAIT_S", 600)
+    terms, events = queue.Queue(), queue.Queue()
+    with client.elector(name, ttl=600, on_started_leading=terms.put) as first:
+        (leadership,) = take(terms, 1)
+        assert first.is_leader
+        ending = threading.Thread(target=leadership.resign if cause == "resign" else first.stop)
+        with recording(client, name, events, "b"):
+            ending.start()
+            ending.join(20)
+            assert not ending.is_alive()
+            assert client.get(leadership.key) is None
