@@ -97,6 +97,8 @@ class AuthStore:
         """Called after every change, so that open streams are authorized again."""
         self._permissions: dict[str, Permissions] = {}
         """Cache of the users' merged permissions since the last change."""
+        self._permissions_by_roles: dict[tuple[str, ...], Permissions] = {}
+        """Users with equal roles share their permissions, because a change authorizes all open watches again in one turn."""
         self._users_by_role: dict[str, set[str]] = {}
         """Without empty sets."""
         self._identities: dict[str, int] = {}
@@ -114,6 +116,7 @@ class AuthStore:
         self.users = {user.name.decode(): user for user in users}
         roles = [Role.FromString(row) for _, row in self._state.scan(Table.AUTH, _ROLE, b"role0")]
         self.roles = {role.name.decode(): role for role in roles}
+        self._permissions_by_roles = {}
         self._permissions = {}
         self._users_by_role = {}
         for name, user in self.users.items():
@@ -175,9 +178,14 @@ class AuthStore:
         user = self.users.get(name)
         if user is None:
             raise PermissionDeniedError
-        roles = [self.roles[role] for role in user.roles if role in self.roles]
-        grants = [grant for role in roles for grant in role.keyPermission]
-        merged = self._permissions[name] = Permissions(grants, is_root=ROOT in user.roles)
+        names: tuple[str, ...] = tuple(user.roles)
+        merged = self._permissions_by_roles.get(names)
+        if merged is None:
+            roles = [self.roles[role] for role in user.roles if role in self.roles]
+            grants = [grant for role in roles for grant in role.keyPermission]
+            merged = Permissions(grants, is_root=ROOT in user.roles)
+            self._permissions_by_roles[names] = merged
+        self._permissions[name] = merged
         return merged
 
     def refresh(self, auth_info: AuthInfo) -> AuthInfo:
@@ -380,6 +388,7 @@ class AuthStore:
         else:
             self._identities.pop(identity, None)
         self._state.put(Table.AUTH, _REVISION, self.revision.to_bytes(8, "big"))
+        self._permissions_by_roles = {}
         self._permissions = {}
         self.changed()
 

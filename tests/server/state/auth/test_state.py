@@ -180,3 +180,15 @@ def test_token_is_issued_only_at_the_revision_of_its_password() -> None:
     response = machine.must(issue_token=IssueToken(user="rw", digest=b"d", auth_revision=revision)).response
     assert isinstance(response, rpc.AuthenticateResponse)
     assert response.token == str(machine.machine.applied_index)
+
+
+def test_users_with_equal_roles_share_their_permissions_until_a_change() -> None:
+    machine = cluster_of_three_users()
+    machine.user("twin", "rw")
+    permissions = machine.machine.auth.permissions
+    assert permissions(machine.as_("twin")) is permissions(machine.as_("rw"))
+    assert permissions(machine.as_("twin")).may_read(b"k")
+    assert not permissions(machine.as_("nobody")).may_read(b"k")
+    revoke = rpc.AuthRoleRevokePermissionRequest(role="rw", key=b"k", range_end=b"m")
+    machine.must(machine.as_(ROOT), role_revoke_permission=revoke)
+    assert not permissions(machine.as_("twin")).may_read(b"k")
