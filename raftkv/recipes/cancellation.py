@@ -1,51 +1,28 @@
-"""Cancellation: ends waits from another thread or a signal handler, and completes writes that cannot be taken back."""
+"""Cancellation: ends waits from another thread or a signal handler, and reports writes that cannot be taken back."""
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Coroutine
-from contextlib import asynccontextmanager, suppress
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import asynccontextmanager, contextmanager, suppress
 from functools import partial
-from typing import Any
 
 from raftkv.errors import WaitCancelledError
-from raftkv.pb import rpc
 from raftkv.recipes.log import ClientLogger
-from raftkv.recipes.session import UNDO_TIMEOUT_S
-from raftkv.recipes.work import block_is_cancelled
 
 _LOG = ClientLogger("write", quiet=False)
 
 
-async def complete_write(what: str, write: Coroutine[Any, Any, rpc.TxnResponse]) -> rpc.TxnResponse:
-    """Returns the response of a write that has succeeded even if the caller is cancelled, which then happens at its next `await`.
+@contextmanager
+def warn_if_cancelled(what: str) -> Iterator[None]:
+    """Logs that the write in the block may have taken effect, if it is cancelled.
 
-    The cancellation is not postponed beyond UNDO_TIMEOUT_S, or in a block whose hold has ended. A warning then names `what`.
+    The cancellation cannot be postponed until the result is known. It would be lost if the task ends with the write, and would
+    escape from the block of a timeout that does not withdraw its request.
     """
-    loop, caller = asyncio.get_running_loop(), asyncio.current_task()
-    assert caller is not None
-    earlier_requests, writing = caller.cancelling(), loop.create_task(write)
-
-    def cancel_again(*message: object) -> None:
-        if caller.cancelling() > earlier_requests and caller.cancel(
-            *message
-        ):  # `asyncio.timeout` may have withdrawn its request
-            caller.uncancel()
-
     try:
-        await asyncio.wait([writing])
-    except asyncio.CancelledError as cancellation:
-        earlier_requests = max(0, min(earlier_requests, caller.cancelling() - 1))  # this request may be older than the call
-        end = loop.time() + UNDO_TIMEOUT_S
-        while not (writing.done() or block_is_cancelled()):
-            with suppress(asyncio.CancelledError):
-                await asyncio.wait([writing], timeout=end - loop.time())
-                break
-        if writing.cancel() or writing.cancelled() or writing.exception() or block_is_cancelled():
-            _LOG.warning("%s was cancelled, and may have taken effect", what)
-            raise
-        if not writing.result().succeeded:
-            raise
-        loop.call_soon(cancel_again, *cancellation.args[:1])
-    return writing.result()
+        yield
+    except asyncio.CancelledError:
+        _LOG.warning("%s was cancelled, and may have taken effect", what)
+        raise
 
 
 class Cancellable:

@@ -3,7 +3,7 @@
 from raftkv.errors import ArgumentError
 from raftkv.pb import kv
 from raftkv.recipes import arguments
-from raftkv.recipes.cancellation import complete_write
+from raftkv.recipes.cancellation import warn_if_cancelled
 from raftkv.recipes.held import describe
 from raftkv.recipes.requests import changed_at, found, get, one, put, txn
 from raftkv.recipes.sessions import Sessions
@@ -38,8 +38,8 @@ class Counter:
         while True:
             total = (self._number(known) if known else 0) + amount
             unchanged = changed_at(self._key, known.mod_revision if known else 0)
-            request = txn([unchanged], [put(self._key, b"%d" % total)], [get(one(self._key))])
-            response = await complete_write(f"{self.name}: add()", self._calls.txn(request))
+            with warn_if_cancelled(f"{self.name}: add()"):
+                response = await self._calls.txn(txn([unchanged], [put(self._key, b"%d" % total)], [get(one(self._key))]))
             if response.succeeded:
                 return total
             known = found(response, 0)

@@ -26,7 +26,7 @@ from raftkv.pb import kv, rpc
 from raftkv.recipes import arguments
 from raftkv.recipes.acquisition import take_turn
 from raftkv.recipes.arguments import DEFAULT_TTL_S, MAX_ATTEMPTS, RETRY_DELAY_S
-from raftkv.recipes.cancellation import Cancellable, complete_write
+from raftkv.recipes.cancellation import Cancellable, warn_if_cancelled
 from raftkv.recipes.delivery import Delivery, ItemKeys
 from raftkv.recipes.held import Held, describe, work_of
 from raftkv.recipes.protocol import UnaryKV
@@ -198,13 +198,8 @@ class Queue(Cancellable):
 
     async def _add(self, key: bytes, value: bytes) -> Item:
         request = txn([created_at(key, 0)], [put(key, value)])
-
-        async def write() -> rpc.TxnResponse:
+        with warn_if_cancelled(f"{self.name}: put()"):
             response = await retry_until_known(lambda: self.calls.txn(request), within=self._sessions.limit)
-            response.succeeded = True  # only an earlier attempt of this call can have created the key
-            return response
-
-        response = await complete_write(f"{self.name}: put()", write())
         return Item(key, value, response.header.revision)
 
     async def qsize(self) -> int:

@@ -51,11 +51,6 @@ class Block:
         """Whether a release must wait for it. The task of a fixture or a generator may end before its block does."""
         return self.awaited and (self.task is None or not self.task.done())
 
-    @property
-    def cancelled(self) -> bool:
-        """Whether it is between `cancel` and `uncancel`."""
-        return self._requests > 0
-
     def cancel(self) -> None:
         """Cancels the task, unless that is the caller, which gets an exception instead."""
         if self.task is not None and self.task is not asyncio.current_task() and not PROCESS_ENDS.is_set():
@@ -69,11 +64,6 @@ class Block:
             self.task.uncancel()
         self._requests = 0
         return self.task.cancelling() <= self._earlier_requests
-
-
-def block_is_cancelled() -> bool:
-    """Whether the current code belongs to a block that was cancelled because its hold has ended."""
-    return any(block is not None and block.cancelled for block in (each() for each in _ENCLOSING.get()))
 
 
 class Work:

@@ -80,10 +80,11 @@ def test_waiters_pass_a_barrier_that_is_raised_again_at_once():
 
 
 @pytest.mark.parametrize("recipe", [Queue, Counter])
-def test_a_cancelled_loop_of_writes_ends_and_knows_of_each_write(recipe):
+@pytest.mark.parametrize("through", [lambda call: call, spawn, asyncio.gather], ids=["await", "task", "gather"])
+def test_a_cancelled_loop_of_writes_ends_and_reports_each_write(recipe, through, caplog):
     async def write(target, known):
-        while True:
-            known.append(await (target.put("x") if recipe is Queue else target.add()))
+        for _ in range(100):
+            known.append(await through(target.put("x") if recipe is Queue else target.add()))
 
     async def scenario(cluster):
         async with client(cluster) as sessions:
@@ -93,6 +94,8 @@ def test_a_cancelled_loop_of_writes_ends_and_knows_of_each_write(recipe):
                     async with asyncio.timeout(step / 2000):
                         await write(target, known)
             await settle()
-            assert 0 < len(known) == await (target.qsize() if recipe is Queue else target.get())
+            unknown = await (target.qsize() if recipe is Queue else target.get()) - len(known)
+            assert known
+            assert 0 < unknown <= caplog.text.count("may have taken effect")
 
     simulate(scenario)

@@ -247,7 +247,10 @@ class Model:
         self.note(task, label)
         try:
             if wait_for is None or self.runtime.blocking:
+                requests = self._cancel_requests()
                 result = await self.runtime.invoke(function)
+                if self._cancel_requests() > requests and method != "stop":  # an elector cancels the callback that stops it
+                    self.report("cancellation ignored", f"{label} returns, although its task was cancelled")
             else:
                 raises += (TimeoutError,)
                 result = await asyncio.wait_for(function(), wait_for)
@@ -263,10 +266,13 @@ class Model:
         self.note(task, f"{label} returns {result!r:.100}")
         return result
 
+    def _cancel_requests(self) -> int:
+        current = None if self.runtime.blocking else asyncio.current_task()
+        return 0 if current is None else current.cancelling()
+
     def _is_explained(self, task: Task, error: BaseException) -> bool:
         if isinstance(error, asyncio.CancelledError):
-            current = None if self.runtime.blocking else asyncio.current_task()
-            return current is not None and current.cancelling() > 0
+            return self._cancel_requests() > 0
         if isinstance(error, WaitCancelledError):
             return self.ending or any(each is task.recipe for each in self._cancelled)
         return isinstance(error, UNREACHABLE_ERRORS) and not self.calm

@@ -5,7 +5,6 @@ item repeated       it is delivered or still there after a worker has removed it
 attempt not made    it has used up more attempts than workers have got, without a fault
 """
 
-import asyncio
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
@@ -25,8 +24,6 @@ class ItemRecord:
     """What the program knows about an item."""
 
     is_put: bool = False
-    is_cancelled: bool = False
-    """Whether its `put` was cancelled at a time when the client can find out its outcome."""
     deliveries: int = 0
     is_finished: bool = False
     """Whether a worker has tried to remove it."""
@@ -66,13 +63,7 @@ class QueueModel(HoldModel):
         for _ in range(count):
             value = b"item %d" % len(self.items)
             self.items[value] = ItemRecord()
-            try:
-                await self.call(task, task.recipe, "put", value, priority=priority)
-            except asyncio.CancelledError:
-                self.items[value].is_cancelled = self.calm and not any(
-                    hold.task is task and hold.protected for hold in self.holds
-                )
-                raise
+            await self.call(task, task.recipe, "put", value, priority=priority)
             self.items[value].is_put = True
 
     @action(3, timeout=TIMEOUTS_S, wait_for=WAIT_FOR_S)
@@ -154,8 +145,6 @@ class QueueModel(HoldModel):
         copies = Counter(each.value for each in keys)
         for each in keys:
             item = self.items[each.value]
-            if item.is_cancelled:
-                self.report("wrong result", f"{each.value!r} is there, although its put() was cancelled")
             if item.is_removed or copies[each.value] > 1:
                 self.report("item repeated", f"{each.value!r} is there {copies[each.value]} times: {item}")
             if b"/dead/" in each.key and item.deliveries < self.program.options["max_attempts"] and not self.disturbed:

@@ -8,7 +8,7 @@ from raftkv_chaos.sim.programs.program import Steps
 
 
 class CounterModel(Model):
-    """`Client.counter`. Without a fault, an addition that was cancelled does not count."""
+    """`Client.counter`. An addition that has not returned may count or not, like any write."""
 
     def make(self, client: Any) -> Any:
         return self.use(client, "counter")(self.name)
@@ -20,9 +20,8 @@ class CounterModel(Model):
     async def count(self, task: Task, method: str) -> None:
         least = sum(call.returned for call in self.calls_of("add")) + (method == "add")
         total = await self.call(task, task.recipe, method)
-        most = sum(call.error is None or not self.calm for call in self.calls_of("add"))
-        if not least <= total <= most:
-            self.report("wrong result", f"{method}() is {total}, not from {least} to {most}")
+        if not least <= total <= len(self.calls_of("add")):
+            self.report("wrong result", f"{method}() is {total}, not from {least} to {len(self.calls_of('add'))}")
 
     async def check_end(self, judge: Task) -> None:
         await self.keys(judge)  # waits for the cluster
