@@ -109,8 +109,8 @@ class NodeAgent:
         status, world = self.participant.status, self.participant.round
         if status is None or world is None or self._loop is None:
             return False
-        if status.token != world.token:
-            return status.outcome != pb.SUCCEEDED
+        if status.token != world.token:  # if a later world has succeeded, these workers may wait for their peers forever
+            return status.outcome != pb.SUCCEEDED or status.round != world.number
         if self._outage_is_too_long(self._loop.time()):
             return True
         self._explain_time_limits(status, self._loop)

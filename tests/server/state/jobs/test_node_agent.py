@@ -316,3 +316,17 @@ async def test_node_that_has_finished_logs_what_it_waits_for(endpoint, monkeypat
     async with pair(endpoint, "uneven") as (_, a, _b):
         await NodeAgent(a).finish(timeout=0.01)
     assert "raftkv job show uneven" in caplog.text
+
+
+async def test_a_node_stops_its_workers_if_a_later_world_has_finished_the_job(job):
+    settings = job_settings(1, 1, {})
+    async with job.participant("a", settings) as dropped, job.participant("b", settings) as spare:
+        late, last = NodeAgent(dropped), NodeAgent(spare)
+        await late.next_round()
+        await job.exclude("a")
+        await last.next_round()
+        assert await last.finish()
+        await dropped.until(lambda status: status.outcome == pb.SUCCEEDED)
+        assert (late.must_restart(), last.must_restart()) == (True, False)
+        with pytest.raises(JobClosedError):
+            await late.next_round()
