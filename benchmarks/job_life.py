@@ -290,7 +290,7 @@ def _needs(nodes: int, phases: Mapping[str, Cost], mark: str) -> dict[str, str]:
         if connections < ServerConfig().max_connections
         else f"`--max-connections={2 * connections}`",
         "`ulimit -Hn` of a member, more than": f"{mark}{connections + RESERVED:,}",
-        "`--rdzv-conf`": "`ttl=30`" if nodes > 1000 else "the defaults",
+        "`--rdzv-conf`": "`common_shards=true,ttl=30`" if nodes > 1000 else "`common_shards=true`",
         "memory of a member, MiB": f"{mark}{max(cost.memory_bytes for cost in phases.values()) / 2**20:,.0f}",
         **{
             f"{name}: CPU of a member, s": f"{mark}{phases[name].member_cpu_s:.2f}"
@@ -317,7 +317,9 @@ def main() -> None:
     if options.extrapolate and (len(sizes) < 2 or options.extrapolate <= sizes[-1]):
         parser.error("--extrapolate needs two smaller sizes in --nodes")
     flags = {name: value for name, _, value in (flag.partition("=") for flag in options.flag)}
-    setup = ", ".join(f"`{each}`" for each in [f"ttl={options.ttl}", *(f"--{flag}" for flag in options.flag)])
+    setup = ", ".join(
+        f"`{each}`" for each in ["common_shards=true", f"ttl={options.ttl}", *(f"--{flag}" for flag in options.flag)]
+    )
     machine = f"{'; '.join(facts(Path(tempfile.gettempdir())))}. Load {os.getloadavg()[0]:.1f} at the beginning."
     plans = [Plan(size, options.workers, options.ttl, direct=options.direct) for size in sizes]
     results = [measure(plan, flags, lambda row: print(row, flush=True)) for plan in plans]

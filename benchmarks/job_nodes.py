@@ -133,7 +133,7 @@ class SimulatedNode:
     def __init__(self, plan: Plan, endpoints: Sequence[str], number: int) -> None:
         self._plan, self._endpoints, self._name = plan, endpoints, node_name(number)
         self._client = _client(endpoints)
-        settings = job_settings(plan.nodes - LEAVING, plan.nodes, {"last_call_timeout": LIMIT_S})
+        settings = job_settings(plan.nodes - LEAVING, plan.nodes, {"last_call_timeout": LIMIT_S, "common_shards": True})
         newer: dict[str, Any] = {} if plan.direct else {"workers": plan.workers, "role": "default"}
         self._participant = self._client.rendezvous(JOB).participant(
             self._name, settings, address=f"{self._name}.cluster", machine=self._name, ttl=plan.ttl_s, **newer

@@ -72,7 +72,7 @@ SAVING: Section
 UNWATCHED: Section
 
 class JobSettings(_message.Message):
-    __slots__ = ("min_nodes", "max_nodes", "last_call_ms", "gather_timeout_ms", "max_restarts", "max_rounds_without_progress", "max_node_failures", "cool_down_ms", "rank_order", "keep_checkpoints", "hang_timeout_ms", "hang_factor", "restart_hung", "startup_timeout_ms", "restore_timeout_ms", "save_timeout_ms", "stop_timeout_ms", "grow_interval_ms", "same_program", "node_multiple", "hang_factor_thousandths")
+    __slots__ = ("min_nodes", "max_nodes", "last_call_ms", "gather_timeout_ms", "max_restarts", "max_rounds_without_progress", "max_node_failures", "cool_down_ms", "rank_order", "keep_checkpoints", "hang_timeout_ms", "hang_factor", "restart_hung", "startup_timeout_ms", "restore_timeout_ms", "save_timeout_ms", "stop_timeout_ms", "grow_interval_ms", "same_program", "node_multiple", "hang_factor_thousandths", "common_shards")
     MIN_NODES_FIELD_NUMBER: _ClassVar[int]
     MAX_NODES_FIELD_NUMBER: _ClassVar[int]
     LAST_CALL_MS_FIELD_NUMBER: _ClassVar[int]
@@ -94,6 +94,7 @@ class JobSettings(_message.Message):
     SAME_PROGRAM_FIELD_NUMBER: _ClassVar[int]
     NODE_MULTIPLE_FIELD_NUMBER: _ClassVar[int]
     HANG_FACTOR_THOUSANDTHS_FIELD_NUMBER: _ClassVar[int]
+    COMMON_SHARDS_FIELD_NUMBER: _ClassVar[int]
     min_nodes: int
     max_nodes: int
     last_call_ms: int
@@ -115,7 +116,8 @@ class JobSettings(_message.Message):
     same_program: bool
     node_multiple: int
     hang_factor_thousandths: int
-    def __init__(self, min_nodes: _Optional[int] = ..., max_nodes: _Optional[int] = ..., last_call_ms: _Optional[int] = ..., gather_timeout_ms: _Optional[int] = ..., max_restarts: _Optional[int] = ..., max_rounds_without_progress: _Optional[int] = ..., max_node_failures: _Optional[int] = ..., cool_down_ms: _Optional[int] = ..., rank_order: _Optional[_Union[RankOrder, str]] = ..., keep_checkpoints: _Optional[int] = ..., hang_timeout_ms: _Optional[int] = ..., hang_factor: _Optional[int] = ..., restart_hung: _Optional[bool] = ..., startup_timeout_ms: _Optional[int] = ..., restore_timeout_ms: _Optional[int] = ..., save_timeout_ms: _Optional[int] = ..., stop_timeout_ms: _Optional[int] = ..., grow_interval_ms: _Optional[int] = ..., same_program: _Optional[bool] = ..., node_multiple: _Optional[int] = ..., hang_factor_thousandths: _Optional[int] = ...) -> None: ...
+    common_shards: bool
+    def __init__(self, min_nodes: _Optional[int] = ..., max_nodes: _Optional[int] = ..., last_call_ms: _Optional[int] = ..., gather_timeout_ms: _Optional[int] = ..., max_restarts: _Optional[int] = ..., max_rounds_without_progress: _Optional[int] = ..., max_node_failures: _Optional[int] = ..., cool_down_ms: _Optional[int] = ..., rank_order: _Optional[_Union[RankOrder, str]] = ..., keep_checkpoints: _Optional[int] = ..., hang_timeout_ms: _Optional[int] = ..., hang_factor: _Optional[int] = ..., restart_hung: _Optional[bool] = ..., startup_timeout_ms: _Optional[int] = ..., restore_timeout_ms: _Optional[int] = ..., save_timeout_ms: _Optional[int] = ..., stop_timeout_ms: _Optional[int] = ..., grow_interval_ms: _Optional[int] = ..., same_program: _Optional[bool] = ..., node_multiple: _Optional[int] = ..., hang_factor_thousandths: _Optional[int] = ..., common_shards: _Optional[bool] = ...) -> None: ...
 
 class JoinRequest(_message.Message):
     __slots__ = ("job", "node", "incarnation", "lease", "after_token", "settings", "address", "data", "segments", "slot", "failure", "failed_at_ms", "more_settings", "machine", "temporary_name", "program", "keep_paused", "local_world_size", "role")

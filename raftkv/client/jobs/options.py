@@ -101,6 +101,7 @@ JOB_OPTIONS: Mapping[str, Option] = {
     "cool_down": Option(MILLISECONDS, "how long such a node is excluded", unset="until it is readmitted"),
     "rank_order": Option(_choice("stable", "natural", "topology"), "the order of [ranks](jobs.md#ranks)", "stable"),
     "keep_checkpoints": Option(NUMBER, "complete checkpoints that the job remembers; at most 1,000", unset="100"),
+    "common_shards": Option(FLAG, "equal shards of a [checkpoint](jobs.md#checkpoints) share one key; set it for thousands of workers", "false"),
     "same_program": Option(FLAG, "rejects a node with another script, instead of warning", "false"),
     "startup_timeout": Option(MILLISECONDS, "the [time limit](../training/rendezvous.md#time-limits) until the first step", unset="no limit"),
     "restore_timeout": Option(MILLISECONDS, "the time limit for loading a checkpoint", unset="no limit"),

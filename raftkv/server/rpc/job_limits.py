@@ -10,6 +10,8 @@ from raftkv.server.state.jobs import Job
 
 BYTES_PER_NODE = 8 * 1024
 """An estimate of what a node stores: its keys, and its part of the worlds that a job keeps."""
+MANY_SHARDS = 4096
+"""A job with more workers is advised to set `common_shards`."""
 
 
 def limits_warning(job: Job, *, members: int, max_connections: int, quota_bytes: int | None) -> str:
@@ -24,4 +26,10 @@ def limits_warning(job: Job, *, members: int, max_connections: int, quota_bytes:
         problems.append(f"it stores about {nodes * BYTES_PER_NODE} bytes, of {quota_bytes}: raise --quota-backend-bytes")
     if first is not None and nodes * first.workers > MAX_WORKERS:
         problems.append(f"hangs are detected for only {MAX_WORKERS} of its {nodes * first.workers} workers")
-    return f"with {nodes} nodes, job {job.name} exceeds the cluster's limits: {'; '.join(problems)}" if problems else ""
+    warnings = [f"with {nodes} nodes, job {job.name} exceeds the cluster's limits: {'; '.join(problems)}"] if problems else []
+    if first is not None and nodes * first.workers > MANY_SHARDS and not job.settings.common_shards:
+        warnings.append(
+            f"each checkpoint of job {job.name} may store {nodes * first.workers} keys: "
+            "start the job with common_shards=true, unless a program reads these keys"
+        )
+    return "; ".join(warnings)

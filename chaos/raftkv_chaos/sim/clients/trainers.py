@@ -127,6 +127,7 @@ class Trainer(Program):
             stop_timeout_ms=8000,
             grow_interval_ms=1000,
             node_multiple=traffic.node_multiple,
+            common_shards=self.generation % 2 == 1,
         )
         self.node = self.client.rendezvous(f"job{self.generation}").participant(
             f"t{self.number}-{self._process_number}" if temporary else f"t{self.number}",

@@ -33,6 +33,7 @@ def check_settings(job: Job, node: str, settings: JobSettings) -> None:
         kept.setdefault("node_multiple", 0)
         given.setdefault("node_multiple", 0)
         given.setdefault("hang_factor_thousandths", 0)
+        given.setdefault("common_shards", False)
     differing = [f"{name} is {value}, not {given[name]}" for name, value in kept.items() if value != given[name]]
     if differing:
         raise InvalidArgumentError(

@@ -8,7 +8,7 @@
 
 So a checkpoint never has shards of two worlds, and `latest` can always be loaded. The nodes store the files; only their locations are here.
 
-Equal shards share a row (common_shards.py). If a dropped checkpoint has many rows, a timer deletes them over several entries.
+Equal shards can share a row (common_shards.py). If a dropped checkpoint has many rows, a timer deletes them over several entries.
 """
 
 import json
@@ -78,7 +78,7 @@ class Checkpoints:
         partial = job.being_written[request.step] = PartialCheckpoint(staged=request.step in job.checkpoints)
         prefix = shards_prefix(job.name, request.step, staged=partial.staged)
         self._finish_sweep(job, prefix)
-        if job.rules >= 4 and job.world_size * (request.workers or 1) > MAX_LISTED_SHARDS:
+        if job.settings.common_shards and job.world_size * (request.workers or 1) > MAX_LISTED_SHARDS:
             partial.common = CommonShard(request.location, request.data, request.workers)
             self._writer.put(prefix + COMMON, encode(partial.common.row()))
         return partial

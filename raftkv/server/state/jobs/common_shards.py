@@ -1,5 +1,6 @@
 """The one row that stands for all equal shards of a checkpoint. The workers of most jobs announce the same folder.
 
+A job has to ask for it with the setting `common_shards`, because programs may read or watch the key of each shard.
 The first announcement of a large world becomes the common shard. A worker that announces the same only sets a bit, and the bits are
 deleted when the checkpoint is complete. A node whose workers announce anything else has a row for each shard, as in a small world.
 """

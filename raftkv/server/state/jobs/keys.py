@@ -10,7 +10,7 @@
     /raftkv/rendezvous/JOB/arrived/NAME/NODE     a node that has arrived at an undecided barrier
     /raftkv/rendezvous/JOB/checkpoints/STEP      a complete checkpoint
     /raftkv/rendezvous/JOB/shards/STEP/RANK      a shard of a checkpoint, complete or not; RANK.WORKER for that of one worker
-    /raftkv/rendezvous/JOB/shards/STEP/common    in a large world, the shards of all ranks that have no key of their own
+    /raftkv/rendezvous/JOB/shards/STEP/common    with common_shards, the shards of all ranks that have no key of their own
     /raftkv/rendezvous/JOB/staged/STEP/RANK      a shard of an incomplete checkpoint whose step has a complete one
     /raftkv/rendezvous/JOB/preempted/NODE        a node that has had a notice of preemption
     /raftkv/rendezvous/JOB/stopped/NODE          a node that has stopped at the agreed step, while others are saving

@@ -15,8 +15,8 @@ from tests.campaigns import campaign
 from tests.server.state.jobs.jobs import JOB, Jobs, settings
 
 
-def formed(size, version=4, **more):
-    jobs = Jobs(settings(size, size, **more), legacy=True)
+def formed(size, version=4, *, common=True, **more):
+    jobs = Jobs(settings(size, size, common_shards=common, **more), legacy=True)
     jobs.set_rules(version=version)
     jobs.join_all(*[f"n{number}" for number in range(size)])
     return jobs
@@ -103,6 +103,30 @@ def test_a_checkpoint_in_one_folder_stores_few_bytes_at_any_size():
 
     assert max(stored(5), stored(300)) < (1500, 0)
     assert stored(70)[1] == 2
+
+
+def test_by_default_a_large_job_has_the_keys_of_version_3():
+    old, new = formed(5, 3, common=False), formed(5, common=False)
+    for node in old.world():
+        assert not announce(old, [[worker] for worker in range(8)], node=node)
+        assert not report(new, 1, announcement(new, node))
+        assert new.keys() == old.keys()
+    assert len(shards(new)[1]) == 40
+
+
+def test_a_job_with_common_shards_goes_on_after_an_upgrade():
+    jobs = formed(5, 3)
+    assert jobs.log.rows() == formed(5, 3, common=False).log.rows()
+    jobs.set_rules(version=4)
+    next_round(jobs)
+    assert jobs.look().round == 2
+
+
+def test_a_job_with_common_shards_rejects_a_node_without_them():
+    jobs = formed(1).restarted()
+    jobs.settings = settings(1, 1)
+    with pytest.raises(InvalidArgumentError, match="common_shards is True, not False"):
+        jobs.join("other")
 
 
 def test_a_common_shard_keeps_the_names_of_its_world():

@@ -11,6 +11,7 @@ import pytest
 from raftkv.client import Client, NodeAgent, Place
 from raftkv.client.jobs import relay, relay_link
 from raftkv.client.jobs.relay import Relay
+from raftkv.client.jobs.settings import job_settings
 from raftkv.errors import InvalidArgumentError, RoundOverError
 from raftkv.pb import rendezvous as pb
 from tests.harness.raftkv import RaftkvCluster
@@ -49,7 +50,8 @@ async def client(endpoint):
 async def world_of(endpoint, name, workers, size=NODES):
     """Yields the nodes, the workers and the clients of all of them."""
     async with AsyncExitStack() as stack:
-        enter, chosen = stack.enter_async_context, pb.JobSettings(min_nodes=size, max_nodes=size, last_call_ms=60_000)
+        enter = stack.enter_async_context
+        chosen = pb.JobSettings(min_nodes=size, max_nodes=size, last_call_ms=60_000, common_shards=True)
         clients = [await enter(Client(endpoint, timeout=60)) for _ in range(size * (1 + workers))]
         nodes = [
             await enter(clients[number].rendezvous(name).participant(f"n{number}", chosen, ttl=60)) for number in range(size)
@@ -188,3 +190,11 @@ async def test_a_job_beyond_the_limit_of_connections_gets_a_warning_that_names_t
     async with client.rendezvous(f"of-{size}").participant("a", pb.JobSettings(min_nodes=1, max_nodes=size)) as node:
         await node.next_round()
     assert caplog.text.count("raise --max-connections") == warns
+
+
+@pytest.mark.parametrize(("workers", "common", "warns"), [(8, False, False), (64, False, True), (64, True, False)])
+async def test_a_job_with_many_workers_is_told_about_common_shards(client, caplog, workers, common, warns):
+    settings = job_settings(1, 100, {"last_call_timeout": 0, "common_shards": common})
+    async with client.rendezvous(f"shards-{workers}-{common}").participant("a", settings, workers=workers) as node:
+        await node.next_round()
+    assert caplog.text.count("common_shards=true") == warns
