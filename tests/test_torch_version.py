@@ -40,6 +40,6 @@ def test_only_a_launcher_that_asks_for_raftkv_is_ended(monkeypatch, flags, varia
 def test_package_and_makefile_name_the_same_oldest_release():
     oldest = ".".join(map(str, OLDEST))
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
-    assert project["optional-dependencies"]["torch"] == [f"torch>={oldest},<3"]
+    assert project["optional-dependencies"]["torch"] == [f"torch>={oldest},<3", "numpy"]
     assert project["entry-points"]["torch.backends"] == {"raftkv": "raftkv._torch_version:refuse_old_launcher"}
     assert f"pytorch={oldest}.0" in (ROOT / "Makefile").read_text()
