@@ -292,14 +292,17 @@ async def open_session(store: SessionKV, calls: UnaryKV, limit: float, options: 
     return session
 
 
-async def retry_until_known(attempt: Callable[[], Coroutine[Any, Any, Result]], *, within: float = inf) -> Result:
+async def retry_until_known(attempt: Callable[[], Coroutine[Any, Any, Result]], *, within: float | None = None) -> Result:
     """Repeats an idempotent request until its outcome is known, but starts no attempt after `within` seconds.
+
+    Without `within`, it also outlasts an outage with a client that does not wait for the cluster. That is for tasks that end with
+    their session: a key that they failed to delete would block all other clients for as long as its lease is renewed.
 
     Raises:
         OutcomeUnknownError: It may have been executed, and later attempts have not shown the opposite.
     """
     clock = asyncio.get_running_loop().time
-    end = clock() + within
+    end = inf if within is None else clock() + within
     doubt: OutcomeUnknownError | None = None
     while True:
         try:
@@ -307,9 +310,9 @@ async def retry_until_known(attempt: Callable[[], Coroutine[Any, Any, Result]], 
         except OutcomeUnknownError as error:
             doubt = error
         except (ConnectError, DeadlineExceededError):
-            if doubt is None:
+            if doubt is None and within is not None:
                 raise
-        if clock() + RETRY_INTERVAL_S >= end:
+        if doubt is not None and clock() + RETRY_INTERVAL_S >= end:
             raise doubt
         await asyncio.sleep(RETRY_INTERVAL_S)
 

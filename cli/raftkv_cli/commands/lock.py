@@ -237,7 +237,7 @@ async def _campaign(cli: CliContext, client: "Client", election: "Election", val
     from raftkv.errors import LostError
     from raftkv.recipes.session import RETRY_INTERVAL_S, UNREACHABLE_ERRORS
 
-    has_campaigned = False
+    has_campaigned, reported = False, ""
     while True:
         try:
             return await _hold(cli, client, election.campaign(value), task)
@@ -246,7 +246,9 @@ async def _campaign(cli: CliContext, client: "Client", election: "Election", val
         except (LostError, *UNREACHABLE_ERRORS) as error:  # of a candidate: a leader's loss is a ClickException
             if task.timeout is not None or not (has_campaigned or isinstance(error, LostError)):
                 raise
-            echo(f"{error}; campaigning again", err=True)
+            if isinstance(error, LostError) or str(error) != reported:
+                reported = str(error)
+                echo(f"{error}; campaigning again", err=True)
             await asyncio.sleep(RETRY_INTERVAL_S)
         has_campaigned = True
 

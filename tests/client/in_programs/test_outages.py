@@ -3,6 +3,7 @@
 import json
 import subprocess
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 
 import pytest
@@ -100,3 +101,18 @@ def test_the_naming_package_of_etcd_finds_the_members(cluster, client, ports, tm
 
         with client.party("models").register(data):
             cluster.wait_until(found, "the member")
+
+
+def test_client_that_fails_fast_deletes_its_keys_after_an_outage(name):
+    with Cluster() as cluster, cluster.client(wait_for_ready=False, timeout=2) as client, ThreadPoolExecutor() as pool:
+        election = client.election(name, ttl=600)
+        leadership, candidate = election.campaign().acquire(), election.campaign()
+        waiting = pool.submit(candidate.acquire, timeout=60)
+        cluster.wait_until(lambda: len(election.contenders()) == 2)
+        cluster.nodes[0].kill()
+        candidate.cancel()
+        leadership.resign()
+        assert waiting.exception(60)
+        cluster.heal()
+        with cluster.client(timeout=30) as other:
+            cluster.wait_until(lambda: not other.election(name).contenders(), timeout_s=20)
