@@ -57,12 +57,10 @@ def calling_tasks(
 ) -> list[asyncio.Task[Any]]:
     """`call` if it is a task, and the tasks that have made or await it, the nearest first.
 
-    `only_idle`: omits a task that awaits it together with other work, even if that task has made the call.
+    `only_idle`: omits a task that awaits it together with other work, unless that task has made the call.
     """
     creator = _CREATORS[call.get_coro()]() if isinstance(call, asyncio.Task) and call.get_coro() in _CREATORS else None
-    if creator is None or (only_idle and creator in _awaiting([call], only_idle=False)):
-        return _awaiting([call], only_idle=only_idle)
-    return _awaiting([call, creator], only_idle=only_idle)
+    return _awaiting([call] if creator is None else [call, creator], only_idle=only_idle)
 
 
 def _awaiting(futures: list[object], *, only_idle: bool) -> list[asyncio.Task[Any]]:

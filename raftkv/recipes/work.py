@@ -7,7 +7,7 @@ a release by other code              is cancelled              sees `ended`     
 a release by the block's own code    continues                 continues                at once
 
 A block's own code includes all that inherits its context. For a task that leads, it includes only the calls that the task makes, and a
-helper that it awaits. If it awaits other work together with either, that work ends first, or is cancelled after OTHER_WORK_TIMEOUT_S.
+helper that it awaits. If it awaits other work together with a helper, that work ends first, or is cancelled after OTHER_WORK_TIMEOUT_S.
 """
 
 import asyncio
@@ -30,7 +30,7 @@ ANY_THREAD = -1
 CANCEL_AFTER_S = 0.05
 """After a release by other code, a block that waits for `ended` gets this time to end without an error."""
 OTHER_WORK_TIMEOUT_S = 2.0
-"""The time for `other` in `gather(other(), leadership.resign())` to end without an error."""
+"""The time for `other` in `gather(other(), helper_that_resigns())` to end without an error."""
 THREAD_TIMEOUT_S = 2.0
 """How long a release of a lock, or `close`, waits for the block of another thread. That thread may be waiting for the caller."""
 

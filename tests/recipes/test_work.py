@@ -187,9 +187,8 @@ async def all_by_wait(*calls):
 
 
 @pytest.mark.parametrize("together", [asyncio.gather, all_in_group, all_by_wait])
-@pytest.mark.parametrize("resign", [Leadership.resign, release])
 @pytest.mark.parametrize("seconds", [1, 9])
-def test_work_beside_a_resignation_ends_before_the_key_is_deleted(together, resign, seconds):
+def test_work_beside_a_resignation_ends_before_the_key_is_deleted(together, seconds):
     async def work(cluster, seen):
         try:
             await settle(seconds)
@@ -200,7 +199,7 @@ def test_work_beside_a_resignation_ends_before_the_key_is_deleted(together, resi
         async with client(cluster) as sessions:
             with nullcontext() if seconds == 1 else pytest.raises(LostError):
                 async with Election(sessions, "x").campaign() as held:
-                    await together(work(cluster, seen := []), resign(held))
+                    await together(work(cluster, seen := []), release(held))
                     assert cluster.keys() == []
             assert seen == [held.key]
 
@@ -217,5 +216,16 @@ def test_two_resignations_do_not_wait_for_each_other(together):
         ):
             await together(x.resign(), y.resign())
             assert cluster.keys() == []
+
+    simulate(scenario)
+
+
+@pytest.mark.parametrize("together", [asyncio.gather, all_in_group, all_by_wait])
+def test_a_leader_that_calls_resign_itself_may_wait_for_its_successor(together):
+    async def scenario(cluster):
+        async with client(cluster) as first, client(cluster) as second, Election(first, "x").campaign() as held:
+            await together(held.resign(), Election(second, "x").campaign().acquire())
+            (key,) = cluster.keys()
+            assert key != held.key
 
     simulate(scenario)

@@ -190,7 +190,7 @@ class HoldModel(Model):
         if (hold := self.find(task, "own")) is None:
             return
         hold.may_end = True
-        hold.task_knows |= self.runtime.blocking or self.program.recipe != "election"  # only a leader's helpers are awaited
+        hold.task_knows |= direct or self.runtime.blocking or self.program.recipe != "election"
         self.calls.append(Call(task, hold.held, "release", self.runtime.now(), self.runtime.now()))
         self.note(task, f"a helper releases {hold.held!r}")
         if self.runtime.blocking:
