@@ -172,6 +172,7 @@ class BlockingAcquirable(BlockingRecipe[Acquirable[AnyHeld]], Generic[AnyHeld, T
             WaitCancelledError: `cancel` was called.
         """
         held = None
+        self._attempts.begin()
         try:
             held = self._run(self._inner.acquire(blocking, timeout, owner=acquiring_owner()), Held.release)
             return self._twin(held)

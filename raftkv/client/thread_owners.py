@@ -91,10 +91,18 @@ class TaskAttempts:
     def __init__(self) -> None:
         self._results: weakref.WeakKeyDictionary[asyncio.Task[Any], Held | None] = weakref.WeakKeyDictionary()
 
+    def begin(self) -> None:
+        """Called at the start of `acquire`, which counts as failed until its end, because its task may be cancelled meanwhile."""
+        task_holds = any(held is not None and not held.ended.announced for held in self._of_running_tasks().values())
+        self._set(None, _served_tasks(AWAITED_WITHIN_MS if task_holds else 0))
+
     def record(self, held: Held | None) -> None:
         """Called at the end of `acquire`; None: it has failed."""
         outdates_failure = held is not None and any(map(_has_failed, self._of_running_tasks().values()))
-        for task in _served_tasks(AWAITED_WITHIN_MS if outdates_failure else 0):
+        self._set(held, _served_tasks(AWAITED_WITHIN_MS if outdates_failure else 0))
+
+    def _set(self, held: Held | None, tasks: list[asyncio.Task[Any]]) -> None:
+        for task in tasks:
             earlier = self._results.get(task)
             if held is not None or earlier is None or earlier.ended.announced:
                 self._results[task] = held

@@ -209,3 +209,22 @@ def test_close_leaves_the_key_of_a_thread_that_is_still_in_its_block(cluster, cl
         assert held.lost.is_set()
         assert client.verify(held.token)
     client.lease_revoke(held.lease)
+
+
+async def test_a_release_after_a_cancelled_acquire_in_a_thread_leaves_the_hold_of_another_task(client, name):
+    lock, waits, loop = client.lock(name), asyncio.Event(), asyncio.get_running_loop()
+    held = await asyncio.to_thread(lambda: asyncio.run_coroutine_threadsafe(asyncio.sleep(0), loop).result() or lock.acquire())
+    lock.waiting_for = lambda _: loop.call_soon_threadsafe(waits.set)
+
+    async def give_up():
+        with suppress(asyncio.CancelledError):
+            await asyncio.to_thread(lock.acquire, timeout=30)
+        return await asyncio.to_thread(lock.release)
+
+    other = loop.create_task(give_up())
+    await asyncio.wait_for(waits.wait(), 30)
+    other.cancel()
+    assert not await other
+    assert held.verify()
+    lock.cancel()
+    assert await asyncio.to_thread(lock.release)
