@@ -145,6 +145,8 @@ class Model:
         self.name = name
         self.outcome = outcome
         self.tasks: list[Task] = []
+        self._dropped_cancellations = 0
+        """Before Python 3.12, the program's own `wait_for` drops one that arrives just as its call ends."""
         self.calls: list[Call] = []
         self.ending = False
         self.disturbed = False
@@ -245,10 +247,11 @@ class Model:
         label = f"{type(target).__name__}.{method}"
         self.calls.append(call)
         self.note(task, label)
+        requests, dropped = self._cancel_requests(), self._dropped_cancellations
         try:
             if wait_for is None or self.runtime.blocking:
-                requests = self._cancel_requests()
                 result = await self.runtime.invoke(function)
+                requests += self._dropped_cancellations - dropped
                 if self._cancel_requests() > requests and method != "stop":  # an elector cancels the callback that stops it
                     self.report("cancellation ignored", f"{label} returns, although its task was cancelled")
             else:
@@ -263,6 +266,8 @@ class Model:
             raise
         finally:
             call.ended = self.runtime.now()
+            if wait_for is not None and not isinstance(call.error, asyncio.CancelledError):
+                self._dropped_cancellations += max(0, self._cancel_requests() - requests)
         self.note(task, f"{label} returns {result!r:.100}")
         return result
 
