@@ -199,9 +199,11 @@ class HoldModel(Model):
             return
 
         async def work() -> None:
-            await self.work(task, beside)
-            self.check()
-            hold.task_knows = True
+            try:
+                await self.work(task, beside)
+            finally:  # also after a cancellation, the block then waits only for its own release
+                self.check()
+                hold.task_knows = True
 
         async def release() -> None:
             await hold.held.release()
