@@ -145,7 +145,7 @@ def test_programs_run_in_several_processes():
 
 
 def test_a_leader_whose_helper_works_after_its_resignation_is_found(monkeypatch):
-    body = (step("work", seconds=0.3), step("release_in_helper", form="wait", direct=True, beside=0.3))
+    body = (step("work", seconds=0.3), step("release_in_helper", form="wait", direct=False, beside=0.3))
     program = program_of("election", [step("with_object", body, clean_up=0)], [step("work", seconds=0.1), step("acquire")])
     assert simulate(program).violation is None
     monkeypatch.setattr("raftkv.recipes.calling_tasks._awaits_other_work", lambda *_: False)

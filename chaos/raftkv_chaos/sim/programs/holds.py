@@ -200,7 +200,7 @@ class HoldModel(Model):
 
         async def work() -> None:
             try:
-                await self.work(task, beside)
+                await self.work(task, beside, in_child=form != "gather")
             finally:  # also after a cancellation, the block then waits only for its own release
                 self.check()
                 hold.task_knows = True

@@ -189,10 +189,12 @@ class Model:
     # --- actions of all recipes
 
     @action(3, seconds=(0.0, 0.003, 0.02, 0.1, 0.1, 0.3, 0.3, 1.0, 3.5))
-    async def work(self, task: Task, seconds: float) -> None:
+    async def work(self, task: Task, seconds: float, *, in_child: bool = False) -> None:
         task.sleeping = True
         try:
             await self.runtime.sleep(seconds)
+            if in_child:  # a cancellation reaches a child task one turn after its parent
+                await asyncio.sleep(0)
         finally:
             task.sleeping = False
         self.on_worked(task)
