@@ -1,4 +1,6 @@
+import shutil
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from pathlib import Path
 from typing import Protocol
 
@@ -7,6 +9,16 @@ import pytest
 from raftkv.server.storage.engine import Engine
 from raftkv.server.storage.memory import MemoryEngine
 from raftkv.server.storage.rocks import RocksEngine
+
+
+def image(path: Path, name: str) -> Path:
+    """Copies the files of an open database, as a killed process leaves them. Skips those that RocksDB deletes meanwhile."""
+    copy = path.with_name(name)
+    copy.mkdir(mode=0o700)
+    for file in path.iterdir():
+        with suppress(FileNotFoundError):
+            shutil.copy2(file, copy)
+    return copy
 
 
 class Disk(Protocol):

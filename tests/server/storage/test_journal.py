@@ -12,6 +12,7 @@ from raftkv.server.storage import journal
 from raftkv.server.storage.engine import Batch, Table
 from raftkv.server.storage.rocks import RocksEngine
 from tests.campaigns import campaign
+from tests.server.storage.conftest import image
 
 KEYS = [b"a", b"b", b"c"]
 BEFORE = {Table.LIVE: dict.fromkeys(KEYS, b"old"), Table.HISTORY: {}, Table.LOG: {b"1": b"entry"}}
@@ -69,10 +70,10 @@ def test_the_next_start_finds_all_of_the_batch_or_nothing(tmp_path):
 
 def after_power_losses(path, synced_bytes):
     """Yields the rows that a start finds if the write-ahead log ends at each point after its synced part."""
-    log, copy = max(path.glob("*.log")), path.with_name("copy")
+    log = max(path.glob("*.log"))
     size = log.stat().st_size
     for end in [*range(synced_bytes, size, campaign(29, 1)), size]:
-        shutil.copytree(path, copy)
+        copy = image(path, "copy")
         os.truncate(copy / log.name, end)
         yield rows_after_start(copy)
         shutil.rmtree(copy)

@@ -2,13 +2,11 @@
 
 import os
 import random
-import shutil
 import signal
 import subprocess
 import sys
 import threading
 from collections.abc import Callable, Iterator
-from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -19,6 +17,7 @@ from raftkv.server.storage.engine import Batch, Table
 from raftkv.server.storage.rocks import RocksEngine
 from raftkv.server.storage.rocks_options import RocksOptions
 from raftkv.server.storage.wal import cut_unfinished_end
+from tests.server.storage.conftest import image
 
 
 @pytest.fixture
@@ -42,16 +41,6 @@ def write(engine: RocksEngine, *keys: bytes, sync: bool = False, value: bytes = 
 
 def keys(engine: RocksEngine) -> list[bytes]:
     return [key for key, _ in engine.scan(Table.LIVE)]
-
-
-def image(path: Path, name: str) -> Path:
-    """Copies the files of an open database, as a killed process leaves them. Skips those that RocksDB deletes meanwhile."""
-    copy = path.with_name(name)
-    copy.mkdir(mode=0o700)
-    for file in path.iterdir():
-        with suppress(FileNotFoundError):
-            shutil.copy2(file, copy)
-    return copy
 
 
 def keys_of_image(path: Path) -> list[bytes]:
