@@ -81,8 +81,8 @@ MUTANTS = (
     _one(
         "J7",
         "reports for an ended world are accepted",
-        JOBS,
-        "JobStore._report",
+        "raftkv.server.state.jobs.changes",
+        "JobChanges._report",
         "if job.token != request.token or not job.works(node):",
         "if not job.works(node):",
     ),

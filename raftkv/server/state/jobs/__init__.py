@@ -10,6 +10,7 @@ admission       what a joining node must match            retention       which 
 history         why rounds ended                          rules           versions of the rules, for upgrades
 failures        limits and reasons of failed rounds       joins           what a request to join means
 exclusions      nodes that may not join                   round_timers    the timeouts of an open round
+changes         what each other request means             timeouts        what an expired timer or a hang means
 """
 
 from raftkv.server.state.jobs.barriers import barrier_states, ranks_of

@@ -14,59 +14,39 @@ from typing import Any, Protocol
 
 from raftkv.errors import (
     InvalidArgumentError,
-    JobInUseError,
-    JobNotFoundError,
     LeaseNotFoundError,
-    NodeReplacedError,
     NotLeaderError,
     RequestError,
-    RoundOverError,
     TooManyJobsError,
 )
 from raftkv.pb.rendezvous import (
     CLOSED,
-    EXCLUDED,
     GATHERING,
-    AcknowledgePreemptionRequest,
-    AnnounceRequest,
-    BarrierRequest,
-    BarrierResponse,
-    CancelBarrierRequest,
     CheckpointShard,
-    CloseRequest,
-    DiscardRequest,
-    ExcludeRequest,
     Goodput,
-    HandOverRequest,
     JobChange,
     JobRules,
     JobTimeouts,
     JobTimer,
     JoinRequest,
-    LeaveRequest,
     NodeReportRequest,
     NodeReports,
     NodeReportsResult,
-    Outcome,
-    PreemptRequest,
-    ReadmitRequest,
     Rejoin,
     RemoveRequest,
     RendezvousResponse,
-    ReopenRequest,
-    ReportRequest,
     RoundEnd,
     Standing,
 )
-from raftkv.server.state.jobs import admission, failures, handovers, history, retention, rules, stops
-from raftkv.server.state.jobs.job import REPORTED, WORKER_FAILED, Cause, Job, World, encode, read_settings
-from raftkv.server.state.jobs.joins import Joins
+from raftkv.server.state.jobs import admission, handovers, history, retention, rules, timeouts
+from raftkv.server.state.jobs.changes import JobChanges
+from raftkv.server.state.jobs.job import WORKER_FAILED, Cause, Job, World, encode, read_settings
 from raftkv.server.state.jobs.keys import goodput_key, head_key, member_key, world_key
 from raftkv.server.state.jobs.reader import read_jobs
 from raftkv.server.state.jobs.state_machine import JobStateMachine
 from raftkv.server.state.jobs.status import fill_job_status, fill_node_status
 from raftkv.server.state.jobs.timers import Timer, Timers
-from raftkv.server.state.jobs.validation import MAX_SIZES, check_change, check_report
+from raftkv.server.state.jobs.validation import check_change, check_report
 from raftkv.server.state.jobs.writer import RULES, JobWriter
 from raftkv.server.state.lease import Lessor
 from raftkv.server.state.mvcc import Event, MvccStore, SlicedWork
@@ -111,26 +91,14 @@ class JobStore:
         self.on_moved: Callable[[Job], None] = lambda _: None
         """Called when the status of a job has changed for all of its nodes. It must not change replicated state."""
         self.rules = JobRules(max_jobs=rules.MAX_JOBS)
-        self._joins = Joins(self._machine, self._writer)
-        self._remark = Standing()
-        """What the response to the current request has beyond the job's status."""
-        self._handlers: dict[str, Callable[[Any], Job | None]] = {
-            "join": self._join,
-            "leave": self._leave,
-            "report": self._report,
-            "close": self._close,
-            "reopen": self._reopen,
-            "remove": self._remove,
-            "exclude": self._exclude,
-            "readmit": self._readmit,
-            "preempt": self._preempt,
-            "acknowledge_preemption": self._acknowledge,
-            "barrier": self._barrier,
-            "cancel_barrier": self._cancel_barrier,
-            "announce": self._announce,
-            "discard": self._discard,
-            "hand_over": self._hand_over,
-        }
+        self._changes = JobChanges(
+            self._jobs,
+            self._machine,
+            self._writer,
+            lessor,
+            version=lambda: self.rules.version,
+            on_deleted=lambda name: self.groups.remove(name),  # noqa: PLW0108 (`load` replaces the groups)
+        )
 
     # --- queries ---------------------------------------------------------------------------------------------------
 
@@ -251,24 +219,24 @@ class JobStore:
         events: Sequence[Event] = ()
         if self.rules.version >= 4:
             events = yield from self._writer.empty_job(unneeded.name)
-        self._remove(RemoveRequest(job=unneeded.name))
+        self._changes.apply("remove", RemoveRequest(job=unneeded.name))
         response, later = self._change("join", request)
         return response, [*events, *later]
 
     def _remove_in_slices(self, request: RemoveRequest) -> SlicedWork[Changed]:
-        events = yield from self._writer.empty_job(self._removable(request.job).name)
+        events = yield from self._writer.empty_job(self._changes.removable(request.job).name)
         response, later = self._change("remove", request)
         assert not later, "a removal changes only the keys of its job"
         return response, events
 
     def _change(self, kind: str, request: Any) -> Changed:
-        job = self._handlers[kind](request)
+        job = self._changes.apply(kind, request)
         if job is not None and job.phase == CLOSED:  # its checkpoints can change without its status
             self.groups.update(job)
         response = RendezvousResponse()
         self._fill(response.standing, job, request.job, getattr(request, "node", ""))
-        response.standing.MergeFrom(self._remark)
-        self._remark.Clear()
+        response.standing.MergeFrom(self._changes.remark)
+        self._changes.remark.Clear()
         events = self._flush()
         response.header.revision = self._writer.settled
         return response, events
@@ -281,7 +249,7 @@ class JobStore:
         events: list[Event] = []
         for position, report in enumerate(reports.each):
             try:
-                events += self._apply_report(self._job(reports.job), report)
+                events += self._apply_report(self._changes.job(reports.job), report)
             except RequestError as error:
                 result.rejections.add(position=position, code=error.code, error=str(error))
         return result, events
@@ -295,8 +263,8 @@ class JobStore:
             member = None
         if member is not None and report.sequence <= member.reported:
             return ()
-        self._handlers[kind](request)
-        self._remark.Clear()
+        self._changes.apply(kind, request)
+        self._changes.remark.Clear()
         if job.phase == CLOSED:
             self.groups.update(job)
         events = self._flush()
@@ -346,48 +314,13 @@ class JobStore:
         for message in request.timers:
             timer = Timer(message.job, message.kind, message.subject, message.number)
             if timer in self.timers.running:
-                self._expire(timer)
-            elif timer.kind == JobTimer.DISCONNECTED:
-                self._drop_disconnected(timer)
+                timeouts.expire(self._machine, self._jobs[timer.job], timer)
+            elif timer.kind == JobTimer.DISCONNECTED and timer.job in self._jobs:
+                timeouts.drop_disconnected(self._machine, self._jobs[timer.job], timer)
         for found in request.hangs:
-            job = self._jobs.get(found.job)
-            if job is not None and job.token and job.token == found.token:
-                if found.hang.workers and job.settings.restart_hung:
-                    self._machine.handovers.blame(job, found.suspects)
-                self._machine.hang(job, found.hang, found.stacks)
+            if found.job in self._jobs:
+                timeouts.record_hang(self._machine, self._jobs[found.job], found)
         return None, self._flush()
-
-    def _drop_disconnected(self, timer: Timer) -> None:
-        job = self._jobs.get(timer.job)
-        if job is not None and job.token == timer.number and handovers.is_suspect(job, timer.subject):
-            self._machine.drop(job, timer.subject, "died", failed=True)
-
-    def _expire(self, timer: Timer) -> None:
-        job = self._jobs[timer.job]
-        if timer.kind == JobTimer.LAST_CALL:
-            self._machine.form(job)
-        elif timer.kind == JobTimer.COOL_DOWN:
-            self._machine.exclusions.readmit(job, timer.subject)
-        elif timer.kind == JobTimer.SWEEP:
-            self._machine.checkpoints.sweep(job, timer.subject)
-        elif timer.kind == JobTimer.GROW:
-            self._machine.stops.allow_growth(job)
-            self._machine.write(job)
-        elif timer.kind == JobTimer.STOP:
-            late = f"not all nodes had stopped within {stops.timeout_ms(job) / 1000:g} s"
-            self._machine.open_round(job, f"{stops.reason(job)}; {late}", None)
-        elif timer.kind == JobTimer.HANDOVER:
-            self._machine.handovers.expire(job)
-            self._machine.consider(job)
-        elif timer.kind == JobTimer.BARRIER:
-            seconds = job.barriers[timer.subject].timeout_ms / 1000
-            self._machine.barriers.fail(
-                job, timer.subject, BarrierResponse.TIMED_OUT, f"not all were there within {seconds:g} s"
-            )
-        else:
-            seconds = job.settings.gather_timeout_ms / 1000
-            there, needed = len(job.ready), job.min_nodes
-            self._machine.close(job, Outcome.FAILED, f"{there} of at least {needed} nodes were there within {seconds:g} s")
 
     def _flush(self) -> Sequence[Event]:
         """Writes the changes of this entry, and notifies the observer."""
@@ -409,206 +342,7 @@ class JobStore:
             self.groups.update(job)
         if any(job.phase == CLOSED for job in kept):
             for job in self.groups.surplus():
-                self._delete(job.name)
-
-    def _delete(self, name: str) -> None:
-        job = self._jobs.pop(name)
-        self.groups.remove(name)
-        self._machine.forget(job)
-        self._writer.remove_job(name)
-
-    # --- one method for each request -------------------------------------------------------------------------------
-
-    def _join(self, request: JoinRequest) -> Job:
-        if not self._lessor.exists(request.lease):
-            raise LeaseNotFoundError
-        job = self._jobs.get(request.job) or self._begin(request)
-        if not self._joins.join(job, request):
-            self._remark.role = EXCLUDED
-        return job
-
-    def _begin(self, request: JoinRequest) -> Job:
-        job = self._jobs[request.job] = Job(request.job, request.settings)
-        job.rules = self.rules.version
-        self._machine.begin(job)
-        return job
-
-    def _warn(self, job: Job, text: str) -> None:
-        if not job.legacy:
-            self._remark.warning = text
-
-    def _leave(self, request: LeaveRequest) -> Job | None:
-        job = self._jobs.get(request.job)
-        member = None if job is None else job.members.get(request.node)
-        if job is not None and member is not None and member.incarnation == request.incarnation:
-            is_last = len(job.members) == 1
-            self._machine.drop(job, request.node, f"left: {request.reason}" if request.reason else "left", failed=False)
-            if request.preempted and is_last and job.phase == GATHERING:
-                self._machine.pause(job)
-        return job
-
-    def _report(self, request: ReportRequest) -> Job:
-        job = self._job(request.job)
-        node = request.node
-        why = f"{node} failed: {request.reason}" if request.reason else f"{node} failed"
-        member = job.members.get(node)
-        if request.incarnation and member is not None and member.incarnation != request.incarnation:
-            raise NodeReplacedError
-        in_last_world = member is not None and job.last_token == request.token and node not in job.ready
-        if request.kind == ReportRequest.FATAL and in_last_world and node not in job.succeeded:
-            self._machine.fail(job, why, Cause(WORKER_FAILED, request.failed_at_ms, node))
-            return job
-        if request.kind == ReportRequest.SIZES and job.rules >= 3:
-            return self._limit_sizes(job, request)
-        if job.token != request.token or not job.works(node):
-            raise RoundOverError
-        self._machine.progress(job, request.step)
-        if request.kind == ReportRequest.SUCCESS:
-            self._machine.succeed(job, node)
-        elif request.kind == ReportRequest.FAILURE and request.failed_at_ms and not job.legacy:
-            cause = Cause(WORKER_FAILED, request.failed_at_ms, node)
-            self._machine.restart(job, f"worker failed on {node}: {request.reason}", cause)
-        elif request.kind == ReportRequest.FAILURE:
-            self._fail(job, node, why)
-        elif request.kind == ReportRequest.STOPPABLE and not job.legacy and not job.stoppable:
-            job.stoppable = True
-            self._machine.write(job)
-        return job
-
-    def _limit_sizes(self, job: Job, request: ReportRequest) -> Job:
-        """Accepted until the next world forms, because a newcomer may just have ended that of the worker."""
-        if job.phase == CLOSED or job.last_token != request.token:
-            raise RoundOverError
-        admitted = admission.sizes_of(job.settings)
-        sizes = sorted({size for size in request.sizes if size in admitted})
-        if len(sizes) > MAX_SIZES:
-            raise InvalidArgumentError(f"raftkv: a job can be limited to at most {MAX_SIZES} sizes")
-        self._machine.limit_sizes(job, sizes)
-        return job
-
-    def _fail(self, job: Job, node: str, why: str) -> None:
-        failing = failures.count_node(job, node)
-        self._machine.open_round(job, why, Cause(REPORTED, node=node))
-        if failing and job.phase != CLOSED:
-            self._machine.exclude_failing(job, failing, node)
-            self._machine.write(job)
-
-    def _close(self, request: CloseRequest) -> Job:
-        job = self._job(request.job)
-        if job.phase != CLOSED:
-            outcome = request.outcome if request.outcome in Outcome.values() and request.outcome else Outcome.CANCELED
-            self._machine.close(job, outcome, request.reason)
-        return job
-
-    def _reopen(self, request: ReopenRequest) -> Job:
-        job = self._job(request.job)
-        canceled = job.outcome == Outcome.CANCELED and not request.only_failed
-        if job.outcome == Outcome.FAILED or canceled or (job.outcome == Outcome.SUCCEEDED and request.succeeded):
-            self._machine.reopen(job)
-        elif job.phase != CLOSED and not request.only_failed:
-            self._warn(job, f"job {job.name} is not closed")
-        return job
-
-    def _remove(self, request: RemoveRequest) -> None:
-        job = self._removable(request.job)
-        self._machine.moved[job.name] = job
-        self._delete(job.name)
-
-    def _exclude(self, request: ExcludeRequest) -> Job:
-        job = self._job(request.job)
-        if job.phase != CLOSED:
-            nodes = admission.nodes_named(job, request.node)
-            if not nodes:
-                self._warn(job, f"job {job.name} has no node or machine named {request.node}: it is excluded if it joins later")
-            self._machine.exclude(job, request.node, nodes, request.reason, request.cool_down_ms)
-        return job
-
-    def _readmit(self, request: ReadmitRequest) -> Job:
-        job = self._job(request.job)
-        if request.node in job.excluded:
-            self._machine.exclusions.readmit(job, request.node)
-        else:
-            self._warn(job, f"{request.node} is not excluded from job {job.name}")
-        return job
-
-    def _preempt(self, request: PreemptRequest) -> Job:
-        job = self._job(request.job)
-        if not job.token or request.token not in {0, job.token}:
-            raise RoundOverError
-        named = admission.nodes_named(job, request.node) if request.node and not job.legacy else []
-        nodes = [node for node in named if node not in job.ready]
-        if request.node and not nodes:
-            self._warn(
-                job, f"the world of job {job.name} has no node or machine named {request.node}: all nodes save and go on"
-            )
-        self._machine.preempt(job, request, nodes)
-        return job
-
-    def _acknowledge(self, request: AcknowledgePreemptionRequest) -> Job:
-        job = self._job(request.job)
-        noticed = job.preemption is not None or request.leaving or request.returning
-        if not job.token or job.token != request.token or not job.works(request.node) or not noticed:
-            raise RoundOverError
-        self._machine.acknowledge(job, request)
-        return job
-
-    def _barrier(self, request: BarrierRequest) -> Job:
-        job = self._in_world(request.job, request.node, request.token)
-        self._machine.barriers.arrive(job, request)
-        return job
-
-    def _cancel_barrier(self, request: CancelBarrierRequest) -> Job:
-        job = self._job(request.job)
-        if not job.token or job.token != request.token:
-            raise RoundOverError
-        self._machine.barriers.fail(job, request.name, BarrierResponse.CANCELED, request.reason)
-        return job
-
-    def _announce(self, request: AnnounceRequest) -> Job:
-        job = self._job(request.job)
-        if request.HasField("earlier"):
-            self._machine.checkpoints.adopt(job, request)
-            return job
-        known = job.checkpoints.get(request.step)
-        if job.planned_stop and known is not None and known.token == request.token:
-            return job  # a periodic checkpoint of the last step may end a stop before the loop announces that step again
-        job = self._in_world(request.job, request.node, request.token)
-        if self._machine.checkpoints.announce(job, request):
-            self._machine.progress(job, request.step)
-            self._machine.consider_stop(job)
-        return job
-
-    def _hand_over(self, request: HandOverRequest) -> Job:
-        job = self._job(request.job)
-        self._machine.handovers.apply(job, request)
-        if job.phase == GATHERING:
-            self._machine.consider(job)
-        return job
-
-    def _discard(self, request: DiscardRequest) -> Job:
-        job = self._job(request.job)
-        if not self._machine.checkpoints.discard(job, request.step):
-            self._warn(job, f"job {job.name} has no checkpoint of step {request.step}")
-        return job
-
-    def _in_world(self, name: str, node: str, token: int) -> Job:
-        """Returns the job if its running world has this token and node. Raises JobNotFoundError, RoundOverError."""
-        job = self._job(name)
-        if not token or job.token != token or job.world is None or node not in job.world.ranks:
-            raise RoundOverError
-        return job
-
-    def _removable(self, name: str) -> Job:
-        job = self._job(name)
-        if job.phase != CLOSED and job.members:
-            raise JobInUseError
-        return job
-
-    def _job(self, name: str) -> Job:
-        job = self._jobs.get(name)
-        if job is None:
-            raise JobNotFoundError
-        return job
+                self._changes.delete(job.name)
 
     # --- restoring ------------------------------------------------------------------------------------------------
 
