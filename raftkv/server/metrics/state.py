@@ -52,7 +52,7 @@ def _operations(sources: Sources) -> Iterator[Metric]:
 
 def _watches(sources: Sources) -> Iterator[Metric]:
     hub = sources.replica.watches
-    yield GaugeMetricFamily("etcd_debugging_mvcc_watch_stream_total", "Watch streams.", hub.streams)
+    yield GaugeMetricFamily("etcd_debugging_mvcc_watch_stream_total", "Watch streams.", len(hub.streams))
     yield GaugeMetricFamily("etcd_debugging_mvcc_watcher_total", "Watches.", hub.watchers)
     yield GaugeMetricFamily(
         "etcd_debugging_mvcc_slow_watcher_total", "Watches that are behind and read history.", hub.slow_watchers

@@ -6,6 +6,7 @@ So their requests pass the same checks as the client's own: authentication, quot
 import asyncio
 from collections import deque
 from collections.abc import AsyncGenerator, Callable, Mapping
+from functools import partial
 from typing import Any, TypeVar
 
 from google.protobuf.message import Message
@@ -32,13 +33,6 @@ class LoopbackClient:
         self.replica = replica
         self.authorizer = authorizer
         self.methods = methods
-        self.rechecks: dict[Callable[[], None], None] = {}
-        """Permission checks of the open watches, in the order in which they were opened."""
-
-    def recheck(self) -> None:
-        """Cancels watches that are no longer permitted. Called after users or roles have changed."""
-        for recheck in list(self.rechecks):
-            recheck()
 
     def of(self, call: Call) -> "LoopbackKV":
         """Returns a client that acts on behalf of the caller."""
@@ -80,13 +74,8 @@ class LoopbackKV:
         hub, authorizer = self._node.replica.watches, self._node.authorizer
         authorizer.check(self._call, request)
         responses = WatchResponseQueue()
-        stream = WatchStream(hub, responses, NO_PROGRESS_S)
+        stream = WatchStream(hub, responses, NO_PROGRESS_S, None, partial(_lost_permission, authorizer, self._call))
         responses.on_drained = stream.drained
-
-        def recheck() -> None:
-            stream.recheck(lambda request: _lost_permission(authorizer, self._call, request))
-
-        self._node.rechecks[recheck] = None
         try:
             stream.create(request)
             while True:
@@ -99,7 +88,6 @@ class LoopbackKV:
                     authorizer.check(self._call, request)
                     yield response
         finally:
-            self._node.rechecks.pop(recheck, None)
             stream.close()
 
     async def _call_method(self, path: str, request: Message, response_type: type[Response]) -> Response:

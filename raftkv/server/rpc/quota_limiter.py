@@ -21,8 +21,6 @@ from raftkv.server.rpc.method import Call, RpcMethod
 from raftkv.server.state.quotas import PrefixSet, QuotaKey, TenantQuotas
 
 WATCHES, REQUESTS = "watches of this node", "requests per second of this node"
-OpenWatch = tuple[WatchCreateRequest, Call]
-"""A watch and the call that created it."""
 
 
 class QuotaLimiter:
@@ -40,8 +38,8 @@ class QuotaLimiter:
         """Open watches for each quota that limits them."""
         self.refused: Counter[QuotaKey] = Counter()
         """Rejected requests and watches for each quota, since the node was started."""
-        self.open_watches: Callable[[], Iterable[OpenWatch]] = tuple
-        """Returns all watches of this node. They are counted again after quotas or roles have changed."""
+        self.recount: Callable[[], None] = lambda: None
+        """Called after quotas have changed, so that the open watches are counted again."""
         self._buckets: dict[QuotaKey, TokenBucket] = {}
         self._request_prefixes = PrefixSet()
         self._watch_prefixes = PrefixSet()
@@ -49,7 +47,7 @@ class QuotaLimiter:
         tenant_quotas.changed = self.quotas_changed
         self.quotas_changed()
 
-    # --- changes of quotas and roles ------------------------------------------------------------------------------------
+    # --- changes of quotas ----------------------------------------------------------------------------------------------
 
     def quotas_changed(self) -> None:
         """Applies changed quotas. Token buckets whose rate is unchanged keep their tokens."""
@@ -70,13 +68,6 @@ class QuotaLimiter:
         for name in self.refused.keys() - quotas.keys():
             del self.refused[name]
         self.recount()
-
-    def recount(self) -> None:
-        """Counts all watches again, because quotas or roles have changed."""
-        self.watches = Counter()
-        if self.limits_watches:
-            for request, call in self.open_watches():
-                self.watch_began(request, call)
 
     # --- requests -------------------------------------------------------------------------------------------------------
 
@@ -106,17 +97,10 @@ class QuotaLimiter:
                 return str(self._rejection(name, what=WATCHES, limit=quota.max_watches, used=self.watches[name]))
         return ""
 
-    def watch_began(self, request: WatchCreateRequest, call: Call) -> None:
-        """Counts a new watch."""
-        for quota in self._quotas_of(self._watch_prefixes.prefixes_of(request.key), call):
-            if quota.HasField("max_watches"):
-                self.watches[quota.prefix, quota.role] += 1
-
-    def watch_ended(self, request: WatchCreateRequest, call: Call) -> None:
-        """Removes a watch from the counts."""
-        for quota in self._quotas_of(self._watch_prefixes.prefixes_of(request.key), call):
-            if quota.HasField("max_watches"):
-                self.watches[quota.prefix, quota.role] -= 1
+    def watch_quotas(self, request: WatchCreateRequest, call: Call) -> list[QuotaKey]:
+        """Returns the quotas that count a watch."""
+        quotas = self._quotas_of(self._watch_prefixes.prefixes_of(request.key), call)
+        return [(quota.prefix, quota.role) for quota in quotas if quota.HasField("max_watches")]
 
     # --- shared ---------------------------------------------------------------------------------------------------------
 
@@ -136,19 +120,27 @@ class QuotaLimiter:
 class WatchCounter:
     """Counts the watches of one stream. Implements raftkv.server.watch.stream.WatchObserver."""
 
-    __slots__ = ("_call", "_quota_limiter")
+    __slots__ = ("_call", "_counted", "_quota_limiter")
 
     def __init__(self, quota_limiter: QuotaLimiter, call: Call) -> None:
         self._quota_limiter = quota_limiter
         self._call = call
+        self._counted: dict[int, list[QuotaKey]] = {}
+        """The quotas that count each watch. Roles and quotas may have changed since."""
 
-    def began(self, request: WatchCreateRequest) -> None:
+    def count(self, watch_id: int, request: WatchCreateRequest) -> None:
+        self.ended(watch_id)
         if self._quota_limiter.limits_watches:
-            self._quota_limiter.watch_began(request, self._call)
+            names = self._counted[watch_id] = self._quota_limiter.watch_quotas(request, self._call)
+            for name in names:
+                self._quota_limiter.watches[name] += 1
 
-    def ended(self, request: WatchCreateRequest) -> None:
-        if self._quota_limiter.limits_watches:
-            self._quota_limiter.watch_ended(request, self._call)
+    def ended(self, watch_id: int) -> None:
+        watches = self._quota_limiter.watches
+        for name in self._counted.pop(watch_id, []):
+            watches[name] -= 1
+            if not watches[name]:
+                del watches[name]
 
 
 def with_quota_limits(method: RpcMethod, quota_limiter: QuotaLimiter) -> RpcMethod:

@@ -51,13 +51,7 @@ def services(
     cluster = ClusterService(replica)
     by_path: dict[str, RpcMethod] = {}
     loopback = LoopbackClient(replica, authorizer, by_path)
-
-    def recheck() -> None:
-        watches.recheck()
-        loopback.recheck()
-        quota_limiter.recount()
-
-    replica.machine.auth.changed = recheck
+    replica.machine.auth.changed = quota_limiter.recount = replica.watches.recheck
     methods = [
         *keys.methods(),
         *range_streams.methods(),

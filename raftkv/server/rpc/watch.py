@@ -5,7 +5,7 @@ in which they are applied.
 """
 
 from asyncio import Future, get_running_loop
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import AsyncIterator, Callable
 from dataclasses import dataclass
 
 from raftkv.errors import RequestError
@@ -14,7 +14,7 @@ from raftkv.server.replica.replica import Replica
 from raftkv.server.rpc.leader_monitor import LeaderMonitor
 from raftkv.server.rpc.metadata import needs_leader
 from raftkv.server.rpc.method import CODE_NAMES, Call, Kind, RpcMethod
-from raftkv.server.rpc.quota_limiter import OpenWatch, QuotaLimiter, WatchCounter
+from raftkv.server.rpc.quota_limiter import QuotaLimiter, WatchCounter
 from raftkv.server.rpc.stream_handler import ResponseStream
 from raftkv.server.watch import WatchStream
 
@@ -53,10 +53,6 @@ class WatchService:
         self.replica = replica
         replica.watches.fragment_bytes = settings.fragment_bytes
         self.leader_monitor = LeaderMonitor(lambda: replica.leader, replica.watches.loop, settings.election_timeout_s)
-        self.streams: dict[_WatchCall, None] = {}
-        """In the order in which they were opened, so that a simulated run can be repeated."""
-        if quota_limiter is not None:
-            quota_limiter.open_watches = self._open_watches
 
     def methods(self) -> list[RpcMethod]:
         """Returns all methods of the service."""
@@ -65,15 +61,6 @@ class WatchService:
     def watch(self, requests: AsyncIterator[rpc.WatchRequest], call: Call) -> "_WatchCall":
         """Creates and cancels watches as the client requests, until one side ends the stream."""
         return _WatchCall(self, requests, call)
-
-    def _open_watches(self) -> Iterator[OpenWatch]:
-        for stream in self.streams:
-            yield from stream.watches()
-
-    def recheck(self) -> None:
-        """Cancels watches that are no longer permitted. As in etcd, an expired token does not end a watch."""
-        for stream in list(self.streams):
-            stream.recheck()
 
 
 class _WatchCall:
@@ -95,10 +82,9 @@ class _WatchCall:
         service, response_stream = self._service, self._response_stream
         counter = None if service.quota_limiter is None else WatchCounter(service.quota_limiter, self._call)
         stream = self._stream = WatchStream(
-            service.replica.watches, response_stream, service.settings.progress_interval_s, counter
+            service.replica.watches, response_stream, service.settings.progress_interval_s, counter, self._lost_permission
         )
         response_stream.on_drained = self._drained
-        service.streams[self] = None
         if needs_leader(self._call.metadata):
             service.leader_monitor.add(response_stream.end)
         try:
@@ -106,17 +92,8 @@ class _WatchCall:
             await get_running_loop().create_future()  # the client sends no more requests, but still receives events
         finally:
             service.leader_monitor.remove(response_stream.end)
-            service.streams.pop(self, None)
             stream.close()
         raise StopAsyncIteration
-
-    def watches(self) -> list[OpenWatch]:
-        """Returns the open watches."""
-        return [(request, self._call) for request in self._stream.requests()]
-
-    def recheck(self) -> None:
-        """Cancels watches that are no longer permitted."""
-        self._stream.recheck(self._lost_permission)
 
     async def _handle_requests(self) -> None:
         async for request in self._requests:
@@ -147,7 +124,7 @@ class _WatchCall:
         return quota_limiter.watch_rejection(request, self._call)
 
     def _lost_permission(self, request: rpc.WatchCreateRequest) -> str:
-        """Returns why the caller may no longer watch the range, or an empty string."""
+        """Returns why the caller may no longer watch the range, or an empty string. As in etcd, an expired token is no reason."""
         try:
             self._service.authorize(request, self._call)
         except RequestError as error:

@@ -51,6 +51,7 @@ class CatchUpHub(Protocol):
     def history(
         self, first: int, last: int, selector: EventSelector, wanted_bytes: Callable[[], int], /
     ) -> Generator[list[Event], None, None]: ...
+    def authorize(self, group: WatcherGroup) -> bool: ...
     def full(self, subscriber: Subscriber) -> bool: ...
     def block(self, group: WatcherGroup) -> None: ...
     def schedule(self, group: WatcherGroup) -> None: ...
@@ -256,7 +257,9 @@ class CatchUp:
         catch_up_group.position = max(catch_up_group.position, position)
 
     def _send_to(self, group: WatcherGroup, messages: list[bytes], count: int, position: int) -> bool:
-        """Returns whether the stream had room."""
+        """Returns whether the stream was sent the messages."""
+        if not self._hub.authorize(group):
+            return False
         room = self._room.get(group.subscriber, 0)
         if room <= 0 and self._hub.full(group.subscriber):
             group.position = position

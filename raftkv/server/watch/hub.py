@@ -17,6 +17,9 @@ the ones with the largest backlogs are ended, so that clients that do not read c
 When history is compacted, synced watchers that want progress notifications get one, whatever the interval is. A client that
 loses its node resumes from the last revision that it was notified of, and would otherwise request compacted changes although
 none of them was in its range.
+
+After a change of users, roles or quotas, all watches are checked again, some in each turn. A group that has events before that is checked
+first, so it gets none that its user may no longer read.
 """
 
 from asyncio import AbstractEventLoop, TimerHandle
@@ -39,7 +42,7 @@ from raftkv.server.watch.catch_up import CatchUp
 from raftkv.server.watch.encoding import MAX_SEND_BYTES, batches, bodies, event_piece
 from raftkv.server.watch.recent_events import RecentEvents, events_bytes
 from raftkv.server.watch.synced_groups import SyncedGroups, SyncedIndex
-from raftkv.server.watch.watcher_group import BEHIND, GroupState, Subscriber, WatcherGroup
+from raftkv.server.watch.watcher_group import BEHIND, GroupState, StreamCallbacks, Subscriber, WatcherGroup
 
 MAX_BACKLOG_BYTES: Threshold = 64 * 1024
 """Unread bytes of a stream beyond which it is sent nothing more. A slow client then gets larger responses, which cost both
@@ -53,6 +56,8 @@ MAX_EXAMINED: Threshold = 4 * MAX_CATCHING_UP
 """Queued groups that are examined to find those that can catch up together."""
 MAX_NOTIFIED: Threshold = 1000
 """Watchers that get progress notifications at once."""
+MAX_RECHECKED: Threshold = 200
+"""Watches whose permissions and quotas are checked at once, in about a millisecond."""
 BACKLOG_POLL_INTERVAL_S = 0.05
 """How often the backlogs are checked while they exceed the limit."""
 MAX_IDLE_POLLS = 20
@@ -92,7 +97,11 @@ class Hub:
         """The size above which a response is sent in fragments, if the client wants that."""
         self.revision = self._store.revision
         """Synced groups have got everything up to here."""
-        self.streams = 0
+        self.streams: dict[Subscriber, StreamCallbacks] = {}
+        """The open streams. Each adds and removes itself."""
+        self.rule_changes = 0
+        """Counts the changes of users, roles and quotas."""
+        self._rechecks: Iterator[None] | None = None
         self.watchers = 0
         self.watchers_bytes = 0
         """The size of their requests, which they keep."""
@@ -193,6 +202,37 @@ class Hub:
             self._schedule_reached()
         self._start_catch_up()
 
+    # --- changes of users, roles and quotas ------------------------------------------------------------------------------
+
+    def recheck(self) -> None:
+        """Cancels the watches that are no longer permitted, and counts the others for their quotas."""
+        self.rule_changes += 1
+        if self._rechecks is None:
+            self._rechecks = self._recheck_all()
+            self._recheck_some()
+
+    def authorize(self, group: WatcherGroup) -> bool:
+        """Returns whether a group may get events. If not, its watches are cancelled."""
+        if group.authorized_at != self.rule_changes:
+            self.streams[group.subscriber].authorize(group)
+        return group.authorized_at == self.rule_changes
+
+    def _recheck_all(self) -> Iterator[None]:
+        """A further change starts no new pass until this one has ended, because the last watches might never be reached."""
+        checked = 0
+        while checked != self.rule_changes:
+            checked = self.rule_changes
+            for stream in list(self.streams.values()):
+                yield from stream.recheck()
+                yield
+
+    def _recheck_some(self) -> None:
+        assert self._rechecks is not None
+        if len(list(islice(self._rechecks, MAX_RECHECKED))) == MAX_RECHECKED:
+            self.loop.call_later(0, self._recheck_some)
+        else:
+            self._rechecks = None
+
     # --- watcher groups -------------------------------------------------------------------------------------------------
 
     def count_watcher(self, change: int, request: WatchCreateRequest) -> None:
@@ -272,7 +312,7 @@ class Hub:
             self.set_state(group, GroupState.REMOVED)
             present.merge(group)
         if not group.subscriber.unsynced:
-            group.subscriber.caught_up()
+            self.streams[group.subscriber].caught_up()
 
     def _leave_future(self, group: WatcherGroup) -> None:
         groups = self._future[group.position]
@@ -312,7 +352,9 @@ class Hub:
         messages = [body for batch in batches(encoded) for body in bodies(head, batch, fragment_bytes)]
         size = sum([len(body) for body in messages])
         late: list[WatcherGroup] = []
-        for subscriber, group in synced.groups.items():
+        for subscriber, group in list(synced.groups.items()):
+            if not self.authorize(group):
+                continue
             cost = size * len(group.watchers)
             if cost > MAX_SEND_BYTES or self.full(subscriber) or self.backlog_limit.exceeded:
                 late.append(group)
@@ -374,7 +416,7 @@ class Hub:
         first = 0
         for group in list(islice(self._queue, MAX_EXAMINED)):
             if group.position + 1 < self._store.compact_revision:
-                group.subscriber.compacted(group, self._store.compact_revision)
+                self.streams[group.subscriber].compacted(group, self._store.compact_revision)
                 continue
             if self.full(group.subscriber):  # its events would be read in vain
                 del self._queue[group]

@@ -6,7 +6,7 @@ progress -> a response without events and with id -1, as soon as all watches of 
 """
 
 from asyncio import TimerHandle
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Protocol
 
 from raftkv.pb.rpc import WatchCreateRequest
@@ -31,31 +31,44 @@ TOO_MANY = "etcdserver: too many requests"
 
 
 class WatchObserver(Protocol):
-    """Counts the watches of streams."""
+    """Counts the watches of a stream."""
 
-    def began(self, request: WatchCreateRequest) -> None:
-        """A watch was created."""
+    def count(self, watch_id: int, request: WatchCreateRequest) -> None:
+        """Called when a watch is created, and again after users, roles or quotas have changed."""
         ...
 
-    def ended(self, request: WatchCreateRequest) -> None:
+    def ended(self, watch_id: int) -> None:
         """A watch has ended."""
         ...
+
+
+def _never_denied(_request: WatchCreateRequest) -> str:
+    return ""
 
 
 class WatchStream:
     """The watches of one stream. Call `close` at its end."""
 
-    def __init__(self, hub: Hub, sink: ResponseSink, progress_interval_s: float, observer: WatchObserver | None = None) -> None:
+    def __init__(
+        self,
+        hub: Hub,
+        sink: ResponseSink,
+        progress_interval_s: float,
+        observer: WatchObserver | None = None,
+        lost_permission: Callable[[WatchCreateRequest], str] = _never_denied,
+    ) -> None:
+        """`lost_permission` returns why an open watch is no longer permitted, or an empty string."""
         self._hub = hub
+        self._lost_permission = lost_permission
         self._observer = observer
         self._sink = sink
-        self._subscriber = Subscriber(sink, caught_up=self._caught_up, compacted=self._compacted)
+        self._subscriber = Subscriber(sink)
         self._watchers: dict[int, Watcher] = {}
         self._next_id = 0
         self._progress_requested = False
         self._interval_s = progress_interval_s * (1 + PROGRESS_JITTER * hub.rng.random())
         self._notifier: TimerHandle | None = None
-        hub.streams += 1
+        hub.streams[self._subscriber] = self
 
     # --- requests -------------------------------------------------------------------------------------------------
 
@@ -68,12 +81,12 @@ class WatchStream:
             return
         watch_id = request.watch_id or self._free_id()
         start = request.start_revision or hub.revision + 1
-        group = WatcherGroup(self._subscriber, _watch_filter(request), start - 1)
+        group = WatcherGroup(self._subscriber, _watch_filter(request), start - 1, hub.rule_changes)
         watcher = self._watchers[watch_id] = Watcher(watch_id, request, group)
         group.add(watcher)
         hub.count_watcher(1, request)
         if self._observer is not None:
-            self._observer.began(request)
+            self._observer.count(watch_id, request)
         self._sink.send(encoding.created(hub.head(hub.revision), watch_id))
         if request.progress_notify and self._notifier is None:
             self._notifier = hub.loop.call_later(self._interval_s, self._notify)
@@ -93,18 +106,7 @@ class WatchStream:
         if self._watchers:
             self._progress_requested = True
             if not self._subscriber.unsynced:
-                self._caught_up()
-
-    def requests(self) -> list[WatchCreateRequest]:
-        """Returns the create requests of all watches."""
-        return [watcher.request for watcher in self._watchers.values()]
-
-    def recheck(self, denied: Callable[[WatchCreateRequest], str]) -> None:
-        """Cancels the watches that are no longer permitted. `denied` returns the reason, or nothing."""
-        for watcher in list(self._watchers.values()):
-            reason = denied(watcher.request)
-            if reason:
-                self.cancel(watcher.id, reason)
+                self.caught_up()
 
     def drained(self) -> None:
         """The client has read its responses."""
@@ -124,12 +126,46 @@ class WatchStream:
                 self._hub.remove(watcher.group)
             self._hub.count_watcher(-1, watcher.request)
             if self._observer is not None:
-                self._observer.ended(watcher.request)
+                self._observer.ended(watcher.id)
             watcher.group.remove(watcher)
         self._hub.backlog_limit.forget(self._subscriber)
-        self._subscriber.close()
         self._watchers.clear()
-        self._hub.streams -= 1
+        self._hub.streams.pop(self._subscriber, None)
+        self._lost_permission = _never_denied  # a method of the stream's owner would form a reference cycle
+
+    # --- calls of the hub, as StreamCallbacks ---------------------------------------------------------------------------
+
+    def caught_up(self) -> None:
+        if self._progress_requested and self._watchers:
+            self._progress_requested = False
+            self._sink.send(self._hub.head(self._hub.revision) + encoding.tail(NO_ID))
+
+    def compacted(self, group: WatcherGroup, compact_revision: int) -> None:
+        head = self._hub.head(self._hub.revision)
+        for watcher in list(group.watchers.values()):
+            self._remove(watcher)
+            self._sink.send(encoding.cancelled(head, watcher.id, compact_revision=compact_revision))
+
+    def authorize(self, group: WatcherGroup) -> None:
+        for watcher in list(group.watchers.values()):
+            if self._keep_if_permitted(watcher):
+                return
+
+    def recheck(self) -> Iterator[None]:
+        for watcher in list(self._watchers.values()):
+            is_open = self._watchers.get(watcher.id) is watcher
+            if is_open and self._keep_if_permitted(watcher) and self._observer is not None:
+                self._observer.count(watcher.id, watcher.request)
+            yield
+
+    def _keep_if_permitted(self, watcher: Watcher) -> bool:
+        """Returns False if the watch was cancelled."""
+        reason = self._lost_permission(watcher.request)
+        if reason:
+            self.cancel(watcher.id, reason)
+        else:
+            watcher.group.authorized_at = self._hub.rule_changes
+        return not reason
 
     # --- responses ------------------------------------------------------------------------------------------------------
 
@@ -155,23 +191,12 @@ class WatchStream:
         del self._watchers[watcher.id]
         self._hub.count_watcher(-1, watcher.request)
         if self._observer is not None:
-            self._observer.ended(watcher.request)
+            self._observer.ended(watcher.id)
         if len(group.watchers) == 1:
             self._hub.remove(group)
         else:
             self._hub.watcher_removed(group)
         group.remove(watcher)
-
-    def _caught_up(self) -> None:
-        if self._progress_requested and self._watchers:
-            self._progress_requested = False
-            self._sink.send(self._hub.head(self._hub.revision) + encoding.tail(NO_ID))
-
-    def _compacted(self, group: WatcherGroup, compact_revision: int) -> None:
-        head = self._hub.head(self._hub.revision)
-        for watcher in list(group.watchers.values()):
-            self._remove(watcher)
-            self._sink.send(encoding.cancelled(head, watcher.id, compact_revision=compact_revision))
 
     def _notify(self) -> None:
         """Sends progress notifications to the synced watches that had no events since the last one."""

@@ -14,7 +14,7 @@ A group is in exactly one state:
     any --its last watcher is cancelled--> REMOVED
 """
 
-from collections.abc import Callable
+from collections.abc import Iterator
 from enum import Enum, auto
 from typing import Protocol
 
@@ -64,26 +64,36 @@ BEHIND = frozenset({GroupState.QUEUED, GroupState.CATCHING_UP, GroupState.BLOCKE
 """The states of slow watchers, and of those that start in the past."""
 
 
+class StreamCallbacks(Protocol):
+    """The calls of the hub to a stream."""
+
+    def caught_up(self) -> None:
+        """Called when the last group is synced."""
+        ...
+
+    def compacted(self, group: "WatcherGroup", compact_revision: int) -> None:
+        """Called when the history that a group needs is compacted."""
+        ...
+
+    def authorize(self, group: "WatcherGroup") -> None:
+        """Cancels the watches of a group if they are no longer permitted."""
+        ...
+
+    def recheck(self) -> Iterator[None]:
+        """Authorizes and counts all watches again, one in each step."""
+        ...
+
+
 class Subscriber:
     """One stream, as the hub sees it."""
 
-    __slots__ = ("blocked", "caught_up", "compacted", "sink", "unsynced")
+    __slots__ = ("blocked", "sink", "unsynced")
 
-    def __init__(
-        self, sink: ResponseSink, *, caught_up: Callable[[], None], compacted: Callable[["WatcherGroup", int], None]
-    ) -> None:
-        """`caught_up` is called when the last group is synced, `compacted` when the history that a group needs is compacted."""
+    def __init__(self, sink: ResponseSink) -> None:
         self.sink = sink
-        self.caught_up = caught_up
-        self.compacted = compacted
         self.unsynced = 0
         """The number of groups that are not synced."""
         self.blocked: dict[WatcherGroup, None] = {}
-
-    def close(self) -> None:
-        """Drops the callbacks, which form a reference cycle with the stream."""
-        self.caught_up = lambda: None
-        self.compacted = lambda _group, _revision: None
 
 
 class Watcher:
@@ -107,12 +117,14 @@ class WatcherGroup:
     Invariant: they have got all events up to `position`; while SYNCED, up to the hub's revision.
     """
 
-    __slots__ = ("_tails", "position", "responses", "state", "subscriber", "watch_filter", "watchers")
+    __slots__ = ("_tails", "authorized_at", "position", "responses", "state", "subscriber", "watch_filter", "watchers")
 
-    def __init__(self, subscriber: Subscriber, watch_filter: WatchFilter, position: int) -> None:
+    def __init__(self, subscriber: Subscriber, watch_filter: WatchFilter, position: int, authorized_at: int) -> None:
         self.subscriber = subscriber
         self.watch_filter = watch_filter
         self.position = position
+        self.authorized_at = authorized_at
+        """The hub's `rule_changes` at the last check of permissions. All watchers have the same user and range, so one check covers them."""
         self.state = GroupState.REMOVED
         self.responses = 0
         """Counts the responses with events."""

@@ -18,21 +18,22 @@ from raftkv.errors import RequestError
 from raftkv.pb.auth import Permission
 from raftkv.pb.command import Command
 from raftkv.pb.pool import is_repeated
-from raftkv.pb.rpc import WatchCreateRequest
+from raftkv.pb.rpc import WatchCreateRequest, WatchRequest
 from raftkv.server.replica import applier
 from raftkv.server.replica.leader.job_timers import JobTimers
 from raftkv.server.replica.leader.primary_lessor import LeaseSettings, PrimaryLessor
 from raftkv.server.replica.leader.quorum_coordinator import QuorumCoordinator
+from raftkv.server.rpc.method import Call
 from raftkv.server.state.auth.store import AuthInfo
 from raftkv.server.state.command import COMMANDS, JOB, KEYS, ROOT, USER
 from raftkv.server.state.jobs import rules
 from raftkv.server.state.machine import APPLIED_ROW
 from raftkv.server.storage.engine import Batch, Table
-from raftkv.server.watch.stream import WatchStream
 from raftkv_chaos.rigs.replicas import simulate
 from raftkv_chaos.sim.thresholds import find_thresholds, lowered
 from tests.campaigns import campaign
 from tests.server.state.auth.making import AuthMachine, grant
+from tests.server.state.auth.test_stale_members import Served
 from tests.server.state.commands import put
 
 N = 12
@@ -46,6 +47,7 @@ SLICES = {
     "watch.synced_groups.MAX_LIVE_EVENTS": 4,
     "watch.recent_events.MAX_MEASURED_EVENTS": 4,
     "watch.hub.MAX_NOTIFIED": 4,
+    "watch.hub.MAX_RECHECKED": 1,
 }
 VALUES = {
     **dict.fromkeys(["key", "prefix"], b"a"),
@@ -67,14 +69,16 @@ def rows_of(size):
     machine = AuthMachine()
     names = ["large", *[str(number) for number in range(size)]]
     machine.must(set_job_rules={"version": rules.VERSION, "max_jobs": rules.MAX_JOBS})
-    machine.must(set_quota={"quota": {"prefix": b"", "max_keys": 10**6}})
-    machine.role("large", *[grant(Permission.READWRITE, *ends) for ends in ((b"/", b"0"), (b"a", b"b"), (b"y", b"z"))])
+    machine.must(set_quota={"quota": {"prefix": b"", "max_keys": 10**6, "max_watches": 10**6}})
+    machine.role(
+        "large", *[grant(Permission.READWRITE, *ends) for ends in ((b"/", b"0"), (b"a", b"b"), (b"w", b"x"), (b"y", b"z"))]
+    )
     for lease, name in enumerate(names, start=1):
         machine.must(lease_grant={"ID": lease, "TTL": 60})
         for prefix in (b"a", b"y"):
             machine.must(**put(prefix + name.encode(), lease=1))
         machine.role(f"role {name}")
-        machine.user(name, "large")
+        machine.user(name, "large", f"role {name}")
         node = {"job": name, "node": "large"}
         shards = [{"rank": rank} for rank in range(size if name == "large" else 1)]
         join = {**node, "incarnation": "large", "lease": lease, "settings": {"min_nodes": 1, "max_nodes": 1}}
@@ -144,17 +148,28 @@ async def start(cluster, size):
     PrimaryLessor(replica, replica.clock, loop, LeaseSettings(election_timeout_s=1)).start()
     JobTimers(replica, replica.clock, loop).start()
     QuorumCoordinator(replica, replica.clock, loop, loop.time).start()
-    stream = WatchStream(replica.watches, SimpleNamespace(backlog=0, send=lambda *_: None), 600)
-    for number in range(size):
-        stream.create(WatchCreateRequest(key=b"watched %d" % number))
-        stream.create(WatchCreateRequest(key=b"watched %d/" % number, range_end=b"watched %d0" % number))
+    watch = Served(node).methods["/etcdserverpb.Watch/Watch"].handler
+    users = [("large", [b"watched %d/" % number for number in range(size)], b"x")]
+    users += [(str(number), [b"watched %d" % number], b"") for number in range(size)]
+    streams = [loop.create_task(watching(watch, *each)) for each in users]
     await asyncio.sleep(1.5)
-    return replica
+    assert replica.watches.watchers == 2 * size
+    return replica, streams
+
+
+async def watching(watch, user, keys, range_end):
+    async def requests():
+        for key in keys:
+            yield WatchRequest(create_request=WatchCreateRequest(key=key, range_end=range_end))
+
+    responses = SimpleNamespace(backlog=0, send=lambda *_: None, end=None)
+    async for _ in watch(requests(), Call("", identity=user, response_stream=responses)):
+        pass
 
 
 def longest_turn(name, user, size):
     async def scenario(cluster):
-        replica = await start(cluster, size)
+        replica, _streams = await start(cluster, size)
         auth, running = replica.machine.auth, replica.machine.rendezvous.jobs["0"]
         values = {"term": replica.term, "CompactionRequest.revision": replica.store.revision, "auth_revision": auth.revision}
         bodies = [commands(**values).get(name)]
@@ -181,7 +196,9 @@ def cases():
     for name in commands():
         permission = COMMANDS[name.partition(".")[0]].permission
         users = ["large", "root"] if permission in {KEYS, JOB, USER} else ["root"]
-        yield from [(name, user) for user in users[: campaign(int(permission is not ROOT or name == "role_delete"), 2)]]
+        yield from [
+            (name, user) for user in users[: campaign(int(permission is not ROOT or name in {"role_delete", "set_quota"}), 2)]
+        ]
 
 
 @pytest.mark.skipif(not applier.__file__.endswith(".py"), reason="compiled lines cannot be counted")

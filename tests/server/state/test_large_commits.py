@@ -7,12 +7,12 @@ import pytest
 from raftkv.pb.auth import Permission
 from raftkv.server.raft.messages import Entry, EntryKind
 from raftkv.server.state import ApplyResult
-from raftkv.server.state.auth.permissions import Permissions
 from raftkv.server.state.mvcc.index import LiveKeyIndex
 from raftkv_chaos.rigs.requests import delete, get, put, txn
 from raftkv_chaos.sim.checks.memory import differences
 from raftkv_chaos.sim.thresholds import lowered
 from tests.campaigns import campaign
+from tests.server.state.auth.making import permissions_of
 from tests.server.state.commands import Machine, command
 
 KEYS = [b"%02d" % number for number in range(30)]
@@ -70,7 +70,7 @@ def test_ordered_keys_need_the_same_permissions_as_each_of_them():
     for _ in range(500):
         firsts, keys = rng.sample(KEYS, 4), sorted(rng.sample(KEYS, 3))
         grants = [Permission(permType=Permission.WRITE, key=key, range_end=rng.choice([b"", b"\0", *KEYS])) for key in firsts]
-        permissions, ordered = Permissions(grants), LiveKeyIndex()
+        permissions, ordered = permissions_of(grants), LiveKeyIndex()
         ordered.extend(keys, [0] * 3)
         results.add((permissions.may_write_all(ordered), all(map(permissions.may_write, keys))))
     assert results == {(True, True), (False, False)}

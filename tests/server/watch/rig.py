@@ -52,7 +52,9 @@ class WatchingClient:
         self.sends = 0
         self.abandoned = False
         self._waiting: list[bytes] = []
-        self.stream = WatchStream(hub, self, INTERVAL_S)
+        self.lost: dict[bytes, str] = {}
+        """Why the watches of a key are no longer permitted."""
+        self.stream = WatchStream(hub, self, INTERVAL_S, None, lambda request: self.lost.get(request.key, ""))
 
     @property
     def backlog(self) -> int:

@@ -5,7 +5,7 @@ import pytest
 from raftkv.pb import rpc
 from raftkv.server.state.mvcc import Event
 from raftkv.server.watch.encoding import MAX_SEND_BYTES, event_piece
-from raftkv.server.watch.hub import MAX_BACKLOG_BYTES
+from raftkv.server.watch.hub import MAX_BACKLOG_BYTES, MAX_RECHECKED
 from raftkv_chaos.rigs.requests import compact, delete, put, txn
 from tests.server.watch.rig import INTERVAL_S, Rig
 
@@ -444,7 +444,7 @@ def test_closed_stream_leaves_no_state() -> None:
     sent = client.sends
     rig.turn(*(put(b"a") for _ in range(100)))
     assert client.sends == sent
-    assert (rig.hub.streams, rig.hub.watchers, rig.hub.slow_watchers) == (1, 1, 0)
+    assert (len(rig.hub.streams), rig.hub.watchers, rig.hub.slow_watchers) == (1, 1, 0)
     other.stream.close()
     assert not rig.hub._synced.by_filter
     assert rig.hub.watchers_bytes == 0
@@ -457,10 +457,65 @@ def test_watch_without_permission_is_cancelled_with_the_reason() -> None:
     client = rig.client()
     client.watch(b"a")
     remaining = client.watch(b"b", b"\0")
-    client.stream.recheck(lambda request: "" if request.range_end == b"\0" else "no more")
+    client.lost[b"a"] = "no more"
+    rig.hub.recheck()
     rig.turn(put(b"a"), put(b"b"))
     assert (client.of(0)[-1].canceled, client.of(0)[-1].cancel_reason) == (True, "no more")
     assert client.seen(remaining) == [(3, b"b", b"")]
+
+
+def rig_with_long_recheck() -> Rig:
+    """A recheck reaches further clients only in its second turn."""
+    rig = Rig()
+    first = rig.client()
+    for _ in range(MAX_RECHECKED):
+        first.watch(b"other")
+    return rig
+
+
+@pytest.mark.parametrize("start_revision", [0, 2], ids=["synced", "behind"])
+def test_a_watch_that_the_recheck_has_not_reached_is_checked_before_its_events(start_revision: int) -> None:
+    rig = rig_with_long_recheck()
+    rig.turn(put(b"a"))
+    denied, permitted = rig.client(), rig.client()
+    for client in (denied, denied, permitted):
+        client.watch(b"a", start_revision=start_revision)
+    denied.lost[b"a"] = "no more"
+    rig.hub.recheck()
+    assert not any(response.canceled for response in denied.responses)
+    rig.turn(put(b"a", b"secret"))
+    rig.settle([])
+    assert [(response.watch_id, response.cancel_reason) for response in denied.responses[2:]] == [
+        (0, "no more"),
+        (1, "no more"),
+    ]
+    assert permitted.seen()[-1] == (3, b"a", b"secret")
+    rig.timers.fire()
+    assert len(denied.responses) == 4
+
+
+def test_changes_in_every_turn_keep_no_watch_from_being_checked() -> None:
+    rig = rig_with_long_recheck()
+    last = rig.client()
+    last.watch(b"a")
+    last.lost[b"a"] = "no more"
+    for _ in range(2):
+        rig.hub.recheck()
+        rig.timers.fire()
+    assert last.responses[-1].canceled
+
+
+def test_a_change_during_a_recheck_also_concerns_the_watches_that_it_has_passed() -> None:
+    rig = Rig()
+    client = rig.client()
+    for key in [b"a", *[b"other"] * MAX_RECHECKED]:
+        client.watch(key)
+    rig.hub.recheck()
+    client.lost[b"a"] = "no more"
+    rig.hub.recheck()
+    while rig.timers.set:
+        rig.timers.fire()
+    assert [response.watch_id for response in client.responses if response.canceled] == [0]
 
 
 def test_after_a_snapshot_watches_get_the_missed_events_from_its_history() -> None:

@@ -87,10 +87,10 @@ MUTANTS = (
     _one(
         "S19",
         "a watch outlives its user (found in raftkv)",
-        "raftkv.server.rpc.watch",
-        "_WatchCall.recheck",
-        "self._stream.recheck(self._lost_permission)",
-        'self._stream.recheck(lambda request: reason if "denied" in (reason := self._lost_permission(request)) else "")',
+        "raftkv.server.watch.stream",
+        "WatchStream._keep_if_permitted",
+        "reason = self._lost_permission(watcher.request)",
+        'reason = text if "denied" in (text := self._lost_permission(watcher.request)) else ""',
         ("users",),
     ),
     _one(

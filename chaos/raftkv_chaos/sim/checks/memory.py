@@ -41,7 +41,7 @@ NOT_LOADED = frozenset(
         "MvccStore._building_bytes",  # set by reads
         "MvccStore.needs_previous",  # set by watchers
         *("AuthStore._identities", "AuthStore._loaded"),  # what this process has seen since the last load
-        *("AuthStore._permissions", "AuthStore._permissions_by_roles", "AuthStore.tokens"),  # checked by `_cached`
+        *("AuthStore._permissions", "AuthStore.tokens"),  # checked by `_cached`
     }
 )
 """Attributes that belong to the process."""

@@ -1,4 +1,4 @@
-r"""The keys that a user may read and write: the merged permissions of its roles.
+r"""The keys that a user may read and write: the union of the permissions of its roles.
 
 A permission is for one key, or for the keys from `key` up to `range_end`; a range_end of one zero byte means no end (etcd's
 convention, in requests and permissions). A range is allowed if the union of the permissions covers it, so adjacent ranges count
@@ -6,6 +6,9 @@ as one.
 
     permissions   [a, c)  [b, d)  {x}  [y, ...)
     key ranges    [a, d)  [x, x\0)  [y, ...)        sorted, neither overlapping nor adjacent
+
+The permissions of one role are merged when it changes. Those of a user's roles are not: a change of one role would need a merge for each
+set of roles that has it.
 """
 
 from bisect import bisect_right
@@ -41,31 +44,65 @@ class KeyRanges:
                 self._firsts.append(first)
                 self._ends.append(end)
 
-    def cover(self, key: bytes, range_end: bytes) -> bool:
-        """Returns whether all keys of a request's range are in the set. False for a range that ends before it begins."""
-        first = key or FIRST_KEY
-        at = bisect_right(self._firsts, first) - 1
-        if at < 0 or (range_end and not is_range(first, range_end)):
-            return False
+    def end_of(self, key: bytes) -> bytes | None:
+        """Returns the end of the range that has this key; None if the key is not in the set."""
+        at = bisect_right(self._firsts, key) - 1
+        if at < 0:
+            return None
         end = self._ends[at]
-        if end == NO_END:
-            return True
-        if range_end == FROM_KEY:
+        return end if end == NO_END or key < end else None
+
+
+class RoleKeys:
+    """The keys that one role may read and write."""
+
+    __slots__ = ("readable", "writable")
+
+    def __init__(self, grants: Collection[Permission]) -> None:
+        self.readable = _key_ranges(grants, (Permission.READ, Permission.READWRITE))
+        self.writable = _key_ranges(grants, (Permission.WRITE, Permission.READWRITE))
+
+
+class _Union:
+    """The keys that are in any of some sets."""
+
+    __slots__ = ("_sets",)
+
+    def __init__(self, sets: list[KeyRanges]) -> None:
+        self._sets = sets
+
+    def cover(self, key: bytes, range_end: bytes) -> bool:
+        """Returns whether all keys of a request's range are in the union. False for a range that ends before it begins."""
+        first = key or FIRST_KEY
+        if range_end and not is_range(first, range_end):
             return False
-        return first < end and range_end <= end
+        end = self._end_of(first)
+        while end is not None:
+            if end == NO_END or (range_end != FROM_KEY and range_end <= end):
+                return True
+            end = self._end_of(end)
+        return False
 
     def cover_all(self, keys: Keys) -> bool:
-        """Returns whether all these keys are in the set. Of ordered keys it checks only the first one in each range."""
+        """Returns whether all these keys are in the union. Of ordered keys it checks only the first one in each range."""
         if not isinstance(keys, LiveKeyIndex):
             return all(self.cover(key, b"") for key in keys)
         position = b""
         while found := keys.take(position, None, 1):
-            if not self.cover(found[0], b""):
+            end = self._end_of(found[0] or FIRST_KEY)
+            if end is None:
                 return False
-            position = self._ends[bisect_right(self._firsts, found[0] or FIRST_KEY) - 1]
-            if position == NO_END:
+            if end == NO_END:
                 break
+            position = end
         return True
+
+    def _end_of(self, key: bytes) -> bytes | None:
+        for ranges in self._sets:
+            end = ranges.end_of(key)
+            if end is not None:
+                return end
+        return None
 
 
 class Permissions:
@@ -73,12 +110,11 @@ class Permissions:
 
     __slots__ = ("_readable", "_writable", "is_root")
 
-    def __init__(self, grants: Iterable[Permission], *, is_root: bool = False) -> None:
+    def __init__(self, roles: Sequence[RoleKeys], *, is_root: bool = False) -> None:
         """`is_root`: everything is allowed without further permissions."""
-        grants = list(grants)
         self.is_root = is_root
-        self._readable = _key_ranges(grants, (Permission.READ, Permission.READWRITE))
-        self._writable = _key_ranges(grants, (Permission.WRITE, Permission.READWRITE))
+        self._readable = _Union([role.readable for role in roles])
+        self._writable = _Union([role.writable for role in roles])
 
     def may_read(self, key: bytes, range_end: bytes = b"") -> bool:
         """Returns whether the user may read every key of the range; without a range_end: the key."""

@@ -35,7 +35,7 @@ from raftkv.pb import rpc
 from raftkv.pb.auth import Permission, Role, User
 from raftkv.pb.command import IssueToken
 from raftkv.server.state.auth.access import LeaseKeys, is_allowed
-from raftkv.server.state.auth.permissions import Permissions, is_range
+from raftkv.server.state.auth.permissions import Permissions, RoleKeys, is_range
 from raftkv.server.state.mvcc.sliced_work import SLICE_ROWS, SlicedWork
 from raftkv.server.storage.engine import Rows, Table
 from raftkv.server.storage.overlay import Overlay
@@ -96,9 +96,9 @@ class AuthStore:
         self.changed: Callable[[], None] = lambda: None
         """Called after every change, so that open streams are authorized again."""
         self._permissions: dict[str, Permissions] = {}
-        """Cache of the users' merged permissions since the last change."""
-        self._permissions_by_roles: dict[tuple[str, ...], Permissions] = {}
-        """Users with equal roles share their permissions, because a change authorizes all open watches again in one turn."""
+        """Cache of the users' permissions since the last change."""
+        self._role_keys: dict[str, RoleKeys] = {}
+        """For each role."""
         self._users_by_role: dict[str, set[str]] = {}
         """Without empty sets."""
         self._identities: dict[str, int] = {}
@@ -116,7 +116,7 @@ class AuthStore:
         self.users = {user.name.decode(): user for user in users}
         roles = [Role.FromString(row) for _, row in self._state.scan(Table.AUTH, _ROLE, b"role0")]
         self.roles = {role.name.decode(): role for role in roles}
-        self._permissions_by_roles = {}
+        self._role_keys = {name: RoleKeys(role.keyPermission) for name, role in self.roles.items()}
         self._permissions = {}
         self._users_by_role = {}
         for name, user in self.users.items():
@@ -159,7 +159,7 @@ class AuthStore:
             raise PermissionDeniedError
 
     def permissions(self, auth_info: AuthInfo | None) -> Permissions:
-        """Returns the merged permissions of a user. Raises as `check` does."""
+        """Returns the permissions of a user. Raises as `check` does."""
         if auth_info is None or not auth_info.user:
             raise UserEmptyError
         if auth_info.revision < self.revision:
@@ -172,21 +172,15 @@ class AuthStore:
 
     def _permissions_of(self, name: str) -> Permissions:
         found = self._permissions.get(name)
-        return self._merge(name) if found is None else found
+        return self._collect(name) if found is None else found
 
-    def _merge(self, name: str) -> Permissions:
+    def _collect(self, name: str) -> Permissions:
         user = self.users.get(name)
         if user is None:
             raise PermissionDeniedError
-        names: tuple[str, ...] = tuple(user.roles)
-        merged = self._permissions_by_roles.get(names)
-        if merged is None:
-            roles = [self.roles[role] for role in user.roles if role in self.roles]
-            grants = [grant for role in roles for grant in role.keyPermission]
-            merged = Permissions(grants, is_root=ROOT in user.roles)
-            self._permissions_by_roles[names] = merged
-        self._permissions[name] = merged
-        return merged
+        roles = [self._role_keys[role] for role in user.roles if role in self._role_keys]
+        permissions = self._permissions[name] = Permissions(roles, is_root=ROOT in user.roles)
+        return permissions
 
     def refresh(self, auth_info: AuthInfo) -> AuthInfo:
         """Renews the identity of a user with an open stream: the token may expire meanwhile, the identity does not.
@@ -333,7 +327,7 @@ class AuthStore:
             size += len(name) + len(row)
             if len(users) % SLICE_ROWS == 0:
                 yield
-        del self.roles[request.role]
+        del self.roles[request.role], self._role_keys[request.role]
         self._users_by_role.pop(request.role, None)
         self.users.update(users)
         self._state.adopt({Table.AUTH: rows}, size)
@@ -378,6 +372,7 @@ class AuthStore:
 
     def _put_role(self, role: Role) -> None:
         self.roles[role.name.decode()] = role
+        self._role_keys[role.name.decode()] = RoleKeys(role.keyPermission)
         self._state.put(Table.AUTH, _ROLE + role.name, role.SerializeToString(deterministic=True))
 
     def _changed(self, identity: str = "") -> None:
@@ -388,7 +383,6 @@ class AuthStore:
         else:
             self._identities.pop(identity, None)
         self._state.put(Table.AUTH, _REVISION, self.revision.to_bytes(8, "big"))
-        self._permissions_by_roles = {}
         self._permissions = {}
         self.changed()
 

@@ -1,10 +1,12 @@
 """A state machine with users, for short tests."""
 
+from collections.abc import Sequence
 from typing import Any
 
 from raftkv.pb import rpc
 from raftkv.pb.auth import Permission, UserAddOptions
 from raftkv.server.state import ApplyResult
+from raftkv.server.state.auth.permissions import Permissions, RoleKeys
 from raftkv.server.state.auth.store import AuthInfo
 from tests.server.state.commands import Machine
 
@@ -53,6 +55,11 @@ class AuthMachine(Machine):
 def grant(kind: "Permission.Type", key: bytes, range_end: bytes = b"") -> Permission:
     """A permission."""
     return Permission(permType=kind, key=key, range_end=range_end)
+
+
+def permissions_of(grants: Sequence[Permission]) -> Permissions:
+    """The permissions of a user with two roles, which have every second grant."""
+    return Permissions([RoleKeys(grants[::2]), RoleKeys(grants[1::2])])
 
 
 def cluster_of_three_users() -> AuthMachine:

@@ -12,6 +12,7 @@ from raftkv.pb.auth import Permission
 from raftkv.server.state.auth.access import is_allowed
 from raftkv.server.state.auth.permissions import Permissions
 from tests.campaigns import campaign
+from tests.server.state.auth.making import permissions_of
 
 READ, WRITE, READWRITE = Permission.READ, Permission.WRITE, Permission.READWRITE
 LETTERS = [b"a", b"b", b"c", b"d", b"e"]
@@ -116,13 +117,13 @@ requests = st.one_of(
 @given(grants=grants, request=requests)
 def test_decision_equals_the_reference(grants: Grants, request: Any) -> None:
     usable = [grant for grant in grants if grant.range_end in {b"", b"\0"} or grant.key < grant.range_end]
-    assert is_allowed(Permissions(grants), request, lease_keys) == reference(usable, request)
+    assert is_allowed(permissions_of(grants), request, lease_keys) == reference(usable, request)
 
 
 @settings(max_examples=campaign(80, 200), deadline=None)
 @given(grants=grants, key=keys, end=ends)
 def test_a_watch_is_allowed_exactly_where_a_range_is(grants: Grants, key: bytes, end: bytes) -> None:
-    allowed = Permissions(grants)
+    allowed = permissions_of(grants)
     watch, range_ = rpc.WatchCreateRequest(key=key, range_end=end), rpc.RangeRequest(key=key, range_end=end)
     assert is_allowed(allowed, watch, lease_keys) == is_allowed(allowed, range_, lease_keys)
 
@@ -131,18 +132,18 @@ def test_a_watch_is_allowed_exactly_where_a_range_is(grants: Grants, key: bytes,
 @given(request=requests)
 def test_root_may_do_everything_and_a_user_without_permissions_nothing(request: Any) -> None:
     assert is_allowed(Permissions([], is_root=True), request, lease_keys)
-    assert is_allowed(Permissions([]), request, lease_keys) == reference([], request)
+    assert is_allowed(permissions_of([]), request, lease_keys) == reference([], request)
 
 
 def test_watch_from_a_key_needs_permission_for_all_later_keys() -> None:
-    allowed = Permissions([Permission(permType=READ, key=b"a")])
+    allowed = permissions_of([Permission(permType=READ, key=b"a")])
     assert not is_allowed(allowed, rpc.WatchCreateRequest(key=b"a", range_end=b"\0"), lease_keys)
     assert is_allowed(allowed, rpc.WatchCreateRequest(key=b"a"), lease_keys)
 
 
 def test_watch_of_all_keys_needs_permission_for_all_keys() -> None:
-    everything = Permissions([Permission(permType=READ, key=b"\0", range_end=b"\0")])
-    half = Permissions([Permission(permType=READ, key=b"a", range_end=b"\0")])
+    everything = permissions_of([Permission(permType=READ, key=b"\0", range_end=b"\0")])
+    half = permissions_of([Permission(permType=READ, key=b"a", range_end=b"\0")])
     watch = rpc.WatchCreateRequest(range_end=b"\0")
     assert is_allowed(everything, watch, lease_keys)
     assert not is_allowed(half, watch, lease_keys)
@@ -150,7 +151,7 @@ def test_watch_of_all_keys_needs_permission_for_all_keys() -> None:
 
 @pytest.mark.parametrize("branch", ["success", "failure"])
 def test_nested_operations_of_both_branches_are_checked(branch: str) -> None:
-    allowed = Permissions([Permission(permType=READWRITE, key=b"a")])
+    allowed = permissions_of([Permission(permType=READWRITE, key=b"a")])
     inner = rpc.RequestOp(request_put=rpc.PutRequest(key=b"b"))
     for _ in range(5):
         outer = rpc.RequestOp()
@@ -160,7 +161,7 @@ def test_nested_operations_of_both_branches_are_checked(branch: str) -> None:
 
 
 def test_put_with_prev_kv_needs_read_and_put_with_a_lease_needs_its_keys() -> None:
-    writer = Permissions([Permission(permType=WRITE, key=b"a")])
+    writer = permissions_of([Permission(permType=WRITE, key=b"a")])
     assert is_allowed(writer, rpc.PutRequest(key=b"a"), lease_keys)
     assert not is_allowed(writer, rpc.PutRequest(key=b"a", prev_kv=True), lease_keys)
     assert not is_allowed(writer, rpc.PutRequest(key=b"a", lease=7), lease_keys)
@@ -169,26 +170,26 @@ def test_put_with_prev_kv_needs_read_and_put_with_a_lease_needs_its_keys() -> No
 
 
 def test_keys_of_a_lease_are_shown_with_read_permission() -> None:
-    reader = Permissions([Permission(permType=READ, key=b"a")])
+    reader = permissions_of([Permission(permType=READ, key=b"a")])
     assert is_allowed(reader, rpc.LeaseTimeToLiveRequest(ID=7), lease_keys)
     assert not is_allowed(reader, rpc.LeaseTimeToLiveRequest(ID=7, keys=True), lease_keys)
 
 
 def test_unknown_requests_are_denied() -> None:
-    allowed = Permissions([Permission(permType=READWRITE, key=b"\0", range_end=b"\0")])
+    allowed = permissions_of([Permission(permType=READWRITE, key=b"\0", range_end=b"\0")])
     assert not is_allowed(allowed, rpc.SnapshotRequest(), lease_keys)
     assert not is_allowed(allowed, rpc.TxnRequest(success=[rpc.RequestOp()]), lease_keys)
 
 
 def test_adjacent_permissions_cover_a_range_together() -> None:
-    allowed = Permissions([Permission(key=b"a", range_end=b"c"), Permission(key=b"c", range_end=b"e"), Permission(key=b"e")])
+    allowed = permissions_of([Permission(key=b"a", range_end=b"c"), Permission(key=b"c", range_end=b"e"), Permission(key=b"e")])
     assert allowed.may_read(b"a", b"e\0")
     assert not allowed.may_read(b"a", b"f")
 
 
 @pytest.mark.parametrize(("key", "end"), [(b"", b""), (b"", b"\0"), (b"", b"c"), (b"b", b"b"), (b"c", b"b")])
 def test_a_permission_for_an_empty_range_grants_nothing(key: bytes, end: bytes) -> None:  # S16, etcd#15619
-    permissions = Permissions([Permission(permType=READWRITE, key=key, range_end=end)])
+    permissions = permissions_of([Permission(permType=READWRITE, key=key, range_end=end)])
     assert not any(permissions.may_read(letter) or permissions.may_write(letter) for letter in LETTERS)
     assert not permissions.may_read(key, end)
     assert not permissions.may_write(b"\0", b"\0")

@@ -10,12 +10,11 @@ from raftkv.clock import ManualClock
 from raftkv.errors import InvalidAuthTokenError, TooManyRequestsError
 from raftkv.pb.auth import Permission
 from raftkv.server.state.auth import passwords
-from raftkv.server.state.auth.permissions import Permissions
 from raftkv.server.state.auth.tokens import SimpleTokenProvider, TokenNotAppliedError, token_digest
 from raftkv.server.storage.engine import Table
 from raftkv_chaos.sim.checks.memory import differences
 from tests.campaigns import campaign
-from tests.server.state.auth.making import ROOT, AuthMachine, grant
+from tests.server.state.auth.making import ROOT, AuthMachine, grant, permissions_of
 
 RELEASED = "c03871f136331eed3eda74ad337fc1bc1df5bc7d1a0f91b82e03a979361bd8bd"
 """The digest after 892d42ce has applied the entries of `random_changes`."""
@@ -32,7 +31,7 @@ def test_a_range_is_allowed_if_each_of_its_keys_has_a_permission():
     rng = Random(0)
     for _ in range(campaign(500, 10_000)):
         grants = [grant(rng.randrange(3), *each) for each in rng.sample(list(RANGES), rng.randrange(10))]
-        merged = Permissions(grants)
+        merged = permissions_of(grants)
         for allows, other_kind in ((merged.may_read, Permission.WRITE), (merged.may_write, Permission.READ)):
             allowed = {key for each in grants if each.permType != other_kind for key in RANGES[each.key, each.range_end]}
             expected = [each for each, keys in RANGES.items() if keys and keys <= allowed]

@@ -182,11 +182,10 @@ def test_token_is_issued_only_at_the_revision_of_its_password() -> None:
     assert response.token == str(machine.machine.applied_index)
 
 
-def test_users_with_equal_roles_share_their_permissions_until_a_change() -> None:
+def test_a_change_of_a_role_applies_to_each_of_its_users() -> None:
     machine = cluster_of_three_users()
     machine.user("twin", "rw")
     permissions = machine.machine.auth.permissions
-    assert permissions(machine.as_("twin")) is permissions(machine.as_("rw"))
     assert permissions(machine.as_("twin")).may_read(b"k")
     assert not permissions(machine.as_("nobody")).may_read(b"k")
     revoke = rpc.AuthRoleRevokePermissionRequest(role="rw", key=b"k", range_end=b"m")

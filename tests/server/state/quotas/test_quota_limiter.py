@@ -147,12 +147,12 @@ def test_watches_are_counted_while_they_are_open() -> None:
     node.limit(b"/a/", max_watches=2)
     call, name = call_of(), (b"/a/", "")
     census = WatchCounter(node.quota_limiter, call)
-    for key in (b"/a/1", b"/a/1", b"/b/1"):
+    for watch_id, key in enumerate((b"/a/1", b"/a/1", b"/b/1")):
         assert not node.quota_limiter.watch_rejection(watch(key), call)
-        census.began(watch(key))
+        census.count(watch_id, watch(key))
     said = 'raftkv: quota of prefix "/a/" exceeded: 2 of 2 watches of this node are used, and the request needs 1 more'
     assert node.quota_limiter.watch_rejection(watch(b"/a/2"), call) == said
-    census.ended(watch(b"/a/1"))
+    census.ended(0)
     assert not node.quota_limiter.watch_rejection(watch(b"/a/2"), call)
     assert node.quota_limiter.watches[name] == 1
 
@@ -160,14 +160,22 @@ def test_watches_are_counted_while_they_are_open() -> None:
 def test_watches_that_are_open_when_a_quota_is_set_or_roles_change_are_counted() -> None:
     node = Node()
     node.with_users()
-    opened = [(watch(b"/a/1"), call_of("ann")), (watch(b"/a/2"), call_of("bob"))]
-    node.quota_limiter.open_watches = lambda: opened
+    counters = [WatchCounter(node.quota_limiter, call_of(user)) for user in ("ann", "bob")]
+
+    def recount() -> None:
+        for counter in counters:
+            counter.count(0, watch(b"/a/1"))
+
+    node.quota_limiter.recount = recount
     node.limit(b"/a/", max_watches=5)
     node.limit(b"/a/", role="guests", max_watches=5)
     assert node.quota_limiter.watches == {(b"/a/", ""): 2, (b"/a/", "guests"): 1}
     node.apply(auth_disable=rpc.AuthDisableRequest())
-    node.quota_limiter.recount()
+    recount()
     assert node.quota_limiter.watches == {(b"/a/", ""): 2}
+    node.apply(auth_enable=rpc.AuthEnableRequest())
+    counters[0].ended(0)  # before it was counted for its role again
+    assert node.quota_limiter.watches == {(b"/a/", ""): 1}
 
 
 def test_quotas_of_a_snapshot_apply_as_soon_as_it_is_loaded() -> None:
