@@ -181,9 +181,15 @@ class JobHeartbeats:
 
     def _hung(self, settings: JobSettings, now: float, workers: list[WorkerHeartbeats]) -> list[WorkerHeartbeats]:
         shortest_s = min(MIN_HANG_INTERVALS * self.again_ms, settings.hang_timeout_ms or inf) / 1000
-        still = [each for each in workers if each.section != STEP or max(now - each.step_changed_at, each.still_s) > shortest_s]
-        limits = [(worker, self._timeout_s(worker, settings)) for worker in still]
-        if any(worker.section in {SAVING, RESTORING} and limit_s < inf for worker, limit_s in limits):
+        limited = {section for section in (STARTUP, RESTORING, SAVING) if _section_timeout_ms(section, settings)}
+        steps_are_limited = settings.hang_timeout_ms or settings.hang_factor
+        still = [
+            each
+            for each in (workers if limited or steps_are_limited else ())
+            if each.section in limited or (each.section == STEP and max(now - each.step_changed_at, each.still_s) > shortest_s)
+        ]
+        limits = [(worker, limit_s) for worker in still if (limit_s := self._timeout_s(worker, settings)) < inf]
+        if any(worker.section in {SAVING, RESTORING} for worker, _ in limits):
             self._excused_at = now
         hung = [
             worker
@@ -208,17 +214,12 @@ class JobHeartbeats:
 
     def _timeout_s(self, worker: WorkerHeartbeats, settings: JobSettings) -> float:
         if worker.section != STEP:
-            by_section = {
-                STARTUP: settings.startup_timeout_ms,
-                RESTORING: settings.restore_timeout_ms,
-                SAVING: settings.save_timeout_ms or settings.hang_timeout_ms,
-            }
-            return by_section.get(worker.section, 0) / 1000 or inf
-        limits = [settings.hang_timeout_ms / 1000] if settings.hang_timeout_ms else []
+            return _section_timeout_ms(worker.section, settings) / 1000 or inf
+        limit_s = settings.hang_timeout_ms / 1000 or inf
         if settings.hang_factor and worker.step_s and not worker.paused:
             factor = settings.hang_factor_thousandths / 1000 or settings.hang_factor
-            limits.append(max(factor * worker.step_s, MIN_HANG_INTERVALS * self.again_ms / 1000))
-        return min(limits, default=inf)
+            return min(limit_s, max(factor * worker.step_s, MIN_HANG_INTERVALS * self.again_ms / 1000))
+        return limit_s
 
     def summary(self, name: str) -> JobSteps:
         """Returns the totals without the workers, as of the last `evaluate`."""
@@ -260,3 +261,12 @@ class JobHeartbeats:
             still_seconds=worker.still_for(now),
             silent_seconds=now - worker.last_heartbeat_at,
         )
+
+
+def _section_timeout_ms(section: int, settings: JobSettings) -> int:
+    """For sections other than STEP; 0: no limit."""
+    if section == SAVING:
+        return settings.save_timeout_ms or settings.hang_timeout_ms
+    if section == RESTORING:
+        return settings.restore_timeout_ms
+    return settings.startup_timeout_ms if section == STARTUP else 0
