@@ -1127,6 +1127,7 @@ class JobTimer(_message.Message):
         HANDOVER: _ClassVar[JobTimer.Kind]
         DISCONNECTED: _ClassVar[JobTimer.Kind]
         SWEEP: _ClassVar[JobTimer.Kind]
+        DROP: _ClassVar[JobTimer.Kind]
     LAST_CALL: JobTimer.Kind
     GATHER: JobTimer.Kind
     COOL_DOWN: JobTimer.Kind
@@ -1136,6 +1137,7 @@ class JobTimer(_message.Message):
     HANDOVER: JobTimer.Kind
     DISCONNECTED: JobTimer.Kind
     SWEEP: JobTimer.Kind
+    DROP: JobTimer.Kind
     JOB_FIELD_NUMBER: _ClassVar[int]
     KIND_FIELD_NUMBER: _ClassVar[int]
     SUBJECT_FIELD_NUMBER: _ClassVar[int]

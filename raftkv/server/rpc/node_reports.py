@@ -37,8 +37,10 @@ class NodeReportBatcher:
         self._respond = respond
         self._batches: dict[tuple[str, AuthInfo | None], _Batch] = {}
 
-    def add(self, job: str, node: str, call: Call) -> Reply[bytes]:
-        """Adds the request of a call, which has been checked."""
+    def add(self, job: str, node: str, call: Call, *, first: bool = False) -> Reply[bytes]:
+        """Adds the request of a call, which has been checked. `first`: it begins an entry, so it can be applied in slices."""
+        if first and (job, call.auth_info) in self._batches:
+            self._propose(job, call.auth_info)
         if not self._batches:
             self._replica.at_next_turn(self._propose_all)
         batch = self._batches.get((job, call.auth_info))

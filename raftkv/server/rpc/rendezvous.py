@@ -27,6 +27,7 @@ from raftkv.server.replica.backend_quota import BackendQuota
 from raftkv.server.replica.leader.job_timers import known_rules, rules_entry
 from raftkv.server.replica.replica import Replica
 from raftkv.server.rpc.authorizer import Authorizer
+from raftkv.server.rpc.checkpoint_reads import CheckpointReads
 from raftkv.server.rpc.job_limits import limits_warning
 from raftkv.server.rpc.leader_monitor import LeaderMonitor
 from raftkv.server.rpc.metadata import needs_leader, request_id
@@ -34,13 +35,14 @@ from raftkv.server.rpc.method import Call, Kind, RpcMethod
 from raftkv.server.rpc.node_reports import NodeReportBatcher
 from raftkv.server.rpc.rejoins import Rejoins
 from raftkv.server.state.command import RENDEZVOUS, body
-from raftkv.server.state.jobs import Job, JobStore, barrier_states, check_change, ranks_of, rules
+from raftkv.server.state.jobs import Job, barrier_states, check_change, ranks_of, rules
 from raftkv.server.state.jobs.barriers import barrier_topic
+from raftkv.server.state.jobs.checkpoints import saves_again
 from raftkv.server.state.jobs.handovers import changes_nothing
-from raftkv.server.state.jobs.job import Checkpoint
 from raftkv.server.state.jobs.keys import check_name, job_prefix
 from raftkv.server.state.jobs.status import job_status, node_status
 from raftkv.server.state.jobs.validation import check_report
+from raftkv.server.state.mvcc.sliced_work import SlicedWork, begin
 from raftkv.server.stragglers import goodput
 from raftkv.wire import bytes_field
 
@@ -51,7 +53,6 @@ COST_BYTES = 1024
 """Bytes that each request of _TAKE_ROOM counts for the space quota in addition to its size."""
 MAX_NAMED = 100
 """Missing nodes in a response, and excluded ones."""
-MAX_ENCODED_CHECKPOINTS = 8
 _TAKE_ROOM = {"join", "barrier", "announce", "hand_over"}
 
 _STANDING = tag(pb.RendezvousResponse, "standing")
@@ -70,7 +71,7 @@ class RendezvousService:
         self._rendezvous = replica.machine.rendezvous
         self._subscribers = JobSubscribers(self._status)
         self._rendezvous.observer = self._subscribers
-        self._latest = LatestCheckpoints(self._rendezvous)
+        self._checkpoint_reads = CheckpointReads(self._rendezvous)
         self._rejoins = Rejoins(replica, self._response)
         self._reports = NodeReportBatcher(replica, self._response)
         self._new_rules: Reply[Any] | None = None
@@ -144,7 +145,13 @@ class RendezvousService:
             return reply
         if kind in _TAKE_ROOM:
             self._quota.check((COST_BYTES + 2 * len(call.body)) * (1 + len(request.others)))
-        return self._reports.add(request.job, request.node, call)
+        return self._reports.add(request.job, request.node, call, first=self._may_replace_shards(kind, request))
+
+    def _may_replace_shards(self, kind: str, request: Any) -> bool:
+        if kind == "hand_over":
+            return bool(request.kind == pb.HandOverRequest.SAVED)
+        job = self._rendezvous.jobs.get(request.job)
+        return kind == "announce" and job is not None and saves_again(job, request.step)
 
     def _without_entry(self, request: pb.HandOverRequest, call: Call) -> Reply[bytes] | None:
         """Responds to a request that changes nothing; returns None for others."""
@@ -244,12 +251,13 @@ class RendezvousService:
         """Returns all complete checkpoints."""
         check_name(request.job, "a job")
 
-        def work() -> pb.CheckpointsResponse | bytes:
+        def with_all_shards() -> SlicedWork[bytes]:
+            encoded = yield from self._checkpoint_reads.encoded(request.job, latest=request.latest)
+            return self._replica.encoded_header(self._replica.store.revision) + encoded
+
+        def work() -> pb.CheckpointsResponse | bytes | SlicedWork[bytes]:
             self._check(call, request.job)
-            job = self._rendezvous.jobs.get(request.job)
-            if job is not None and job.checkpoints and request.latest and request.shards and not request.HasField("rank"):
-                return self._replica.encoded_header(self._replica.store.revision) + self._latest.encoded(job)
-            return self._checkpoints(request)
+            return begin(with_all_shards()) if request.shards and not request.HasField("rank") else self._checkpoints(request)
 
         return self._replica.read(work)
 
@@ -297,7 +305,7 @@ class RendezvousService:
         for step in steps[:1] if request.latest else steps:
             found = response.checkpoints.add(**job.checkpoints[step]._asdict())
             if request.shards:
-                found.shards.extend(self._rendezvous.shards(job, step, request.rank if request.HasField("rank") else None))
+                found.shards.extend(self._rendezvous.shards(job, step, request.rank))
         return response
 
     def _list(self, call: Call) -> pb.ListResponse:
@@ -358,27 +366,6 @@ def _all_keys(job: str) -> RangeRequest:
     """A request for all keys of a job. Cached, because each status that is sent needs one for the check of permissions."""
     prefix = job_prefix(job).encode()
     return RangeRequest(key=prefix, range_end=prefix_end(prefix))
-
-
-class LatestCheckpoints:
-    """The latest checkpoints of the jobs that have restarted last, with all shards. Every worker of a world requests the same one."""
-
-    def __init__(self, jobs: JobStore) -> None:
-        self._jobs = jobs
-        self._encoded: dict[str, tuple[Checkpoint, bytes]] = {}
-
-    def encoded(self, job: Job) -> bytes:
-        """Returns a CheckpointsResponse without its header. The job must have a checkpoint."""
-        latest = job.checkpoints[job.checkpoint_steps()[-1]]
-        known = self._encoded.pop(job.name, None)
-        if known is None or known[0] is not latest:  # one that was discarded and announced again is equal, but has other shards
-            response = pb.CheckpointsResponse()
-            response.checkpoints.add(**latest._asdict()).shards.extend(self._jobs.shards(job, latest.step))
-            known = latest, response.SerializeToString()
-        self._encoded[job.name] = known
-        if len(self._encoded) > MAX_ENCODED_CHECKPOINTS:
-            del self._encoded[next(iter(self._encoded))]
-        return known[1]
 
 
 class JobSubscriber:

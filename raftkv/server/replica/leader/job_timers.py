@@ -124,8 +124,8 @@ class JobTimers:
             timer = heappop(self._queue)[2]
             if timer in self._timers.running:
                 expired.append(timer)
-        disconnected = self._replica.machine.rendezvous.disconnected(self._is_disconnected)
-        return [*expired, *islice(disconnected, MAX_EXPIRED - len(expired))]
+        jobs = self._replica.machine.rendezvous
+        return [*expired, *islice(jobs.disconnected(self._is_disconnected), MAX_EXPIRED - len(expired)), *jobs.surplus()]
 
     def _propose(self, expired: list[Timer], now: float) -> None:
         term = self._task.term

@@ -9,13 +9,13 @@
 So a checkpoint never has shards of two worlds, and `latest` can always be loaded. The nodes store the files; only their locations are here.
 
 Equal shards can share a row (common_shards.py). If a dropped checkpoint has many rows, a timer deletes them over several entries.
+If a request replaces many rows, that is done in slices just before it (`room_for_shard`), one revision earlier.
 """
 
 import json
 from collections.abc import Iterator, Sequence
 from functools import lru_cache
-from itertools import groupby, islice
-from operator import attrgetter
+from itertools import islice
 
 from raftkv.errors import InvalidArgumentError, TooManyCheckpointsError
 from raftkv.pb.rendezvous import AnnounceRequest, CheckpointShard, HandOverRequest, JobTimer
@@ -26,6 +26,7 @@ from raftkv.server.state.jobs.keys import announced_key, checkpoint_key, dropped
 from raftkv.server.state.jobs.timers import Timer, Timers
 from raftkv.server.state.jobs.validation import MAX_NODES, MAX_STEP, MAX_TEXT_BYTES, MAX_WORKERS_OF_NODE
 from raftkv.server.state.jobs.writer import JobWriter
+from raftkv.server.state.mvcc import Event, SlicedWork
 from raftkv.server.threshold import Threshold
 
 KEPT = 100
@@ -206,6 +207,55 @@ class Checkpoints:
     def _has_common(self, job: Job, step: int) -> bool:
         return self._writer.exists(shards_prefix(job.name, step) + COMMON)
 
+    # --- saving a step again ---------------------------------------------------------------------------------------
+
+    def room_for_shard(self, job: Job, request: AnnounceRequest) -> SlicedWork[Sequence[Event]] | None:
+        """Returns the work that spares `announce` from moving or deleting many shards, or None. Raises what `announce` would."""
+        step, partial = request.step, job.being_written.get(request.step)
+        if not saves_again(job, step) or request.HasField("earlier") or not job.token or job.token != request.token:
+            return None
+        rank = job.last.ranks.get(request.node)
+        if rank is None or (partial is None and len(job.being_written) >= MAX_BEING_WRITTEN):
+            return None
+        shards, staged = shards_prefix(job.name, step), shards_prefix(job.name, step, staged=True)
+        if partial is None and not _completes(job, PartialCheckpoint(staged=False), rank, request):
+            prefix = staged if step in job.checkpoints else shards
+            return self._sweep_all(job, prefix, rank) if prefix in job.dropped and self._has_many(prefix) else None
+        if partial is None:
+            return self._replace(job, step, rank, None) if self._has_many(shards) else None
+        if not partial.staged or not _completes(job, partial, rank, request):
+            return None
+        self._check_workers(f"{staged}{rank:06d}", partial.workers.get(rank), request)
+        if partial.common is not None and partial.common.announced(rank):
+            _check_number(request, partial.common.workers)
+        return self._replace(job, step, rank, partial) if self._has_many(shards) or self._has_many(staged) else None
+
+    def room_for_survivor(self, job: Job, request: HandOverRequest) -> SlicedWork[Sequence[Event]] | None:
+        """As `room_for_shard`, for `add_from_survivor`."""
+        if self.is_from_survivor(job, request) or not self._has_many(shards_prefix(job.name, request.step)):
+            return None
+        return self._replace(job, request.step, 0, None)
+
+    def _has_many(self, prefix: str) -> bool:
+        return any(islice(self._writer.rows(prefix), SWEPT_SHARDS, None))
+
+    def _sweep_all(self, job: Job, prefix: str, rank: int) -> SlicedWork[Sequence[Event]]:
+        events = yield from self._writer.replace(prefix, "", postponed=f"{prefix}{rank:06d}")
+        self._end_sweep(job, prefix)
+        return events
+
+    def _replace(self, job: Job, step: int, rank: int, partial: PartialCheckpoint | None) -> SlicedWork[Sequence[Event]]:
+        """Puts the staged shards in the place of the step's earlier ones. The shard of `rank` must complete the checkpoint next."""
+        prefix, had_common = shards_prefix(job.name, step), self._has_common(job, step)
+        source = "" if partial is None else shards_prefix(job.name, step, staged=True)
+        events = yield from self._writer.replace(prefix, source, postponed=f"{prefix}{rank:06d}")
+        self._end_sweep(job, prefix)
+        if partial is not None:
+            partial.staged = False
+        if (replaced := job.checkpoints.pop(step, None)) is not None and had_common:
+            self.release_world(job, replaced.round)
+        return events
+
     # --- shards of dropped checkpoints -----------------------------------------------------------------------------
 
     def sweep(self, job: Job, prefix: str) -> None:
@@ -228,6 +278,9 @@ class Checkpoints:
 
     def _delete_all(self, job: Job, prefix: str) -> None:
         self._writer.take(prefix)
+        self._end_sweep(job, prefix)
+
+    def _end_sweep(self, job: Job, prefix: str) -> None:
         if prefix in job.dropped:
             job.dropped.remove(prefix)
             self._writer.delete_row(dropped_key(job.name, prefix))
@@ -245,32 +298,49 @@ class Checkpoints:
 
     # --- queries ---------------------------------------------------------------------------------------------------
 
-    def shards(self, job: Job, step: int, only_rank: int | None) -> Iterator[CheckpointShard]:
+    def shards(self, job: Job, step: int, only_rank: int | None, first_rank: int = 0) -> Iterator[CheckpointShard]:
         """Yields the shards of a complete checkpoint by rank, then by worker."""
         prefix = shards_prefix(job.name, step)
         if only_rank and (first := self._writer.read(_first_shard_key(job, step))) and "survivor" in (row := json.loads(first)):
             yield CheckpointShard(rank=only_rank, node=row["node"], location=row["location"], data=row["data"])
-        listed = self._listed(prefix, only_rank)
+        listed = self._listed(prefix, only_rank, first_rank)
         if step not in job.checkpoints or (stored := self._writer.read(prefix + COMMON)) is None:
             yield from listed
             return
         common, nodes = CommonShard.read(json.loads(stored)), _nodes_of(self._writer, job.name, job.checkpoints[step])
-        by_rank = {rank: list(shards) for rank, shards in groupby(listed, key=attrgetter("rank"))}
-        ranks = range(len(nodes))
-        for rank in ranks if only_rank is None else ranks[only_rank : only_rank + 1]:
-            yield from by_rank.get(rank) or [
-                CheckpointShard(rank=rank, node=nodes[rank], location=common.location, data=common.data, worker=worker)
-                for worker in range(common.workers or 1)
-            ]
+        ranks, own = range(len(nodes)), next(listed, None)
+        for rank in ranks[first_rank:] if only_rank is None else ranks[only_rank : only_rank + 1]:
+            if own is None or own.rank != rank:
+                for worker in range(common.workers or 1):
+                    yield CheckpointShard(
+                        rank=rank, node=nodes[rank], location=common.location, data=common.data, worker=worker
+                    )
+            while own is not None and own.rank == rank:
+                yield own
+                own = next(listed, None)
 
-    def _listed(self, prefix: str, only_rank: int | None) -> Iterator[CheckpointShard]:
-        for key, value in self._writer.rows(prefix if only_rank is None else f"{prefix}{only_rank:06d}"):
+    def _listed(self, prefix: str, only_rank: int | None, first_rank: int) -> Iterator[CheckpointShard]:
+        after = f"{prefix}{first_rank - 1:06d}" if first_rank else ""
+        for key, value in self._writer.rows(prefix if only_rank is None else f"{prefix}{only_rank:06d}", after=after):
             if key == prefix + COMMON:
                 return
             row, rank = json.loads(value), int(key[len(prefix) :].partition(".")[0])
             yield CheckpointShard(
                 rank=rank, node=row["node"], location=row["location"], data=row["data"], worker=row.get("worker")
             )
+
+
+def saves_again(job: Job, step: int) -> bool:
+    """Whether a shard of the running world may have to replace those of an earlier checkpoint of this step."""
+    if (known := job.checkpoints.get(step)) is not None:
+        return known.token != job.token
+    partial = job.being_written.get(step)
+    return partial.staged if partial is not None else shards_prefix(job.name, step) in job.dropped
+
+
+def _completes(job: Job, partial: PartialCheckpoint, rank: int, request: AnnounceRequest) -> bool:
+    workers = {request.worker, *request.others, *partial.workers.get(rank, ())}
+    return rank not in partial.ranks and len(partial.ranks) + 1 == job.world_size and len(workers) >= request.workers
 
 
 @lru_cache(maxsize=2)

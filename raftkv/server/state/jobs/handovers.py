@@ -121,8 +121,7 @@ class Handovers:
             self._writer.put(handover_key(job.name), encode(handover.row()))
 
     def _saved(self, job: Job, handover: Handover, request: HandOverRequest) -> None:
-        writer = handover.writer
-        if writer is None or (writer.node, writer.worker, writer.step) != (request.node, request.worker, request.step):
+        if (writer := handover.writer) is None or not completes_write(job, request):
             raise RoundOverError
         self._checkpoints.add_from_survivor(job, request)
         self._count_progress(job, handover, writer.step)
@@ -277,6 +276,14 @@ def changes_nothing(job: Job, request: HandOverRequest) -> bool:
     if request.kind == HandOverRequest.OPT_IN:
         return bool(job.token) and request.stay <= handover.stay and request.timeout_ms <= handover.save_timeout_ms
     return request.kind == HandOverRequest.COLLECTIVE_FAILED and bool(handover.witness or not job.token)
+
+
+def completes_write(job: Job, request: HandOverRequest) -> bool:
+    """Whether a request announces the checkpoint that the handover waits for."""
+    writer = None if job.handover is None else job.handover.writer
+    if writer is None or request.kind != HandOverRequest.SAVED or not _takes_part(job, request.node, request.token):
+        return False
+    return (writer.node, writer.worker, writer.step) == (request.node, request.worker, request.step)
 
 
 def is_suspect(job: Job, node: str) -> bool:

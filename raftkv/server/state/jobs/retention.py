@@ -1,11 +1,12 @@
 """Which jobs a cluster forgets, and which of them still need attention.
 
-closed, without checkpoints       the last MAX_CLOSED_JOBS are kept
+closed, without checkpoints       the last MAX_CLOSED_JOBS are kept. From version 4 of the rules, the leader has the others removed one by one
 a new job exceeds max_jobs        the oldest job without nodes and checkpoints goes; if there is none, the oldest closed one
 open, with nodes or checkpoints   never: new jobs are rejected instead
 """
 
 from collections.abc import Iterable
+from itertools import islice
 
 from raftkv.pb.rendezvous import CLOSED, Goodput
 from raftkv.server.state.jobs.job import Job
@@ -42,8 +43,19 @@ class JobGroups:
         for group in (self.running, self.unfinished, self._expendable):
             group.pop(name, None)
 
+    def oldest_surplus(self) -> Job | None:
+        """A closed job that is too many. It visits only enough jobs to find one that MAX_CLOSED_JOBS newer ones follow."""
+        if len(self._expendable) <= MAX_CLOSED_JOBS:
+            return None
+        return min(islice(self._expendable.values(), MAX_CLOSED_JOBS + 1), key=_age)
+
+    def may_drop(self, name: str, closed_at: int) -> bool:
+        """Whether a result of `oldest_surplus` still holds. Unlike that one, the answer is the same on all replicas."""
+        job = self._expendable.get(name)
+        return job is not None and job.closed_at == closed_at and len(self._expendable) > MAX_CLOSED_JOBS
+
     def surplus(self) -> list[Job]:
-        """The closed jobs that are too many."""
+        """The closed jobs that are too many, before version 4 of the rules."""
         jobs = list(self._expendable.values())
         if jobs and not jobs[0].legacy:
             jobs.sort(key=_age)  # jobs that one entry has closed are in another order after a restart

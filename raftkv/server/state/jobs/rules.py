@@ -6,7 +6,7 @@
         checkpoints from another cluster, handovers, `stopping` in the status
     3   the sizes that workers can train with, a pause when the last node is preempted, reopening after a success,
         fractions of hang_factor
-    4   reports for several workers and nodes, common_shards, shards and evicted jobs deleted in slices,
+    4   reports for several workers and nodes, common_shards, shards and jobs deleted or replaced in slices,
         `identical_workers`
 
 All members must apply an entry alike, also during an upgrade. So a cluster follows a version only when its leader has seen that all

@@ -54,6 +54,8 @@ from raftkv.server.state.mvcc.sliced_work import SLICE_ROWS, begin
 from raftkv.server.storage.overlay import Overlay
 
 Changed = tuple[RendezvousResponse, Sequence[Event]]
+Applied = tuple[None, Sequence[Event]]
+Reported = tuple[NodeReportsResult, Sequence[Event]]
 
 
 class JobObserver(Protocol):
@@ -148,9 +150,9 @@ class JobStore:
         row = self._writer.read(world_key(job.name, round_number))
         return None if row is None else World(json.loads(row))
 
-    def shards(self, job: Job, step: int, rank: int | None = None) -> Iterator[CheckpointShard]:
+    def shards(self, job: Job, step: int, rank: int | None = None, *, first_rank: int = 0) -> Iterator[CheckpointShard]:
         """Yields the shards of a checkpoint by rank, or those of one rank."""
-        return self._machine.checkpoints.shards(job, step, rank)
+        return self._machine.checkpoints.shards(job, step, rank, first_rank)
 
     def history(self, job: Job) -> list[RoundEnd]:
         """Returns why the last rounds ended, the oldest first."""
@@ -168,13 +170,18 @@ class JobStore:
                         yield Timer(job.name, JobTimer.DISCONNECTED, node, job.token)
                         break
 
+    def surplus(self) -> list[Timer]:
+        """For the leader: the next closed job to remove, if there is one."""
+        job = self.groups.oldest_surplus() if self.rules.version >= 4 else None
+        return [] if job is None else [Timer(job.name, JobTimer.DROP, "", job.closed_at)]
+
     # --- changes, in the log's order -------------------------------------------------------------------------------
 
-    def set_rules(self, request: JobRules) -> tuple[None, Sequence[Event]] | SlicedWork[tuple[None, Sequence[Event]]]:
+    def set_rules(self, request: JobRules) -> Applied | SlicedWork[Applied]:
         """Moves on to newer rules, or changes the limit of jobs."""
         return begin(self._set_rules(request))
 
-    def _set_rules(self, request: JobRules) -> SlicedWork[tuple[None, Sequence[Event]]]:
+    def _set_rules(self, request: JobRules) -> SlicedWork[Applied]:
         # Any member may propose rules, so an entry with version 1 may follow one with version 2.
         version = max(request.version, self.rules.version) if self.rules.version >= 2 else request.version
         for number, job in enumerate(self._jobs.values(), start=1):
@@ -207,7 +214,25 @@ class JobStore:
         check_change(request)
         if kind == "join" and request.job not in self._jobs and len(self._jobs) >= self.rules.max_jobs:
             return begin(self._evict_and_join(request))
+        if (room := self._room_for(kind, request)) is not None:
+            return begin(self._change_after(room, kind, request))
         return begin(self._remove_in_slices(request)) if kind == "remove" else self._change(kind, request)
+
+    def _room_for(self, kind: str, request: Any) -> SlicedWork[Sequence[Event]] | None:
+        """The work that must precede a request which replaces many shards. The request cannot be rejected after it."""
+        job = self._jobs.get(request.job)
+        if job is None or job.rules < 4:
+            return None
+        if kind == "announce":
+            return self._machine.checkpoints.room_for_shard(job, request)
+        if kind == "hand_over" and handovers.completes_write(job, request):
+            return self._machine.checkpoints.room_for_survivor(job, request)
+        return None
+
+    def _change_after(self, room: SlicedWork[Sequence[Event]], kind: str, request: Any) -> SlicedWork[Changed]:
+        events = yield from room
+        response, later = self._change(kind, request)
+        return response, [*events, *later]
 
     def _evict_and_join(self, request: JoinRequest) -> SlicedWork[Changed]:
         """Before version 4 of the rules both share a revision, so the keys cannot be deleted in slices."""
@@ -241,20 +266,24 @@ class JobStore:
         response.header.revision = self._writer.settled
         return response, events
 
-    def apply_reports(self, reports: NodeReports) -> tuple[NodeReportsResult, Sequence[Event]]:
+    def apply_reports(self, reports: NodeReports) -> Reported | SlicedWork[Reported]:
         """Applies each report as if it had an entry of its own, and so with its own revision."""
         if self.rules.version < 4:
             raise InvalidArgumentError("raftkv: a change of a kind that this version does not know")
+        return begin(self._apply_reports(reports))
+
+    def _apply_reports(self, reports: NodeReports) -> SlicedWork[Reported]:
         result = NodeReportsResult()
         events: list[Event] = []
         for position, report in enumerate(reports.each):
             try:
-                events += self._apply_report(self._changes.job(reports.job), report)
+                events += yield from self._apply_report(self._changes.job(reports.job), report, is_first=not position)
             except RequestError as error:
                 result.rejections.add(position=position, code=error.code, error=str(error))
         return result, events
 
-    def _apply_report(self, job: Job, report: NodeReportRequest) -> Sequence[Event]:
+    def _apply_report(self, job: Job, report: NodeReportRequest, *, is_first: bool) -> SlicedWork[Sequence[Event]]:
+        """Only the first report can take several slices, because an entry must change nothing before its last one."""
         kind, request = check_report(report)
         if request.job != job.name:  # the user's permission was checked for that one
             raise InvalidArgumentError("raftkv: the reports of an entry belong to one job")
@@ -263,17 +292,19 @@ class JobStore:
             member = None
         if member is not None and report.sequence <= member.reported:
             return ()
+        room = self._room_for(kind, request) if is_first else None
+        events = () if room is None else (yield from room)
         self._changes.apply(kind, request)
         self._changes.remark.Clear()
         if job.phase == CLOSED:
             self.groups.update(job)
-        events = self._flush()
+        events = [*events, *self._flush()]
         if member is not None and member.node in job.members and job.name in self._jobs:
             member.reported = report.sequence
             self._writer.put_row(member_key(job.name, member.node), member.encode())
         return events
 
-    def rejoin(self, request: Rejoin) -> tuple[None, Sequence[Event]]:
+    def rejoin(self, request: Rejoin) -> Applied:
         """Applies the joins for which `rank_if_unchanged` returned these ranks. A node that is not awaited any more is left out: it
         has joined in another way, or has to join anew.
         """
@@ -298,7 +329,7 @@ class JobStore:
                     self._machine.drop(self._jobs[name], node, "died", failed=True)
         return self._flush()
 
-    def time_out(self, request: JobTimeouts, term: int) -> tuple[None, Sequence[Event]]:
+    def time_out(self, request: JobTimeouts, term: int) -> Applied | SlicedWork[Applied]:
         """Applies expired timeouts and detected hangs. `term`: that of the log entry.
 
         Raises:
@@ -306,6 +337,13 @@ class JobStore:
         """
         if request.term != term:
             raise NotLeaderError
+        return begin(self._time_out(request))
+
+    def _time_out(self, request: JobTimeouts) -> SlicedWork[Applied]:
+        events: Sequence[Event] = ()
+        drop = next((timer for timer in request.timers if timer.kind == JobTimer.DROP), None)
+        if drop is not None and self.groups.may_drop(drop.job, drop.number):
+            _, events = yield from self._remove_in_slices(RemoveRequest(job=drop.job))
         for measured in request.goodputs:
             if measured.job in self._jobs:
                 self._jobs[measured.job].goodput = Goodput.FromString(encoded := measured.goodput.SerializeToString())
@@ -320,7 +358,7 @@ class JobStore:
         for found in request.hangs:
             if found.job in self._jobs:
                 timeouts.record_hang(self._machine, self._jobs[found.job], found)
-        return None, self._flush()
+        return None, [*events, *self._flush()]
 
     def _flush(self) -> Sequence[Event]:
         """Writes the changes of this entry, and notifies the observer."""
@@ -340,7 +378,7 @@ class JobStore:
         kept = [job for job in moved if job.name in self._jobs]
         for job in kept:
             self.groups.update(job)
-        if any(job.phase == CLOSED for job in kept):
+        if self.rules.version < 4 and any(job.phase == CLOSED for job in kept):
             for job in self.groups.surplus():
                 self._changes.delete(job.name)
 

@@ -78,6 +78,43 @@ class JobWriter:
         self._emptied = job
         return deleted.events
 
+    def replace(self, prefix: str, source: str, *, postponed: str) -> SlicedWork[Sequence[Event]]:
+        """Replaces the keys under a prefix with those under `source` (empty: with none), in a revision of their own. It changes nothing
+        before its last slice. The deletions under the prefix `postponed` wait for `flush`, so a put can still take their place.
+        """
+        rows: Rows = {}
+        request, puts, size, later = TxnRequest(), TxnRequest(), 0, []
+        for number, (key, value) in enumerate(self.rows(source) if source else (), start=1):
+            put = puts.success.add().request_put
+            put.key, put.value = (prefix + key[len(source) :]).encode(), value.encode()
+            rows[_ROW + key.encode()], rows[_ROW + put.key] = None, put.value
+            size += 2 * len(key) + len(value)
+            if number % SLICE_ROWS == 0:
+                yield
+        if source:
+            request.success.add(request_delete_range={"key": source.encode(), "range_end": prefix_end(source.encode())})
+        run: DeleteRangeRequest | None = None  # neighbours share a range, because a transaction checks its operations at once
+        for number, (key, _) in enumerate(self.rows(prefix), start=1):
+            if _ROW + (old := key.encode()) in rows:
+                run = None
+            elif key.startswith(postponed):
+                run = None
+                later.append(key)
+            else:
+                if run is None:
+                    run = request.success.add(request_delete_range={"key": old}).request_delete_range
+                run.range_end, rows[_ROW + old] = old + b"\0", None
+                size += len(old)
+            if number % SLICE_ROWS == 0:
+                yield
+        request.MergeFrom(puts)
+        written = self._store.txn(request)
+        if not isinstance(written, WriteResult):
+            written = yield from written
+        self._state.adopt({Table.STATE: rows}, size)
+        self._deletes.update(dict.fromkeys(later))
+        return written.events
+
     def flush(self) -> Sequence[Event]:
         """Applies the collected writes; returns their events."""
         if not (self._puts or self._deletes or self._removed):

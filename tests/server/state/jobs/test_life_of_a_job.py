@@ -4,7 +4,6 @@ import pytest
 
 from raftkv.errors import InvalidArgumentError, TooManyJobsError
 from raftkv.pb import rendezvous as pb
-from raftkv.server.rpc.rendezvous import LatestCheckpoints
 from raftkv.server.state.jobs.retention import MAX_CLOSED_JOBS
 from raftkv.server.state.jobs.status import most_active
 from tests.server.state.jobs.jobs import JOB, Jobs, settings
@@ -133,17 +132,6 @@ def test_a_checkpoint_by_worker_needs_every_worker():
     assert latest(jobs) == (5, ["first", "second"] * 2)
 
 
-def test_the_latest_checkpoint_is_read_once_for_all_workers_and_again_when_it_is_replaced():
-    jobs = running()
-    checkpoints, job = LatestCheckpoints(jobs.rendezvous), jobs.rendezvous.jobs[JOB]
-    announce(jobs, "ab", 100, "/old")
-    assert checkpoints.encoded(job) is checkpoints.encoded(job)
-    jobs.change(discard=pb.DiscardRequest(job=JOB, step=100))
-    announce(jobs, "ab", 100, "/new")
-    (found,) = pb.CheckpointsResponse.FromString(checkpoints.encoded(job)).checkpoints
-    assert [shard.location for shard in found.shards] == ["/new", "/new"]
-
-
 def test_the_shards_of_one_rank_are_read_without_the_others():
     jobs = running()
     for worker in range(2):
@@ -241,6 +229,8 @@ def test_checkpoints_outlast_jobs_that_have_none():
     for number in range(MAX_CLOSED_JOBS + 2):
         begin(jobs, f"other{number}")
         jobs.change(close=pb.CloseRequest(job=f"other{number}"))
+    while surplus := jobs.rendezvous.surplus():
+        jobs.log.apply(rendezvous_timeouts=pb.JobTimeouts(term=3, timers=[timer._asdict() for timer in surplus]))
     assert (len(jobs.rendezvous.jobs), latest(jobs)[0]) == (MAX_CLOSED_JOBS + 1, 5)
 
 

@@ -90,6 +90,7 @@ def test_a_reopened_job_is_not_forgotten_like_a_closed_one(monkeypatch):
     jobs.change(join=other)
     jobs.change(close=pb.CloseRequest(job="other"))
     assert jobs.look().paused
+    assert not jobs.rendezvous.surplus()
 
 
 def test_a_job_stays_closed_while_a_member_has_only_version_1():
