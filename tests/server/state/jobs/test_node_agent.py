@@ -211,6 +211,17 @@ async def test_restarts_for_hangs_end_at_the_limit(job):
             await agent.next_round(max_hangs=1)
 
 
+async def test_without_a_limit_of_the_launcher_the_limit_of_the_job_ends_restarts_for_hangs(job):
+    settings = job_settings(1, 1, {"startup_timeout": "1ms", "restart_hung": "yes", "max_restarts": 1})
+    async with job.participant("a", settings) as node:
+        agent = NodeAgent(node)
+        for restarts in range(2):
+            assert (await agent.next_round(max_hangs=0)).restarts == restarts
+            await node.until(lambda status: not status.token)
+        with pytest.raises(JobClosedError, match="more than 1 restarts: all workers did not start up in"):
+            await agent.next_round(max_hangs=0)
+
+
 @pytest.mark.parametrize("limit", ["hang_timeout", "hang_factor"])
 async def test_a_limit_that_watches_no_worker_is_logged(job, caplog, monkeypatch, limit):
     monkeypatch.setattr("raftkv.client.jobs.agent.EXPLAIN_S", 0.0)
