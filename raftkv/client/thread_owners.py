@@ -5,11 +5,12 @@ import sys
 import threading
 import time
 import weakref
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from concurrent.futures import Future
-from contextvars import ContextVar
+from contextlib import suppress
+from contextvars import Context, ContextVar
 from traceback import walk_stack
-from typing import Any
+from typing import Any, cast
 
 from raftkv.recipes.callers import ThreadOwner
 from raftkv.recipes.calling_tasks import calling_tasks, running_task
@@ -28,6 +29,8 @@ class _Local(threading.local):
     def __init__(self) -> None:
         self.owner = ThreadOwner(threading.get_ident())
         self.lifetime = _Lifetime()
+        self.awaited_job: Callable[[], object] = bool
+        """A weak reference to the last job that `_wait_until_awaited` has handled."""
 
 
 _LOCAL = _Local()
@@ -58,27 +61,51 @@ def acquiring_owner() -> ThreadOwner:
 
 def _end_of_caller() -> Callable[[], bool]:
     """Returns a function that reports whether the caller's job in a ThreadPoolExecutor has ended, or else its thread."""
-    if (job := _current_job()) is not None:
-        return job.done
+    if (job := getattr(_work_item(), "future", None)) is not None:
+        return cast("Future[Any]", job).done
     lifetime = weakref.ref(_LOCAL.lifetime)
     return lambda: lifetime() is None
 
 
-def _current_job() -> Future[Any] | None:
+def _work_item() -> object:
+    """The job of a ThreadPoolExecutor that the caller runs, if any."""
     for frame, _ in walk_stack(sys._getframe()):
         if frame.f_code.co_qualname == "_WorkItem.run":
-            return getattr(frame.f_locals.get("self"), "future", None)
+            return frame.f_locals.get("self")
     return None
 
 
-def _served_tasks(timeout_ms: int = 0) -> list[asyncio.Task[Any]]:
-    """The tasks that wait for the caller, the nearest first."""
-    call = running_task() or _current_job()
-    for _ in range(timeout_ms):
-        if call is None or calling_tasks(call):
-            break
-        time.sleep(0.001)
-    return calling_tasks(call, only_idle=True)
+def _is_from_to_thread(item: object) -> bool:
+    function = getattr(item, "fn", None) or getattr(item, "task", [None])[0]  # `task` since Python 3.14
+    return isinstance(getattr(getattr(function, "func", None), "__self__", None), Context)
+
+
+def _served_tasks(known: Iterable[asyncio.Task[Any]]) -> list[asyncio.Task[Any]]:
+    """The tasks that wait for the caller, the nearest first. `known`: tasks whose event loops may have submitted its job."""
+    if (task := running_task()) is not None:
+        return calling_tasks(task, only_idle=True)
+    item = _work_item()
+    job: Future[Any] | None = getattr(item, "future", None)
+    if job is None:
+        return []
+    if _is_from_to_thread(item):
+        _wait_until_awaited(job)
+    elif not calling_tasks(job):  # it may never be awaited, but a task that does so at once has begun after a turn of its loop
+        for loop in {each.get_loop() for each in known}:
+            with suppress(RuntimeError):  # the loop is closed
+                loop.call_soon_threadsafe((turned := threading.Event()).set)
+                turned.wait(AWAITED_WITHIN_MS / 1000)
+    return calling_tasks(job, only_idle=True)
+
+
+def _wait_until_awaited(job: Future[Any]) -> None:
+    """Waits only once for a job, because its task may have been cancelled."""
+    if _LOCAL.awaited_job() is not job:
+        _LOCAL.awaited_job = weakref.ref(job)
+        for _ in range(AWAITED_WITHIN_MS):
+            if calling_tasks(job):
+                break
+            time.sleep(0.001)
 
 
 def _has_failed(held: Held | None) -> bool:
@@ -93,13 +120,13 @@ class TaskAttempts:
 
     def begin(self) -> None:
         """Called at the start of `acquire`, which counts as failed until its end, because its task may be cancelled meanwhile."""
-        task_holds = any(held is not None and not held.ended.announced for held in self._of_running_tasks().values())
-        self._set(None, _served_tasks(AWAITED_WITHIN_MS if task_holds else 0))
+        results = self._of_running_tasks()
+        self._set(None, _served_tasks(task for task, held in results.items() if held is not None and not held.ended.announced))
 
     def record(self, held: Held | None) -> None:
         """Called at the end of `acquire`; None: it has failed."""
-        outdates_failure = held is not None and any(map(_has_failed, self._of_running_tasks().values()))
-        self._set(held, _served_tasks(AWAITED_WITHIN_MS if outdates_failure else 0))
+        failed = [task for task, earlier in self._of_running_tasks().items() if _has_failed(earlier)]
+        self._set(held, _served_tasks(() if held is None else failed))
 
     def _set(self, held: Held | None, tasks: list[asyncio.Task[Any]]) -> None:
         for task in tasks:
@@ -116,7 +143,7 @@ class TaskAttempts:
         results = self._of_running_tasks()
         if not any(map(_has_failed, results.values())):
             return False
-        callers = [task for task in _served_tasks(AWAITED_WITHIN_MS) if task in results]
+        callers = [task for task in _served_tasks(results) if task in results]
         if not callers or not _has_failed(results[callers[0]]):
             return False
         for task in callers:

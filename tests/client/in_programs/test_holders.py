@@ -9,7 +9,7 @@ from queue import Queue
 
 import pytest
 
-from raftkv.client import Client
+from raftkv.client import Client, thread_owners
 from raftkv.errors import ArgumentError, LostError
 from tests.client.programs import run
 
@@ -228,3 +228,47 @@ async def test_a_release_after_a_cancelled_acquire_in_a_thread_leaves_the_hold_o
     assert held.verify()
     lock.cancel()
     assert await asyncio.to_thread(lock.release)
+
+
+class SlowSubmitter(ThreadPoolExecutor):
+    """Lets a job run before its task awaits it, as on a busy machine."""
+
+    def __init__(self):
+        super().__init__()
+        self.before_await = threading.Event()
+
+    def submit(self, *args):
+        job = super().submit(*args)
+        self.before_await.wait(0.05)
+        return job
+
+
+async def test_a_release_after_a_cancelled_acquire_that_began_before_its_await_leaves_another_hold(client, name, monkeypatch):
+    monkeypatch.setattr(thread_owners, "AWAITED_WITHIN_MS", 30_000)
+    lock, waits, loop, pool = client.lock(name), asyncio.Event(), asyncio.get_running_loop(), SlowSubmitter()
+    loop.set_default_executor(pool)
+    lock.waiting_for = lambda _: loop.call_soon_threadsafe(waits.set)
+
+    async def give_up():
+        with suppress(asyncio.CancelledError):
+            await asyncio.to_thread(lock.acquire, timeout=30)
+        pool.before_await.set()
+        return await asyncio.to_thread(lock.release)
+
+    with ThreadPoolExecutor(1) as holder:
+        held = holder.submit(lock.__enter__).result()
+        other = loop.create_task(give_up())
+        await asyncio.wait_for(waits.wait(), 30)
+        other.cancel()
+        assert not await other
+        assert held.verify()
+        lock.cancel()
+        holder.submit(lock.__exit__, None, None, None).result()
+
+
+async def test_a_job_that_no_task_awaits_is_not_delayed_by_a_task_that_holds(client, name, monkeypatch):
+    monkeypatch.setattr(thread_owners, "AWAITED_WITHIN_MS", 30_000)
+    places, loop, acquired = client.semaphore(name, 2), asyncio.get_running_loop(), asyncio.Event()
+    with places, ThreadPoolExecutor(1) as pool:
+        pool.submit(lambda: places.acquire().release() or loop.call_soon_threadsafe(acquired.set))
+        await asyncio.wait_for(acquired.wait(), 20)
