@@ -27,9 +27,10 @@ from raftkv.recipes.election import CALLBACK_TERM, Election, Leadership
 from raftkv.recipes.health import Healthy
 from raftkv.recipes.held import REQUESTED, describe, work_of
 from raftkv.recipes.log import ClientLogger
+from raftkv.recipes.session import CLOSED
 from raftkv.recipes.signal import PROCESS_ENDS, Signal
 from raftkv.recipes.waiters import within
-from raftkv.recipes.work import CALLING_THREAD
+from raftkv.recipes.work import CALLING_THREAD, THREAD_TIMEOUT_S
 
 RETRY_INTERVAL_S = 1.0
 """Pause before the next campaign after an error."""
@@ -196,6 +197,7 @@ class Elector:
 
     async def _call_back(self, leadership: Leadership) -> None:
         leadership._polled = self._pollers
+        work_of(leadership).excuse_poller = self._pollers.excuse_caller
         leadership.ended.add_callback(self._set_deadline)
         self._leadership = leadership
         try:
@@ -209,8 +211,20 @@ class Elector:
             self._leadership = None
             leadership._announce_release()
             self._ending = asyncio.get_running_loop().create_task(self._end_term())
-            await _finished(self._ending)
-            await self._wait_for_pollers(leadership)
+            try:
+                await _finished(self._ending)
+                await self._wait_for_pollers(leadership)
+            finally:
+                if leadership._session.lost_reason == CLOSED:
+                    await self._delay_close()
+
+    async def _delay_close(self) -> None:
+        """`Client.close` revokes the lease after this, so work that polls gets as much time as the block of a thread."""
+        self._pollers.remove_caller()
+        if self._pollers.working:
+            loop = asyncio.get_running_loop()
+            self._pollers.deadline = min(self._pollers.deadline, loop.time() + THREAD_TIMEOUT_S)
+            await _finished(loop.create_task(self._pollers.stopped()))
 
     def _set_deadline(self) -> None:
         health = self._candidacy._health

@@ -74,6 +74,8 @@ class Work:
         self.exclusive = exclusive
         self.callback_thread: int | None = None
         """The thread that runs the body of a task's block, as for a blocking elector."""
+        self.excuse_poller: Callable[[], object] = bool
+        """As `excuse_caller`, for work that an elector's block waits for."""
         self._check, self._check_lost = check, check_lost
         self._blocks: list[Block] = []
         self._stopped: Signal | None = None
@@ -125,6 +127,7 @@ class Work:
 
     def excuse_caller(self) -> None:
         """Called by code that ends the hold. Its own blocks are neither cancelled for that nor awaited."""
+        self.excuse_poller()
         self._excuse(asyncio.current_task(), only_idle=True)
 
     def _excuse(self, task: asyncio.Task[Any] | None, *, only_idle: bool) -> None:

@@ -226,3 +226,23 @@ def test_status_page_does_not_delay_an_elector_whose_callback_works(client, name
             ending.join(20)
             assert not ending.is_alive()
             assert client.get(leadership.key) is None
+
+
+@pytest.mark.parametrize("end", ["stop", "close"])
+def test_work_that_only_is_leader_guards_is_named_if_the_successor_may_overlap_it(cluster, name, end, caplog):
+    terms = queue.Queue()
+    with cluster.client(timeout=30) as client, client.elector(name, ttl=600, on_started_leading=terms.put) as elector:
+        take(terms, 1)
+        assert elector.is_leader
+        ending = threading.Thread(target=elector.stop if end == "stop" else client.close)
+        ending.start()
+        ending.join()
+        assert "handing over although MainThread has not read is_leader again" in caplog.text
+
+
+def test_close_does_not_wait_for_the_thread_that_calls_it(cluster, name, caplog):
+    with cluster.client(timeout=30) as client:
+        elector = client.elector(name, ttl=600)
+        elector.start()
+        cluster.wait_until(lambda: elector.is_leader)
+    assert "has not read is_leader again" not in caplog.text
