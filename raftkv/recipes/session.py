@@ -225,6 +225,8 @@ class Session:
         client was closed.
         """
         task = self.start(work)
+        if self.lost.announced:  # the loss has cancelled only the earlier tasks
+            task.cancel()
         try:
             return await self.wait(name, task)
         except asyncio.CancelledError:
