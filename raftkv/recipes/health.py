@@ -175,7 +175,10 @@ class Health:
         if failure and not self.unhealthy:
             _LOG.warning("%s: unhealthy, withdrawing until a check passes: %s", self._name, failure)
         elif self.unhealthy and not failure:
-            _LOG.warning("%s: healthy again: the check has passed", self._name)
+            if isinstance(self._check, Watchdog) and not self._check():  # only the time on standby has excused it
+                _LOG.warning("%s: campaigning again although the watchdog is still not fed: its work may be stuck", self._name)
+            else:
+                _LOG.warning("%s: healthy again: the check has passed", self._name)
         self.unhealthy = bool(failure)
 
     async def _failure(self, *, worked_s: float) -> str:

@@ -1,7 +1,10 @@
 """Health checks of leaders and members, and parties during an outage, under virtual time."""
 
+import asyncio
+
 import pytest
 
+from raftkv.errors import ClientClosedError
 from raftkv.recipes.election import Election
 from raftkv.recipes.health import Watchdog
 from raftkv.recipes.party import Party
@@ -77,3 +80,26 @@ def test_a_member_returns_with_its_newest_data_after_an_outage_and_after_bad_hea
             assert cluster.keys() == []
 
     simulate(scenario)
+
+
+def test_an_unhealthy_copy_stops_waiting_if_its_client_is_closed_during_a_check():
+    async def scenario(cluster):
+        async with client(cluster) as sessions:
+            waiting = spawn(Election(sessions, "x").campaign(healthy=lambda: settle(2)).acquire())
+            await settle()
+        with pytest.raises(ClientClosedError):
+            await asyncio.wait_for(waiting, 100)
+
+    simulate(scenario)
+
+
+def test_a_copy_whose_watchdog_stays_unfed_is_not_logged_as_healthy(caplog):
+    async def scenario(cluster):
+        async with client(cluster) as sessions:
+            leading = spawn(Election(sessions, "x").run(lambda _: settle(1000), healthy=Watchdog(2)))
+            await settle(30)
+            await cancelled(leading)
+
+    simulate(scenario)
+    assert "campaigning again although the watchdog is still not fed" in caplog.text
+    assert "healthy again" not in caplog.text
