@@ -13,7 +13,7 @@ from contextlib import aclosing
 from types import TracebackType
 from typing import Any, NoReturn, Self
 
-from raftkv.errors import CompactedError, LostError
+from raftkv.errors import CompactedError, ConnectError, LostError
 from raftkv.pb import kv, rpc
 from raftkv.recipes.calling_tasks import records_caller
 from raftkv.recipes.key_names import HAND_OVER
@@ -21,7 +21,7 @@ from raftkv.recipes.log import ClientLogger
 from raftkv.recipes.open_blocks import OpenBlocks
 from raftkv.recipes.protocol import KV, UnaryKV
 from raftkv.recipes.requests import created_at, delete, found, get, one, txn
-from raftkv.recipes.session import CLOSED, Session, retry_until_known
+from raftkv.recipes.session import CLOSED, RETRY_INTERVAL_S, Session, retry_until_known
 from raftkv.recipes.signal import PROCESS_ENDS, Signal
 from raftkv.recipes.waiters import Position
 from raftkv.recipes.work import ANY_THREAD, CANCEL_AFTER_S, OTHER_WORK_TIMEOUT_S, THREAD_TIMEOUT_S, Block, Work
@@ -324,7 +324,9 @@ class Held:
                 await self._watch_after(revision)
                 break
             except CompactedError:
-                revision = await self._read_keys()
+                revision = await retry_until_known(self._read_keys)
+            except ConnectError:  # of a client that does not wait for the cluster
+                await asyncio.sleep(RETRY_INTERVAL_S)
         self._lose("its key was deleted")
 
     async def _watch_after(self, revision: int) -> None:
