@@ -5,9 +5,13 @@ such a request finish in a background task (`Session.start`), and then undo it.
 """
 
 from collections.abc import AsyncGenerator, Callable
+from contextvars import ContextVar
 from typing import Protocol
 
 from raftkv.pb import rpc
+
+RESOLVES_DOUBT: ContextVar[bool] = ContextVar("raftkv_resolves_doubt", default=False)
+"""Set around a write that a new call must not repeat. While it is in doubt, even a client that fails fast waits for the cluster."""
 
 
 class UnaryKV(Protocol):

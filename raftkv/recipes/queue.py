@@ -21,7 +21,7 @@ from contextlib import asynccontextmanager, suppress
 from math import ceil, inf
 from typing import NamedTuple
 
-from raftkv.errors import ArgumentError, LeaseNotFoundError, LostError
+from raftkv.errors import ArgumentError, ClientClosedError, LeaseNotFoundError, LostError
 from raftkv.pb import kv, rpc
 from raftkv.recipes import arguments
 from raftkv.recipes.acquisition import take_turn
@@ -29,9 +29,9 @@ from raftkv.recipes.arguments import DEFAULT_TTL_S, MAX_ATTEMPTS, RETRY_DELAY_S
 from raftkv.recipes.cancellation import Cancellable, warn_if_cancelled
 from raftkv.recipes.delivery import Delivery, ItemKeys
 from raftkv.recipes.held import Held, describe, work_of
-from raftkv.recipes.protocol import UnaryKV
+from raftkv.recipes.protocol import RESOLVES_DOUBT, UnaryKV
 from raftkv.recipes.requests import changed_at, created_at, delete, get, one, prefix_end, put, txn, under
-from raftkv.recipes.session import RETRY_INTERVAL_S, UNREACHABLE_ERRORS, LeaseOptions, Session, retry_until_known
+from raftkv.recipes.session import CLOSED, RETRY_INTERVAL_S, UNREACHABLE_ERRORS, LeaseOptions, Session, retry_until_known
 from raftkv.recipes.sessions import Sessions
 from raftkv.recipes.waiters import Position, Waiters, changed, leave, within
 
@@ -198,8 +198,17 @@ class Queue(Cancellable):
 
     async def _add(self, key: bytes, value: bytes) -> Item:
         request = txn([created_at(key, 0)], [put(key, value)])
+
+        async def write() -> rpc.TxnResponse:
+            before = RESOLVES_DOUBT.set(True)  # a worker may remove the item before a new call compares its key
+            try:
+                return await self.calls.txn(request)
+            finally:
+                with suppress(ValueError):  # the garbage collector closes a coroutine in another context
+                    RESOLVES_DOUBT.reset(before)
+
         with warn_if_cancelled(f"{self.name}: put()"):
-            response = await retry_until_known(lambda: self.calls.txn(request), within=self._sessions.limit)
+            response = await retry_until_known(write, within=self._sessions.limit)
         return Item(key, value, response.header.revision)
 
     async def qsize(self) -> int:
@@ -279,7 +288,12 @@ class Queue(Cancellable):
                 await asyncio.sleep(RETRY_INTERVAL_S)
 
     async def _claim_now(self) -> Job | None:
-        return await self._sessions.use(LeaseOptions(self._ttl), lambda session: self._claim_first(session, session.calls))
+        try:
+            return await self._sessions.use(LeaseOptions(self._ttl), lambda session: self._claim_first(session, session.calls))
+        except LostError as error:
+            if error.reason == CLOSED:
+                raise ClientClosedError from None
+            raise
 
     async def _wait_in_line(self, session: Session) -> Job:
         place = await take_turn(session, self.name, session.key(self._line), Waiters(self._line))

@@ -4,11 +4,12 @@ import asyncio
 
 import pytest
 
-from raftkv.errors import NotAcquiredError
+from raftkv.errors import ClientClosedError, NotAcquiredError
 from raftkv.recipes.barrier import Barrier
 from raftkv.recipes.counter import Counter
 from raftkv.recipes.queue import Queue
 from raftkv.recipes.semaphore import Semaphore
+from raftkv.recipes.session import Session
 from tests.recipes.memory_cluster import cancelled, client, kv_of, settle, simulate, spawn
 
 
@@ -98,4 +99,20 @@ def test_a_cancelled_loop_of_writes_ends_and_reports_each_write(recipe, through,
             assert known
             assert 0 < unknown <= caplog.text.count("may have taken effect")
 
+    simulate(scenario)
+
+
+def test_a_claim_that_loses_its_session_and_then_its_client_reports_the_closed_client(monkeypatch):
+    ends = [Session.close, lambda session: asyncio.sleep(0, session.expired())]
+
+    async def end_session(_, session, __):
+        await ends.pop()(session)
+        session.check("x")
+
+    async def scenario(cluster):
+        async with client(cluster) as sessions:
+            with pytest.raises(ClientClosedError):
+                await Queue(sessions, "x").claim()
+
+    monkeypatch.setattr(Queue, "_claim_first", end_session)
     simulate(scenario)

@@ -48,6 +48,7 @@ from raftkv.errors import (
     TooManyRequestsError,
 )
 from raftkv.pb import rpc
+from raftkv.recipes.protocol import RESOLVES_DOUBT
 
 VERSION_HEADER = b"raftkv-version"
 REQUEST_ID_HEADER = b"raftkv-request-id"
@@ -436,7 +437,11 @@ class CallDispatcher:
         """Waits before the next attempt, but first tries every endpoint if this one is unreachable."""
         endpoints = 1 if call.channel is not None else len(self._endpoints.all)
         if not self.waits_for_ready and (unreachable := call.failures.unreachable(endpoints)):
-            raise unreachable from failure
+            in_doubt = not isinstance(unreachable, ConnectError)
+            if self._closed and not in_doubt:
+                raise ClientClosedError
+            if not (in_doubt and RESOLVES_DOUBT.get()):
+                raise unreachable from failure
         rounds, position = divmod(call.failures.count, endpoints)
         if isinstance(failure, TooManyRequestsError):
             await asyncio.sleep(backoff(call.failures.count, self.rng, MAX_OVERLOAD_BACKOFF_S))
