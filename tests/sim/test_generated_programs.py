@@ -17,7 +17,7 @@ from raftkv.recipes.work import Work
 from raftkv.testing import Cluster
 from raftkv_chaos.sim.programs.command import explore, programs
 from raftkv_chaos.sim.programs.drawing import MODELS, draw_program
-from raftkv_chaos.sim.programs.program import Program, Script, Step
+from raftkv_chaos.sim.programs.program import Fault, Program, Script, Step
 from raftkv_chaos.sim.programs.simulated import simulate
 from raftkv_chaos.sim.programs.threaded import run_on_threads
 from tests.campaigns import campaign
@@ -55,7 +55,7 @@ def may_call(recipe, method):
     name = (
         method.lower().replace("_", "").replace("job.", "queue.").replace("seat.", "party.").replace("registration.", "party.")
     )
-    name = name.removeprefix("recipemethods.")
+    name = name.removeprefix("recipemethods.").replace("acquirable.", "lock.")
     return recipe == next((each for each in MODELS if name.startswith(each.replace("_", ""))), "election")
 
 
@@ -150,3 +150,48 @@ def test_a_leader_whose_helper_works_after_its_resignation_is_found(monkeypatch)
     assert simulate(program).violation is None
     monkeypatch.setattr("raftkv.recipes.calling_tasks._awaits_other_work", lambda *_: False)
     assert simulate(program).violation.found_by == "two holders"
+
+
+def with_crash(program, at_s):
+    return replace(program, faults=(Fault("crash", 0, at_s, 0.7),), client_options={"wait_for_ready": False})
+
+
+def test_a_key_that_a_client_gives_up_during_an_outage_is_found(monkeypatch):
+    program = with_crash(program_of("lock", [step("with_object", (step("work", seconds=0.3),), clean_up=0)]), 0.2)
+    assert simulate(program).violation is None
+    monkeypatch.setattr("raftkv.recipes.held.retry_until_known", lambda attempt: attempt())
+    assert simulate(program).violation.found_by == "left behind"
+
+
+def test_seeds_draw_the_options_of_the_client_and_its_close():
+    drawn = [draw_program(seed) for seed in range(100)]
+    assert {"wait_for_ready", "timeout"} <= {name for program in drawn for name in program.client_options}
+    assert any(each.action == "close_client" for program in drawn for each in program.steps())
+
+
+def test_a_hold_that_begins_just_before_an_outage_still_gets_a_request_to_hand_over():
+    holder = [step("with_object", (step("work", seconds=1000),), clean_up=0)]
+    outcome = simulate(with_crash(program_of("lock", holder, [step("work", seconds=3), step("request_hand_over")]), 0.04))
+    assert outcome.violation is None
+    assert "a hand-over was requested" in "".join(outcome.trace)
+
+
+def test_close_waits_for_work_that_polls():
+    leader = [step("poll_elector", piece=0.5, callback=False, check="")]
+    program = program_of("election", leader, [step("work", seconds=0.3), step("close_client")])
+    successor = Script(1, True, (step("work", seconds=0.1), step("acquire")))
+    assert simulate(replace(program, delays_s=(0.0, 0.0), scripts=(*program.scripts, successor))).violation is None
+
+
+def test_a_put_that_is_in_doubt_adds_its_item_once():
+    scripts = (Script(0, True, (step("put", count=1, priority=0),)), Script(1, True, (step("get"),)))
+    program = Program(
+        0, "queue", {"max_attempts": 1}, 1, (0.03, 0.0), scripts, (), {"wait_for_ready": False, "dial_timeout": 0.2}
+    )
+    returns_at_s = next(float(line.split()[0]) for line in simulate(program).trace if "Queue.put returns" in line)
+    assert simulate(replace(program, faults=(Fault("reset", 0, returns_at_s - 0.035, 0.7),))).violation is None
+
+
+def test_a_call_that_fails_fast_reports_that_its_client_was_closed():
+    program = program_of("barrier", [step("wait")], [step("work", seconds=0.01), step("close_client")])
+    assert simulate(replace(program, delays_s=(0.03,), client_options={"wait_for_ready": False})).violation is None

@@ -4,11 +4,12 @@ Each program leaves out some actions and choices, so that the others meet often 
 """
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
-from inspect import getmembers
+from inspect import getmembers, signature
 from itertools import count
 from random import Random
-from typing import Any
+from typing import Any, get_args
 
+from raftkv.client import Client
 from raftkv_chaos.sim.programs.barriers import BarrierModel, DoubleBarrierModel
 from raftkv_chaos.sim.programs.elections import ElectionModel
 from raftkv_chaos.sim.programs.locks import LockModel, ReadWriteLockModel, SemaphoreModel
@@ -56,7 +57,22 @@ def draw_program(seed: int, recipes: Sequence[str] = tuple(MODELS), without: Col
         for _ in range(rng.choice((0, 0, 0, 1, 1, 2)))
     )
     nodes = 3 if rng.random() < 0.05 else 1
-    return Program(seed, recipe, _choose(MODELS[recipe].OPTIONS, rng), nodes, delays_s, scripts, faults)
+    options, client_options = _choose(MODELS[recipe].OPTIONS, rng), _client_options(rng)
+    if client_options and rng.random() < 0.4:  # these options matter most in an outage that the leases outlast
+        faults += (Fault(rng.choice(("crash", "reset")), rng.randrange(len(delays_s)), round(rng.random() * 0.4, 3), 0.7),)
+    return Program(seed, recipe, options, nodes, delays_s, scripts, faults, client_options)
+
+
+def _client_options(rng: Random) -> dict[str, Any]:
+    """Varies the switches and times in the signature of `Client`: a switch is flipped, a time is a tenth or has no limit."""
+    share, options = rng.choice((0.0, 0.5, 0.8)), dict[str, Any]()
+    for name, parameter in signature(Client).parameters.items():
+        default = parameter.default
+        if isinstance(default, bool) and rng.random() < share:
+            options[name] = not default
+        elif isinstance(default, float) and rng.random() < share:
+            options[name] = None if type(None) in get_args(parameter.annotation) and rng.random() < 0.3 else default / 10
+    return options
 
 
 def cancelled_everywhere(program: Program, awaits: Mapping[int, int]) -> Iterator[Program]:

@@ -5,7 +5,6 @@ term never ended   an elector has stopped, and `on_stopped_leading` was not call
 
 from dataclasses import dataclass
 from functools import cached_property, partial
-from math import inf
 from typing import Any
 
 from raftkv.errors import HeldAlreadyError
@@ -200,9 +199,11 @@ class ElectionModel(HealthModel):
         started = [
             each.task.name
             for each in self.candidates
-            if self.is_started(each.elector) and self.stays_healthy(each.task.process, each.check)
+            if self.is_started(each.elector)
+            and each.task.process not in self.closed
+            and self.stays_healthy(each.task.process, each.check)
         ]
-        if started and all(hold.ended_at < inf for hold in self.holds):
+        if started and not any(hold.keeps_place for hold in self.holds):
             return f"there is no leader after {len(self.holds)} terms, although {started[0]} is started"
         return await super().stalled(judge)
 

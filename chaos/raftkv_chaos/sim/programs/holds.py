@@ -38,6 +38,7 @@ class Hold:
     source: Any
     """The object that it was acquired through."""
     in_block: bool = False
+    body_runs: bool = False
     protected: bool = False
     """Whether a body runs that relies on the client to stop it, or to wait for it."""
     task_knows: bool = False
@@ -48,6 +49,11 @@ class Hold:
     ended_at: float = inf
     check: str = ""
     """The kind of its health check."""
+
+    @property
+    def keeps_place(self) -> bool:
+        """After a request for a hand-over, the key stays until the block has ended, and a thread cannot be stopped."""
+        return self.ended_at == inf or (self.body_runs and self.held.hand_over_requested.is_set())
 
 
 async def _together(form: str, *calls: Coroutine[Any, Any, None]) -> None:
@@ -84,7 +90,9 @@ class HoldModel(Model):
 
     def begin(self, task: Task, held: Any, source: Any, *, may_end: bool = False, check: str = "") -> Hold:
         """Records a new hold."""
-        self.holds.append(hold := Hold(held, task, source, may_end=may_end or bool(check), check=check))
+        self.holds.append(
+            hold := Hold(held, task, source, may_end=may_end or bool(check) or task.process in self.closed, check=check)
+        )
         self.check()
         return hold
 
@@ -135,7 +143,7 @@ class HoldModel(Model):
 
     async def run_body(self, hold: Hold, body: Steps, clean_up: float, then: Work | None = None) -> None:
         """Runs the body of a block. A thread cannot be stopped, so it counts as at work only while its hold is live."""
-        hold.in_block, hold.protected = True, not self.runtime.blocking
+        hold.in_block, hold.body_runs, hold.protected = True, True, not self.runtime.blocking
         try:
             await self.run_steps(hold.task, body)
             if then is not None:
@@ -148,7 +156,7 @@ class HoldModel(Model):
         finally:
             self.check()
             self.note(hold.task, "its body ends")
-            hold.protected, hold.may_end = False, True
+            hold.body_runs, hold.protected, hold.may_end = False, False, True
 
     async def call_held(self, task: Task, hold: Hold, method: str, *args: Any) -> Any:
         """Calls a method of a hold, which may report that the hold has ended."""
@@ -178,6 +186,13 @@ class HoldModel(Model):
                 await self.runtime.invoke(partial(self.runtime.client(judge.process).lease_revoke, lease, timeout=PATIENCE_S))
 
     # --- actions
+
+    @action(0.5)
+    async def close_client(self, task: Task) -> None:
+        for hold in self.holds:
+            hold.may_end |= hold.task.process == task.process
+            hold.task_knows |= hold.task is task
+        await super().close_client(task)
 
     @action(1.5, whose=WHOSE, method=("release", "release", "release_in_time"))
     async def release_held(self, task: Task, whose: str, method: str) -> None:

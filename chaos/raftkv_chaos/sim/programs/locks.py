@@ -74,7 +74,7 @@ class LockModel(HoldModel):
         return [each for each in self.attempts if each.waits and each.hold is None and each.failed_at == inf]
 
     async def stalled(self, judge: Task) -> str:
-        holders = [hold.source for hold in self.holds if hold.ended_at == inf]
+        holders = [hold.source for hold in self.holds if hold.keeps_place]
         if (waiting := self.waiting()) and all(self.fit([*holders, each.source]) for each in waiting):
             return f"{waiting[0].task.name} waits for a free place, after {len(self.holds)} holds"
         return await super().stalled(judge)

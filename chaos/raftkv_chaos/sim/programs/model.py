@@ -6,6 +6,7 @@ The same coroutines drive `Client` and `BlockingClient`: on a thread, the method
 """
 
 import asyncio
+from collections import Counter
 from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
@@ -13,7 +14,7 @@ from math import inf
 from traceback import format_exception
 from typing import Any, ClassVar, NamedTuple, Protocol, TypeVar
 
-from raftkv.errors import LostError, WaitCancelledError
+from raftkv.errors import ClientClosedError, LostError, OutcomeUnknownError, WaitCancelledError
 from raftkv.recipes.session import UNREACHABLE_ERRORS
 from raftkv_chaos.sim.checks.violation import Violation
 from raftkv_chaos.sim.programs.program import Fault, Program, Step, Steps
@@ -145,12 +146,14 @@ class Model:
         self.name = name
         self.outcome = outcome
         self.tasks: list[Task] = []
-        self._dropped_cancellations = 0
+        self._dropped_cancellations = Counter[Task]()
         """Before Python 3.12, the program's own `wait_for` drops one that arrives just as its call ends."""
         self.calls: list[Call] = []
         self.ending = False
         self.disturbed = False
         """Whether a fault has begun."""
+        self.closed: set[int] = set()
+        """The processes that have begun to close their client."""
         self._cancelled: list[object] = []
         self._last_step_at = 0.0
 
@@ -207,6 +210,12 @@ class Model:
     async def cancel(self, task: Task) -> None:
         await self.cancel_waits(task, task.recipe)
 
+    @action(0.5)
+    async def close_client(self, task: Task) -> None:
+        """The other tasks of the process may be in any call or block, and go on using the client."""
+        self.closed.add(task.process)
+        await self.call(task, self.runtime.client(task.process), "close")
+
     async def cancel_waits(self, task: Task, target: Any) -> None:
         """Calls `cancel`, if the object has it."""
         if hasattr(target, "cancel"):
@@ -249,11 +258,11 @@ class Model:
         label = f"{type(target).__name__}.{method}"
         self.calls.append(call)
         self.note(task, label)
-        requests, dropped = self._cancel_requests(), self._dropped_cancellations
+        requests, dropped = self._cancel_requests(), self._dropped_cancellations[task]
         try:
             if wait_for is None or self.runtime.blocking:
                 result = await self.runtime.invoke(function)
-                requests += self._dropped_cancellations - dropped
+                requests += self._dropped_cancellations[task] - dropped
                 if self._cancel_requests() > requests and method != "stop":  # an elector cancels the callback that stops it
                     self.report("cancellation ignored", f"{label} returns, although its task was cancelled")
             else:
@@ -269,7 +278,7 @@ class Model:
         finally:
             call.ended = self.runtime.now()
             if wait_for is not None and not isinstance(call.error, asyncio.CancelledError):
-                self._dropped_cancellations += max(0, self._cancel_requests() - requests)
+                self._dropped_cancellations[task] += max(0, self._cancel_requests() - requests)
         self.note(task, f"{label} returns {result!r:.100}")
         return result
 
@@ -280,6 +289,8 @@ class Model:
     def _is_explained(self, task: Task, error: BaseException) -> bool:
         if isinstance(error, asyncio.CancelledError):
             return self._cancel_requests() > 0
+        if isinstance(error, ClientClosedError | OutcomeUnknownError) and task.process in self.closed:
+            return True
         if isinstance(error, WaitCancelledError):
             return self.ending or any(each is task.recipe for each in self._cancelled)
         return isinstance(error, UNREACHABLE_ERRORS) and not self.calm
@@ -435,7 +446,7 @@ class Model:
         if running and (recent or any(task.sleeping for task in running)) and self.runtime.now() < PATIENCE_S / 2:
             return "tasks are at work"
         for call in self.calls:
-            if call.ended == inf and call.method not in self.WAITS:
+            if call.ended == inf and (call.method not in self.WAITS or call.task.process in self.closed):
                 return f"{call.method} of {call.task.name} does not return"
         return await self.stalled(judge)
 

@@ -85,10 +85,10 @@ class PartyModel(HealthModel):
     async def stalled(self, judge: Task) -> str:
         seats = sorted(each.value for each in await self.keys(judge) if each.key.endswith(b"-seat"))
         for each in self.registrations:
-            healthy = self.stays_healthy(each.process, each.check)
+            healthy = self.stays_healthy(each.process, each.check) and each.process not in self.closed
             if self.is_started(each.handle) and each.check != "watchdog" and seats.count(each.data) != healthy:
                 return f"{each.data!r} has {seats.count(each.data)} seats; healthy: {healthy}"
-        for each in self.observers:
+        for each in [each for each in self.observers if each.process not in self.closed]:
             if self.is_started(each.handle) and not self.runtime.evaluate(each.process, partial(_shows, each.handle, seats)):
                 return f"an observer is stale, or does not show {seats}"
         return await super().stalled(judge)

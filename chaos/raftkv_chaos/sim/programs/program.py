@@ -1,7 +1,7 @@
 """A program as data: processes, their tasks, the steps of each task, and faults. It can be printed, varied and reduced."""
 
 from collections.abc import Callable, Iterator, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import Any, Literal, NamedTuple
 
 Moment = Literal["early", "late", "twice"]
@@ -71,9 +71,11 @@ class Program:
     """The network delay of each process, one way."""
     scripts: tuple[Script, ...]
     faults: tuple[Fault, ...]
+    client_options: Mapping[str, Any] = field(default_factory=dict)
+    """Of the clients of all processes."""
 
     def __str__(self) -> str:
-        lines = [f"{self.recipe}({arguments_text(self.options)})"]
+        lines = [f"Client({arguments_text(self.client_options)}).{self.recipe}({arguments_text(self.options)})"]
         for number, script in enumerate(self.scripts):
             whose = "shared" if script.shares else "own"
             lines.append(f"task {number} (process {script.process}, delay {self.delays_s[script.process]} s, {whose} object):")
@@ -90,7 +92,7 @@ class Program:
         return self._replacing(step, (replace(step, cancellation=cancellation),))
 
     def reduced(self, fails: "Callable[[Program], bool]") -> "Program":
-        """Removes tasks, faults, steps and cancellations one at a time, as long as the program still fails."""
+        """Removes tasks, faults, client options, steps and cancellations one at a time, as long as the program still fails."""
         program = self
         while smaller := next(filter(fails, program._smaller()), None):
             program = smaller
@@ -101,6 +103,8 @@ class Program:
             yield replace(self, scripts=tuple(each for each in self.scripts if each is not script))
         for fault in self.faults:
             yield replace(self, faults=tuple(each for each in self.faults if each is not fault))
+        for option in self.client_options:
+            yield replace(self, client_options={name: value for name, value in self.client_options.items() if name != option})
         for step in self.steps():
             yield self._replacing(step, ())
             if step.cancellation:

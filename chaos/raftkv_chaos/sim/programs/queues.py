@@ -126,7 +126,7 @@ class QueueModel(HoldModel):
         if not waiting:
             return ""
         queued = {each.value for each in await self.keys(judge) if b"/items/" in each.key}
-        free = queued - {hold.held.value for hold in self.holds if hold.ended_at == inf}
+        free = queued - {hold.held.value for hold in self.holds if hold.keeps_place}
         return f"{waiting[0].task.name} waits beside {sorted(free)}" if free else ""
 
     async def _lost_items(self, judge: Task) -> str:

@@ -64,7 +64,8 @@ class Simulator:
         for number, delay_s in [(JUDGE, 0.0), *enumerate(program.delays_s)]:
             rng = Random(f"raftkv-chaos process {program.seed} {number}")
             self._processes[number] = ClientProcess(self._cluster, f"process {number}", rng, CLIENTS - 1 - number)  # type: ignore[abstract] # a part of a loop
-            self._clients[number] = Client(endpoints, rng=rng, transport="builtin")
+            options = {} if number == JUDGE else program.client_options
+            self._clients[number] = Client(endpoints, rng=rng, transport="builtin", **options)
             self._cluster.network.start_packet_faults(self._links(number), PacketFaults(at_s=0.0, delay_s=delay_s))
 
     async def run(self) -> Outcome:

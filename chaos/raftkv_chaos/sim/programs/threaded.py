@@ -45,7 +45,10 @@ class Threads:
         self.threads: list[threading.Thread] = []
         self._mutex = threading.Lock()
         self._links = [stack.enter_context(closing(Link(endpoints))) for _ in program.delays_s]
-        self._clients = {number: stack.enter_context(BlockingClient(link.endpoints)) for number, link in enumerate(self._links)}
+        self._clients = {
+            number: stack.enter_context(BlockingClient(link.endpoints, **program.client_options))
+            for number, link in enumerate(self._links)
+        }
         self._clients[JUDGE] = stack.enter_context(BlockingClient(endpoints))
         self._clock = SystemClock()
         self._began = self._clock.now()
