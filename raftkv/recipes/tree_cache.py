@@ -14,11 +14,12 @@ from math import isinf
 from types import MappingProxyType, TracebackType
 from typing import NamedTuple, Self, TypeVar, overload
 
-from raftkv.errors import ClientClosedError, CompactedError, RaftKVError
+from raftkv.errors import ClientClosedError, CompactedError, ConnectError, RaftKVError
 from raftkv.pb import kv, rpc
 from raftkv.recipes.arguments import data, optional_seconds
 from raftkv.recipes.protocol import KV, UnaryKV
 from raftkv.recipes.requests import prefix_end, under
+from raftkv.recipes.session import RETRY_INTERVAL_S, retry_until_known
 from raftkv.recipes.sessions import Sessions
 from raftkv.recipes.signal import loop_of_child
 from raftkv.recipes.waiters import within
@@ -176,8 +177,10 @@ class TreeCache(KeysAndValues):
                 try:
                     await self._watch()
                 except CompactedError:
-                    await self._read(self._store)
+                    await retry_until_known(lambda: self._read(self._store))
                     self._notify()
+                except ConnectError:  # of a client that does not wait for the cluster
+                    await asyncio.sleep(RETRY_INTERVAL_S)
         except RaftKVError as error:
             if isinstance(error, ClientClosedError) and self._following is not None:
                 self._following.add_done_callback(asyncio.Task.exception)  # an orderly end, which asyncio must not log

@@ -195,3 +195,10 @@ def test_a_put_that_is_in_doubt_adds_its_item_once():
 def test_a_call_that_fails_fast_reports_that_its_client_was_closed():
     program = program_of("barrier", [step("wait")], [step("work", seconds=0.01), step("close_client")])
     assert simulate(replace(program, delays_s=(0.03,), client_options={"wait_for_ready": False})).violation is None
+
+
+def test_a_cache_that_opens_just_before_an_outage_still_follows_the_cluster():
+    steps = [step("switch", method="open"), step("work", seconds=3), step("read_own_write", method="get")]
+    program = replace(program_of("tree_cache", steps), delays_s=(0.03,))
+    opens_at_s = next(float(line.split()[0]) for line in simulate(program).trace if "open returns" in line)
+    assert "TreeCache.get returns b'value'" in "".join(simulate(with_crash(program, opens_at_s)).trace)
