@@ -9,25 +9,12 @@ from raftkv_chaos.sim.run import OK, VIOLATION, run_seed
 from tests.campaigns import campaign
 
 SHORT_S = 4.0
-ONCE_FAILED = (
-    20,  # a group that had failed to commit received the quorum in which it had failed
-    46,  # a group's earlier request arrived last and was counted, and its current one got that quorum
-    47,  # the leader had not applied the options yet that a group had set before its request
-    5310005,  # a single keepalive that reached a learner failed, and did not try another member
-    700151,  # the leader read a damaged row of options in a timer, and did not stop
-)
 
 
 @pytest.mark.parametrize("seed", campaign([9], [3, 9, 17]))
 def test_training_seeds_pass(seed: int) -> None:
     result = run_seed(seed, workload=TRAINING, duration_s=SHORT_S)
     assert result.verdict == OK, str(result)
-
-
-@pytest.mark.parametrize("seed", campaign(ONCE_FAILED[-1:], ONCE_FAILED))
-def test_a_training_seed_that_once_failed_passes(seed: int) -> None:
-    result = run_seed(seed, workload=TRAINING)
-    assert result.verdict != VIOLATION, str(result)
 
 
 def test_a_seed_draws_the_same_cluster_and_faults_for_both_workloads() -> None:

@@ -2,13 +2,15 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from unittest.mock import patch
 
 import pytest
 
-from raftkv.errors import InvalidArgumentError, UnavailableError
+from raftkv.errors import InvalidArgumentError, StorageError, UnavailableError
 from raftkv.pb.lighthouse import LighthouseAnswers, LighthouseNews, WaitingCall
 from raftkv.pb.torchft import LighthouseQuorumResponse, QuorumMember
 from raftkv.server.peer.rpc import PeerMethod
+from raftkv.server.state.lighthouse import options_key
 from raftkv_chaos.rigs.replicas import ReplicaCluster, simulate, until
 from tests.campaigns import campaign
 from tests.server.state.lighthouse.groups import JOB, Group, Training, check
@@ -183,6 +185,39 @@ def test_options_take_effect_when_they_are_written() -> None:
         await together(training, "a")
         await training.set_options("nonsense")
         await together(training, "a")
+
+    play(scenario)
+
+
+@pytest.mark.interpreted
+def test_call_counts_only_when_the_leader_has_applied_the_options_before_it() -> None:
+    async def scenario(training: Training, _tasks: asyncio.TaskGroup) -> None:
+        leader, group = await training.cluster.leader(), Group(training, "a")
+        await training.set_options('{"min_replicas": 1}')
+        await training.cluster.agree()
+        with patch.multiple(leader.replica, _apply=lambda: None, _can_apply=lambda: False):
+            written = leader.put(options_key(JOB), OPTIONS)
+            await until(lambda: leader.replica.commit_index > leader.replica.machine.applied_index)
+            called = training.callers(leader).call(JOB, group.member)
+            await asyncio.sleep(0.5)
+        await written
+        await asyncio.sleep(0.5)
+        training.callers(leader).call(JOB, Group(training, "b").member)
+        assert len(LighthouseQuorumResponse.FromString(await called).quorum.participants) == 2
+
+    play(scenario)
+
+
+@pytest.mark.interpreted
+def test_leader_that_cannot_read_the_options_in_a_timer_stops() -> None:
+    async def scenario(training: Training, _tasks: asyncio.TaskGroup) -> None:
+        leader, damage = await training.cluster.leader(), StorageError("damaged")
+        training.callers(leader).call(JOB, Group(training, "a").member)
+        await asyncio.sleep(0.5)
+        with patch.object(leader.replica.store, "range", side_effect=damage):
+            await asyncio.sleep(0.5)
+        assert leader.replica.failed.exception() is damage
+        training.restart(leader)
 
     play(scenario)
 
