@@ -112,7 +112,7 @@ def main() -> int:
         else [etcd_cluster(options.etcd) if options.etcd and name == REFERENCE else TARGETS[name] for name in options.targets]
     )
     try:
-        load = Load(PROGRAM) if set(options.parts) == {"old"} else build(PROGRAM)  # the old store needs no Go
+        load = Load(PROGRAM) if set(options.parts) <= {"old", "keepalives"} else build(PROGRAM)  # these need no Go
     except ToolMissingError as error:
         sys.stderr.write(f"{error}\n")
         return 2

@@ -233,7 +233,8 @@ def _tune_memory() -> None:
     """Excludes all existing objects from garbage collection, because they live as long as the process."""
     gc.collect()
     gc.freeze()
-    gc.set_threshold(GC_THRESHOLD, 20, 100)
+    # The middle generation stays small, because a large change fills it with live objects.
+    gc.set_threshold(GC_THRESHOLD, 5, 350)
     _keep_freed_memory()
 
 

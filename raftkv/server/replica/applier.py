@@ -25,9 +25,13 @@ TURN_SHARE_S = 0.005
 """Time for applying entries in one turn of the event loop. If entries were left over, they get as much time as everything else took
 since: while requests arrive faster than they are handled, most are rejected, and those that are committed must not wait for that.
 """
+LONG_ENTRY_SHARE_S = 0.0005
+"""The same while a long entry continues: about one slice, because a keepalive needs several turns, and waits for this time in each."""
 MAX_TURN_SHARE_S = 0.25
 """Well below the election timeout."""
 ENTRIES_PER_CLOCK_READ: Threshold = 16
+FREED_EVENTS: Threshold = 5000
+"""Events of one entry that are freed at once, in about half a millisecond."""
 MAX_PENDING_BYTES: Threshold = 64 * 1024 * 1024
 """The size of rows waiting for the disk above which applying pauses."""
 
@@ -65,6 +69,8 @@ class Applier:
         self._backlog: deque[Entry] = deque()
         self._long: tuple[Entry, SlicedWork[ApplyResult]] | None = None
         self._long_since = 0.0
+        self._unfreed: list[Event] = []
+        """Keeps the events of a long entry, so that they are freed in slices."""
         self._left_at = 0.0
         """The end of the last turn, if it left entries over; otherwise 0."""
 
@@ -74,8 +80,8 @@ class Applier:
 
     @property
     def busy(self) -> bool:
-        """Whether there is anything left to apply."""
-        return bool(self._backlog) or self._long is not None
+        """Whether there is anything left to apply or to free."""
+        return bool(self._backlog) or self._long is not None or bool(self._unfreed)
 
     @property
     def waits_for_disk(self) -> bool:
@@ -86,13 +92,15 @@ class Applier:
         """Drops all entries, because a snapshot has replaced the state."""
         self._backlog.clear()
         self._long = None
+        self._unfreed = []
 
     def run(self) -> bool:
         """Applies entries for the time that one turn allows. Returns whether any entry was completed."""
         before = self._machine.applied_index
         began = now = self.at = self._clock.now()
         share = began - self._left_at if self._left_at else 0.0
-        end = began + min(max(share, TURN_SHARE_S), MAX_TURN_SHARE_S)
+        least = TURN_SHARE_S if self._long is None else LONG_ENTRY_SHARE_S
+        end = began + min(max(share, least), MAX_TURN_SHARE_S)
         while self.busy and not self.waits_for_disk:
             self._run_some()
             now = self.at = self._clock.now()
@@ -107,6 +115,9 @@ class Applier:
 
     def _run_some(self) -> None:
         """Applies a slice of the current long entry, or some short entries."""
+        if self._unfreed:
+            del self._unfreed[-FREED_EVENTS:]
+            return
         if self._long is not None:
             self._continue_long()
             return
@@ -140,6 +151,8 @@ class Applier:
             if took > self._slow_s:
                 self._metrics.slow_applies += 1
                 log.warning("slow apply", index=entry.index, took_ms=round(took * 1000.0, 3), size=len(entry.data))
+            if len(end.value.events) > FREED_EVENTS:
+                self._unfreed = list(end.value.events)
             self._finish(end.value)
 
     def _finish(self, outcome: ApplyResult) -> None:

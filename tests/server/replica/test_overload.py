@@ -20,6 +20,7 @@ from raftkv.server.state.mvcc import finish
 from raftkv.server.storage.memory import MemoryEngine
 from raftkv.server.storage.overlay import Overlay
 from raftkv_chaos.rigs.replicas import ReplicaCluster, insist, simulate, until
+from raftkv_chaos.sim.thresholds import lowered
 
 
 def test_o1_a_flood_of_writes_is_counted_and_cut_off() -> None:
@@ -95,17 +96,17 @@ async def wait_for(reply: Reply[object]) -> None:
 class SlowClock:
     """Each look at it takes as long as a few entries."""
 
-    def __init__(self) -> None:
+    def __init__(self, step_s: float = 0.005) -> None:
         self.time = 1.0
+        self.step_s = step_s
 
     def now(self) -> float:
-        self.time += 0.005
+        self.time += self.step_s
         return self.time
 
 
-@pytest.mark.interpreted
-def test_committed_entries_get_as_much_time_as_the_requests_that_are_rejected_for_them() -> None:
-    clock, overlay = SlowClock(), Overlay(MemoryEngine())
+def new_applier(clock: SlowClock) -> tuple[Applier, StateMachine]:
+    overlay = Overlay(MemoryEngine())
     machine = StateMachine(overlay)
     finish(machine.load())
     settings = ReplicaSettings(cluster_id=1, node_id=1)
@@ -118,6 +119,13 @@ def test_committed_entries_get_as_much_time_as_the_requests_that_are_rejected_fo
         metrics=ReplicaMetrics(),
         request_tracer=RequestTracer(clock, node_id=1, slow_s=1.0),
     )
+    return applier, machine
+
+
+@pytest.mark.interpreted
+def test_committed_entries_get_as_much_time_as_the_requests_that_are_rejected_for_them() -> None:
+    clock = SlowClock()
+    applier, machine = new_applier(clock)
     put = Command(proposer=2, proposal=1, put=rpc.PutRequest(key=b"k", value=b"v")).SerializeToString()
     applier.extend([Entry(index, 1, EntryKind.NORMAL, put) for index in range(1, 2001)])
     applier.run()
@@ -128,3 +136,36 @@ def test_committed_entries_get_as_much_time_as_the_requests_that_are_rejected_fo
     clock.time += 9.0
     applier.run()
     assert applier.busy, "heartbeats wait no longer than this"
+
+
+def long_deletion(clock: SlowClock, keys: int) -> tuple[Applier, StateMachine]:
+    applier, machine = new_applier(clock)
+    for number in range(keys):
+        machine.store.put_plain(b"k%d" % number, b"")
+    delete = Command(delete_range=rpc.DeleteRangeRequest(key=b"k", range_end=b"l"))
+    applier.extend([Entry(1, 1, EntryKind.NORMAL, delete.SerializeToString())])
+    return applier, machine
+
+
+@pytest.mark.interpreted
+def test_a_long_entry_gets_one_slice_in_each_turn_because_a_keepalive_needs_several_turns() -> None:
+    clock = SlowClock(step_s=0.001)
+    applier, _ = long_deletion(clock, 4000)
+    applier.run()
+    before = clock.time
+    applier.run()
+    assert applier.busy
+    assert clock.time - before < 0.0035
+
+
+@pytest.mark.interpreted
+def test_the_events_of_a_long_entry_are_freed_in_slices() -> None:
+    applier, machine = long_deletion(SlowClock(), 1000)
+    with lowered({"replica.applier.FREED_EVENTS": 100}):
+        while not machine.applied_index:
+            applier.run()
+        turns = 0
+        while applier.busy:
+            assert not applier.run()
+            turns += 1
+    assert 5 <= turns <= 10

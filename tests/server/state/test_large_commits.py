@@ -8,6 +8,7 @@ from raftkv.pb.auth import Permission
 from raftkv.server.raft.messages import Entry, EntryKind
 from raftkv.server.state import ApplyResult
 from raftkv.server.state.mvcc.index import LiveKeyIndex
+from raftkv.server.state.mvcc.write_txn import WriteTxn
 from raftkv_chaos.rigs.requests import delete, get, put, txn
 from raftkv_chaos.sim.checks.memory import differences
 from raftkv_chaos.sim.thresholds import lowered
@@ -63,6 +64,24 @@ def test_a_prepared_commit_is_invisible_until_it_has_the_effect_of_a_direct_one(
             if index % 3 == 0:
                 assert sliced.rows() == direct.rows()
                 assert not list(differences("machine", sliced.machine, sliced.restarted().machine, set()))
+
+
+@pytest.mark.interpreted
+def test_no_slice_of_a_large_deletion_adds_rows_to_several_tables(monkeypatch):
+    """The dicts of the tables have equal lengths, so they would also grow in the same slice."""
+    machine, tables = Machine(), []
+    machine.apply(txn=txn(*map(put, KEYS)))
+    for name in ("_stage", "history_rows", "revision_rows"):
+        method = getattr(WriteTxn, name)
+        monkeypatch.setattr(WriteTxn, name, lambda *each, method=method: tables.append(method) or method(*each))
+    with lowered(SMALL):
+        slices = []
+        for _ in machine.machine.store.delete_groups([KEYS]):
+            slices.append(set(tables))
+            tables.clear()
+    assert not tables
+    assert max(map(len, slices)) == 1
+    assert len(set().union(*slices)) == 3
 
 
 def test_ordered_keys_need_the_same_permissions_as_each_of_them():

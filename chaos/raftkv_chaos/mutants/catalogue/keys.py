@@ -85,8 +85,8 @@ REVISIONS = (
             Edit(
                 TRANSACTION,
                 "WriteTxn._stage",
-                "main, sub = self.base_revision + 1, len(self.events)",
-                "main, sub = self.base_revision + 1 + len(self.events), 0",
+                "main = self.base_revision + 1",
+                "main = self.base_revision + 1 + len(self.events)",
             ),
         ),
         TESTS,

@@ -13,6 +13,7 @@ from raftkv.server.state.mvcc.index import LiveKeyIndex
 from raftkv.server.state.mvcc.readable_store import stamp_of_row
 from raftkv.server.state.mvcc.sliced_work import SLICE_ROWS, SlicedWork
 from raftkv.server.state.mvcc.write_txn import LeaseAttachments, WriteTxn
+from raftkv.server.storage.engine import Rows, Table
 from raftkv.server.threshold import Threshold
 
 MAX_DIRECT_CHANGES: Threshold = 4096
@@ -23,6 +24,8 @@ class PreparedCommit(NamedTuple):
     """The result of `prepare_commit`."""
 
     live_keys: LiveKeyIndex
+    versions: dict[Table, Rows]
+    """The rows of HISTORY and REVISIONS."""
     attach: Callable[[], None]
     """Makes the changes of leases visible."""
     lowest: bytes
@@ -33,13 +36,11 @@ class PreparedCommit(NamedTuple):
 def prepare_commit(
     transactions: Sequence[WriteTxn], current: LiveKeyIndex, attachments: LeaseAttachments
 ) -> SlicedWork[PreparedCommit]:
-    """Changes nothing. Each transaction has changes."""
+    """Changes nothing in the store. Each transaction has changes."""
     index, work = current.fork(), 0
     lowest = highest = transactions[0].events[0].key
     for transaction in transactions:
-        for start in range(0, transaction.index_change_count, SLICE_ROWS):
-            transaction.update_index(index, start, start + SLICE_ROWS)
-            yield
+        yield from transaction.move_index_changes(index)
         for key, encoded in transaction.staged.items():
             if encoded is not None:
                 index.add(key, stamp_of_row(key, encoded))
@@ -47,5 +48,18 @@ def prepare_commit(
             work += 1
             if work % SLICE_ROWS == 0:
                 yield
+    versions: dict[Table, Rows] = {}
+    versions[Table.HISTORY] = yield from _collect(transactions, WriteTxn.history_rows)
+    versions[Table.REVISIONS] = yield from _collect(transactions, WriteTxn.revision_rows)
     attach = yield from attachments.prepare([transaction.leases for transaction in transactions if transaction.leases])
-    return PreparedCommit(index, attach, lowest, highest)
+    return PreparedCommit(index, versions, attach, lowest, highest)
+
+
+def _collect(transactions: Sequence[WriteTxn], rows_of: Callable[[WriteTxn, int, int], Rows]) -> SlicedWork[Rows]:
+    """Each table gets a pass of its own: a dict grows in one step, and dicts of equal length would all grow in the same slice."""
+    rows: Rows = {}
+    for transaction in transactions:
+        for start in range(0, len(transaction.events), SLICE_ROWS):
+            rows.update(rows_of(transaction, start, start + SLICE_ROWS))
+            yield
+    return rows

@@ -483,7 +483,9 @@ class MvccStore(ReadableStore):
         if transaction.events:
             if transaction.txn_usage is not None:
                 transaction.txn_usage.commit()
-            self._state.merge(transaction.rows)
+            count = len(transaction.events)
+            history, revisions = transaction.history_rows(0, count), transaction.revision_rows(0, count)
+            self._state.merge({_LIVE: transaction.staged, _HISTORY: history, _REVISIONS: revisions})
             transaction.update_index(self._index)
             for key, encoded in transaction.staged.items():
                 if encoded is not None:
@@ -511,9 +513,10 @@ class MvccStore(ReadableStore):
             assert transaction.base_revision == self.revision, "two transactions at the same revision"
             if transaction.txn_usage is not None:
                 transaction.txn_usage.commit()
-            self._state.adopt(transaction.rows, 2 * transaction.size)
+            self._state.adopt({_LIVE: transaction.staged}, 2 * transaction.size)
             self.size_in_use += transaction.size
             self.revision = transaction.revision
+        self._state.adopt(prepared.versions, 0)  # their size is counted above
         self._index = self._state.live_keys = prepared.live_keys
         if self._index.by_create_revision:
             self._index.by_create_revision.drop_between(prepared.lowest, prepared.highest)

@@ -92,6 +92,14 @@ def _attach_nothing() -> None:
     pass
 
 
+def _change_index(index: LiveKeyIndex, changes: list[tuple[bytes, bytes | None, bool]]) -> None:
+    for first, end, added in changes:
+        if added:
+            index.add(first)
+        else:
+            index.clear(first, end)
+
+
 def next_version(request: PutRequest, previous: bytes | None, revision: int) -> bytes:
     """The encoded KeyValue that a put stores, for LIVE and HISTORY. `previous`: the key's current KeyValue."""
     if previous is None:
@@ -120,16 +128,15 @@ class WriteTxn(ReadView):
 
     __slots__ = (
         "_attachments",
+        "_changes",
         "_index_changes",
         "_live",
         "_staged_index",
         "_staged_index_changes",
         "events",
-        "history",
         "keeps_previous",
         "leases",
         "previous_bytes",
-        "revisions",
         "size",
         "txn_usage",
     )
@@ -148,8 +155,8 @@ class WriteTxn(ReadView):
         self.size = 0
         """By how many bytes the retained versions grow."""
         self._live: Rows = {}
-        self.history: Rows = {}
-        self.revisions: Rows = {}
+        self._changes: list[bytes] = []
+        """For each event, the value of its row in REVISIONS."""
         self._index_changes: list[tuple[bytes, bytes | None, bool]] = []
         """In order: (key, _, True) adds the key, (first, end, False) removes the range."""
         self._staged_index: LiveKeyIndex | None = None
@@ -165,10 +172,20 @@ class WriteTxn(ReadView):
         """One more than `base_revision` after the first change."""
         return self.base_revision + 1 if self.events else self.base_revision
 
-    @property
-    def rows(self) -> dict[Table, Rows]:
-        """All staged rows."""
-        return {_LIVE: self._live, Table.HISTORY: self.history, Table.REVISIONS: self.revisions}
+    def history_rows(self, start: int, stop: int) -> Rows:
+        """The rows of HISTORY for these events."""
+        rows: Rows = {}
+        for sub in range(start, min(stop, len(self.events))):
+            event = self.events[sub]
+            rows[version_prefix(event.key) + encode_revision(event.revision, sub)] = event.encoded or b""
+        return rows
+
+    def revision_rows(self, start: int, stop: int) -> Rows:
+        """The rows of REVISIONS for these events."""
+        rows: Rows = {}
+        for sub in range(start, min(stop, len(self.events))):
+            rows[encode_revision(self.events[sub].revision, sub)] = self._changes[sub]
+        return rows
 
     def get(self, key: bytes) -> bytes | None:
         """The KeyValue of a key, with the staged changes."""
@@ -189,18 +206,18 @@ class WriteTxn(ReadView):
         self._staged_index_changes = len(self._index_changes)
         return self._staged_index
 
-    @property
-    def index_change_count(self) -> int:
-        """The number of steps of `update_index`."""
-        return len(self._index_changes)
-
-    def update_index(self, index: LiveKeyIndex, start: int = 0, stop: int | None = None) -> None:
+    def update_index(self, index: LiveKeyIndex, start: int = 0) -> None:
         """Applies the staged changes to an index that has those before `start`."""
-        for first, end, added in self._index_changes[start:stop]:
-            if added:
-                index.add(first)
-            else:
-                index.clear(first, end)
+        _change_index(index, self._index_changes[start:])
+
+    def move_index_changes(self, index: LiveKeyIndex) -> SlicedWork[None]:
+        """As `update_index`, in slices that also free the changes. The transaction cannot read afterwards."""
+        changes = self._index_changes
+        changes.reverse()
+        while changes:
+            _change_index(index, changes[-SLICE_ROWS:][::-1])
+            del changes[-SLICE_ROWS:]
+            yield
 
     def update_create_revision_indexes(self, indexes: CreateRevisionIndexes) -> None:
         """Applies the staged changes to the indexes by create revision."""
@@ -306,14 +323,12 @@ class WriteTxn(ReadView):
             self.leases[key] = 0
         if self.txn_usage is not None:
             self.txn_usage.record(key, encoded, previous)
-        main, sub = self.base_revision + 1, len(self.events)
-        row = encode_revision(main, sub)
+        main = self.base_revision + 1
         kind = DELETE if encoded is None else UPDATE if previous is not None else CREATE
         # A creation has no previous KeyValue, even if this request deleted the key. Events that are read from HISTORY agree.
         before = None if kind == CREATE else self._reader.get(_LIVE, key) if key in self._live else previous
         self._live[key] = encoded
-        self.history[version_prefix(key) + row] = encoded or b""
-        self.revisions[row] = kind + key
+        self._changes.append(kind + key)
         self.size += len(key) + len(encoded or b"") + VERSION_OVERHEAD
         self.events.append(Event(key, main, encoded, self._kept(before)))
 
