@@ -107,21 +107,19 @@ class _Cursor:
 
     def forward(self, first: bytes, end: bytes | None) -> Iterator[tuple[bytes, bytes]]:
         user = object()
-        rows, valid, key_here, value_here = self._rows, self._rows.valid, self._rows.key, self._rows.value
+        rows, key_here, value_here, advance = self._rows, self._rows.key, self._rows.value, self._rows.next
         try:
             rows.seek(first)
             self._user = user
-            while valid():
-                key = key_here()
+            while (key := key_here()) is not None:
                 if end is not None and key >= end:
                     return
                 yield key, value_here()
                 if self._user is not user:
-                    rows.seek(key)
                     self._user = user
-                    if not valid():
+                    if _seek(rows, key) is None:
                         break
-                rows.next()
+                advance()
             rows.status()
         except Exception as error:
             raise storage_error("scan", error) from error

@@ -17,7 +17,7 @@ memory is ample, a scan for few groups sends each of them several responses of s
 from bisect import bisect_right
 from collections.abc import Callable, Generator
 from random import Random
-from typing import Protocol
+from typing import Final, Protocol
 
 from raftkv.reply import Reply
 from raftkv.server.state.mvcc import Event, MvccStore
@@ -29,12 +29,15 @@ from raftkv.server.watch.encoding import MAX_RESPONSE_BYTES, MAX_SEND_BYTES, bat
 from raftkv.server.watch.watch_filter import FilterIndex, WatchFilter
 from raftkv.server.watch.watcher_group import GroupState, Subscriber, WatcherGroup
 
-MAX_COLLECTED_BYTES: Threshold = 4 * 1024 * 1024
+MAX_COLLECTED_BYTES: Threshold = 8 * 1024 * 1024
 """Events that one scan collects for all groups together. Beyond this they are sent at the end of the revision."""
 SLICE_MATCHES: Threshold = 5000
 """Pairs of an event and a catch-up group in one slice."""
 SLICE_BYTES: Threshold = 2 * 1024 * 1024
 """Bytes that one slice encodes or sends."""
+
+_bisect_right: Final = bisect_right
+"""Compiled code would look up an imported name for each call."""
 
 
 class CatchUpHub(Protocol):
@@ -44,7 +47,6 @@ class CatchUpHub(Protocol):
     revision: int
     fragment_bytes: int
     events_sent: int
-    pending_events: int
     backlog_limit: BacklogLimit
 
     def head(self, revision: int, /) -> bytes: ...
@@ -63,10 +65,12 @@ class CatchUpGroup:
     Invariant: all of them have got everything up to `position`, and `pieces` are the events after it.
     """
 
-    __slots__ = ("groups", "pieces", "position", "send_at_bytes", "size", "watch_filter")
+    __slots__ = ("groups", "is_unfiltered", "pieces", "position", "send_at_bytes", "size", "watch_filter")
 
     def __init__(self, watch_filter: WatchFilter, position: int, *, send_at_bytes: int) -> None:
         self.watch_filter = watch_filter
+        self.is_unfiltered = not watch_filter.no_put and not watch_filter.no_delete
+        """Saves the call of `takes`, which is interpreted also in the compiled build."""
         self.position = position
         self.groups: list[WatcherGroup] = []
         self.pieces: list[tuple[int, bytes]] = []
@@ -74,6 +78,9 @@ class CatchUpGroup:
         self.size = 0
         self.send_at_bytes = send_at_bytes
         """Size of `pieces` from which they are sent. The more watchers a stream has, the smaller, because each gets a copy."""
+
+    def takes(self, event: Event) -> bool:
+        return self.is_unfiltered or self.watch_filter.takes(event)
 
     def is_send_due(self) -> bool:
         """Large values are not read ahead, so collecting more than one response of them would only cost memory."""
@@ -114,6 +121,11 @@ class CatchUp:
         """All keys between two adjacent bounds match the same groups, so the index is searched once for them."""
         self.scan = self._scan()
         """The scan, to be run to its end or ended with `stop`."""
+
+    @property
+    def pending_events(self) -> int:
+        """Events that were read from history and are not sent yet."""
+        return sum([len(catch_up_group.pieces) for catch_up_group in self._catch_up_groups.values()])
 
     def stop(self) -> None:
         """Ends the scan early. All groups wait again."""
@@ -169,7 +181,7 @@ class CatchUp:
         return any(each.position < revision for each in self._catch_up_groups.values())
 
     def _match(self, key: bytes) -> list[CatchUpGroup]:
-        at = bisect_right(self._bounds, key)
+        at = _bisect_right(self._bounds, key)
         found = self._matches.get(at)
         if found is None:
             found = self._matches[at] = list(self._index.match(key))
@@ -198,7 +210,7 @@ class CatchUp:
         plain = with_previous = b""
         for catch_up_group in self._match(event.key):
             self._slice_matches += 1
-            if event.revision > catch_up_group.position and catch_up_group.watch_filter.takes(event):
+            if event.revision > catch_up_group.position and catch_up_group.takes(event):
                 previous = catch_up_group.watch_filter.previous
                 piece = with_previous if previous else plain
                 if not piece:
@@ -211,7 +223,6 @@ class CatchUp:
                     self._slice_bytes += len(piece)
                 catch_up_group.pieces.append((event.revision, piece))
                 catch_up_group.size += len(piece)
-                self._hub.pending_events += 1
                 if catch_up_group.is_send_due() or self._collected_bytes >= MAX_COLLECTED_BYTES:
                     self._send_due = True
 
@@ -243,8 +254,6 @@ class CatchUp:
     def _send(self, catch_up_group: CatchUpGroup, position: int) -> None:
         """Sends the collected events, which end with revision `position`, to the streams that have room."""
         hub, count = self._hub, len(catch_up_group.pieces)
-        hub.pending_events -= count
-        assert hub.pending_events >= 0, "events are sent once"
         remaining = [group for group in catch_up_group.groups if group.state is GroupState.CATCHING_UP]
         if count:
             fragment_bytes = hub.fragment_bytes if catch_up_group.watch_filter.fragment else 0
@@ -280,7 +289,6 @@ class CatchUp:
     def _return_groups(self) -> None:
         """Schedules the groups again, each from the position that it has reached."""
         for catch_up_group in self._catch_up_groups.values():
-            self._hub.pending_events -= len(catch_up_group.pieces)
             for group in catch_up_group.groups:
                 if group.state is GroupState.CATCHING_UP:
                     group.position = catch_up_group.position

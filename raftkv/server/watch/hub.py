@@ -112,8 +112,6 @@ class Hub:
         self.events_sent = 0
         self.abandoned_streams = 0
         """Streams that were ended because of their backlog."""
-        self.pending_events = 0
-        """Events that were read from history and are not sent yet."""
         self._recent = RecentEvents(self.revision)
         self._pending: list[Event] = []
         self._skipped_events = False
@@ -134,6 +132,11 @@ class Hub:
         """Limits the unread responses of all streams together."""
         self._backlog_timer: TimerHandle | None = None
         self._idle_polls = 0
+
+    @property
+    def pending_events(self) -> int:
+        """Events that were read from history and are not sent yet."""
+        return 0 if self._catch_up is None else self._catch_up.pending_events
 
     # --- changes of the store ------------------------------------------------------------------------------------------
 

@@ -79,13 +79,13 @@ def test_values_that_are_read_ahead_are_sent_before_the_scan_ends(reads, monkeyp
 
 def test_stalled_clients_get_one_response_each_when_the_backlogs_are_large():
     rig = Rig()
-    rig.hub.backlog_limit = BacklogLimit(24 * MIB)
-    rig.turn(*(put(b"a", bytes(4000)) for _ in range(1200)))
+    rig.hub.backlog_limit = BacklogLimit(48 * MIB)
+    rig.turn(*(put(b"a", bytes(4000)) for _ in range(2400)))
     clients = [rig.client(reading=False) for _ in range(3)]
     for client in clients:
         client.watch(b"a", start_revision=1)
         rig.work()
-    assert [client.backlog // MIB for client in clients] == [4, 1, 1]
+    assert [client.backlog // MIB for client in clients] == [8, 1, 1]
 
 
 @pytest.mark.interpreted
@@ -121,7 +121,7 @@ def test_slices_and_collected_events_are_bounded_in_bytes(reads):
         reads.clear()
         rig.work(1)
         assert sum(reads) < MIB
-        assert rig.hub.pending_events * len(VALUE) < 5 * MIB
+        assert rig.hub.pending_events * len(VALUE) < 9 * MIB
     assert rig.hub.events_sent == 300
 
 

@@ -106,7 +106,7 @@ MUTANTS = (
         HUB,
         "Hub._next_groups",
         """
-        group.subscriber.compacted(group, self._store.compact_revision)
+        self.streams[group.subscriber].compacted(group, self._store.compact_revision)
         continue
         """,
         "group.position = self._store.compact_revision - 1",
