@@ -64,11 +64,13 @@ class _Recent:
         self.writes = 0
         """Increases whenever rows on disk have changed."""
 
+    def get(self, key: bytes) -> bytes | None:
+        """The value on disk; None if there is none, or if it is not known."""
+        value = self._new.get(key)
+        return value if value is not None or key in self._new else self._old.get(key)
+
     def __contains__(self, key: bytes) -> bool:
         return key in self._new or key in self._old
-
-    def __getitem__(self, key: bytes) -> bytes | None:
-        return self._new[key] if key in self._new else self._old[key]
 
     def keep(self, key: bytes, value: bytes | None) -> None:
         """Keeps the value that is on disk."""
@@ -202,8 +204,9 @@ class Overlay(_Layered):
                 return rows[key]
         if table is not Table.LIVE:
             return self._base_get(table, key)
-        if key in self._recent:
-            return self._recent[key]
+        value = self._recent.get(key)
+        if value is not None or key in self._recent:
+            return value
         if self.live_keys is not None and key not in self.live_keys:
             return None
         value = self._base_get(table, key)

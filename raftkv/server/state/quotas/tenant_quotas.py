@@ -45,11 +45,15 @@ class PrefixSet:
     __slots__ = ("_lengths", "_prefixes")
 
     def __init__(self, prefixes: Iterable[bytes] = ()) -> None:
-        self._prefixes = frozenset(prefixes)
+        self._prefixes = set(prefixes)
         self._lengths = sorted({len(prefix) for prefix in self._prefixes})
 
     def __bool__(self) -> bool:
         return bool(self._prefixes)
+
+    def covers(self, key: bytes) -> bool:
+        """Returns whether the key starts with any of the prefixes."""
+        return any(key[:length] in self._prefixes for length in self._lengths)
 
     def prefixes_of(self, key: bytes) -> list[bytes]:
         """Returns the prefixes that the key starts with, shortest first."""
@@ -179,17 +183,15 @@ class TenantQuotas:
 
     def counts(self, key: bytes) -> bool:
         """As QuotaAccounting."""
-        return bool(self._prefixes.prefixes_of(key))
+        return self._prefixes.covers(key)
 
     def put(self, key: bytes, new_bytes: int, previous: bytes | None) -> None:
         """As QuotaAccounting."""
-        prefixes = self._prefixes.prefixes_of(key)
-        if not prefixes:
-            return
         size = new_bytes - content_bytes(key, previous)
         keys = int(previous is None)
         if not size and not keys:
             return
+        prefixes = self._prefixes.prefixes_of(key)
         for prefix in prefixes:
             self._check(prefix, size, keys)
         for prefix in prefixes:
