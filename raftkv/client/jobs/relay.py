@@ -83,8 +83,8 @@ class _Worker:
     def _on_frame(self, kind: int, number: int, body: bytes) -> None:
         if self.token is None:
             self._relay._greet(self, number, body if kind == frames.HELLO else b"")
-        elif kind == frames.PING and not self.connection.congested:
-            self.connection.send(frames.PING)
+        elif kind == frames.PING and (number or not self.connection.congested):
+            self.connection.send(frames.PING, number)
         elif kind == frames.CANCEL:
             self._cancel(number)
         elif kind == frames.CALL:

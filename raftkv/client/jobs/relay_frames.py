@@ -6,7 +6,7 @@ HELLO   -->             once: its world and its identity. A relay with another i
 CALL    -->             the name of a method, a space, and the request
         <--  RESPONSE, or ERROR with a gRPC code and a text, or REFUSED: make this call yourself
 CANCEL  -->             the worker no longer waits for a call
-PING   <-->             the agent's event loop is running
+PING   <-->             the agent's event loop is running. A ping with a number precedes a call, and is always returned
 """
 
 import asyncio

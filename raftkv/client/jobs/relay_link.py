@@ -4,7 +4,8 @@
        '--the connection closes, or cannot be opened--> direct, for the rest of the round
 
 A bypass begins before the leader takes a heartbeat for late. A stalled agent may still send the calls that it has received, so only
-those are repeated whose late copy does no harm. The others wait until the agent responds or ends.
+those are repeated whose late copy does no harm. The others are sent only after the agent has responded to a ping. If it stalls
+after that, they wait until it responds or ends.
 """
 
 import asyncio
@@ -46,7 +47,7 @@ class RelayLink:
         self._for_good = self._closed = False
         self._connection = frames.FrameConnection(self._on_frame, self._on_close)
         self._dialled = asyncio.Event()
-        self._numbers = count()
+        self._numbers = count(1)
         self._pending: dict[int, tuple[asyncio.Future[_Result], bool]] = {}
         """By number: the result, and whether a bypass repeats the call."""
         self._frames = 0
@@ -64,22 +65,31 @@ class RelayLink:
         """Returns the response, or None if the caller has to send the request to the cluster. Raises RequestError."""
         await self._dialled.wait()
         body = name.encode() + b" " + request.SerializeToString()
-        if self.bypassed or self._connection.congested or len(body) > frames.MAX_CALL_BYTES:
+        if len(body) > frames.MAX_CALL_BYTES:
             return None
-        number, result = next(self._numbers), self.dispatcher.loop.create_future()
+        if not repeatable and await self._exchange(frames.PING, b"", repeatable=True) is _REFUSED:
+            return None
+        kind, body = await self._exchange(frames.CALL, body, repeatable=repeatable)
+        if kind == frames.ERROR:
+            raise error_of_status(body[0], body[1:].decode())
+        return body if kind == frames.RESPONSE else None
+
+    async def _exchange(self, kind: int, body: bytes, *, repeatable: bool) -> _Result:
+        """Sends a frame, and returns the agent's frame with the same number."""
+        if self.bypassed or self._connection.congested:
+            return _REFUSED
+        number = next(self._numbers)
+        result: asyncio.Future[_Result] = self.dispatcher.loop.create_future()
         self._pending[number] = result, repeatable
-        self._connection.send(frames.CALL, number, body)
+        self._connection.send(kind, number, body)
         late = self.dispatcher.loop.call_later(PATIENCE_S, self._ping, result)
         try:
-            kind, body = await result
+            return await result
         finally:
             late.cancel()
             del self._pending[number]
             if not result.done() or result.cancelled() or result.result() is _REFUSED:
                 self._connection.send(frames.CANCEL, number)
-        if kind == frames.ERROR:
-            raise error_of_status(body[0], body[1:].decode())
-        return body if kind == frames.RESPONSE else None
 
     def retire(self) -> None:
         """Bypasses the agent for the rest of the round."""
@@ -158,7 +168,7 @@ class RelayLink:
             self._status = pb.RendezvousResponse.FromString(body)
             for watch in () if self.bypassed else list(self._watches):
                 watch.take(self._status)
-        elif kind != frames.PING and number in self._pending and not (result := self._pending[number][0]).done():
+        elif number in self._pending and not (result := self._pending[number][0]).done():
             result.set_result((kind, body))
 
     def _close(self) -> None:

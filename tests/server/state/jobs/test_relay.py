@@ -1,6 +1,7 @@
 """Workers that call through their agent, against a real member: what they cost it, and what happens without the agent."""
 
 import asyncio
+import os
 import signal
 import sys
 from contextlib import AsyncExitStack, asynccontextmanager
@@ -9,7 +10,7 @@ from dataclasses import replace
 import pytest
 
 from raftkv.client import Client, NodeAgent, Place
-from raftkv.client.jobs import relay, relay_link
+from raftkv.client.jobs import preemption, relay, relay_link
 from raftkv.client.jobs.relay import Relay
 from raftkv.client.jobs.settings import job_settings
 from raftkv.errors import InvalidArgumentError, RoundOverError
@@ -25,7 +26,7 @@ from raftkv.client.jobs.relay import Relay
 from raftkv.pb.rendezvous import JobSettings
 
 async def main():
-    job = Client(sys.argv[1], timeout=60).rendezvous("stalls")
+    job = Client(sys.argv[1], timeout=60).rendezvous(sys.argv[2])
     async with job.participant("a", JobSettings(min_nodes=1, max_nodes=1), ttl=99, disconnect_grace=99) as node, Relay(node) as relay:
         print((await node.next_round()).token, relay.address, flush=True)
         await asyncio.Event().wait()
@@ -163,14 +164,24 @@ async def test_an_agent_closes_a_connection_that_it_no_longer_uses(endpoint):
         assert connected(clients) == 1
 
 
-async def test_steps_and_notices_pass_an_agent_that_is_stopped_or_dead(endpoint, client, monkeypatch):
-    monkeypatch.setattr(relay_link, "IDLE_PING_S", 0.05)
-    own = Client(endpoint, timeout=60)
-    agent = await asyncio.create_subprocess_exec(sys.executable, "-c", AGENT, endpoint, stdout=asyncio.subprocess.PIPE)
+@asynccontextmanager
+async def agent_process(endpoint, name):
+    """Yields the agent of a job with one node, and the place of its worker."""
+    agent = await asyncio.create_subprocess_exec(sys.executable, "-c", AGENT, endpoint, name, stdout=asyncio.subprocess.PIPE)
     try:
         token, address = (await agent.stdout.readline()).decode().split()
-        worker, job = own.job(Place("stalls", "a", int(token), relay=address)), client.rendezvous("stalls")
-        async with asyncio.timeout(60), own, worker.steps() as steps, worker.preemption(()) as notice:
+        yield agent, Place(name, "a", int(token), relay=address)
+    finally:
+        if agent.returncode is None:
+            agent.kill()
+        await agent.wait()
+
+
+async def test_steps_and_notices_pass_an_agent_that_is_stopped_or_dead(endpoint, client, monkeypatch):
+    monkeypatch.setattr(relay_link, "IDLE_PING_S", 0.05)
+    async with agent_process(endpoint, "stalls") as (agent, place), Client(endpoint, timeout=60) as own:
+        worker, job = own.job(place), client.rendezvous("stalls")
+        async with asyncio.timeout(60), worker.steps() as steps, worker.preemption(()) as notice:
             for step, sent in enumerate((signal.SIGCONT, signal.SIGSTOP, signal.SIGCONT, signal.SIGKILL), start=1):
                 agent.send_signal(sent)
                 steps.done(step)
@@ -179,10 +190,42 @@ async def test_steps_and_notices_pass_an_agent_that_is_stopped_or_dead(endpoint,
             await job.preempt()
             await notice._until(lambda status: status.HasField("preemption"))
             assert await notice.stop_at(4)
-    finally:
-        if agent.returncode is None:
-            agent.kill()
-        await agent.wait()
+
+
+async def end_a_loop(worker):
+    async with worker.preemption(()) as notice:
+        assert not await notice.stop_at(1)
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        pytest.param(lambda worker: worker.announce(2, "/2"), id="announce"),
+        pytest.param(lambda worker: worker.progress(2), id="progress"),
+        pytest.param(end_a_loop, id="leave"),
+    ],
+)
+async def test_a_change_does_not_wait_for_an_agent_that_has_just_stopped(endpoint, change, request, monkeypatch):
+    monkeypatch.setattr(preemption, "LEAVE_TIMEOUT_S", 60)
+    async with agent_process(endpoint, request.node.name) as (agent, place), Client(endpoint, timeout=60) as own:
+        worker = own.job(place)
+        await worker.latest()
+        agent.send_signal(signal.SIGSTOP)
+        os.waitid(os.P_PID, agent.pid, os.WSTOPPED)
+        await asyncio.wait_for(change(worker), 10)
+
+
+async def test_a_stopped_agent_does_not_bring_back_a_discarded_checkpoint(endpoint):
+    async with agent_process(endpoint, "discards") as (agent, place), Client(endpoint, timeout=60) as own:
+        worker = own.job(place)
+        await worker.announce(1, "/1")
+        agent.send_signal(signal.SIGSTOP)
+        await worker.announce(2, "/2")
+        assert await worker.discard(2)
+        agent.send_signal(signal.SIGCONT)
+        async with Client(endpoint, timeout=60) as other:
+            await other.job(place).progress(3)
+        assert (await worker.latest()).step == 1
 
 
 @pytest.mark.parametrize(("size", "warns"), [(100, False), (101, True)])
