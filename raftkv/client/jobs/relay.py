@@ -3,7 +3,9 @@
     status       the workers get that of the agent's own watch
     heartbeats   those of all workers are one call. The responses make the next ones fall due together
     reports      equal ones of several workers are one call, and one that changes nothing is answered here
-    the rest     is passed on over the agent's connection, as everything is before version 4 of the rules
+    barriers     the workers that wait at one share a call
+    checkpoints  equal reads take turns, and all that have waited share the next call
+    the rest     is passed on over the agent's connection, as heartbeats and reports are before version 4 of the rules
 
 The relay responds to a change only when the cluster has, so nothing is lost with the agent. relay_link.py is the workers' side.
 """
@@ -17,6 +19,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from types import TracebackType
 from typing import Any, NamedTuple, Self
+from weakref import WeakValueDictionary
 
 from google.protobuf.message import DecodeError
 
@@ -65,6 +68,14 @@ class _Gathering:
     """The calls of one method that wait for those of other workers."""
 
     timer: asyncio.TimerHandle
+    calls: list[_Call] = field(default_factory=list)
+
+
+@dataclass
+class _EqualCalls:
+    """Equal requests of workers, of which one at a time is sent to the cluster."""
+
+    turn: asyncio.Lock = field(default_factory=asyncio.Lock)
     calls: list[_Call] = field(default_factory=list)
 
 
@@ -126,6 +137,8 @@ class Relay:
         self._workers: dict[_Worker, None] = {}
         self._gatherings: dict[tuple[str, int, int], _Gathering] = {}
         """By method, token and number of workers."""
+        self._equal: WeakValueDictionary[tuple[str, bytes], _EqualCalls] = WeakValueDictionary()
+        """By method and request."""
         self._reports: dict[tuple[str, bytes], list[_Call]] = {}
         """Those that wait for their turn, by method and by the request without its worker."""
         self._reporting: asyncio.Task[None] | None = None
@@ -213,6 +226,8 @@ class Relay:
         assert status is not None, "a node with workers has joined"
         if self._is_answered_here(call.request, status):
             call.respond(self._status())
+        elif name in {"Barrier", "Checkpoints"}:
+            call.worker.calls[call.number] = self._start(self._pass_on_together(name, call))
         elif status.rules < 4 or (name != "Heartbeat" and name not in REPORTS):
             call.worker.calls[call.number] = self._start(self._pass_on(name, call))
         elif _counts_once(call.request):
@@ -254,6 +269,27 @@ class Relay:
         if name in REPORTS:
             self._node._opened_status_watch().take(response)
         call.respond(response.SerializeToString())
+
+    async def _pass_on_together(self, name: str, call: _Call) -> None:
+        """A read that is already sent could return a state from before a later call, so only a barrier serves those, too."""
+        equal = self._equal.setdefault((name, call.request.SerializeToString()), _EqualCalls())
+        equal.calls.append(call)
+        try:
+            async with equal.turn:
+                if call.wanted:
+                    await self._send_for_all(name, call.request, equal.calls if name == "Barrier" else list(equal.calls))
+        finally:
+            equal.calls.remove(call)
+
+    async def _send_for_all(self, name: str, request: Any, calls: list[_Call]) -> None:
+        try:
+            response = (await self._node._calls.call(RELAYED[name][1], request, timeout=math.inf)).SerializeToString()
+        except RaftKVError as error:
+            for call in calls:
+                call.fail(error)
+            return
+        for call in calls:
+            call.respond(response)
 
     def _gather(self, name: str, call: _Call) -> None:
         workers = getattr(call.request, "workers", 0)

@@ -4,6 +4,7 @@ import asyncio
 import os
 import signal
 import sys
+from collections import Counter
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import replace
 
@@ -11,6 +12,7 @@ import pytest
 
 from raftkv.client import Client, NodeAgent, Place
 from raftkv.client.jobs import preemption, relay, relay_link
+from raftkv.client.jobs.calls import CHECKPOINTS
 from raftkv.client.jobs.relay import Relay
 from raftkv.client.jobs.settings import job_settings
 from raftkv.errors import InvalidArgumentError, RoundOverError
@@ -137,6 +139,61 @@ async def test_a_failure_costs_entries_bytes_and_connections_by_node(endpoint, c
         assert connected(clients) == NODES
 
 
+@pytest.fixture
+def sent(monkeypatch):
+    """The number of requests to the cluster, by method."""
+    counts, call = Counter(), Client.call
+
+    def counted(self, method, request, **options):
+        counts[method.path.rpartition("/")[2]] += 1
+        return call(self, method, request, **options)
+
+    monkeypatch.setattr(Client, "call", counted)
+    return counts
+
+
+@pytest.mark.usefixtures("_in_lockstep")
+async def test_barriers_and_reads_of_the_latest_checkpoint_cost_requests_by_node(endpoint, sent):
+    async with world_of(endpoint, "equal", 8) as (_, workers, _):
+        await each(worker.announce(1, "/1", by_worker=True) for worker in workers)
+        assert [len(latest.shards) for latest in await each(worker.latest() for worker in workers)] == [8 * NODES] * 8 * NODES
+        await each(worker.barrier("loaded") for worker in workers)
+        assert sent["Checkpoints"] <= 2 * NODES
+        assert sent["Barrier"] == NODES
+
+
+@pytest.mark.usefixtures("_in_lockstep")
+async def test_a_worker_stays_at_a_barrier_that_another_one_no_longer_waits_at(endpoint, client):
+    async with world_of(endpoint, "cancels", 2, size=2) as (_, (first, second, other, _), _), asyncio.TaskGroup() as tasks:
+        cancelled, waiting = (tasks.create_task(worker.barrier("loaded")) for worker in (first, second))
+        while not await client.rendezvous("cancels").barriers():
+            pass
+        cancelled.cancel()
+        await asyncio.wait_for(each([other.barrier("loaded"), waiting]), 10)
+
+
+@pytest.mark.usefixtures("_in_lockstep")
+async def test_a_worker_does_not_get_the_response_to_a_read_from_before_its_call(endpoint, monkeypatch):
+    async with world_of(endpoint, "fresh", 2, size=1) as (_, (early, late), (agent, *_)), asyncio.TaskGroup() as tasks:
+        call, has_read, may_return = agent.call, asyncio.Event(), asyncio.Event()
+
+        async def delayed(method, request, **options):
+            response = await call(method, request, **options)
+            if method is CHECKPOINTS:
+                has_read.set()
+                await may_return.wait()
+            return response
+
+        monkeypatch.setattr(Client, "call", lambda _, *given, **options: delayed(*given, **options))
+        before = tasks.create_task(early.latest())
+        await has_read.wait()
+        await late.announce(1, "/1")
+        after = tasks.create_task(late.latest())
+        await late.progress(2)
+        may_return.set()
+        assert (await before, (await after).step) == (None, 1)
+
+
 async def test_a_checkpoint_needs_every_worker_and_errors_reach_their_sender(endpoint):
     async with world_of(endpoint, "errors", 3, size=1) as ((node,), workers, _):
         await each(worker.announce(1, "/1", by_worker=True) for worker in workers[:2])
@@ -211,7 +268,7 @@ async def test_a_change_does_not_wait_for_an_agent_that_has_just_stopped(endpoin
         worker = own.job(place)
         await worker.latest()
         agent.send_signal(signal.SIGSTOP)
-        os.waitid(os.P_PID, agent.pid, os.WSTOPPED)
+        await asyncio.to_thread(os.waitid, os.P_PID, agent.pid, os.WSTOPPED)
         await asyncio.wait_for(change(worker), 10)
 
 
