@@ -38,6 +38,13 @@ def _seconds(text: str) -> float:
         return _within(duration_s(text), math.inf)
 
 
+def _factor(text: str) -> float:
+    factor = _within(float(text), _MAX_NUMBER)
+    if 0 < factor < 1:  # every usual step would count as a hang
+        raise ValueError
+    return factor
+
+
 def _among(text: str, choices: set[str]) -> str:
     if text.lower() not in choices:
         raise ValueError
@@ -67,7 +74,7 @@ TEXT = ValueType("text", "a text", str)
 SECRET = ValueType("text", "a text", lambda text: text)
 """Keeps its quotes."""
 NUMBER = _number(_MAX_NUMBER)
-FACTOR = ValueType("number", "a number, such as 2.5", lambda text: _within(float(text), _MAX_NUMBER))
+FACTOR = ValueType("number", "a number from 1 on, such as 2.5", _factor)
 FLAG = ValueType("true or false", "true or false", lambda text: _among(text, _TRUE | _FALSE) in _TRUE)
 SECONDS = ValueType("time", "seconds, such as 10, or a time with a unit, such as 5m", _seconds)
 MILLISECONDS = SECONDS._replace(parse=lambda text: round(_within(1000 * _seconds(text), _MAX_MS)))
@@ -106,7 +113,7 @@ JOB_OPTIONS: Mapping[str, Option] = {
     "startup_timeout": Option(MILLISECONDS, "the [time limit](../training/rendezvous.md#time-limits) until the first step", unset="no limit"),
     "restore_timeout": Option(MILLISECONDS, "the time limit for loading a checkpoint", unset="no limit"),
     "hang_timeout": Option(MILLISECONDS, "the time limit of a step", unset="no limit"),
-    "hang_factor": Option(FACTOR, "the same, as a multiple of the usual step time", unset="no limit"),
+    "hang_factor": Option(FACTOR, "the same, as a multiple of the usual step time; at least 1", unset="no limit"),
     "save_timeout": Option(MILLISECONDS, "the time limit for saving", unset="`hang_timeout`"),
     "restart_hung": Option(FLAG, "a hang fails the round", "false"),
 }

@@ -5,7 +5,7 @@
 
 A bypass begins before the leader takes a heartbeat for late. A stalled agent may still send the calls that it has received, so only
 those are repeated whose late copy does no harm. The others are sent only after the agent has responded to a ping. If it stalls
-after that, they wait until it responds or ends.
+after that, they wait until it responds or ends, and heartbeats report that wait, so that the leader suspends the time limits.
 """
 
 import asyncio
@@ -90,6 +90,11 @@ class RelayLink:
             del self._pending[number]
             if not result.done() or result.cancelled() or result.result() is _REFUSED:
                 self._connection.send(frames.CANCEL, number)
+
+    @property
+    def awaits_agent(self) -> bool:
+        """Whether a stalled agent holds a call that cannot be repeated."""
+        return self.bypassed and not all(result.done() for result, _ in self._pending.values())
 
     def retire(self) -> None:
         """Bypasses the agent for the rest of the round."""
@@ -249,6 +254,8 @@ class RelayedCalls:
         began = link.dispatcher.loop.time()
         if isinstance(request, pb.HeartbeatRequest):
             request.sent_at_us = round(1e6 * began)
+            if link.awaits_agent and request.section != pb.UNWATCHED:
+                request.section, request.paused = pb.UNWATCHED, False
         try:
             async with asyncio.timeout(None if limit_s == math.inf else limit_s):
                 response = await link.call(name, request, repeatable=_is_repeatable(method, request))

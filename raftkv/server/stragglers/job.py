@@ -9,6 +9,7 @@
     UNWATCHED   never
 
 While a worker saves or restores under a limit, the time of the others does not count, because they may be waiting for it.
+While a stalled agent holds a change of a worker, no time counts. That lasts at most until the node's lease expires.
 
 The leader learns of a step up to one heartbeat interval late, so by its own clock a limit passes that much later. Heartbeats therefore
 carry the age of the step, and the worker that reaches its limit first sends one at that moment. For the same reason a step or
@@ -81,6 +82,9 @@ class JobHeartbeats:
         self._restoring: set[Key] = set()
         self._excused_at = now
         """The last time at which a worker was saving or restoring under a limit."""
+        self._awaiting_agent: set[WorkerHeartbeats] = set()
+        self._stalled_at = now
+        """The last time at which a worker was waiting for its stalled agent."""
         self._stacks_until = now
         self._stacks: dict[str, str] = {}
         """One copy of each: most workers have the same."""
@@ -116,6 +120,10 @@ class JobHeartbeats:
 
     def _update(self, key: Key, worker: WorkerHeartbeats, request: HeartbeatRequest, now: float) -> None:
         worker.record(request, now)
+        if _awaits_agent(request):
+            self._awaiting_agent.add(worker)
+            return
+        self._awaiting_agent.discard(worker)
         if worker.section == RESTORING:
             self._restoring.add(key)
         else:
@@ -191,6 +199,8 @@ class JobHeartbeats:
         limits = [(worker, limit_s) for worker in still if (limit_s := self._timeout_s(worker, settings)) < inf]
         if any(worker.section in {SAVING, RESTORING} for worker, _ in limits):
             self._excused_at = now
+        if not all(self.is_late(worker, now) for worker in self._awaiting_agent):
+            self._excused_at = self._stalled_at = now
         hung = [
             worker
             for worker, limit_s in limits
@@ -205,12 +215,13 @@ class JobHeartbeats:
 
     def unexcused_for(self, worker: WorkerHeartbeats, now: float) -> float:
         """As `still_for`, without the time in which it may have waited for a worker that saved or restored."""
-        return min(worker.still_for(now), inf if worker.section in {SAVING, RESTORING} else now - self._excused_at)
+        return min(worker.still_for(now), now - self._excused_until(worker))
 
     def _counted_from(self, worker: WorkerHeartbeats) -> float:
-        return (
-            worker.step_changed_at if worker.section in {SAVING, RESTORING} else max(worker.step_changed_at, self._excused_at)
-        )
+        return max(worker.step_changed_at, self._excused_until(worker))
+
+    def _excused_until(self, worker: WorkerHeartbeats) -> float:
+        return self._stalled_at if worker.section in {SAVING, RESTORING} else self._excused_at
 
     def _timeout_s(self, worker: WorkerHeartbeats, settings: JobSettings) -> float:
         if worker.section != STEP:
@@ -261,6 +272,11 @@ class JobHeartbeats:
             still_seconds=worker.still_for(now),
             silent_seconds=now - worker.last_heartbeat_at,
         )
+
+
+def _awaits_agent(request: HeartbeatRequest) -> bool:
+    """Only the worker of a relay has `sent_at_us`, and one whose loop has ended is paused (client/jobs/relay_link.py)."""
+    return request.section == UNWATCHED and not request.paused and request.sent_at_us > 0
 
 
 def _section_timeout_ms(section: int, settings: JobSettings) -> int:

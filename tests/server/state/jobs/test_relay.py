@@ -24,12 +24,14 @@ NODES = 5
 AGENT = """
 import asyncio, sys
 from raftkv.client import Client
-from raftkv.client.jobs.relay import Relay
+from raftkv.client.jobs import relay as module
 from raftkv.pb.rendezvous import JobSettings
 
 async def main():
+    module.REPORT_WINDOW_S = 2
+    settings = JobSettings(min_nodes=1, max_nodes=1, hang_timeout_ms=int(sys.argv[3]))
     job = Client(sys.argv[1], timeout=60).rendezvous(sys.argv[2])
-    async with job.participant("a", JobSettings(min_nodes=1, max_nodes=1), ttl=99, disconnect_grace=99) as node, Relay(node) as relay:
+    async with job.participant("a", settings, ttl=99, disconnect_grace=99) as node, module.Relay(node) as relay:
         print((await node.next_round()).token, relay.address, flush=True)
         await asyncio.Event().wait()
 
@@ -222,9 +224,10 @@ async def test_an_agent_closes_a_connection_that_it_no_longer_uses(endpoint):
 
 
 @asynccontextmanager
-async def agent_process(endpoint, name):
+async def agent_process(endpoint, name, hang_timeout_ms=0):
     """Yields the agent of a job with one node, and the place of its worker."""
-    agent = await asyncio.create_subprocess_exec(sys.executable, "-c", AGENT, endpoint, name, stdout=asyncio.subprocess.PIPE)
+    command = sys.executable, "-c", AGENT, endpoint, name, str(hang_timeout_ms)
+    agent = await asyncio.create_subprocess_exec(*command, stdout=asyncio.subprocess.PIPE)
     try:
         token, address = (await agent.stdout.readline()).decode().split()
         yield agent, Place(name, "a", int(token), relay=address)
@@ -270,6 +273,28 @@ async def test_a_change_does_not_wait_for_an_agent_that_has_just_stopped(endpoin
         agent.send_signal(signal.SIGSTOP)
         await asyncio.to_thread(os.waitid, os.P_PID, agent.pid, os.WSTOPPED)
         await asyncio.wait_for(change(worker), 10)
+
+
+@pytest.mark.parametrize("section", ["paused", "saving"])
+async def test_no_worker_hangs_while_one_waits_for_the_change_that_a_stopped_agent_holds(endpoint, client, section):
+    async with (
+        agent_process(endpoint, f"holds-{section}", hang_timeout_ms=2000) as (agent, place),
+        Client(endpoint, timeout=60) as own,
+    ):
+        job, places = client.rendezvous(place.job), [replace(place, worker=number, workers=2) for number in range(2)]
+        first, second = map(own.job, places)
+        async with asyncio.timeout(60), first.steps() as steps, second.steps() as others:
+            steps.done(1)
+            others.done(1)
+            with getattr(others, section)():
+                await each([steps.report(), others.report()])
+                assert not await first.announce(1, "/1", by_worker=True, wait=0.5), "it waits for that of the other worker"
+                agent.send_signal(signal.SIGSTOP)
+                await asyncio.sleep(4)
+                assert not (await job.steps()).hung
+                agent.send_signal(signal.SIGCONT)
+                while not (await job.steps()).hung:
+                    await steps.report()
 
 
 async def test_a_stopped_agent_does_not_bring_back_a_discarded_checkpoint(endpoint):
