@@ -137,6 +137,7 @@ def load(
         if world_size() not in worker_counts:  # the error that follows has the reason
             job.limit_sizes(worker_counts)
 
+    _warn_of_another_size(saved.progress, "choose them with an ElasticSampler")
     drawn = VerifiedState(state, limit_sizes).load(saved.location, saved.step, options)
     check_schedulers(state, saved.progress.workers, None, limit_sizes)
     if generators:
@@ -369,11 +370,7 @@ class _Training:
 
     def _check(self, resumed: Progress) -> None:
         if self.sampler is None:
-            if resumed.workers not in {0, world_size()}:
-                log(
-                    f"WARNING: the number of workers has changed from {resumed.workers} to {world_size()}. If the samples of a step"
-                    " depend on it, some are now repeated or skipped: pass a loader with an ElasticSampler to checkpoint.steps"
-                )
+            _warn_of_another_size(resumed, "pass a loader with an ElasticSampler to checkpoint.steps")
         elif resumed.batching is not None:
             first_batching(resumed.batching, resumed, self.sampler.split.global_batch)
             if resumed.order != self.sampler.fingerprint:
@@ -491,6 +488,14 @@ class Loop:
         if self._training.sampler is None:
             raise ConfigError("pass loader= to checkpoint.steps")
         return self._training.sampler
+
+
+def _warn_of_another_size(resumed: Progress, remedy: str) -> None:
+    if resumed.workers not in {0, world_size()}:
+        log(
+            f"WARNING: the number of workers has changed from {resumed.workers} to {world_size()}. If the samples of a step"
+            f" depend on it, some are now repeated or skipped: {remedy}"
+        )
 
 
 def _location(folder: Folder, step: int, training: str, world: int) -> str:

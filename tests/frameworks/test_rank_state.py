@@ -14,8 +14,9 @@ pytest.importorskip("lightning", reason="make test-frameworks")
 import numpy as np
 import torch
 import torch.distributed as dist
-from accelerate import Accelerator
+from accelerate import Accelerator, DataLoaderConfiguration
 from torch.utils.data import DataLoader
+from torchdata.stateful_dataloader import StatefulDataLoader
 
 from raftkv.errors import ConfigError
 from raftkv.torch import checkpoint
@@ -201,6 +202,30 @@ def test_load_restores_the_generators_on_request_and_warns_otherwise(endpoints, 
     first, plain, restored = job.run(), job.run(), job.run(generators=True)
     assert draws(first) == draws(plain) != draws(restored)
     assert ["generators=True" in each.output for each in (plain, restored)] == [True, False]
+
+
+def test_load_reports_another_number_of_workers(endpoints, tmp_path):
+    job = Job(endpoints, tmp_path, by_hand)
+    outputs = [job.run(workers).output for workers in (1, 1, 2)]
+    assert ["the number of workers has changed" in each for each in outputs] == [False, False, True]
+
+
+def with_stateful_loaders():
+    accelerator = Accelerator(cpu=True, dataloader_config=DataLoaderConfiguration(use_stateful_dataloader=True))
+    state = {
+        "ordered": accelerator.prepare(DataLoader(range(8), 2)),
+        "shuffled": accelerator.prepare(DataLoader(range(8), 2, shuffle=True)),
+        "torchdata": StatefulDataLoader(range(8), 2, shuffle=True),
+    }
+    for _ in checkpoint.steps(state, "saved", total=1, every=1):
+        for loader in state.values():
+            next(iter(loader))
+
+
+def test_loader_whose_state_lacks_its_random_order_is_reported(endpoints, tmp_path):
+    job = Job(endpoints, tmp_path, with_stateful_loaders)
+    job.run()
+    assert "WARNING: the state of shuffled has no generator" in job.run().output
 
 
 def accelerated(*, prepares_scheduler=False, decay=0.9, dropout=0.0, notice=0):

@@ -1,6 +1,9 @@
 """A new process that has got a state, from a checkpoint or from a survivor, trains as the old one would have."""
 
 import copy
+from array import array
+from collections import deque, namedtuple
+from types import SimpleNamespace
 
 import pytest
 import torch
@@ -8,6 +11,9 @@ import torch.distributed.checkpoint as dcp
 
 from raftkv.torch._loop.load_planner import load_checkpoint
 from raftkv.torch._loop.state import load_state_dicts, state_dicts
+from raftkv.torch._loop.verified_state import VerifiedState
+from raftkv.torch._survival.handover import _load_and_verify
+from raftkv.torch._survival.transfer import Copy
 from raftkv.torch.checkpoint import _write_async, save, state_of
 
 pytestmark = pytest.mark.filterwarnings("ignore:torch.distributed is", "ignore:TypedStorage")
@@ -118,3 +124,66 @@ def test_save_before_the_first_step_of_an_optimizer_changes_nothing(tmp_path):
     new.optimizer.register_step_post_hook(lambda optimizer, *_: optimizer.param_groups[0].update(step=1))  # as apex does
     load_checkpoint(new.state, save(old.state, tmp_path, 1))
     assert calm.train() == old.train() == new.train()
+
+
+@pytest.fixture(params=["checkpoint", "background", "survivor"])
+def resume(request, tmp_path, capsys):
+    """Passes the values of one state to another, and returns the log."""
+
+    def run(old, new):
+        if request.param == "survivor":
+            _load_and_verify(new, Copy.of(None, state_dicts(old), old, []))
+        else:
+            values = VerifiedState(old).prepare_save(str(tmp_path), {})
+            _write_async(values, str(tmp_path))() if request.param == "background" else dcp.save(values, checkpoint_id=tmp_path)
+            VerifiedState(new).load(str(tmp_path), 1, {})
+        return capsys.readouterr().err
+
+    return run
+
+
+Pair = namedtuple("Pair", "first second")  # noqa: PYI024  # as programs write it
+
+
+def test_containers_of_the_program_are_filled(resume):
+    def containers(values):
+        inner = Pair(deque(values), 1)
+        return {"a": deque(values, 5), "b": {*values}, "c": bytearray(values), "d": array("i", values), "e": {"f": [inner]}}
+
+    state = containers([7])
+    passed = [*state.values(), state["e"]["f"][0].first]
+    assert "WARNING" not in resume(saved := containers([1, 2]), state)
+    assert passed == [*saved.values(), deque([1, 2])]
+
+
+def test_arrays_of_the_program_are_filled(resume):
+    numpy = pytest.importorskip("numpy")
+    first, second = numpy.zeros(2), numpy.zeros(2).reshape(1, 2)
+    state = {"a": first, "same": first, "b": [second]}
+    assert "WARNING" not in resume({"a": first + 1, "same": first + 1, "b": [second + 2]}, state)
+    assert (first.tolist(), second.tolist(), state["same"] is first) == ([1, 1], [[2, 2]], True)
+
+
+def test_program_that_assigns_new_arrays_reads_them_from_the_state(resume):
+    numpy = pytest.importorskip("numpy")
+    data = numpy.arange(4)
+    state = dict.fromkeys("ab", numpy.zeros(1)) | {"batch": data[:2], "history": numpy.zeros(0)}
+    saved = {"a": numpy.ones(1), "b": numpy.full(1, 2.0), "batch": data[2:], "history": numpy.ones(3)}
+    assert "cannot restore batch, history in place" in resume(saved, state)
+    assert {key: each.tolist() for key, each in state.items()} == {key: each.tolist() for key, each in saved.items()}
+    assert data.tolist() == [0, 1, 2, 3]
+
+
+def test_object_that_cannot_be_filled_is_reported(resume):
+    def objects(count):
+        return {
+            "meter": SimpleNamespace(count=count),
+            "options": SimpleNamespace(rate=1),
+            "in": [deque([1], count)],
+            "n": count,
+        }
+
+    state = objects(1)
+    passed = [*state.values(), *state["in"]]
+    assert "WARNING: the load cannot restore meter, in.0 in place" in resume(objects(2), state)
+    assert (state["meter"].count, passed[0].count) == (2, 1)

@@ -51,8 +51,9 @@ def load_checkpoint(state: State, location: str, own: State | None = None, **opt
         names = {name for name, _ in entries_of(loaded)}
         for key in stateful:
             state[key].load_state_dict(loaded.pop(key))
+    seen: dict[int, tuple[object, object]] = {}
     for key, each in loaded.items():
-        state[key] = filled(state[key], each)
+        state[key] = filled(state[key], each, seen)
     return names
 
 

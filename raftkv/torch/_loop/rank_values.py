@@ -199,7 +199,7 @@ def small_items(values: State, digests: Digests) -> list[str]:
 def with_own(value: Any, own: State, name: str = "") -> Any:
     """Puts a result of `own_values` into loaded values, and returns them."""
     if name in own:
-        return filled(value, own[name]) if isinstance(value, Tensor) else own[name]
+        return filled(value, own[name], {}) if isinstance(value, Tensor) else own[name]
     prefix = f"{name}." if name else ""
     if (items_of(value) is None and not is_stateful(value)) or not any(each.startswith(prefix) for each in own):
         return value

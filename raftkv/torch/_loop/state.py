@@ -1,7 +1,12 @@
 """The state of a loop of your own: a dictionary of tensors, and of objects with `state_dict` and `load_state_dict`."""
 
 import copy
+import pickle
+import sys
+from array import array
+from collections import deque
 from collections.abc import Iterator
+from functools import partial
 from typing import Any
 
 import torch
@@ -142,6 +147,7 @@ def load_state_dicts(state: State, values: State) -> None:
     for each in holders_of(state):
         if isinstance(each, Optimizer) and type(each).__module__.startswith("torch.optim."):
             each.state.clear()  # torch frees the old moments only after it has put all new ones on the device
+    seen: dict[int, tuple[object, object]] = {}
     for key, holder in state.items():
         if isinstance(holder, ModelAndOptimizer):
             model, optimizer = holder.both
@@ -150,33 +156,74 @@ def load_state_dicts(state: State, values: State) -> None:
         elif isinstance(holder, Stateful) and not isinstance(values[key], Stateful):
             holder.load_state_dict(values[key])
         else:
-            state[key] = filled(holder, values[key])
+            state[key] = filled(holder, values[key], seen)
 
 
-def filled(own: Any, loaded: Any) -> Any:
-    """Moves the values of a copy into the objects and tensors of `own`, because the program refers to those. Returns what to keep."""
+def filled(own: Any, loaded: Any, seen: dict[int, tuple[object, object]]) -> Any:
+    """Moves the values of a copy into the objects and tensors of `own`, because the program refers to those. Returns what to keep.
+
+    `seen`: empty at the start of a load. Entries that begin as one array or container may have been saved with different values.
+    """
+    fill = partial(filled, seen=seen)
     if own is loaded:
         return own
     if isinstance(own, ModelAndOptimizer):
-        filled(own.both, loaded.both)
+        fill(own.both, loaded.both)
     elif isinstance(own, Stateful) and isinstance(loaded, Stateful):
         own.load_state_dict(loaded.state_dict())
     elif isinstance(own, torch.Tensor) and isinstance(loaded, torch.Tensor) and own.shape == loaded.shape and not own.is_meta:
         own.detach().copy_(loaded)
     elif isinstance(own, dict) and isinstance(loaded, dict):
-        values = {key: filled(own.get(key), each) for key, each in loaded.items()}
+        values = {key: fill(own.get(key), each) for key, each in loaded.items()}
         own.clear()
         for key, each in values.items():  # a Counter's `update` adds
             own[key] = each
-    elif type(own) is type(loaded) is list:
-        own[:] = map(filled, own, loaded) if len(own) == len(loaded) else loaded
-    elif type(own) is type(loaded) is tuple and len(own) == len(loaded):
-        return tuple(map(filled, own, loaded))
-    elif type(own) is type(loaded) and (drawn := state_of_generator(loaded)) is not None:
+    elif type(own) is not type(loaded):
+        return loaded
+    else:
+        return _filled_of_same_class(own, loaded, seen)
+    return own
+
+
+def _filled_of_same_class(own: Any, loaded: Any, seen: dict[int, tuple[object, object]]) -> Any:
+    fill = partial(filled, seen=seen)
+    if type(own) is list:
+        own[:] = map(fill, own, loaded) if len(own) == len(loaded) else loaded
+    elif (type(own) is tuple or (isinstance(own, tuple) and hasattr(own, "_make"))) and len(own) == len(loaded):
+        return getattr(own, "_make", tuple)(map(fill, own, loaded))
+    elif (drawn := state_of_generator(loaded)) is not None:
         set_generator(own, drawn)
+    elif id(own) in seen:
+        return own if pickle.dumps(seen[id(own)][1]) == pickle.dumps(loaded) else loaded
+    elif _copy_items(own, loaded):
+        seen[id(own)] = own, loaded
     else:
         return loaded
     return own
+
+
+def _copy_items(own: Any, loaded: Any) -> bool:
+    """Returns whether `own` is an array or a container that can take these items. A subclass may have further values."""
+    if type(own) is set:
+        own.clear()
+        own.update(loaded)
+    elif type(own) is deque and own.maxlen == loaded.maxlen:
+        own.clear()
+        own.extend(loaded)
+    elif (type(own) is array and own.typecode == loaded.typecode) or type(own) is bytearray:
+        own[:] = loaded
+    elif _is_whole_array(own) and (own.shape, own.dtype) == (loaded.shape, loaded.dtype):
+        own[...] = loaded
+    else:
+        return False
+    return True
+
+
+def _is_whole_array(value: Any) -> bool:
+    """A slice may belong to the training's data, which a load must not overwrite."""
+    if (numpy := sys.modules.get("numpy")) is None or type(value) is not numpy.ndarray:
+        return False
+    return bool(value.flags.writeable and getattr(value.base, "nbytes", value.nbytes) == value.nbytes)
 
 
 def as_checkpoint(state: State, values: State) -> State:

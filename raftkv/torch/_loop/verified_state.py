@@ -9,7 +9,8 @@ raftkv-rank-N.pt        the global generators of a rank (generators.py), and its
 
 import copy
 import io
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from functools import partial
 from typing import Any, TypeVar
 
@@ -21,7 +22,7 @@ from torch.utils.data import DataLoader, IterableDataset, Sampler
 
 from raftkv.torch._loop import generators
 from raftkv.torch._loop.agreement import any_worker, from_all_workers, world_rank, world_size
-from raftkv.torch._loop.digests import Digests, entries_of, listed, verify
+from raftkv.torch._loop.digests import GENERATOR, Digests, digest_of, entries_of, is_exempt, items_of, listed, verify, way_out
 from raftkv.torch._loop.generators import States
 from raftkv.torch._loop.load_planner import load_checkpoint, read_entry
 from raftkv.torch._loop.program import log
@@ -96,7 +97,8 @@ class VerifiedState:
     def load(self, location: str, step: int, options: dict[str, Any]) -> States:
         """Loads and verifies a checkpoint. Returns the states with which this rank's global generators should continue."""
         if not is_together(options):
-            load_checkpoint(self._state, location, **options)
+            with reporting_replacements(self._state):
+                load_checkpoint(self._state, location, **options)
             log("the state is not verified, and no rank gets its own values, because the workers do not load it together")
             return {}
         if (saved := Digests.read(location)) is not None:  # the program may load a part only
@@ -108,7 +110,8 @@ class VerifiedState:
         else:
             self.check_resume(saved)
         states = generators.continued(drawn, step)
-        loaded = load_checkpoint(self._state, location, own, **options)
+        with reporting_replacements(self._state):
+            loaded = load_checkpoint(self._state, location, own, **options)
         if saved is None:
             log(
                 "the checkpoint has no digests and no random states, so the state is not verified and the generators begin anew"
@@ -116,7 +119,7 @@ class VerifiedState:
         elif options.get("planner") is not None:
             log("the state is not verified, because the program's planner may change it")
         else:
-            checked = verifiable(self._state)
+            checked = verifiable(self._state, saved)
             read = partial(read_entry, location, options.get("storage_reader"))
             verify(saved.only(loaded).below(checked), _values(checked), by_rank=True, read=read)
         return states
@@ -131,11 +134,64 @@ class VerifiedState:
         return saved, {name: copy.deepcopy(each) for name, each in entries.items() if name in names}
 
 
-def verifiable(state: State) -> State:
+@contextmanager
+def reporting_replacements(state: State) -> Iterator[None]:
+    """For a load: warns about each mutable object that it takes out of the state, and leaves with other values than its replacement.
+
+    `verify` sees only the replacement. It is no error, because the program may read the entry from the state.
+    """
+    passed = {name: each for name, each in _objects_of(state) if _may_change(each)}
+    yield
+    now = dict(_objects_of(state))
+    kept = {*map(id, now.values())}
+    left = [name for name, each in passed.items() if name in now and id(each) not in kept and not is_exempt(name)]
+    if names := [name for name in left if digest_of(passed[name]) != digest_of(now[name])]:
+        log(
+            f"WARNING: the load cannot restore {listed(names)} in place. The state has a new object with the saved values, and the"
+            " object that the program has passed keeps its old ones. Give its class state_dict and load_state_dict."
+            f" If the program reads the entry from the state after the load, {way_out(names)}",
+            on_any_worker=True,
+        )
+
+
+def _objects_of(value: Any, name: str = "") -> Iterator[tuple[str, Any]]:
+    """As `entries_of`, but with the containers, and without calling `state_dict`."""
+    yield name, value
+    for key, each in () if is_stateful(value) else items_of(value) or ():
+        yield from _objects_of(each, f"{name}.{key}" if name else str(key))
+
+
+def _may_change(value: object) -> bool:
+    """By Python's convention, only immutable classes derive a hash from their values."""
+    return value is not None and type(value).__hash__ in {None, object.__hash__, torch.Tensor.__hash__}
+
+
+def verifiable(state: State, saved: Digests) -> State:
     """Leaves out loaders. They apply a state only in their next iteration, and `state_dict` may begin that too early."""
     if loaders := _loaders(state):
         log(f"not verified, because a loader applies its state later: {listed([*map(str, loaders)])}")
+    if unordered := [str(key) for key in loaders if _shuffles(state[key]) and not _has_generator(saved.below([key]))]:
+        log(
+            f"WARNING: the state of {listed(unordered)} has no generator, although its sampler shuffles. Unless the program seeds"
+            " each epoch, the loader continues in another order, so samples are repeated or skipped."
+            " To avoid that, pass a loader with an ElasticSampler to checkpoint.steps"
+        )
     return {key: each for key, each in state.items() if key not in loaders}
+
+
+def _shuffles(holder: object) -> bool:
+    """Whether a loader has one of the random samplers, which all have a `generator`. Accelerate nests batch samplers."""
+    parts = parts_of(holders_of(holder), DataLoader)
+    for _depth in range(3):
+        parts = [getattr(each, name, None) for each in parts for name in ("batch_sampler", "sampler")]
+        if any(hasattr(each, "generator") for each in parts):
+            return True
+    return False
+
+
+def _has_generator(saved: Digests) -> bool:
+    """The state of a generator of torch is a tensor of bytes."""
+    return any(each.startswith((GENERATOR, "uint8")) for name in saved.entries for each in saved.distinct(name))
 
 
 def _loaders(state: State) -> list[str]:

@@ -30,7 +30,7 @@ from raftkv.torch._loop.program import log
 from raftkv.torch._loop.state import State, holders_of, keys_of, labelled, load_state_dicts, parts_of, state_dicts
 from raftkv.torch._loop.torch_private import forget_step
 from raftkv.torch._loop.training import TrainingRun
-from raftkv.torch._loop.verified_state import verifiable
+from raftkv.torch._loop.verified_state import reporting_replacements, verifiable
 from raftkv.torch._survival.finished_step import NotWholeError, WholeState
 from raftkv.torch._survival.transfer import Copy, Label
 from raftkv.training.manifest import Manifest
@@ -241,9 +241,10 @@ KEPT: list[KeptState] = []
 
 
 def _load_and_verify(state: State, copy: Copy) -> None:
-    load_state_dicts(state, values := copy.values())
+    with reporting_replacements(state):
+        load_state_dicts(state, values := copy.values())
     sent = cache(lambda: dict(entries_of(labelled(state, values))))
-    checked = verifiable(state)
+    checked = verifiable(state, copy.digests)
     verify(copy.digests.below(checked), labelled(checked, state_dicts(checked)), alone=True, read=lambda name: sent().get(name))
 
 
