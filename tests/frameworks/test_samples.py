@@ -62,8 +62,8 @@ def test_growing_and_shrinking_within_epochs_changes_nothing(job, options):
 
 @each_framework
 def test_a_sampler_of_the_program_continues_its_epoch(job):
-    elastic = job(data="own sampler", samples=46)
-    assert trained(elastic.run(2, notice=1), elastic.run(1, notice=4), elastic.run(1)) == dict.fromkeys(range(46), 2)
+    undisturbed, elastic = (job(folder, data="own sampler", samples=46) for folder in ("undisturbed", "job"))
+    assert trained(elastic.run(2, notice=1), elastic.run(1, notice=4), elastic.run(1)) == trained(undisturbed.run(2))
 
 
 @pytest.mark.parametrize("program", ["lightning"])

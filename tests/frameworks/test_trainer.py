@@ -212,3 +212,9 @@ def grpo():
 def test_a_trainer_that_cuts_its_own_batches_keeps_them_or_is_refused(job, grpo):
     assert trained(job(grpo).run(2, global_batch=16)) == dict.fromkeys(map(str, range(8)), 4)
     assert "GRPOTrainer loads batches of 8 samples" in job(grpo, "smaller").run(1, global_batch=16, fails=True).output
+
+
+@pytest.mark.parametrize(("rows", "first", "then"), [(10, 2, 1), *campaign([], [(3, 2, 3), (10, 1, 2), (21, 3, 2)])])
+def test_the_last_step_of_an_epoch_keeps_its_padding_in_another_world(job, rows, first, then):
+    calm, elastic = (job(train, folder, data=ROWS[:rows]) for folder in ("calm", "elastic"))
+    assert trained(elastic.run(first, notice=1), elastic.run(then)) == trained(calm.run(first))

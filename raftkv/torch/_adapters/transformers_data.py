@@ -24,7 +24,7 @@ from transformers.trainer_utils import has_length
 from raftkv.errors import ConfigError
 from raftkv.torch._adapters import transformers_private as private
 from raftkv.torch._loop.patching import is_older
-from raftkv.torch._loop.program import log
+from raftkv.torch._loop.program import log, log_once
 from raftkv.torch._loop.sampler import EpochOrder, SplitBatches, first_batching, in_replicas, with_batches
 from raftkv.torch._loop.training import TrainingRun
 from raftkv.training.batches import Batching, Split, ceil_div
@@ -47,6 +47,8 @@ class TrainerData:
         """As the program has set it."""
         self._order: EpochOrder | None = None
         self._split: Split | None = None
+        self._has_uneven_batches = False
+        """Whether the first world's last step of an epoch has accumulated a short batch with full ones."""
         self._epoch_step = 0
         self._weights: list[float] = []
         """Of the remaining batches of this step."""
@@ -80,6 +82,8 @@ class TrainerData:
         elif not obstacle:
             self._limit_sizes(loader, first, current, resumed)
             self._accumulate(loader, first, current)
+        if resumed is not None and not obstacle and self._split is None:
+            self._warn_of_padding(loader, first, current)
         steps = ceil_div(len(loader), args.gradient_accumulation_steps) if has_length(loader) else 0
         self.progress = Progress(current.workers, first, epoch_steps=steps)
         if resumed is not None and not args.ignore_data_skip:
@@ -119,7 +123,12 @@ class TrainerData:
         self._order = batches.sampler = EpochOrder(batches.sampler, seed, lambda: self.progress.epoch, resumed)
         if first == current:
             return
-        samples = length - length % (first.workers * first.batch_size) if batches.drop_last else length
+        samples, dealt = length, first.workers * first.batch_size
+        if batches.drop_last:
+            samples -= length % dealt
+        elif first.workers > 1 and self._trainer.accelerator.even_batches:  # each worker has got a full last batch
+            samples += -length % dealt
+        self._has_uneven_batches = samples % first.global_batch > first.batch_size and samples % first.batch_size > 0
         rank = getattr(loader.batch_sampler, "process_index", 0)
         self._split = split = Split(samples, first.global_batch, current.batch_size, current.workers, rank)
         loader.base_dataloader = with_batches(loader.base_dataloader, SplitBatches(self._order, split))
@@ -152,6 +161,17 @@ class TrainerData:
         args.gradient_accumulation_steps = accumulation
         if first != current:
             log(f"the global batch stays {first.global_batch}: workers={current.workers}, accumulation={accumulation}")
+
+    def _warn_of_padding(self, loader: Any, first: Batching, current: Batching) -> None:
+        """For a loader whose batches are not cut anew. With split_batches, the earlier number of workers is unknown."""
+        dataset = getattr(loader, "dataset", None)
+        if has_length(dataset) and len(dataset) % first.global_batch == 0:
+            return
+        if first.workers != current.workers or (self._trainer.accelerator.split_batches and has_length(dataset)):
+            log(
+                f"WARNING: the last step of a pass over {_kind(loader)} may get other samples at another size, because the padding"
+                f" of its batches depends on the number of workers. To avoid that, use a multiple of {first.global_batch} samples"
+            )
 
     def _check(self, loader: Any, resumed: Progress) -> None:
         assert self._resumed is not None
@@ -230,6 +250,11 @@ class TrainerData:
             self._weights = [max(1, len(weights) * split.workers / samples) if weight else 0 for weight in weights]
         else:
             self._weights = [weight * len(weights) for weight in weights]
+            if self._has_uneven_batches:
+                log_once(
+                    "WARNING: the last step of each epoch weights all its samples equally, whereas the first world gave those of its"
+                    " short last batch more weight. To avoid that, begin a training with dataloader_drop_last=True"
+                )
 
     def backward(self, backward: Any, loss: Any, **options: Any) -> None:
         """Replaces the Accelerator's method."""

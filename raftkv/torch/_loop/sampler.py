@@ -7,7 +7,7 @@ import zlib
 from collections.abc import Callable, Iterable, Iterator, Sized
 from contextlib import contextmanager, nullcontext
 from dataclasses import replace
-from itertools import chain, count, islice
+from itertools import chain, count, cycle, islice
 from typing import Any
 
 import torch
@@ -70,7 +70,7 @@ def _seeded(seed: int) -> Iterator[None]:
 
 
 class SplitBatches:
-    """The batch sampler of a `Split`."""
+    """The batch sampler of a `Split`. If that has more samples than the order, the first ones are repeated, as Accelerate pads."""
 
     def __init__(self, order: EpochOrder, split: Split) -> None:
         self.sampler = order
@@ -81,7 +81,9 @@ class SplitBatches:
         return len(self._split)
 
     def __iter__(self) -> Iterator[list[Any]]:
-        return self._split.batches(self.sampler)
+        order = iter(self.sampler)
+        repeated = [*islice(order, max(0, self._split.samples - len(self.sampler)))]
+        yield from self._split.batches(chain(repeated, order, cycle(repeated)))
 
 
 class Skipping:
