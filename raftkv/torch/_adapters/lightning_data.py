@@ -116,6 +116,11 @@ class TrainingData:
             batches, self._trainer.limit_train_batches = SplitBatches(order, split), 1.0
             self._accumulate(split.accumulation)
             log(split.describe())
+            if _ends_unevenly(samples, first):
+                log(
+                    "the last step of each epoch differs from that of the first world, which pads it or gives the samples of a short"
+                    " batch more weight. A number of samples that fills all batches avoids that"
+                )
         self._skipping = Skipping(batches)
         return with_batches(loader, self._skipping)
 
@@ -165,11 +170,16 @@ class TrainingData:
         return self._split is not None and self._split.accumulation != self.accumulation
 
     def weight(self, batch: int) -> float:
-        """The factor for the loss of a batch of this epoch, which Lightning divides by the accumulation."""
-        if (split := self._split) is None:
+        """The factor for the loss of a batch of this epoch.
+
+        Lightning divides each loss by the accumulation, also in a last step with fewer batches. In the first world, that step
+        therefore has only a share of its mean gradient.
+        """
+        if (split := self._split) is None or (first := self._first) is None:
             return 1.0
         step, index = divmod(batch, split.accumulation)
-        return split.weights(step)[index] * split.accumulation
+        share = ceil_div(split.samples_of(step), first.workers * first.batch_size) / first.accumulation
+        return split.weights(step)[index] * split.accumulation * share
 
     def progress(self) -> Progress:
         """Where the training stands. The gradients of an unfinished step are in no checkpoint, so its batches do not count."""
@@ -253,6 +263,12 @@ class LoaderStates:
         """Another class may count the trained batches by itself."""
         loaders = [each for each in private.training_loaders(self._trainer) if hasattr(each, "load_state_dict")]
         return loaders if all(each.load_state_dict.__module__.startswith("torchdata.stateful_") for each in loaders) else []
+
+
+def _ends_unevenly(samples: int, first: Batching) -> bool:
+    """Whether the samples of an epoch's last step have different weights in the first world."""
+    batches, rest = divmod(samples % first.global_batch, first.workers * first.batch_size)
+    return bool(rest % first.workers or (batches and rest))
 
 
 def _whole_order(loader: Any, workers: int, *, distributed: bool) -> Any:
