@@ -22,8 +22,8 @@ from lightning.pytorch.strategies import ParallelStrategy
 from raftkv.errors import ConfigError
 from raftkv.torch._adapters import lightning_private as private
 from raftkv.torch._adapters.lightning_data import TrainingData, finished_steps
-from raftkv.torch._adapters.lightning_saves import AsyncPlugin, LightningSurvivor
-from raftkv.torch._adapters.lightning_state import TrainerState
+from raftkv.torch._adapters.lightning_saves import AsyncPlugin, CheckpointHooks, LightningSurvivor
+from raftkv.torch._adapters.lightning_state import FrozenLayers, TrainerState
 from raftkv.torch._loop.generators import States, get_states, set_states
 from raftkv.torch._loop.patching import is_older, replaced, unattached
 from raftkv.torch._loop.program import absolute, in_job, log
@@ -122,6 +122,9 @@ class RaftkvCallback(Callback):
         self._run = run
         self._data = TrainingData(trainer, global_batch, run.limit_sizes, skip_batches=skip_batches)
         self._state = TrainerState(trainer, run.limit_sizes, self._data.divides_samples)
+        self._frozen = FrozenLayers(trainer)
+        self._repeats_epoch_start = False
+        """Whether the checkpoint is from after `on_train_epoch_start` of the epoch that the training enters."""
         self._drawn: States = {}
         """The global generators, from the restart until the training has reached the place where they were saved."""
         self._before_validation: States = {}
@@ -200,11 +203,13 @@ class RaftkvCallback(Callback):
 
     def on_save_checkpoint(self, trainer: Trainer, _module: Any, checkpoint: dict[str, Any]) -> None:
         self._data.states.write(checkpoint)
+        self._frozen.write(checkpoint)
         checkpoint[_METRICS] = dict(private.metrics(trainer))
         checkpoint[_PLATEAU_DUE] = trainer.validating and not (self._validation_due or private.is_accumulating(trainer))
 
     def on_load_checkpoint(self, _trainer: Trainer, _module: Any, checkpoint: dict[str, Any]) -> None:
         self._data.states.read(checkpoint)
+        self._frozen.read(checkpoint)
         self._metrics, self._plateau_due = checkpoint.get(_METRICS, {}), checkpoint.get(_PLATEAU_DUE, False)
 
     def _run_loop(self, run_loop: Any) -> None:
@@ -219,6 +224,8 @@ class RaftkvCallback(Callback):
         if self._data.resumed is not None:
             loop.setup_data()
             self._leave_restart(self._data.resumed)
+            if not (self._has_ended() or self._run.has_trained):  # otherwise the program begins its next phase
+                self._watch_hooks()
         with self._data.returning_to_saved_size():
             self._data.check_schedulers()
         self._run.begin_loop(trainer.global_step)
@@ -226,6 +233,7 @@ class RaftkvCallback(Callback):
             closing(TrainedWeights(trainer.optimizers))
         ).are_replaced
         self._started = True
+        CheckpointHooks(trainer, self._state, self._changes)
         if self._survivor is not None:
             self._survivor.start(self._own_folder(), self._changes)
         if not (self._run.saves.checkpoints and self._run.saves.checkpoints[0].ended == "early"):
@@ -244,7 +252,8 @@ class RaftkvCallback(Callback):
         private.metrics(trainer).update({name: value.to(device) for name, value in self._metrics.items()})
         if self._metrics and epochs.current.completed < epoch:  # saved at the end of an epoch, before these schedulers step
             loop.epoch_loop.update_lr_schedulers("epoch", update_plateau_schedulers=True)
-        if epochs.current.started == epoch:  # saved before this epoch, so its hooks and loaders have yet to draw
+        self._repeats_epoch_start = epochs.current.started != epoch
+        if not self._repeats_epoch_start:  # saved before this epoch, so its hooks and loaders have yet to draw
             set_states(self._drawn)
             self._drawn = {}
         for counts in (epochs.total, epochs.current):
@@ -253,6 +262,15 @@ class RaftkvCallback(Callback):
         self._entering = resumed
         if resumed.evaluation_due and trainer.global_step == self._max_steps and not self._has_ended():
             loop.epoch_loop.max_steps += 1  # until the loop has entered the epoch, for its last validation
+
+    def _watch_hooks(self) -> None:
+        """The hooks that start a training and an epoch run again, because they may set up what no checkpoint has."""
+        for callback in self._frozen.resume():
+            if self._repeats_epoch_start:
+                once = self._changes.enter_context(ExitStack())
+                once.enter_context(replaced(callback, on_train_epoch_start=lambda *_, once=once: once.close()))
+        if self._run.saves.checkpoints:
+            self._state.watch_hooks()
 
     def _has_ended(self) -> bool:
         return bool(self._run.saves.checkpoints and self._run.saves.checkpoints[0].ended)
@@ -263,6 +281,7 @@ class RaftkvCallback(Callback):
             on_run_start(fetcher)
             return
         trainer, progress, loop.max_steps = self._trainer, loop.batch_progress, self._max_steps
+        self._state.check_hooks(within_epoch=True)
         with self._data.returning_to_saved_size():
             batches = self._data.move_to(resumed, fetcher)
         set_states(self._drawn)
@@ -307,6 +326,10 @@ class RaftkvCallback(Callback):
     def on_train_start(self, *_: Any) -> None:
         self._data.limit_growth()
 
+    def on_train_epoch_start(self, *_: Any) -> None:
+        if not self._repeats_epoch_start:  # the hooks that follow may change the state
+            self._state.check_hooks(within_epoch=False)
+
     def _advance(self, advance: Any, fetcher: Any) -> None:
         """Before each batch: the validation and the hooks of the last step have finished."""
         stepped, self._stepped, self._validation_due = self._stepped, False, False
@@ -318,8 +341,10 @@ class RaftkvCallback(Callback):
                 self._save_and_stop()
         self._data.states.before_batch()
         advance(fetcher)
-        if self._survivor is not None and self._stepped:
-            self._survivor.after_batch()
+        if self._stepped:
+            self._frozen.check()
+            if self._survivor is not None:
+                self._survivor.after_batch()
 
     def on_train_batch_start(self, *_: Any) -> None:
         self._run.section(None)

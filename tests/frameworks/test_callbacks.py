@@ -174,3 +174,4 @@ def test_training_continues_exactly(endpoints, tmp_path, *, program, habit, faul
         last = job.world()
     assert last.weights == calm.weights != [], last.output
     assert f"resuming after step {resumed} " in last.output
+    assert "has run again" not in last.output

@@ -123,7 +123,7 @@ def test_each_private_name_exists():
     trainer = pl.Trainer(accelerator="cpu", logger=False)
     owners = [trainer, trainer._checkpoint_connector, trainer._logger_connector, trainer._data_connector, trainer.strategy]
     owners += [trainer.fit_loop, trainer.fit_loop.epoch_loop, pl.plugins.AsyncCheckpointIO(), pl.callbacks.LearningRateFinder()]
-    owners += [CombinedLoader([]), DistributedSamplerWrapper(range(1), 1, 0).dataset]
+    owners += [CombinedLoader([]), DistributedSamplerWrapper(range(1), 1, 0).dataset, pl.LightningModule()]
     later = {"_resuming_from_checkpoint"} if pl.__version__.startswith("2.5.") else set()
     assert missing_names(lightning_private, owners) <= later
     assert all(callable(attrgetter(path)(trainer)) for path in lightning_private.METHODS.values())

@@ -26,6 +26,8 @@ METHODS = {
     "begin epoch": "fit_loop.epoch_loop.on_run_start",
     "advance": "fit_loop.epoch_loop.advance",
     "validate": "fit_loop.epoch_loop.val_loop.run",
+    "end batch": "_logger_connector.on_batch_end",
+    "end validation": "strategy.on_validation_end",
 }
 """Those that raftkv wraps, as paths from the Trainer."""
 
@@ -45,6 +47,11 @@ def is_tuning(trainer: Any) -> bool:
 def renew_launcher(strategy: Any) -> None:
     """The launcher has copies of the strategy's environment and of its number of nodes."""
     strategy._configure_launcher()
+
+
+def in_hook(trainer: Any, hook: str) -> AbstractContextManager[None]:
+    """Code in this block may call the module's `log`, as in that hook."""
+    return replaced(trainer.lightning_module, _current_fx_name=hook)
 
 
 # --- checkpoints

@@ -1,4 +1,4 @@
-"""Lightning's checkpoints that the training does not wait for: those of AsyncCheckpointIO, and that of a survivor."""
+"""When Lightning's checkpoints are taken and recorded: those of ModelCheckpoint, of AsyncCheckpointIO, and of a survivor."""
 
 import posixpath
 from collections.abc import Callable
@@ -8,7 +8,7 @@ from typing import Any, Self
 
 import lightning
 from lightning.pytorch import Callback, LightningModule, Trainer
-from lightning.pytorch.callbacks import Checkpoint
+from lightning.pytorch.callbacks import Checkpoint, ModelCheckpoint
 from lightning.pytorch.plugins.io import AsyncCheckpointIO
 from lightning.pytorch.utilities.model_helpers import is_overridden
 
@@ -22,6 +22,51 @@ from raftkv.torch._loop.training import TrainingRun
 from raftkv.torch._survival.survivors import Survivor
 from raftkv.training import manifest
 from raftkv.training.manifest import Progress
+
+_DELAYED_HOOKS = ("on_train_batch_end", "on_validation_end")
+
+
+class CheckpointHooks:
+    """Delays the hooks of checkpoint callbacks until the module's hook of the same name has run.
+
+    Lightning calls the module last at the end of a batch and of a validation. A checkpoint would lack what the module does there,
+    such as the update of averaged weights, and a resume does not repeat that hook. ModelCheckpoint also waits for the end of a
+    step, because a resume repeats the batches of an unfinished one.
+    """
+
+    def __init__(self, trainer: Any, state: TrainerState, changes: ExitStack) -> None:
+        self._trainer, self._state = trainer, state
+        self._delayed: list[tuple[str, Callable[[], None]]] = []
+        self._step = trainer.global_step
+        """Before the current batch."""
+        for callback in trainer.checkpoint_callbacks:
+            hooks = {name: self._delaying(name, getattr(callback, name)) for name in _DELAYED_HOOKS}
+            changes.enter_context(replaced(callback, **hooks))
+        changes.enter_context(private.wrapped(trainer, "end batch", self._end_batch))
+        changes.enter_context(private.wrapped(trainer, "end validation", self._run_delayed))
+
+    def _delaying(self, name: str, hook: Any) -> Callable[..., None]:
+        """Returns a plain function, because a deep copy of the callback would follow a method to the Trainer."""
+        waits_for_step = getattr(hook, "__func__", None) is ModelCheckpoint.on_train_batch_end
+
+        def delay(*args: Any, **options: Any) -> None:
+            if self._trainer.global_step != self._step or not waits_for_step:
+                self._delayed.append((name, partial(hook, *args, **options)))
+
+        return delay
+
+    def _end_batch(self, end: Callable[[], None]) -> None:
+        if self._trainer.global_step != self._step:
+            self._step = self._trainer.global_step
+            self._state.check_early_save()
+        self._run_delayed(end)
+
+    def _run_delayed(self, end: Callable[[], None]) -> None:
+        delayed, self._delayed = self._delayed, []
+        for name, hook in delayed:
+            with private.in_hook(self._trainer, name):
+                hook()
+        end()
 
 
 class AsyncPlugin:

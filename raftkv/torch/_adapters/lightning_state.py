@@ -3,18 +3,20 @@
 The digests are those of the live module, optimizers and schedulers, because hooks may save them in another form.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
+from contextlib import suppress
 from typing import Any
 
+from lightning.pytorch.callbacks import BaseFinetuning
 from lightning.pytorch.strategies import DDPStrategy, SingleDeviceStrategy
 from torch import Tensor
 
 from raftkv.torch._adapters import lightning_private as private
 from raftkv.torch._loop import generators
 from raftkv.torch._loop.agreement import from_all_workers, world_rank, world_size
-from raftkv.torch._loop.digests import Digests, listed, verify
+from raftkv.torch._loop.digests import OBJECT, Digests, is_exempt, kind_of, listed, verify, way_out
 from raftkv.torch._loop.generators import States
-from raftkv.torch._loop.program import log
+from raftkv.torch._loop.program import log, log_once
 from raftkv.torch._loop.rank_values import LimitSizes, RankValues, differing, own_values, with_own
 from raftkv.torch._loop.replicas import compare_replicas
 from raftkv.torch._loop.state import State
@@ -22,6 +24,8 @@ from raftkv.torch._loop.torch_private import tree_map
 
 KEY = "raftkv_state"
 """In a checkpoint."""
+_FLAGS = "raftkv_trained_layers"
+"""Another key."""
 _LOADERS = "train_dataloader"
 _OF_LIGHTNING = frozenset(
     {"state_dict", "optimizer_states", "lr_schedulers", "loops", "callbacks", "current_model_state", "averaging_state"}
@@ -43,12 +47,18 @@ class TrainerState:
         self._expected: Digests | None = None
         self._saved_dtypes: dict[str, Any] = {}
         self._drawn: dict[int, States] = {}
+        self._saved_parts = Digests(0, {})
+        self._restored: Digests | None = None
+        """The settings after the load, until they have been compared with those after the hooks that start the training."""
+        self._last_save: tuple[int, Digests] | None = None
+        """With its step."""
 
     # --- saving
 
     def completed(self, checkpoint: State, drawn: States) -> State:
         """Returns the checkpoint with raftkv's entry. Raises ConfigError if the replicas have diverged."""
         digests = Digests.of(self._live())
+        self._last_save = self._trainer.global_step, digests
         if differing(digests):
             compare_replicas(self._trainer.lightning_module.parameters())
         parts = self._parts(checkpoint)
@@ -58,6 +68,18 @@ class TrainerState:
         ranks: list[State] = []
         from_all_workers({"generators": {world_rank(): drawn}, "values": tree_map(_on_host, own)}, ranks.extend)
         return checkpoint | {KEY: {"digests": digests.to_json(), "parts": of_parts.to_json(), "ranks": ranks}}
+
+    def check_early_save(self) -> None:
+        """The hooks of a step have run. Warns if the program has saved this step, and they have changed the state since."""
+        if self._last_save is None or self._last_save[0] != self._trainer.global_step:
+            return
+        saved = self._last_save[1]
+        if changed := _changed(saved.entries, Digests.of(self._live()), saved):
+            log_once(
+                f"WARNING: a hook has changed {listed(changed)} after the program called save_checkpoint in the same step, so a"
+                " resume from that checkpoint misses the change. Save with ModelCheckpoint, or at the end of the module's"
+                f" on_train_batch_end. If the change does not matter, {way_out(changed)}"
+            )
 
     def of_survivor(self, drawn: dict[int, States], workers: int) -> State:
         """The entry for a survivor's checkpoint. Only the parameters and moments are still those of its step. Not collective."""
@@ -119,7 +141,7 @@ class TrainerState:
             if loaders := mine["values"].get(_LOADERS):
                 private.of_fit_loop(checkpoint)["combined_loader"] = loaders
             self._drawn = mine["generators"]
-        self._expected = Digests.from_json(entry["digests"])
+        self._expected, self._saved_parts = Digests.from_json(entry["digests"]), saved
         self._saved_dtypes = {name: getattr(each, "dtype", None) for name, each in checkpoint.get("state_dict", {}).items()}
 
     def _describe_initial(self) -> tuple[dict[str, str], set[str]]:
@@ -145,6 +167,42 @@ class TrainerState:
             verify(self._expected.only(self._expected.entries.keys() - self._left_out(live["model"])), live)
         return generators.continued(self._drawn, trainer.global_step)
 
+    def watch_hooks(self) -> None:
+        """The state is complete, and the hooks that start the training are about to run again."""
+        self._restored = Digests.of(self._settings())
+
+    def check_hooks(self, *, within_epoch: bool) -> None:
+        """Warns once if the hooks since `watch_hooks` have changed the state that the checkpoint had."""
+        restored, self._restored = self._restored, None
+        if restored is None:
+            return
+        values, saved = self._live() | self._settings(), self._expected or Digests(0, {})
+        names = {name for name in restored.entries if ".param_groups." in name}
+        if self._expected is not None and "model" in values:
+            names |= saved.entries.keys() - self._left_out(values["model"])
+        if within_epoch:
+            with suppress(
+                Exception
+            ):  # Lightning calls no `state_dict` before the first batch, so a program need not support it
+                values["callbacks"] = {key: each.state_dict() for key, each in self._own_callbacks().items()}
+            names |= self._saved_parts.below(["callbacks"]).entries.keys()
+        if changed := _changed(sorted(names), Digests.of(values), saved, restored, self._saved_parts):
+            hooks = "on_train_start or on_train_epoch_start" if within_epoch else "on_train_start"
+            log(
+                f"WARNING: {hooks} has run again after the resume and has changed {listed(changed)}, so the training differs from an"
+                " undisturbed one. Compute such values from current_epoch, or keep in a state_dict that the hook has run."
+                f" If the change is intended, {way_out(changed)}"
+            )
+
+    def _settings(self) -> State:
+        """The entries that may differ from the checkpoint on purpose."""
+        trainer = self._trainer
+        groups = {
+            f"optimizers.{index}.param_groups": [group | {"params": None} for group in each.param_groups]
+            for index, each in enumerate(trainer.optimizers)
+        }
+        return groups | {"schedulers": [each.scheduler for each in trainer.lr_scheduler_configs]}
+
     def _left_out(self, model: State) -> set[str]:
         """The tensors that a hook has saved with another dtype, and those that are neither saved nor trained."""
         assert self._expected is not None
@@ -153,8 +211,71 @@ class TrainerState:
         unsaved = [name for name in names if name not in self._saved_dtypes and id(model.get(name)) not in trained]
         converted = [name for name, each in model.items() if self._saved_dtypes.get(name, each.dtype) != each.dtype]
         if converted:
-            log(f"not verified, because the checkpoint has another dtype: {listed(converted)}")
+            log_once(f"not verified, because the checkpoint has another dtype: {listed(converted)}")
         return {f"model.{name}" for name in (*unsaved, *converted)}
+
+
+class FrozenLayers:
+    """Which parameters and batch statistics are trained. Lightning's checkpoints lack that. No method is collective."""
+
+    def __init__(self, trainer: Any) -> None:
+        self._trainer = trainer
+        self._saved: dict[str, bool] = {}
+        self._unrestored: dict[str, bool] = {}
+
+    def write(self, checkpoint: State) -> None:
+        """Adds the flags."""
+        checkpoint[_FLAGS] = {name: getattr(*place) for name, place in self._places().items()}
+
+    def read(self, checkpoint: State) -> None:
+        """Earlier checkpoints have no flags."""
+        self._saved = checkpoint.get(_FLAGS, {})
+
+    def resume(self) -> list[Any]:
+        """Returns the callbacks whose effects are all restored, so that they must not start the saved epoch again.
+
+        A BaseFinetuning freezes its layers at each start, and saves the rest of its effects. In other programs the flags stay as they
+        are, because the program may have changed them on purpose.
+        """
+        finetuning = [each for each in self._trainer.callbacks if isinstance(each, BaseFinetuning)] if self._saved else []
+        self._unrestored = self._differing(self._saved)
+        if finetuning and self._unrestored:
+            log(f"restoring {listed([*self._unrestored])} for {type(finetuning[0]).__name__}")
+            places = self._places()
+            for name, flag in self._unrestored.items():
+                setattr(*places[name], flag)
+            self._unrestored = {}
+        return finetuning
+
+    def check(self) -> None:
+        """After the first step, because any hook up to there may set the flags. Warns once."""
+        unrestored, self._unrestored = self._unrestored, {}
+        if unrestored and (names := [name for name in self._differing(unrestored) if not is_exempt(name)]):
+            log(
+                f"WARNING: the resume has not restored {listed(names)}, so it trains other layers than before. Lightning does not"
+                " save which layers are frozen: set that in each on_train_epoch_start, from current_epoch."
+                f" If the change is intended, {way_out(names)}"
+            )
+
+    def _differing(self, flags: dict[str, bool]) -> dict[str, bool]:
+        return {name: flags[name] for name, place in self._places().items() if name in flags and flags[name] != getattr(*place)}
+
+    def _places(self) -> dict[str, tuple[Any, str]]:
+        """The owner and the attribute of each flag."""
+        module = self._trainer.lightning_module
+        norms = [(name, each) for name, each in module.named_modules() if "track_running_stats" in vars(each)]
+        owners = {"requires_grad": module.named_parameters(), "track_running_stats": norms}
+        return {f"model.{name}.{flag}": (each, flag) for flag, named in owners.items() for name, each in named}
+
+
+def _changed(names: Iterable[str], live: Digests, *earlier: Digests) -> list[str]:
+    """The entries that have a value which no rank had in any of the earlier states."""
+    return [
+        name
+        for name in names
+        if any(kind_of(each) != OBJECT for each in live.distinct(name).difference(*(each.distinct(name) for each in earlier)))
+        and not is_exempt(name)
+    ]
 
 
 def _parameters(optimizer: Any) -> list[Any]:
