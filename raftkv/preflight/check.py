@@ -70,7 +70,10 @@ async def _run(check: Check, grace_s: float) -> CheckResult:
             finished.set_result(result)
 
     def run_check() -> None:
-        result = getattr(check, "run" if hasattr(check, "run") else "look")()  # `look` in checks for the first release
+        try:
+            result = getattr(check, "run" if hasattr(check, "run") else "look")()  # `look` in checks for the first release
+        except Exception as error:  # noqa: BLE001 - otherwise the caller would wait, and report a timeout
+            result = CheckResult(check.name, passed=False, text=f"{type(error).__name__}: {error}")
         if not loop.is_closed():
             loop.call_soon_threadsafe(set_result, result)
 

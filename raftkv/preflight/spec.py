@@ -11,6 +11,8 @@
 `?timeout=30` at the end of a specification sets its timeout in seconds. Values may have units: `timeout=2m`, `free_gib=1T`.
 """
 
+import math
+import os
 import re
 import shlex
 from collections.abc import Callable, Iterable, Sequence
@@ -32,6 +34,8 @@ _PARTS = re.compile(r"""(?:[^;'"]|'[^']*'|"[^"]*"|['"])+""")
 """Splits at semicolons outside quotes."""
 _DISK_OPTIONS = {"free_gib": 2**30, "write_mib_s": 2**20, "read_mib_s": 2**20, "size_mib": 2**20}
 """The bytes in the unit of each option."""
+_MAX_PORT = 65535
+"""The resolver would take a higher number modulo 65536."""
 
 
 def parse_checks(spec: str, *, endpoints: Sequence[str] = (), peers: Sequence[str] = ()) -> list[Check]:
@@ -72,6 +76,9 @@ def _check(spec: str, network: NetworkCheck) -> Check:
     head, mark, query = spec.rpartition("?")
     if not mark or "=" not in query:  # a question mark may belong to a command
         head, query = spec, ""
+    folder, _, earlier = head.rpartition("?")
+    if kind == "disk" and earlier.partition("=")[0] in _DISK_OPTIONS:  # disk:/ckpt?free_gib=500?timeout=30
+        head, query = folder, f"{earlier}&{query}"
     rest = head.partition(":")[2]
     return kinds[kind](rest, _options(query, kind))
 
@@ -102,7 +109,9 @@ def _gpu(text: str, options: Options) -> Check:
 def _disk(text: str, options: Options) -> Check:
     if not text:
         raise ConfigError("a disk check needs a folder, such as disk:/ckpt")
-    check = DiskCheck(Path(text))
+    if not math.isfinite(size := options.get("size_mib", 0)):
+        raise ConfigError(f"size_mib={size}: not a size")
+    check = DiskCheck(Path(os.path.expanduser(text)))  # noqa: PTH111 - Path raises for unknown users
     return replace(
         check,
         free_gib=options.get("free_gib", check.free_gib),
@@ -115,7 +124,7 @@ def _disk(text: str, options: Options) -> Check:
 
 def _network(text: str, options: Options, network: NetworkCheck) -> Check:
     named = addresses(text.split("+")) if text else []
-    if text and len(named) != len(text.split("+")):
+    if text and (len(named) != len(text.split("+")) or any(port > _MAX_PORT for _, port in named)):
         raise ConfigError(f"network:{text}: write addresses as host:port, separated by +")
     peers = named or network.peers
     return replace(network, peers=peers, timeout_s=options.get("timeout", network.timeout_s))

@@ -13,7 +13,7 @@ from raftkv.preflight import CheckResult, failures, parse_checks
 from raftkv_cli.cli_context import CliContext, with_cli_context
 from raftkv_cli.command import Command
 from raftkv_cli.formats.printable import Field, OutputStyle, Tabular, columns
-from raftkv_cli.options.parameter_types import DURATION_OR_ZERO
+from raftkv_cli.options.parameter_types import DurationType
 
 if TYPE_CHECKING:
     from raftkv.client import Client
@@ -83,7 +83,7 @@ class CheckResults(Tabular):
 @click.option("--node", default="", help="Node of the job that runs on this machine; it is excluded if a check fails.")
 @click.option(
     "--cool-down",
-    type=DURATION_OR_ZERO,
+    type=DurationType(may_be_zero=True, bare="s"),
     default="10m",
     show_default=True,
     help="Duration of the exclusion; 0s: until the node is readmitted.",

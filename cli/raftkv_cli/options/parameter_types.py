@@ -20,15 +20,16 @@ class DurationType(click.ParamType):  # type: ignore[type-arg]  # generic only f
 
     name = "duration"
 
-    def __init__(self, *, may_be_zero: bool = False, likely_unit: str = "") -> None:
-        """`likely_unit`: the unit that the error for a bare number suggests, if that is not seconds."""
+    def __init__(self, *, may_be_zero: bool = False, likely_unit: str = "", bare: str = "") -> None:
+        """`bare`: the unit of a number without one. Otherwise that is an error, which suggests `likely_unit`, or else seconds."""
+        self._bare = bare
         self._likely_unit = likely_unit
         self._may_be_zero = may_be_zero
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> float:
         if isinstance(value, (int, float)):
             return float(value)
-        seconds = duration_s(value)
+        seconds = duration_s(value, bare=self._bare)
         if seconds is None:
             self.fail(not_a_duration(value, self._likely_unit), param, ctx)
         if seconds == 0 and not self._may_be_zero:

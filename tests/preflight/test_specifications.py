@@ -1,0 +1,38 @@
+"""A mistake in the specification of a check is not taken for a fault of the machine."""
+
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+
+from raftkv.errors import ConfigError
+from raftkv.preflight import parse_checks, run_checks
+
+
+@pytest.mark.parametrize("separator", "?&")
+def test_a_timeout_may_follow_other_options(separator):
+    (check,) = parse_checks(f"disk:/ckpt?free_gib=500{separator}timeout=30")
+    assert (check.folder, check.free_gib, check.timeout_s) == (Path("/ckpt"), 500, 30)
+
+
+def test_other_question_marks_belong_to_the_folder_or_the_command():
+    disk, command = parse_checks("disk:/a?b=c?timeout=30;command:probe /a?free_gib=1?timeout=30")
+    assert (disk.folder, command.command) == (Path("/a?b=c"), ["probe", "/a?free_gib=1"])
+
+
+def test_a_folder_may_be_in_the_home_directory():
+    assert parse_checks("disk:~/ckpt")[0].folder == Path.home() / "ckpt"
+
+
+@pytest.mark.parametrize("spec", ["network:h1:99999", "disk:/ckpt?size_mib=inf", "disk:/ckpt?size_mib=nan"])
+def test_impossible_numbers_are_rejected(spec):
+    with pytest.raises(ConfigError):
+        parse_checks(spec)
+
+
+async def test_a_check_that_raises_fails_at_once_with_the_error():
+    def run():
+        raise UnicodeError("label empty or too long")
+
+    (result,) = await run_checks([SimpleNamespace(name="network", timeout_s=1, run=run)], grace_s=0)
+    assert (result.passed, result.text) == (False, "UnicodeError: label empty or too long")
