@@ -11,8 +11,8 @@ after that, they wait until it responds or ends, and heartbeats report that wait
 import asyncio
 import math
 import socket
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager, suppress
 from itertools import count
 from typing import Any
 from weakref import WeakValueDictionary
@@ -95,6 +95,26 @@ class RelayLink:
     def awaits_agent(self) -> bool:
         """Whether a stalled agent holds a call that cannot be repeated."""
         return self.bypassed and not all(result.done() for result, _ in self._pending.values())
+
+    @asynccontextmanager
+    async def time_limit(self, limit_s: float, *, extended: bool) -> AsyncIterator[None]:
+        """As `asyncio.timeout`. `extended`: it begins anew while `awaits_agent`, because a node outlasts a stall up to its TTL."""
+        loop = self.dispatcher.loop
+
+        def expire() -> None:
+            nonlocal timer
+            if extended and self.awaits_agent:
+                timer = loop.call_later(max(limit_s, PATIENCE_S), expire)
+            else:
+                limit.reschedule(loop.time())
+
+        async with asyncio.timeout(None) as limit:
+            timer = None if limit_s == math.inf else loop.call_later(limit_s, expire)
+            try:
+                yield
+            finally:
+                if timer is not None:
+                    timer.cancel()
 
     def retire(self) -> None:
         """Bypasses the agent for the rest of the round."""
@@ -257,7 +277,7 @@ class RelayedCalls:
             if link.awaits_agent and request.section != pb.UNWATCHED:
                 request.section, request.paused = pb.UNWATCHED, False
         try:
-            async with asyncio.timeout(None if limit_s == math.inf else limit_s):
+            async with link.time_limit(limit_s, extended=timeout is None):
                 response = await link.call(name, request, repeatable=_is_repeatable(method, request))
         except TimeoutError:
             text = f"{DeadlineExceededError.text}: no response through the agent within {limit_s:g} s"
