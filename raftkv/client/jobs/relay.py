@@ -95,7 +95,7 @@ class _Worker:
         if self.token is None:
             self._relay._greet(self, number, body if kind == frames.HELLO else b"")
         elif kind == frames.PING and (number or not self.connection.congested):
-            self.connection.send(frames.PING, number)
+            self.connection.send(frames.PING, number, b"" if self._relay._is_connected() else frames.DISCONNECTED)
         elif kind == frames.CANCEL:
             self._cancel(number)
         elif kind == frames.CALL:
@@ -204,6 +204,10 @@ class Relay:
 
     def _status(self) -> bytes:
         return self._node._opened_status_watch().encoded()
+
+    def _is_connected(self) -> bool:
+        assert self._node._opened_with is not None, "the participant is open"
+        return self._node._opened_with.connection.endpoint is not None
 
     def _on_status(self, _status: pb.JobStatus) -> None:
         if self._node._opened_status_watch().failure is not None:

@@ -6,7 +6,8 @@ HELLO   -->             once: its world and its identity. A relay with another i
 CALL    -->             the name of a method, a space, and the request
         <--  RESPONSE, or ERROR with a gRPC code and a text, or REFUSED: make this call yourself
 CANCEL  -->             the worker no longer waits for a call
-PING   <-->             the agent's event loop is running. A ping with a number precedes a call, and is always returned
+PING   <-->             the agent's event loop is running. A ping with a number precedes a call, and is always returned,
+                        with the body DISCONNECTED while the cluster does not respond to the agent
 """
 
 import asyncio
@@ -19,6 +20,7 @@ from typing import cast
 from raftkv.client.jobs.calls import JobClient
 
 HELLO, STATUS, CALL, RESPONSE, ERROR, REFUSED, CANCEL, PING = range(8)
+DISCONNECTED = b"disconnected"
 MAX_CALL_BYTES = 64 * 1024
 _VERSION = 1
 _HEAD = struct.Struct(">BQI")

@@ -6,6 +6,9 @@
 A bypass begins before the leader takes a heartbeat for late. A stalled agent may still send the calls that it has received, so only
 those are repeated whose late copy does no harm. The others are sent only after the agent has responded to a ping. If it stalls
 after that, they wait until it responds or ends, and heartbeats report that wait, so that the leader suspends the time limits.
+
+A call whose error reaches the program is not passed to a disconnected agent. If that lasts for most of its timeout, the worker makes
+it itself. So it raises the same error as without a relay, such as ConnectError, and a call that was not sent is never applied.
 """
 
 import asyncio
@@ -33,6 +36,9 @@ IDLE_PING_S = 2.0
 """The interval of pings on a silent connection, which finds an agent that no longer passes on the status."""
 _TURNS = 4
 """The wait for a frame has this many parts, so that a pause of this process does not count against the agent."""
+_RAISED_TO_PROGRAM = frozenset({"Announce", "Checkpoints", "Discard", "Report"})
+_DISCONNECTED_SHARE = 0.75
+"""The part of its timeout for which such a call waits for a disconnected agent, so that an election adds no connections."""
 
 _Result = tuple[int, bytes]
 _REFUSED: _Result = frames.REFUSED, b""
@@ -61,18 +67,32 @@ class RelayLink:
         else:
             task.add_done_callback(lambda _: self._close())
 
-    async def call(self, name: str, request: Message, *, repeatable: bool) -> bytes | None:
+    async def call(self, name: str, request: Message, limit_s: float, *, repeatable: bool) -> bytes | None:
         """Returns the response, or None if the caller has to send the request to the cluster. Raises RequestError."""
         await self._dialled.wait()
         body = name.encode() + b" " + request.SerializeToString()
         if len(body) > frames.MAX_CALL_BYTES:
             return None
-        if not repeatable and await self._exchange(frames.PING, b"", repeatable=True) is _REFUSED:
+        if name in _RAISED_TO_PROGRAM and limit_s < math.inf:
+            if not await self._agent_connects(_DISCONNECTED_SHARE * limit_s):
+                return None
+        elif not repeatable and await self._exchange(frames.PING, b"", repeatable=True) is _REFUSED:
             return None
         kind, body = await self._exchange(frames.CALL, body, repeatable=repeatable)
         if kind == frames.ERROR:
             raise error_of_status(body[0], body[1:].decode())
         return body if kind == frames.RESPONSE else None
+
+    async def _agent_connects(self, within_s: float) -> bool:
+        """Returns whether the agent has just responded to a ping, and was connected to the cluster."""
+        loop = self.dispatcher.loop
+        deadline = loop.time() + within_s
+        while (result := await self._exchange(frames.PING, b"", repeatable=True))[1] == frames.DISCONNECTED:
+            if loop.time() >= deadline:
+                self._bypasses += 1
+                return False
+            await asyncio.sleep(min(PATIENCE_S, deadline - loop.time()))
+        return result is not _REFUSED
 
     async def _exchange(self, kind: int, body: bytes, *, repeatable: bool) -> _Result:
         """Sends a frame, and returns the agent's frame with the same number."""
@@ -278,7 +298,7 @@ class RelayedCalls:
                 request.section, request.paused = pb.UNWATCHED, False
         try:
             async with link.time_limit(limit_s, extended=timeout is None):
-                response = await link.call(name, request, repeatable=_is_repeatable(method, request))
+                response = await link.call(name, request, limit_s, repeatable=_is_repeatable(method, request))
         except TimeoutError:
             text = f"{DeadlineExceededError.text}: no response through the agent within {limit_s:g} s"
             if method.repeat is Repeat.ALWAYS:

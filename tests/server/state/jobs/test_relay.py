@@ -15,7 +15,7 @@ from raftkv.client.jobs import preemption, relay, relay_link
 from raftkv.client.jobs.calls import CHECKPOINTS
 from raftkv.client.jobs.relay import Relay
 from raftkv.client.jobs.settings import job_settings
-from raftkv.errors import InvalidArgumentError, RoundOverError
+from raftkv.errors import ConnectError, InvalidArgumentError, RoundOverError
 from raftkv.pb import rendezvous as pb
 from tests.harness.raftkv import RaftkvCluster
 
@@ -213,6 +213,21 @@ async def test_a_client_of_another_user_or_without_a_relay_calls_the_cluster_its
             async with Client(endpoint, user=user, password="x", timeout=60) as other:
                 assert await other.job(place).announce(1, "/1")
                 assert connected([other])
+
+
+async def test_a_call_during_an_outage_raises_connect_error_and_is_not_applied_later(tmp_path):
+    with RaftkvCluster(tmp_path) as cluster:
+        async with world_of(cluster.endpoints[0], "away", 1, size=1) as (_, (worker,), (agent, patient)):
+            await worker.announce(1, "/1")
+            cluster.nodes[0].kill()
+            await cluster.wait_until_async(lambda: agent._get_dispatcher().connection.endpoint is None)
+            async with Client(cluster.endpoints, timeout=1) as own:
+                hasty = own.job(worker.place)
+                calls = hasty.announce(2, "/2"), hasty.progress(2), hasty.discard(1), hasty.latest()
+                assert {type(error) for error in await asyncio.gather(*calls, return_exceptions=True)} == {ConnectError}
+            latest, _ = await each([worker.latest(), asyncio.to_thread(cluster.nodes[0].start)])
+            assert latest.step == 1
+            assert not connected([patient])
 
 
 async def test_an_agent_closes_a_connection_that_it_no_longer_uses(endpoint):
