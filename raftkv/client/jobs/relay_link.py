@@ -50,6 +50,8 @@ class RelayLink:
     def __init__(self, dispatcher: CallDispatcher, address: str, token: int, identity: bytes) -> None:
         self.dispatcher = dispatcher
         self.bypassed = False
+        self.awaited_until = -math.inf
+        """When `awaits_agent` last ended."""
         self._for_good = self._closed = False
         self._connection = frames.FrameConnection(self._on_frame, self._on_close)
         self._dialled = asyncio.Event()
@@ -118,18 +120,21 @@ class RelayLink:
 
     @asynccontextmanager
     async def time_limit(self, limit_s: float, *, extended: bool) -> AsyncIterator[None]:
-        """As `asyncio.timeout`. `extended`: it begins anew while `awaits_agent`, because a node outlasts a stall up to its TTL."""
+        """As `asyncio.timeout`. `extended`: it begins anew after `awaits_agent`, because a node outlasts a stall up to its TTL."""
         loop = self.dispatcher.loop
+        timer: asyncio.TimerHandle | None = None
 
         def expire() -> None:
             nonlocal timer
-            if extended and self.awaits_agent:
-                timer = loop.call_later(max(limit_s, PATIENCE_S), expire)
+            left_s = max(limit_s, PATIENCE_S) if self.awaits_agent else self.awaited_until + limit_s - loop.time()
+            if extended and left_s > 0:
+                timer = loop.call_later(left_s, expire)
             else:
                 limit.reschedule(loop.time())
 
         async with asyncio.timeout(None) as limit:
-            timer = None if limit_s == math.inf else loop.call_later(limit_s, expire)
+            if limit_s < math.inf:
+                timer = loop.call_later(limit_s, expire)
             try:
                 yield
             finally:
@@ -208,6 +213,7 @@ class RelayLink:
 
     def _on_frame(self, kind: int, number: int, body: bytes) -> None:
         self._frames += 1
+        self._end_wait()
         self._set_bypassed(bypassed=self._for_good)
         if kind == frames.STATUS:
             self._status = pb.RendezvousResponse.FromString(body)
@@ -215,6 +221,10 @@ class RelayLink:
                 watch.take(self._status)
         elif number in self._pending and not (result := self._pending[number][0]).done():
             result.set_result((kind, body))
+
+    def _end_wait(self) -> None:
+        if self.awaits_agent:
+            self.awaited_until = self.dispatcher.loop.time()
 
     def _close(self) -> None:
         self._connection.close()
@@ -224,6 +234,7 @@ class RelayLink:
 
     def _on_close(self) -> None:
         self._closed = True
+        self._end_wait()
         self.retire()
         self._dialled.set()
         for result, _ in self._pending.values():
@@ -308,6 +319,8 @@ class RelayedCalls:
             return method.response.FromString(response)
         if isinstance(request, pb.AcknowledgePreemptionRequest):
             link.retire()  # the agent's status does not show this answer, which a later loop has to take back
+        if timeout is None:
+            began = max(began, link.awaited_until)
         return await self._direct.call(method, request, timeout=max(0.0, began + limit_s - link.dispatcher.loop.time()))
 
 

@@ -312,15 +312,24 @@ async def test_no_worker_hangs_while_one_waits_for_the_change_that_a_stopped_age
                     await steps.report()
 
 
-async def test_a_change_that_a_stopped_agent_holds_outlasts_the_timeout_of_the_client(endpoint):
-    async with agent_process(endpoint, "outlasts") as (agent, place), Client(endpoint, timeout=3) as own:
+@pytest.mark.parametrize("end", [signal.SIGCONT, signal.SIGKILL])
+async def test_a_change_that_a_stopped_agent_holds_outlasts_the_timeout_of_the_client(endpoint, end):
+    async with agent_process(endpoint, f"outlasts-{end}") as (agent, place), Client(endpoint, timeout=3) as own:
         loop = asyncio.get_running_loop()
         loop.call_later(0.5, agent.send_signal, signal.SIGSTOP)
-        resuming = loop.call_later(4, agent.send_signal, signal.SIGCONT)
+        resuming = loop.call_later(4, agent.send_signal, end)
         try:
             assert await own.job(replace(place, workers=2)).announce(1, "/1", by_worker=True)
         finally:
             resuming.cancel()
+
+
+async def test_the_timeout_of_a_change_begins_anew_when_its_agent_resumes(endpoint):
+    async with agent_process(endpoint, "resumes") as (agent, place), Client(endpoint, timeout=1.8) as own:
+        loop = asyncio.get_running_loop()
+        loop.call_later(0.3, agent.send_signal, signal.SIGSTOP)
+        loop.call_later(1.5, agent.send_signal, signal.SIGCONT)
+        assert await own.job(replace(place, workers=2)).announce(1, "/1", by_worker=True), "it is sent after REPORT_WINDOW_S"
 
 
 async def test_a_stopped_agent_does_not_bring_back_a_discarded_checkpoint(endpoint):
