@@ -200,6 +200,11 @@ def test_lists_of_members_and_endpoints(pair: Pair, write_out: str, hex_option: 
         pair.assert_same_state(*command, "-w", write_out, *hex_option)
 
 
+def test_the_flag_cluster_may_precede_the_subcommand(pair: Pair) -> None:
+    pair.assert_same_state("endpoint", "--cluster", "status")
+    assert pair.raftkv("endpoint", "--cluster", "health").output.startswith(b"http://")
+
+
 @pytest.mark.parametrize("write_out", [*FORMATS, "table"])
 def test_health_equals_etcdctl_except_for_the_duration(pair: Pair, write_out: str) -> None:
     command = ("endpoint", "health", "--cluster", "-w", write_out)

@@ -30,8 +30,11 @@ CLUSTER = click.option("--cluster", is_flag=True, help="Use the client URLs of a
 
 
 @click.group("endpoint", cls=Group)
-def endpoint() -> None:
+@CLUSTER
+@click.pass_context
+def endpoint(ctx: click.Context, /, *, cluster: bool) -> None:
     """Show status and health of single endpoints."""
+    ctx.default_map = {str(ctx.invoked_subcommand): {"cluster": cluster}}  # as in etcdctl: `endpoint --cluster health`
 
 
 @click.command(
