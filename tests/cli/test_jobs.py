@@ -1,8 +1,10 @@
 """job, barrier, checkpoint: what operators and scripts ask of a training job."""
 
 import json
+import socket
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 import pytest
 
@@ -216,6 +218,25 @@ def test_a_machine_that_fails_a_check_is_excluded(cluster: ServerCluster, pair: 
     assert (code, "FAIL" in output, "broken" in output, "b is not fit for job mnist" in output) == (1, True, True, True), output
     assert "b is excluded: command:sh" in raftkv(cluster, "job", "show", "mnist")[1]
     assert raftkv(cluster, "job", "check", "--check", "cpu")[0] == 2
+
+
+def test_apostrophes_do_not_merge_two_checks(cluster: ServerCluster, tmp_path: Path) -> None:
+    code, output = raftkv(cluster, "job", "check", "--check", f"disk:{tmp_path}/ann's", "--check", f"disk:{tmp_path}/bob's")
+    assert (code, output.count("FAIL")) == (1, 2), output
+    assert raftkv(cluster, "job", "check", "--check", "command:true it's", "--check", "command:false it's")[0] == 2
+
+
+def test_a_failed_check_is_the_error_before_the_job_exists(cluster: ServerCluster) -> None:
+    code, output = raftkv(cluster, "job", "check", "later", "--node", "b", "--check", "command:false")
+    assert (code, "b is not fit for job later" in output) == (1, True), output
+
+
+def test_checks_without_a_job_need_no_cluster() -> None:
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        command = (f"--endpoints=127.0.0.1:{closed.getsockname()[1]}", "job", "check", "--check")
+        assert run_raftkv(*command, "command:true").returncode == 0
+        assert run_raftkv(*command, "network").returncode == 1
 
 
 def test_barrier_wait_prints_the_missing_nodes(cluster: ServerCluster, pair: Pair) -> None:

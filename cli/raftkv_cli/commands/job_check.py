@@ -1,15 +1,16 @@
 """`raftkv job check`: preflight checks of this machine."""
 
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
 import click
 from google.protobuf.message import Message
 
-from raftkv.errors import NodeUnfitError
+from raftkv.errors import JobNotFoundError, NodeUnfitError
 from raftkv.pb import rendezvous as pb
-from raftkv.preflight import CheckResult, failures, parse_checks
+from raftkv.preflight import CheckResult, failures, parse_checks, run_checks
 from raftkv_cli.cli_context import CliContext, with_cli_context
 from raftkv_cli.command import Command
 from raftkv_cli.formats.printable import Field, OutputStyle, Tabular, columns
@@ -19,8 +20,6 @@ if TYPE_CHECKING:
     from raftkv.client import Client
 
 MAX_REASON = 1000
-NO_JOB = "-"
-"""Stands for the job if none is given. No job can have this name."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -93,16 +92,22 @@ def check(cli: CliContext, /, *, name: str | None, checks: Sequence[str], node: 
     """Check whether this machine is ready for training. The exit code is 1 if a check fails."""
     if node and not name:
         raise click.UsageError("--node needs the name of a job")
-    spec = ";".join(checks) or "gpu;network"
-    parse_checks(spec)
+    specs = checks if any(checks) else ["gpu", "network"]
+    for spec in specs:  # each by itself: a quote in one must not pair with a quote in the next
+        parse_checks(spec)
 
-    async def run_checks(client: "Client") -> list[CheckResult]:
-        return await client.rendezvous(name or NO_JOB).check(spec, node=node)
+    async def run(client: "Client") -> list[CheckResult]:
+        nodes = (await client.rendezvous(name).world()).nodes if name else ()
+        peers = [peer.address for peer in nodes if peer.node != node]
+        return await run_checks(
+            [each for spec in specs for each in parse_checks(spec, endpoints=client.endpoints, peers=peers)]
+        )
 
-    results = cli.call(run_checks)
+    results = cli.call(run)
     cli.show(CheckResults(results))
     if problems := failures(results):
         if name and node:
             reason = "; ".join(problems)[:MAX_REASON]
-            cli.call(lambda client: client.rendezvous(name).exclude(node, reason, cool_down=cool_down))
+            with suppress(JobNotFoundError):
+                cli.call(lambda client: client.rendezvous(name).exclude(node, reason, cool_down=cool_down))
         raise NodeUnfitError(name or "any", node or "this machine", problems)
