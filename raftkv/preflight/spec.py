@@ -8,7 +8,7 @@
     network:h1:29500+h2:29500
     command:/opt/check.sh --quick          runs without a shell; exit status 0 passes
 
-`?timeout=30` at the end of a specification sets its timeout in seconds. Values may have units: `timeout=2m`, `free_gib=1T`.
+`?timeout=30` at the end of a specification sets its timeout in seconds; 0 chooses the default. Values may have units: `timeout=2m`, `free_gib=1T`.
 """
 
 import math
@@ -76,9 +76,9 @@ def _check(spec: str, network: NetworkCheck) -> Check:
     head, mark, query = spec.rpartition("?")
     if not mark or "=" not in query:  # a question mark may belong to a command
         head, query = spec, ""
-    folder, _, earlier = head.rpartition("?")
-    if kind == "disk" and earlier.partition("=")[0] in _DISK_OPTIONS:  # disk:/ckpt?free_gib=500?timeout=30
-        head, query = folder, f"{earlier}&{query}"
+    while kind == "disk" and head.rpartition("?")[2].partition("=")[0] in _DISK_OPTIONS:  # disk:/ckpt?free_gib=500?timeout=30
+        head, _, earlier = head.rpartition("?")
+        query = f"{earlier}&{query}"
     rest = head.partition(":")[2]
     return kinds[kind](rest, _options(query, kind))
 
@@ -88,7 +88,8 @@ def _options(query: str, kind: str) -> Options:
     options: Options = {}
     for name, value in parse_qsl(query, keep_blank_values=True):
         if name not in known:
-            raise ConfigError(f"check {kind} has no option {name!r}: the options are {', '.join(sorted(known))}")
+            hint = f". If ?{query} belongs to the command, append ?timeout=60" if kind == "command" else ""
+            raise ConfigError(f"check {kind} has no option {name!r}: the options are {', '.join(sorted(known))}{hint}")
         try:
             options[name] = float(value)
         except ValueError:
@@ -96,6 +97,8 @@ def _options(query: str, kind: str) -> Options:
             if amount is None:
                 raise ConfigError(f"{name}={value}: not a number, with or without a unit such as 2m or 8G") from None
             options[name] = amount / _DISK_OPTIONS.get(name, 1)
+    if options.get("timeout") == 0:
+        del options["timeout"]
     return options
 
 
@@ -137,5 +140,5 @@ def _command(text: str, options: Options) -> Check:
         raise ConfigError(f"command:{text}: {error}") from None
     if not words:
         raise ConfigError("a command check needs a command, such as command:/opt/check.sh")
-    check = CommandCheck(words)
+    check = CommandCheck([os.path.expanduser(words[0]), *words[1:]])  # noqa: PTH111 - as for disks
     return replace(check, timeout_s=options.get("timeout", check.timeout_s))
