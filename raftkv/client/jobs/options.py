@@ -38,6 +38,17 @@ def _seconds(text: str) -> float:
         return _within(duration_s(text), math.inf)
 
 
+def _ttl(text: str) -> int:
+    if not (seconds := _seconds(text)):
+        raise ValueError
+    return math.ceil(seconds)
+
+
+def _cool_down(text: str) -> float:
+    seconds = _seconds(text)
+    return 0.0 if seconds == math.inf else seconds
+
+
 def _factor(text: str) -> float:
     factor = _within(float(text), _MAX_NUMBER)
     if 0 < factor < 1:  # every usual step would count as a hang
@@ -78,7 +89,8 @@ FACTOR = ValueType("number", "a number from 1 on, such as 2.5", _factor)
 FLAG = ValueType("true or false", "true or false", lambda text: _among(text, _TRUE | _FALSE) in _TRUE)
 SECONDS = ValueType("time", "seconds, such as 10, or a time with a unit, such as 5m", _seconds)
 MILLISECONDS = SECONDS._replace(parse=lambda text: round(_within(1000 * _seconds(text), _MAX_MS)))
-TTL = ValueType("time", "a whole number of seconds, or a time with a unit, such as 5m", lambda text: math.ceil(_seconds(text)))
+TTL = ValueType("time", "a whole number of seconds above 0, or a time with a unit, such as 5m", _ttl)
+COOL_DOWN = SECONDS._replace(parse=_cool_down)
 MODULES = ValueType("list", "names of modules, such as torch;torch._dynamo", _modules)
 SEGMENTS = ValueType("list", "names with slashes between them", lambda text: _split(text, "/"))
 
@@ -107,7 +119,7 @@ JOB_OPTIONS: Mapping[str, Option] = {
     "max_node_failures": Option(NUMBER, "failures after which a node is excluded", unset="no limit"),
     "cool_down": Option(MILLISECONDS, "how long such a node is excluded", unset="until it is readmitted"),
     "rank_order": Option(_choice("stable", "natural", "topology"), "the order of [ranks](jobs.md#ranks)", "stable"),
-    "keep_checkpoints": Option(NUMBER, "complete checkpoints that the job remembers; at most 1,000", unset="100"),
+    "keep_checkpoints": Option(_number(1000), "complete checkpoints that the job remembers; at most 1,000", unset="100"),
     "common_shards": Option(FLAG, "equal shards of a [checkpoint](jobs.md#checkpoints) share one key; set it for thousands of workers", "false"),
     "same_program": Option(FLAG, "rejects a node with another script, instead of warning", "false"),
     "startup_timeout": Option(MILLISECONDS, "the [time limit](../training/rendezvous.md#time-limits) until the first step", unset="no limit"),
@@ -122,7 +134,7 @@ JOB_OPTIONS: Mapping[str, Option] = {
 NODE_OPTIONS: Mapping[str, Option] = {
     "node": Option(TEXT, "name of the node, unique in the job", unset="a new name"),
     "segments": Option(SEGMENTS, "location of the node, from the largest unit to the smallest: `rack1/switch3`"),
-    "ttl": Option(TTL, "time without a keepalive after which the cluster counts a node as dead", "10s"),
+    "ttl": Option(TTL, "time without a keepalive after which the cluster counts a node as dead; JAX needs at least 2 seconds", "10s"),
     "requeue_exit_code": Option(_number(255), "[exit code](../training/schedulers.md#exit-codes) of a node that should be started again", "0"),
     "reopen": Option(FLAG, "[reopens](../training/rendezvous.md#resume-a-failed-job) a job that failed before this node started", "false"),
 }
@@ -141,7 +153,7 @@ TORCHRUN_OPTIONS: Mapping[str, Option] = {
     "outcome_file": Option(TEXT, "a shared file in which the agents leave [the job's outcome](../training/schedulers.md#exit-codes)"),
     "stay_timeout": Option(SECONDS, "how long a [survivor](../training/survivors.md) has to offer its state after the end of its world", "30s"),
     "health_check": Option(TEXT, "[checks of the machine](../training/training.md#checks-before-joining) before it joins: `gpu:8;disk:/ckpt`"),
-    "health_check_cool_down": Option(SECONDS, "how long a machine is excluded if a check fails", "10m"),
+    "health_check_cool_down": Option(COOL_DOWN, "how long a machine is excluded if a check fails; 0: until it is readmitted", "10m"),
     "preload": Option(MODULES, "modules of [preloaded workers](../training/torch.md#preloaded-workers): `torch;torch._dynamo`"),
     "master_addr": Option(_choice("local", "rank0"), "whether all workers use [the endpoint of rank 0](../training/torch.md#migrating-from-c10d)", "local"),
     "store_ttl": Option(TTL, "how long the keys of a round outlive its last endpoint", "2m"),
