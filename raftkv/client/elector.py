@@ -23,6 +23,7 @@ from raftkv.client.pollers import POLL_INTERVAL_S, Pollers
 from raftkv.client.transport.dispatcher import CallDispatcher
 from raftkv.errors import ClientClosedError, LostError, RaftKVError
 from raftkv.recipes import arguments
+from raftkv.recipes.dropped_cancellations import repeat_if_dropped
 from raftkv.recipes.election import CALLBACK_TERM, Election, Leadership
 from raftkv.recipes.health import Healthy
 from raftkv.recipes.held import REQUESTED, describe, work_of
@@ -152,7 +153,12 @@ class Elector:
             return None
         self._pollers.excuse_caller()
         self._campaign.cancel()
+        self._repeat_if_dropped()
         return self._campaign
+
+    def _repeat_if_dropped(self) -> None:
+        if self._campaign is not None and (leadership := self._leadership) is not None:
+            repeat_if_dropped(self._campaign, lambda: self._leadership is leadership)
 
     async def __aenter__(self) -> Self:
         await self.start()
@@ -187,6 +193,7 @@ class Elector:
                 def end() -> None:
                     _LOG.warning("%s: disconnected for longer than disconnect_grace, resigning", self.name)
                     term.reschedule(0)
+                    asyncio.get_running_loop().call_soon(self._repeat_if_dropped)
 
                 self._disconnected.add_callback(end)
                 try:

@@ -24,7 +24,7 @@ from raftkv.recipes.requests import created_at, delete, found, get, one, txn
 from raftkv.recipes.session import CLOSED, RETRY_INTERVAL_S, Session, retry_until_known
 from raftkv.recipes.signal import PROCESS_ENDS, Signal
 from raftkv.recipes.waiters import Position
-from raftkv.recipes.work import ANY_THREAD, CANCEL_AFTER_S, OTHER_WORK_TIMEOUT_S, THREAD_TIMEOUT_S, Block, Work
+from raftkv.recipes.work import ANY_THREAD, CANCEL_AFTER_S, OTHER_WORK_TIMEOUT_S, REPORT_AFTER_S, THREAD_TIMEOUT_S, Block, Work
 
 RELEASED = "it was released"
 REQUESTED = "a hand-over was requested"
@@ -364,6 +364,8 @@ class Held:
         self._key_lost = True
         self._end_watching()
         self._announce_loss(reason)
+        if self._work.exclusive:
+            self._work.report_if_open(self._log_work_after_loss)
 
     def _announce_loss(self, reason: str) -> None:
         self.lost_reason = reason
@@ -372,6 +374,11 @@ class Held:
         self._work.cancel()
         self.lost.set()
         self.ended.set()
+
+    def _log_work_after_loss(self) -> None:
+        _OVERLAP_LOG.error(
+            "%s: its work still runs %g s after the loss, perhaps beside another holder", self.name, REPORT_AFTER_S
+        )
 
     def _log_risk(self) -> None:
         if self.at_risk.announced:

@@ -19,6 +19,7 @@ from typing import Any
 from weakref import ref
 
 from raftkv.recipes.calling_tasks import calling_tasks
+from raftkv.recipes.dropped_cancellations import repeat_if_dropped
 from raftkv.recipes.signal import PROCESS_ENDS, Signal
 
 CALLING_THREAD: ContextVar[int | None] = ContextVar("raftkv_calling_thread", default=None)
@@ -31,6 +32,8 @@ CANCEL_AFTER_S = 0.05
 """After a release by other code, a block that waits for `ended` gets this time to end without an error."""
 OTHER_WORK_TIMEOUT_S = 2.0
 """The time for `other` in `gather(other(), helper_that_resigns())` to end without an error."""
+REPORT_AFTER_S = 5.0
+"""After a loss, the block of a task that is still open after this time is logged."""
 THREAD_TIMEOUT_S = 2.0
 """How long a release of a lock, or `close`, waits for the block of another thread. That thread may be waiting for the caller."""
 
@@ -55,6 +58,7 @@ class Block:
         """Cancels the task, unless that is the caller, which gets an exception instead."""
         if self.task is not None and self.task is not asyncio.current_task() and not PROCESS_ENDS.is_set():
             self._requests += self.task.cancel()
+            repeat_if_dropped(self.task, lambda: self._requests > 0)
 
     def uncancel(self) -> bool:
         """Takes back the requests of `cancel`. Returns whether there were some, and no others."""
@@ -144,6 +148,17 @@ class Work:
         for block in self._blocks.copy():
             if block.awaited or not only_awaited:
                 block.cancel()
+
+    def report_if_open(self, report: Callable[[], object]) -> None:
+        """Calls `report` for each block of a task that is still open after REPORT_AFTER_S."""
+
+        def check(block: Block, task: asyncio.Task[Any]) -> None:
+            if block in self._blocks and not task.done() and not PROCESS_ENDS.is_set():
+                report()
+
+        for block in self._blocks.copy():
+            if block.task is not None and not block.task.done():
+                block.task.get_loop().call_later(REPORT_AFTER_S, check, block, block.task)
 
     def give_up_after(self, seconds: float, report: Callable[[], object] = bool, *, only_threads: bool = False) -> None:
         """Limits the wait of `stopped`. Calls `report` if a block is still running then."""

@@ -246,3 +246,23 @@ def test_close_does_not_wait_for_the_thread_that_calls_it(cluster, name, caplog)
         elector.start()
         cluster.wait_until(lambda: elector.is_leader)
     assert "has not read is_leader again" not in caplog.text
+
+
+async def test_stop_ends_a_callback_that_loops_over_wait_for(cluster, name):
+    leads, items = asyncio.Event(), asyncio.Queue()
+
+    async def consume(_):
+        leads.set()
+        while True:
+            items.put_nowait("item")
+            await asyncio.wait_for(items.get(), 60)
+
+    async with Client(cluster.endpoints) as client:
+        for turns in range(3):
+            leads.clear()
+            elector = client.elector(name, on_started_leading=consume)
+            await elector.start()
+            await leads.wait()
+            for _ in range(turns):
+                await asyncio.sleep(0)
+            await elector.stop(timeout=30)
