@@ -8,6 +8,7 @@ import re
 import signal
 import subprocess
 import sys
+import tempfile
 import time
 from dataclasses import replace
 from functools import partial
@@ -117,6 +118,56 @@ def test_an_omission_is_reported_with_its_first_step(rehearse, without, fault, s
     verdicts = rehearse(partial(loop, without, decay_every=decay_every), fault, at=5, steps=8)
     assert (verdicts[fault].step, verdicts[fault].quantity) == (step, quantity)
     assert exit_status([*verdicts.values()]) == 1
+
+
+def averaging(kind, *, is_kept=False):
+    """Also has tensors of a parameter's size that a right program may lose: a batch, sums for the log, and copies of an evaluation."""
+    dist.init_process_group("gloo")
+    torch.manual_seed(0)
+    data, network = tiny.samples(), nn.Sequential(nn.Linear(8, 8), nn.Tanh(), nn.Linear(8, 1))
+    model, optimizer = nn.parallel.DistributedDataParallel(network), torch.optim.Adam(network.parameters(), 0.01)
+    loader = DataLoader(data, batch_sampler=checkpoint.ElasticSampler(data, global_batch=16))
+    weights, logged = [each.detach() for each in network.parameters()], {"inputs": 0, "gradients": 0}
+    average = {"list": copy.deepcopy(weights), "sum": [torch.zeros(81)], "lazy": []}[kind]
+    state = checkpoint.state_of(network, optimizer, average=average if is_kept else None)
+    with checkpoint.steps(state, "saved", total=1000, every=4, loader=loader) as steps:
+        for step in steps:
+            optimizer.zero_grad()
+            for (inputs, wanted), weight in steps.batches:
+                (nn.functional.mse_loss(model(inputs), wanted) * weight).backward()
+                logged["inputs"] += inputs.sum(0)
+            logged["gradients"] += network[0].weight.grad.abs()
+            optimizer.step()
+            if step == 2 and kind == "lazy":
+                average += copy.deepcopy(network).requires_grad_(requires_grad=False).parameters()
+            if kind == "sum":
+                average[0] = average[0] + nn.utils.parameters_to_vector(weights)
+            for mean, each in zip(average if kind != "sum" else [], weights, strict=False):
+                mean.lerp_(each, 0.01)
+            if step in {2, 3}:
+                logged[step] = [each.bfloat16() for each in weights], [each * 1.5 for each in average]
+
+
+@pytest.mark.parametrize(("kind", "fault"), [("list", "kill"), ("list", "grow"), ("lazy", "notice"), ("sum", "shrink")])
+def test_an_average_outside_the_state_is_reported_wherever_it_is(rehearse, kind, fault):
+    assert rehearse(partial(averaging, kind), fault, at=4, steps=7)[fault].quantity == "averaged weights"
+
+
+@pytest.mark.parametrize("kind", ["list", "lazy", "sum"])
+def test_an_average_in_the_state_is_the_same_although_other_tensors_are_lost(rehearse, kind):
+    verdicts = rehearse(partial(averaging, kind, is_kept=True), "notice", "grow", at=4, steps=7)
+    assert exit_status([*verdicts.values()]) == 0
+
+
+def diverging():
+    from tests.frameworks.test_rank_state import drawing  # noqa: PLC0415  # needs the frameworks
+
+    drawing("two rates")
+
+
+def test_diverged_replicas_get_their_remedy(rehearse):
+    pytest.importorskip("tests.frameworks.test_rank_state", reason="make test-frameworks")
+    assert "same state and learning rate" in rehearse(diverging)["undisturbed"].remedy
 
 
 def differs_in_a_job():
@@ -273,6 +324,18 @@ def test_checkpoints_in_a_cache_do_not_change(tmp_path, change):
     )
     assert {each.name: each.read_bytes() for each in cache.iterdir()} == {"last.pt": b"old", "download": b""}, result.stderr
     assert b"stopped" in result.stderr
+
+
+@pytest.mark.parametrize("change", ["import torch; torch.save(1, real)", "open(real, 'w')"])
+def test_a_file_in_shared_memory_does_not_change(tmp_path, change):
+    with tempfile.NamedTemporaryFile(dir="/dev/shm") as real:
+        Path(real.name).write_text("old")
+        program = (
+            f"{GUARDED}import multiprocessing; multiprocessing.Value('i'); print('shared'); real = {real.name!r}\n{change}"
+        )
+        variables = os.environ | {"XDG_CACHE_HOME": str(tmp_path / "cache"), "RAFTKV_ROUND": "1"}
+        result = subprocess.run([sys.executable, "-c", program], cwd=tmp_path, env=variables, capture_output=True, check=False)
+        assert (real.read(), result.stdout, result.stderr.splitlines()[-1:]) == (b"old", b"shared\n", [b"stopped"])
 
 
 def test_a_child_process_cannot_change_a_real_file(rehearse, tmp_path):

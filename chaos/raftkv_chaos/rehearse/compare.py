@@ -2,7 +2,7 @@
 
 An update is compared in the order of cause and effect, so the first quantity that differs points to what was lost:
 
-    weights before it -> learning rates -> samples -> gradients -> weights after it -> other tensors
+    weights before it -> learning rates -> samples -> gradients -> weights after it -> other tensors -> averages
 """
 
 import math
@@ -19,6 +19,8 @@ SAME_GRADIENT = 1e-4
 NEGLIGIBLE_GRADIENT = 1e-5
 """A parameter with less than this part of the whole gradient has only rounding errors, which Adam scales up to full steps."""
 FLOAT32_EPSILON = 2**-23
+DRIFT_OF_AVERAGES = 10
+"""A multiple of the weights' difference. Sketches only estimate that, and it may have been larger in earlier steps."""
 
 Sketches = Mapping[str, Sketch]
 
@@ -38,9 +40,12 @@ class Quantity(StrEnum):
     GRADIENTS = "gradients"
     WEIGHTS = "weights"
     OTHERS = "untrained tensors"
+    AVERAGES = "averaged weights"
 
 
-OF_VALUES = frozenset({Quantity.RESTORED, Quantity.DRAWS, Quantity.GRADIENTS, Quantity.WEIGHTS, Quantity.OTHERS})
+OF_VALUES = frozenset(
+    {Quantity.RESTORED, Quantity.DRAWS, Quantity.GRADIENTS, Quantity.WEIGHTS, Quantity.OTHERS, Quantity.AVERAGES}
+)
 """These follow from the samples and from random draws."""
 
 
@@ -82,6 +87,7 @@ class Comparison:
 
     def _differences(self, run: Sequence[WorldUpdate]) -> Iterator[Difference]:
         first_steps = {sample: update.step for update in reversed(run) for sample in samples_of(update)}
+        starts = {update.round: update.step for update in reversed(run)}
         for update in run:
             if (expected := self._reference.get((update.step, update.number))) is None:
                 yield Difference(update.step, Quantity.STEPS, "the undisturbed run has no such update")
@@ -90,6 +96,11 @@ class Comparison:
             for quantity, detail in self._compare(expected, update, earlier):
                 if detail:
                     yield Difference(update.step, quantity, detail)
+            # In its first step, a new world also lacks the temporary tensors of the step before.
+            if update.step > starts[update.round] and (name := self._lost_average(expected, update)):
+                yield Difference(
+                    update.step, Quantity.AVERAGES, f"a tensor that follows {name} has other values, or is missing"
+                )
         for step, _ in sorted(self._reference.keys() - {(update.step, update.number) for update in run}):
             yield Difference(step, Quantity.STEPS, "it was never trained")
 
@@ -148,6 +159,19 @@ class Comparison:
                 limit = self._tolerance and math.sqrt(self._tolerance) * moved + 8 * FLOAT32_EPSILON * math.hypot(*sketch)
                 if all(math.dist(sketch, each) > limit for each in new.others[name]):
                     return name
+        return ""
+
+    def _lost_average(self, expected: WorldUpdate, found: WorldUpdate) -> str:
+        """An average has no name, so any tensor of its size may match. It may be off by as much as the weights are."""
+        old, new = expected.ranks[0], found.ranks[0]
+        for average in old.averages:
+            if average["is_shard"] and len(expected.ranks) != len(found.ranks):
+                continue
+            name, sketch = average["parameter"], average["sketch"]
+            drift = max(_distance(each, new.weights) / (_norm(each) or 1) for each in (old.weights, {name: old.weights[name]}))
+            limit = self._tolerance and (8 * average["epsilon"] + DRIFT_OF_AVERAGES * drift) * math.hypot(*sketch)
+            if all(each != sketch and math.dist(sketch, each) > limit for each in new.loose.get(average["size"], [])):
+                return name
         return ""
 
 

@@ -52,8 +52,10 @@ REMEDIES = {
     Quantity.GRADIENTS: "Put all that the loss depends on into the state, such as counters, generators and hidden states. After"
     " a change of size, weight each batch's loss by its part of the step; a loss across a batch needs a fixed size.",
     Quantity.WEIGHTS: "The gradients are the same, so the optimizer differs. Put each optimizer into the state.",
+    Quantity.AVERAGES: "Create the average before the loop, and put it into the state: state_of(model, optimizer, average=average).",
     Quantity.OTHERS: "Put the module that has this tensor into the state: state_of(model, optimizer, average=average).",
 }
+_REFUSED = "Follow the error; the logs have all of it."
 _RESUME = "Use attach(trainer) or checkpoint.steps, or save within the first steps and load that checkpoint at the start."
 _PATH = "Make the path relative, or pass it as an argument. If its folder has no checkpoints, allow that with --writable."
 _INPUT = "If it is an input, such as data or pretrained weights, name it or its folder with --readable."
@@ -166,6 +168,10 @@ class Rehearsal:
             remedy = f"The program must run under torchrun on {plan.workers} workers."
             if "Permission denied" in trace.failure:
                 remedy = _PATH
+            elif "the replicas have diverged" in trace.failure:
+                remedy = REMEDIES[Quantity.REPLICAS]
+            elif "ConfigError" in trace.failure:
+                remedy = _REFUSED
             elif trace.timed_out:
                 remedy = "Raise --timeout. Only the steps that call an optimizer of torch count as progress."
             raise _UnknownError(f'the run "{name}" fails: {trace.failure}', remedy)
@@ -241,9 +247,7 @@ class Rehearsal:
         if trace.timed_out or not trace.fault_times_s:
             raise _UnknownError(trace.failure, "See the logs, or raise --timeout.")
         if trace.failure:
-            return Verdict(
-                fault, Result.DIFFERENT, f"the job fails: {trace.failure}", "Follow the error; the logs have all of it."
-            )
+            return Verdict(fault, Result.DIFFERENT, f"the job fails: {trace.failure}", _REFUSED)
         expected, found = reference.updates(), trace.updates()
         if resizes and any(each.weights != expected[-1].ranks[0].weights for each in expected[-1].ranks):
             raise _UnknownError("each worker has other weights", "Wrap the model in DDP or fully_shard, or keep a fixed size.")

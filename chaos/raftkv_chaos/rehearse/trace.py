@@ -5,7 +5,7 @@ from collections import defaultdict
 from dataclasses import asdict, dataclass, field
 from enum import StrEnum
 from pathlib import Path
-from typing import Any, NamedTuple, Self
+from typing import Any, NamedTuple, Self, TypedDict
 
 RELEASE = "release"
 """When this file exists, workers that wait for a fault continue without it."""
@@ -82,6 +82,17 @@ class Plan:
         return cls(**json.loads((folder / "plan.json").read_text()))
 
 
+class Average(TypedDict):
+    """A tensor that follows a parameter, wherever the program keeps it."""
+
+    parameter: str
+    size: str
+    sketch: Sketch
+    epsilon: float
+    """Of its dtype."""
+    is_shard: bool
+
+
 @dataclass(frozen=True, slots=True)
 class Update:
     """One call of an optimizer on one worker."""
@@ -100,6 +111,10 @@ class Update:
     """A digest of the global random generators."""
     checksum: int = 0
     """A sum over the bytes of the samples, which does not depend on how they are cut into rows."""
+    averages: list[Average] = field(default_factory=list)
+    """Those that have got a new value since the optimizer's last update."""
+    loose: dict[str, list[Sketch]] = field(default_factory=dict)
+    """All tensors of the process that have the size of an average, by that size."""
 
 
 class Event(NamedTuple):

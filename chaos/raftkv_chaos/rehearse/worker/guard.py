@@ -71,6 +71,8 @@ class Guard:
         self._testbed, self._directory = folder.parent, Path.cwd()
         self._loaded: Path | None = None
         """The file of the last `torch.load`, if it is one of the user's."""
+        self._temporary: set[Path] = set()
+        """The new files that this process has created exclusively in shared memory, as `multiprocessing` does."""
         caches = [Path(each).expanduser().resolve() for each in (*CACHES, *filter(None, map(os.getenv, CACHE_VARIABLES)))]
         project = self._mirror.real(self._directory)
         self._allowed = plan.writable
@@ -148,7 +150,10 @@ class Guard:
     def _audit(self, event: str, arguments: tuple[Any, ...]) -> None:
         if event == "open":
             changes = arguments[2] & (os.O_WRONLY | os.O_RDWR | os.O_CREAT)
-            (self._check_change if changes else self._check_read)(_path(arguments[0]))
+            path = _path(arguments[0])
+            if arguments[2] & os.O_EXCL and path is not None and path.parent == SHARED_MEMORY and not os.path.lexists(path):
+                self._temporary.add(path)
+            (self._check_change if changes else self._check_read)(path)
         elif event in CHANGES:
             for position, descriptor in CHANGES[event].items():
                 path = _path(arguments[position], None if descriptor is None else arguments[descriptor])
@@ -159,7 +164,8 @@ class Guard:
         if path is None or not self._is_real(path):
             return
         real = path.resolve()
-        is_device = is_below(real, ["/dev", "/proc"]) and SHARED_MEMORY not in real.parent.parents
+        is_shared = real.is_relative_to(SHARED_MEMORY.resolve())
+        is_device = path in self._temporary if is_shared else is_below(real, ["/dev", "/proc"])
         is_checkpoint = is_save or (real.suffix in SAVED_STATES and real.is_file())
         is_writable = is_below(real, self._allowed if is_checkpoint else self._writable)
         if is_below(real, self._hidden) or not (is_device or is_writable):

@@ -22,7 +22,9 @@ from torch.optim import Optimizer
 from torch.optim.lr_scheduler import LRScheduler
 from torch.optim.optimizer import register_optimizer_step_post_hook, register_optimizer_step_pre_hook
 
-from raftkv_chaos.rehearse.trace import Feature, Sketch, Update
+from raftkv_chaos.rehearse.compare import FLOAT32_EPSILON
+from raftkv_chaos.rehearse.trace import Average, Feature, Sketch, Update
+from raftkv_chaos.rehearse.worker.averages import WeightRanges, loose_tensors
 
 COLUMNS, ROWS, SKETCH_SIZE = 1021, 4096, 8
 HALVES = (torch.float16, torch.bfloat16)
@@ -47,6 +49,9 @@ class Probe:
         self._checksum = self._nested_steps = 0
         self._before: dict[str, Sketch] = {}
         self._names: weakref.WeakKeyDictionary[Optimizer, dict[int, str]] = weakref.WeakKeyDictionary()
+        self._ranges: weakref.WeakKeyDictionary[Optimizer, WeightRanges] = weakref.WeakKeyDictionary()
+        self._loose: weakref.WeakKeyDictionary[Optimizer, dict[str, list[Sketch]]] = weakref.WeakKeyDictionary()
+        """As of the optimizer's last update."""
         self._models: list[weakref.ref[Module]] = []
         self._schedulers: weakref.WeakSet[LRScheduler] = weakref.WeakSet()
 
@@ -116,7 +121,9 @@ class Probe:
         self._nested_steps += 1
         if self._nested_steps == 1 and not _only_creates_state(optimizer):
             self._on_batch()
-            self._before = {name: sketch(each) for name, each in self._parameters(optimizer).items()}
+            parameters = self._parameters(optimizer)
+            self._before = {name: sketch(each) for name, each in parameters.items()}
+            self._ranges.setdefault(optimizer, WeightRanges()).add(parameters)
 
     def _after_step(self, optimizer: Optimizer, *_: object) -> None:
         self._nested_steps -= 1
@@ -135,6 +142,8 @@ class Probe:
             others=self._others(),
             generators=_generators(),
             checksum=self._checksum,
+            averages=self._find_averages(optimizer, parameters),
+            loose=self._loose[optimizer],
         )
         self._samples, self._checksum, self._before = [], 0, {}
         self._on_update(optimizer, update)
@@ -179,6 +188,27 @@ class Probe:
             if id(tensor) not in trained and is_plain and local.untyped_storage().size():
                 found[f"{name} {list(local.shape)}"].append(sketch(local))
         return dict(found)
+
+    def _find_averages(self, optimizer: Optimizer, parameters: dict[str, Tensor]) -> list[Average]:
+        """Renews `_loose`. Returns only averages with new values, because an old one may be the rest of an evaluation."""
+        ranges, earlier = self._ranges[optimizer], self._loose.get(optimizer, {})
+        ranges.add(parameters)
+        trained = [each for known in self._names for each in _parameters_of(known)]
+        moments = [each for state in optimizer.state.values() if isinstance(state, dict) for each in state.values()]
+        own = [each for kept in self._ranges.values() for each in kept.own_tensors()]
+        known = {*map(id, (*trained, *moments, *own, *(each.grad for each in trained)))}
+        loose = self._loose[optimizer] = {}
+        averages = []
+        for number, tensors in loose_tensors(ranges.sizes, known).items():
+            loose[size := str(number)] = [*map(sketch, tensors)]
+            for tensor, values in zip(tensors, loose[size], strict=True):
+                if values not in earlier.get(size, ()) and (name := ranges.followed_by(tensor)):
+                    epsilon, is_shard = (
+                        max(torch.finfo(tensor.dtype).eps, FLOAT32_EPSILON),
+                        isinstance(parameters[name], DTensor),
+                    )
+                    averages.append(Average(parameter=name, size=size, sketch=values, epsilon=epsilon, is_shard=is_shard))
+        return averages
 
 
 def sketch(tensor: Tensor) -> Sketch:
