@@ -7,9 +7,12 @@ from math import ceil
 
 from raftkv.server.replica.leader.straggler_monitor import MAX_WORKERS
 from raftkv.server.state.jobs import Job
+from raftkv.server.state.jobs.checkpoints import KEPT
 
 BYTES_PER_NODE = 8 * 1024
 """An estimate of what a node stores: its keys, and its part of the worlds that a job keeps."""
+BYTES_PER_SHARD = 350
+"""An estimate, for a short location."""
 MANY_SHARDS = 4096
 """A job with more workers is advised to set `common_shards`."""
 
@@ -32,4 +35,11 @@ def limits_warning(job: Job, *, members: int, max_connections: int, quota_bytes:
             f"each checkpoint of job {job.name} may store {nodes * first.workers} keys: "
             "start the job with common_shards=true, unless a program reads these keys"
         )
+    if first is not None and quota_bytes is not None and not job.settings.common_shards:
+        kept = job.settings.keep_checkpoints or KEPT
+        if (stored := kept * nodes * first.workers * BYTES_PER_SHARD) > quota_bytes:
+            warnings.append(
+                f"the records of {kept} checkpoints of job {job.name} may take {stored} bytes, of {quota_bytes}: "
+                "set common_shards=true, lower keep_checkpoints, or raise --quota-backend-bytes"
+            )
     return "; ".join(warnings)
