@@ -27,7 +27,7 @@ class GoFlagCommand(click.Command):
         options = [option for option in self.params if isinstance(option, click.Option) and option.is_flag]
         flags = {name: option for option in options for name in option.opts}
         try:
-            rest = super().parse_args(ctx, _without_go_forms(flags, args))
+            rest = super().parse_args(ctx, _without_go_forms(ctx, flags, args))
         except click.NoSuchOption as error:
             arguments = [piece for parameter in self.params for piece in parameter.get_usage_pieces(ctx)]
             if not arguments or error.possibilities:
@@ -172,9 +172,9 @@ def _check_value(ctx: click.Context, parameter: click.Parameter) -> None:
         raise click.BadParameter("the number is too large" if value > 0 else "the number is too small", ctx, parameter)
 
 
-def _without_go_forms(flags: dict[str, click.Option], args: list[str]) -> list[str]:
+def _without_go_forms(ctx: click.Context, flags: dict[str, click.Option], args: list[str]) -> list[str]:
     """Replaces what Go reads and click does not: `--prefix=true` by `--prefix`, `--prefix=false` by the opposite flag or nothing,
-    and `-w=json` by `-wjson`.
+    and `-w=json` by `-wjson`. `--prefix=false` also overrides an earlier `--prefix`, and the variable of a global flag.
     """
     end = args.index("--") if "--" in args else len(args)
     plain: list[str] = []
@@ -185,5 +185,8 @@ def _without_go_forms(flags: dict[str, click.Option], args: list[str]) -> list[s
         elif BOOLEANS[value.lower()]:
             plain.append(name)
         else:
-            plain.extend(flags[name].secondary_opts)
+            flag = flags[name]
+            plain = [each for each in plain if each not in flag.opts] + flag.secondary_opts
+            if isinstance(flag, GlobalOption):
+                flag.turn_off(ctx)
     return plain + args[end:]

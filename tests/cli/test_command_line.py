@@ -221,6 +221,22 @@ def test_flags_accept_boolean_values_as_in_go(probed: list[tuple[GlobalSettings,
     assert run(["probe", "--flag=maybe"]) == 2
 
 
+@pytest.mark.parametrize(
+    ("line", "expected"), [("{0} {0}=false", False), ("{0}=true {0}=false", False), ("{0}=false {0}", True)]
+)
+def test_the_last_value_of_a_flag_wins(probed: list[tuple[GlobalSettings, bool]], line: str, *, expected: bool) -> None:
+    assert settings_after(["probe", *line.format("--flag").split(), *line.format("--hex").split()], probed).hex is expected
+    assert probed[-1][1] is expected
+
+
+@pytest.mark.parametrize("line", ["probe --insecure-skip-tls-verify=false", "--insecure-skip-tls-verify=false probe"])
+def test_a_false_flag_takes_precedence_over_its_variable(
+    probed: list[tuple[GlobalSettings, bool]], monkeypatch: pytest.MonkeyPatch, line: str
+) -> None:
+    monkeypatch.setenv("ETCDCTL_INSECURE_SKIP_TLS_VERIFY", "true")
+    assert not settings_after(line.split(), probed).insecure_skip_tls_verify
+
+
 def raising(error: BaseException, monkeypatch: pytest.MonkeyPatch) -> None:
     def load() -> click.Command:
         raise error

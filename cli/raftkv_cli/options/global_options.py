@@ -71,8 +71,14 @@ class GlobalOption(click.Option):
             **kwargs,
         )
 
+    def turn_off(self, ctx: click.Context) -> None:
+        """Sets a flag to false before the command line is parsed, whatever its variable holds."""
+        ctx.meta[_META + self.setting] = False
+
     def resolve_envvar_value(self, ctx: click.Context) -> str | None:
-        """Returns the variable without line ends and quotes that environment files leave in it; None: empty."""
+        """Returns the variable without line ends and quotes that environment files leave in it; None: empty or turned off."""
+        if _META + self.setting in ctx.meta:
+            return None
         value = super().resolve_envvar_value(ctx)
         if value is None or self.setting == "password":  # quotes and blanks may belong to a password
             return value and value.strip("\r\n")
