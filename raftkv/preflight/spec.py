@@ -32,6 +32,8 @@ Options = dict[str, float]
 
 _PARTS = re.compile(r"""(?:[^;'"]|'[^']*'|"[^"]*"|['"])+""")
 """Splits at semicolons outside quotes."""
+_QUOTED = re.compile(r"""\\.|'[^']*'|"(?:\\.|[^"\\])*\"""")
+_SHELL_OPERATOR = re.compile(r"\s(&&|\|\|?)\s")
 _DISK_OPTIONS = {"free_gib": 2**30, "write_mib_s": 2**20, "read_mib_s": 2**20, "size_mib": 2**20}
 """The bytes in the unit of each option."""
 _MAX_PORT = 65535
@@ -97,6 +99,8 @@ def _options(query: str, kind: str) -> Options:
             if amount is None:
                 raise ConfigError(f"{name}={value}: not a number, with or without a unit such as 2m or 8G") from None
             options[name] = amount / _DISK_OPTIONS.get(name, 1)
+        if math.isnan(options[name]):
+            raise ConfigError(f"{name}={value}: not a number")
     if options.get("timeout") == 0:
         del options["timeout"]
     return options
@@ -140,5 +144,9 @@ def _command(text: str, options: Options) -> Check:
         raise ConfigError(f"command:{text}: {error}") from None
     if not words:
         raise ConfigError("a command check needs a command, such as command:/opt/check.sh")
+    if operator := _SHELL_OPERATOR.search(_QUOTED.sub("_", text)):
+        raise ConfigError(
+            f"command:{text}: without a shell, the part after {operator[1]} would not run: write command:sh -c '...'"
+        )
     check = CommandCheck([os.path.expanduser(words[0]), *words[1:]])  # noqa: PTH111 - as for disks
     return replace(check, timeout_s=options.get("timeout", check.timeout_s))

@@ -44,7 +44,7 @@ def test_a_folder_may_be_in_the_home_directory():
     assert parse_checks("disk:~/ckpt")[0].folder == Path.home() / "ckpt"
 
 
-@pytest.mark.parametrize("spec", ["network:h1:99999", "disk:/ckpt?size_mib=inf", "disk:/ckpt?size_mib=nan"])
+@pytest.mark.parametrize("spec", ["network:h1:99999", "disk:/ckpt?size_mib=inf", "disk:/ckpt?free_gib=nan"])
 def test_impossible_numbers_are_rejected(spec):
     with pytest.raises(ConfigError):
         parse_checks(spec)
@@ -56,3 +56,10 @@ async def test_a_check_that_raises_fails_at_once_with_the_error():
 
     (result,) = await run_checks([SimpleNamespace(name="network", timeout_s=1, run=run)], grace_s=0)
     assert (result.passed, result.text) == (False, "UnicodeError: label empty or too long")
+
+
+@pytest.mark.parametrize("command", ["true && false", "true || false", "probe 'a b' | grep ok"])
+def test_a_command_whose_second_part_would_not_run_is_rejected(command):
+    with pytest.raises(ConfigError, match="sh -c"):
+        parse_checks(f"command:{command}")
+    assert parse_checks(f'command:sh -c "{command}"')[0].command == ["sh", "-c", command]
