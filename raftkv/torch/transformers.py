@@ -21,6 +21,7 @@ from raftkv.torch._adapters.transformers_state import check_replicas, load_and_v
 from raftkv.torch._adapters.transformers_survivor import start_survivor
 from raftkv.torch._adapters.transformers_weights import converting_weights
 from raftkv.torch._loop.agreement import any_worker
+from raftkv.torch._loop.generators import States, get_states, set_states
 from raftkv.torch._loop.patching import is_older, replaced, unattached
 from raftkv.torch._loop.program import in_job, log
 from raftkv.torch._loop.state import parts_of
@@ -96,6 +97,8 @@ class RaftkvCallback(TrainerCallback):
         self._changes = ExitStack()
         self._epoch_end = TrainerControl()
         """The evaluation and save that are due after an epoch's last step. A Trainer that resumes there would skip them."""
+        self._after_evaluation: States = {}
+        """The global generators after a repeated evaluation. They replace those of the checkpoint, which are from before it."""
         self._in_epochs = False
         self._stepped = self._interruptible = self._evaluation_due = self._evaluated_since_save = False
 
@@ -131,7 +134,7 @@ class RaftkvCallback(TrainerCallback):
             private.LOAD_WEIGHTS: self._load_weights,
             private.LOAD_BEST_WEIGHTS: self._load_best_weights,
             private.LOAD_OPTIMIZER: partial(load_and_verify, trainer, is_named=not self._run.saves.checkpoints),
-            private.LOAD_GENERATORS: partial(load_generators, trainer),
+            private.LOAD_GENERATORS: self._load_generators,
             private.LOAD_CALLBACKS: self._load_callback_state,
         }
         methods = {name: partial(each, getattr(trainer, name)) for name, each in wrappers.items() if hasattr(trainer, name)}
@@ -161,6 +164,12 @@ class RaftkvCallback(TrainerCallback):
     def _load_best_weights(self, load: Any) -> None:
         with converting_weights(self._trainer, str(self._trainer.state.best_model_checkpoint)):
             load()
+
+    def _load_generators(self, load: Any, checkpoint: str) -> None:
+        if self._after_evaluation:
+            set_states(self._after_evaluation)
+        else:
+            load_generators(self._trainer, load, checkpoint)
 
     def _load_callback_state(self, load: Any) -> None:
         """The Trainer appends the callbacks that it restores, but a step is finished only after their hooks."""
@@ -262,7 +271,7 @@ class RaftkvCallback(TrainerCallback):
             self._save_and_stop()
 
     def _interruptibly(self, evaluate: Any, *args: Any, **options: Any) -> None:
-        self._interruptible = True
+        self._interruptible, before = True, get_states()
         try:
             evaluate(*args, **options)
         except _InterruptedEvaluation:
@@ -270,11 +279,15 @@ class RaftkvCallback(TrainerCallback):
         self._interruptible = False
         if self._evaluation_due:
             self._trainer.control.should_evaluate = False
+            set_states(before)
             self._save_and_stop()
 
     def _repeat_evaluation(self) -> None:
         trainer, saved = self._trainer, self._run.saves.checkpoints[0]
-        if private.evaluate(trainer):
+        getattr(trainer, private.LOAD_GENERATORS)(saved.location)
+        is_best = private.evaluate(trainer)
+        self._after_evaluation = get_states()
+        if is_best:
             trainer.state.best_model_checkpoint = saved.location
             if saved.survivor:  # that one is deleted after the next save
                 trainer.state.best_model_checkpoint = f"{self._folder}/{PREFIX_CHECKPOINT_DIR}-{saved.step}"
