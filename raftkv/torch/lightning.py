@@ -41,6 +41,10 @@ _METRICS = "raftkv_callback_metrics"
 """A key of checkpoints. The end of an epoch may need metrics from before the restart."""
 _PLATEAU_DUE = "raftkv_plateau_due"
 """Another key: saved at the end of a validation, before a ReduceLROnPlateau with the interval "step" has got its result."""
+_LOADED_IN = "raftkv_epoch_of_loader"
+"""Another key, for `reload_dataloaders_every_n_epochs`."""
+_WITHIN_STEP = "raftkv_within_step"
+"""Another key: saved after a step has begun, and before its last batch has ended."""
 
 
 def attach(  # keywords
@@ -139,6 +143,8 @@ class RaftkvCallback(Callback):
         """The checkpoint to load."""
         self._async: AsyncPlugin | None = None
         self._survivor: LightningSurvivor | None = None
+        self._loaded_in: int | None = None
+        self._within_step = self._saved_within_step = False
         self._chosen = self._started = self._stepped = self._validation_due = self._plateau_due = False
 
     def connect(self, changes: ExitStack, survivor_timeout_s: float | None = None) -> None:
@@ -205,15 +211,17 @@ class RaftkvCallback(Callback):
         self._data.states.write(checkpoint)
         self._frozen.write(checkpoint)
         checkpoint[_METRICS] = dict(private.metrics(trainer))
+        checkpoint[_LOADED_IN], checkpoint[_WITHIN_STEP] = private.epoch_of_loader(trainer), self._within_step
         checkpoint[_PLATEAU_DUE] = trainer.validating and not (self._validation_due or private.is_accumulating(trainer))
 
     def on_load_checkpoint(self, _trainer: Trainer, _module: Any, checkpoint: dict[str, Any]) -> None:
         self._data.states.read(checkpoint)
         self._frozen.read(checkpoint)
         self._metrics, self._plateau_due = checkpoint.get(_METRICS, {}), checkpoint.get(_PLATEAU_DUE, False)
+        self._loaded_in, self._saved_within_step = checkpoint.get(_LOADED_IN), checkpoint.get(_WITHIN_STEP, False)
 
     def _run_loop(self, run_loop: Any) -> None:
-        trainer, loop = self._trainer, self._trainer.fit_loop
+        trainer = self._trainer
         if self not in trainer.callbacks:  # a LearningRateFinder runs the loop with callbacks of its own
             run_loop()
             return
@@ -222,7 +230,7 @@ class RaftkvCallback(Callback):
             drawn = self._state.verify()
             self._drawn = {} if self._run.has_trained else drawn
         if self._data.resumed is not None:
-            loop.setup_data()
+            self._data.resume_loader(self._loaded_in)
             self._leave_restart(self._data.resumed)
             if not (self._has_ended() or self._run.has_trained):  # otherwise the program begins its next phase
                 self._watch_hooks()
@@ -265,6 +273,12 @@ class RaftkvCallback(Callback):
 
     def _watch_hooks(self) -> None:
         """The hooks that start a training and an epoch run again, because they may set up what no checkpoint has."""
+        if self._saved_within_step:
+            log(
+                "WARNING: the checkpoint was saved within a step, for example at an exception, or by a validation between accumulated"
+                " batches. That step begins again, so its random draws differ, and its hooks and validation take effect twice."
+                " Save after whole steps, and make val_check_interval a multiple of accumulate_grad_batches"
+            )
         for callback in self._frozen.resume():
             if self._repeats_epoch_start:
                 once = self._changes.enter_context(ExitStack())
@@ -347,6 +361,7 @@ class RaftkvCallback(Callback):
                 self._survivor.after_batch()
 
     def on_train_batch_start(self, *_: Any) -> None:
+        self._within_step = True
         self._run.section(None)
 
     def on_before_backward(self, trainer: Trainer, _module: Any, loss: Any) -> None:
@@ -357,10 +372,14 @@ class RaftkvCallback(Callback):
         if trainer.global_step != self._run.step:  # otherwise gradients accumulate, which no checkpoint holds
             self._run.step_done(trainer.global_step)
             self._stepped = self._validation_due = True
+            self._within_step = False
 
     def _validate(self, validate: Any) -> Any:
-        with replaced(self, _before_validation=get_states()):
-            return validate()
+        """After an exception the states are kept, because ModelCheckpoint may save then."""
+        self._before_validation = get_states()
+        result = validate()
+        self._before_validation = {}
+        return result
 
     def on_validation_start(self, *_: Any) -> None:
         self._run.section(self._run.steps.paused())
@@ -374,11 +393,13 @@ class RaftkvCallback(Callback):
             self._save_and_stop()
 
     def on_validation_end(self, *_: Any) -> None:
+        self._state.forget_save()
         self._validation_due = False
 
     def on_train_epoch_end(self, *_: Any) -> None:
         self._data.states.end_epoch()
-        self._validation_due = False
+        self._state.forget_save()
+        self._validation_due = self._within_step = False
         self._run.section(self._run.steps.paused())
 
     def on_train_end(self, *_: Any) -> None:

@@ -3,7 +3,7 @@
 import copy
 import os
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from typing import Any
 
 from lightning.fabric.utilities.distributed import DistributedSamplerWrapper
@@ -12,11 +12,19 @@ from torch.utils.data import BatchSampler, DataLoader, DistributedSampler, Itera
 
 from raftkv.errors import ConfigError
 from raftkv.torch._adapters import lightning_private as private
-from raftkv.torch._loop.generators import preserved
+from raftkv.torch._loop.generators import differ_from, get_states, preserved
 from raftkv.torch._loop.patching import replaced
 from raftkv.torch._loop.program import log
 from raftkv.torch._loop.rank_values import LimitSizes
-from raftkv.torch._loop.sampler import EpochOrder, Skipping, SplitBatches, first_batching, in_replicas, with_batches
+from raftkv.torch._loop.sampler import (
+    EpochOrder,
+    Skipping,
+    SplitBatches,
+    UnseededBatches,
+    first_batching,
+    in_replicas,
+    with_batches,
+)
 from raftkv.training.batches import Batching, Split, ceil_div
 from raftkv.training.manifest import Progress
 
@@ -38,12 +46,28 @@ class TrainingData:
         self._order: EpochOrder | None = None
         self._skipping: Skipping | None = None
         self._split: Split | None = None
+        self._request_draws = False
+        """Whether the program has used a global generator to create its current loader."""
 
     def setup_data(self, setup_data: Any) -> None:
         """Replaces the fit loop's method, which loads the data anew in some epochs."""
         if private.needs_loader(self._trainer):
             with private.wrapped(self._trainer, "request loader", self._request), self.returning_to_saved_size():
                 setup_data()
+
+    def resume_loader(self, loaded_in: int | None) -> None:
+        """Sets up the loader as of the epoch that has requested it. Lightning would count the epochs until a reload from this one."""
+        loop, period = self._trainer.fit_loop, self._trainer.reload_dataloaders_every_n_epochs
+        if loaded_in is None or not period:
+            loop.setup_data()
+            return
+        with replaced(epochs := loop.epoch_progress.current, completed=loaded_in):  # that is `current_epoch`
+            loop.setup_data()
+        if loaded_in and self._request_draws and epochs.processed < loaded_in + period:
+            log(
+                "WARNING: train_dataloader() has run again after the resume, and uses a global random generator. Unless it seeds that"
+                " from current_epoch, the loader has other samples than before the restart"
+            )
 
     @contextmanager
     def returning_to_saved_size(self) -> Iterator[None]:
@@ -71,7 +95,9 @@ class TrainingData:
 
     def _request(self, request: Any) -> Any:
         """Returns the program's loader with Lightning's DistributedSampler, cut for this world."""
+        before = get_states()
         trainer, loader = self._trainer, request()
+        self._request_draws = differ_from(before)
         if isinstance(loader, DataLoader):
             loader = private.distributed(trainer, loader)
         replicas = trainer.distributed_sampler_kwargs or {}
@@ -209,7 +235,11 @@ class TrainingData:
             with replaced(self._skipping, skip=skip):
                 iter(fetcher)
         else:
-            iter(fetcher)
+            with ExitStack() as watching:
+                for loader in loaders if skip else ():
+                    if isinstance(loader, DataLoader) and loader.batch_sampler is not None:
+                        watching.enter_context(replaced(loader, batch_sampler=UnseededBatches(loader.batch_sampler)))
+                iter(fetcher)
             for _ in range(skip):
                 next(fetcher)
             fetcher.fetched -= skip

@@ -27,6 +27,7 @@ METHODS = {
     "advance": "fit_loop.epoch_loop.advance",
     "validate": "fit_loop.epoch_loop.val_loop.run",
     "end batch": "_logger_connector.on_batch_end",
+    "end epoch": "_logger_connector.on_epoch_end",
     "end validation": "strategy.on_validation_end",
 }
 """Those that raftkv wraps, as paths from the Trainer."""
@@ -114,6 +115,12 @@ def set_step_of_loggers(trainer: Any, step: int) -> None:
 def needs_loader(trainer: Any) -> bool:
     """Whether `setup_data` would request the program's loader."""
     return trainer.fit_loop._combined_loader is None or bool(trainer.fit_loop._should_reload_train_dl)
+
+
+def epoch_of_loader(trainer: Any) -> int | None:
+    """The epoch in which Lightning has last requested the program's loader; None: it has not."""
+    loop = trainer.fit_loop
+    return None if loop._combined_loader is None or loop._last_train_dl_reload_epoch < 0 else loop._last_train_dl_reload_epoch
 
 
 def distributed(trainer: Any, loader: Any) -> Any:

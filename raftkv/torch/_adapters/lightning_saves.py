@@ -43,7 +43,8 @@ class CheckpointHooks:
             hooks = {name: self._delaying(name, getattr(callback, name)) for name in _DELAYED_HOOKS}
             changes.enter_context(replaced(callback, **hooks))
         changes.enter_context(private.wrapped(trainer, "end batch", self._end_batch))
-        changes.enter_context(private.wrapped(trainer, "end validation", self._run_delayed))
+        changes.enter_context(private.wrapped(trainer, "end validation", self._end_validation))
+        changes.enter_context(private.wrapped(trainer, "end epoch", self._end_epoch))
 
     def _delaying(self, name: str, hook: Any) -> Callable[..., None]:
         """Returns a plain function, because a deep copy of the callback would follow a method to the Trainer."""
@@ -58,8 +59,17 @@ class CheckpointHooks:
     def _end_batch(self, end: Callable[[], None]) -> None:
         if self._trainer.global_step != self._step:
             self._step = self._trainer.global_step
-            self._state.check_early_save()
+            self._state.check_early_save("on_train_batch_end")
         self._run_delayed(end)
+
+    def _end_validation(self, end: Callable[[], None]) -> None:
+        self._state.check_early_save("on_validation_end")
+        self._run_delayed(end)
+
+    def _end_epoch(self, end: Callable[[], None]) -> None:
+        if self._trainer.training:  # a validation calls this too
+            self._state.check_early_save("on_train_epoch_end")
+        end()
 
     def _run_delayed(self, end: Callable[[], None]) -> None:
         delayed, self._delayed = self._delayed, []

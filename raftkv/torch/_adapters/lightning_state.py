@@ -69,8 +69,12 @@ class TrainerState:
         from_all_workers({"generators": {world_rank(): drawn}, "values": tree_map(_on_host, own)}, ranks.extend)
         return checkpoint | {KEY: {"digests": digests.to_json(), "parts": of_parts.to_json(), "ranks": ranks}}
 
-    def check_early_save(self) -> None:
-        """The hooks of a step have run. Warns if the program has saved this step, and they have changed the state since."""
+    def forget_save(self) -> None:
+        """The hooks that follow run again after a resume from the last save. Not collective."""
+        self._last_save = None
+
+    def check_early_save(self, hook: str) -> None:
+        """All hooks of this name have run. Warns if the program has saved this step, and they have changed the state since."""
         if self._last_save is None or self._last_save[0] != self._trainer.global_step:
             return
         saved = self._last_save[1]
@@ -78,7 +82,7 @@ class TrainerState:
             log_once(
                 f"WARNING: a hook has changed {listed(changed)} after the program called save_checkpoint in the same step, so a"
                 " resume from that checkpoint misses the change. Save with ModelCheckpoint, or at the end of the module's"
-                f" on_train_batch_end. If the change does not matter, {way_out(changed)}"
+                f" {hook}. If the change does not matter, {way_out(changed)}"
             )
 
     def of_survivor(self, drawn: dict[int, States], workers: int) -> State:
@@ -222,6 +226,8 @@ class FrozenLayers:
         self._trainer = trainer
         self._saved: dict[str, bool] = {}
         self._unrestored: dict[str, bool] = {}
+        self._trained: list[str] = []
+        """The flags of the parameters that were trained at the save, until they are checked."""
 
     def write(self, checkpoint: State) -> None:
         """Adds the flags."""
@@ -239,6 +245,7 @@ class FrozenLayers:
         """
         finetuning = [each for each in self._trainer.callbacks if isinstance(each, BaseFinetuning)] if self._saved else []
         self._unrestored = self._differing(self._saved)
+        self._trained = [name for name, flag in self._saved.items() if flag and name.endswith(".requires_grad")]
         if finetuning and self._unrestored:
             log(f"restoring {listed([*self._unrestored])} for {type(finetuning[0]).__name__}")
             places = self._places()
@@ -250,6 +257,14 @@ class FrozenLayers:
     def check(self) -> None:
         """After the first step, because any hook up to there may set the flags. Warns once."""
         unrestored, self._unrestored = self._unrestored, {}
+        trained, self._trained = self._trained, []
+        places = self._places() if trained else {}
+        lost = [name.removesuffix(".requires_grad") for name in trained if name not in places and not is_exempt(name)]
+        if lost:
+            log(
+                f"WARNING: the resumed module lacks {listed(lost)}, which it had at the save. The checkpoint does not restore changes"
+                f" of a module's structure, such as the masks of ModelPruning. If that is intended, {way_out(lost)}"
+            )
         if unrestored and (names := [name for name in self._differing(unrestored) if not is_exempt(name)]):
             log(
                 f"WARNING: the resume has not restored {listed(names)}, so it trains other layers than before. Lightning does not"

@@ -16,7 +16,7 @@ from functools import partial
 from typing import Any
 
 import transformers
-from accelerate.data_loader import BatchSamplerShard, DataLoaderDispatcher, DataLoaderShard
+from accelerate.data_loader import BatchSamplerShard, DataLoaderDispatcher, DataLoaderShard, SkipBatchSampler
 from torch.utils.data import BatchSampler, IterableDataset
 from transformers import Trainer
 from transformers.trainer_utils import has_length
@@ -25,7 +25,7 @@ from raftkv.errors import ConfigError
 from raftkv.torch._adapters import transformers_private as private
 from raftkv.torch._loop.patching import is_older
 from raftkv.torch._loop.program import log, log_once
-from raftkv.torch._loop.sampler import EpochOrder, SplitBatches, first_batching, in_replicas, with_batches
+from raftkv.torch._loop.sampler import EpochOrder, SplitBatches, UnseededBatches, first_batching, in_replicas, with_batches
 from raftkv.torch._loop.training import TrainingRun
 from raftkv.training.batches import Batching, Split, ceil_div
 from raftkv.training.manifest import Manifest, Progress
@@ -206,7 +206,10 @@ class TrainerData:
     def skip_batches(self, skip_first_batches: Any, loader: Any, batches: int = 0) -> Any:
         """Replaces accelerate's function. The Trainer takes all steps over a stream for steps of its first pass."""
         if not self._must_skip:
-            return skip_first_batches(loader, batches)
+            rest = skip_first_batches(loader, batches)
+            if self._order is None and isinstance(skipping := getattr(rest, "batch_sampler", None), SkipBatchSampler):
+                skipping.batch_sampler = UnseededBatches(skipping.batch_sampler)
+            return rest
         self._must_skip = False
         if not hasattr(loader.dataset, "set_epoch"):  # it may count its passes itself
             log(f"reading {self.progress.epoch} earlier passes over the stream, because it has no set_epoch()")

@@ -15,7 +15,8 @@ from torch.utils.data import DataLoader
 
 from raftkv.errors import ConfigError
 from raftkv.torch._loop.agreement import world_rank, world_size
-from raftkv.torch._loop.generators import preserved
+from raftkv.torch._loop.generators import differ_from, get_states, preserved
+from raftkv.torch._loop.program import log_once
 from raftkv.torch._loop.torch_private import forget_iterator
 from raftkv.training.batches import Batching, Position, Split
 from raftkv.training.manifest import Progress
@@ -98,6 +99,31 @@ class Skipping:
 
     def __iter__(self) -> Iterator[list[Any]]:
         return islice(self._batches, self.skip, None)
+
+
+class UnseededBatches:
+    """Wraps a program's batch sampler in a resumed epoch, if no `EpochOrder` seeds it. Warns if it uses a global generator."""
+
+    def __init__(self, batches: Any) -> None:
+        self._batches = batches
+
+    def __getattr__(self, name: str) -> Any:
+        """Frameworks search nested samplers for `set_epoch`."""
+        return getattr(vars(self).get("_batches"), name)
+
+    def __len__(self) -> int:
+        return len(self._batches)
+
+    def __iter__(self) -> Iterator[list[Any]]:
+        before = get_states()
+        rest = iter(self._batches)
+        first = [*islice(rest, 1)]
+        if differ_from(before):
+            log_once(
+                "WARNING: the loader's sampler uses a global random generator. Unless it seeds that for each epoch, the resumed epoch"
+                " has another order, so samples are repeated or skipped. Give the sampler a generator that set_epoch() seeds"
+            )
+        yield from chain(first, rest)
 
 
 def with_batches(loader: Any, batches: Iterable[list[Any]]) -> Any:

@@ -1,0 +1,151 @@
+"""A resume continues the random draws and the samples of the undisturbed training, or a warning names the cause."""
+
+import os
+import signal
+
+import pytest
+
+pytest.importorskip("transformers", reason="make test-frameworks")
+pytest.importorskip("lightning", reason="make test-frameworks")
+
+import lightning.pytorch as pl
+import torch
+import transformers
+from torch.utils.data import DataLoader
+
+import raftkv.torch.lightning
+import raftkv.torch.transformers
+from tests.frameworks.programs import note
+from tests.frameworks.worlds import Job
+
+pytestmark = pytest.mark.filterwarnings("ignore")
+
+
+class Network(torch.nn.Module):
+    """Has dropout, and causes the fault in the first batch of its step."""
+
+    def __init__(self, notice, crash):
+        super().__init__()
+        self.layer, self.notice, self.crash = torch.nn.Linear(8, 1), notice, crash
+        self.finished_steps = lambda: 0
+
+    def forward(self, labels):
+        if self.training and self.finished_steps() + 1 == self.notice:
+            signal.raise_signal(signal.SIGTERM)
+        if self.training and self.finished_steps() + 1 == self.crash:
+            os._exit(1)
+        inputs = torch.nn.functional.dropout((labels[:, None] + torch.arange(8)).sin(), training=self.training)
+        return {"loss": (self.layer(inputs) - 1).square().mean()}
+
+
+class Shuffled:
+    def __len__(self):
+        return 6
+
+    def __iter__(self):
+        return iter(torch.randperm(12).view(6, 2).tolist())
+
+
+class Module(pl.LightningModule):
+    def __init__(self, habit, network):
+        super().__init__()
+        self.habit, self.network = habit, network
+
+    def train_dataloader(self):
+        if self.habit == "shuffles":
+            return DataLoader(range(12), batch_sampler=Shuffled())
+        first = int(torch.randint(100, ())) if self.habit == "draws its data" else 12 * self.current_epoch
+        return DataLoader(range(first, first + 12), 2)
+
+    def training_step(self, rows):
+        return self.network(rows)
+
+    def validation_step(self, _rows):
+        pass
+
+    def configure_optimizers(self):
+        return torch.optim.SGD(self.parameters(), 0.1)
+
+    def on_train_epoch_end(self):
+        self.network.layer.bias.data /= 2
+
+
+class EarlySave(pl.Callback):
+    def on_train_epoch_end(self, trainer, _module):
+        trainer.save_checkpoint("own.ckpt")
+
+
+def with_lightning(habit="", notice=0, crash=0):
+    """An epoch has six batches."""
+    pl.seed_everything(0)
+    callbacks = [pl.callbacks.ModelCheckpoint("saved", **{"save_on_exception": True} if habit == "saves at exceptions" else {})]
+    options = {
+        "reloads": {"reload_dataloaders_every_n_epochs": 2},
+        "draws its data": {"reload_dataloaders_every_n_epochs": 1},
+        "shuffles": {"use_distributed_sampler": False},
+        "validates within steps": {"accumulate_grad_batches": 2, "val_check_interval": 3},
+        "prunes": {"callbacks": [*callbacks, pl.callbacks.ModelPruning("l1_unstructured", amount=0.2)]},
+        "saves early": {"callbacks": [EarlySave()], "enable_checkpointing": False},
+    }.get(habit, {})
+    quiet = {"logger": False, "enable_progress_bar": False, "enable_model_summary": False}
+    trainer = pl.Trainer(accelerator="cpu", strategy="ddp", max_epochs=4, **{"callbacks": callbacks} | quiet | options)
+    module = Module(habit, Network(notice, crash))
+    module.network.finished_steps = lambda: trainer.global_step
+    raftkv.torch.lightning.attach(trainer).fit(module, val_dataloaders=DataLoader(range(2)))
+    note("weights", module.network.layer.weight.flatten().tolist())
+
+
+class Shuffling(transformers.Trainer):
+    def get_train_dataloader(self):
+        return self.accelerator.prepare(DataLoader(self.train_dataset, batch_sampler=Shuffled()))
+
+
+def with_transformers(habit="", notice=0, crash=0):
+    """An epoch has six steps, and ends with an evaluation. Its last step is saved before that."""
+    transformers.set_seed(0)
+    network, data = Network(notice, crash), [{"labels": each} for each in range(12)]
+    intervals = {"num_train_epochs": 3, "save_steps": 12, "eval_strategy": "epoch", "per_device_train_batch_size": 2}
+    arguments = transformers.TrainingArguments("saved", use_cpu=True, disable_tqdm=True, report_to="none", **intervals)
+    trainer = (Shuffling if habit == "shuffles" else transformers.Trainer)(
+        network, arguments, train_dataset=data, eval_dataset=data
+    )
+    network.finished_steps = lambda: trainer.state.global_step
+    raftkv.torch.transformers.attach(trainer).train()
+    note("weights", network.layer.weight.flatten().tolist())
+
+
+@pytest.mark.parametrize(
+    ("program", "habit", "faults"),
+    [
+        (with_transformers, "evaluates", [{"notice": 6}]),
+        (with_transformers, "evaluates", [{"crash": 14}]),
+        (with_lightning, "reloads", [{"notice": 8}, {"crash": 14}, {"crash": 20}]),
+        (with_lightning, "draws its data", [{"crash": 14}]),
+        (with_lightning, "saves at exceptions", [{"notice": 6}]),
+    ],
+)
+def test_training_continues_exactly(endpoints, tmp_path, program, habit, faults):
+    if habit == "saves at exceptions" and not hasattr(pl.callbacks.ModelCheckpoint(), "save_on_exception"):
+        pytest.skip("needs a later Lightning")
+    calm, job = (Job(endpoints, tmp_path / name, program, habit=habit) for name in ("calm", "disturbed"))
+    worlds = [job.run(**fault) for fault in (*faults, {})]
+    assert "resuming after" in worlds[-1].output
+    assert worlds[-1].weights == calm.run().weights != []
+    assert not any("raftkv: WARNING" in world.output for world in worlds)
+
+
+@pytest.mark.parametrize(
+    ("program", "habit", "fault", "warning"),
+    [
+        (with_transformers, "shuffles", {"notice": 8}, "the loader's sampler uses a global random generator"),
+        (with_lightning, "shuffles", {"notice": 8}, "the loader's sampler uses a global random generator"),
+        (with_lightning, "draws its data", {"notice": 8}, "train_dataloader() has run again after the resume"),
+        (with_lightning, "validates within steps", {"crash": 6}, "the checkpoint was saved within a step"),
+        (with_lightning, "prunes", {"notice": 8}, "the resumed module lacks model.network.layer.weight_orig"),
+        (with_lightning, "saves early", {"crash": 8}, "a hook has changed model.network.layer.bias after the program called"),
+    ],
+)
+def test_difference_is_reported(endpoints, tmp_path, *, program, habit, fault, warning):
+    job = Job(endpoints, tmp_path, program, habit=habit)
+    job.run(**fault)
+    assert job.run().output.count(f"WARNING: {warning}") == 1
