@@ -24,7 +24,7 @@ from raftkv.torch._adapters import lightning_private as private
 from raftkv.torch._adapters.lightning_data import TrainingData, finished_steps
 from raftkv.torch._adapters.lightning_saves import AsyncPlugin, CheckpointHooks, LightningSurvivor
 from raftkv.torch._adapters.lightning_state import FrozenLayers, TrainerState
-from raftkv.torch._loop.generators import States, get_states, set_states
+from raftkv.torch._loop.generators import States, get_states, report_persistent_workers, set_states
 from raftkv.torch._loop.patching import is_older, replaced, unattached
 from raftkv.torch._loop.program import absolute, in_job, log
 from raftkv.torch._loop.replicas import compare_replicas
@@ -381,7 +381,10 @@ class RaftkvCallback(Callback):
         self._before_validation = {}
         return result
 
-    def on_validation_start(self, *_: Any) -> None:
+    def on_validation_start(self, trainer: Trainer, *_: Any) -> None:
+        loaders = private.validation_loaders(trainer) if self._data.resumed is not None else []
+        if any(getattr(each, "persistent_workers", False) for each in loaders):
+            report_persistent_workers()
         self._run.section(self._run.steps.paused())
 
     def on_validation_batch_start(self, *_: Any, **__: Any) -> None:

@@ -91,7 +91,8 @@ def with_lightning(habit="", notice=0, crash=0):
     trainer = pl.Trainer(accelerator="cpu", strategy="ddp", max_epochs=4, **{"callbacks": callbacks} | quiet | options)
     module = Module(habit, Network(notice, crash))
     module.network.finished_steps = lambda: trainer.global_step
-    raftkv.torch.lightning.attach(trainer).fit(module, val_dataloaders=DataLoader(range(2)))
+    validation = DataLoader(range(2), num_workers=int(habit == "persists"), persistent_workers=habit == "persists")
+    raftkv.torch.lightning.attach(trainer).fit(module, val_dataloaders=validation)
     note("weights", module.network.layer.weight.flatten().tolist())
 
 
@@ -105,7 +106,10 @@ def with_transformers(habit="", notice=0, crash=0):
     transformers.set_seed(0)
     network, data = Network(notice, crash), [{"labels": each} for each in range(12)]
     intervals = {"num_train_epochs": 3, "save_steps": 12, "eval_strategy": "epoch", "per_device_train_batch_size": 2}
-    arguments = transformers.TrainingArguments("saved", use_cpu=True, disable_tqdm=True, report_to="none", **intervals)
+    workers = {"dataloader_num_workers": 1, "dataloader_persistent_workers": True} if habit == "persists" else {}
+    arguments = transformers.TrainingArguments(
+        "saved", use_cpu=True, disable_tqdm=True, report_to="none", **intervals | workers
+    )
     trainer = (Shuffling if habit == "shuffles" else transformers.Trainer)(
         network, arguments, train_dataset=data, eval_dataset=data
     )
@@ -149,3 +153,9 @@ def test_difference_is_reported(endpoints, tmp_path, *, program, habit, fault, w
     job = Job(endpoints, tmp_path, program, habit=habit)
     job.run(**fault)
     assert job.run().output.count(f"WARNING: {warning}") == 1
+
+
+@pytest.mark.parametrize("program", [with_transformers, with_lightning])
+def test_seed_of_persistent_workers_is_reported(endpoints, tmp_path, program):
+    job = Job(endpoints, tmp_path, program, habit="persists")
+    assert [job.run(**fault).output.count("draws its seed again") for fault in ({"notice": 8}, {})] == [0, 1]

@@ -139,6 +139,11 @@ def training_loaders(trainer: Any) -> list[Any]:
     return [] if combined is None else [*combined.flattened]
 
 
+def validation_loaders(trainer: Any) -> list[Any]:
+    """During a validation."""
+    return [*trainer.fit_loop.epoch_loop.val_loop._combined_loader.flattened]
+
+
 def has_prefetched(trainer: Any) -> bool:
     """Whether Lightning has read a batch ahead, as it does from a loader without a length."""
     return bool(getattr(trainer.fit_loop._data_fetcher, "batches", ()))

@@ -83,6 +83,8 @@ def _state(trainer: Trainer, weights: dict[str, Any]) -> dict[str, Any]:
 def load_generators(trainer: Trainer, load: Callable[[str], None], checkpoint: str) -> None:
     """Replaces the Trainer's method, with which a worker without a saved state would repeat the draws of the first steps."""
     load(checkpoint)
+    if trainer.args.dataloader_persistent_workers:
+        generators.report_persistent_workers()
     rank, step = trainer.args.process_index, trainer.state.global_step
     is_saved = Path(checkpoint, f"rng_state_{rank}.pth" if trainer.args.world_size > 1 else "rng_state.pth").exists()
     any_saved, any_new = any_worker(is_saved, not is_saved)
