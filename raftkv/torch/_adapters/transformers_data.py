@@ -164,7 +164,7 @@ class TrainerData:
 
     def _warn_of_padding(self, loader: Any, first: Batching, current: Batching) -> None:
         """For a loader whose batches are not cut anew. With split_batches, the earlier number of workers is unknown."""
-        dataset = getattr(loader, "dataset", None)
+        dataset: Any = getattr(loader, "dataset", None)
         if has_length(dataset) and len(dataset) % first.global_batch == 0:
             return
         if first.workers != current.workers or (self._trainer.accelerator.split_batches and has_length(dataset)):
