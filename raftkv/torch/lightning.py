@@ -381,8 +381,8 @@ class RaftkvCallback(Callback):
         self._before_validation = {}
         return result
 
-    def on_validation_start(self, trainer: Trainer, *_: Any) -> None:
-        loaders = private.validation_loaders(trainer) if self._data.resumed is not None else []
+    def on_validation_start(self, *_: Any) -> None:
+        loaders = private.validation_loaders(self._trainer) if self._data.resumed is not None else []
         if any(getattr(each, "persistent_workers", False) for each in loaders):
             report_persistent_workers()
         self._run.section(self._run.steps.paused())
