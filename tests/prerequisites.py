@@ -31,7 +31,6 @@ PREREQUISITES = (
     ("tests/ui_browser/*", os.environ.get("RAFTKV_BROWSER"), "needs Chromium: make test-ui"),
     ("tests/kubernetes/*", os.environ.get("RAFTKV_KUBERNETES"), "needs Kubernetes' programs: make test-kubernetes"),
     ("tests/docs/test_site.py", os.environ.get("RAFTKV_SITE"), "builds the site: make test-site"),
-    ("tests/surface/*", os.environ.get("RAFTKV_RELEASED"), "needs the git history: make test-released"),
     ("tests/installed/*", os.environ.get("RAFTKV_INSTALLED"), "needs an installed wheel: make test-wheel"),
     ("test_installed_client.py", os.environ.get("RAFTKV_CLIENT_INSTALLED"), "needs raftkv-client: make test-client"),
 )

@@ -11,13 +11,11 @@ import pytest
 
 from raftkv.client import BlockingClient
 from raftkv.testing.ports import Ports
-from tests.campaigns import FULL
 from tests.cli.interactive_process import RAFTKV, Conversation
 from tests.harness.raftkv import RaftkvCluster
 
 UNSHARE = ("unshare", "--user", "--map-root-user", "--pid", "--fork", "--kill-child")
 CLEANS_UP = "trap 'sleep 0.3; touch {done}; exit' TERM; echo begun; while :; do sleep 0.1; done"
-in_full = pytest.mark.skipif(not FULL, reason="starts an interpreter for each command: make test-all")
 
 
 @pytest.fixture(scope="module")
@@ -43,7 +41,9 @@ def container(client, *arguments, unshare=()):
         yield started
 
 
-@pytest.mark.parametrize("number", [signal.SIGTERM, pytest.param(signal.SIGHUP, marks=in_full)], ids=lambda number: number.name)
+@pytest.mark.parametrize(
+    "number", [signal.SIGTERM, pytest.param(signal.SIGHUP, marks=pytest.mark.slow)], ids=lambda number: number.name
+)
 def test_watch_ends(client, number):
     client.put("watched", "value")
     with container(client, "watch", "watched", "--rev=1") as watch:
@@ -52,7 +52,7 @@ def test_watch_ends(client, number):
         assert watch.end()[0] == 128 + number
 
 
-@in_full
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("command", "ready", "code"),
     [
@@ -76,7 +76,7 @@ def test_other_commands_end(client, tmp_path, command, ready, code):
             assert running.end()[0] == code
 
 
-@in_full
+@pytest.mark.slow
 def test_command_ends_while_it_waits_in_silence(client):
     with container(client, "top", "--once", "--interval=10m") as top:
         while not catches(top, signal.SIGTERM):
@@ -95,7 +95,9 @@ def catches(running, number):
 
 
 @pytest.mark.parametrize(
-    ("command", "unshare"), [("lock", ()), pytest.param("elect", ("--mount-proc",), marks=in_full)], ids=["outer", "own /proc"]
+    ("command", "unshare"),
+    [("lock", ()), pytest.param("elect", ("--mount-proc",), marks=pytest.mark.slow)],
+    ids=["outer", "own /proc"],
 )
 def test_program_and_its_children_end_before_the_next_holder_starts(client, tmp_path, command, unshare):
     (tmp_path / "child.sh").write_text(CLEANS_UP.format(done=tmp_path / "done"))

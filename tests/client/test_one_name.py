@@ -15,12 +15,10 @@ from raftkv.client.transport.http2 import resolve
 from raftkv.client.transport.options import DialOptions
 from raftkv.client.transport.ping import ConnectionOptions
 from raftkv.client.transport.resolver import servers_of
-from tests.campaigns import FULL
 from tests.harness.named_cluster import NAME, NamedCluster
 from tests.harness.namespaces import needs_namespaces
 
 pytestmark = needs_namespaces
-in_full = pytest.mark.skipif(not FULL, reason="takes seconds: make test-all")
 
 CONSOLE = """
     import logging, sys
@@ -101,7 +99,7 @@ def line_with(lines, text):
     return next(line for line in lines if text in line)
 
 
-@pytest.mark.parametrize("transport", ["builtin", pytest.param("grpcio", marks=in_full)])
+@pytest.mark.parametrize("transport", ["builtin", pytest.param("grpcio", marks=pytest.mark.slow)])
 def test_calls_and_a_leader_leave_a_stopped_member_for_addresses_that_the_name_has_by_then(named, transport):
     node, address, others = follower(named)
     named.name_has(address)
@@ -127,7 +125,7 @@ def test_clients_spread_over_the_addresses_and_verify_the_name(named):
         assert "not valid for 'other.test'" in evaluate(f"member(clients(1, {other}, wait_for_ready=False)[0])")
 
 
-@pytest.mark.parametrize("command", [pytest.param("put a 1", marks=in_full), "endpoint status"])
+@pytest.mark.parametrize("command", [pytest.param("put a 1", marks=pytest.mark.slow), "endpoint status"])
 def test_a_command_passes_a_stopped_member_at_the_first_address(named, command):
     node, address, others = follower(named)
     named.name_has(address, *others)

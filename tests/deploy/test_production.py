@@ -9,7 +9,6 @@ from pathlib import Path
 
 import pytest
 
-from tests.campaigns import FULL
 from tests.deploy import machines
 from tests.docs.pages import ROOT, blocks, examples
 from tests.etcd_clients.programs import ETCDCTL_3_4
@@ -18,7 +17,7 @@ ISOLATED = ["unshare", "--net", "--pid", "--mount-proc", "--fork", "--kill-child
 END = "end-of-command\n"
 
 
-@pytest.mark.skipif(not FULL, reason="starts fifty processes: make test-all")
+@pytest.mark.slow
 @pytest.mark.timeout(600)
 def test_the_page_leads_from_empty_machines_to_an_upgraded_cluster(tmp_path):
     if not shutil.which("ip") or subprocess.run([*ISOLATED, "true"], check=False).returncode:

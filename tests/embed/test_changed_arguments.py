@@ -8,11 +8,9 @@ from raftkv.client import BlockingClient
 from raftkv.embed import Member
 from raftkv.errors import ConfigError
 from raftkv.testing.ports import Ports
-from tests.campaigns import FULL
 from tests.embed.leftovers import until
 
 SECRET = "sixteen letters!"
-long_form = pytest.mark.skipif(not FULL, reason="starts many processes: part of make test-all")
 pytestmark = pytest.mark.timeout(400)
 
 
@@ -64,7 +62,7 @@ def test_new_copy_takes_the_place_of_a_dead_one(copies):
     copies.wait_for_members("abd")
 
 
-@long_form
+@pytest.mark.slow
 def test_retired_copy_is_removed_and_may_return_with_its_folder(copies):
     copies.form("abc")
     copies.start("d", "abcd")
@@ -76,7 +74,7 @@ def test_retired_copy_is_removed_and_may_return_with_its_folder(copies):
     copies.wait_for_members("abcd")
 
 
-@long_form
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("listed", "arguments", "reason"), [("abc", {"secret": SECRET}, "another secret"), ("a", {}, "no quorum without")]
 )
@@ -96,7 +94,7 @@ def test_arguments_that_allow_no_quorum_raise_with_a_remedy_that_keeps_the_data(
     copies.wait_for_members(listed)
 
 
-@long_form
+@pytest.mark.slow
 def test_first_start_needs_only_a_majority_unless_that_is_turned_off(copies):
     copies.start("ab", "abc", form_with_majority=False)
     until(lambda: "one of them may have the cluster's data" in copies.running["a"].log.read_text())

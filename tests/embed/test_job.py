@@ -25,11 +25,9 @@ from raftkv.membership import SILENT_S
 from raftkv.pb.rendezvous import JobSettings
 from raftkv.testing import Cluster
 from raftkv.testing.ports import Ports
-from tests.campaigns import FULL
 from tests.embed.leftovers import kill_all, processes_with, until
 from tests.harness.preloaded import run_raftkv
 
-long_form = pytest.mark.skipif(not FULL, reason="starts many processes: part of make test-all")
 pytestmark = pytest.mark.timeout(600)
 
 
@@ -74,7 +72,7 @@ def job(tmp_path):
         yield Job(tmp_path, ports, stack)
 
 
-@long_form
+@pytest.mark.slow
 def test_list_of_checkpoints_reaches_other_members_behind_a_secret(job):
     options = {"embed_checkpoint_list": job.folder / "list.json", "embed_secret": "sixteen letters!"}
     assert job.run("join", "announce 10", "announce 20", **options)[0] == "[]"
@@ -84,7 +82,7 @@ def test_list_of_checkpoints_reaches_other_members_behind_a_secret(job):
     assert not list(job.members.iterdir())
 
 
-@long_form
+@pytest.mark.slow
 def test_only_record_of_an_unfinished_job_is_kept_with_a_warning_until_it_succeeds(job):
     assert "name a shared file with RAFTKV_EMBED_CHECKPOINT_LIST" in job.run("join", "announce 10")[1]
     assert job.run("join", "succeed")[0] == "[(10, '/10')]"
@@ -94,7 +92,7 @@ def test_only_record_of_an_unfinished_job_is_kept_with_a_warning_until_it_succee
     assert "new members" in messages
 
 
-@long_form
+@pytest.mark.slow
 def test_node_that_was_excluded_takes_part_in_the_next_run_on_kept_data(job):
     node = job.start("a", 1)
     send("join", node)
@@ -106,7 +104,7 @@ def test_node_that_was_excluded_takes_part_in_the_next_run_on_kept_data(job):
     assert send("join", job.start("a", 1)) == ["[(10, '/10')]"]
 
 
-@long_form
+@pytest.mark.slow
 def test_members_outlive_the_node_that_started_them_and_end_after_the_last_is_killed(job):
     job.move(3)
     first = job.start("a", 2)
@@ -122,7 +120,7 @@ def test_members_outlive_the_node_that_started_them_and_end_after_the_last_is_ki
     assert not list(job.members.iterdir())
 
 
-@long_form
+@pytest.mark.slow
 def test_node_starts_no_workers_after_the_members_have_lost_its_run(job):
     old = job.start("old")
     assert send("join", old) + send("announce 10", old) == ["[]", "[(10, '/10')]"]
@@ -134,7 +132,7 @@ def test_node_starts_no_workers_after_the_members_have_lost_its_run(job):
     assert "no longer know this node's run" in send("join", old)[0]
 
 
-@long_form
+@pytest.mark.slow
 def test_members_use_the_files_of_raftkv_cert(job, monkeypatch):
     monkeypatch.chdir(job.folder)
     for words in (["ca"], ["member", "job7", "--host", "127.0.0.1"]):
@@ -143,7 +141,7 @@ def test_members_use_the_files_of_raftkv_cert(job, monkeypatch):
     assert job.run("join", cacert="pki/ca.pem", cert="pki/job7.pem", key="pki/job7.key.pem")[0] == "[]"
 
 
-@long_form
+@pytest.mark.slow
 def test_majority_without_data_forms_no_cluster_beside_a_member_with_data(job):
     job.move(3)
     job.run("join", "announce 10")
@@ -155,7 +153,7 @@ def test_majority_without_data_forms_no_cluster_beside_a_member_with_data(job):
     assert (survivor / "data").exists()
 
 
-@long_form
+@pytest.mark.slow
 def test_member_with_the_data_of_an_earlier_run_starts_anew(job):
     job.move(3)
     job.run("join", *(f"announce {step}" for step in range(1, 4)))
@@ -172,7 +170,7 @@ def test_member_with_the_data_of_an_earlier_run_starts_anew(job):
             assert client.rendezvous("job").latest().step == 13
 
 
-@long_form
+@pytest.mark.slow
 def test_start_that_was_given_up_frees_its_ports(job):
     job.move(3)
     first, *others = job.endpoints.split(",")
@@ -185,7 +183,7 @@ def test_start_that_was_given_up_frees_its_ports(job):
     assert job.run("join")[0] == "[]"
 
 
-@long_form
+@pytest.mark.slow
 def test_run_that_takes_the_list_over_fails_the_earlier_one(job):
     options = {"embed_checkpoint_list": job.folder / "list.json"}
     old, endpoints = job.start(**options), job.endpoints
@@ -197,7 +195,7 @@ def test_run_that_takes_the_list_over_fails_the_earlier_one(job):
         until(lambda: "another run has taken over" in client.rendezvous("job").status().reason)
 
 
-@long_form
+@pytest.mark.slow
 def test_node_does_not_join_another_cluster_at_its_endpoint(job):
     with Cluster() as cluster:
         job.endpoints = cluster.endpoints[0]
@@ -205,7 +203,7 @@ def test_node_does_not_join_another_cluster_at_its_endpoint(job):
         assert cluster.client().range("", prefix=True).count == 0
 
 
-@long_form
+@pytest.mark.slow
 def test_snapshot_of_the_earlier_slurm_script_becomes_a_list(job):
     file = job.folder / "raftkv-job.snapshot"
     with Cluster() as cluster:
@@ -325,7 +323,7 @@ def members_of(job):
     return [pid for pid in processes_with(job.members) if b"serve" in Path(f"/proc/{pid}/cmdline").read_bytes()]
 
 
-@long_form
+@pytest.mark.slow
 @pytest.mark.parametrize("keepers_too", [False, True])
 def test_pause_of_all_members_loses_nothing(job, keepers_too):
     job.move(3)
@@ -347,7 +345,7 @@ def test_pause_of_all_members_loses_nothing(job, keepers_too):
         assert [each.ID for each in client.members().members] == [each.ID for each in before]
 
 
-@long_form
+@pytest.mark.slow
 def test_member_with_damaged_data_is_removed_before_its_data_is_set_aside(job):
     job.move(3)
     job.run("join", "announce 10")
@@ -358,7 +356,7 @@ def test_member_with_damaged_data_is_removed_before_its_data_is_set_aside(job):
     assert "a quorum has removed this member" in (folder / "keeper.log").read_text()
 
 
-@long_form
+@pytest.mark.slow
 def test_node_warns_of_a_missing_member_and_starts_it_when_its_name_leads_here(job, monkeypatch):
     job.move(2)
     job.endpoints += f",localhost:{job.ports.take_row(2)}"
@@ -371,7 +369,7 @@ def test_node_warns_of_a_missing_member_and_starts_it_when_its_name_leads_here(j
     assert len(members_of(job)) == 3
 
 
-@long_form
+@pytest.mark.slow
 def test_killed_node_leaves_no_private_key(job):
     node = job.start(embed_secret="sixteen letters!")
     assert send("join", node) + send("announce 10", node) == ["[]", "[(10, '/10')]"]

@@ -19,7 +19,6 @@ from raftkv.embed.process import Process
 from raftkv.embed.secret import certificates_from
 from raftkv.errors import ConfigError, RaftKVError
 from raftkv.testing.ports import Ports
-from tests.campaigns import FULL
 from tests.docs.pages import ROOT, blocks
 from tests.embed.leftovers import kill_all, processes_with, until
 
@@ -58,7 +57,7 @@ def test_member_whose_port_is_in_use_raises(tmp_path, endpoints):
         Member(endpoints[0], data_dir=tmp_path).__enter__()
 
 
-@pytest.mark.skipif(not FULL, reason="starts many processes: part of make test-all")
+@pytest.mark.slow
 def test_three_copies_of_the_example_elect_another_leader_after_a_kill(tmp_path, endpoints, monkeypatch):
     monkeypatch.chdir(tmp_path)
     variables = {"COPIES": ",".join(endpoints)}

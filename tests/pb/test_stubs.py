@@ -12,7 +12,6 @@ import grpc
 import pytest
 
 from raftkv.pb import get_include, rpc, rpc_grpc
-from tests.campaigns import FULL
 from tests.etcd_clients.programs import PYTHON
 from tests.harness.raftkv import RaftkvCluster
 
@@ -70,7 +69,7 @@ def test_a_blocking_stub_shares_the_channel_of_etcd3(endpoint):
     subprocess.run([PYTHON, "-c", BESIDE_ETCD3, endpoint], env=environment, check=True)
 
 
-@pytest.mark.skipif(not FULL, reason="compiles for half a minute: make test-all")
+@pytest.mark.exhaustive  # compiles for half a minute
 @pytest.mark.skipif(not shutil.which("grpc_cpp_plugin"), reason="needs the packages that examples/cpp/build.sh names")
 @pytest.mark.timeout(600)
 def test_a_generated_client_in_cpp(endpoint, tmp_path, monkeypatch):

@@ -10,11 +10,10 @@ from raftkv_chaos.schedule import Schedule
 from raftkv_chaos.sim.knobs import draw_setup
 from raftkv_chaos.sim.machine import node
 from raftkv_chaos.sim.run import OK, VIOLATION, run_seed
-from tests.campaigns import FULL, campaign
+from tests.campaigns import campaign
 
 SHORT_S = 5.0
 FIXED = campaign(5, 50)
-WHOLE_SEED = pytest.mark.skipif(not FULL, reason="takes seconds, and draws another run than when it failed: make test-all")
 A_TEST = 5
 """Number of seeds in one test. Small, so that pytest's workers share them evenly."""
 
@@ -42,7 +41,7 @@ def test_a_new_member_catches_up_although_the_log_is_compacted_faster_than_snaps
     assert result.injected["member add"]
 
 
-@WHOLE_SEED
+@pytest.mark.exhaustive
 def test_no_volume_is_lost_while_a_stopped_member_has_never_caught_up() -> None:
     result = run_seed(660176, workload="training")
     assert result.verdict != VIOLATION, str(result)

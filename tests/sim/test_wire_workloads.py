@@ -17,7 +17,7 @@ from raftkv_chaos.sim.command import sim
 from raftkv_chaos.sim.coverage import obstacle
 from raftkv_chaos.sim.knobs import API, LOAD
 from raftkv_chaos.sim.run import OK, VIOLATION, run_seed
-from tests.campaigns import FULL, campaign
+from tests.campaigns import campaign
 
 
 @pytest.mark.parametrize(("workload", "seed"), [(LOAD, 0), (API, 5)])
@@ -73,7 +73,7 @@ def test_a_follower_that_appends_a_malformed_entry_is_found(monkeypatch):
     assert run_seed(5, workload=API, nodes=3, kinds=(), duration_s=20.0).verdict == VIOLATION
 
 
-@pytest.mark.skipif(not FULL, reason="parses the whole server, which takes seconds: make test-all")
+@pytest.mark.exhaustive  # parses the whole server, which takes seconds
 @pytest.mark.skipif(bool(obstacle()), reason=f"--coverage: {obstacle()}")
 def test_coverage_names_what_a_single_node_never_does():
     result = CliRunner().invoke(sim, "--seeds 5 --nodes 1 --nemesis none --time 1 --coverage --traces")

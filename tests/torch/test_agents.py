@@ -8,11 +8,10 @@ import pytest
 
 from raftkv.client import BlockingClient
 from raftkv.pb import rendezvous as pb
-from tests.campaigns import FULL
 from tests.torch.agents import CLOCK, EXAMPLES, LONG, Agent, agents, registered, wait_until
 
 
-@pytest.mark.skipif(not FULL, reason="test_kills.py and test_job_life.py have its short forms")
+@pytest.mark.exhaustive  # test_kills.py and test_job_life.py have its short forms
 def test_spare_takes_over_a_dead_nodes_rank_and_without_one_the_rest_goes_on(
     endpoints: str, tmp_path: Path, record_property: Callable[[str, object], None]
 ) -> None:

@@ -11,7 +11,6 @@ from pathlib import Path
 import pytest
 
 from raftkv.embed.process import Process
-from tests.campaigns import FULL
 from tests.embed.leftovers import kill_all, processes_with, until
 from tests.harness.namespaces import needs_namespaces
 
@@ -21,7 +20,8 @@ REQUEUE = 75
 PATIENCE_S = 400
 pytestmark = [
     needs_namespaces,
-    pytest.mark.skipif(not FULL or not shutil.which("ip"), reason="part of make test-all, and needs iproute2"),
+    pytest.mark.exhaustive,
+    pytest.mark.skipif(not shutil.which("ip"), reason="needs iproute2"),
     pytest.mark.timeout(1500),
 ]
 

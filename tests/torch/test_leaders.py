@@ -12,13 +12,12 @@ from raftkv.client import BlockingClient
 from raftkv.pb import rendezvous as pb
 from raftkv.torch._launch.handler import RaftkvRendezvous, create_handler
 from raftkv_chaos.rigs.server_cluster import ServerCluster
-from tests.campaigns import FULL
 from tests.torch.agents import PATIENCE_S, agents, kill_leader, losses, registered, wait_until
 
 CROWD = 64
 
 
-@pytest.mark.skipif(not FULL, reason="test_kills.py has its short form")
+@pytest.mark.exhaustive  # test_kills.py has its short form
 def test_job_does_not_notice_that_three_leaders_die(cluster: ServerCluster, endpoints: str, tmp_path: Path) -> None:
     calm = registered("a", endpoints, "calm", tmp_path, nodes="1", workers=4)
     with agents(calm):

@@ -7,7 +7,7 @@ import pytest
 
 from raftkv.client import BlockingClient
 from raftkv.pb import rendezvous as pb
-from tests.campaigns import FULL, campaign
+from tests.campaigns import campaign
 from tests.harness.raftkv import RaftkvCluster
 from tests.torch.agents import CLOCK, Agent, agents, wait_until
 
@@ -71,7 +71,7 @@ def test_a_job_keeps_its_processes_steps_checkpoints_and_store_through_an_outage
         assert [saved.step for saved in job.checkpoints()] == steps[9::10][::-1]
 
 
-@pytest.mark.skipif(not FULL, reason="test_signals.py and tests/server/state/jobs/test_outages.py have its short forms")
+@pytest.mark.exhaustive  # test_signals.py and tests/server/state/jobs/test_outages.py have its short forms
 def test_sigterm_during_an_outage_stops_all_workers_after_one_step_and_is_no_success(cluster, tmp_path):
     a, b = made = start(cluster, tmp_path)
     with agents(*made), BlockingClient(cluster.endpoints, timeout=30) as client:

@@ -10,7 +10,6 @@ from raftkv.pb import rpc
 from raftkv.server.state.jobs import rules
 from raftkv.testing.processes import Process
 from raftkv_chaos.rigs.raftkv import RaftkvCluster
-from tests.campaigns import FULL
 from tests.surface.conftest import release  # noqa: F401  # a fixture
 from tests.surface.releases import ROOT, environment_of
 from tests.torch.agents import Agent, agents, wait_until
@@ -29,7 +28,7 @@ def wait_for_checkpoints(job, agent):
     wait_until(lambda: job.status().step > before + 10, agent)
 
 
-@pytest.mark.skipif(not FULL, reason="make test-all")
+@pytest.mark.exhaustive
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("release", ["892d42ce"], indirect=True)
 def test_jobs_of_both_versions_keep_their_processes_and_checkpoints(release, tmp_path):  # noqa: F811

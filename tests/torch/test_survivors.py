@@ -9,13 +9,12 @@ import pytest
 
 from raftkv.client import BlockingClient
 from raftkv.pb import rendezvous as pb
-from tests.campaigns import FULL, campaign
+from tests.campaigns import campaign
 from tests.torch.agents import EXAMPLES, Agent, agents, kill_leader
 from tests.torch.recipes import recipe, words
 from tests.torch.survivor_jobs import PRELOADED, TORCHRUN, Job, preloaded
 
 TWO_BY_TWO = ["--nnodes=2", "--nproc-per-node=2", "--max-restarts=1000"]
-in_full_campaign = pytest.mark.skipif(not FULL, reason="only with RAFTKV_CAMPAIGNS=full")
 KILL_ONCE = """
 
 def kill_once():
@@ -141,7 +140,7 @@ def assert_nothing_leaks(steps):
     assert (max(threads) - min(threads) <= 1, max(files) - min(files) <= 2, set(wrappers)) == (True, True, {1}), least
 
 
-@pytest.mark.skipif(not FULL, reason="test_saving.py has its short form")
+@pytest.mark.exhaustive  # test_saving.py has its short form
 @pytest.mark.timeout(1800)
 def test_survivors_save_through_faults_and_end_with_the_weights_of_an_undisturbed_run(job_of, cluster):
     with job_of(mode="save", options=TWO_BY_TWO) as job:
@@ -186,7 +185,7 @@ def test_next_world_does_not_wait_for_the_exit_of_a_worker_with_a_notice(job_of)
         os.kill(leaving.pid, signal.SIGKILL)
 
 
-@in_full_campaign
+@pytest.mark.exhaustive
 def test_exception_of_the_program_uses_up_the_restarts_of_its_node_only(job_of):
     with job_of(mode="stay", options=["--nnodes=2", "--max-restarts=1"]) as job:
         job.start(2)
@@ -211,7 +210,7 @@ def test_survivor_leaves_a_collective_with_a_frozen_node(job_of):
         assert job.repeated() <= [1]
 
 
-@in_full_campaign
+@pytest.mark.exhaustive
 def test_hung_worker_is_replaced_without_waiting_for_it(job_of):
     with job_of(mode="stay", options=TWO_BY_TWO, conf="hang_timeout=5,restart_hung=true,stay_timeout=600") as job:
         job.start(2)
@@ -221,7 +220,7 @@ def test_hung_worker_is_replaced_without_waiting_for_it(job_of):
         assert job.repeated() <= [1]
 
 
-@in_full_campaign
+@pytest.mark.exhaustive
 def test_without_a_survivor_in_time_the_last_checkpoint_counts(job_of):
     with job_of(mode="stay", options=["--nnodes=1", "--nproc-per-node=2", "--max-restarts=1"], conf="stay_timeout=0.5") as job:
         job.start()
@@ -234,7 +233,7 @@ def test_without_a_survivor_in_time_the_last_checkpoint_counts(job_of):
         assert (set(pids(old)) & set(pids(new)), new[0].first % 25, new[0].first > 0) == (set(), 0, True)
 
 
-@in_full_campaign
+@pytest.mark.exhaustive
 def test_survivors_repeat_the_last_save_if_a_failure_has_interrupted_it(job_of):
     with job_of(mode="stay", options=TWO_BY_TWO, steps=3) as job:
         job.order("save", 1)
@@ -242,7 +241,7 @@ def test_survivors_repeat_the_last_save_if_a_failure_has_interrupted_it(job_of):
         assert (job.finish()[1], job.said(r"after step (\d+) from memory"), job.rendezvous.latest().step) == (3, ["3"], 3)
 
 
-@in_full_campaign
+@pytest.mark.exhaustive
 def test_model_that_is_ahead_of_every_state_is_not_taken_for_a_new_one(job_of):
     with job_of(mode="stay-outside", options=TWO_BY_TWO, steps=3) as job:
         for rank, fault in enumerate(["late kill", "barrier", "barrier", "barrier"]):
@@ -266,7 +265,7 @@ def test_program_and_command_of_the_guide(endpoints, environment, tmp_path):
         assert len(agent.said(r"raftkv: continuing after step [34] from memory: 1 of 2 workers had that state")) == 1
 
 
-@in_full_campaign
+@pytest.mark.exhaustive
 def test_example(endpoints, environment, tmp_path):
     arguments = ["--nproc-per-node=2", "--rdzv-backend=raftkv", f"--rdzv-endpoint={endpoints}", "--rdzv-id=example-survivors"]
     arguments += [*PRELOADED, str(EXAMPLES / "train_survivors.py"), str(tmp_path), "--steps=3"]

@@ -3,7 +3,6 @@
 import pytest
 
 from raftkv.client import BlockingClient
-from tests.campaigns import FULL
 from tests.harness.preloaded import run_raftkv
 from tests.harness.raftkv import RaftkvCluster
 from tests.server.node.test_other_histories import EXIT_S, keys, lose, start
@@ -78,7 +77,7 @@ def test_removed_member_joins_again_only_as_another_instance(cluster):
     assert second.process.terminate() == 0
 
 
-@pytest.mark.skipif(not FULL, reason="starts many processes: part of make test-all")
+@pytest.mark.slow
 def test_member_of_an_earlier_cluster_with_the_same_ids_cannot_remove_a_member(tmp_path):
     with RaftkvCluster(tmp_path, size=3) as cluster:
         first, second, third = cluster.nodes

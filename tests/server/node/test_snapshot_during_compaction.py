@@ -3,7 +3,6 @@
 import pytest
 
 from raftkv.pb import rpc
-from tests.campaigns import FULL
 from tests.harness.raftkv import RaftkvCluster
 
 LEASES = 3_000
@@ -25,7 +24,7 @@ def revision(node):
     return node.caller.ask(rpc.RangeRequest(key=b"later")).header.revision
 
 
-@pytest.mark.skipif(not FULL, reason="writes 200,000 versions; tests/server/replica/test_state_work.py is its short form")
+@pytest.mark.exhaustive  # writes 200,000 versions; tests/server/replica/test_state_work.py is its short form
 def test_a_follower_that_stopped_while_it_deleted_versions_gets_the_revision_of_the_snapshot(tmp_path):
     with RaftkvCluster(tmp_path, size=3) as cluster:
         leader = cluster.leader()

@@ -15,7 +15,7 @@ from raftkv.server.replica.heartbeats import heartbeats
 from raftkv.server.replica.leader.primary_lessor import pack_question
 from raftkv_chaos.rigs.leases import Leases
 from raftkv_chaos.rigs.replicas import simulate
-from tests.campaigns import FULL, campaign
+from tests.campaigns import campaign
 from tests.harness.raftkv import RaftkvCluster
 from tests.server.peer.test_tcp import exchange, pair
 
@@ -146,7 +146,7 @@ def test_a_follower_forwards_only_what_its_connection_has_room_for():
     simulate(scenario)
 
 
-@pytest.mark.skipif(not FULL, reason="writes 180 MB: RAFTKV_CAMPAIGNS=full")
+@pytest.mark.exhaustive  # writes 180 MB
 def test_a_follower_holds_back_what_a_paused_leader_does_not_read(tmp_path):
     def metric(name):
         return sum(float(line.split()[-1]) for line in metrics_of(follower) if line.startswith(name))
