@@ -8,7 +8,6 @@ RAFTKV_CACERT, RAFTKV_CERT, RAFTKV_KEY     PEM files
 
 import asyncio
 import os
-import sys
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple
@@ -17,6 +16,7 @@ from raftkv.client.key_methods import KeyMethods
 from raftkv.client.transport.credentials import TLSConfig
 from raftkv.client.transport.endpoint import split_endpoints
 from raftkv.errors import DeadlineExceededError, PermissionDeniedError, RaftKVError
+from raftkv.log_line import log_line
 from raftkv.setting_text import clean_text
 
 DEFAULT_ENDPOINTS = "127.0.0.1:2379"
@@ -148,7 +148,7 @@ async def wait_until_reached(client: KeyMethods, *, timeout: float) -> None:
             if not (error.retryable or isinstance(error, DeadlineExceededError)) or loop.time() >= deadline:
                 raise
             if loop.time() >= quiet_until:
-                sys.stderr.write(f"raftkv: {error}; trying again{_time_left(deadline - loop.time())}\n")
+                log_line(f"{error}; trying again{_time_left(deadline - loop.time())}")
                 quiet_until = loop.time() + MESSAGE_INTERVAL_S
         else:
             return

@@ -12,7 +12,6 @@ import math
 import os
 import socket
 import subprocess
-import sys
 from collections.abc import Callable, Coroutine, Iterable, Mapping
 from contextlib import AsyncExitStack, suppress
 from ipaddress import ip_address
@@ -33,6 +32,7 @@ from raftkv.embed.run import Runs, RunState
 from raftkv.embed.secret import certificates_from
 from raftkv.embed.settings import OPTIONS, SECRET, EmbedSettings, embed_settings
 from raftkv.errors import ConfigError, DeadlineExceededError, JobInUseError, RaftKVError
+from raftkv.log_line import log_line
 from raftkv.pb import rendezvous as pb
 
 TTL_S = 15
@@ -291,7 +291,7 @@ class JobMembers:
         if self._folders:
             await asyncio.to_thread(self._start_keepers)
         if news := await self._census.take(client):
-            sys.stderr.write(f"raftkv: {news}\n")
+            log_line(news)
         await self._adopt_members(self._census.missing)
 
     async def _warn_about_record(self, runs: Runs) -> None:
@@ -333,7 +333,7 @@ class JobMembers:
     def _print(self, text: str) -> None:
         if text not in self._printed:
             self._printed.add(text)
-            sys.stderr.write(f"raftkv: {text}\n")
+            log_line(text)
 
 
 def job_members(job: str, access: Access, options: Mapping[str, Any], label: Callable[[str], str]) -> JobMembers | None:

@@ -18,6 +18,7 @@ from raftkv.client import Client
 from raftkv.client.jobs.calls import change
 from raftkv.client.jobs.participant import DISCONNECT_GRACE_S, node_lease
 from raftkv.errors import RaftKVError
+from raftkv.log_line import log_line
 from raftkv.pb import rendezvous as pb
 
 POLL_S = 0.2
@@ -99,7 +100,7 @@ async def _kill_after_hang(client: Client, parent: int, job: str, node: str) -> 
     before = pb.Standing()
     async for status in client.rendezvous(job).watch(node):
         if before.role == pb.MEMBER and status.hangs > before.hangs:
-            sys.stderr.write(f"raftkv: {status.reason}; killing process {parent}. `raftkv job history {job}` has the stacks\n")
+            log_line(f"{status.reason}; killing process {parent}. `raftkv job history {job}` has the stacks")
             with suppress(RaftKVError):  # or the round's reason would become this node's death
                 await client.call(
                     change("Leave"), pb.LeaveRequest(job=job, node=node, incarnation=status.incarnation), timeout=LEAVE_S

@@ -32,6 +32,7 @@ from raftkv.errors import JobClosedError, PreemptedError, RaftKVError, Rendezvou
 from raftkv.jax.keeper import KeptLease
 from raftkv.jax.notices import OwnNotices
 from raftkv.jax.settings import ProcessSettings, from_environment
+from raftkv.log_line import log_line
 from raftkv.pb import rendezvous as pb
 
 TIMEOUT_S = 300.0
@@ -82,7 +83,7 @@ class Process:
         try:
             return loop_thread().run(self._next_round(timeout_s))
         except PreemptedError as error:
-            sys.stderr.write(f"{error}\n")
+            log_line(str(error), prefix="")
             raise SystemExit(self._settings.requeue_exit_code) from None
         except JobClosedError as error:
             error.add_note(after_close(error, "RAFTKV_REOPEN=true", "RAFTKV_JOB"))
@@ -124,7 +125,7 @@ class Process:
                 return
             await asyncio.wait_for(self._participant.close(), LEAVE_S)
         except (RaftKVError, TimeoutError) as error:
-            sys.stderr.write(f"raftkv: job {self._settings.job} may not know the result of this process: {error}\n")
+            log_line(f"job {self._settings.job} may not know the result of this process: {error}")
         await self._client.close()
         if self._members is not None:
             await self._members.leave()
@@ -202,8 +203,9 @@ class _Holder:
 
 def _exit_unless_zero(code: int) -> None:
     if code:
-        sys.stdout.flush()
-        sys.stderr.flush()
+        for stream in (sys.stdout, sys.stderr):
+            with suppress(OSError):  # its reader may have ended
+                stream.flush()
         os._exit(code)
 
 

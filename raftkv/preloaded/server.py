@@ -17,6 +17,7 @@ from pathlib import Path
 from select import select
 from typing import NamedTuple
 
+from raftkv.log_line import log_line
 from raftkv.preloaded import ADDRESS, passed_signals
 from raftkv.preloaded.imports import Imports
 
@@ -81,9 +82,9 @@ class Program(NamedTuple):
         os.chdir(self.directory)
         os.sched_setaffinity(0, self.cpus)
         if obstacle := imports.obstacle(self.environment):
-            sys.stderr.write(
-                f"raftkv: this worker starts without preloaded modules, because they {obstacle} when they are imported."
-                " Leave the module that does so out of --rdzv-conf preload\n"
+            log_line(
+                f"this worker starts without preloaded modules, because they {obstacle} when they are imported."
+                " Leave the module that does so out of --rdzv-conf preload"
             )
             os.execve(sys.executable, [sys.executable, "-u", *self.arguments], self.environment)  # noqa: S606  # as the proxy would
         imports.renew(self.environment)

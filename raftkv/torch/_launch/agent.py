@@ -36,6 +36,7 @@ from raftkv.client.jobs.agent import NodeAgent
 from raftkv.client.loop_thread import run_on_loop
 from raftkv.clock import SystemClock, unix_time
 from raftkv.errors import RaftKVError
+from raftkv.log_line import log_line
 from raftkv.pb import rendezvous as pb
 from raftkv.preloaded.server import worker_behind
 from raftkv.torch._launch.kept_workers import KeptWorkers
@@ -305,7 +306,7 @@ class AgentHooks:
         participant, workers, timeout_s = self._node.participant, self._agent._pcontext, self._shutdown_timeout_s
         deadline, signal_at = CLOCK.now() + timeout_s, CLOCK.now() + CONFIRM_S
         self._signals.ignore()
-        sys.stderr.write(f"raftkv: {received.name}: the workers have {timeout_s:g} s to finish their step and save\n")
+        log_line(f"{received.name}: the workers have {timeout_s:g} s to finish their step and save")
         notice = participant.preempt(received.name)
         threading.Thread(target=_report, args=(notice, timeout_s), name="raftkv notice", daemon=True).start()
         while (status := self._round_status()) is not None:
@@ -325,9 +326,7 @@ class AgentHooks:
                         self._leave()
                 break
             if CLOCK.now() > deadline:
-                sys.stderr.write(
-                    f"raftkv: the workers have not stopped within {timeout_s:g} s: raise --rdzv-conf shutdown_timeout\n"
-                )
+                log_line(f"the workers have not stopped within {timeout_s:g} s: raise --rdzv-conf shutdown_timeout")
                 return signal.SIGKILL
             if not recorded and CLOCK.now() > signal_at:
                 self._signal_workers(received)
@@ -338,7 +337,7 @@ class AgentHooks:
     def _signal_workers(self, received: signal.Signals) -> None:
         """Signals each worker alone: its group has the processes of its DataLoaders."""
         if not self._signalled_workers:
-            sys.stderr.write("raftkv: the cluster has not confirmed the notice, so the workers get the signal itself\n")
+            log_line("the cluster has not confirmed the notice, so the workers get the signal itself")
         self._signalled_workers = True
         for pid in _running(self._agent._pcontext).values():
             with suppress(ProcessLookupError):

@@ -60,6 +60,7 @@ from raftkv.errors import (
     PreemptedError,
     RaftKVError,
 )
+from raftkv.log_line import log_line
 from raftkv.pb import rendezvous as pb
 from raftkv.preloaded.server import PreloadedServer
 from raftkv.tcpstore import Namespace
@@ -266,7 +267,7 @@ class RaftkvRendezvous(RendezvousHandler):
             self._leave()
             if not under_torchrun():
                 raise RendezvousClosedError(str(error)) from None
-            sys.stderr.write(f"{error}\n")
+            log_line(str(error), prefix="")
             raise SystemExit(self._requeue_code) from None
 
     def _wait_for(self, joining: Coroutine[Any, Any, Round]) -> Round:
@@ -283,7 +284,7 @@ class RaftkvRendezvous(RendezvousHandler):
                 f"the workers of this node have exited with 0, but the outcome of job {self._job} is unknown: {error}. "
                 "Start the job again to go on from its last checkpoint"
             )
-        sys.stderr.write(f"raftkv: {text}\n")
+        log_line(text)
         self._leave(unknown=True)
         raise SystemExit(self._requeue_code or 1) if under_torchrun() else RendezvousConnectionError(text)
 
@@ -429,7 +430,7 @@ def _translated() -> Iterator[None]:
     except JobClosedError as error:
         text = f"{error}. {settings.after_close(error, label('reopen=true'), '--rdzv-id')}"
         if error.outcome == "SUCCEEDED" and under_torchrun():
-            sys.stderr.write(f"{text}\n")
+            log_line(text, prefix="")
             raise SystemExit(
                 0
             ) from error  # after a RendezvousGracefulExitError the launcher fails, because the agent returns no result

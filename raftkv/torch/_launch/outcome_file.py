@@ -1,10 +1,10 @@
 """The file in which agents leave the outcome of their job, for a batch script that outlives the job's own members."""
 
 import os
-import sys
 from contextlib import suppress
 from pathlib import Path
 
+from raftkv.log_line import log_line
 from raftkv.pb import rendezvous as pb
 
 
@@ -30,4 +30,4 @@ class OutcomeFile:
                 with suppress(FileExistsError), self._path.open("x", encoding="ascii") as file:
                     file.write("paused\n" if status.paused else "unknown\n")
         except OSError as error:
-            sys.stderr.write(f"raftkv: cannot write the job's outcome to {self._path}: {error.strerror}\n")
+            log_line(f"cannot write the job's outcome to {self._path}: {error.strerror}")

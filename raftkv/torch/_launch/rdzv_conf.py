@@ -1,13 +1,13 @@
 """Options of `torchrun --rdzv-conf name=value,...`. torch passes them on unchecked, as texts."""
 
 import os
-import sys
 from collections.abc import Mapping
 from difflib import get_close_matches
 from typing import Any
 
 from raftkv.client.jobs.options import JOB_OPTIONS, OPTIONS
 from raftkv.errors import ConfigError
+from raftkv.log_line import log_line
 
 KNOWN = frozenset(OPTIONS)
 BY_TORCH = frozenset({"timeout", "rank"})
@@ -37,12 +37,12 @@ def check_names(given: Mapping[str, Any]) -> None:
             hint = f"write {near[0]}" if near else f"the options are {', '.join(sorted(KNOWN))}"
             raise ConfigError(f"--rdzv-conf has no option {name}: {hint}")
     if without_effect := sorted(IGNORED_C10D_OPTIONS.intersection(given)):
-        sys.stderr.write(f"raftkv: --rdzv-conf: {', '.join(without_effect)}: no effect with this backend\n")
+        log_line(f"--rdzv-conf: {', '.join(without_effect)}: no effect with this backend")
     if str(given.get("timeout", TORCHS_TIMEOUT)) != TORCHS_TIMEOUT and "join_timeout" not in given:
-        sys.stderr.write("raftkv: --rdzv-conf: timeout: no effect with this backend; write join_timeout\n")
+        log_line("--rdzv-conf: timeout: no effect with this backend; write join_timeout")
     for name in (*JOB_OPTIONS, "ttl"):
         if name not in given and (value := os.environ.get(f"RAFTKV_{name.upper()}")):
-            sys.stderr.write(f"raftkv: RAFTKV_{name.upper()}: no effect on torchrun; write {label(name)}={value}\n")
+            log_line(f"RAFTKV_{name.upper()}: no effect on torchrun; write {label(name)}={value}")
 
 
 def label(name: str) -> str:
