@@ -24,6 +24,12 @@ def require(module: str, feature: str) -> None:
         raise ModuleNotFoundError(f"{feature} needs the module {module}: {remedy}", name=module)
 
 
+def alias_former_modules(package: str, *modules: str) -> None:
+    """Pickles of the first release name classes by modules that have moved since. The package exports those classes."""
+    for module in modules:
+        sys.modules[f"{package}.{module}"] = sys.modules[package]
+
+
 def _refuse_commands_of_another_version() -> None:
     """raftkv-client overwrites this package, and with it the server. A member would then upgrade unasked, which cannot be undone.
 

@@ -5,15 +5,12 @@ gpu, disk, network, command    the checks
 spec                           parses specifications such as `disk:/ckpt?free_gib=10`
 """
 
-from raftkv.preflight.check import Check, CheckResult, failures, run_checks
+from raftkv.preflight.check import Check, CheckResult, Finding, failures, run_checks
 from raftkv.preflight.command import CommandCheck
 from raftkv.preflight.disk import DiskCheck
 from raftkv.preflight.gpu import GpuCheck
 from raftkv.preflight.network import NetworkCheck
 from raftkv.preflight.spec import parse_checks
-
-Finding = CheckResult
-"""The name of earlier versions."""
 
 __all__ = [
     "Check",

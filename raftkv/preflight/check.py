@@ -30,6 +30,10 @@ class CheckResult:
     """The end of a command's output."""
 
 
+Finding = CheckResult
+"""The name of earlier versions."""
+
+
 class Check(Protocol):
     """A check of this machine."""
 

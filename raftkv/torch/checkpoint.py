@@ -57,6 +57,8 @@ __all__ = ["ElasticSampler", "Folder", "Loop", "Position", "State", "load", "sav
 
 Folder = str | os.PathLike[str]
 Batch = TypeVar("Batch")
+_ModelAndOptimizer = ModelAndOptimizer
+"""The name in checkpoints of 0.1."""
 _PATTERNS = ("step-*-world-*/.metadata",)
 _BY_HAND = -1
 """The place in the program of a training that uses `load` and `save`, which is unknown."""

@@ -3,6 +3,7 @@
 import sys
 
 import pytest
+import torch
 
 pytest.importorskip("transformers", reason="make test-frameworks")
 pytest.importorskip("lightning", reason="make test-frameworks")
@@ -20,18 +21,22 @@ HOOKS = {
 """Of the callbacks in d2c8063."""
 
 
-def as_released(tree, framework, **options):
-    """Trains with the raftkv of a release. The worker is a fork, so the frameworks stay imported."""
+def import_from(tree):
+    """Replaces raftkv by that of a release. The worker is a fork, so the frameworks stay imported."""
     for name in [name for name in sys.modules if name.startswith(("raftkv", "tests"))]:
         del sys.modules[name]
     sys.path.insert(0, str(tree))
+
+
+def as_released(tree, framework, **options):
+    import_from(tree)
     from tests.frameworks import programs  # noqa: PLC0415
 
     note("source", programs.checkpoint.__file__)
     programs.Script(**options).run(framework)
 
 
-@pytest.mark.parametrize("release", ["892d42ce"], indirect=True)
+@pytest.mark.parametrize("release", ["892d42ce", "ff922b17"], indirect=True)
 @pytest.mark.parametrize("framework", ["transformers", "lightning", "loop"])
 def test_a_checkpoint_of_a_release_resumes(release, framework, endpoints, tmp_path):  # noqa: F811
     job = Job(endpoints, tmp_path / "job", as_released, adam=True)
@@ -41,6 +46,35 @@ def test_a_checkpoint_of_a_release_resumes(release, framework, endpoints, tmp_pa
     new = job.run()
     assert trained(old, new) == dict.fromkeys(range(48), 2)
     assert new.weights == Job(endpoints, tmp_path / "undisturbed", framework, adam=True).run().weights
+
+
+def two_models(total, tree=None):
+    """torch pickles the objects in a nested state, with the paths of their classes."""
+    if tree:
+        import_from(tree)
+    from raftkv.torch import checkpoint  # noqa: PLC0415
+
+    torch.manual_seed(0)
+    models = {name: torch.nn.Linear(2, 1) for name in ("generator", "critic")}
+    optimizers = {name: torch.optim.Adam(model.parameters(), lr=0.1) for name, model in models.items()}
+    state = {name: checkpoint.state_of(models[name], optimizers[name]) for name in models}
+    for step in range(checkpoint.load(state), total):
+        note("step", step)
+        for name, model in models.items():
+            optimizers[name].zero_grad()
+            model(torch.ones(2)).square().backward()
+            optimizers[name].step()
+    checkpoint.save(state, "checkpoints", total)
+    note("weights", [model.weight.tolist() for model in models.values()])
+
+
+@pytest.mark.parametrize("release", ["d2c8063", "892d42ce", "ff922b17"], indirect=True)
+def test_a_checkpoint_with_pickled_classes_resumes(release, endpoints, tmp_path):  # noqa: F811
+    job = Job(endpoints, tmp_path / "job", two_models)
+    job.run(total=2, tree=release)
+    resumed = job.run(total=4)
+    assert resumed.of("step") == [2, 3]
+    assert resumed.weights == Job(endpoints, tmp_path / "undisturbed", two_models).run(total=4).weights
 
 
 def with_subclass(framework, **options):

@@ -49,11 +49,22 @@ INTEGRATIONS = {
 """The same for the modules that import torch or jax, which are read from their source. docs/hooks.py makes the reference from both."""
 
 
-def python():
+def public_items():
     modules = [importlib.import_module(name) for name in MODULES if find_spec(name)]
-    items = {
+    return {
         f"{each.__name__}.{name}": getattr(each, name) for each in modules for name in MODULES[each.__name__] or each.__all__
     }
+
+
+def class_paths():
+    """As pickles name them. Protobuf's messages have no module."""
+    return [
+        (each.__module__, each.__qualname__) for each in public_items().values() if inspect.isclass(each) and each.__module__
+    ]
+
+
+def python():
+    items = public_items()
     for path, item in items.items():
         yield path, list(signature(item))
         if inspect.isclass(item):
@@ -132,4 +143,4 @@ def _parameters(parameters):
 if __name__ == "__main__":
     programs = {"raftkv": raftkv_command, "raftkv-chaos": chaos_command, "raftkv-jepsen": jepsen_command}
     lines = [item for name, command in programs.items() for item in commands(command, name)]
-    json.dump({"file": raftkv.__file__, "items": dict([*python(), *protos(), *lines])}, sys.stdout)
+    json.dump({"file": raftkv.__file__, "items": dict([*python(), *protos(), *lines]), "classes": class_paths()}, sys.stdout)

@@ -26,6 +26,10 @@ class ModelAndOptimizer:
     def __init__(self, model: Module, optimizer: Optimizer) -> None:
         self.both = model, optimizer
 
+    def __setstate__(self, attributes: State) -> None:
+        """Checkpoints of 0.1 name the attribute `_both`."""
+        self.both = attributes.get("both") or attributes["_both"]
+
     def state_dict(self) -> State:
         """With FSDP, a collective call."""
         return dict(zip(("model", "optimizer"), get_state_dict(*self.both), strict=True))
