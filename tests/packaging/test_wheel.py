@@ -33,3 +33,13 @@ def test_the_wheel_holds_the_packages_and_nothing_that_collides(wheel: Path) -> 
     assert {f"raftkv/pb/{path.relative_to(ROOT)}" for path in ROOT.glob("proto/**/*.proto")} < set(names)
     assert [name for name in names if "/mutants/" in name] == []
     assert top == {"raftkv", "raftkv_cli", "raftkv_chaos", "raftkv_jepsen", f"raftkv-{__version__}.dist-info"}
+
+
+def test_the_wheel_of_the_client_builds_from_its_sdist(tmp_path):
+    build = [sys.executable, "-m", "hatchling", "build", "-d", tmp_path, "-t"]
+    subprocess.run([*build, "sdist"], cwd=ROOT / "raftkv-client", check=True)
+    name = f"raftkv_client-{__version__}"
+    subprocess.run([sys.executable, "-m", "tarfile", "-e", f"{name}.tar.gz"], cwd=tmp_path, check=True)
+    subprocess.run([*build, "wheel"], cwd=tmp_path / name, check=True)
+    with ZipFile(tmp_path / f"{name}-py3-none-any.whl") as archive:
+        assert {"raftkv/client/client.py", "raftkv/LICENSE"} < set(archive.namelist())
