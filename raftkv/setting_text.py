@@ -44,6 +44,11 @@ def clean_text(text: str) -> str:
     return text
 
 
+def has_stray_text(password: str) -> bool:
+    """Whether a password from a file has blanks, quotes, a comment or invisible characters that its author may not have meant."""
+    return clean_text(password) != password or not password.isprintable() or " # " in password
+
+
 def duration_s(text: str, *, bare: str = "") -> float | None:
     """Returns the seconds in `100ms`, `1h30m`, `5 min`, `7d` or `0`. None: the text is invalid or negative.
 

@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 import click
 
-from raftkv.setting_text import clean_text
+from raftkv.setting_text import clean_text, has_stray_text
 from raftkv_cli.files import MAX_TEXT_BYTES, read_text, too_long
 from raftkv_cli.options.parameter_types import is_unicode
 from raftkv_cli.processes.signals import keyboard_interrupts
@@ -77,7 +77,7 @@ def _problem_of(password: str) -> str:
         return "has an empty password"
     if len(password.encode()) > MAX_PASSWORD_BYTES:
         return f"has a password of more than {MAX_PASSWORD_BYTES} bytes"
-    if clean_text(password) != password or not password.isprintable() or " # " in password:
+    if has_stray_text(password):
         return (
             "has blanks, quotes, a comment or invisible characters around or in its password: remove them; if they belong to it, "
             "remove the line and use raftkv user passwd"

@@ -13,7 +13,8 @@ from raftkv.errors import ConfigError, RequestError, UserAlreadyExistsError
 from raftkv.pb import rpc
 from raftkv.server.replica.replica import Replica
 from raftkv.server.state.auth.passwords import MAX_PASSWORD_BYTES, PasswordHasher
-from raftkv.server.state.command import AUTH_ENABLE, USER_ADD, USER_CHANGE_PASSWORD, USER_GRANT_ROLE, body
+from raftkv.server.state.command import AUTH_ENABLE, USER_ADD, USER_CHANGE_PASSWORD, USER_DELETE, USER_GRANT_ROLE, body
+from raftkv.setting_text import has_stray_text
 
 log = structlog.get_logger(__name__)
 
@@ -37,6 +38,9 @@ async def require_authentication(replica: Replica, passwords: PasswordHasher, pa
     """Returns when a quorum confirms that authentication is enabled: the member's own data may lack an `auth disable`.
 
     If it was not, a user root from before gets the password, because any client could have added it.
+
+    Raises:
+        ConfigError: The password has stray text. A cluster that has authentication starts nevertheless, because it needs no password.
     """
     if not replica.machine.auth.enabled:
         log.info("serving no clients until a quorum has enabled authentication")
@@ -53,6 +57,8 @@ async def require_authentication(replica: Replica, passwords: PasswordHasher, pa
             for step in steps:
                 if await replica.read(lambda: replica.machine.auth.enabled):
                     return
+                _refuse_stray_text(password)
+                await _delete_root_without_password(replica)
                 with suppress(UserAlreadyExistsError):
                     await replica.propose(step)
         except RequestError as error:
@@ -60,6 +66,21 @@ async def require_authentication(replica: Replica, passwords: PasswordHasher, pa
                 reasons.add(str(error))
                 log.info("cannot enable authentication yet", reason=str(error))
             await asyncio.sleep(RETRY_S)
+
+
+def _refuse_stray_text(password: str) -> None:
+    if has_stray_text(password):
+        raise ConfigError(
+            "--root-password-file has blanks, quotes or a comment around its password: remove them;"
+            " if they belong to it, set it afterwards with raftkv user passwd"
+        )
+
+
+async def _delete_root_without_password(replica: Replica) -> None:
+    """As in etcd, a user that was added with --no-password cannot get one."""
+    root = replica.machine.auth.users.get(ROOT)
+    if root is not None and root.options.no_password:
+        await replica.propose(body(USER_DELETE, rpc.AuthUserDeleteRequest(name=ROOT).SerializeToString()))
 
 
 async def until_protected(replica: Replica, enabling: asyncio.Task[None]) -> None:
