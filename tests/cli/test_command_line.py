@@ -16,6 +16,7 @@ from raftkv import __version__, build
 from raftkv.errors import ConfigError, NoSpaceError
 from raftkv_cli import root
 from raftkv_cli.command import Command
+from raftkv_cli.commands.lock import lock
 from raftkv_cli.main import BROKEN_PIPE, INTERRUPTED, run
 from raftkv_cli.options.global_options import GlobalSettings, global_settings
 
@@ -90,7 +91,7 @@ def test_version_prints_the_versions_of_raftkv_and_the_api_and_the_build(capsys:
         (["get", "k", "--nope"], "--nope"),
         (["get", "k", "-w", "yaml"], "'yaml' is not one of"),
         (["get", "k", "-w", "table"], "table not supported as output format"),
-        (["get", "k", "--command-timeout", "5"], "'5' needs a unit: write 5s for seconds"),
+        (["get", "k", "--command-timeout", "5x"], "'5x' is not a duration"),
         (["get", "k", "--command-timeout", "0s"], "'0s' must be positive"),
         (["get", "k", "--rev", "-1"], "-1 is not in the range"),
         (["get", "k", "--limit", "x"], "'x' is not a valid number"),
@@ -346,3 +347,9 @@ main.main()
     done = subprocess.run([sys.executable, "-c", script], stdout=standard, stderr=subprocess.PIPE, check=False)
     os.close(standard)
     assert (done.returncode, done.stderr) == (0, b"")
+
+
+@pytest.mark.parametrize("option", ["--ttl", "--grace", "--timeout", "--health-interval", "--lock-delay", "--disconnect-grace"])
+def test_a_plain_number_means_seconds(option):
+    (parameter,) = [each for each in lock.params if option in each.opts]
+    assert parameter.type("10") == parameter.type("10s") == 10

@@ -17,7 +17,7 @@ from raftkv_cli.commands.job_check import check
 from raftkv_cli.commands.job_config import config
 from raftkv_cli.formats.job import JobDetails, JobHistory, JobList, WorkerSteps
 from raftkv_cli.formats.terminal import echo
-from raftkv_cli.options.parameter_types import DURATION, DurationType, Number
+from raftkv_cli.options.parameter_types import DURATION, Number
 
 if TYPE_CHECKING:
     from raftkv.client import Client
@@ -251,9 +251,7 @@ def preempt(cli: CliContext, /, *, name: str, node: str, reason: str) -> None:
 @click.argument("name", metavar="JOB")
 @click.argument("node")
 @click.option("--reason", default="", help="Reason, which the other nodes see, too.")
-@click.option(
-    "--cool-down", type=DurationType(bare="s"), help="Duration of the exclusion.  [default: until the node is readmitted]"
-)
+@click.option("--cool-down", type=DURATION, help="Duration of the exclusion.  [default: until the node is readmitted]")
 @with_cli_context
 def exclude(cli: CliContext, /, *, name: str, node: str, reason: str, cool_down: float | None) -> None:
     """Exclude a node or machine from a job. If it is in the current world, the next round starts at once without it."""

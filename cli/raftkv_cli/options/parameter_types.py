@@ -16,7 +16,7 @@ MAX_SECONDS = 290 * 365 * 86400
 
 
 class DurationType(click.ParamType):  # type: ignore[type-arg]  # generic only from click 8.4 on
-    """A duration with a unit: `500ms`, `5s`, `1m30s`. The value is in seconds."""
+    """A duration such as `500ms`, `5s` or `1m30s`. The value is in seconds."""
 
     name = "duration"
 
@@ -180,8 +180,8 @@ def parse_listen_address(text: str) -> tuple[str, int]:
     return host.strip("[]"), int(port)
 
 
-DURATION = DurationType()
-DURATION_OR_ZERO = DurationType(may_be_zero=True)
+DURATION = DurationType(bare="s")
+DURATION_OR_ZERO = DurationType(may_be_zero=True, bare="s")
 BYTES = BytesType()
 SIZE = SizeType()
 LEASE = LeaseType()
