@@ -11,21 +11,27 @@ unexport PYTHONDONTWRITEBYTECODE
 PIP_INDEX = $${PIP_INDEX_URL:-$$($(BIN)/python -m pip config get global.index-url 2>/dev/null)}
 install = { UV_INDEX_URL="$(PIP_INDEX)" $(BIN)/uv pip install --quiet --python $1/bin/python $2 \
   || $(BIN)/python -m pip --python $1/bin/python install --quiet --disable-pip-version-check $2; }
+APT_INSTALL = apt-get update -qq && DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends
+CONDA_CREATE = micromamba create --yes --quiet --channel conda-forge --prefix
 
 .PHONY: $(shell sed -n 's/^\([a-z][a-z-]*\):.*/\1/p' Makefile)
 
 up: $(VENV)/.run $(if $(NATIVE),native)  ## a cluster of three members on this machine, with data in ./dev-data; NATIVE=1: with the compiled server
-	$(if $(NATIVE),PYTHONPATH=$(CURDIR)/.native) $(BIN)/raftkv dev
+	$(if $(NATIVE),PYTHONPATH="$(CURDIR)/.native") $(BIN)/raftkv dev
 
-help:  ## this list
+help:
 	@awk -F ':.*  ## ' '/^[a-z][a-z-]*:.*  ## / { printf "make %-16s %s\n", $$1, $$2 }' Makefile
+	@echo "The Makefile describes the other targets."
 
-test: lint contracts  ## the linter, the types and the product's tests; .ci/run runs these and the longer ones
-	$(MAKE) --no-print-directory --jobs=2 types unit
+test: lint contracts  ## the linter, the types and the quick tests; needs only Python and PyPI
+	@$(MAKE) --no-print-directory --jobs=2 types unit
+
+gate:  ## what each change must pass: all suites, in their short forms (40 minutes, on Debian)
+	.ci/run
 
 FAST_TESTS = tests/test_*.py tests/errors tests/server/encoding tests/training
-check: lint contracts types  ## the linter, the types and the fastest tests; with further ones: make check TESTS=tests/recipes
-	$(PYTEST) --quiet $(FAST_TESTS) $(TESTS)
+check: lint contracts types  # the linter, the types and the fastest tests; with further ones: make check TESTS=tests/recipes
+	$(PYTEST) $(FAST_TESTS) $(TESTS)
 
 lint: $(VENV)/.dev
 	$(BIN)/ruff format --check .
@@ -45,65 +51,70 @@ contracts: $(VENV)/.dev
 SCRATCH = $(shell awk '$$2 == "/dev/shm" && !/noexec/' /proc/mounts 2>/dev/null | grep -q . \
   && test "$$(df -m --output=avail /dev/shm | tail -1)" -ge 4096 && echo TMPDIR=/dev/shm)
 
-PYTEST = $(SCRATCH) $(BIN)/pytest -n $(JOBS) --dist worksteal --durations=10
+# tests/suites.py explains the suites. The gate sets PYTEST_OPTIONS.
+OPTIONS = --quiet $(PYTEST_OPTIONS)
+PYTEST = $(SCRATCH) $(BIN)/pytest -n $(JOBS) --dist worksteal $(OPTIONS)
 # $(call pytest_on,FOLDER): with the packages of a folder in place of the checkout's, also in the processes that tests start.
-pytest_on = PYTHONSAFEPATH=1 PYTHONPATH=$1 $(PYTEST) -o pythonpath="$1 ."
+pytest_on = PYTHONSAFEPATH=1 PYTHONPATH="$1" $(PYTEST) -o pythonpath="'$1' ."
 
-CHAOS_TESTS = tests/chaos tests/jepsen tests/mutants/test_hunt.py tests/sim
-MANUAL_TESTS = tests/benchmarks tests/deploy tests/docs tests/examples tests/packaging
-unit: $(VENV)/.dev $(VENV)/clients/.done
-	$(PYTEST) $(addprefix --ignore ,$(CHAOS_TESTS) $(MANUAL_TESTS))
+unit: $(VENV)/.dev
+	$(PYTEST) --suite quick $(TESTS)
 
-test-chaos: $(VENV)/.dev $(VENV)/clients/.done  ## the simulator's faults and checks, live runs, and the search for planted bugs
-	$(PYTEST) $(CHAOS_TESTS)
+test-slow: $(VENV)/.applications $(VENV)/clients/.done  ## faults of real processes, the simulator, the manual and the releases; some: TESTS=tests/docs
+	$(PYTEST) --suite slow $(TESTS)
 
-test-manual: $(VENV)/.dev $(VENV)/clients/.done  ## what the manual describes: its programs, the examples, deployments, packages and benchmarks
-	$(PYTEST) $(MANUAL_TESTS)
-
-test-grpcio: $(VENV)/.dev  ## the client's tests on its other transport
-	RAFTKV_TRANSPORT=grpcio $(PYTEST) tests/client --ignore tests/client/daily --ignore tests/client/in_programs
+test-grpcio: $(VENV)/.dev  # the client's tests on its other transport
+	RAFTKV_TRANSPORT=grpcio $(PYTEST) tests/client
 
 COVERAGE = COVERAGE_FILE=$(CURDIR)/build/coverage/data $(BIN)/coverage
-coverage: $(VENV)/.dev $(VENV)/clients/.done  ## branch coverage, with pages in build/coverage/html; of some tests: TESTS=tests/client
+coverage: $(VENV)/.applications $(VENV)/clients/.done  # branch coverage, with pages in build/coverage/html; of some tests: TESTS=tests/client
 	rm -rf build/coverage && mkdir -p build/coverage
 	-$(SCRATCH) $(COVERAGE) run -m pytest -n $(JOBS) --dist worksteal --timeout=600 -o faulthandler_timeout=0 $(TESTS)
 	$(COVERAGE) combine --quiet
 	$(COVERAGE) html --include "$(CURDIR)/*" --quiet --directory build/coverage/html
 	$(COVERAGE) report --include "$(CURDIR)/*"
 
-applications: $(VENV)/.dev  ## the client inside Celery, Django, gunicorn and uvicorn, under faults
+$(VENV)/.applications: $(VENV)/.dev
 	$(call install,$(VENV),celery django gunicorn uvicorn)
-	RAFTKV_APPLICATION_SECONDS=300 $(BIN)/pytest -s -o faulthandler_timeout=0 tests/applications
+	touch $@
 
-compilable: $(VENV)/.dev  ## whether mypyc takes the hot path; `make native` compiles it
+applications: $(VENV)/.applications  # the client inside Celery, Django, gunicorn and uvicorn, under faults for five minutes each
+	RAFTKV_CAMPAIGNS=full RAFTKV_APPLICATION_SECONDS=300 $(BIN)/pytest -s -o faulthandler_timeout=0 tests/applications
+
+compilable: $(VENV)/.dev  # whether mypyc takes the hot path; `make native` compiles it
 	$(BIN)/python hatch_build.py --check
 
-test-all: lint types contracts  ## the same with every campaign in its full length, then each environment and every planted bug (hours)
-	RAFTKV_CAMPAIGNS=full $(MAKE) unit test-chaos test-manual PYTEST_ADDOPTS=--timeout=1800
-	RAFTKV_CAMPAIGNS=full $(MAKE) test-torch
-	$(MAKE) test-released test-site test-client test-grpcio test-wheel test-lowest test-oldest-torch test-torchft test-frameworks test-jax test-ui applications mutants
+# For the clients in Go and C++, for Slurm, and for `interop`.
+TOOLS = golang-go golang-etcd-server-dev g++ pkg-config libgrpc++-dev libprotobuf-dev protobuf-compiler-grpc \
+  slurmctld slurmd slurm-client nghttp2-client $(if $(shell command -v npm),,npm)
+tools:
+	$(APT_INSTALL) $(TOOLS)
+
+test-all: tools  ## the gate with every test in its full length, then the other environments and every planted bug (hours)
+	RAFTKV_CAMPAIGNS=full PYTEST_ADDOPTS=--timeout=1800 .ci/run
+	$(MAKE) test-versions test-oldest-torch interop applications mutants
 
 docs: $(VENV)/.dev  ## the tables of settings and of etcd's flags, then the site, in build/site; while writing: .venv/bin/mkdocs serve
 	$(BIN)/python docs/generate.py
 	NO_MKDOCS_2_WARNING=1 $(BIN)/mkdocs build --strict
 
-test-site: $(VENV)/.dev  ## the site builds, and its reference is complete
-	RAFTKV_SITE=1 $(BIN)/pytest tests/docs/test_site.py
-
-proto: $(VENV)/.dev  ## raftkv/pb from proto/
+proto: $(VENV)/.dev  # raftkv/pb from proto/
 	$(BIN)/python proto/generate.py
 
 SEED ?= 0
 SEEDS ?= 100000
 LIVES ?= 100
-fuzz: $(VENV)/.dev  ## bytes and messages from seeds, at both ports and every method: make fuzz SEED=7 SEEDS=1000 LIVES=10
+fuzz: $(VENV)/.dev  # bytes and messages from seeds, at both ports and every method: make fuzz SEED=7 SEEDS=1000 LIVES=10
 	$(BIN)/python -m tests.server.http2.fuzz $(SEED) $(SEEDS)
 	$(BIN)/python -m tests.server.peer.fuzz $(SEED) $(SEEDS)
 	$(BIN)/python -m tests.server.rpc.fuzz $(SEED) $(LIVES)
 
 TORCH_VENV ?= .venv-torch
-test-torch: $(TORCH_VENV)/.done  ## torch's own clients, agents and process groups, in an environment of their own: torch is large
-	$(TORCH_VENV)/bin/python -m pytest tests/torch -n 2 --dist loadfile --no-loadscope-reorder
+TORCH_PYTEST = $(SCRATCH) $(TORCH_VENV)/bin/python -m pytest -n 3 --dist worksteal -o faulthandler_timeout=0 $(OPTIONS)
+test-training: test-torch types-frameworks test-frameworks test-jax test-torchft  ## torchrun, the Trainer, Lightning, JAX and torchft, under faults
+
+test-torch: $(TORCH_VENV)/.frameworks  # torch's own clients, agents and process groups
+	$(TORCH_PYTEST) --suite torch $(TESTS)
 
 FRAMEWORKS = accelerate==1.16.0 jax==0.10.2 jaxlib==0.10.2 lightning==2.6.6 opentelemetry-exporter-otlp-proto-http==1.45.2 peft==0.22.0 \
   submitit==1.5.4 torchdata==0.11.0 torchft==0.2.0 transformers==5.27.1 trl==1.20.0
@@ -113,31 +124,27 @@ $(TORCH_VENV)/.frameworks: $(TORCH_VENV)/.done
 
 # The frameworks annotate their values too loosely for these checks. `make types` makes them, on raftkv's own types.
 LOOSE = arg-type assignment method-assign no-any-return no-untyped-call operator override return-value type-arg union-attr unused-ignore
-types-frameworks: $(TORCH_VENV)/.frameworks  ## every attribute, function and argument that the integrations use exists in the frameworks
+types-frameworks: $(TORCH_VENV)/.frameworks  # every attribute, function and argument that the integrations use exists in the frameworks
 	$(TORCH_VENV)/bin/python -m mypy --cache-dir .mypy_cache/frameworks $(addprefix --disable-error-code ,$(LOOSE)) raftkv/torch raftkv/jax
 
-test-torchft: $(TORCH_VENV)/.frameworks  ## torchft's own client and Manager
-	$(TORCH_VENV)/bin/python -m pytest tests/torchft -n 2 --dist loadfile
+test-torchft: $(TORCH_VENV)/.frameworks  # torchft's own client and Manager
+	$(TORCH_PYTEST) --suite torchft $(TESTS)
 
-test-frameworks: $(TORCH_VENV)/.frameworks  ## Hugging Face's Trainer, Lightning and torch.distributed.checkpoint through a job's faults; as root with Debian's slurmctld and slurmd, also the Slurm script
-	$(TORCH_VENV)/bin/python -m pytest -o faulthandler_timeout=0 tests/frameworks tests/torch/test_accelerate.py tests/torch/test_submitit.py
+test-frameworks: $(TORCH_VENV)/.frameworks  # Hugging Face's Trainer, Lightning and torch.distributed.checkpoint through a job's faults
+	$(TORCH_PYTEST) --suite frameworks $(TESTS)
 
-test-integrations: $(TORCH_VENV)/.frameworks  ## the short form of test-frameworks, test-jax and test-torchft
-	$(SCRATCH) $(TORCH_VENV)/bin/python -m pytest -n 2 --dist worksteal --durations=10 -o faulthandler_timeout=0 \
-	  $(addprefix tests/frameworks/test_,trainer.py released.py rank_state.py lightning_state.py) \
-	  tests/frameworks/test_samples.py::test_growing_and_shrinking_within_epochs_changes_nothing
-	$(SCRATCH) $(TORCH_VENV)/bin/python -m pytest -n 2 --durations=10 -o faulthandler_timeout=0 \
-	  tests/frameworks/test_rehearse.py tests/jax/test_processes.py tests/torchft/test_guide.py \
-	  -k "right_loop or program_of_the_guide or two_groups"
+test-jax: $(TORCH_VENV)/.frameworks  # processes of JAX that find each other through the cluster
+	$(TORCH_PYTEST) --suite jax $(TESTS)
 
 OLDEST_TORCH ?= .venv-oldest-torch
-test-oldest-torch: $(OLDEST_TORCH)/.done  ## the same tests on the oldest supported torch, transformers and Lightning; needs micromamba, for conda-forge's small CPU build of torch
-	$(OLDEST_TORCH)/bin/python -m pytest tests/torch -n 2 --dist loadfile --no-loadscope-reorder
-	$(OLDEST_TORCH)/bin/python -m pytest -o faulthandler_timeout=0 tests/frameworks --ignore tests/frameworks/test_slurm.py --ignore tests/frameworks/test_ordinary_week.py
+test-oldest-torch: TORCH_VENV = $(OLDEST_TORCH)
+test-oldest-torch: $(OLDEST_TORCH)/.done  # the same tests on the oldest supported torch, transformers and Lightning; needs micromamba, for conda-forge's small CPU build of torch
+	$(TORCH_PYTEST) --suite torch $(TESTS)
+	$(TORCH_PYTEST) --suite frameworks $(TESTS)
 
 $(OLDEST_TORCH)/.done: $(VENV)/.dev
 	rm -rf $(OLDEST_TORCH)
-	micromamba create --yes --quiet --prefix $(abspath $(OLDEST_TORCH)) --channel conda-forge 'pytorch=2.6.0=cpu_generic*' numpy \
+	$(CONDA_CREATE) "$(abspath $(OLDEST_TORCH))" 'pytorch=2.6.0=cpu_generic*' numpy \
 	  python=$$($(BIN)/python -c "import sysconfig; print(sysconfig.get_python_version())")
 	$(BIN)/python tests/torch/see.py $(OLDEST_TORCH)
 	$(OLDEST_TORCH)/bin/python -m pip install --quiet --disable-pip-version-check --no-compile transformers==4.57.6 accelerate==1.16.0 lightning==2.5.0.post0
@@ -145,39 +152,32 @@ $(OLDEST_TORCH)/.done: $(VENV)/.dev
 
 # Debian's Chromium: playwright's own cannot be had everywhere.
 CHROMIUM ?= $(shell command -v chromium || echo /usr/bin/chromium)
-test-ui: $(VENV)/.ui $(CHROMIUM)  ## the dashboard in a real Chromium; pictures of all views in .ui-pictures
-	RAFTKV_BROWSER=$(CHROMIUM) $(BIN)/pytest tests/ui_browser -n 2 --dist loadfile
+test-ui: $(VENV)/.ui $(VENV)/clients/.done $(CHROMIUM)  # the dashboard in a real Chromium; pictures of all views in .ui-pictures
+	RAFTKV_BROWSER=$(CHROMIUM) $(BIN)/pytest -n 2 --dist loadfile $(OPTIONS) --suite ui $(TESTS)
 
 $(VENV)/.ui: $(VENV)/.dev
 	$(call install,$(VENV),playwright==1.65.2)
 	touch $@
 
 $(CHROMIUM):
-	{ apt-get update -qq && DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends chromium; } \
+	{ $(APT_INSTALL) chromium; } \
 	  || { echo "the dashboard is tested in Chromium: install it, or say where it is: make test-ui CHROMIUM=/path"; exit 1; }
 
-# Of conda-forge: kubernetes-server, kubernetes-client and kubernetes-helm.
-KUBERNETES ?= $(patsubst %/,%,$(dir $(shell command -v kube-apiserver)))
-test-kubernetes: $(VENV)/.dev  ## a control plane of Kubernetes with its data in raftkv, and the Helm chart; needs their programs: make test-kubernetes KUBERNETES=/folder
-	test -x "$(KUBERNETES)/kube-apiserver" || { echo "no kube-apiserver on PATH: make test-kubernetes KUBERNETES=/folder"; exit 1; }
-	RAFTKV_KUBERNETES=$(KUBERNETES) $(BIN)/pytest tests/kubernetes
+# The Helm chart. With RAFTKV_CAMPAIGNS=full, also a control plane of Kubernetes that has its data in raftkv.
+# KUBERNETES is a folder with their programs, which micromamba installs by default.
+KUBERNETES ?= $(VENV)/kubernetes$(RAFTKV_CAMPAIGNS)/bin
+test-kubernetes: $(VENV)/.dev $(KUBERNETES)/helm
+	RAFTKV_KUBERNETES="$(abspath $(KUBERNETES))" $(PYTEST) $(if $(RAFTKV_CAMPAIGNS),-n 0) --suite kubernetes $(TESTS)
 
-HELM ?= $(or $(shell command -v helm),$(abspath $(VENV))/helm/bin/helm)
-test-chart: $(VENV)/.dev $(HELM)  ## the Helm chart, with its containers' commands as real members; needs helm or micromamba
-	RAFTKV_KUBERNETES=$(dir $(HELM)) $(PYTEST) tests/kubernetes/test_chart.py -k "not api_server and not plain"
+$(VENV)/%/bin/helm:
+	$(CONDA_CREATE) "$(abspath $(VENV))/$*" kubernetes-helm $(if $(RAFTKV_CAMPAIGNS),kubernetes-server=1.34 kubernetes-client=1.34)
 
-$(HELM):
-	micromamba create --yes --quiet --prefix $(abspath $(VENV))/helm --channel conda-forge kubernetes-helm
-
-manifests:  ## deploy/kubernetes from the Helm chart; needs helm
+manifests:  # deploy/kubernetes from the Helm chart; needs helm
 	deploy/helm/render deploy/kubernetes
 
-test-jax: $(TORCH_VENV)/.frameworks  ## processes of JAX that find each other through the cluster
-	$(TORCH_VENV)/bin/python -m pytest tests/jax
-
 # torch looks up the name of each address that it connects to, so a slow name server would decide the figures.
-bench-torch: TORCH_BENCH = RES_OPTIONS=attempts:0 PYTHONPATH=$(CURDIR)/.native $(TORCH_VENV)/bin/python -m
-bench-torch: native $(TORCH_VENV)/.done  ## kills and rendezvous beside c10d and etcd, TCPStore beside torch's own server: docs/reference/training-benchmarks.md
+bench-torch: TORCH_BENCH = RES_OPTIONS=attempts:0 PYTHONPATH="$(CURDIR)/.native" $(TORCH_VENV)/bin/python -m
+bench-torch: native $(TORCH_VENV)/.done  # kills and rendezvous beside c10d and etcd, TCPStore beside torch's own server: docs/reference/training-benchmarks.md
 	$(TORCH_BENCH) benchmarks.kills
 	$(TORCH_BENCH) benchmarks.stores
 	$(TORCH_BENCH) benchmarks.rendezvous
@@ -191,16 +191,16 @@ $(TORCH_VENV)/.done: $(VENV)/.dev
 	$(TORCH_VENV)/bin/python -c "import torch.distributed.run, torch._dynamo"
 	touch $@
 
-interop: $(VENV)/.dev  ## the gRPC server with grpc-js, nghttp and h2load (needs npm and nghttp2-client)
+interop: $(VENV)/.dev  # the gRPC server with grpc-js, nghttp and h2load (needs npm and nghttp2-client)
 	$(BIN)/python -m tests.server.http2.interop
 
-native: .native/.done  ## the hot path compiled by mypyc, in .native (needs a C compiler and some minutes)
+native: .native/.done  # the hot path compiled by mypyc, in .native (needs a C compiler and some minutes)
 
 .native/.done: $(VENV)/.dev hatch_build.py $(shell find raftkv -name '*.py')
 	$(BIN)/python hatch_build.py .native
 	touch $@
 
-test-native: native  ## the tests of what is compiled, on what is compiled
+test-native: native  # the tests of what is compiled, on what is compiled
 	$(call pytest_on,$(CURDIR)/.native) --build compiled tests/server
 
 DIST ?= dist
@@ -220,51 +220,57 @@ $(VENV)/.dist: $(VENV)/.dev
 
 PACKAGE ?= .
 BUILD ?= interpreted
-test-installed: $(VENV)/.dev $(VENV)/clients/.done  ## installs PACKAGE outside the checkout, uses it there, and runs TESTS on it
+test-installed: $(VENV)/.dev $(VENV)/clients/.done  # installs PACKAGE outside the checkout, uses it there, and runs TESTS on it
 	empty=$$(mktemp -d) && trap 'rm -rf $$empty' EXIT && $(BIN)/python -m venv --without-pip $$empty \
 	  && $(call install,$$empty,$(PACKAGE)) && packages=$$(echo $$empty/lib/python*/site-packages) \
-	  && RAFTKV_INSTALLED=$$empty $(call pytest_on,$$packages) --build $(BUILD) tests/installed $(TESTS)
+	  && RAFTKV_INSTALLED=$$empty $(call pytest_on,$$packages) --build $(BUILD) --suite installed --suite quick --suite slow tests/installed $(TESTS)
 
-test-wheel: dist  ## the compiled wheel as users get it, and the server's tests on it; equal traces of more seeds: TRACE_SEEDS=200
+test-wheel: dist  # the compiled wheel as users get it, and the server's tests on it; equal traces of more seeds: TRACE_SEEDS=200
 	$(MAKE) test-installed PACKAGE="$$(echo $(DIST)/*manylinux*.whl)" BUILD=compiled TESTS=tests/server
 
-test-client: $(VENV)/.dev  ## raftkv-client of the last commit, from its git URL, in an empty environment
+test-client: $(VENV)/.dev  # raftkv-client of the last commit, from its git URL, in an empty environment
 	empty=$$(mktemp -d) && trap 'rm -rf $$empty' EXIT && $(BIN)/python -m venv --without-pip $$empty \
 	  && $(call install,$$empty,"git+file://$(CURDIR)#subdirectory=raftkv-client") \
-	  && RAFTKV_CLIENT_INSTALLED=$$empty $(BIN)/pytest tests/packaging/test_installed_client.py
+	  && RAFTKV_CLIENT_INSTALLED=$$empty $(BIN)/pytest $(OPTIONS) --suite client
 
-test-released: $(VENV)/.dev  ## everything that the releases offered still exists, and their data opens
-	RAFTKV_RELEASED=1 $(PYTEST) tests/surface
-
-test-versions: test-lowest test-newest  ## both ends of the version ranges: make test-versions NEWEST_PYTHON=/path/to/python3.14
+test-versions: test-lowest test-newest  # both ends of the version ranges: make test-versions NEWEST_PYTHON=/path/to/python3.14
 
 LOWEST = $(shell sed -n '/^dependencies/,/^]/s/^ *"\([a-z0-9-]*\)>=\([0-9.]*\).*/\1==\2/p' pyproject.toml)
 LOWEST_TESTS ?= tests/server tests/client tests/cli tests/tls tests/test_telemetry.py tests/test_config.py
-test-lowest:  ## the last commit from its git URL, with the lowest version of each dependency
+test-lowest:  # the last commit from its git URL, with the lowest version of each dependency
 	$(MAKE) test-installed PACKAGE="$(LOWEST) git+file://$(CURDIR)" TESTS="$(LOWEST_TESTS)"
 
-# The newest for which rocksdict has wheels. conda-forge has it: micromamba create -p FOLDER -c conda-forge python=3.14
-NEWEST_PYTHON ?= python3.14
-test-newest:  ## both builds on the newest Python, with the newest version of each dependency
-	$(MAKE) unit test-chaos test-manual test-installed test-wheel PYTHON=$(NEWEST_PYTHON) CLIENTS_PYTHON=$(PYTHON) VENV=build/newest/venv DIST=build/newest/dist
+# rocksdict has wheels up to Python 3.14. Without that, micromamba installs it; without micromamba, the machine's newest must do.
+working = $(shell $1 -c '' 2>/dev/null && echo $1)
+CONDA_PYTHON = $(if $(shell command -v micromamba),build/python/bin/python)
+NEWEST_PYTHON ?= $(or $(call working,python3.14),$(CONDA_PYTHON),$(call working,python3.13),$(call working,python3.12),$(PYTHON))
+ON_NEWEST = $(MAKE) PYTHON=$(NEWEST_PYTHON) CLIENTS_PYTHON=$(PYTHON) VENV=build/newest/venv DIST=build/newest/dist
+newest-python:
+	$(NEWEST_PYTHON) --version 2>/dev/null || $(CONDA_CREATE) "$(CURDIR)/build/python" python=3.14
+
+test-newest: newest-python  # both builds on the newest Python, with the newest version of each dependency
+	$(ON_NEWEST) unit test-slow test-installed test-wheel
+
+test-newest-client: newest-python  # the client and the recipes, which depend most on the version of asyncio
+	$(ON_NEWEST) unit test-slow TESTS="tests/client tests/recipes"
 
 MUTANT_JOBS ?= 4
-mutants: $(VENV)/.dev  ## every planted bug of the catalogue, and what found it (an hour on 4 cores): build/mutants.md
+mutants: $(VENV)/.dev  # every planted bug of the catalogue, and what found it (an hour on 4 cores): build/mutants.md
 	RAFTKV_CAMPAIGNS=full $(BIN)/raftkv-chaos mutants --budget 5000 --seconds 85 --jobs $(MUTANT_JOBS) --write docs/internals/mutants.md
 
 bench: native  ## both builds beside etcd and ZooKeeper on this machine; some parts: make bench BENCH="--parts python old"
 	$(call install,$(VENV),kazoo)
-	PYTHONPATH=$(CURDIR)/.native $(BIN)/python -m benchmarks $(BENCH)
+	PYTHONPATH="$(CURDIR)/.native" $(BIN)/python -m benchmarks $(BENCH)
 
 CHAOS_TIME ?= 3600
 LIVE_ROUND = 75# a minute under faults, and what starting, healing and judging take
 SIM_JOBS ?= 2
 chaos: chaos-sim chaos-live  ## an hour of faults: make chaos CHAOS_TIME=600 SEED=7
 
-chaos-sim: $(VENV)/.dev  ## the other half in virtual time: a seed takes a core about two seconds
+chaos-sim: $(VENV)/.dev  # the other half in virtual time: a seed takes a core about two seconds
 	$(BIN)/raftkv-chaos sim --workload all --seeds $(SEED)..$$(( $(SEED) + $(CHAOS_TIME) / 4 * $(SIM_JOBS) )) --jobs $(SIM_JOBS)
 
-chaos-live: $(VENV)/.dev  ## half of that time on real processes, with reports in chaos-*/
+chaos-live: $(VENV)/.dev  # half of that time on real processes, with reports in chaos-*/
 	$(BIN)/raftkv-chaos run --time 60 --seed $(SEED) --rounds $$(( $(CHAOS_TIME) / 2 / $(LIVE_ROUND) + 1 ))
 
 clean:

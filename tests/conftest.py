@@ -15,7 +15,8 @@ from raftkv_chaos.rigs.server_cluster import ServerCluster
 from tests.campaigns import campaign
 from tests.harness.raftkv import RaftkvCluster
 from tests.harness.shell import raftkv_on_path
-from tests.prerequisites import SkippedModule, reason_to_skip
+
+pytest_plugins = ["tests.suites"]
 
 StartCluster = Callable[..., ServerCluster]
 
@@ -43,15 +44,6 @@ def pytest_addoption(parser):
 def pytest_configure(config):
     if config.getoption("build") not in {None, raftkv.build()}:
         raise pytest.UsageError(f"{raftkv.__file__} is the {raftkv.build()} build")
-
-
-def pytest_pycollect_makemodule(module_path, parent):
-    return SkippedModule.from_parent(parent, path=module_path) if reason_to_skip(module_path) else None
-
-
-def pytest_runtest_setup(item):
-    if item.get_closest_marker("interpreted") and raftkv.build() == "compiled":
-        pytest.skip("replaces a method or a constant, which the compiled build does not allow")
 
 
 @pytest.fixture(scope="session", autouse="COVERAGE_RUN" in os.environ)

@@ -33,14 +33,14 @@ jobs:
       - uses: actions/checkout@v4
         with:
           path: raftkv
-      - run: make -C raftkv unit test-installed CLIENTS_PYTHON=/usr/bin/python3 # Debian's 3.11, for the clients of etcd
+      - run: make -C raftkv test test-installed CLIENTS_PYTHON=/usr/bin/python3 # Debian's 3.11, for the clients of etcd
   long:
     if: github.event_name == 'schedule'
     runs-on: ubuntu-latest
     strategy:
       fail-fast: false
       matrix:
-        targets: [unit test-manual, test-chaos chaos-sim, test-torch, test-frameworks, test-jax test-torchft test-ui applications, mutants]
+        targets: [unit test-slow interop, chaos-sim, test-training, test-oldest-torch, test-kubernetes test-ui applications, mutants]
     container:
       image: python:3.11-bookworm
       options: --init --shm-size=6g
@@ -53,4 +53,5 @@ jobs:
         with:
           fetch-depth: 0
           path: raftkv
-      - run: make -C raftkv ${{ matrix.targets }}
+      - uses: mamba-org/setup-micromamba@v2
+      - run: make -C raftkv tools ${{ matrix.targets }}

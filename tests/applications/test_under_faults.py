@@ -31,7 +31,7 @@ from tests.harness.named_cluster import NamedCluster
 from tests.harness.namespaces import AS_PROCESS_1, needs_namespaces
 
 SECONDS = float(os.environ.get("RAFTKV_APPLICATION_SECONDS", "0"))
-pytestmark = [pytest.mark.skipif(not SECONDS, reason="takes minutes: make applications"), pytest.mark.timeout(SECONDS + 400)]
+pytestmark = pytest.mark.timeout(SECONDS + 400)
 
 EXAMPLES = Path(__file__).parents[2] / "examples" / "applications"
 ELECTION, REPORT = "example/scheduler", "example/report"
@@ -242,7 +242,9 @@ def check_history(writes, folder):
 
 
 @pytest.mark.parametrize("recipe", COMMANDS)
-@pytest.mark.parametrize("contained", [False, pytest.param(True, marks=needs_namespaces)], ids=["plain", "contained"])
+@pytest.mark.parametrize(
+    "contained", [False, pytest.param(True, marks=[needs_namespaces, pytest.mark.exhaustive])], ids=["plain", "contained"]
+)
 def test_one_copy_leads_under_kills_pauses_and_reloads(recipe, contained, tmp_path):
     with (NamedCluster if contained else Cluster)(nodes=3) as cluster, Ports() as ports, ExitStack() as cleanup:
         if contained:

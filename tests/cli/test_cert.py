@@ -46,11 +46,13 @@ def pki(tmp_path, monkeypatch):
     assert [cert("ca --valid-for 90d"), cert("member a --host a.example.org,127.0.0.1"), cert("client root")] == [0, 0, 0]
 
 
+@pytest.mark.slow
 def test_a_client_cannot_act_as_a_server():
     assert verifies("-CAfile pki/ca.pem -purpose sslclient pki/a.pem pki/root.pem")
     assert not verifies("-CAfile pki/ca.pem -purpose sslserver pki/root.pem")
 
 
+@pytest.mark.slow
 def test_a_renewal_keeps_keys_and_hosts_and_works_with_the_old_authority():
     keys, expiry = contents("*.key.pem"), read("a").not_valid_after_utc
     assert expiry == read("ca").not_valid_after_utc

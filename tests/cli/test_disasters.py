@@ -4,6 +4,8 @@ import re
 import shlex
 from pathlib import Path
 
+import pytest
+
 from raftkv.pb import rpc
 from raftkv.pb.command import Command
 from raftkv.server.raft.messages import Entry, EntryKind
@@ -17,6 +19,8 @@ from raftkv_chaos.rigs.server_cluster import ServerCluster, ServerNode
 from raftkv_cli.main import run
 from tests.docs.pages import FENCE, ROOT
 from tests.harness.raftkv import RaftkvCluster
+
+pytestmark = pytest.mark.slow
 
 PAGE = (ROOT / "docs" / "operations/operations.md").read_text()
 

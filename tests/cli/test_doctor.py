@@ -19,6 +19,8 @@ from tests.harness.certificates import Authority
 from tests.harness.preloaded import run_raftkv
 from tests.harness.raftkv import RaftkvCluster
 
+pytestmark = pytest.mark.slow
+
 FAULTY_SERVER = Path(__file__).with_name("faulty_server.py")
 FAULTS = {"node2": "version", "node3": "disk,clock"}
 

@@ -16,6 +16,8 @@ from tests.campaigns import campaign
 from tests.conftest import StartCluster
 from tests.harness.raftkv import RaftkvCluster
 
+pytestmark = pytest.mark.slow
+
 DOCUMENT = Path(__file__).parents[2] / "docs" / "applications/cli.md"
 SET_ENDPOINTS = "export RAFTKV_ENDPOINTS=..."
 

@@ -4,12 +4,16 @@ import json
 import subprocess
 from pathlib import Path
 
+import pytest
+
 from raftkv.bbolt import Database
 from raftkv.pb import rpc
 from raftkv_chaos.rigs.etcd import ETCD, ETCDCTL, EtcdCluster
 from raftkv_chaos.rigs.server_cluster import ServerCluster, ServerNode
 from raftkv_cli.main import run
 from tests.harness.raftkv import RaftkvCluster
+
+pytestmark = pytest.mark.slow
 
 ETCDUTL = ETCD.with_name("etcdutl")
 FAST = {"unsafe-no-fsync": "true"}

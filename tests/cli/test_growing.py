@@ -12,6 +12,8 @@ from raftkv_cli.main import run
 from tests.docs.pages import FENCE, ROOT
 from tests.harness.raftkv import RaftkvCluster
 
+pytestmark = pytest.mark.slow
+
 EXIT_S = 60.0
 SECTION = (ROOT / "docs" / "operations/operations.md").read_text().partition("\n## Members\n")[2].partition("\n## ")[0]
 GROW, SHRINK = (found[3] for found in FENCE.finditer(SECTION))

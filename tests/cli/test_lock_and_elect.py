@@ -64,6 +64,7 @@ def test_program_that_cannot_be_found_leaves_nothing_behind(cluster: ServerClust
     assert client.range("job/", prefix=True).count == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("command", [("lock", "lost"), ("elect", "lost")], ids=lambda command: command[0])
 def test_program_and_its_children_are_terminated_when_the_lease_is_lost(
     cluster: ServerCluster, client: BlockingClient, command: tuple[str, ...]

@@ -48,6 +48,7 @@ def test_next_holder_starts_after_a_child_has_cleaned_up(client, tmp_path, comma
             assert not exists(child)
 
 
+@pytest.mark.slow
 def test_lock_of_a_killed_command_outlasts_its_disconnect_grace_until_the_processes_are_killed(client, tmp_path):
     options = ("--disconnect-grace", "2s", "--grace", "3s", *behind_a_shell(tmp_path, IGNORES))
     with CommandLine(RAFTKV, client.endpoints, "lock", tmp_path.name, *options) as holder:

@@ -212,6 +212,7 @@ def test_contradictory_options_are_rejected(raftkv: Shell, own: ServerCluster, a
     assert says in raftkv.at(own, *arguments, code=code)
 
 
+@pytest.mark.slow
 def test_a_replacement_cannot_be_added_before_the_dead_member_is_removed(start_cluster: StartCluster, raftkv: Shell) -> None:
     cluster = start_cluster(RaftkvCluster, size=3)
     cluster.nodes[2].kill()

@@ -38,6 +38,7 @@ def process_of(holder):
     return Path("/proc", re.search(rb"pid=(\d+)", holder.read_until(b"begun"))[1].decode())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("command", "fault"), [("lock", "cut"), ("elect", "cut and healed"), ("lock", "raftkv is paused")])
 def test_program_of_a_lost_holder_is_gone_before_the_next_one_starts(client, link, tmp_path, command, fault):
     with CommandLine(RAFTKV, link.endpoints, command, tmp_path.name, *TIMES, *NEVER_STOPS) as holder:
@@ -61,6 +62,7 @@ def raftkv(client, *arguments):
     return run_raftkv("--endpoints", client.endpoints[0], *arguments)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("check", ["test -e {}", "test -e {} || sleep 100"], ids=["fails", "hangs"])
 def test_unhealthy_leader_hands_over_and_leads_again_when_healthy(client, tmp_path, check):
     healthy, name = tmp_path / "healthy", tmp_path.name

@@ -6,6 +6,8 @@ import resource
 import shutil
 from math import inf
 
+import pytest
+
 from raftkv.client import Client
 from raftkv.pb import rpc
 from raftkv_cli.commands.doctor import diagnose
@@ -17,6 +19,7 @@ from tests.harness.preloaded import run_raftkv
 from tests.harness.raftkv import RaftkvCluster
 
 
+@pytest.mark.slow
 def test_a_member_that_was_restored_alone_is_found_and_replaced(start_cluster, tmp_path):
     cluster = start_cluster(RaftkvCluster, size=3)
     lost, second, _ = nodes = cluster.nodes
@@ -49,6 +52,7 @@ def test_a_member_that_was_restored_alone_is_found_and_replaced(start_cluster, t
     raftkv(nodes, "endpoint", "health")
 
 
+@pytest.mark.slow
 def test_a_dead_member_is_skipped_and_its_replacement_with_the_client_port_is_corrected(start_cluster):
     cluster = start_cluster(RaftkvCluster, size=3)
     leader = cluster.leader()
@@ -103,6 +107,7 @@ def test_a_member_that_rejects_the_user_is_not_reported_as_dead(start_cluster):
     assert "user name is empty" in run_raftkv("--endpoints", nodes[0].endpoint, "top", "--interval=1ms").stdout.decode()
 
 
+@pytest.mark.slow
 def test_a_member_replaces_itself_with_the_user_of_an_environment_file_from_windows(start_cluster, monkeypatch):
     cluster = start_cluster(RaftkvCluster, size=3, options={"bcrypt-cost": 4})
     lost, *others = cluster.nodes

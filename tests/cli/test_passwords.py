@@ -51,7 +51,8 @@ def test_unclear_arguments_are_rejected_without_their_text(raftkv_node):
         assert "secret" not in raftkv(raftkv_node.nodes, "user", "add", *arguments, text=b"secret\xe9\n", code=2)
 
 
-@pytest.mark.skipif(not ETCD_3_4.exists(), reason="needs etcd 3.4, which make test installs")
+@pytest.mark.slow
+@pytest.mark.slow  # needs Debian's etcd
 def test_passwords_can_be_given_after_a_migration_from_etcd_3_4(start_cluster):
     old, new = start_cluster(OldEtcdCluster, options=FAST).nodes, start_cluster(RaftkvCluster, options=FAST).nodes
     for command in ("user add root:old", "user add bob:old", "auth enable"):

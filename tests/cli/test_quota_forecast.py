@@ -61,6 +61,7 @@ class FastSampling(RaftkvCluster):
         return [sys.executable, "-c", FAST_SAMPLES, *command[command.index("serve") :]]
 
 
+@pytest.mark.slow
 def test_doctor_and_dashboard_warn_and_their_advice_frees_the_space(start_cluster):
     cluster, stop, advice = start_cluster(FastSampling), Event(), []
 

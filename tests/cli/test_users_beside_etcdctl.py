@@ -17,6 +17,8 @@ from raftkv_chaos.rigs.server_cluster import ServerCluster
 from raftkv_cli.main import run
 from tests.harness.raftkv import RaftkvCluster
 
+pytestmark = pytest.mark.slow
+
 OPTIONS = {"bcrypt-cost": "4"}
 MASK = re.compile(rb'("(?:cluster_id|member_id|raft_term|ClusterID|MemberID|RaftTerm)" ?: ?)\d+')
 ROOT = ("--user", "root:pw")

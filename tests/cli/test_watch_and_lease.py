@@ -147,6 +147,7 @@ def test_leases_are_shown_as_etcdctl_shows_them(cluster: ServerCluster, client: 
             assert (theirs[0], ours[0]) == (0, 1 if "1234" in arguments else 0), arguments
 
 
+@pytest.mark.slow
 def test_lease_is_granted_renewed_and_revoked(cluster: ServerCluster, client: BlockingClient) -> None:
     code, granted = ask("raftkv", cluster, "lease", "grant", "9")  # a busy machine may take seconds to start a command
     match = re.fullmatch(rb"lease ([0-9a-f]{16}) granted with TTL\(9s\)\n", granted)

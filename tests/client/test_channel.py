@@ -16,6 +16,8 @@ from raftkv.errors import Code, ConnectionBrokenError
 from tests.client.scripted import HEADERS, Request, ScriptedServer
 from tests.server.gateway.running import pass_time
 
+pytestmark = pytest.mark.builtin_transport
+
 PATH = "/test.Service/Method"
 
 
@@ -150,6 +152,7 @@ async def test_no_more_calls_are_open_than_the_server_allows() -> None:
         assert [task.result().body for task in calls] == [b"%d" % number for number in range(6)]
 
 
+@pytest.mark.slow
 async def test_responses_are_read_before_all_of_many_calls_are_sent() -> None:
     sent_before: list[int] = []
 

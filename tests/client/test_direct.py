@@ -13,6 +13,8 @@ from raftkv.client import BlockingClient
 from raftkv.errors import DeadlineExceededError, EmptyKeyError, RequestError
 from tests.harness.raftkv import RaftkvCluster
 
+pytestmark = pytest.mark.builtin_transport
+
 
 class Relay:
     """A proxy for a node. `lose` lets the next request through on each connection, and closes it before the response."""
@@ -107,6 +109,7 @@ def test_a_call_ends_at_its_deadline_and_the_next_one_works(client, relay):
     assert client.get("k") is None
 
 
+@pytest.mark.slow
 def test_the_error_of_a_repeated_call_names_the_timeout_that_was_asked_for(client, relay):
     client.get("k")
     client.get("k")

@@ -11,6 +11,8 @@ from raftkv_chaos.rigs.server_cluster import ServerCluster
 from tests.client.targets import OPTIONS, TARGETS
 from tests.conftest import StartCluster
 
+pytestmark = pytest.mark.slow
+
 three = pytest.mark.parametrize("target", TARGETS)
 
 

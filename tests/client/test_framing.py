@@ -13,6 +13,8 @@ from raftkv.client.transport import framing
 from raftkv.client.transport.endpoint import ServerAddress
 from raftkv.client.transport.framing import FrameReader, FramingError, frame
 
+pytestmark = pytest.mark.builtin_transport
+
 FIELDS = st.lists(
     st.tuples(st.sampled_from([b"a", b"grpc-status"]), st.sampled_from([b"0", b"x" * 40])), min_size=1, max_size=3
 )
@@ -24,6 +26,7 @@ def read(data, cuts=()):
     return [each for start, end in pairwise(places) for each in reader.feed(data[start:end])]
 
 
+@pytest.mark.slow
 @settings(max_examples=200)
 @given(blocks=st.lists(FIELDS, max_size=8), table=st.sampled_from([0, 40, 4096]), cuts=st.lists(st.integers(0), max_size=8))
 def test_headers_are_decoded_in_any_fragmentation_whether_or_not_the_server_uses_its_table(blocks, table, cuts):

@@ -197,6 +197,7 @@ def test_a_child_process_gets_advice_and_its_parent_continues(endpoint, prefix, 
     """)
 
 
+@pytest.mark.builtin_transport
 def test_a_fork_is_warned_of_once_if_grpc_was_imported_before_the_client(monkeypatch):
     monkeypatch.delenv("GRPC_ENABLE_FORK_SUPPORT", raising=False)
     run("""

@@ -10,6 +10,8 @@ import pytest
 
 from tests.client.targets import OPTIONS, TARGETS
 
+pytestmark = pytest.mark.builtin_transport
+
 DOCS = Path(__file__).parents[2] / "docs"
 GUIDE = DOCS / "applications/client.md"
 WATCHES = DOCS / "applications/watches.md"

@@ -5,8 +5,12 @@ import pickle
 import subprocess
 import sys
 
+import pytest
+
 import raftkv.client
 from tests.client.programs import run
+
+pytestmark = pytest.mark.builtin_transport
 
 FOR_FEW = {
     "hpack": "loaded with the first connection",
@@ -61,6 +65,7 @@ def test_an_unknown_name_is_an_import_error():
     assert not hasattr(raftkv.client, "Clinet")
 
 
+@pytest.mark.slow
 def test_every_module_can_be_the_first_that_a_program_imports() -> None:
     """Modules that are loaded on first use are imported in a thread, which must not wait for a module that waits for it."""
     program = """

@@ -22,6 +22,7 @@ async def test_keys_exist_until_the_end_of_the_block(client: Client, prefix: str
     assert (await client.lease_time_to_live(lease.id)).TTL == -1
 
 
+@pytest.mark.slow
 async def test_renewed_lease_and_its_keys_outlive_the_ttl(client: Client, prefix: str) -> None:
     async with client.lease(5) as lease, client.watch(prefix, prefix=True, puts=False) as watch:
         await client.put(f"{prefix}renewed", "v", lease=lease.id)
@@ -60,6 +61,7 @@ async def test_a_lease_ends_with_the_connection_of_a_killed_process(client: Clie
         assert [event.type for event in batch.events] == [Event.DELETE]
 
 
+@pytest.mark.builtin_transport  # with grpcio the kill may come before the first keepalive
 @at_raftkv
 async def test_a_lock_is_released_when_its_holder_is_killed(client: Client, prefix: str) -> None:
     command = (
@@ -151,6 +153,7 @@ async def test_missing_lease_cannot_be_adopted_or_renewed(client: Client) -> Non
         await client.adopt_lease(999_999).open()
 
 
+@pytest.mark.slow
 async def test_hundreds_of_leases_are_kept_alive_together(client: Client) -> None:
     leases = [client.lease(9) for _ in range(300)]
     await asyncio.gather(*(lease.open() for lease in leases))
@@ -166,6 +169,7 @@ async def test_hundreds_of_leases_are_kept_alive_together(client: Client) -> Non
     await asyncio.gather(*(lease.close() for lease in leases))
 
 
+@pytest.mark.slow
 def test_blocking_lease_is_kept_alive_and_reports_its_loss(endpoint: str, prefix: str) -> None:
     with BlockingClient(endpoint, timeout=20.0) as client, client.lease(6) as lease:
         client.put(f"{prefix}k", "v", lease=lease.id)

@@ -11,6 +11,8 @@ from raftkv_chaos.rigs.server_cluster import ServerCluster
 from tests.client.targets import OPTIONS, TARGETS
 from tests.conftest import StartCluster
 
+pytestmark = pytest.mark.slow
+
 ETCD_OPTIONS = {**OPTIONS["etcd"], "backend-batch-interval": "1h"}
 """A periodic commit of etcd 3.5.1 may have an entry's index without its change, which a kill then loses (etcd-io/etcd#13766)."""
 

@@ -116,6 +116,7 @@ def test_calls_and_a_leader_leave_a_stopped_member_for_addresses_that_the_name_h
         assert evaluate("client.connection.endpoint") == f"{NAME}:{named.port}"
 
 
+@pytest.mark.slow
 def test_clients_spread_over_the_addresses_and_verify_the_name(named):
     with console(named, "builtin") as (evaluate, _):
         assert evaluate("len({member(client) for client in clients(12) for _ in range(2)})") == "3"

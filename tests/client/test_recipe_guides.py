@@ -13,6 +13,8 @@ from tests.client.test_guide import DOCS, EXAMPLE, cluster, run  # noqa: F401 - 
 from tests.conftest import StartCluster
 from tests.harness.raftkv import RaftkvCluster
 
+pytestmark = [pytest.mark.builtin_transport, pytest.mark.slow]
+
 EXAMPLES = Path(__file__).parents[2] / "examples"
 
 

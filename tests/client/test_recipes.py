@@ -213,6 +213,7 @@ def test_items_that_fail_too_often_become_dead_letters(blocking: BlockingClient,
     assert queue.get(timeout=20) == b"bad"
 
 
+@pytest.mark.slow
 def test_a_failed_job_is_retried_after_its_delay(blocking: BlockingClient, prefix: str) -> None:
     later, soon = blocking.queue(prefix + "later", retry_delay=600), blocking.queue(prefix + "soon")
     for queue in (later, soon):
@@ -246,6 +247,7 @@ def test_a_stream_continues_after_a_timeout(blocking: BlockingClient, prefix: st
             assert [member.data for member in changes.next(timeout=20)] == [b"me"]
 
 
+@pytest.mark.slow
 def test_threads_do_not_wait_for_an_unreachable_cluster(start_cluster: StartCluster) -> None:
     cluster = start_cluster(RaftkvCluster)
     with BlockingClient(cluster.endpoints, timeout=2) as client:
@@ -309,6 +311,7 @@ async def test_etcdctl_and_the_client_share_a_lock(client: Client, endpoint: str
     assert b"mine" in out
 
 
+@pytest.mark.slow
 async def test_locks_survive_the_death_of_the_leader(start_cluster: StartCluster) -> None:
     cluster = start_cluster(RaftkvCluster, size=3)
     async with Client(cluster.endpoints, timeout=30.0) as one, Client(cluster.endpoints, timeout=30.0) as other:
@@ -326,6 +329,7 @@ async def test_locks_survive_the_death_of_the_leader(start_cluster: StartCluster
         await second.release()
 
 
+@pytest.mark.slow
 async def test_a_holder_that_was_paused_too_long_is_fenced(start_cluster: StartCluster) -> None:
     cluster = start_cluster(RaftkvCluster)
     holder = await asyncio.create_subprocess_exec(

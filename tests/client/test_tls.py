@@ -84,6 +84,7 @@ async def test_server_in_plain_text_is_reported_with_the_correct_endpoint() -> N
     assert reason == f"the server speaks plain text: write http://{server.endpoint} and leave the TLS options out"
 
 
+@pytest.mark.builtin_transport
 async def test_server_with_tls_is_reported_with_the_correct_endpoint() -> None:
     async with (
         ScriptedServer(echo, tls=server_context("h2")) as server,

@@ -2,6 +2,7 @@
 
 from collections.abc import Iterable
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -65,6 +66,7 @@ def test_progress_moves_the_position_unless_it_is_uncertain_or_old() -> None:
     assert position.next == 10
 
 
+@pytest.mark.slow
 @settings(max_examples=campaign(15, 60), deadline=None)
 @given(st.lists(st.integers(1, 4), min_size=1, max_size=12), st.data())
 def test_each_event_is_delivered_once_with_any_fragments_and_interruptions(sizes: list[int], data: st.DataObject) -> None:

@@ -116,7 +116,7 @@ def promtool_case(series, alert, changes, *, fires):
     return {"interval": "1m", "input_series": inputs, "promql_expr_test": [expected]}
 
 
-@pytest.mark.skipif(not PROMTOOL.exists(), reason="needs promtool, which make test installs")
+@pytest.mark.skipif(not PROMTOOL.exists(), reason="needs promtool, which make test-slow installs")
 def test_every_alert_fires_for_its_fault_only(series, tmp_path):
     cases = [
         promtool_case(series, f"Raftkv{name}", changes, fires=fires)

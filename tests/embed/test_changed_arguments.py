@@ -55,6 +55,7 @@ def copies(tmp_path):
         copies.stop("abcd")
 
 
+@pytest.mark.slow
 def test_new_copy_takes_the_place_of_a_dead_one(copies):
     copies.form("abc")
     copies.stop("c")

@@ -283,6 +283,7 @@ def test_folder_of_a_member_that_belongs_to_another_user_is_not_used(tmp_path, m
         Folder(tmp_path).use()
 
 
+@pytest.mark.slow
 def test_member_that_was_silent_for_long_keeps_its_data(tmp_path):
     """The others respond again a moment before it does, as after a pause of all hosts."""
 

@@ -8,7 +8,7 @@ from raftkv.embed import Member
 from raftkv.pb.rendezvous import JobSettings
 from raftkv.testing.ports import Ports
 
-pytestmark = pytest.mark.timeout(300)
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 
 
 def test_node_joins_a_cluster_that_was_created_again_with_the_same_id(tmp_path):

@@ -32,6 +32,7 @@ def endpoints():
         yield [f"127.0.0.1:{ports.take_row(2)}" for _ in range(3)]
 
 
+@pytest.mark.slow
 def test_member_keeps_its_data_through_a_kill_and_admits_only_its_secret(tmp_path, endpoints):
     with Member(endpoints[0], data_dir=tmp_path / "m", secret="sixteen letters!") as member:
         with member.blocking_client(timeout=60) as client:
@@ -76,6 +77,7 @@ def test_three_copies_of_the_example_elect_another_leader_after_a_kill(tmp_path,
     until(lambda: not processes_with(tmp_path))
 
 
+@pytest.mark.slow
 def test_programs_of_the_guide(tmp_path, endpoints, monkeypatch):
     monkeypatch.chdir(tmp_path)
     whole, steps = (block.text for block in blocks(ROOT / "docs" / "applications/own-members.md") if block.language == "python")

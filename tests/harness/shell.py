@@ -18,7 +18,8 @@ from threading import Thread
 
 from tests.harness.preloaded import TIMEOUT_S, ForkedCommand
 
-PROGRAM = """#!{python} -IS
+PROGRAM = """#!/bin/sh
+"exec" "{python}" "-IS" "$0" "$@"
 import _socket, marshal, os, sys
 
 connection = _socket.socket(_socket.AF_UNIX, _socket.SOCK_SEQPACKET)
@@ -28,6 +29,7 @@ streams = b"".join(number.to_bytes(4, sys.byteorder) for number in range(3))
 connection.sendmsg([request], [(_socket.SOL_SOCKET, _socket.SCM_RIGHTS, streams)])
 os._exit(connection.recv(1)[0])
 """
+"""Both the shell and Python read the second line. The first cannot name an interpreter whose path has a space."""
 MAX_REQUEST_BYTES = 1 << 20
 
 

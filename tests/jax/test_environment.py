@@ -163,6 +163,7 @@ def test_the_failure_of_a_process_ends_the_round_and_the_next_has_the_same_ids(s
         process_.close(None)
 
 
+@pytest.mark.slow
 def test_a_process_without_others_fails_after_its_timeout(
     settings: Callable[..., dict[str, str]], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -190,6 +191,7 @@ def test_a_reserved_port_cannot_be_used_by_others() -> None:
         port.release()
 
 
+@pytest.mark.slow
 def test_a_spare_waits_beyond_its_timeout(settings):
     member, spare = (Process(from_environment(settings(node, min_nodes="1", last_call_timeout="0"))) for node in "ab")
     member.next_round(20.0)

@@ -92,6 +92,7 @@ def test_the_service_monitor_selects_one_service_and_a_port_of_it(values):
     assert monitor["spec"]["endpoints"][0]["port"] in {port["name"] for port in service["spec"]["ports"]}
 
 
+@pytest.mark.exhaustive
 def test_an_api_server_installs_and_upgrades_the_chart_under_the_restricted_policy(plane, namespace):
     plane.kubectl("label", "namespace", namespace, "pod-security.kubernetes.io/enforce=restricted")
     release = ("kv", CHART, f"--kubeconfig={plane.directory / 'admin.conf'}", f"--namespace={namespace}", "--no-hooks", SECURE)

@@ -7,6 +7,8 @@ import pytest
 from raftkv.pb import rpc
 from raftkv_chaos.rigs.calls import Failure
 
+pytestmark = pytest.mark.exhaustive
+
 
 def config_map(name, **data):
     return {"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}, "data": data}

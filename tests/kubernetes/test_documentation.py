@@ -2,10 +2,14 @@
 
 import os
 
+import pytest
+
 from raftkv.testing.ports import Ports
 from tests.docs.pages import ROOT, blocks, examples
 from tests.docs.shell import Shell
 from tests.kubernetes.control_plane import PROGRAMS
+
+pytestmark = pytest.mark.exhaustive
 
 
 def test_the_examples_of_kubernetes_print_what_the_page_says(tmp_path, shell_path):

@@ -3,6 +3,10 @@
 import itertools
 import threading
 
+import pytest
+
+pytestmark = pytest.mark.exhaustive
+
 
 class Writer:
     """Runs `kubectl create configmap` one after the other, until it is stopped."""

@@ -2,10 +2,14 @@
 
 import subprocess
 
+import pytest
+
 from raftkv_chaos.rigs.etcd import ETCD, ETCDCTL, EtcdCluster
 from tests.harness.preloaded import run_raftkv
 from tests.harness.raftkv import RaftkvCluster
 from tests.kubernetes.control_plane import ControlPlane
+
+pytestmark = pytest.mark.exhaustive
 
 
 def save(cluster, file):

@@ -61,6 +61,7 @@ async def test_an_asyncio_stub_watches_what_aetcd_writes(endpoint):
         assert (await watch.read()).events[0].kv.value == b"v"
 
 
+@pytest.mark.slow
 def test_a_blocking_stub_shares_the_channel_of_etcd3(endpoint):
     environment = os.environ | {
         "PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION": "python",

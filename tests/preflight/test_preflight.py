@@ -172,6 +172,7 @@ def test_a_command_passes_with_exit_status_0_and_its_output_is_kept() -> None:
     assert (missing.passed, missing.text) == (False, "cannot be run: No such file or directory")
 
 
+@pytest.mark.slow
 def test_a_command_that_takes_too_long_is_killed_with_its_children() -> None:
     found = CommandCheck(["sh", "-c", "echo begun; sleep 1000 & sleep 1000"], timeout_s=2.0).run()
     assert (found.passed, found.text, found.output) == (False, "took longer than 2 s", "begun")

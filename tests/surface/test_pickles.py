@@ -26,7 +26,7 @@ def unpickled_class(module, name):
     return pickle.loads(pickle.GLOBAL + f"{module}\n{name}\n".encode() + pickle.STOP)
 
 
-@pytest.mark.torch
+@pytest.mark.frameworks
 @pytest.mark.filterwarnings("ignore")
 @pytest.mark.parametrize("module", IN_CHECKPOINTS)
 def test_the_classes_in_checkpoints_resolve(module):

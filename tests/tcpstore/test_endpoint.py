@@ -173,6 +173,7 @@ async def test_clients_that_violate_the_protocol_are_disconnected(endpoint: Endp
     writer.close()
 
 
+@pytest.mark.slow
 async def test_the_end_of_the_lease_deletes_the_keys_and_ends_the_endpoint(client: Client, namespace: Namespace) -> None:
     namespace = replace(namespace, ttl_s=6)
     with pytest.RaisesGroup(LeaseLostError, flatten_subgroups=True):

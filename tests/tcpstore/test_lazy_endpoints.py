@@ -26,6 +26,7 @@ async def test_lazy_endpoint_grants_the_lease_if_it_is_the_first(client: Client,
     assert [kv.lease for kv in (await client.range(namespace.prefix, prefix=True)).kvs] == [namespace.lease_id]
 
 
+@pytest.mark.slow
 async def test_unused_lazy_endpoint_keeps_the_keys_of_a_closed_one(client: Client, namespace: Namespace) -> None:
     namespace = replace(namespace, ttl_s=3)
     async with serve(client, namespace, lazy=True) as lazy:

@@ -22,6 +22,8 @@ from tests.campaigns import campaign
 from tests.harness.raftkv import RaftkvCluster
 from tests.tcpstore.wire_client import WireClient, connected
 
+pytestmark = pytest.mark.slow
+
 KEYS = [b"/a", b"/b", b"/c"]
 CLIENTS = 8
 PAIRS = 4

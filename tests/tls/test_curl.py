@@ -4,8 +4,12 @@ import json
 import subprocess
 from pathlib import Path
 
+import pytest
+
 from tests.harness.certificates import Authority
 from tests.tls.secure import SecureCluster
+
+pytestmark = pytest.mark.slow
 
 
 def test_curl_gets_pages_and_json_over_http2_and_http1(tmp_path: Path, authority: Authority) -> None:

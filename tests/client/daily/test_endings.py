@@ -70,6 +70,7 @@ else:
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("how", "number", "code"),
     [

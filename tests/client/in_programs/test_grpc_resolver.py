@@ -5,7 +5,12 @@ import os
 import subprocess
 from pathlib import Path
 
-from tests.prerequisites import GOPATH
+import pytest
+
+pytestmark = [pytest.mark.slow, pytest.mark.exhaustive]
+
+
+GOPATH = "/usr/share/gocode"
 
 
 def test_the_resolver_of_etcd_follows_the_members_of_a_party(cluster, client, name, tmp_path):

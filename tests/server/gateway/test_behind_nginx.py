@@ -11,6 +11,8 @@ from tests.harness.nginx import nginx
 from tests.harness.preloaded import run_raftkv
 from tests.harness.raftkv import RaftkvCluster
 
+pytestmark = pytest.mark.slow
+
 WATCH = json.dumps({"create_request": {"key": "d2F0Y2hlZA=="}})
 
 

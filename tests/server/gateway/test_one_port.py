@@ -2,6 +2,8 @@
 
 import json
 
+import pytest
+
 from raftkv.pb import rpc
 from raftkv_chaos.rigs.server_cluster import ServerCluster
 from tests.conftest import StartCluster
@@ -43,6 +45,7 @@ def test_too_deeply_nested_transactions_are_rejected_and_the_node_keeps_running(
         assert plain.post("/v3/kv/put", b'{"key":"YQ=="}').status == 200
 
 
+@pytest.mark.slow
 def test_a_node_without_a_quorum_returns_an_error(start_cluster: StartCluster) -> None:
     cluster = start_cluster(RaftkvCluster, size=2)
     survivor, other = cluster.nodes

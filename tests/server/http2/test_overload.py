@@ -255,6 +255,7 @@ async def test_a_failed_connection_closes_even_if_the_client_never_reads(start: 
     assert load_of(running).response_bytes == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("secure", [False, True], ids=["plain", "tls"])
 async def test_a_slow_client_gets_all_its_responses(start: StartServer, *, secure: bool) -> None:
     running = await start(keepalive_timeout_seconds=0.5, tls=server_tls() if secure else None)

@@ -3,6 +3,7 @@
 import urllib.request
 from collections.abc import Mapping
 
+import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 from raftkv.pb import rpc
@@ -112,6 +113,7 @@ def scrape(node: ServerNode) -> tuple[Mapping[str, float], list[str]]:
     return samples, types
 
 
+@pytest.mark.slow
 def test_metrics_of_etcds_dashboards_and_alerts_exist(raftkv_node: ServerCluster) -> None:
     _, types = scrape(raftkv_node.nodes[0])
     assert set(DASHBOARDS_AND_ALERTS) <= set(types)

@@ -7,6 +7,8 @@ from tests.harness.preloaded import run_raftkv
 from tests.harness.raftkv import RaftkvCluster
 from tests.server.node.test_other_histories import EXIT_S, keys, lose, start
 
+pytestmark = pytest.mark.slow
+
 AUTO = "--initial-cluster-state=auto"
 
 
@@ -77,7 +79,6 @@ def test_removed_member_joins_again_only_as_another_instance(cluster):
     assert second.process.terminate() == 0
 
 
-@pytest.mark.slow
 def test_member_of_an_earlier_cluster_with_the_same_ids_cannot_remove_a_member(tmp_path):
     with RaftkvCluster(tmp_path, size=3) as cluster:
         first, second, third = cluster.nodes

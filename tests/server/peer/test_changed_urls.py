@@ -90,6 +90,7 @@ async def test_a_member_that_connects_and_cannot_be_reached_is_logged(tmp_path):
             await until_logged(logs, "cannot be reached at its peer URL")
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(180)
 def test_a_member_that_returns_follows_a_leader_whose_url_has_changed(tmp_path):
     with RaftkvCluster(tmp_path, size=3) as cluster:

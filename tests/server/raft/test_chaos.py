@@ -7,6 +7,8 @@ import pytest
 from raftkv_chaos.rigs.raft_faults import NODES, Chaos, walk
 from tests.campaigns import campaign
 
+pytestmark = pytest.mark.slow
+
 VARIANTS: list[dict[str, int]] = [
     {},
     {"pre_vote": False},

@@ -36,6 +36,8 @@ from tests.server.state.auth.making import AuthMachine, grant
 from tests.server.state.auth.test_stale_members import Served
 from tests.server.state.commands import put
 
+pytestmark = pytest.mark.slow
+
 N = 12
 SLICES = {
     "state.mvcc.sliced_work.SLICE_ROWS": 4,
@@ -201,7 +203,7 @@ def cases():
         ]
 
 
-@pytest.mark.skipif(not applier.__file__.endswith(".py"), reason="compiled lines cannot be counted")
+@pytest.mark.interpreted  # compiled lines cannot be counted
 @pytest.mark.parametrize(("name", "user"), list(cases()))
 def test_the_longest_turn_does_not_grow_with_the_state(name, user, monkeypatch):
     monkeypatch.setattr(applier, "MAX_TURN_SHARE_S", 0)

@@ -4,6 +4,8 @@ import asyncio
 from collections.abc import Iterable
 from typing import Any
 
+import pytest
+
 from raftkv.pb import rpc
 from raftkv.pb.command import ExpireLeases
 from raftkv.server.replica.leader.primary_lessor import BURST_S, POLL_INTERVAL_S, LeaseSettings, PrimaryLessor
@@ -88,6 +90,7 @@ def watch_slices(keeper: PrimaryLessor, taken: list[int]) -> None:
     keeper._take_over = slice_  # type: ignore[method-assign] # a spy
 
 
+@pytest.mark.slow
 def test_thousands_of_leases_that_end_together_hold_up_no_write(monkeypatch: Any) -> None:
     ended: list[int] = []
     expire = LeaseApplier.expire

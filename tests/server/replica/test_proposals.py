@@ -158,6 +158,7 @@ async def test_what_a_snapshot_may_hold_is_never_offered_again() -> None:
     assert identifiers(pending.take_queued(MEGABYTE)) == [1001, 1002]
 
 
+@pytest.mark.slow
 async def test_commands_that_wait_are_bounded_in_bytes() -> None:
     pending = proposals()
     command = body(PUT, PutRequest(key=b"k", value=bytes(MAX_COMMAND_BYTES - 100)).SerializeToString())

@@ -47,6 +47,7 @@ def value_of(node: ReplicaNode) -> int:
     return node.replica.store.value_bytes(b"log")
 
 
+@pytest.mark.slow
 def test_value_grows_up_to_the_limit_and_not_beyond() -> None:
     async def scenario(cluster: ReplicaCluster) -> None:
         updates = Updates(await cluster.leader())
@@ -84,6 +85,7 @@ def test_value_of_a_put_and_of_a_change_has_the_same_limit() -> None:
         check_update(UpdateRequest(changes=[Change(kind=Change.PUSH, key=b"a", value=value)]))
 
 
+@pytest.mark.slow
 def test_value_at_the_limit_is_backed_up_restored_and_sent_to_a_new_member(tmp_path: Path) -> None:
     file = tmp_path / "backup"
 

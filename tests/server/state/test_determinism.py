@@ -111,6 +111,7 @@ def test_lost_rows_come_back_by_applying_again(seed: int) -> None:
     assert crashed.rows() == fed(seed).rows()
 
 
+@pytest.mark.slow
 def test_hash_seed_makes_no_difference() -> None:
     program = "from tests.server.state.test_determinism import digest, fed\nprint(digest(fed(7).rows()))"
     root = Path(__file__).parents[3]

@@ -19,6 +19,8 @@ from raftkv_chaos.live import power
 from raftkv_chaos.live.preload import Control, build
 from tests.campaigns import campaign
 
+pytestmark = pytest.mark.slow
+
 PLAY = '''
 from raftkv.server.storage.engine import Batch, Table
 

@@ -23,6 +23,8 @@ from raftkv_chaos.live import power
 from raftkv_chaos.live.preload import Control, build
 from raftkv_chaos.rigs.calls import Caller, Failure
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def library(tmp_path_factory: pytest.TempPathFactory) -> Path:

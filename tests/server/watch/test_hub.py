@@ -564,6 +564,7 @@ def test_snapshot_during_a_catch_up_loses_no_event() -> None:
     assert [revision for revision, _, _ in client.seen()] == list(range(2, 2002))
 
 
+@pytest.mark.slow
 def test_cost_of_a_put_depends_only_on_matching_watchers() -> None:
     rig = Rig()
     clients = [rig.client() for _ in range(10)]

@@ -92,6 +92,7 @@ def test_a_replica_that_restarts_after_each_entry_writes_the_same_rows(seed):
     assert restless.rows() == steady.rows()
 
 
+@pytest.mark.slow
 def test_under_version_2_rows_keys_and_responses_are_those_of_the_release():
     assert digest_of(log_of(seed, 2) for seed in range(20)) == RELEASED_2
 

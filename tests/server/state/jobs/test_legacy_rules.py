@@ -43,10 +43,12 @@ def test_until_all_members_are_upgraded_rows_keys_and_responses_are_those_of_the
     assert digest_of(logs(drawn_for=1, followed=0)) == RELEASED
 
 
+@pytest.mark.slow
 def test_under_version_1_requests_of_version_2_have_the_effect_that_they_have_in_the_release():
     assert digest_of(logs(drawn_for=2, followed=1)) == RELEASED_1
 
 
+@pytest.mark.slow
 def test_under_version_2_requests_of_version_3_have_the_effect_that_they_have_in_the_release():
     assert digest_of(logs(drawn_for=3, followed=2)) == RELEASED_2
 

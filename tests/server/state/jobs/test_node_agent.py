@@ -116,6 +116,7 @@ async def test_a_notice_for_the_second_loop_of_a_program_pauses_it(job, between)
         assert node.status.paused
 
 
+@pytest.mark.slow
 async def test_a_spare_waits_without_a_limit_until_its_world_ends(endpoint):
     async with pair(endpoint, "spare") as (client, a, b), asyncio.TaskGroup() as tasks:
         c = client.rendezvous("spare").participant("c", a.status.settings)
@@ -249,6 +250,7 @@ async def poll_until_logged(agent, caplog, text):
             await asyncio.sleep(0.01)
 
 
+@pytest.mark.slow
 async def test_a_worker_that_has_left_its_loop_does_not_hang(job):
     async with job.participant("a", job_settings(1, 1, {"hang_timeout": "1ms"})) as node:
         await node.next_round()
@@ -294,6 +296,7 @@ async def stuck_worker(endpoint, node):
         await process.communicate()
 
 
+@pytest.mark.slow
 async def test_a_worker_that_hangs_in_c_leaves_its_stack_and_ends_by_sigterm(job, endpoint, caplog):
     async with job.participant("a", job_settings(1, 1, {"hang_timeout": "3", "restart_hung": "1"})) as node:
         await node.next_round()

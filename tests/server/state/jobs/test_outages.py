@@ -74,6 +74,7 @@ def lease_of_jax(cluster):
             process.kill()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", campaign(["paused"], ["killed", "paused"]))
 def test_a_node_outlasts_an_outage_in_which_an_ordinary_lease_is_lost(cluster, client, job, how):
     with (
@@ -221,6 +222,7 @@ with BlockingClient().job().steps() as steps:
 """
 
 
+@pytest.mark.slow
 def test_a_save_that_holds_the_interpreters_lock_has_the_limit_of_saves(cluster, job):
     limits = {"hang_timeout": "1", "save_timeout": "60", "restart_hung": "true"}
     with job.participant("a", job_settings(1, 1, limits)) as node:

@@ -24,6 +24,7 @@ async def opened(participants: list[Participant]) -> None:
             tasks.create_task(participant.open())
 
 
+@pytest.mark.slow
 def test_64_nodes_form_a_round_while_the_leader_is_killed_and_replace_a_dead_one(tmp_path: Path) -> None:
     settings = JobSettings(min_nodes=NODES, max_nodes=NODES, last_call_ms=30_000)
     with RaftkvCluster(tmp_path, size=3) as cluster:

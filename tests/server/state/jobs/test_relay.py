@@ -215,6 +215,7 @@ async def test_a_client_of_another_user_or_without_a_relay_calls_the_cluster_its
                 assert connected([other])
 
 
+@pytest.mark.slow
 async def test_a_call_during_an_outage_raises_connect_error_and_is_not_applied_later(tmp_path):
     with RaftkvCluster(tmp_path) as cluster:
         async with world_of(cluster.endpoints[0], "away", 1, size=1) as (_, (worker,), (agent, patient)):
@@ -252,6 +253,7 @@ async def agent_process(endpoint, name, hang_timeout_ms=0):
         await agent.wait()
 
 
+@pytest.mark.slow
 async def test_steps_and_notices_pass_an_agent_that_is_stopped_or_dead(endpoint, client, monkeypatch):
     monkeypatch.setattr(relay_link, "IDLE_PING_S", 0.05)
     async with agent_process(endpoint, "stalls") as (agent, place), Client(endpoint, timeout=60) as own:
@@ -290,6 +292,7 @@ async def test_a_change_does_not_wait_for_an_agent_that_has_just_stopped(endpoin
         await asyncio.wait_for(change(worker), 10)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("section", ["paused", "saving"])
 async def test_no_worker_hangs_while_one_waits_for_the_change_that_a_stopped_agent_holds(endpoint, client, section):
     async with (
@@ -312,6 +315,7 @@ async def test_no_worker_hangs_while_one_waits_for_the_change_that_a_stopped_age
                     await steps.report()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("end", [signal.SIGCONT, signal.SIGKILL])
 async def test_a_change_that_a_stopped_agent_holds_outlasts_the_timeout_of_the_client(endpoint, end):
     async with agent_process(endpoint, f"outlasts-{end}") as (agent, place), Client(endpoint, timeout=3) as own:
@@ -324,6 +328,7 @@ async def test_a_change_that_a_stopped_agent_holds_outlasts_the_timeout_of_the_c
             resuming.cancel()
 
 
+@pytest.mark.slow
 async def test_the_timeout_of_a_change_begins_anew_when_its_agent_resumes(endpoint):
     async with agent_process(endpoint, "resumes") as (agent, place), Client(endpoint, timeout=1.8) as own:
         loop = asyncio.get_running_loop()

@@ -11,6 +11,8 @@ from tests.client.test_guide import DOCS, run
 from tests.docs.pages import blocks, page_named
 from tests.harness.raftkv import RaftkvCluster
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def endpoint(tmp_path: Path) -> Iterator[str]:

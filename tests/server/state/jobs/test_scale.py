@@ -6,6 +6,8 @@ from collections.abc import Callable, Iterable
 from types import FrameType
 from typing import Any
 
+import pytest
+
 from raftkv.pb import rendezvous as pb
 from raftkv.pb import rpc
 from raftkv.reply import Reply
@@ -103,6 +105,7 @@ def test_successive_failures_are_not_sent_to_all_nodes_each() -> None:
     assert jobs.look().awaited == SEVERAL // 2
 
 
+@pytest.mark.slow
 def test_thousands_of_nodes_form_a_round() -> None:
     async def scenario(cluster: ReplicaCluster) -> None:
         replica = (await cluster.leader()).replica

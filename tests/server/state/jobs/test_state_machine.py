@@ -559,6 +559,7 @@ def test_all_nodes_get_the_agreed_step() -> None:
         assert on_change == expected
 
 
+@pytest.mark.slow
 @given(st.text(), st.text(), st.lists(st.text()), st.booleans())
 @hypothesis_settings(max_examples=30)
 def test_row_of_a_member_is_read_as_it_was_written(node: str, data: str, segments: list[str], survivor: bool) -> None:  # noqa: FBT001 (a value of the row)

@@ -127,6 +127,7 @@ async def test_a_cluster_without_handovers_costs_one_warning(client, monkeypatch
     assert caplog.text.count("resumes from its last checkpoint") == 1
 
 
+@pytest.mark.slow
 async def test_the_worker_that_the_leader_suspects_of_a_hang_does_not_save(client):
     settings = pb.JobSettings(min_nodes=1, max_nodes=1, hang_timeout_ms=1500, restart_hung=True)
     async with client.rendezvous("hangs").participant("a", settings) as node, AsyncExitStack() as stack:

@@ -150,6 +150,7 @@ async def test_waiting_for_an_agreement_ends_with_the_round(endpoint: str) -> No
             await b.fail("broken")
 
 
+@pytest.mark.slow
 async def test_every_client_sees_the_steps_of_all_workers(endpoint: str) -> None:
     async with pair(endpoint, "paced") as (client, a, b), a.worker().steps() as one, b.worker().steps() as other:
         job = client.rendezvous("paced")

@@ -1,0 +1,38 @@
+"""No test escapes the gate by accident."""
+
+import re
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.suites import MARKED_PATHS, SUITES
+
+ROOT = Path(__file__).parents[1]
+
+
+def test_each_marked_path_exists():
+    assert [each for paths in MARKED_PATHS.values() for each in paths.split() if not (ROOT / "tests" / each).exists()] == []
+
+
+def test_the_makefile_runs_each_suite():
+    assert set(re.findall(r"--suite (\w+)", (ROOT / "Makefile").read_text())) == set(SUITES)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("source", "summary"),
+    [
+        ("def test_it(): pass", "1 passed"),
+        ("@pytest.mark.slow\ndef test_it(): pass", "1 deselected"),
+        ("def test_it(): pytest.skip('needs user namespaces')", "1 skipped"),
+        ("def test_it(): pytest.skip('needs a package')", "1 failed"),
+        ("pytest.importorskip('a_missing_package')", "1 error"),
+    ],
+)
+def test_a_new_test_runs_unless_it_is_marked_and_must_not_skip(source, summary, tmp_path):
+    (tmp_path / "test_new.py").write_text(f"import pytest\n{source}\n")
+    command = [sys.executable, "-m", "pytest", "-p", "tests.suites", "--suite=quick", "--no-skips", tmp_path]
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
+    assert summary in done.stdout.splitlines()[-1]
