@@ -16,22 +16,22 @@ def fail(data: Path, journal: Path, rng: Random) -> int:
     """Truncates the files of a killed server and returns the number of lost bytes. The remaining data counts as synced."""
     synced = _synced(journal)
     lost = 0
-    share = rng.choice((0.0, 0.0, 1.0))  # mostly no unsynced data has reached the disk
     for path in sorted(path for path in data.rglob("*") if path.is_file()):
         status = path.stat()
         kept = min(status.st_size, synced.get(status.st_ino, 0))
         unsynced = status.st_size - kept
         if unsynced:
-            kept += _written_back(unsynced, share, rng)
+            kept += _written_back(unsynced, rng)
             os.truncate(path, kept)
             lost += status.st_size - kept
     _reset_journal(data, journal)
     return lost
 
 
-def _written_back(unsynced: int, share: float, rng: Random) -> int:
-    """Returns the unsynced bytes that have reached the disk anyway, in whole sectors."""
-    return min(unsynced, int(unsynced * share * rng.random()) // SECTOR * SECTOR)
+def _written_back(unsynced: int, rng: Random) -> int:
+    """Returns the unsynced bytes that have reached the disk anyway. The kernel writes each file back by itself."""
+    some_sectors = int(unsynced * rng.random()) // SECTOR * SECTOR
+    return rng.choice((0, 0, some_sectors, unsynced, unsynced))
 
 
 def _synced(journal: Path) -> dict[int, int]:

@@ -30,9 +30,10 @@ from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from itertools import islice
 from pathlib import Path
+from tempfile import TemporaryDirectory
 
 import structlog
-from rocksdict import ColumnFamily, Options, Rdict, WriteBatch, WriteOptions
+from rocksdict import AccessType, ColumnFamily, Options, Rdict, WriteBatch, WriteOptions
 
 from raftkv.errors import DataDirLockedError, StorageError
 from raftkv.server.storage import journal
@@ -481,7 +482,18 @@ def _cut_unfinished_end(path: Path) -> int:
             fcntl.lockf(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except OSError as error:
             raise DataDirLockedError(str(path)) from error
-        return cut_unfinished_end(path)
+        return cut_unfinished_end(path, partial(_last_flushed_sequence, path))
+
+
+def _last_flushed_sequence(path: Path) -> int:
+    """Opens the database for reading, without its write-ahead log."""
+    with TemporaryDirectory(dir=path) as empty:
+        options = Options(raw_mode=True)
+        options.set_wal_dir(empty)
+        try:
+            return Rdict(str(path), options, {}, AccessType.read_only()).latest_sequence_number()
+        except Exception as error:
+            raise storage_error("read the table files", error) from error
 
 
 def _open_database(path: Path, tuning: Tuning) -> Rdict:

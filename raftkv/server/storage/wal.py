@@ -14,6 +14,12 @@ A mark is a row at the beginning of a batch: everything before that batch was sy
 until the next write, which follows within milliseconds. If it is damaged by then, only a single flipped bit can be
 distinguished from an unfinished write.
 
+The log has several files, and RocksDB begins a new one without syncing the last (its issue 12488). So an older file can lose whole
+batches while a newer one survives, which only their sequence numbers show:
+
+    7.log: 100 101 (102 is lost)    8.log: 103 104       8.log is removed
+    7.log: 100 101                  9.log: 105 106       kept if table files have 102: RocksDB deleted 8.log, but not yet 7.log
+
 Format (RocksDB wiki, "Write Ahead Log File Format"; db/log_format.h; db/write_batch.cc): blocks of 32 KiB contain records,
 which do not cross blocks: masked CRC-32C of type and payload (u32, little-endian), length of the payload (u16), type (u8),
 payload. A batch is one record or several (first, middle ..., last). It starts with its sequence number (u64) and the number of
@@ -23,7 +29,9 @@ preallocated space.
 
 import os
 import struct
+from collections.abc import Callable
 from pathlib import Path
+from typing import NamedTuple
 
 from raftkv.errors import StorageError
 
@@ -35,15 +43,24 @@ _BATCH = struct.Struct("<QI")
 _FULL, _FIRST, _MIDDLE, _LAST = 1, 2, 3, 4
 
 
+class _Scan(NamedTuple):
+    """The result of reading one log file."""
+
+    broken: tuple[int, int] | None
+    """The offset of the first batch that is incomplete or does not continue the previous one, and that of the record that shows this."""
+    next_sequence: int | None = None
+    """Of the batch after a whole file; None if the file is empty."""
+
+
 def mark_value(directory: Path) -> bytes:
     """The value of the database's marks: its random id, so that no value of a client can be taken for a mark."""
     return (directory / "IDENTITY").read_bytes().strip()
 
 
-def cut_unfinished_end(directory: Path) -> int:
+def cut_unfinished_end(directory: Path, last_flushed: Callable[[], int] = lambda: 0) -> int:
     """Truncates the log at the first incomplete batch after the last mark. Returns the number of removed bytes.
 
-    The database must be closed.
+    The database must be closed. `last_flushed` returns the highest sequence number in its table files.
 
     Raises:
         StorageError: batches before the last mark are missing. RocksDB detects any other damage there, but takes zeros for the
@@ -53,10 +70,13 @@ def cut_unfinished_end(directory: Path) -> int:
     if not logs:
         return 0
     marked, mark = _last_mark(logs, mark_value(directory))
+    expected: int | None = None
     for number, log in enumerate(logs):
         data = log.read_bytes()
+        if number > marked and _follows_lost_batches(data, expected, last_flushed):
+            return _cut(logs[number:], 0)
         synced = 0 if number > marked else mark if number == marked else len(data)
-        broken = _first_broken_batch(data, synced)
+        broken, expected = _scan(data, synced)
         if broken is None:
             continue
         start, record = broken
@@ -64,6 +84,13 @@ def cut_unfinished_end(directory: Path) -> int:
             raise StorageError(f"Corruption: synced writes are missing in {log} at offset {start}")
         return 0 if _has_flipped_bit(data, record) else _cut(logs[number:], start)
     return 0
+
+
+def _follows_lost_batches(data: bytes, expected: int | None, last_flushed: Callable[[], int]) -> bool:
+    """Whether the previous file has lost its end. RocksDB never leaves an empty file for a new one."""
+    if (_size_of_record(data, 0, checked=True) or 0) < _RECORD.size + _BATCH.size:
+        return False  # empty, or broken by itself
+    return expected is None or (_sequence(data, 0) != expected and last_flushed() < expected)
 
 
 def _last_mark(logs: list[Path], value: bytes) -> tuple[int, int]:
@@ -98,10 +125,8 @@ def _sequence(data: bytes, offset: int) -> int:
     return sequence
 
 
-def _first_broken_batch(data: bytes, synced: int) -> tuple[int, int] | None:
-    """The offset of the first batch that is incomplete or does not continue the previous one, and that of its first record that
-    shows this. Up to `synced`, RocksDB checks the checksums.
-    """
+def _scan(data: bytes, synced: int) -> _Scan:
+    """Up to `synced`, RocksDB checks the checksums."""
     written = len(data.rstrip(b"\0"))
     offset = start = 0
     head = b""
@@ -111,21 +136,21 @@ def _first_broken_batch(data: bytes, synced: int) -> tuple[int, int] | None:
         if _BLOCK - offset % _BLOCK < _RECORD.size:
             offset += _BLOCK - offset % _BLOCK
         if offset >= written:
-            return (start, offset) if inside else None
+            return _Scan((start, offset)) if inside else _Scan(None, expected)
         if not inside:
             start, head = offset, b""
         size = _size_of_record(data, offset, checked=offset >= synced)
         kind = data[offset + _RECORD.size - 1] if size else 0
         if not size or (kind in {_FULL, _FIRST}) == inside:
-            return start, offset
+            return _Scan((start, offset))
         inside = kind in {_FIRST, _MIDDLE}
         head += data[offset + _RECORD.size : offset + size][: _BATCH.size - len(head)]
         if not inside:
             if len(head) < _BATCH.size:
-                return start, offset
+                return _Scan((start, offset))
             sequence, count = _BATCH.unpack(head)
             if expected not in {None, sequence}:
-                return start, offset
+                return _Scan((start, offset))
             expected = sequence + count
         offset += size
 

@@ -111,3 +111,65 @@ def allowed_outcomes(steps):
 @pytest.mark.parametrize("steps", SCRIPTS, ids=" ".join)
 def test_a_prefix_survives_with_all_that_was_synced(after_power_loss, steps):
     assert after_power_loss(steps, Random(len(steps))) in allowed_outcomes(steps)
+
+
+UNTIL_A_NEW_LOG_FILE = """
+import os, random, signal, sys
+from pathlib import Path
+from raftkv.server.storage.engine import Batch, Table
+from raftkv.server.storage.rocks import RocksEngine
+
+data, syncs, rng = Path(sys.argv[1]), Path(sys.argv[2]), random.Random(sys.argv[3])
+engine = RocksEngine(data)
+written = synced = 0
+while len(list(data.glob("*.log"))) == 1:
+    if rng.random() < 0.2:
+        engine.write(Batch({Table.META: {b"": b""}}), sync=True)
+        synced = written
+    before = syncs.stat().st_size
+    written += 1
+    row = {b"%03d" % written: bytes([1]) * rng.randrange(100_000)}
+    engine.write(Batch({Table.LOG: row, Table.LIVE: row}), sync=False)
+print(synced, before, flush=True)
+os.kill(os.getpid(), signal.SIGKILL)
+"""
+
+
+@pytest.mark.parametrize("seed", range(campaign(12, 200)))
+def test_a_prefix_survives_when_rocksdb_has_just_begun_a_log_file(seed, library, tmp_path):
+    data = tmp_path / "data"
+    disk = Control(library, folder=tmp_path, data=data, clock=ManualClock())
+    disk.change(table_bytes_per_s=1)
+    command = [sys.executable, "-c", UNTIL_A_NEW_LOG_FILE, data, disk.journal, str(seed)]
+    done = subprocess.run(command, env=os.environ | disk.environment, stdout=subprocess.PIPE, check=False)
+    synced, earlier_syncs = map(int, done.stdout.split())
+    os.truncate(disk.journal, earlier_syncs)  # the power fails before RocksDB's flush has synced the older file
+    power.fail(data, disk.journal, Random(seed))
+    log, live = keys_of(RocksEngine(data))
+    assert log == live == list(range(1, len(log) + 1))
+    assert len(log) >= synced
+
+
+def test_a_crash_between_the_deletions_of_old_log_files_loses_nothing(tmp_path):
+    program = """
+import os, signal, sys
+from pathlib import Path
+from raftkv.server.storage.engine import Batch, Table
+from raftkv.server.storage.rocks import RocksEngine
+
+engine = RocksEngine("data")
+(first,) = Path("data").glob("*.log")
+os.link(first, first.name)
+for key in (b"1", b"2"):
+    engine.write(Batch({Table.LOG: {key: b""}}), sync=False)
+    engine._families.tables[Table.LOG].flush()
+    engine._database.flush()
+engine.write(Batch({Table.LOG: {b"3": b""}}), sync=True)
+os.kill(os.getpid(), signal.SIGKILL)
+"""
+    assert subprocess.run([sys.executable, "-c", program], cwd=tmp_path, check=False).returncode == -signal.SIGKILL
+    for obsolete in sorted(tmp_path.glob("data/*.log"))[:-1]:
+        obsolete.unlink()
+    (first,) = tmp_path.glob("*.log")
+    first.rename(tmp_path / "data" / first.name)
+    assert keys_of(RocksEngine(tmp_path / "data")) == [[1, 2, 3], []]

@@ -127,3 +127,16 @@ def test_random_bytes_are_cut_off(tmp_path: Path, noise: bytes) -> None:
     log, _ = log_of(noise[:100])
     for _ in range(300):
         assert kept(tmp_path, log + chance.randbytes(chance.randrange(1, 40)) + b"\1") == [len(log)]
+
+
+@pytest.mark.parametrize("whole_batches", [0, 1, 2, 3])
+def test_a_file_is_kept_only_if_it_continues_the_previous_one(tmp_path, whole_batches):
+    older, _ = log_of(*[MARK, b"second", b"third"][:whole_batches])
+    newer, _ = log_of(b"fourth", first=4)
+    assert kept(tmp_path, older, newer) == [len(older), len(newer) if whole_batches == 3 else 0]
+
+
+def test_a_gap_before_a_mark_is_a_deleted_file(tmp_path):
+    older, _ = log_of(MARK)
+    newer, _ = log_of(b"synced", MARK, first=9)
+    assert kept(tmp_path, older, newer) == [len(older), len(newer)]
