@@ -33,7 +33,7 @@ from raftkv.server.node.root_user import read_root_password, require_authenticat
 from raftkv.server.node.signals import handle_signals
 from raftkv.server.replica.auto_compaction import PeriodicCompactor, RevisionCompactor, run_auto_compaction
 from raftkv.server.replica.components import load_components
-from raftkv.server.replica.corruption import CorruptionChecker
+from raftkv.server.replica.corruption import CorruptionChecker, disarm_removed_members
 from raftkv.server.replica.leader.recorded_responses import limit_recorded_responses
 from raftkv.server.replica.publish import publish
 from raftkv.server.replica.replica import Replica
@@ -206,6 +206,7 @@ def background_tasks(node: Node, config: ServerConfig) -> Iterator[Coroutine[Any
     yield node.probes.run()
     yield publish(replica, config.name, [str(url) for url in config.client_urls])
     yield limit_recorded_responses(replica)
+    yield disarm_removed_members(replica)
     if config.instance_id:
         yield record_instance(replica, config)
     check = CorruptionChecker(replica)

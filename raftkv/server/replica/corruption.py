@@ -14,11 +14,12 @@ import asyncio
 import struct
 from collections import Counter
 from collections.abc import Hashable, Mapping
+from contextlib import suppress
 
 import structlog
 
 from raftkv.errors import FutureRevisionError, MalformedRequestError, RequestError, StorageError, UnavailableError
-from raftkv.pb.rpc import CORRUPT, AlarmRequest
+from raftkv.pb.rpc import CORRUPT, AlarmRequest, AlarmType
 from raftkv.reply import Reply
 from raftkv.server.peer.rpc import PeerMethod
 from raftkv.server.replica.replica import Replica
@@ -33,6 +34,7 @@ START_ATTEMPTS = 10
 START_PAUSE_S = 1.0
 """At the start other members may not run yet. The leader compares the data later."""
 REVISIONS_TIMEOUT_S = 3.0
+DISARM_INTERVAL_S = 1.0
 UNKNOWN_MEMBER = 0
 """The member in an alarm if it is unknown whose data is wrong."""
 
@@ -87,8 +89,8 @@ class CorruptionChecker:
         name, urls = ("NAME", "URL") if member is None else (member.name or "NAME", ",".join(member.peerURLs))
         return StorageError(
             f"this member's data {finding}: it is corrupt. Replace the member: run `raftkv member remove {node_id:x}` and "
-            f"`raftkv member add {name} --peer-urls {urls}` against another member, start this one with an empty data directory "
-            "and --initial-cluster-state existing, and run `raftkv alarm disarm`"
+            f"`raftkv member add {name} --peer-urls {urls}` against another member, and start this one with an empty data directory "
+            "and --initial-cluster-state existing"
         )
 
     async def periodic_check(self, interval_s: float, compaction_interval_s: float) -> None:
@@ -201,7 +203,7 @@ class CorruptionChecker:
                 return
             error = reply.exception()
             if error is None:
-                answered.set_result(_hash_response.pack(*reply.result()))
+                answered.set_result(self._encode_hash(reply.result()))
             elif isinstance(error, RequestError):
                 answered.set_exception(error)
             else:
@@ -210,6 +212,27 @@ class CorruptionChecker:
 
         self._replica.read(lambda: self._replica.store.hash(revision)).add_done_callback(hashed)
         return answered
+
+    def _encode_hash(self, found: KeyValueHash) -> bytes:
+        """A damaged member agrees with no other, because a snapshot may have copied its damage to a majority."""
+        checksum = found.checksum
+        if not found.is_consistent:
+            log.error("this member's keys contradict its history: its data is corrupt")
+            checksum ^= self._replica.settings.node_id & 0xFFFFFFFF
+        return _hash_response.pack(checksum, found.revision, found.compact_revision)
+
+
+async def disarm_removed_members(replica: Replica) -> None:
+    """Ends the alarms of removed members while this node leads. The removal itself cannot, because earlier versions would apply it
+    differently. Runs until it is cancelled.
+    """
+    while True:
+        await asyncio.sleep(DISARM_INTERVAL_S)
+        for member, alarm in sorted(replica.machine.alarms):
+            if replica.is_leader and member in replica.machine.removed:
+                request = AlarmRequest(action=AlarmRequest.DEACTIVATE, memberID=member, alarm=AlarmType.Name(alarm))
+                with suppress(RequestError):
+                    await replica.propose_internal(body(ALARM, request.SerializeToString()))
 
 
 def find_corrupt_members(hashes: Mapping[int, KeyValueHash]) -> set[int]:

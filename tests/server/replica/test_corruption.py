@@ -11,7 +11,7 @@ from raftkv.server.peer.rpc import PeerMethod
 from raftkv.server.replica.corruption import UNKNOWN_MEMBER, CorruptionChecker, find_corrupt_members
 from raftkv.server.state.command import COMPACT, body
 from raftkv.server.state.mvcc.hashing import KeyValueHash
-from raftkv.server.storage.engine import Table
+from raftkv.server.storage.engine import Batch, Table
 from raftkv_chaos.rigs.replicas import ReplicaCluster, ReplicaNode, simulate, until
 
 
@@ -168,5 +168,29 @@ def test_the_last_sound_member_does_not_stop() -> None:
         cluster.nodes[2].replica.store.revision -= 20
         await checks[3].initial_check()
         assert await checks[3].compare() == {UNKNOWN_MEMBER}
+
+    simulate(scenario)
+
+
+@pytest.mark.parametrize("table", [Table.LIVE, Table.REVISIONS])
+@pytest.mark.parametrize("damage", ["extra", "missing", "changed"])
+def test_a_member_whose_other_tables_contradict_its_history_is_named(table, damage):
+    async def scenario(cluster):
+        checks, leader, bad = await filled(cluster), await cluster.leader(), await cluster.follower()
+        key, value = next(bad.engine.scan(table))
+        rows = {"extra": {key[:-1] + b"x": value}, "missing": {key: None}, "changed": {key: value + b"x"}}[damage]
+        bad.engine.write(Batch({table: rows}), sync=True)
+        assert await checks[leader.node_id].compare() == {bad.node_id}
+
+    simulate(scenario)
+
+
+def test_two_members_with_the_same_extra_key_do_not_outvote_the_sound_one():
+    async def scenario(cluster):
+        checks, leader = await filled(cluster), await cluster.leader()
+        for node in cluster.nodes.values():
+            if node is not leader:
+                node.engine.write(Batch({Table.LIVE: {b"deleted": b"value"}}), sync=True)
+        assert await checks[leader.node_id].compare() == {UNKNOWN_MEMBER}
 
     simulate(scenario)

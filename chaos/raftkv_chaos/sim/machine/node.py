@@ -27,7 +27,7 @@ from raftkv.server.raft.raft import Raft
 from raftkv.server.replica.auto_compaction import PeriodicCompactor, RevisionCompactor, run_auto_compaction
 from raftkv.server.replica.backend_quota import BackendQuota
 from raftkv.server.replica.components import ReplicaSettings, load_components
-from raftkv.server.replica.corruption import CorruptionChecker
+from raftkv.server.replica.corruption import CorruptionChecker, disarm_removed_members
 from raftkv.server.replica.leader.job_timers import JobTimers
 from raftkv.server.replica.leader.primary_lessor import LeaseSettings, PrimaryLessor
 from raftkv.server.replica.leader.quorum_coordinator import QuorumCoordinator
@@ -203,6 +203,7 @@ class NodeInstance:
         replica, knobs = self.replica, self.knobs
         yield publish(replica, f"n{self.number}", [f"http://n{self.number}:2379"])
         yield limit_recorded_responses(replica)
+        yield disarm_removed_members(replica)
         checker = CorruptionChecker(replica)
         yield checker.initial_check()
         yield checker.periodic_check(2 * knobs.corrupt_check_s, knobs.corrupt_check_s)

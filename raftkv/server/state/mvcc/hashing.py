@@ -6,13 +6,16 @@ deleted.
 
 So a checksum covers only the versions that garbage collection keeps (raftkv.server.state.mvcc.compaction has the rule): of the
 versions of a key below R only the newest, unless it is a tombstone or there is a change at R.
+
+Ranges read LIVE, and watches REVISIONS. Both follow from HISTORY, so each replica compares them with its own. Only a difference
+changes the checksum, so sound replicas agree with those of earlier versions.
 """
 
 import zlib
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from raftkv.server.state.mvcc.layout import REVISION_BYTES
+from raftkv.server.state.mvcc.layout import REVISION_BYTES, version_prefix
 from raftkv.server.state.mvcc.read_view import ReadView, read_batches
 from raftkv.server.state.mvcc.sliced_work import SlicedWork
 from raftkv.server.storage.engine import Row, Table
@@ -27,18 +30,28 @@ class KeyValueHash(NamedTuple):
     checksum: int
     revision: int
     compact_revision: int
+    is_consistent: bool = True
+    """Whether the other tables of this replica agree with its history."""
 
 
 def hash_history(read_view: ReadView, revision: int) -> SlicedWork[KeyValueHash]:
     """The checksum of the versions up to `revision` that every replica has."""
     kept = _RetainedVersions(max(read_view.compact_revision, 0), revision)
+    derived = _DerivedTables(max(read_view.compact_revision, 0))
     checksum = 0
     for rows in read_batches(read_view, Table.HISTORY, b"", None):
         checksum = _add(checksum, kept.filter(rows))
+        derived.add_history(rows)
         if read_view.slice_exhausted:
             yield from read_view.pause()
     checksum = _add(checksum, kept.rest())
-    return KeyValueHash(checksum, revision, read_view.compact_revision)
+    for table in (Table.LIVE, Table.REVISIONS):
+        for rows in read_batches(read_view, table, b"", None):
+            derived.subtract(table, rows)
+            if read_view.slice_exhausted:
+                yield from read_view.pause()
+    difference = derived.difference()
+    return KeyValueHash(checksum ^ difference, revision, read_view.compact_revision, not difference)
 
 
 def hash_tables(read_view: ReadView) -> SlicedWork[int]:
@@ -52,6 +65,40 @@ def hash_tables(read_view: ReadView) -> SlicedWork[int]:
             if read_view.slice_exhausted:
                 yield from read_view.pause()
     return checksum
+
+
+class _DerivedTables:
+    """Adds the checksums of the rows that HISTORY implies, and subtracts those of the rows that exist. A sum needs no order."""
+
+    def __init__(self, compacted: int) -> None:
+        self._first_kept = (compacted + 1).to_bytes(_MAIN_BYTES, "big")
+        self._sum = 0
+        self._prefix = b""
+        self._newest = b""
+        """The last version with that prefix so far; empty for a tombstone."""
+
+    def add_history(self, rows: list[Row]) -> None:
+        for name, value in rows:
+            prefix = name[:-REVISION_BYTES]
+            if prefix != self._prefix:
+                self._sum += self._live_checksum()
+                self._prefix = prefix
+            self._newest = value
+            if name[-REVISION_BYTES:] >= self._first_kept:
+                self._sum += zlib.crc32(name)
+
+    def subtract(self, table: Table, rows: list[Row]) -> None:
+        for name, value in rows:
+            if table == Table.LIVE:
+                self._sum -= zlib.crc32(value, zlib.crc32(version_prefix(name)))
+            elif name >= self._first_kept:
+                self._sum -= zlib.crc32(version_prefix(value[1:]) + name)
+
+    def difference(self) -> int:
+        return (self._sum + self._live_checksum()) & 0xFFFFFFFF
+
+    def _live_checksum(self) -> int:
+        return zlib.crc32(self._newest, zlib.crc32(self._prefix)) if self._newest else 0
 
 
 class _RetainedVersions:
