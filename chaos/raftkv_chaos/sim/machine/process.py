@@ -242,7 +242,7 @@ def simulated_processes() -> Iterator[None]:
     try:
         with (
             patch("os.urandom", urandom),
-            patch("raftkv.client.environment.sys", SimpleNamespace(stderr=io.StringIO())),
+            patch("raftkv.log_line.sys", SimpleNamespace(stderr=io.StringIO())),
             patch("raftkv.client.jobs.steps.stack_of", lambda _thread: ("train", False)),
             patch.multiple("raftkv.client.owners", os=system, socket=system, _program=lambda: "program"),
             patch.multiple(HELD_LEASES, _held=set(), _handles_signals=True, _has_finalizer=True),
