@@ -22,9 +22,15 @@ from raftkv.client.request import Data
 from raftkv.client.transport.channel import Metadata, UnaryCall, error_of
 from raftkv.client.transport.connection_status import ConnectionListener, ConnectionStatus
 from raftkv.client.transport.credentials import TLSConfig
-from raftkv.client.transport.dispatcher import MAX_REQUEST_BYTES, REQUEST_ID_HEADER, CallDispatcher, FirstAttempt
+from raftkv.client.transport.dispatcher import (
+    ACKNOWLEDGED_HEADER,
+    MAX_REQUEST_BYTES,
+    REQUEST_ID_HEADER,
+    CallDispatcher,
+    FirstAttempt,
+)
 from raftkv.client.transport.endpoint import ServerAddress
-from raftkv.client.transport.method import Method, Repeat, Response
+from raftkv.client.transport.method import UPDATE, Method, Repeat, Response
 from raftkv.client.transport.options import Transport
 from raftkv.client.transport.retry import FailedAttempts
 from raftkv.clock import SystemClock
@@ -107,6 +113,8 @@ class DirectClient(Client):
         connection = self._take(dispatcher) if len(body) <= MAX_REQUEST_BYTES else None
         if connection is None:
             return run_on_loop(dispatcher.call(method, request, timeout=seconds, metadata=metadata))
+        if method.path == UPDATE.path:
+            metadata = (*metadata, (ACKNOWLEDGED_HEADER, b"%d" % connection.writes))
         if method.repeat is Repeat.BY_ID:
             metadata = (*metadata, (REQUEST_ID_HEADER, connection.next_request_id()))
         began = CLOCK.now()
@@ -143,7 +151,9 @@ class DirectClient(Client):
         except TimeoutError:
             dispatcher.loop.call_soon_threadsafe(dispatcher.switch_from, connection.endpoint)
             raise failures.timed_out(attempt, str(connection.endpoint)) from None
-        if self._closed or len(self._idle) >= MAX_IDLE:
+        # The dispatcher may repeat a failed update, whose response the connection's next update would acknowledge.
+        is_unfinished = result.code != Code.OK and attempt.path == UPDATE.path
+        if is_unfinished or self._closed or len(self._idle) >= MAX_IDLE:
             connection.close()
         else:
             self._idle.append(connection)

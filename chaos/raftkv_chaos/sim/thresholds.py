@@ -37,11 +37,20 @@ LIMITS = {
     "state.lighthouse.quorums": ("MAX_JOBS",),
     "state.quotas.tenant_quotas": ("MAX_QUOTAS",),
 }
-"""Constants above which requests are rejected or old state is dropped, for clients that accept any rejection. Only in modules that are
-not compiled: the others have their values inlined.
+"""Constants above which requests are rejected or old state is dropped, for clients that accept any rejection. In a compiled module
+they need an annotation, or their values are inlined.
 """
+BYTE_LIMITS = (
+    "peer.rpc.MAX_PENDING_BYTES",
+    "raft.leader.MAX_DEFERRED_BYTES",
+    "replica.proposals.MAX_PENDING_BYTES",
+    "rpc.response_room.MAX_BYTES",
+)
+"""The same for buffers, proposals and responses."""
 RECORDED_RESPONSES = "replica.leader.recorded_responses"
 """Its limits only have an effect together."""
+LARGE_ITEM_BYTES = 4200
+ROOM_FOR_SCRIPTS = {f"{RECORDED_RESPONSES}.START_BYTES": 1, "rpc.response_room.MAX_BYTES": 30 * LARGE_ITEM_BYTES}
 
 CLIENT_THRESHOLDS = (
     "raftkv.tcpstore.key_watches.MANY_KEYS",
@@ -109,6 +118,7 @@ def draw_limits(rng: Random) -> dict[str, int]:
     limits = {
         f"{module}.{name}": rng.choice((1, 1, 2)) for module, names in LIMITS.items() for name in names if rng.random() < 0.3
     }
+    limits |= {name: rng.choice((2000, 20_000)) for name in BYTE_LIMITS if rng.random() < 0.3}
     recorded = {
         f"{RECORDED_RESPONSES}.START_BYTES": 1,
         f"{RECORDED_RESPONSES}.KEPT_POLLS": 1,
@@ -123,8 +133,8 @@ def draw_client_thresholds(rng: Random) -> dict[str, int]:
 
 
 def draw_script_thresholds(rng: Random) -> dict[str, int]:
-    """Returns some of SCRIPT_THRESHOLDS."""
-    return {name: value for name, value in SCRIPT_THRESHOLDS.items() if rng.random() < 0.4}
+    """Returns some of SCRIPT_THRESHOLDS, and a small room for responses."""
+    return ROOM_FOR_SCRIPTS | {name: value for name, value in SCRIPT_THRESHOLDS.items() if rng.random() < 0.4}
 
 
 @contextmanager

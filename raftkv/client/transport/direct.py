@@ -67,7 +67,7 @@ class DirectConnection:
         self.identity: Metadata = ()
         """The authentication metadata of calls."""
         self._client_id = os.urandom(CLIENT_ID_BYTES).hex()
-        self._writes = 0
+        self.writes = 0
         self._next_stream = 1
         self._room = DEFAULT_WINDOW
         """The connection's remaining flow-control window."""
@@ -88,8 +88,8 @@ class DirectConnection:
         """Returns the request id of the next write. Writes on one connection are sequential, so it has a client id and sequence
         of its own.
         """
-        self._writes += 1
-        return f"{self._client_id}-{self._writes}".encode()
+        self.writes += 1
+        return f"{self._client_id}-{self.writes}".encode()
 
     def __del__(self) -> None:
         """Closes the socket of a client that was not closed, to avoid a ResourceWarning."""

@@ -24,7 +24,7 @@ from raftkv.client.transport.connection_status import ConnectionTracker
 from raftkv.client.transport.credentials import MAX_RENEWALS, TOKEN_ERRORS, AuthenticatedStream, Credentials
 from raftkv.client.transport.endpoint import ServerAddress
 from raftkv.client.transport.lease_keepalive import KeepaliveStream
-from raftkv.client.transport.method import AUTHENTICATE, STATUS, Method, Repeat, Response
+from raftkv.client.transport.method import AUTHENTICATE, STATUS, UPDATE, Method, Repeat, Response
 from raftkv.client.transport.reconnecting_stream import BackgroundTasks, StreamContext
 from raftkv.client.transport.resolver import Endpoints, Resolve
 from raftkv.client.transport.retry import (
@@ -52,6 +52,8 @@ from raftkv.recipes.protocol import RESOLVES_DOUBT
 
 VERSION_HEADER = b"raftkv-version"
 REQUEST_ID_HEADER = b"raftkv-request-id"
+ACKNOWLEDGED_HEADER = b"raftkv-acknowledged"
+"""Only for updates, because other writes have small recorded responses."""
 MAX_REQUEST_BYTES = 16_000
 """The largest request that a thread sends itself (`direct_target`). It fits into one frame and the server's flow-control windows."""
 OVERLOADED_ATTEMPTS = 4
@@ -337,6 +339,8 @@ class CallDispatcher:
         sequence = await self._ids.take()
         call.queued = False
         call.metadata = (*call.metadata, (REQUEST_ID_HEADER, self._ids.text(sequence)))
+        if call.path == UPDATE.path:
+            call.metadata = (*call.metadata, (ACKNOWLEDGED_HEADER, b"%d" % self._ids.acknowledged()))
         try:
             return await self._attempts(call)
         finally:

@@ -227,10 +227,13 @@ class RequestIds:
         """The value of the metadata `raftkv-request-id`."""
         return f"{self._client}-{sequence}".encode()
 
+    def acknowledged(self) -> int:
+        """The sequence up to which all writes are finished, so that the cluster may drop their responses."""
+        return next(iter(self._unfinished), self._next) - 1
+
     def _free(self) -> int:
         """The number of sequences that still fit into the window."""
-        oldest = next(iter(self._unfinished), self._next)
-        return oldest + self._window - self._next
+        return self.acknowledged() + 1 + self._window - self._next
 
     def _wake(self) -> None:
         free = self._free()

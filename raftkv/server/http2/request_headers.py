@@ -11,7 +11,7 @@ from typing import Any, Final
 from raftkv.server.http2.frames import ErrorCode, StreamProtocolError
 from raftkv.server.http2.hpack import ENTRY_OVERHEAD, Decoder, Field
 
-VOLATILE: Final = frozenset({"grpc-timeout", "raftkv-request-id", "traceparent", "tracestate"})
+VOLATILE: Final = frozenset({"grpc-timeout", "raftkv-acknowledged", "raftkv-request-id", "traceparent", "tracestate"})
 MAX_KNOWN_HEADS: Final = 64
 MAX_KNOWN_HEADS_BYTES: Final = 64 * 1024
 """For each connection, as RFC 9113 counts header lists."""

@@ -27,7 +27,7 @@ DISK_STALL_ELECTION_TIMEOUTS = 5
 """Election timeouts in which no pending entry has reached this node's disk, after which a leader steps down. One is enough if the other
 disks have committed that entry.
 """
-MAX_DEFERRED_BYTES = 64 * 1024 * 1024
+MAX_DEFERRED_BYTES: int = 64 * 1024 * 1024
 """Of forwarded proposals that wait until the leader can append them. Further ones are dropped, and time out."""
 
 

@@ -240,6 +240,11 @@ class Raft:
         return self._log.commit
 
     @property
+    def commit_term(self) -> int:
+        """The term of that entry."""
+        return self._log.term(self._log.commit)
+
+    @property
     def pending_snapshot(self) -> SnapshotMetadata | None:
         """The accepted snapshot that is not on disk yet."""
         return self._log.pending_snapshot

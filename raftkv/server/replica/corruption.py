@@ -89,8 +89,8 @@ class CorruptionChecker:
         name, urls = ("NAME", "URL") if member is None else (member.name or "NAME", ",".join(member.peerURLs))
         return StorageError(
             f"this member's data {finding}: it is corrupt. Replace the member: run `raftkv member remove {node_id:x}` and "
-            f"`raftkv member add {name} --peer-urls {urls}` against another member, and start this one with an empty data directory "
-            "and --initial-cluster-state existing"
+            f"`raftkv member add {name} --peer-urls {urls}` against another member, start this one with an empty data directory "
+            "and --initial-cluster-state existing, and run `raftkv alarm disarm`"
         )
 
     async def periodic_check(self, interval_s: float, compaction_interval_s: float) -> None:

@@ -32,8 +32,11 @@ class KnownCommands:
 
     def by_all(self, command: CommandType) -> bool:
         """Whether all members know a command. False while a member is unreachable."""
-        number = Command.DESCRIPTOR.fields_by_name[command.name].number
-        return all(self._newest.get(member, 0) >= number for member in self._machine.members)
+        return all(self.by(member, command) for member in self._machine.members)
+
+    def by(self, member: int, command: CommandType) -> bool:
+        """Whether one member knows a command."""
+        return bool(self._newest.get(member, 0) >= Command.DESCRIPTOR.fields_by_name[command.name].number)
 
     def poll(self) -> None:
         """Requests the missing reports."""

@@ -40,6 +40,8 @@ class BatchSettings(Generic[Item, Answer]):
     """The limit of items without a response."""
     size: Callable[[Item], int] | None = None
     """The bytes of an item; None: all are small."""
+    deferred: Answer | None = None
+    """The result of items that would have held back the others. They are sent again, in a batch of their own."""
 
 
 class LeaderRequestBatcher(Generic[Item, Answer]):
@@ -93,17 +95,23 @@ class LeaderRequestBatcher(Generic[Item, Answer]):
 
     def _send_batch(self, items: Sequence[Item], replies: Sequence[Reply[Answer]]) -> None:
         response = self._call_leader(self._batching.kind, self._batching.pack(items))
-        response.add_done_callback(lambda answer: self._on_response(replies, answer))
+        response.add_done_callback(lambda answer: self._on_response(items, replies, answer))
 
-    def _on_response(self, replies: Sequence[Reply[Answer]], answer: Reply[bytes]) -> None:
+    def _on_response(self, items: Sequence[Item], replies: Sequence[Reply[Answer]], answer: Reply[bytes]) -> None:
         self._waiting -= len(replies)
-        for reply, each in zip(replies, self._results(answer, len(replies)), strict=True):
+        deferred: dict[Reply[Answer], Item] = {}
+        for item, reply, each in zip(items, replies, self._results(answer, len(replies)), strict=True):
             if reply.done():
                 continue
             if isinstance(each, BaseException):
                 reply.set_exception(each)
+            elif self._batching.deferred is not None and each == self._batching.deferred:
+                deferred[reply] = item
             else:
                 reply.set_result(each)
+        if deferred:
+            self._waiting += len(deferred)
+            self._batching.schedule(lambda: self._send_batch(list(deferred.values()), list(deferred)))
 
     def _results(self, answer: Reply[bytes], count: int) -> Sequence[Answer | BaseException]:
         """The results of `count` items. An error, or a malformed response, is the result of all of them."""

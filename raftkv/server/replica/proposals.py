@@ -32,7 +32,7 @@ from raftkv.server.state.auth.store import AuthInfo
 from raftkv.tracing import TraceContext, pack
 from raftkv.wire import bytes_field, varint
 
-MAX_PENDING_BYTES = 256 * 1024 * 1024
+MAX_PENDING_BYTES: int = 256 * 1024 * 1024
 """The size of the commands that may wait at once."""
 MAX_COMMAND_BYTES = 60 * 1024 * 1024
 """A larger command may not fit into a frame between members (raftkv.server.peer.framing), and would keep followers from all

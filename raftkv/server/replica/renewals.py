@@ -15,7 +15,7 @@ from math import ceil, inf
 
 from raftkv.reply import Reply
 from raftkv.server.peer.rpc import PeerMethod
-from raftkv.server.replica.leader.primary_lessor import pack_disconnects, pack_renewal, unpack_ids
+from raftkv.server.replica.leader.primary_lessor import DEFERRED, pack_disconnects, pack_renewal, unpack_ids
 from raftkv.server.replica.leader_request_batcher import BatchSettings, LeaderRequestBatcher
 from raftkv.server.replica.replica import Replica
 from raftkv.server.threshold import Threshold
@@ -53,6 +53,7 @@ class Renewals:
                 schedule=replica.at_next_turn,
                 max_batch=MAX_IDS,
                 max_waiting=MAX_WAITING,
+                deferred=DEFERRED,
             ),
         )
         self._bindings: dict[int, tuple[BoundStream, ...]] = {}

@@ -231,6 +231,11 @@ class Replica:
         return self._raft.leader == self.settings.node_id
 
     @property
+    def has_committed_as_leader(self) -> bool:
+        """Whether this node leads and has committed an entry of its term. No earlier entry outside its log can be committed then."""
+        return self.is_leader and self._raft.commit_term == self._raft.term
+
+    @property
     def has_state(self) -> bool:
         """False on a new member until its first snapshot is loaded: it knows neither keys nor users."""
         return self.machine.applied_index > 0

@@ -2,6 +2,7 @@
 
 hasleader                   "true": reject the request if there is no leader (set by etcd's clients)
 raftkv-request-id           <client id, hex>-<sequence>: a write with the same id is applied once
+raftkv-acknowledged         for an update with a request id: its client retries no write up to this sequence
 raftkv-max-staleness-ms     a range may be read from local state of at most this age
 raftkv-disconnect-grace-ms  for LeaseKeepAlive: when the client's connection closes, the stream's leases end after this time
 raftkv-snapshot-format      "raftkv": send a snapshot in raftkv's own format; without it, in etcd's
@@ -14,6 +15,7 @@ from raftkv.pb.command import RequestId
 
 HAS_LEADER = "hasleader"
 REQUEST_ID = "raftkv-request-id"
+ACKNOWLEDGED = "raftkv-acknowledged"
 MAX_STALENESS = "raftkv-max-staleness-ms"
 DISCONNECT_GRACE = "raftkv-disconnect-grace-ms"
 MAX_DISCONNECT_GRACE_MS = 2**32 - 1
@@ -48,6 +50,17 @@ def request_id(metadata: Metadata) -> RequestId | None:
     if not dash or not 1 <= len(identifier) <= MAX_CLIENT_ID_BYTES or not 1 <= number <= MAX_SEQUENCE:
         raise InvalidRequestIdError
     return RequestId(client=identifier, sequence=number)
+
+
+def acknowledging_request_id(metadata: Metadata) -> RequestId | None:
+    """As `request_id`, with the sequence that the client acknowledges, which must be an earlier one."""
+    identifier = request_id(metadata)
+    text = str(metadata.get(ACKNOWLEDGED, "0"))
+    if identifier is not None:
+        if not text.isascii() or not text.isdigit() or len(text) > 19 or int(text) >= identifier.sequence:
+            raise InvalidArgumentError(f"raftkv: {ACKNOWLEDGED} must be a number below the sequence of the request id")
+        identifier.acknowledged = int(text)
+    return identifier
 
 
 def max_staleness_s(metadata: Metadata) -> float | None:

@@ -20,7 +20,7 @@ from raftkv.reply import Reply
 from raftkv.server.replica.backend_quota import KEY_OVERHEAD_BYTES, BackendQuota
 from raftkv.server.replica.replica import Replica
 from raftkv.server.rpc.kv import Limits
-from raftkv.server.rpc.metadata import request_id
+from raftkv.server.rpc.metadata import acknowledging_request_id
 from raftkv.server.rpc.method import Call, Kind, RpcMethod
 from raftkv.server.rpc.response_room import ResponseRoom
 from raftkv.server.rpc.write_costs import MAX_REWRITTEN_BYTES, check_rewritten, is_retry
@@ -59,11 +59,12 @@ class UpdatesService:
         limit = self._limits.max_request_bytes
         if len(call.body) > (max(limit, MAX_STORE_BYTES) if request.prefix.startswith(STORE_PREFIX) else limit):
             raise RequestTooLargeError
-        identifier = request_id(call.metadata)
+        identifier = acknowledging_request_id(call.metadata)
+        user = "" if call.auth_info is None else call.auth_info.user
         try:
             command = self._command(request, call)
             appended = self._check_appends(request, call)
-            response_bytes = 0 if identifier is None else self._response_room.check(request, identifier)
+            response_bytes = 0 if identifier is None else self._response_room.check(request, identifier, user)
         except StorageError as error:
             self._replica.fail(error)
             raise StoppedError from error
@@ -73,8 +74,8 @@ class UpdatesService:
         reply = self._replica.propose(body(command, call.body), identifier, call.auth_info, encoded=True)
         if appended:
             self._append_limiter.proposed(appended, reply)
-        if response_bytes:
-            self._response_room.proposed(response_bytes, reply)
+        if identifier is not None and response_bytes:
+            self._response_room.proposed(response_bytes, reply, identifier, user)
         return reply
 
     def _command(self, request: UpdateRequest, call: Call) -> CommandType:

@@ -180,6 +180,7 @@ LIMIT_RECORDED_RESPONSES = _command(
 DROP_RECORDED_RESPONSES = _command(
     "drop_recorded_responses", INTERNAL, lambda state, request: state.drop_recorded_responses(request)
 )
+HONOR_ACKNOWLEDGEMENTS = _command("honor_acknowledgements", INTERNAL, lambda state, _: state.honor_acknowledgements())
 SET_DOWNGRADE = _command("set_downgrade", INTERNAL, lambda state, request: state.set_downgrade(request))
 
 # --- users, roles and quotas ------------------------------------------------------------------------------------------

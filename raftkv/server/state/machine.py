@@ -322,6 +322,8 @@ class StateMachine(StateParts):
         if command.HasField("request_id") and not isinstance(error, NotAllowedError):
             request_id = command.request_id
             client, sequence = request_id.client, request_id.sequence
+            if request_id.acknowledged:
+                self.requests.acknowledge(client, request_id.acknowledged)
             if too_large or pieces:
                 self.requests.record_too_large(client, sequence, entry.index, RecordedResponse(response, None, command.user))
             else:
@@ -348,6 +350,10 @@ class StateMachine(StateParts):
 
     def drop_recorded_responses(self, request: DropRecordedResponses) -> Result:
         self.requests.drop(request)
+        return None, ()
+
+    def honor_acknowledgements(self) -> Result:
+        self.requests.honor_acknowledgements()
         return None, ()
 
     def _check_alarms(self, kind: CommandType, request: Any) -> None:

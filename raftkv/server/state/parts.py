@@ -127,6 +127,10 @@ class StateParts:
         """As `limit_recorded_responses`."""
         raise NotImplementedError
 
+    def honor_acknowledgements(self) -> Result:
+        """As `limit_recorded_responses`."""
+        raise NotImplementedError
+
     def delete_role(self, request: AuthRoleDeleteRequest) -> Result | SlicedWork[Result]:
         return begin(self._delete_role(request))
 

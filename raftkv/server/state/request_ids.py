@@ -16,14 +16,15 @@ In memory a client is its highest sequence and 128 bits, one for each recorded s
 and are read only for a retry. The table keeps the 65,536 clients that wrote last. Their order is that of the log; `load` restores it
 from the log indexes in the rows.
 
-Small responses are bounded by their number. Large ones stay until an entry of the log drops them, which the leader proposes when their
-clients have had time to retry (raftkv.server.replica.leader.recorded_responses). A response that is dropped, or too large to be recorded,
+Small responses are bounded by their number. Large ones stay until a later update of their client acknowledges them (Raft thesis, 6.3),
+or until the leader has them dropped, when their clients have had time to retry (raftkv.server.replica.leader.recorded_responses).
+A response that is dropped, or too large to be recorded,
 leaves its outcome: the revision, and which branch a transaction ran. Earlier versions neither write nor read that part of the row, and
 it has no effect on the state.
 """
 
 from collections import OrderedDict
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from enum import IntEnum
 from heapq import merge
 from operator import itemgetter
@@ -64,6 +65,8 @@ MAX_DROPPED_BYTES = 4 * 1024 * 1024
 
 _LIMIT_ROW = b"max_recorded_bytes"
 """Row of STATE: the limit of the large responses, u64; 0 after the first DropRecordedResponses."""
+_ACKNOWLEDGEMENTS_ROW = b"honors_acknowledgements"
+"""Row of STATE: empty; exists after HonorAcknowledgements."""
 _USER_FIELD = 1000
 _USER_TAG = varint(_USER_FIELD << 3 | 2)
 _SEQUENCE_BYTES = 8
@@ -96,6 +99,11 @@ class RecordedResponse(NamedTuple):
 def max_recorded_bytes(command: Command) -> int:
     """The size up to which the response to a command with a request id is recorded."""
     return MAX_UPDATE_RESPONSE_BYTES if command.HasField("update") or command.HasField("update_2") else MAX_RESPONSE_BYTES
+
+
+def account_of(client: bytes, user: str) -> str | bytes:
+    """Large responses are charged to their user; without authentication, to their client."""
+    return user or client
 
 
 class _Large(NamedTuple):
@@ -133,6 +141,30 @@ class _SizeClass:
         return rows
 
 
+class _Accounts:
+    """The rows above MAX_RESPONSE_BYTES, by their clients and accounts."""
+
+    def __init__(self) -> None:
+        self.rows: dict[bytes, dict[bytes, str | bytes]] = {}
+        """For each client, its rows and their accounts."""
+        self.sizes: dict[str | bytes, int] = {}
+
+    def add(self, row: bytes, size: int, user: str) -> None:
+        client = row[:-_SEQUENCE_BYTES]
+        account = account_of(client, user)
+        self.rows.setdefault(client, {})[row] = account
+        self.sizes[account] = self.sizes.get(account, 0) + size
+
+    def remove(self, row: bytes, size: int) -> None:
+        client = row[:-_SEQUENCE_BYTES]
+        account = self.rows[client].pop(row)
+        if not self.rows[client]:
+            del self.rows[client]
+        self.sizes[account] -= size
+        if not self.sizes[account]:
+            del self.sizes[account]
+
+
 class _Client:
     """Invariant: bit i of `recorded` stands for sequence `highest - i`; bit 0 is set."""
 
@@ -163,6 +195,8 @@ class RequestTable:
         """The client that wrote last is the last one."""
         self._medium, self._large = _SizeClass(), _SizeClass()
         """The large responses up to MAX_RESPONSE_BYTES, such as those of locks, and above. Neither displaces the other."""
+        self._accounts = _Accounts()
+        self.honors_acknowledgements = False
         self.max_large_bytes = 0
         """The limit of `large_bytes` that a leader of release 0.2.0 has set; 0: none."""
         self.leader_drops = False
@@ -173,11 +207,10 @@ class RequestTable:
         """The size of all rows with large responses."""
         return self._medium.size + self._large.size
 
-    def bytes_of(self, client: bytes) -> int:
-        """The size of a client's rows above MAX_RESPONSE_BYTES."""
-        highest = self._clients[client].highest if client in self._clients else 0
-        rows = [_row(client, highest - age) for age in range(min(highest, WINDOW))]
-        return sum([self._large.rows[row].size for row in rows if row in self._large.rows])
+    @property
+    def bytes_by_account(self) -> Mapping[str | bytes, int]:
+        """The size of the rows above MAX_RESPONSE_BYTES, by `account_of`."""
+        return self._accounts.sizes
 
     def __len__(self) -> int:
         return len(self._clients)
@@ -187,6 +220,7 @@ class RequestTable:
         clients: dict[bytes, _Client] = {}
         latest: dict[bytes, int] = {}
         large: list[tuple[_Large, bytes]] = []
+        accounts = _Accounts()
         work = 0
         for row, value in self._state.scan(_REQUESTS):
             client, sequence = row[:-_SEQUENCE_BYTES], int.from_bytes(row[-_SEQUENCE_BYTES:], "big")
@@ -198,6 +232,8 @@ class RequestTable:
             latest[client] = max(latest.get(client, 0), index)
             if _is_large(value):
                 large.append((_Large(index, len(value)), row))
+                if len(value) > MAX_RESPONSE_BYTES:
+                    accounts.add(row, len(value), _decode(value[8], value[9:]).user)
             work += 1 + len(value) * SLICE_ROWS // SLICE_BYTES
             if work >= SLICE_ROWS:
                 work = 0
@@ -205,6 +241,8 @@ class RequestTable:
         self._medium, self._large = _SizeClass(), _SizeClass()
         for one, row in sorted(large):
             self._size_class(one).add(row, one)
+        self._accounts = accounts
+        self.honors_acknowledgements = self._state.get(Table.STATE, _ACKNOWLEDGEMENTS_ROW) is not None
         limit = self._state.get(Table.STATE, _LIMIT_ROW)
         self.max_large_bytes = int.from_bytes(limit or b"", "big")
         self.leader_drops = limit is not None and not self.max_large_bytes
@@ -238,6 +276,32 @@ class RequestTable:
             self._drop(row)
         self._write_limit(0)
 
+    def honor_acknowledgements(self) -> None:
+        """Gives `acknowledge` its effect, now that all members know it."""
+        self._state.put(Table.STATE, _ACKNOWLEDGEMENTS_ROW, b"")
+        self.honors_acknowledgements = True
+
+    def acknowledge(self, client: bytes, sequence: int) -> None:
+        """Drops a client's responses above MAX_RESPONSE_BYTES up to this sequence. Its next entries continue if there are many."""
+        for row in self._acknowledged_rows(client, sequence):
+            self._drop(row)
+
+    def freed_by(self, client: bytes, sequence: int) -> int:
+        """The bytes that `acknowledge` would drop now."""
+        return sum([self._large.rows[row].size for row in self._acknowledged_rows(client, sequence)])
+
+    def _acknowledged_rows(self, client: bytes, sequence: int) -> list[bytes]:
+        rows: list[bytes] = []
+        if not self.honors_acknowledgements or client not in self._accounts.rows:
+            return rows
+        left = MAX_DROPPED_BYTES
+        for row in sorted(self._accounts.rows[client]):
+            if row > _row(client, sequence) or left < 0:
+                break
+            rows.append(row)
+            left -= self._large.rows[row].size
+        return rows
+
     def _write_limit(self, max_bytes: int) -> None:
         self._state.put(Table.STATE, _LIMIT_ROW, max_bytes.to_bytes(8, "big"))
         self.max_large_bytes, self.leader_drops = max_bytes, not max_bytes
@@ -258,11 +322,11 @@ class RequestTable:
 
     def record(self, client: bytes, sequence: int, index: int, result: RecordedResponse) -> None:
         """Records the result of a request for which `find` returned None."""
-        self._record(client, sequence, index, _encode(result))
+        self._record(client, sequence, index, _encode(result), result.user)
 
     def record_too_large(self, client: bytes, sequence: int, index: int, result: RecordedResponse) -> None:
         """As `record`, for a response above `max_recorded_bytes`, which need not be complete for that."""
-        self._record(client, sequence, index, _encode_outcome(result))
+        self._record(client, sequence, index, _encode_outcome(result), result.user)
 
     def record_plain(self, head: CommandHead, index: int, revision: int, txn_fields: bytes | None) -> None:
         """As `record`, for a plain put, or for a plain transaction with these encoded fields after the header."""
@@ -274,9 +338,9 @@ class RequestTable:
                 head.client, head.sequence, index, RecordedResponse(TxnResponse.FromString(response), None, head.user)
             )
         else:
-            self._record(head.client, head.sequence, index, kind + response + _encode_user(head.user))
+            self._record(head.client, head.sequence, index, kind + response + _encode_user(head.user), head.user)
 
-    def _record(self, client: bytes, sequence: int, index: int, result: bytes) -> None:
+    def _record(self, client: bytes, sequence: int, index: int, result: bytes, user: str) -> None:
         entry = self._clients.get(client)
         if entry is None:
             entry = self._clients[client] = _Client(sequence)
@@ -292,10 +356,12 @@ class RequestTable:
         value = index.to_bytes(8, "big") + result
         self._state.put(_REQUESTS, _row(client, sequence), value)
         if len(value) > MAX_SMALL_BYTES and _is_large(value):  # the first test saves a put the call
-            self._add_large(_row(client, sequence), _Large(index, len(value)))
+            self._add_large(_row(client, sequence), _Large(index, len(value)), user)
 
-    def _add_large(self, row: bytes, large: _Large) -> None:
+    def _add_large(self, row: bytes, large: _Large, user: str) -> None:
         self._size_class(large).add(row, large)
+        if large.size > MAX_RESPONSE_BYTES:
+            self._accounts.add(row, large.size, user)
         while 0 < self.max_large_bytes < self.large_bytes:
             self._drop(next(self._oldest_first())[0])
 
@@ -307,7 +373,9 @@ class RequestTable:
 
     def _discard_large(self, row: bytes) -> None:
         self._medium.discard(row)
-        self._large.discard(row)
+        if row in self._large.rows:
+            self._accounts.remove(row, self._large.rows[row].size)
+            self._large.discard(row)
 
     def _drop(self, row: bytes) -> None:
         self._state.put(_REQUESTS, row, self._without_response(row))

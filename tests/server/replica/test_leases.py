@@ -422,7 +422,7 @@ def test_whoever_asks_for_a_lease_that_is_ending_waits_until_it_is_gone() -> Non
         reply: list[int] = []
         waiting: Reply[bytes] = Reply()
         waiting.add_done_callback(lambda done: reply.extend(unpack_ids(done.result())))
-        keeper._renew_now([7], 0, waiting)
+        keeper._renew_now([7], (leader.node_id, 0), waiting)
         assert not waiting.done()
         cluster.network.heal()
         await until(lambda: reply)

@@ -7,6 +7,8 @@ import pytest
 
 from raftkv.errors import RequestError
 from raftkv.pb import rpc
+from raftkv.pb.command import Command
+from raftkv.server.replica import known_commands
 from raftkv.server.replica.renewals import BoundStream
 from raftkv.server.state.command import LEASE_REVOKE, body
 from raftkv_chaos.rigs.leases import Leases
@@ -93,14 +95,60 @@ def test_a_renewal_overtakes_a_long_entry_but_not_the_grant_or_revocation_of_its
     simulate(scenario)
 
 
-def test_a_lease_does_not_expire_while_its_renewal_waits():
+def test_renewals_of_ended_leases_do_not_hold_back_their_batch():
+    async def scenario(cluster):
+        leases, leader, follower = Leases(cluster), await cluster.leader(), await cluster.follower()
+        for lease_id, ttl in ((6, 2), (7, 10), (8, 10)):
+            await leases.grant(leader, lease_id, ttl)
+        end_long_entry = begin_long_entry(leader)
+        await follower.replica.propose(body(LEASE_REVOKE, rpc.LeaseRevokeRequest(ID=8).SerializeToString()))
+        await leases.expiry(6, [follower])
+        await leases.grant(follower, 9, 10)
+        unknown, expired, live, revoked, granted = map(leases.renewals[follower.node_id].renew, range(5, 10))
+        async with asyncio.timeout(0.2):
+            assert (await live, await unknown) == (10, 0)
+        await asyncio.sleep(1)
+        assert not any(each.done() for each in (expired, revoked, granted))
+        end_long_entry()
+        assert (await expired, await revoked, await granted) == (0, 0, 10)
+
+    simulate(scenario)
+
+
+def test_a_new_leader_renews_before_it_has_applied_a_long_entry():
+    async def scenario(cluster):
+        leases, old, new = Leases(cluster, checkpoint_interval_s=15), await cluster.leader(), await cluster.follower()
+        await leases.grant(old, 6, 20)
+        await asyncio.sleep(14)
+        await leases.grant(old, 7, 10)
+        await leases.grant(old, 8, 10)
+        await cluster.agree()
+        end_long_entry = begin_long_entry(new)
+        await old.replica.propose(body(LEASE_REVOKE, rpc.LeaseRevokeRequest(ID=8).SerializeToString()))
+        await asyncio.sleep(2)
+        await old.replica.transfer_leadership(new.node_id)
+        renewed_at = cluster.now()
+        checkpointed, live, revoked = map(leases.renewals[old.node_id].renew, (6, 7, 8))
+        async with asyncio.timeout(0.5):
+            assert await live == 10
+        end_long_entry()
+        assert (await checkpointed, await revoked) == (20, 0)
+        assert await leases.expiry(7, [new]) >= renewed_at + 10
+        assert await leases.expiry(6, [new]) >= renewed_at + 20
+
+    simulate(scenario)
+
+
+def test_a_lease_does_not_expire_while_its_renewal_waits(monkeypatch):
+    monkeypatch.setattr(known_commands, "NEWEST", Command.SET_JOB_RULES_4_FIELD_NUMBER)
+
     async def scenario(cluster):
         leases, leader = Leases(cluster), await cluster.leader()
         await leases.grant(leader, 7, 2)
         await leases.grant(leader, 8, 2)
         end_long_entry = begin_long_entry(leader)
         await leases.grant(await cluster.follower(), 9, 2)
-        leases.renewals[leader.node_id].renew(9)  # holds back its whole batch
+        leases.renewals[leader.node_id].renew(9)  # holds back the whole batch of a member of 0.3
         with pytest.raises(RequestError):
             await leases.renew(leader, 7)
         end_long_entry()

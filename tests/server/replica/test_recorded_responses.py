@@ -1,17 +1,19 @@
 """The responses that are kept for retries stay while a client may retry, and are bounded in bytes, alike on all members."""
 
 import asyncio
+from contextlib import suppress
 
 import pytest
 
 from raftkv.errors import AnswerNotKeptError, TooManyRequestsError
 from raftkv.pb.command import Command, LimitRecordedResponses, RequestId
-from raftkv.pb.update import Change, UpdateRequest
+from raftkv.pb.update import Change, UpdateRequest, UpdateResponse
 from raftkv.server.peer.rpc import PeerMethod
 from raftkv.server.replica import known_commands
 from raftkv.server.replica.leader import recorded_responses
 from raftkv.server.rpc import response_room
 from raftkv.server.state.command import LIMIT_RECORDED_RESPONSES, UPDATE, body
+from raftkv.server.state.request_ids import RecordedResponse
 from raftkv.server.storage.engine import Table
 from raftkv_chaos.rigs.replicas import simulate
 from tests.server.replica.test_write_costs import call
@@ -27,10 +29,12 @@ def low_limit(monkeypatch):
     monkeypatch.setattr(recorded_responses, "KEPT_POLLS", 3)
 
 
-def push_and_pop(node, sequence, size=ITEM):
+def push_and_pop(node, sequence, size=ITEM, acknowledged=0):
     changes = [Change(kind=Change.PUSH, key=b"q", value=bytes(size)), Change(kind=Change.POP, key=b"q")]
     request = UpdateRequest(changes=[*changes, Change(kind=Change.ADD, key=b"count", amount=1)])
-    return node.replica.propose(body(UPDATE, request.SerializeToString()), RequestId(client=b"c", sequence=sequence))
+    return node.replica.propose(
+        body(UPDATE, request.SerializeToString()), RequestId(client=b"c", sequence=sequence, acknowledged=acknowledged)
+    )
 
 
 async def recorded_bytes(cluster, seconds=5):
@@ -137,7 +141,6 @@ def test_the_limit_of_an_earlier_leader_holds_until_this_version_ends_it():
 
 def test_the_client_that_fills_the_room_is_held_back_before_its_write(monkeypatch):
     monkeypatch.setattr(response_room, "MAX_BYTES", 20 * ITEM)
-    monkeypatch.setattr(response_room, "CLIENT_BYTES", 2 * ITEM)
 
     async def scenario(cluster):
         async def pop(request_id, queue=b"large"):
@@ -147,15 +150,54 @@ def test_the_client_that_fills_the_room_is_held_back_before_its_write(monkeypatc
         leader = await cluster.leader()
         pushes = [Change(kind=Change.PUSH, key=b"large", value=bytes([number]) * ITEM) for number in range(30)]
         await call(leader, UpdateRequest(changes=[*pushes, Change(kind=Change.PUSH, key=b"small", value=b"s")]))
-        assert [await pop(f"aa-{number + 1}") for number in range(10)] == list(range(10))
+        assert [await pop(f"aa-{number + 1}") for number in range(16)] == list(range(16))
         await recorded_bytes(cluster, 1.5)
         with pytest.raises(TooManyRequestsError):
-            await pop("aa-11")
-        assert [await pop(f"b{number}-1") for number in range(9)] == list(range(10, 19))
+            await pop("aa-17")
+        assert [await pop(f"b{number}-1") for number in range(3)] == list(range(16, 19))
         with pytest.raises(TooManyRequestsError):
             await pop("cc-1")
-        assert (await pop("aa-1"), await pop("aa-12", b"small")) == (0, ord("s"))
+        assert (await pop("aa-1"), await pop("aa-18", b"small")) == (0, ord("s"))
         await recorded_bytes(cluster)
-        assert await pop("aa-11") == 19
+        assert await pop("aa-17") == 19
+
+    simulate(scenario)
+
+
+@pytest.mark.parametrize("upgraded", [True, False])
+def test_an_acknowledgement_drops_responses_once_all_members_know_it(upgraded, monkeypatch):
+    if not upgraded:
+        monkeypatch.setattr(known_commands, "NEWEST", Command.SET_JOB_RULES_4_FIELD_NUMBER)
+
+    async def scenario(cluster):
+        leader, follower = await cluster.leader(), await cluster.follower()
+        for sequence in (1, 2, 3):
+            await push_and_pop(leader, sequence)
+        await recorded_bytes(cluster)
+        follower.restart()
+        await push_and_pop(leader, 4, acknowledged=2)
+        assert await recorded_bytes(cluster) // ITEM == (2 if upgraded else 4)
+        assert (await push_and_pop(follower, 3)).results[1].value == bytes(ITEM)
+        with suppress(AnswerNotKeptError):
+            await push_and_pop(follower, 1)
+        assert await follower.get("count") == "4"
+
+    simulate(scenario)
+
+
+def test_a_user_with_many_clients_leaves_room_for_another_user(monkeypatch):
+    monkeypatch.setattr(response_room, "MAX_BYTES", 20 * ITEM)
+    request = UpdateRequest(changes=[Change(kind=Change.COMPARE_SET, key=b"k", value=bytes(ITEM))])
+    response = UpdateResponse(results=[{"value": bytes(ITEM)}])
+
+    async def scenario(cluster):
+        machine = (await cluster.leader()).replica.machine
+        machine.requests.leader_drops = True
+        room = response_room.ResponseRoom(machine)
+        for number in range(16):
+            machine.requests.record(b"%d" % number, 1, number, RecordedResponse(response, user="greedy"))
+        with pytest.raises(TooManyRequestsError):
+            room.check(request, RequestId(client=b"new", sequence=1), "greedy")
+        assert room.check(request, RequestId(client=b"new", sequence=1), "other") == ITEM
 
     simulate(scenario)

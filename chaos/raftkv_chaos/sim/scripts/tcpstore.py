@@ -2,12 +2,17 @@
 
 import asyncio
 
+from raftkv.client.transport.method import UPDATE
+from raftkv.errors import AnswerNotKeptError
+from raftkv.pb.update import Change, UpdateRequest
 from raftkv.tcpstore import protocol
 from raftkv.tcpstore.endpoint import serve
 from raftkv.tcpstore.keyspace import Namespace
 from raftkv.tcpstore.protocol import Query, Request, encode
+from raftkv_chaos.sim.checks.violation import ViolationError
 from raftkv_chaos.sim.clients.tcpstore import StoreConnection
 from raftkv_chaos.sim.scripts.script import TTL_S, Stage, eventually, raises, same
+from raftkv_chaos.sim.thresholds import LARGE_ITEM_BYTES
 
 _HUGE = (1 << 40).to_bytes(8, "little")
 INVALID = (
@@ -61,6 +66,28 @@ async def flood(stage: Stage) -> None:
     await asyncio.sleep(0.3)
     reader._transport.resume_reading()
     same([await reader.value() for _ in range(5)], ["".join(texts)] * 5)
+
+
+async def large_items(stage: Stage) -> None:
+    """More than the room for responses passes through a queue, because the client acknowledges them."""
+    queue = stage.name.encode()
+
+    async def push_and_pop(number: int) -> None:
+        item = bytes([number]) * LARGE_ITEM_BYTES
+        changes = [Change(kind=Change.PUSH, key=queue, value=item), Change(kind=Change.POP, key=queue)]
+        try:
+            response = await stage.client.call(UPDATE, UpdateRequest(changes=changes))
+        except AnswerNotKeptError as error:
+            raise ViolationError("script", "a response was dropped before its client had it") from error
+        same(response.results[1].value, item)
+
+    def is_room_limited() -> bool:
+        return any(each.instance and each.state.requests.leader_drops for each in stage.program.cluster.reachable())
+
+    await push_and_pop(0)
+    await eventually(is_room_limited, True)
+    for number in range(0, 30, 2):
+        await asyncio.gather(stage.start(push_and_pop(number)), stage.start(push_and_pop(number + 1)))
 
 
 async def waits(stage: Stage) -> None:

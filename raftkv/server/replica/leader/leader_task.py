@@ -31,9 +31,10 @@ class LeaderTask:
         interval_s: float,
         begin: Callable[[int], None],
         tick: Callable[[float], None],
+        tick_before_begin: Callable[[], None] = lambda: None,
     ) -> None:
         """`tick` is called with the time every `interval_s` seconds while this node leads. It may raise StoppedError, or StorageError,
-        which stops the node.
+        which stops the node. `tick_before_begin` takes its place while a new leader applies the entries of earlier terms.
         """
         self._replica = replica
         self._clock = clock
@@ -41,6 +42,7 @@ class LeaderTask:
         self._interval_s = interval_s
         self._begin = begin
         self._on_tick = tick
+        self._tick_before_begin = tick_before_begin
         self._ticked_at = clock.now()
         self._stalled_s = 0.0
         self._timer: TimerHandle | None = None
@@ -86,6 +88,8 @@ class LeaderTask:
         self._timer = self._loop.call_later(self._interval_s, self._tick)
         now = self.now()
         if not self.leads():
+            if self._replica.has_committed_as_leader:
+                self._tick_before_begin()
             return
         try:
             self._on_tick(now)

@@ -209,6 +209,11 @@ class LeaseExpiryQueue:
                 understated.append(lease_id)
         return RenewalResult(ttls, ending, understated)
 
+    def awaits_entry(self, lease_id: int) -> bool:
+        """Whether a renewal needs an entry of the log first: the lease is ending, or the log may have less than its TTL."""
+        timed = self._timed.get(lease_id)
+        return timed is not None and (timed.ending or timed.checkpoint != 0)
+
     def shorten(self, lease_id: int, deadline: float, sender: Hashable) -> None:
         """Ends a node's renewals of a lease at `deadline`. Those through other nodes count as before, because a node that stood still
         may send the last renewal and the end of a connection long after its client has moved to another node.

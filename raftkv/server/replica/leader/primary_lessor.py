@@ -18,7 +18,11 @@ A renewal promises that the lease lives for another TTL. These rules keep that p
       renewal gives the lease its whole TTL again
 
 A renewal that arrives in time saves its lease, however long the leader needs for it: while one waits, only leases expire that were due before it
-arrived. It waits at most two polls for earlier entries, unless they grant or revoke one of its leases.
+arrived. It waits at most two polls for earlier entries, unless they concern its lease. Then the leader responds DEFERRED for that lease,
+which the node sends again in a batch of its own.
+
+A new leader also responds while it applies the entries of earlier terms. It needs no timers for that: when it begins, it gives every
+lease without a checkpoint its whole TTL.
 """
 
 from asyncio import AbstractEventLoop
@@ -26,6 +30,7 @@ from collections import deque
 from collections.abc import Sequence
 from dataclasses import dataclass
 from struct import Struct, pack, unpack
+from typing import NamedTuple
 
 from raftkv.clock import Clock
 from raftkv.errors import InvalidArgumentError, NotLeaderError, RequestError, UnavailableError
@@ -37,7 +42,7 @@ from raftkv.server.replica.leader.leader_task import LeaderTask
 from raftkv.server.replica.leader.lease_expiry_queue import LeaseExpiryQueue
 from raftkv.server.replica.metrics import TTL_BOUNDS_S, Histogram
 from raftkv.server.replica.replica import Replica
-from raftkv.server.state.command import CHECKPOINT_LEASES, EXPIRE_LEASES, body
+from raftkv.server.state.command import CHECKPOINT_LEASES, EXPIRE_LEASES, HONOR_ACKNOWLEDGEMENTS, body
 from raftkv.server.state.lease import Lease
 from raftkv.server.state.mvcc.sliced_work import SLICE_ROWS, SlicedWork, begin
 from raftkv.server.threshold import Threshold
@@ -51,6 +56,9 @@ MAX_CHECKPOINTS: Threshold = 1000
 RETRY_EXPIRY_S = 1.0
 """How long a lease lives on if its revocation was rejected, because the cluster is corrupt."""
 
+DEFERRED = -1
+"""In place of a TTL."""
+
 _DONE = object()
 _question = Struct("<q?")
 _term = Struct("<Q")
@@ -58,6 +66,15 @@ _disconnect = Struct("<qI")
 
 _Sender = tuple[int, int]
 """A node, and the number of its connection: a restarted node does not know what it has promised before."""
+
+
+class _Renewal(NamedTuple):
+    """A batch of renewals that waits for the confirmation of this leader."""
+
+    arrived_at: float
+    lease_ids: Sequence[int]
+    sender: _Sender
+    reply: Reply[bytes]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -123,7 +140,15 @@ class PrimaryLessor:
     def __init__(self, replica: Replica, clock: Clock, loop: AbstractEventLoop, settings: LeaseSettings) -> None:
         self._replica = replica
         self._loop = loop
-        self._task = LeaderTask(replica, clock, loop, interval_s=POLL_INTERVAL_S, begin=self._begin, tick=self._tick)
+        self._task = LeaderTask(
+            replica,
+            clock,
+            loop,
+            interval_s=POLL_INTERVAL_S,
+            begin=self._begin,
+            tick=self._tick,
+            tick_before_begin=self._overtake_entries,
+        )
         self._settings = settings
         self._lessor = replica.machine.lessor
         self._times = LeaseExpiryQueue(
@@ -139,8 +164,8 @@ class PrimaryLessor:
         """Whether a revocation is being committed. At most one at a time."""
         self._blocked: deque[tuple[Sequence[int], _Sender, Reply[bytes]]] = deque()
         """Renewals that wait for its result."""
-        self._unconfirmed: dict[Reply[None], tuple[float, Sequence[int]]] = {}
-        """The confirmations of this leader that renewals wait for, the oldest first, with their times of arrival and their leases."""
+        self._unconfirmed: dict[Reply[None], _Renewal] = {}
+        """The confirmations of this leader that renewals wait for, the oldest first."""
         self._unconfirmed_reports: dict[Reply[None], list[tuple[int, int]]] = {}
         """The same for reports of closed connections."""
         self._unapplied = replica.unapplied
@@ -197,7 +222,7 @@ class PrimaryLessor:
         rate = self._settings.revokes_per_s
         self._allowance = min(self._allowance + rate * (now - self._allowed_at), rate * BURST_S)
         self._allowed_at = now
-        oldest, _ = next(iter(self._unconfirmed.values()), (now, ()))
+        oldest = next((renewal.arrived_at for renewal in self._unconfirmed.values()), now)
         if now - oldest >= POLL_INTERVAL_S:
             self._overtake_entries()
         if not self._proposed:
@@ -268,7 +293,7 @@ class PrimaryLessor:
         confirmed = self._replica.confirm_leader(source, term)
         sender = self._sender(source)
         if not confirmed.done():
-            self._unconfirmed[confirmed] = (self._task.now(), lease_ids)
+            self._unconfirmed[confirmed] = _Renewal(self._task.now(), lease_ids, sender, reply)
         confirmed.add_done_callback(lambda read: self._confirmed(lease_ids, sender, reply, read))
         return reply
 
@@ -277,10 +302,31 @@ class PrimaryLessor:
         self._unapplied.update()
         concerned = {lease_id for graces in self._unconfirmed_reports.values() for lease_id, _ in graces}
         for read in self._replica.read_index_waiters.confirmed_until(self._unapplied.last_index):
-            _, lease_ids = self._unconfirmed.get(read, (0.0, ()))
-            may_end = not concerned.isdisjoint(lease_ids) or any(map(self._unapplied.may_end, lease_ids))
-            if lease_ids and not may_end and all(map(self._lessor.exists, lease_ids)):
+            renewal = self._unconfirmed.get(read)
+            if renewal is None or renewal.reply.done():
+                continue
+            waiting = {lease_id for lease_id in renewal.lease_ids if lease_id in concerned or self._awaits_entry(lease_id)}
+            if self._answer_all_but(waiting, renewal.lease_ids, renewal.sender, renewal.reply):
                 read.set_result(None)
+
+    def _awaits_entry(self, lease_id: int) -> bool:
+        lease = self._lessor.leases.get(lease_id)
+        has_checkpoint = lease is not None and lease.remaining_s > 0
+        return has_checkpoint or self._unapplied.may_change(lease_id) or self._times.awaits_entry(lease_id)
+
+    def _answer_all_but(self, waiting: set[int], lease_ids: Sequence[int], sender: _Sender, reply: Reply[bytes]) -> bool:
+        """Renews the other leases, and defers these. Returns False if the whole batch has to wait."""
+        node_id, _ = sender
+        knows_deferred = self._replica.known_commands.by(node_id, HONOR_ACKNOWLEDGEMENTS)  # both came with release 0.4
+        if waiting and (waiting.issuperset(lease_ids) or not knows_deferred):
+            return False
+        self._times.renew(lease_ids, self._task.now(), sender)
+        self._answer_renewal([DEFERRED if lease_id in waiting else self._ttl_s(lease_id) for lease_id in lease_ids], reply)
+        return True
+
+    def _ttl_s(self, lease_id: int) -> int:
+        lease = self._lessor.leases.get(lease_id)
+        return 0 if lease is None else lease.ttl_s
 
     def _sender(self, node_id: int) -> _Sender:
         return node_id, self._replica.peer_rpc.lost_connections.get(node_id, 0)
@@ -303,6 +349,10 @@ class PrimaryLessor:
             _refuse(reply, NotLeaderError())
             return
         renewed = self._times.renew(lease_ids, self._task.now(), sender)
+        if renewed.ending or renewed.understated:
+            waiting = set(filter(self._times.awaits_entry, lease_ids))
+            if self._answer_all_but(waiting, lease_ids, sender, reply):
+                return
         if renewed.ending:
             self._blocked.append((lease_ids, sender, reply))
         elif renewed.understated:
@@ -311,7 +361,7 @@ class PrimaryLessor:
             self._answer_renewal(renewed.ttls, reply)
 
     def _answer_renewal(self, ttls: list[int], reply: Reply[bytes]) -> None:
-        self.renewed += len(ttls) - ttls.count(0)
+        self.renewed += len(ttls) - ttls.count(0) - ttls.count(DEFERRED)
         reply.set_result(pack_ids(ttls))
 
     def _restate(self, lease_ids: list[int], ttls: list[int], reply: Reply[bytes]) -> None:

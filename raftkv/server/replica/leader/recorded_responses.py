@@ -14,7 +14,7 @@ from contextlib import suppress
 from raftkv.errors import RequestError
 from raftkv.pb.command import DropRecordedResponses, LimitRecordedResponses
 from raftkv.server.replica.replica import Replica
-from raftkv.server.state.command import DROP_RECORDED_RESPONSES, LIMIT_RECORDED_RESPONSES, body
+from raftkv.server.state.command import DROP_RECORDED_RESPONSES, HONOR_ACKNOWLEDGEMENTS, LIMIT_RECORDED_RESPONSES, body
 
 MAX_BYTES = 32 * 1024 * 1024
 """The newest responses of each size class stay for any time: eight of the largest updates, and about 100,000 lock requests."""
@@ -42,9 +42,17 @@ async def limit_recorded_responses(replica: Replica) -> None:
         with suppress(RequestError):
             while replica.is_leader and _is_due(replica, request):
                 await replica.propose_internal(body(DROP_RECORDED_RESPONSES, request.SerializeToString()))
+            if replica.is_leader and _may_honor_acknowledgements(replica):
+                await replica.propose_internal(body(HONOR_ACKNOWLEDGEMENTS, b""))
             if replica.is_leader and _needs_earlier_limit(replica):
                 limit = LimitRecordedResponses(max_bytes=MAX_MIXED_BYTES)
                 await replica.propose_internal(body(LIMIT_RECORDED_RESPONSES, limit.SerializeToString()))
+
+
+def _may_honor_acknowledgements(replica: Replica) -> bool:
+    requests = replica.machine.requests
+    is_needed = not requests.honors_acknowledgements and sum(requests.bytes_by_account.values()) >= START_BYTES
+    return is_needed and replica.known_commands.by_all(HONOR_ACKNOWLEDGEMENTS)
 
 
 def _needs_earlier_limit(replica: Replica) -> bool:

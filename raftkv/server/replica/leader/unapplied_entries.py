@@ -6,7 +6,7 @@ The leader decides with the first, and its decision takes effect in the second. 
 
     an expiry or a checkpoint    whether they replace the lease by another one with its id
     a change of members          whether they change users or roles
-    a renewal                    whether they revoke its lease. If not, it need not wait for the deletion of a million keys
+    a renewal                    whether they concern its lease. If not, it need not wait for the deletion of a million keys
 """
 
 from contextlib import suppress
@@ -17,7 +17,7 @@ from google.protobuf.message import DecodeError
 from raftkv.pb.command import Command
 from raftkv.server.raft.messages import Entry, EntryKind
 from raftkv.server.raft.raft import Raft
-from raftkv.server.state.command import COMMANDS, EXPIRE_LEASES, LEASE_GRANT, LEASE_REVOKE
+from raftkv.server.state.command import CHECKPOINT_LEASES, COMMANDS, EXPIRE_LEASES, LEASE_GRANT, LEASE_REVOKE
 from raftkv.server.state.machine import StateMachine
 from raftkv.wire import read_varint
 
@@ -39,16 +39,20 @@ class UnappliedEntries:
         """The last entry that revokes or expires each lease."""
         self._grants: dict[int, int] = {}
         """The last entry that grants each lease id."""
+        self._checkpoints: dict[int, int] = {}
+        """The last entry that stores the remaining time of each lease."""
         self._change_of_users = 0
 
     def update(self) -> None:
         """Reads the entries that were appended since the last call."""
         if self._term != self._raft.term:  # another leader may have replaced entries
             self._term, self.last_index, self._ends, self._grants, self._change_of_users = self._raft.term, 0, {}, {}, 0
+            self._checkpoints = {}
         applied = self._machine.applied_index
         self.last_index = max(self.last_index, applied)
         self._ends = {lease_id: index for lease_id, index in self._ends.items() if index > applied}
         self._grants = {lease_id: index for lease_id, index in self._grants.items() if index > applied}
+        self._checkpoints = {lease_id: index for lease_id, index in self._checkpoints.items() if index > applied}
         for entry in self._raft.unapplied_after(self.last_index):
             assert entry.index == self.last_index + 1, f"entry {entry.index} follows {self.last_index}"
             self.last_index = entry.index
@@ -56,9 +60,9 @@ class UnappliedEntries:
                 with suppress(DecodeError, IndexError):  # the state machine skips such an entry
                     self._read(entry)
 
-    def may_end(self, lease_id: int) -> bool:
-        """Whether they revoke a lease, unless they are rejected."""
-        return lease_id in self._ends
+    def may_change(self, lease_id: int) -> bool:
+        """Whether they grant or revoke a lease, or store its remaining time, unless they are rejected."""
+        return lease_id in self._ends or lease_id in self._grants or lease_id in self._checkpoints
 
     def may_replace(self, lease_id: int) -> bool:
         """Whether they revoke a lease and grant its id again, unless they are rejected."""
@@ -77,6 +81,8 @@ class UnappliedEntries:
             self._ends[Command.FromString(entry.data).lease_revoke.ID] = entry.index
         elif name == EXPIRE_LEASES.name:
             self._ends.update(dict.fromkeys(Command.FromString(entry.data).expire_leases.ids, entry.index))
+        elif name == CHECKPOINT_LEASES.name:
+            self._checkpoints.update(dict.fromkeys(Command.FromString(entry.data).checkpoint_leases.ids, entry.index))
         elif name in _CHANGES_OF_USERS:
             self._change_of_users = entry.index
 
