@@ -26,7 +26,7 @@ FOR_FEW = {
 
 def loaded_by(program: str) -> set[str]:
     """The modules that a fresh interpreter has loaded after the program."""
-    command = [sys.executable, "-c", f"import sys\n{program}\nprint(*sys.modules)"]
+    command = [sys.executable, "-c", f"import sys\n{program}\nprint(*[each.__name__ for each in list(sys.modules.values())])"]
     unmeasured = {
         name: value for name, value in os.environ.items() if not name.startswith("COVERAGE_")
     }  # it loads modules, too

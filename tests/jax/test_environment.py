@@ -9,6 +9,7 @@ import pytest
 
 import raftkv.jax
 from raftkv.client import BlockingClient
+from raftkv.client.loop_thread import loop_thread
 from raftkv.errors import ConfigError, RendezvousTimeoutError
 from raftkv.jax import RaftkvCluster, process
 from raftkv.jax.process import Process, ReservedPort
@@ -194,7 +195,11 @@ def test_a_reserved_port_cannot_be_used_by_others() -> None:
 @pytest.mark.slow
 def test_a_spare_waits_beyond_its_timeout(settings):
     member, spare = (Process(from_environment(settings(node, min_nodes="1", last_call_timeout="0"))) for node in "ab")
-    member.next_round(20.0)
+    member.next_round(60.0)
+    loop_thread().run(
+        spare._participant.open()
+    )  # starts the process that renews its lease, which may take longer than the timeout
+    spare._opened = True
     with ThreadPoolExecutor() as threads:
         world = threads.submit(spare.next_round, 3.0)
         with pytest.raises(TimeoutError):

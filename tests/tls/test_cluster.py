@@ -160,8 +160,9 @@ def test_the_common_name_of_a_certificate_is_its_user(tmp_path: Path, authority:
 
 
 def test_an_unreadable_certificate_ends_the_node_with_one_line_and_exit_code_2(tmp_path: Path) -> None:
-    flags = ["--listen-client-urls=https://127.0.0.1:1", "--cert-file=absent.pem", "--key-file=absent.key"]
-    done = run_raftkv("serve", *flags, cwd=tmp_path)
+    with Ports() as ports:
+        urls = [f"--listen-client-urls=https://127.0.0.1:{ports.take()}", f"--listen-peer-urls=http://127.0.0.1:{ports.take()}"]
+        done = run_raftkv("serve", *urls, "--cert-file=absent.pem", "--key-file=absent.key", cwd=tmp_path)
     assert done.returncode == 2
     assert [line for line in done.stderr.decode().splitlines() if line.startswith("Error: ")] == [
         "Error: --cert-file: absent.pem does not exist"

@@ -1,6 +1,7 @@
 """Unit tests of simple tokens, JSON Web Tokens and passwords."""
 
 import asyncio
+import threading
 from base64 import b64decode
 from collections.abc import Callable
 from pathlib import Path
@@ -281,11 +282,14 @@ async def test_unknown_user_takes_as_long_as_a_wrong_password(monkeypatch: pytes
 async def test_queue_for_the_thread_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(passwords, "MAX_WAITING", 2)
     hasher = PasswordHasher(cost=4)
+    may_hash, hashpw = threading.Event(), bcrypt.hashpw
+    monkeypatch.setattr(bcrypt, "hashpw", lambda *arguments: may_hash.wait(60) and hashpw(*arguments))
     async with asyncio.TaskGroup() as tasks:
         first, second = tasks.create_task(hasher.hash("a")), tasks.create_task(hasher.hash("b"))
         await asyncio.sleep(0)
         with pytest.raises(TooManyRequestsError):
             await hasher.hash("c")
+        may_hash.set()
     assert first.result() != second.result()
     await hasher.hash("d")
     hasher.stop()
