@@ -22,7 +22,7 @@ def test_only_the_last_response_of_a_client_stays(raftkv_node, on_event_loop):
         response = client.call(UPDATE, request, endpoint=node.endpoint if on_event_loop else None)
         assert len(response.results[0].value) == ITEM
         with urlopen(f"{node.client_url}/metrics", timeout=60) as page:
-            (size,) = re.findall(r'raftkv_recorded_response_bytes{user=""} (.+)', page.read().decode())
+            (size,) = re.findall(r"\nraftkv_recorded_response_bytes (.+)", page.read().decode())
         return float(size) // ITEM
 
     with BlockingClient(node.endpoint, timeout=60) as client:

@@ -1,6 +1,5 @@
 """Metrics of the state machine: keys, operations, watches, leases, users and alarms."""
 
-from collections import Counter
 from collections.abc import Iterator
 from math import inf
 
@@ -19,18 +18,17 @@ def state_samples(sources: Sources) -> Iterator[Metric]:
     yield from _leases(sources)
     yield from _compactions(sources)
     yield from _alarms(sources)
-    yield _recorded_responses(sources)
+    yield from _recorded_responses(sources)
     yield GaugeMetricFamily("etcd_debugging_auth_revision", "Auth revision.", sources.replica.machine.auth.revision)
 
 
-def _recorded_responses(sources: Sources) -> Metric:
-    sizes = Counter({"": 0})
-    for account, size in sources.replica.machine.requests.bytes_by_account.items():
-        sizes[account if isinstance(account, str) else ""] += size
-    metric = GaugeMetricFamily("raftkv_recorded_response_bytes", "Large responses that are kept for retries.", labels=["user"])
-    for user, size in sizes.items():
-        metric.add_metric([user], size)
-    return metric
+def _recorded_responses(sources: Sources) -> Iterator[Metric]:
+    requests = sources.replica.machine.requests
+    yield GaugeMetricFamily(
+        "raftkv_recorded_response_bytes", "Large responses that are kept for retries.", requests.large_bytes
+    )
+    largest = max(requests.bytes_by_account.values(), default=0)
+    yield GaugeMetricFamily("raftkv_recorded_response_largest_share_bytes", "The part of the user that has most.", largest)
 
 
 def _sizes(sources: Sources) -> Iterator[Metric]:
