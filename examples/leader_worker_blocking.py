@@ -16,6 +16,7 @@ def main(endpoints: str, name: str, steps: int) -> None:
             print(f"{name}: leads with token {int(leadership.token)}", flush=True)
             found = client.get("example-step")
             for step in range(int(found.value) if found else 0, steps):
+                leadership.check()  # a thread is not cancelled, so it must notice a hand-over itself
                 leadership.txn(success=[Put("example-step", str(step + 1))])  # raises LostError after a loss of leadership
                 print(f"{name}: step {step + 1}", flush=True)
                 time.sleep(0.05)  # the work

@@ -28,7 +28,9 @@ class ElectedScheduler(Scheduler):  # type: ignore[misc]  # Celery has no types
 
     def tick(self, *_: object, **__: object) -> float:
         """Returns the seconds until the next call."""
-        if leadership := elector.leadership:
+        with elector.working() as leadership:
+            if leadership is None:
+                return 0.5
             try:
                 for entry in (self.schedule or {}).values():
                     self.send_if_due(entry, leadership)

@@ -5,7 +5,6 @@ gunicorn.conf.py starts and stops the elector in each worker.
 # ruff: noqa: INP001 (a program, not a package)
 
 import logging
-import threading
 
 from django.conf import settings
 from django.core.wsgi import get_wsgi_application
@@ -18,7 +17,6 @@ from raftkv.errors import RaftKVError
 
 logging.basicConfig(level=logging.INFO)
 log = logging.getLogger(__name__)
-leading = threading.Event()  # for the status page: `raftkv hand-over` would wait for a thread that has read is_leader
 
 
 def database_time() -> str:
@@ -28,7 +26,6 @@ def database_time() -> str:
 
 def schedule(leadership: BlockingLeadership) -> None:
     """Runs on the leader, in a thread or greenlet of its own, until the end of its term."""
-    leading.set()
     while not leadership.ended.wait(1):
         try:
             written = leadership.txn(success=[Put("example/report", database_time())])
@@ -41,13 +38,11 @@ client = BlockingClient()
 config = client.live_config("example/config/", {"page_size": 20}, keep_last_good=True)
 config.open()
 # disconnect_grace replaces a killed leader in 0.5 s, but also one whose connection broke: so the writes above are fenced.
-elector = client.elector(
-    "example/scheduler", ttl=5, disconnect_grace=0.5, on_started_leading=schedule, on_stopped_leading=leading.clear
-)
+elector = client.elector("example/scheduler", ttl=5, disconnect_grace=0.5, on_started_leading=schedule)
 
 
 def index(_: HttpRequest) -> JsonResponse:
-    return JsonResponse({"leader": leading.is_set(), "page_size": config.get_int("page_size"), "time": database_time()})
+    return JsonResponse({"leader": elector.is_leader, "page_size": config.get_int("page_size"), "time": database_time()})
 
 
 urlpatterns = [path("", index)]

@@ -308,9 +308,10 @@ class BlockingClient(BlockingTwin[Client]):
         disconnect_grace: float | None = None,
         on_lost: Callable[[LostError], object] | None = None,
         healthy: "Healthy | None" = None,
+        stop_timeout: float | None = None,
     ) -> R:
         """Runs `work` while this process leads the election `name`, and returns its result; see `BlockingElection.run`."""
-        return self.election(name, ttl=ttl, disconnect_grace=disconnect_grace).run(
+        return self.election(name, ttl=ttl, disconnect_grace=disconnect_grace, stop_timeout=stop_timeout).run(
             work, value, on_lost=on_lost, healthy=healthy
         )
 
@@ -323,9 +324,10 @@ class BlockingClient(BlockingTwin[Client]):
         disconnect_grace: float | None = None,
         on_lost: Callable[[LostError], object] | None = None,
         healthy: "Healthy | None" = None,
+        stop_timeout: float | None = None,
     ) -> BlockingLeaderOnly:
         """Decorates a function or method: a call waits until this process leads, then runs it; see `BlockingElection.only`."""
-        election = self.election(name, ttl=ttl, disconnect_grace=disconnect_grace)
+        election = self.election(name, ttl=ttl, disconnect_grace=disconnect_grace, stop_timeout=stop_timeout)
 
         def decorate(work: Callable[..., R]) -> Callable[..., R]:
             return election.only(work, value, on_lost=on_lost, healthy=healthy)
@@ -342,13 +344,16 @@ class BlockingClient(BlockingTwin[Client]):
         on_started_leading: Callable[["BlockingLeadership"], object] | None = None,
         on_stopped_leading: Callable[[], object] | None = None,
         healthy: "Healthy | None" = None,
+        stop_timeout: float | None = None,
     ) -> "BlockingElector":
         """A candidate that campaigns in the background; see `Client.elector`.
 
         A thread cannot be cancelled, so an `on_started_leading` that runs for the whole term must return when `leadership.ended`
         is set.
         """
-        make = partial(self._inner.elector, name, value=value, ttl=ttl, disconnect_grace=disconnect_grace)
+        make = partial(
+            self._inner.elector, name, value=value, ttl=ttl, disconnect_grace=disconnect_grace, stop_timeout=stop_timeout
+        )
         return BlockingElector(make, on_started_leading, on_stopped_leading, healthy=healthy)
 
     def live_config(

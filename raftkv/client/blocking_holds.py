@@ -14,10 +14,11 @@ from raftkv.client import threads
 from raftkv.client.blocking_methods import BlockingTwin, Inner, blocking, closing, direct, on_loop
 from raftkv.client.exit_handlers import HELD_LEASES
 from raftkv.client.loop_thread import ThreadedCallback, Undo, run_on_loop
-from raftkv.client.thread_owners import TaskAttempts, acquiring_owner, current_owner
 from raftkv.errors import LostError
+from raftkv.recipes import _compat
 from raftkv.recipes.acquisition import Acquirable
-from raftkv.recipes.held import Held, Token, work_of
+from raftkv.recipes.caller import current_owner
+from raftkv.recipes.held import Held, Token
 from raftkv.recipes.open_blocks import OpenBlocks
 from raftkv.recipes.signal import Signal
 from raftkv.recipes.waiters import WaitingFor
@@ -39,19 +40,27 @@ class BlockingRecipe(BlockingTwin[Inner]):
 class BlockingSignal(BlockingRecipe[Signal]):
     """A condition that threads can poll, wait for or register callbacks for, such as the loss of a lock."""
 
-    is_set = direct(Signal.is_set)
+    _noticed = False
+
+    def is_set(self) -> bool:
+        """Whether the signal is set, or due by the clock."""
+        is_set = self._inner.is_set()
+        self._noticed |= is_set
+        return is_set
 
     def wait(self, timeout: float | None = None) -> bool:
         """Returns True when the signal is set, or False after `timeout` seconds."""
         is_set = threads.Event()
         remove = self._add(is_set.set)
         try:
-            return is_set.wait(timeout) or self.is_set()  # after a pause, no timer may have run yet
+            woken = is_set.wait(timeout)
+            return self.is_set() or woken  # after a pause, no timer may have run yet
         finally:
             remove()
 
     def add_callback(self, callback: Callable[[], object]) -> None:
         """Calls `callback` when the signal is set, on a thread of its own: it may block and call the client."""
+        self._noticed = True
         self._add(ThreadedCallback(callback))
 
     def _add(self, callback: Callable[[], object]) -> Callable[[], None]:
@@ -80,13 +89,13 @@ class BlockingHeld(BlockingRecipe[Held]):
         self.lease = held.lease
         """The id of its lease. Keys that are put with this lease are deleted together with it."""
         self.lost = BlockingSignal(held.lost)
-        """Set when it is lost; not set when it is released."""
+        """Set when it is lost or must be handed over; not set when it is released."""
         self.ended = BlockingSignal(held.ended)
         """Set when it is lost or released. The holder's helper threads wait for this one."""
         self.at_risk = BlockingSignal(held.at_risk)
         """Set while the lease has not been renewed for two thirds of its TTL."""
         self.hand_over_requested = BlockingSignal(held.hand_over_requested)
-        """Set when an operator requests a hand-over. A block then ends as after a loss; code without a block should release it."""
+        """Set when an operator requests a hand-over. Code without a block should then release it."""
         self._blocks: OpenBlocks[Block] = OpenBlocks()
 
     def __enter__(self) -> Self:
@@ -98,24 +107,28 @@ class BlockingHeld(BlockingRecipe[Held]):
             if self._blocks:  # `ExitStack.push` and destructors leave without having entered
                 self._end_block(self._blocks.leave(threading.get_ident()), kind)
         finally:
-            self.release()
+            self._release_after_work()
 
     def _begin_block(self) -> Block:
         """Raises LostError if the hold has ended. Otherwise a release by another thread waits for `_end_block`."""
-        block = work_of(self._inner).enter(threading.get_ident())
+        block = self._inner._work.enter(None, threading.get_ident())
         if self.ended.is_set():
             try:
                 self.check()
             except LostError:
-                work_of(self._inner).remove(block)
+                self._inner._work.remove(block)
                 self.release()
                 raise
         return block
 
     def _end_block(self, block: Block, kind: type[BaseException] | None) -> None:
-        """Raises LostError if the hold was lost during a block that ends normally. A release must follow."""
-        work_of(self._inner).remove(block)
-        if kind is None and self.lost.is_set():  # the check costs two switches of threads
+        """Raises LostError if the hold was lost during a block that ends normally, but not for a withdrawn hand-over."""
+        held = self._inner
+        withdrawn = held._on_request_only and not held._request_pending
+        if _compat.enabled() and (self.ended._noticed or self.lost._noticed):  # it may have returned early for that reason
+            withdrawn = False
+        held._work.remove(block)
+        if kind is None and held.lost.is_set() and not withdrawn:  # the check costs two switches of threads
             self.check_lost()
 
     @property
@@ -128,7 +141,9 @@ class BlockingHeld(BlockingRecipe[Held]):
     verify = blocking(Held.verify)
     guard = direct(Held.guard)
     txn = blocking(Held.txn)
+    working = direct(Held.working)
     release = closing(Held.release)
+    _release_after_work = closing(Held._release_after_work)
 
 
 class BlockingAcquirable(BlockingRecipe[Acquirable[AnyHeld]], Generic[AnyHeld, Twin]):
@@ -141,7 +156,7 @@ class BlockingAcquirable(BlockingRecipe[Acquirable[AnyHeld]], Generic[AnyHeld, T
     def __init__(self, inner: Acquirable[AnyHeld], twin: Callable[[AnyHeld], Twin]) -> None:
         super().__init__(inner)
         self._twin = twin
-        self._attempts = TaskAttempts()
+        self._attempts = _compat.TaskAttempts()
         HELD_LEASES.handle_signals()  # here, because the threads that acquire it may not be the main thread
         self._blocks: OpenBlocks[tuple[Twin, Block]] = OpenBlocks()
         self.name = inner.name
@@ -174,18 +189,18 @@ class BlockingAcquirable(BlockingRecipe[Acquirable[AnyHeld]], Generic[AnyHeld, T
         held = None
         self._attempts.begin()
         try:
-            held = self._run(self._inner.acquire(blocking, timeout, owner=acquiring_owner()), Held.release)
+            held = self._run(self._inner.acquire(blocking, timeout, owner=current_owner()), Held.release)
             return self._twin(held)
         finally:
             self._attempts.record(held)
 
     def release(self) -> bool:
-        """Releases what this thread has acquired through this object.
+        """Releases what this thread has acquired through this object, or else what another has. Returns whether it has ended a hold.
 
-        A thread that holds nothing releases what another thread has acquired, as `threading.Lock` allows.
-        Returns False if there was nothing to release: after a loss, after a failed `acquire`, or a second time.
+        On an object that several callers share, a second call, or one after a loss or a failed `acquire`, may end the hold of
+        another caller. Use `held.release()`, or one object for each caller.
         """
-        if self._attempts.release_is_late(self._inner._callers.held):
+        if self._attempts.release_is_late(self._inner._holds):
             return False
         return self._run(self._inner.release(owner=current_owner()))
 
@@ -203,4 +218,4 @@ class BlockingAcquirable(BlockingRecipe[Acquirable[AnyHeld]], Generic[AnyHeld, T
         try:
             held._end_block(block, kind)
         finally:
-            held.release()
+            held._release_after_work()

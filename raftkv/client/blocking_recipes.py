@@ -339,6 +339,7 @@ class BlockingElection(BlockingRecipe[Election]):
         If leadership is lost, `work` runs again from the start once this process leads again. A thread cannot be cancelled, so
         `work` must call `check` of its leadership to notice the loss; its result after a loss is ignored. Any other exception
         ends `run` and lets the next candidate lead. `on_lost` is called after each loss; its exceptions are logged.
+        After `resign`, it never runs again.
 
         If the cluster cannot be reached at the start, this raises an error, as any call does. After the first campaign it waits
         for the cluster without a limit.
@@ -350,19 +351,18 @@ class BlockingElection(BlockingRecipe[Election]):
         campaign = self.campaign(value, healthy=healthy)
         has_led = False
         while True:
-            campaigning = True
+            leadership = None
             try:
                 with campaign as leadership:
-                    campaigning = False
                     return finished(work(leadership), leadership)
             except LostError as error:
-                if error.name != self.name:
+                if error.name != self.name or (leadership is not None and leadership._inner._resigned):
                     raise
                 has_led = True
                 if on_lost is not None:
                     report_errors(partial(on_lost, error))
             except UNREACHABLE_ERRORS:
-                if not (campaigning and has_led):
+                if leadership is not None or not has_led:
                     raise
                 time.sleep(RETRY_INTERVAL_S)
 

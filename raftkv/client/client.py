@@ -205,7 +205,8 @@ class Client(
     async def _close(self, dispatcher: CallDispatcher) -> None:
         await self._sessions.close()
         dispatcher.close_keepalives()
-        await self._revoke(dispatcher, self._sessions.to_revoke(HELD_LEASES.of_client(self._revoke_at_exit)))
+        at_work = self._sessions.revoke_after_work(self._revoke_at_exit)
+        await self._revoke(dispatcher, [lease for lease in HELD_LEASES.of_client(self._revoke_at_exit) if lease not in at_work])
         self._closed = True
         dispatcher.connection.closed()
         await dispatcher.close()

@@ -1,43 +1,61 @@
-"""Campaigns in the background, for programs that own their main loop. It is `Election.run`, as `leader_only`, in a task.
+"""Campaigns in the background, for programs that own their main loop.
 
-start --> candidate --elected--> on_started_leading --> leading --lost, failed, or stop--> on_stopped_leading --> resign
-              ^-------------------------------------------- unless stopped ----------------------------------------'
+Each term is a hold (`raftkv.recipes.held`). Its main block lasts from `on_started_leading` to the end of `on_stopped_leading`.
 """
 
 import asyncio
 import threading
 from collections.abc import Callable
-from contextlib import suppress
-from functools import partial
+from contextlib import AbstractContextManager, ExitStack, suppress
 from inspect import isawaitable
 from math import inf
 from types import TracebackType
-from typing import Self
+from typing import Generic, Self, TypeVar
 
 from raftkv.client import forked, threads
 from raftkv.client.blocking_methods import BlockingTwin
 from raftkv.client.blocking_recipes import BlockingLeadership, off_loop
 from raftkv.client.exit_handlers import HELD_LEASES
 from raftkv.client.loop_thread import ThreadedCallback, close_on_loop, process_ends
-from raftkv.client.pollers import POLL_INTERVAL_S, Pollers
 from raftkv.client.transport.dispatcher import CallDispatcher
 from raftkv.errors import ClientClosedError, LostError, RaftKVError
-from raftkv.recipes import arguments
+from raftkv.recipes import _compat, arguments
+from raftkv.recipes.caller import CALLING_THREAD
 from raftkv.recipes.dropped_cancellations import repeat_if_dropped
 from raftkv.recipes.election import CALLBACK_TERM, Election, Leadership
 from raftkv.recipes.health import Healthy
-from raftkv.recipes.held import REQUESTED, describe, work_of
+from raftkv.recipes.held import describe
 from raftkv.recipes.log import ClientLogger
-from raftkv.recipes.session import CLOSED
 from raftkv.recipes.signal import PROCESS_ENDS, Signal
 from raftkv.recipes.waiters import within
-from raftkv.recipes.work import CALLING_THREAD, THREAD_TIMEOUT_S
+from raftkv.recipes.work import Block
 
 RETRY_INTERVAL_S = 1.0
 """Pause before the next campaign after an error."""
-MAX_POLLER_WAIT_S = 10.0
-"""Without a health check, the end of a term waits at most this long for work that polls, which may be only a status page."""
+Term = TypeVar("Term", Leadership, BlockingLeadership)
 _LOG = ClientLogger("elector", quiet=False)
+
+
+class _Working(Generic[Term]):
+    """The block of `Elector.working`. A `contextmanager` would also be a decorator, whose function would run on standby."""
+
+    def __init__(self, current: Callable[[], Term | None]) -> None:
+        self._current: Callable[[], Term | None] = current
+        self._blocks = ExitStack()
+
+    def __enter__(self) -> Term | None:
+        term = self._current()
+        if term is None:
+            return None
+        self._blocks.push(lambda _kind, error, _trace: isinstance(error, LostError) and error.name == term.name)
+        try:
+            self._blocks.enter_context(term.working())
+        except LostError:
+            return None
+        return term
+
+    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> bool:
+        return bool(self._blocks.__exit__(kind, error, trace))
 
 
 class Elector:
@@ -70,21 +88,9 @@ class Elector:
         self._stopping = False
         self._leadership: Leadership | None = None
         self._disconnected = Signal()
-        self._pollers = Pollers(self.name)
-        self._set_polled(polled=on_started_leading is None)
-        self._stop_deadline = inf
-        """Limits the wait for work that polls, so that `stop` can return within its timeout."""
-        if self._candidacy._health is not None:
-            self._candidacy._health.overdue = self._pollers.overdue
-
-    def _set_polled(self, *, polled: bool) -> None:
-        """A program that polls `is_leader` runs its loop on standby, too, so a watchdog always counts.
-
-        Another program reads it for its status. That delays `stop` only if a health check provides a `stop_timeout`.
-        """
-        self._pollers.only_with_token = not polled and self._candidacy._health is None
-        if self._candidacy._health is not None:
-            self._candidacy._health.works_on_standby = polled
+        self._block: Block
+        """The main block of the last term."""
+        self._pollers = _compat.Pollers(self._candidacy, has_callback=on_started_leading is not None)
 
     def __repr__(self) -> str:
         return describe(self, self.name, "stopped" if not self._running else "leader" if self._current() else "candidate")
@@ -92,18 +98,20 @@ class Elector:
     @property
     def is_leader(self) -> bool:
         """False as soon as the lease may have ended, by the clock, so also right after a pause. Makes no call; for any thread."""
-        return self._poll(with_token=False) is not None
+        return self._pollers.read(self._current, with_token=False) is not None
 
     @property
     def leadership(self) -> Leadership | None:
         """The leadership with its fencing token while `is_leader`, otherwise None."""
-        return self._poll(with_token=True)
+        return self._pollers.read(self._current, with_token=True)
 
-    def _poll(self, *, with_token: bool) -> Leadership | None:
-        self._pollers.add_caller(with_token=with_token)  # first, because another thread may end the term at any time
-        if (leadership := self._current()) is None:
-            self._pollers.remove_caller()
-        return leadership
+    def working(self) -> AbstractContextManager[Leadership | None]:
+        """For `with elector.working() as leadership:` in any task or thread. On standby, `leadership` is None.
+
+        Otherwise the block is work of the term; see `Held.working`. A LostError of this election only ends the block.
+        """
+        self._pollers.active = False
+        return _Working(self._current)
 
     def _current(self) -> Leadership | None:
         if self._generation != forked.generation() and self._campaign is not None and not self._stopping:
@@ -126,39 +134,37 @@ class Elector:
             raise RuntimeError(f"the elector of {self.name} is running")
         dispatcher = self._get_dispatcher()
         self._generation, self._stopping, self._leadership = forked.generation(), False, None
-        self._stop_deadline = inf
         self._disconnected = dispatcher.keepalives(self._election._disconnect_grace).grace_passed
         # Not a background task of the dispatcher, which waits for those: a callback may close the client.
         self._campaign = dispatcher.loop.create_task(self._run(), name=f"elector {self.name}")
         forked.keep_in_child(self._campaign)
 
     async def stop(self, timeout: float | None = None) -> None:
-        """Withdraws the candidate. A leader waits for its callbacks, and then lets the next one lead. Idempotent.
+        """Withdraws the candidate. A leader waits for its work, and then lets the next one lead. Idempotent.
 
         Raises:
-            TimeoutError: The callbacks have not returned within `timeout` seconds. It resigns when they do.
+            TimeoutError: The work has not left within `timeout` seconds. It resigns when it has.
         """
         seconds = arguments.optional_seconds("timeout", timeout)
-        if seconds is not None:
-            self._stop_deadline = asyncio.get_running_loop().time() + seconds / 2
-            self._pollers.deadline = min(self._pollers.deadline, self._stop_deadline)
-        campaign = await self._begin_stop()
+        campaign = await self._begin_stop(inf if seconds is None else seconds)
         if campaign is not None and asyncio.current_task() not in {campaign, self._ending}:
             async with within(seconds, lambda: f"the elector of {self.name} has not stopped"):
                 await asyncio.wait([campaign])
 
-    async def _begin_stop(self) -> "asyncio.Task[None] | None":
+    async def _begin_stop(self, timeout_s: float = inf) -> "asyncio.Task[None] | None":
         self._stopping = True
         if self._campaign is None or not self._running:
             return None
-        self._pollers.excuse_caller()
+        self._pollers.stop_within(timeout_s / 2)
         self._campaign.cancel()
-        self._repeat_if_dropped()
+        if (term := self._leadership) is not None:
+            block = self._block
+            repeat_if_dropped(self._campaign, lambda: block.task is self._campaign)
+            block.cancellable = False  # a second cancellation would interrupt the callback's clean-up
+            term._work.excuse(lambda each: each.is_caller and not each.main)
+            if term._stop_timeout_s is not None:
+                term._stop(term._stop_timeout_s)
         return self._campaign
-
-    def _repeat_if_dropped(self) -> None:
-        if self._campaign is not None and (leadership := self._leadership) is not None:
-            repeat_if_dropped(self._campaign, lambda: self._leadership is leadership)
 
     async def __aenter__(self) -> Self:
         await self.start()
@@ -175,7 +181,10 @@ class Elector:
         failure = None
         while not self._stopping:
             try:
-                await self._election._run(self._lead, self._candidacy)
+                await self._hold(await self._candidacy.acquire())
+            except LostError:
+                if not self._disconnected.announced:
+                    continue
             except ClientClosedError:
                 return
             except RaftKVError as error:
@@ -184,81 +193,60 @@ class Elector:
                     _LOG.warning("%s: cannot campaign, retrying: %s", self.name, error)
             await asyncio.sleep(RETRY_INTERVAL_S)
 
-    async def _lead(self, leadership: Leadership) -> None:
-        """One term. A loss and `stop` cancel it. It also ends when the cluster may have ended the lease with its connection."""
-        leadership.check()
-        with suppress(TimeoutError):
-            async with asyncio.timeout(None) as term:
-
-                def end() -> None:
-                    _LOG.warning("%s: disconnected for longer than disconnect_grace, resigning", self.name)
-                    term.reschedule(0)
-                    asyncio.get_running_loop().call_soon(self._repeat_if_dropped)
-
-                self._disconnected.add_callback(end)
-                try:
-                    if not self._disconnected.announced:
-                        await self._call_back(leadership)
-                finally:
-                    self._disconnected.remove_callback(end)
-
-    async def _call_back(self, leadership: Leadership) -> None:
-        leadership._polled = self._pollers
-        work_of(leadership).excuse_poller = self._pollers.excuse_caller
-        leadership.ended.add_callback(self._set_deadline)
-        self._leadership = leadership
+    async def _hold(self, term: Leadership) -> None:
+        """Leads, resigns, and waits for overdue work, beside which this copy must not lead again. Raises LostError."""
         try:
-            await _call(self._on_started, leadership)
+            await self._lead(term)
+            while kept := await self._pollers.next_term(term):
+                term = kept
+                await self._lead(term)
+        finally:
+            if process_ends():  # only daemon threads are left
+                term._work.excuse(lambda _: True)
+            await _finished(asyncio.get_running_loop().create_task(term._release_after_work()))
+        if not self._stopping:
+            await term._work.stopped(also_overdue=True)
+        term.check_lost()
+
+    async def _lead(self, term: Leadership) -> None:
+        """Runs both callbacks. The term also ends when the cluster may have ended the lease with its connection."""
+
+        def on_disconnected() -> None:
+            _LOG.warning("%s: disconnected for longer than disconnect_grace, resigning", self.name)
+            self._pollers.stop_within(0)
+            term._stop(inf, reason="it was disconnected for longer than disconnect_grace", grace_s=0)
+
+        if term.ended.is_set() or self._disconnected.announced:
+            return
+        block = term._enter()
+        self._block = block
+        self._pollers.begin_term(term)
+        self._leadership = term
+        self._disconnected.add_callback(on_disconnected)
+        try:
+            await self._start_term(term)
+        except asyncio.CancelledError:
+            if not block.uncancel():
+                raise
+        finally:
+            block.uncancel()
+            self._pollers.remove_caller()
+            if not term._stopping:
+                term._stop(term._timeout_s(supervised=self._stopping))
+            self._disconnected.remove_callback(on_disconnected)
+            self._ending = asyncio.get_running_loop().create_task(self._end_term())
+            self._ending.add_done_callback(lambda _: term._work.remove(block))
+            term._work.move(block, self._ending)
+            await _finished(self._ending)
+
+    async def _start_term(self, term: Leadership) -> None:
+        try:
+            await _call(self._on_started, term)
             if self._current():  # the callback may have caught the cancellation
-                await leadership.ended.wait()
+                await term.ended.wait()
         except Exception as error:  # noqa: BLE001   # any exception of the callback
             if not (isinstance(error, LostError) and error.name == self.name):
                 _LOG.exception("%s: on_started_leading failed, resigning", self.name)
-        finally:
-            self._leadership = None
-            leadership._announce_release()
-            self._ending = asyncio.get_running_loop().create_task(self._end_term())
-            try:
-                await _finished(self._ending)
-                await self._wait_for_pollers(leadership)
-            finally:
-                if leadership._session.lost_reason == CLOSED:
-                    await self._delay_close()
-
-    async def _delay_close(self) -> None:
-        """`Client.close` revokes the lease after this, so work that polls gets as much time as the block of a thread."""
-        self._pollers.remove_caller()
-        if self._pollers.working:
-            loop = asyncio.get_running_loop()
-            self._pollers.deadline = min(self._pollers.deadline, loop.time() + THREAD_TIMEOUT_S)
-            await _finished(loop.create_task(self._pollers.stopped()))
-
-    def _set_deadline(self) -> None:
-        health = self._candidacy._health
-        seconds = min(self._election._ttl, MAX_POLLER_WAIT_S) if health is None else health._stop_timeout_s
-        self._pollers.deadline = min(asyncio.get_running_loop().time() + seconds, self._stop_deadline)
-
-    async def _wait_for_pollers(self, leadership: Leadership) -> None:
-        """Keeps the key until the work that began with a true `is_leader` has ended. Refuses an operator that gives up first."""
-        self._pollers.remove_caller()
-        while self._pollers.working and self._may_refuse(leadership):
-            if not leadership._request_pending:
-                _LOG.warning("%s: hand-over refused, leading again: %s", self.name, self._pollers.describe())
-                self._candidacy._refuse_hand_over(leadership)
-                return
-            self._set_deadline()  # for a `stop` during this wait
-            await asyncio.sleep(POLL_INTERVAL_S)
-        if self._disconnected.announced:  # the cluster has ended the lease, so a wait protects nothing
-            leadership._polled = None
-        elif not leadership._key_lost:
-            await self._pollers.stopped()
-
-    def _may_refuse(self, leadership: Leadership) -> bool:
-        """Whether an operator's request is the only reason for the end of the term."""
-        health = self._candidacy._health
-        if self._stopping or leadership._released or (health is not None and health.unhealthy):
-            return False
-        return leadership.lost_reason == REQUESTED
 
     async def _end_term(self) -> None:
         try:
@@ -306,7 +294,7 @@ class BlockingElector(BlockingTwin[Elector]):
         _check_callbacks(on_started_leading, on_stopped_leading, may_be_coroutine_function=False)
         super().__init__(
             make(
-                on_started_leading=partial(self._begin_term, on_started_leading),
+                on_started_leading=lambda term: self._on_thread(on_started_leading, BlockingLeadership(term)),
                 on_stopped_leading=lambda: self._on_thread(on_stopped_leading),  # also without one, to wait for the other
                 healthy=off_loop(healthy),
             )
@@ -314,8 +302,7 @@ class BlockingElector(BlockingTwin[Elector]):
         self.name = self._inner.name
         self._in_order: ThreadedCallback[[Callable[[], None]]] = ThreadedCallback(lambda call: call())
         self._callback_thread: int | None = None
-        self._term: Leadership
-        self._inner._set_polled(polled=on_started_leading is None)
+        self._inner._pollers.has_callback = on_started_leading is not None
 
     @property
     def is_leader(self) -> bool:
@@ -328,16 +315,21 @@ class BlockingElector(BlockingTwin[Elector]):
         leadership = self._inner.leadership
         return None if leadership is None else BlockingLeadership(leadership)
 
+    def working(self) -> AbstractContextManager[BlockingLeadership | None]:
+        """For `with elector.working() as leadership:` in any thread. On standby, `leadership` is None; see `Elector.working`."""
+        self._inner._pollers.active = False
+        return _Working(lambda: self.leadership)
+
     def start(self) -> None:
         """Starts to campaign and returns at once, also while the cluster is unreachable. Raises RuntimeError if it is running."""
         HELD_LEASES.handle_signals()
         self._run(self._inner.start())
 
     def stop(self, timeout: float | None = None) -> None:
-        """Withdraws the candidate. A leader waits for its callbacks, and then lets the next one lead. Idempotent.
+        """Withdraws the candidate. A leader waits for its work, and then lets the next one lead. Idempotent.
 
         Raises:
-            TimeoutError: The callbacks have not returned within `timeout` seconds. It resigns when they do.
+            TimeoutError: The work has not left within `timeout` seconds. It resigns when it has.
         """
         self._inner._pollers.remove_caller()
         cannot_wait = threading.get_ident() == self._callback_thread or threads.in_hub()
@@ -350,25 +342,21 @@ class BlockingElector(BlockingTwin[Elector]):
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
         self.stop()
 
-    async def _begin_term(self, callback: Callable[[BlockingLeadership], object] | None, leadership: Leadership) -> None:
-        self._term = leadership
-        await self._on_thread(callback, BlockingLeadership(leadership))
-
     async def _on_thread(self, callback: Callable[..., object] | None, *args: object) -> None:
         """Runs a callback after the earlier ones have returned, and raises its exception."""
         loop = asyncio.get_running_loop()
         outcomes: asyncio.Queue[BaseException | None] = asyncio.Queue(1)
 
         def call() -> None:
-            work, failure = work_of(self._term), None
-            self._callback_thread = work.callback_thread = threading.get_ident()
-            CALLBACK_TERM.set(self._term)
+            failure = None
+            self._callback_thread = self._inner._block.thread = threading.get_ident()
+            CALLBACK_TERM.set(self._inner._leadership)
             try:
                 if callback is not None:
                     callback(*args)
             except BaseException as error:  # noqa: BLE001   # raised on the event loop
                 failure = error
-            self._callback_thread = work.callback_thread = None
+            self._callback_thread = self._inner._block.thread = None
             self._inner._pollers.remove_caller()
             with suppress(RuntimeError):  # the loop is closed
                 loop.call_soon_threadsafe(outcomes.put_nowait, failure)

@@ -23,7 +23,7 @@ from raftkv.client import forked, threads
 from raftkv.client.event_loop import OwnLoop
 from raftkv.client.exit_handlers import HELD_LEASES
 from raftkv.errors import ClientClosedError, RaftKVError
-from raftkv.recipes.work import ANY_THREAD, CALLING_THREAD
+from raftkv.recipes.caller import ANY_THREAD, CALLING_THREAD
 
 Result = TypeVar("Result")
 Undo = Callable[[Result], Coroutine[Any, Any, object]]

@@ -95,6 +95,7 @@ class RecipeMethods(ClientPart):
         blocking: bool = True,
         delay: float = 0.0,
         disconnect_grace: float | None = None,
+        stop_timeout: float | None = None,
     ) -> "Lock":
         """A lock for one holder at a time among all clients of the cluster. Clients get it in the order of their requests.
 
@@ -108,6 +109,7 @@ class RecipeMethods(ClientPart):
             delay: Seconds for which no client can acquire the lock after this holder has lost it.
             disconnect_grace: Seconds after which a holder loses the lock if its connection has closed unexpectedly, for example
                 because it was killed. None: after `ttl`.
+            stop_timeout: As for `election`.
         """
         return Lock(
             self._sessions,
@@ -117,6 +119,7 @@ class RecipeMethods(ClientPart):
             blocking=blocking,
             delay=delay,
             disconnect_grace=disconnect_grace,
+            stop_timeout=stop_timeout,
         )
 
     def read_write_lock(self, name: str | bytes, *, ttl: float = DEFAULT_TTL_S) -> "ReadWriteLock":
@@ -133,9 +136,10 @@ class RecipeMethods(ClientPart):
         ttl: float = DEFAULT_TTL_S,
         timeout: float | None = None,
         blocking: bool = True,
+        stop_timeout: float | None = None,
     ) -> "Semaphore":
         """As `lock`, for at most `limit` holders at a time. All clients must use the same limit."""
-        return Semaphore(self._sessions, name, limit, ttl=ttl, timeout=timeout, blocking=blocking)
+        return Semaphore(self._sessions, name, limit, ttl=ttl, timeout=timeout, blocking=blocking, stop_timeout=stop_timeout)
 
     def barrier(self, name: str | bytes) -> "Barrier":
         """A barrier that one client raises (`hold`), others wait at (`wait`), and any client removes (`release`)."""
@@ -180,7 +184,14 @@ class RecipeMethods(ClientPart):
         """A local copy of all keys under a prefix, which follows the cluster during its `async with` block."""
         return TreeCache(self._sessions, prefix)
 
-    def election(self, name: str | bytes, *, ttl: float = DEFAULT_TTL_S, disconnect_grace: float | None = None) -> "Election":
+    def election(
+        self,
+        name: str | bytes,
+        *,
+        ttl: float = DEFAULT_TTL_S,
+        disconnect_grace: float | None = None,
+        stop_timeout: float | None = None,
+    ) -> "Election":
         """A leader election: become the leader with `campaign` or `run`, and follow the leader with `leader` and `observe`.
 
         Args:
@@ -188,8 +199,10 @@ class RecipeMethods(ClientPart):
             ttl: Seconds after which a leader that died or was disconnected is replaced.
             disconnect_grace: Seconds after which a leader is replaced if its connection has closed unexpectedly, for example
                 because it was killed. None: after `ttl`.
+            stop_timeout: Seconds after which a planned end deletes the key although the work has not left; math.inf: never.
+                None: `ttl` but at least 10 after a release, `ttl` after bad health, and never after `raftkv hand-over` or `stop`.
         """
-        return Election(self._sessions, name, ttl=ttl, disconnect_grace=disconnect_grace)
+        return Election(self._sessions, name, ttl=ttl, disconnect_grace=disconnect_grace, stop_timeout=stop_timeout)
 
     async def elect(
         self,
@@ -201,9 +214,10 @@ class RecipeMethods(ClientPart):
         disconnect_grace: float | None = None,
         on_lost: Callable[[LostError], object] | None = None,
         healthy: "Healthy | None" = None,
+        stop_timeout: float | None = None,
     ) -> Result:
         """Runs `work` while this process leads the election `name`, and returns its result; see `Election.run`."""
-        return await self.election(name, ttl=ttl, disconnect_grace=disconnect_grace).run(
+        return await self.election(name, ttl=ttl, disconnect_grace=disconnect_grace, stop_timeout=stop_timeout).run(
             work, value, on_lost=on_lost, healthy=healthy
         )
 
@@ -216,6 +230,7 @@ class RecipeMethods(ClientPart):
         disconnect_grace: float | None = None,
         on_lost: Callable[[LostError], object] | None = None,
         healthy: "Healthy | None" = None,
+        stop_timeout: float | None = None,
     ) -> LeaderOnly:
         """Decorates a coroutine function: a call waits until this process leads, then runs the function while it does.
 
@@ -225,7 +240,7 @@ class RecipeMethods(ClientPart):
         The function gets the leadership as its first argument (a method as its first after `self`), followed by the caller's
         arguments. `healthy`: as for `elector`.
         """
-        election = self.election(name, ttl=ttl, disconnect_grace=disconnect_grace)
+        election = self.election(name, ttl=ttl, disconnect_grace=disconnect_grace, stop_timeout=stop_timeout)
 
         def decorate(work: Callable[..., Awaitable[Result]]) -> Callable[..., Coroutine[Any, Any, Result]]:
             check_not_generator("work", work)
@@ -254,8 +269,9 @@ class RecipeMethods(ClientPart):
         on_started_leading: Callable[["Leadership"], object] | None = None,
         on_stopped_leading: Callable[[], object] | None = None,
         healthy: "Healthy | None" = None,
+        stop_timeout: float | None = None,
     ) -> "Elector":
-        """A candidate that campaigns in the background from `start` to `stop`, again after each loss. Poll its `is_leader`.
+        """A candidate that campaigns in the background from `start` to `stop`, again after each loss. See `Elector.working`.
 
         Args:
             name: The name of the election.
@@ -266,8 +282,9 @@ class RecipeMethods(ClientPart):
                 If it raises an error, that is logged and the next candidate leads.
             on_stopped_leading: Called at the end of each term, after `on_started_leading` has ended and before resigning.
             healthy: A health check; see `HealthCheck`. An unhealthy process does not campaign, and an unhealthy leader hands over.
+            stop_timeout: As for `election`.
         """
-        election = self.election(name, ttl=ttl, disconnect_grace=disconnect_grace)
+        election = self.election(name, ttl=ttl, disconnect_grace=disconnect_grace, stop_timeout=stop_timeout)
         return Elector(election, self._get_dispatcher, value, on_started_leading, on_stopped_leading, healthy=healthy)
 
     async def verify(self, token: "Token") -> bool:
@@ -368,6 +385,13 @@ class WaitingKV:
                 expired()
 
         self._renewers[lease].bind(self._client._get_dispatcher().keepalives(grace), on_end)
+
+    async def outlast_connection(self, lease: int, ttl: int) -> None:
+        """Reverses `end_with_connection`: a closed connection never shortens what a renewal on another stream has promised."""
+        dispatcher = self._client._get_dispatcher()
+        renewer = LeaseRenewer(lease, ttl, dispatcher.keepalives(), dispatcher.loop)
+        await renewer.renew()
+        self._renewers[lease] = renewer
 
     async def revoke(self, lease: int) -> None:
         await self._client.lease_revoke(lease)

@@ -389,7 +389,10 @@ class HeldAlreadyError(RecipeError):
     """The task or thread already holds the lock that it tries to acquire, so it would wait forever."""
 
     def __init__(self, name: str) -> None:
-        super().__init__(f"this task or thread already holds {name}, and would wait for itself")
+        super().__init__(
+            f"this task or thread already holds {name}, and would wait for itself; "
+            "if a pool runs `acquire` for several callers, use asyncio.to_thread, one object for each caller, and held.release()"
+        )
         self.name = name
 
 

@@ -12,13 +12,11 @@ from types import TracebackType
 from typing import Any, Generic, TypeVar
 
 from raftkv.errors import LostError, NotAcquiredError, SessionExpiredError
-from raftkv.recipes import arguments
-from raftkv.recipes.callers import Callers, task_that_calls
-from raftkv.recipes.calling_tasks import records_caller
+from raftkv.recipes import _compat, arguments
 from raftkv.recipes.cancellation import Cancellable
 from raftkv.recipes.contenders import Contender
 from raftkv.recipes.health import Health
-from raftkv.recipes.held import Held, describe, work_of
+from raftkv.recipes.held import Held, describe
 from raftkv.recipes.open_blocks import OpenBlocks
 from raftkv.recipes.session import LeaseOptions, Session, retry_until_known
 from raftkv.recipes.sessions import Sessions
@@ -120,11 +118,12 @@ class Acquirable(Cancellable, ABC, Generic[AnyHeld]):
         sessions: Sessions,
         name: str | bytes,
         *,
-        ttl: float,
-        timeout: float | None,
-        blocking: bool,
+        ttl: float = arguments.DEFAULT_TTL_S,
+        timeout: float | None = None,
+        blocking: bool = True,
         delay: float = 0.0,
         disconnect_grace: float | None = None,
+        stop_timeout: float | None = None,
     ) -> None:
         super().__init__()
         self.name = arguments.text(name)
@@ -140,7 +139,9 @@ class Acquirable(Cancellable, ABC, Generic[AnyHeld]):
         """The `async with` blocks of each task. A task may hold several places of a semaphore, and leaves their blocks in reverse
         order.
         """
-        self._callers = Callers()
+        self._stop_timeout_s = arguments.optional_seconds("stop_timeout", stop_timeout)
+        self._owners: dict[AnyHeld, object] = {}
+        self._callers = _compat.Callers()
         self._health: Health | None = None
         self.waiting_for: WaitingFor | None = None
         """Called with the key of the client that this one waits for."""
@@ -177,7 +178,7 @@ class Acquirable(Cancellable, ABC, Generic[AnyHeld]):
             ClientClosedError: The client was closed during the wait.
             WaitCancelledError: `cancel` was called.
         """
-        caller = owner or task_that_calls(Acquirable.acquire)
+        caller = owner or self._callers.task_that_calls(Acquirable.acquire)
         self._callers.acquiring(caller)
         owner = owner or asyncio.current_task()
         self._sessions.reject_reentry(self._identity, self.name, owner)
@@ -206,6 +207,9 @@ class Acquirable(Cancellable, ABC, Generic[AnyHeld]):
                 raise TimeoutError(str(error)) from None
             raise
         self._sessions.add_owner(self._identity, owner)
+        held._stop_timeout_s = self._stop_timeout_s
+        self._owners[held] = owner
+        held._over.add_done_callback(lambda _: self._owners.pop(held))
         self._callers.acquired(caller, held)
         held.ended.add_callback(lambda: self._sessions.remove_owner(self._identity, owner))
         return held
@@ -217,14 +221,18 @@ class Acquirable(Cancellable, ABC, Generic[AnyHeld]):
             raise NotAcquiredError(self.name)
         return held
 
-    @records_caller
+    @_compat.records_caller
     async def release(self, *, owner: object = None) -> bool:
-        """Releases what this task has acquired through this object.
+        """Releases what this task has acquired through this object, or else what another has. Returns whether it has ended a hold.
 
-        A task that holds nothing releases what another task has acquired, as `threading.Lock` allows.
-        Returns False if there was nothing to release: after a loss, after a failed `acquire`, or a second time.
+        On an object that several callers share, a second call, or one after a loss or a failed `acquire`, may end the hold of
+        another caller. Use `held.release()`, or one object for each caller.
         """
-        held = self._callers.to_release(owner or task_that_calls(Acquirable.release))
+        if _compat.enabled():
+            held = self._callers.to_release(owner or self._callers.task_that_calls(Acquirable.release))
+        else:
+            holds = [each for each in reversed(self._owners) if not each.inherited]
+            held = max(holds, key=lambda each: self._owners[each] == (owner or asyncio.current_task()), default=None)
         if held is None:
             return False
         was_held = not held.lost.announced
@@ -252,12 +260,16 @@ class Acquirable(Cancellable, ABC, Generic[AnyHeld]):
         """`keys`: those of `_line_of_all`, the oldest first."""
         return keys[:1]
 
+    @property
+    def _holds(self) -> list[Held]:
+        return [held for held in self._owners.copy() if not (held.inherited or held.ended.announced)]
+
     def __repr__(self) -> str:
         return describe(
             self,
             self.name,
             f"ttl={self._lease_options.ttl:g}s",
-            *(f"held token={int(held.token)}" for held in self._callers.held),
+            *(f"held token={int(held.token)}" for held in self._holds),
         )
 
     @property
@@ -267,7 +279,7 @@ class Acquirable(Cancellable, ABC, Generic[AnyHeld]):
 
     async def __aenter__(self) -> AnyHeld:
         held = await self.acquire()
-        self._blocks.enter(asyncio.current_task(), (held, work_of(held).enter()))
+        self._blocks.enter(asyncio.current_task(), (held, held._enter()))
         return held
 
     async def __aexit__(
@@ -275,6 +287,6 @@ class Acquirable(Cancellable, ABC, Generic[AnyHeld]):
     ) -> None:
         held, block = self._blocks.leave(asyncio.current_task())
         try:
-            work_of(held).leave(block, kind)
+            held._leave(block, kind)
         finally:
-            await held.release()
+            await held._release_after_work()

@@ -10,7 +10,7 @@ from raftkv.recipes import arguments
 from raftkv.recipes.acquisition import delete_after
 from raftkv.recipes.arguments import DEFAULT_TTL_S
 from raftkv.recipes.cancellation import Cancellable
-from raftkv.recipes.held import Held, describe, work_of
+from raftkv.recipes.held import Held, describe
 from raftkv.recipes.key_names import AT_BARRIER
 from raftkv.recipes.open_blocks import OpenBlocks
 from raftkv.recipes.protocol import UnaryKV
@@ -148,7 +148,7 @@ class DoubleBarrier(Cancellable):
 
     async def __aenter__(self) -> Held:
         held = await self.enter()
-        self._blocks.enter(asyncio.current_task(), (held, work_of(held).enter()))
+        self._blocks.enter(asyncio.current_task(), (held, held._enter()))
         return held
 
     async def __aexit__(
@@ -156,7 +156,7 @@ class DoubleBarrier(Cancellable):
     ) -> None:
         held, block = self._blocks.leave(asyncio.current_task())
         try:
-            work_of(held).leave(block, kind)
+            held._leave(block, kind)
         finally:
             await self.leave(held)
 

@@ -57,9 +57,9 @@ class Cancellable:
 
         interrupt = partial(asyncio.get_running_loop().call_soon_threadsafe, expire)
         for source in sources:
-            source._interrupts.add(interrupt)  # noqa: SLF001   # of this class
+            source._interrupts.add(interrupt)  # of this class
         try:
-            if any(source._cancelled for source in sources):  # noqa: SLF001
+            if any(source._cancelled for source in sources):
                 raise WaitCancelledError(self.name)
             async with scope:
                 yield
@@ -69,4 +69,4 @@ class Cancellable:
             raise WaitCancelledError(self.name) from None
         finally:
             for source in sources:
-                source._interrupts.discard(interrupt)  # noqa: SLF001
+                source._interrupts.discard(interrupt)

@@ -138,7 +138,9 @@ class Registration(_Repeating):
                 LOG.warning("%s: registered again", self.name)
             if former is not None and not former.inherited:  # after an outage, the cluster gives the old lease another TTL
                 await withdraw(seat.store, former.key)
+            seat.ended.add_callback(changed.set)
             while await changed.wait():
+                seat.check()
                 changed.clear()
                 data = self._joining.data
                 try:

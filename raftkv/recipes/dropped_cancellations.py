@@ -11,7 +11,7 @@ import sys
 from collections.abc import Callable, Coroutine
 from typing import Any, NamedTuple
 
-from raftkv.recipes.calling_tasks import calling_tasks
+from raftkv.recipes._compat.calling_tasks import calling_tasks
 
 _SUSPENDED = frozenset({"coroutine", "coroutine_wrapper", "generator", "async_generator", "async_generator_asend"})
 
@@ -68,7 +68,7 @@ def _has_begun(coroutine: Coroutine[Any, Any, Any] | Any) -> bool:
 
 
 def _is_about_to_raise(task: Any) -> bool:
-    return bool(task._must_cancel or (task._fut_waiter is not None and task._fut_waiter.cancelled()))  # noqa: SLF001   # of 3.11
+    return bool(task._must_cancel or (task._fut_waiter is not None and task._fut_waiter.cancelled()))  # of 3.11
 
 
 def _wait_for_of(task: Any) -> _WaitFor | None:
@@ -77,7 +77,7 @@ def _wait_for_of(task: Any) -> _WaitFor | None:
     for each in suspended:
         if getattr(each, "cr_code", None) is asyncio.wait_for.__code__ and each.cr_await is not None:
             variables = each.cr_frame.f_locals
-            if "waiter" in variables and variables["waiter"] is task._fut_waiter:  # noqa: SLF001   # of 3.11
+            if "waiter" in variables and variables["waiter"] is task._fut_waiter:  # of 3.11
                 return _WaitFor(each, variables["fut"])
         # `cr_await` would end at an asynchronous generator.
         suspended += [

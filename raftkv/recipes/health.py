@@ -6,7 +6,7 @@ unhealthy --a check passes--> candidate --elected--> holder --several checks fai
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Container
+from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
 from contextlib import suppress
 from contextvars import ContextVar, copy_context
@@ -15,11 +15,9 @@ from functools import partial
 from inspect import isawaitable, iscoroutinefunction
 from math import inf
 from typing import TypeVar
-from weakref import ref
 
 from raftkv.clock import SystemClock
-from raftkv.recipes import arguments
-from raftkv.recipes.calling_tasks import Caller, current_caller
+from raftkv.recipes import _compat, arguments
 from raftkv.recipes.held import Held
 from raftkv.recipes.log import ClientLogger
 from raftkv.recipes.session import Session
@@ -29,10 +27,8 @@ CHECKS_PER_TTL = 4
 """With three failures, this notices a check that hangs within one TTL."""
 MAX_PENDING_CHECKS = 8
 """Bounds the threads and tasks of checks that hang and cannot be cancelled."""
-_WORKED_S: ContextVar[float] = ContextVar("raftkv_worked_s", default=inf)
-"""During a check: for how long the work has been able to feed a watchdog."""
-_OVERDUE: ContextVar[Container[object]] = ContextVar("raftkv_overdue", default=())
-"""During a check: `Health.overdue`."""
+_WORKED_S: ContextVar[Callable[["Watchdog"], float]] = ContextVar("raftkv_worked_s", default=lambda _: inf)
+"""During a check: returns for how long the work has been able to feed a watchdog."""
 _LOG = ClientLogger("health", quiet=False)
 
 AnyHeld = TypeVar("AnyHeld", bound=Held)
@@ -50,7 +46,7 @@ class HealthCheck:
     failures: int = 3
     """The number of failures in a row after which a holder hands over."""
     stop_timeout: float | None = None
-    """Seconds after which an unhealthy holder hands over although its work has not stopped. None: the TTL; math.inf: never."""
+    """Seconds after which an unhealthy holder hands over although its work has not stopped. None: that of the election, or the TTL."""
 
     def __post_init__(self) -> None:
         arguments.check_function("healthy", self.check, may_be_coroutine_function=True, called_with=())
@@ -66,8 +62,7 @@ Healthy = Callable[[], object] | HealthCheck
 class Watchdog:
     """A check for `healthy=` that fails if `feed` was not called for `timeout` seconds.
 
-    The time on standby does not count for work that runs only during a term: with `leader_only` or `on_started_leading`.
-    It does count while the task or thread that feeds it is still in a piece of work that began with a true `is_leader`.
+    The time on standby does not count for work that runs only during a term: a function, a callback or `working()`.
     """
 
     def __init__(self, timeout: float) -> None:
@@ -77,17 +72,16 @@ class Watchdog:
         except RuntimeError:
             self._now = SystemClock().now
         self._fed_at = self._now()
-        self._feeder: ref[Caller] | None = None
+        self._feeder: _compat.Feeder | None = None
 
     def feed(self) -> None:
         """Reports that the work makes progress. Makes no call; for any thread."""
         self._fed_at = self._now()
-        self._feeder = None if (caller := current_caller()) is None else ref(caller)
+        self._feeder = _compat.Feeder()
 
     def __call__(self) -> bool:
         """Whether it was fed in time."""
-        is_stuck = (feeder := self._feeder) is not None and feeder() in _OVERDUE.get()
-        return min(self._now() - self._fed_at, inf if is_stuck else _WORKED_S.get()) <= self.timeout
+        return min(self._now() - self._fed_at, _WORKED_S.get()(self)) <= self.timeout
 
     def __repr__(self) -> str:
         return f"<Watchdog timeout={self.timeout:g}s>"
@@ -96,18 +90,26 @@ class Watchdog:
 class Health:
     """Runs the checks of one candidate or member, and logs each change."""
 
-    def __init__(self, sessions: Sessions, name: str, healthy: Healthy, ttl: float, *, exclusive: bool = True) -> None:
+    def __init__(
+        self,
+        sessions: Sessions,
+        name: str,
+        healthy: Healthy,
+        ttl: float,
+        *,
+        exclusive: bool = True,
+        stop_timeout: float | None = None,
+    ) -> None:
         """`exclusive`: false for a seat in a party, which has no successor that must wait."""
         options = healthy if isinstance(healthy, HealthCheck) else HealthCheck(healthy)
-        default_stop_timeout_s = ttl if exclusive else 0.0
-        self.works_on_standby = not exclusive
-        """Whether the program can feed a watchdog while it holds nothing."""
-        self.overdue: Container[object] = ()
-        """The tasks and threads whose work has outlasted its term."""
+        if stop_timeout is None:
+            stop_timeout = ttl if exclusive else 0.0
+        self.counts_standby: Callable[[Watchdog], bool] = lambda _: not exclusive
+        """Whether the program must feed a watchdog while it holds nothing."""
         self._sessions, self._name = sessions, name
         self._check, self._failures = options.check, options.failures
         self._interval_s = options.interval or ttl / CHECKS_PER_TTL
-        self._stop_timeout_s = default_stop_timeout_s if options.stop_timeout is None else options.stop_timeout
+        self.stop_timeout_s = stop_timeout if options.stop_timeout is None else options.stop_timeout
         self._pending: set[object] = set()
         self.unhealthy = False
 
@@ -123,7 +125,7 @@ class Health:
 
     def check_holder(self, held: Held) -> None:
         """Runs the checks until the hold ends, and makes it hand over if they fail."""
-        held._hand_over_after(partial(self._until_failed, self._failures, holds=True), self._stop_timeout_s)  # noqa: SLF001
+        held._hand_over_after(partial(self._until_failed, self._failures, holds=True), self.stop_timeout_s)
 
     async def _campaign(self, acquire: Callable[[], Awaitable[AnyHeld]], session: Session) -> AnyHeld | None:
         scope = asyncio.timeout(None)
@@ -197,8 +199,7 @@ class Health:
         return f"the check has not returned within {self._interval_s:g} s"
 
     async def _run_check(self, worked_s: float) -> str:
-        _WORKED_S.set(inf if self.works_on_standby else worked_s)
-        _OVERDUE.set(self.overdue)
+        _WORKED_S.set(lambda watchdog: inf if self.counts_standby(watchdog) else worked_s)
         check = self._check
         if isinstance(check, Watchdog):
             return "" if check() else f"the watchdog was not fed for {check.timeout:g} s"

@@ -1,35 +1,51 @@
 """An acquired resource: a lock, a place in a semaphore, the leadership of an election, a seat in a party.
 
-held --session at risk--> at risk --renewed--> held
-|--- lease ended, or key deleted by another client ---> lost
-|--- release by its own work ---> released
-'--- release by other code, hand-over, bad health ---> stopping ---its blocks have ended (`work`)---> released
+    held ---release, hand-over, bad health---> stopping ---the work has left, or stop_timeout---> released
+      |                                           |  after the grace, tasks are cancelled
+      '---the lease ends, or the key is deleted---'---> lost: tasks are cancelled at once
+
+1. The work of a hold is its `with` block, function or callback, and each `with held.working():` in any task or thread.
+2. A loss sets `lost` and `ended`, and cancels the work of tasks. From then on only fencing protects.
+3. A planned end from outside sets `ended`, cancels tasks after the grace, and deletes the key as the diagram shows.
+4. Work that releases its own hold continues, and a function is never run again because its own program resigned.
+5. `held.release()` ends that hold and no other, from any task or thread.
 """
 
 import asyncio
 import logging
-from collections.abc import Callable, Coroutine, Iterable
-from contextlib import aclosing
+import threading
+from collections.abc import Callable, Coroutine, Iterable, Iterator
+from contextlib import aclosing, contextmanager
+from functools import partial
+from math import inf, isinf
 from types import TracebackType
 from typing import Any, NoReturn, Self
 
 from raftkv.errors import CompactedError, ConnectError, LostError
 from raftkv.pb import kv, rpc
-from raftkv.recipes.calling_tasks import records_caller
+from raftkv.recipes import _compat
+from raftkv.recipes.caller import ANY_THREAD, CALLING_THREAD, running_task
 from raftkv.recipes.key_names import HAND_OVER
 from raftkv.recipes.log import ClientLogger
 from raftkv.recipes.open_blocks import OpenBlocks
 from raftkv.recipes.protocol import KV, UnaryKV
 from raftkv.recipes.requests import created_at, delete, found, get, one, txn
-from raftkv.recipes.session import CLOSED, RETRY_INTERVAL_S, Session, retry_until_known
+from raftkv.recipes.session import CLOSED, INHERITED, RAN_OUT, RETRY_INTERVAL_S, Session, retry_until_known
 from raftkv.recipes.signal import PROCESS_ENDS, Signal
 from raftkv.recipes.waiters import Position
-from raftkv.recipes.work import ANY_THREAD, CANCEL_AFTER_S, OTHER_WORK_TIMEOUT_S, REPORT_AFTER_S, THREAD_TIMEOUT_S, Block, Work
+from raftkv.recipes.work import REPORT_AFTER_S, Block, Work
 
 RELEASED = "it was released"
 REQUESTED = "a hand-over was requested"
 _OVERLAP_LOG = ClientLogger("overlap", quiet=False)
+Attempt = Callable[[], Coroutine[Any, Any, Any]]
 
+GRACE_S = 3.0
+"""After a planned end, a task has this time to leave without an error, but at most half of `stop_timeout`."""
+MIN_STOP_TIMEOUT_S = 10.0
+"""The default `stop_timeout` of a release is the TTL, but at least this."""
+HELPER_WAIT_S = 0.25
+"""How long a release from inside the work waits for the rest of that work, which may be waiting for the release."""
 WATCH_AFTER_S = 0.05
 """A key that is held for less than this time is not watched. No deletion is missed, because the watch starts at the key's
 revision.
@@ -86,8 +102,9 @@ class Held:
     """
 
     _LOG, _LEVEL, _BEGUN, _ENDED = ClientLogger("lock"), logging.DEBUG, "acquired", "released"
-    _THREAD_TIMEOUT_S = THREAD_TIMEOUT_S
+    _EXCLUSIVE = True
     _LEADS = False
+    _pollers: _compat.Pollers | None = None
 
     def __init__(self, name: str, session: Session, place: Position) -> None:
         session.check(name)  # the response may be late, and a block that begins after the loss would never be cancelled
@@ -96,23 +113,31 @@ class Held:
         self.token = Token(place.revision, place.key)
         """The fencing token. Send it to the protected resource, which rejects smaller ones."""
         self.lost = Signal(self._is_lost_by_clock)
-        """Set when it is lost; not set when it is released."""
+        """Set when it is lost or must be handed over; not set when it is released."""
         self.lost_reason = ""
         self.ended = Signal(self._is_lost_by_clock)
         """Set when it is lost or released. The holder's helper tasks wait for this one."""
         self.hand_over_requested = Signal()
-        """Set when an operator requests a hand-over. A block then ends as after a loss; code without a block should release it."""
+        """Set when an operator requests a hand-over. Code without a block should then release it."""
         self._session = session
-        self._released = self._releasing = self._key_lost = False
+        self._stop_timeout_s: float | None = None
+        self._stopping = False
+        self._released = False
+        self._key_lost = False
+        self._resigned = False
+        """Whether a release was the first reason for its end."""
+        self._over: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        """Done when it is released or lost."""
         self._request_pending = False
         """Whether an operator still waits for a hand-over."""
         self._watched_revision = place.revision
-        self._work = Work(self.check, self.check_lost, exclusive=self._THREAD_TIMEOUT_S > 0)
+        self._work = Work()
         self._blocks: OpenBlocks[Block] = OpenBlocks()
-        self._ending: asyncio.Task[None] | None = None
-        """Waits for the work, and then ends the hold in the cluster."""
+        self._deleting: asyncio.Task[None] | None = None
+        self._has_waited = False
+        """Whether a call has waited for the deletion. In an outage, the end of the block does not wait again."""
         self._checking: asyncio.Task[None] | None = None
-        session.work[self._work] = None
+        session.holds[self] = None
         self._watching: asyncio.TimerHandle | asyncio.Task[None]
         self._watching = asyncio.get_running_loop().call_later(WATCH_AFTER_S, self._start_watching)
         self._LOG.log(self._LEVEL, "%s: %s, token %d", name, self._BEGUN, self.token)
@@ -122,7 +147,7 @@ class Held:
 
     async def __aenter__(self) -> Self:
         self.check()
-        self._blocks.enter(asyncio.current_task(), self._work.enter())
+        self._blocks.enter(asyncio.current_task(), self._enter())
         return self
 
     async def __aexit__(
@@ -130,9 +155,51 @@ class Held:
     ) -> None:
         try:
             if self._blocks:  # `ExitStack.push` and destructors leave without having entered
-                self._work.leave(self._blocks.leave(asyncio.current_task()), kind)
+                self._leave(self._blocks.leave(asyncio.current_task()), kind)
         finally:
-            await self.release()
+            await self._release_after_work()
+
+    def _enter(self) -> Block:
+        return self._work.enter(asyncio.current_task())
+
+    def _leave(self, block: Block, kind: type[BaseException] | None) -> None:
+        """Ends the main block of a task. Raises LostError if the end of the hold has cancelled it, or if the hold was lost."""
+        try:
+            if block.uncancel() and kind is asyncio.CancelledError:
+                self.check()
+            elif kind is None:
+                self.check_lost()
+        finally:
+            self._work.remove(block)
+
+    @contextmanager
+    def working(self) -> Iterator[None]:
+        """Declares a `with` block in any task or thread as work of this hold: a planned end keeps the key until it has left.
+
+        Raises:
+            LostError: The hold had ended before the block, its end has cancelled the task, or its key was lost during the block.
+        """
+        self._work.declared = True
+        block = self._work.enter(running_task(), threading.get_ident(), main=False)
+        try:
+            if self.ended.is_set():  # after entering, because the event loop sets `ended` and then reads the blocks
+                raise self._end_error()
+            yield
+            if not self.inherited and (self._key_lost or self._is_lost_by_clock()):
+                raise self._end_error()
+        except asyncio.CancelledError:
+            if block.uncancel():
+                raise self._end_error() from None
+            raise
+        finally:
+            block.uncancel()
+            self._work.remove(block)
+
+    def _end_error(self) -> LostError:
+        """As `check` raises it after the end, for any thread."""
+        if self.inherited:
+            return LostError(self.name, INHERITED)
+        return LostError(self.name, self.lost_reason or (RAN_OUT if self.lost.is_set() else RELEASED))
 
     @property
     def inherited(self) -> bool:
@@ -166,7 +233,7 @@ class Held:
             raise LostError(self.name, RELEASED)
         if self._session.inherited:
             self._session.check(self.name)
-        if self._releasing:
+        if self._stopping:
             raise LostError(self.name, RELEASED)
 
     def check_lost(self) -> None:
@@ -223,16 +290,16 @@ class Held:
         result.header.CopyFrom(response.header)
         return result
 
-    @records_caller
+    @_compat.records_caller
     async def release(self) -> None:
-        """Releases it, so that the next client gets it at once. Idempotent.
+        """Ends this hold and no other, so that the next client gets it. Idempotent.
 
-        If another task or thread is in its `with` block, that block ends first.
+        The key stays until the work of other tasks and threads has left. A call from inside the work does not wait for that.
         If the cluster does not respond within the client's timeout, or the caller is cancelled, this continues in the background.
         """
         await self.release_in_time()
 
-    @records_caller
+    @_compat.records_caller
     async def release_in_time(self) -> bool:
         """As `release`. Returns whether the cluster has responded within the client's timeout."""
         return await self._end_hold(self._delete_key)
@@ -241,61 +308,87 @@ class Held:
         keys = [self.key, self.key + HAND_OVER] if self.hand_over_requested.announced else [self.key]
         await self._session.store.txn(txn([self.guard()], map(delete, keys)))
 
-    async def _end_hold(self, attempt: Callable[[], Coroutine[Any, Any, Any]]) -> bool:
+    async def _end_hold(self, attempt: Attempt) -> bool:
         """Ends the work, and then the hold by `attempt`, unless it has already ended. Returns the same as `release_in_time`."""
-        if self._session.abandoned or self._session.inherited:
+        if self._session.abandoned or self._session.inherited or self._has_waited:
             return True
-        releaser = asyncio.current_task()
-        self._work.excuse_releaser(releaser, leads=self._LEADS)
-        if self._released or self._key_lost:
-            return True
-        if self._ending is None:
-            self._announce_release()  # first, because a thread enters its block and then checks `ended`
-            self._ending = self._session.start(self._end_after_work(attempt))
-            if self._work.running:
-                asyncio.get_running_loop().call_later(CANCEL_AFTER_S, self._cancel_work, releaser, OTHER_WORK_TIMEOUT_S)
-                self._work.give_up_after(self._THREAD_TIMEOUT_S, self._log_overlap, only_threads=True)
-        if not self._work.running:
+        if asyncio.get_running_loop() is not self._over.get_loop():
+            return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(self._end_hold(attempt), self._over.get_loop()))
+        self._resigned |= not self.ended.is_set()
+        self._work.excuse(lambda block: block.is_caller or not self._EXCLUSIVE)
+        from_inside = CALLING_THREAD.get() == ANY_THREAD or any(block.encloses_caller for block in self._work)
+        grace_s = GRACE_S + HELPER_WAIT_S if from_inside else GRACE_S
+        from_inside = _compat.on_release(self, from_inside=from_inside)
+        self._stop(self._timeout_s(), grace_s=grace_s, attempt=attempt)
+        return await self._deleted(HELPER_WAIT_S if from_inside else max(self._session.limit, grace_s + HELPER_WAIT_S))
+
+    async def _release_after_work(self) -> None:
+        """Called after the main block. Unlike `release`, it waits for all other work, and shortens no earlier `stop_timeout`."""
+        if self._session.abandoned or self._session.inherited or self._has_waited:
+            return
+        self._work.excuse(lambda block: block.is_caller or not self._EXCLUSIVE)
+        if not self._stopping:
+            self._stop(self._timeout_s())
+        await self._deleted(inf)
+
+    async def _deleted(self, work_wait_s: float) -> bool:
+        if not self._over.done():
+            await asyncio.wait([self._over], timeout=None if isinf(work_wait_s) else work_wait_s)
+        if self._deleting is None:
+            return self._over.done()
+        self._has_waited = True
+        return await self._session.finish(self._deleting)
+
+    def _timeout_s(self, *, supervised: bool = False) -> float:
+        """The `stop_timeout`. `supervised`: for `raftkv hand-over` and `Elector.stop`, whose callers have their own timeout."""
+        if self._stop_timeout_s is not None:
+            return self._stop_timeout_s
+        return inf if supervised else max(self._session.ttl, MIN_STOP_TIMEOUT_S)
+
+    def _stop(self, timeout_s: float, *, reason: str = "", grace_s: float = GRACE_S, attempt: Attempt | None = None) -> None:
+        """Begins a planned end, or shortens its times. With a `reason`, the program has not chosen it, so `lost` is set, too."""
+        if self._over.done():
+            return
+        if not self._stopping:
+            self._stopping = True
+            if reason:
+                self._announce_loss(reason)
+            self.ended.set()
+            self._work.when(lambda: not self._work.running, partial(self._delete, attempt or self._delete_key))
+        if self._work.running:
+            self._work.cancel_after(min(grace_s, timeout_s / 2) if self._EXCLUSIVE else 0)
+            self._work.give_up_after(timeout_s, lambda block: bool(block.task or block.thread), self._log_overlap)
+
+    def _delete(self, attempt: Attempt) -> None:
+        if not self._over.done():
             self._mark_released()
-        return await self._session.finish(self._ending)
-
-    def _cancel_work(self, releaser: asyncio.Task[Any] | None, left_s: float) -> None:
-        self._work.excuse_releaser(releaser, leads=self._LEADS)  # by now, a block may wait for nothing but the release
-        if left_s > 0 and self._work.awaits(releaser):
-            asyncio.get_running_loop().call_later(CANCEL_AFTER_S, self._cancel_work, releaser, left_s - CANCEL_AFTER_S)
-        else:
-            self._work.cancel(only_awaited=True)
-
-    async def _end_after_work(self, attempt: Callable[[], Coroutine[Any, Any, Any]]) -> None:
-        await self._work.stopped()
-        self._mark_released()
-        await retry_until_known(attempt)
-
-    def _hand_over(self, reason: str) -> None:
-        """Ends the work as a loss does, but keeps the key until the work has stopped."""
-        if self._ending is None:
-            self._ending = self._session.start(self._end_after_work(self._delete_key))
-            self._announce_loss(reason)
+            self._deleting = self._session.start(retry_until_known(attempt))
 
     def _hand_over_after(self, failure: Callable[[], Coroutine[Any, Any, str]], stop_timeout_s: float) -> None:
         """Hands over when `failure` returns a reason. The work then has `stop_timeout_s` to stop."""
 
         async def check() -> None:
             reason = await failure()
-            if not self._work.running:  # without a block, only `release` shows that the work has stopped
-                self._work.enter(ANY_THREAD)
-            self._hand_over(reason)
-            self._work.give_up_after(stop_timeout_s, self._log_overlap)
+            if not (self._work.running or self._work.declared):  # then only `release` shows that the work has stopped
+                self._work.enter(None, ANY_THREAD)
+            self._stop(stop_timeout_s, reason=reason)
 
         self._checking = self._session.start(check())
 
-    def _log_overlap(self) -> None:
-        _OVERLAP_LOG.error("%s: released although its work has not stopped; token %d is no longer valid", self.name, self.token)
+    @property
+    def _on_request_only(self) -> bool:
+        """Whether it is stopping because an operator has requested that, and still has its key."""
+        return self.lost_reason == REQUESTED and not self._over.done() and not self._is_lost_by_clock()
 
-    def _announce_release(self) -> None:
-        """Notifies the holder's work that it must end. Until `release`, no other client gets it and `txn` works."""
-        self._releasing = True
-        self.ended.set()
+    def _excuse_closer(self) -> None:
+        self._work.excuse(lambda block: block.is_caller)
+        _compat.on_close(self)
+
+    def _log_overlap(self) -> None:
+        if self._EXCLUSIVE and not self._key_lost:
+            _OVERLAP_LOG.error(
+                "%s: released although its work has not stopped; token %d is no longer valid", self.name, self.token
+            )
 
     def _mark_released(self) -> None:
         """From now on the deletion of the key does not count as a loss."""
@@ -352,8 +445,8 @@ class Held:
         if not pending:
             return
         self.hand_over_requested.set()
-        if self._work.running:
-            self._hand_over(REQUESTED)
+        if self._work.running or self._work.declared:
+            self._stop(self._timeout_s(supervised=True), reason=REQUESTED)
 
     def _session_lost(self) -> None:
         self._lose(self._session.lost_reason)
@@ -363,15 +456,17 @@ class Held:
             return
         self._key_lost = True
         self._end_watching()
+        self.lost_reason = reason  # first, because a task on another thread reads it when it is cancelled
+        for block in self._work:
+            block.cancel()
         self._announce_loss(reason)
-        if self._work.exclusive:
+        if self._EXCLUSIVE:
             self._work.report_if_open(self._log_work_after_loss)
 
     def _announce_loss(self, reason: str) -> None:
         self.lost_reason = reason
         if not PROCESS_ENDS.is_set():
             self._LOG.log(self._LEVEL if reason == CLOSED else logging.WARNING, "%s: lost: %s", self.name, reason)
-        self._work.cancel()
         self.lost.set()
         self.ended.set()
 
@@ -387,6 +482,8 @@ class Held:
             self._LOG.info("%s: no longer at risk", self.name)
 
     def _end_watching(self) -> None:
+        if not self._over.done():
+            self._over.set_result(None)
         self._session.owners.remove(self.key)
         self._session.on_risk.pop(self._log_risk, None)
         self._session.lost.remove_callback(self._session_lost)
@@ -394,11 +491,6 @@ class Held:
             self._checking.cancel()
         if self._watching is not asyncio.current_task():
             self._watching.cancel()
-
-
-def work_of(held: Held) -> Work:
-    """The open blocks of a hold, for the recipes. Programs do not use them."""
-    return held._work  # noqa: SLF001   # of this module
 
 
 def describe(thing: object, name: str, *facts: str) -> str:

@@ -3,7 +3,7 @@
 A lock is only a set of keys (raftkv.recipes.waiters), so there is no list of locks. The names of these keys end with their lease:
 
     NAME/694d81                       a lock; with a value, an election
-    NAME/694d81-01                    with a leading zero, an election without a value
+    NAME/694d81-01                    with a leading zero, an election without a value, as 0.3 writes it
     NAME/694d81-seat                  a party
     NAME/in/694d81                    with the value AT_BARRIER, a double barrier
     NAME/read/694d81  NAME/write/...  a read-write lock

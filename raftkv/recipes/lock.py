@@ -16,33 +16,12 @@ class Lock(Acquirable[Held]):
     """A mutual exclusion lock.
 
     The locks of etcd's clients and of `etcdctl lock` with the same name exclude it, and wait in the same queue.
-
-    Args:
-        name: The name of the lock.
-        ttl: Seconds after which a holder that died or was disconnected loses it.
-        timeout: Maximum wait in seconds; None: no limit.
-        blocking: False: do not wait, but raise NotAcquiredError if another client holds it.
-        delay: Seconds for which no client can acquire the lock after this holder has lost it, because writes that the holder sent
-            before it noticed may still arrive. After a release, or if the lease is revoked, there is no delay.
-        disconnect_grace: Seconds after which a holder loses the lock if its connection has closed unexpectedly, for example
-            because it was killed. None: after `ttl`.
+    `Client.lock` describes the arguments.
     """
 
-    def __init__(
-        self,
-        sessions: Sessions,
-        name: str | bytes,
-        *,
-        ttl: float = DEFAULT_TTL_S,
-        timeout: float | None = None,
-        blocking: bool = True,
-        delay: float = 0.0,
-        disconnect_grace: float | None = None,
-    ) -> None:
-        super().__init__(
-            sessions, name, ttl=ttl, timeout=timeout, blocking=blocking, delay=delay, disconnect_grace=disconnect_grace
-        )
-        self._prefix = self.name.encode() + b"/"
+    @property
+    def _prefix(self) -> bytes:
+        return self.name.encode() + b"/"
 
     @property
     def _ahead(self) -> Waiters:
@@ -70,8 +49,9 @@ class _ReaderOrWriter(Acquirable[Held]):
         ttl: float,
         timeout: float | None,
         blocking: bool,
+        stop_timeout: float | None = None,
     ) -> None:
-        super().__init__(sessions, name, ttl=ttl, timeout=timeout, blocking=blocking)
+        super().__init__(sessions, name, ttl=ttl, timeout=timeout, blocking=blocking, stop_timeout=stop_timeout)
         self._key = key
         self._waits_for = ahead
 
@@ -124,12 +104,30 @@ class ReadWriteLock:
     def __repr__(self) -> str:
         return describe(self, self.name, f"ttl={self._ttl:g}s")
 
-    def read(self, *, timeout: float | None = None, blocking: bool = True) -> ReadLock:
-        """The lock for reading, for `async with`: held together with other readers. `timeout` and `blocking` as for a `Lock`."""
+    def read(self, *, timeout: float | None = None, blocking: bool = True, stop_timeout: float | None = None) -> ReadLock:
+        """The lock for reading, for `async with`: held together with other readers. The arguments are those of a `Lock`."""
         ahead = Waiters(self._writers)
-        return ReadLock(self._sessions, self.name, self._readers, ahead, ttl=self._ttl, timeout=timeout, blocking=blocking)
+        return ReadLock(
+            self._sessions,
+            self.name,
+            self._readers,
+            ahead,
+            ttl=self._ttl,
+            timeout=timeout,
+            blocking=blocking,
+            stop_timeout=stop_timeout,
+        )
 
-    def write(self, *, timeout: float | None = None, blocking: bool = True) -> WriteLock:
-        """The lock for writing, for `async with`: held alone. `timeout` and `blocking` as for a `Lock`."""
+    def write(self, *, timeout: float | None = None, blocking: bool = True, stop_timeout: float | None = None) -> WriteLock:
+        """The lock for writing, for `async with`: held alone. The arguments are those of a `Lock`."""
         ahead = Waiters(self._readers, self._writers)
-        return WriteLock(self._sessions, self.name, self._writers, ahead, ttl=self._ttl, timeout=timeout, blocking=blocking)
+        return WriteLock(
+            self._sessions,
+            self.name,
+            self._writers,
+            ahead,
+            ttl=self._ttl,
+            timeout=timeout,
+            blocking=blocking,
+            stop_timeout=stop_timeout,
+        )

@@ -1,28 +1,16 @@
 """Pairs the end of a `with` block with its start. Python passes nothing from one to the other, and many blocks may share an object."""
 
 import asyncio
-import sys
 from typing import Generic, NamedTuple, TypeVar
 
+from raftkv.recipes._compat import block_site
+
 Entry = TypeVar("Entry")
-_DELEGATING = frozenset({"__enter__", "__exit__", "__aenter__", "__aexit__", "enter_context", "enter_async_context"})
 
 
 class _Opener(NamedTuple):
     site: object
     owner: object
-
-
-def _site() -> object:
-    """The frame with the `with` statement, or the ExitStack or other context manager that enters and leaves on its behalf.
-
-    Unlike the task or thread, that is the same at both ends of a block.
-    """
-    frame = sys._getframe(2).f_back  # noqa: SLF001   # None: called by C code, such as atexit
-    if frame is None or frame.f_code.co_name not in _DELEGATING:
-        return frame
-    manager = frame.f_locals.get("self")
-    return getattr(manager, "_exit_callbacks", manager)  # which `ExitStack.pop_all` moves to the new stack
 
 
 class OpenBlocks(Generic[Entry]):
@@ -36,11 +24,11 @@ class OpenBlocks(Generic[Entry]):
 
     def enter(self, owner: object, entry: Entry) -> None:
         """Called at the start of a block, with its task or thread."""
-        self._entries[object()] = _Opener(_site(), owner), entry
+        self._entries[object()] = _Opener(block_site(), owner), entry
 
     def leave(self, owner: object) -> Entry:
         """Returns the entry of the innermost block of this site. For methods that are called by hand, the owner decides."""
-        site, entries = _site(), self._entries.copy()
+        site, entries = block_site(), self._entries.copy()
 
         def evidence(key: object) -> tuple[bool, bool, bool]:
             opener, _ = entries[key]

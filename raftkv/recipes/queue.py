@@ -28,7 +28,7 @@ from raftkv.recipes.acquisition import take_turn
 from raftkv.recipes.arguments import DEFAULT_TTL_S, MAX_ATTEMPTS, RETRY_DELAY_S
 from raftkv.recipes.cancellation import Cancellable, warn_if_cancelled
 from raftkv.recipes.delivery import Delivery, ItemKeys
-from raftkv.recipes.held import Held, describe, work_of
+from raftkv.recipes.held import Held, describe
 from raftkv.recipes.protocol import RESOLVES_DOUBT, UnaryKV
 from raftkv.recipes.requests import changed_at, created_at, delete, get, one, prefix_end, put, txn, under
 from raftkv.recipes.session import CLOSED, RETRY_INTERVAL_S, UNREACHABLE_ERRORS, LeaseOptions, Session, retry_until_known
@@ -241,7 +241,7 @@ class Queue(Cancellable):
         deadline = clock() + (inf if seconds is None else seconds)
         while True:
             job = await self.claim(seconds)
-            if await job._remove():  # noqa: SLF001   # of this module
+            if await job._remove():  # of this module
                 return job
             seconds = max(0.0, deadline - clock())
 
@@ -254,17 +254,17 @@ class Queue(Cancellable):
         worker may have claimed the item.
         """
         job = await self.claim(timeout)
-        block = work_of(job).enter()
+        block = job._enter()
         try:
             yield job
         except BaseException as error:
             try:
-                work_of(job).leave(block, type(error))
+                job._leave(block, type(error))
             finally:
                 await (job.failed() if isinstance(error, Exception) else job.release())
             raise
         try:
-            work_of(job).leave(block, None)
+            job._leave(block, None)
             if not job.ended.is_set():  # the block may have ended the claim itself
                 await job.done()
         finally:
@@ -301,14 +301,14 @@ class Queue(Cancellable):
         try:
             job = await self._wait_and_claim(session, waiting)
         except BaseException as error:
-            waiting._mark_released()  # noqa: SLF001   # `release` leaves the key of a lost session, which may outlast an outage
+            waiting._mark_released()  # `release` leaves the key of a lost session, which may outlast an outage
             await session.undo(retry_until_known(lambda: leave(self._store, place)), error)
             raise
         try:
             await waiting.release()
             job.check()
         except BaseException as error:
-            await job._take_back(error)  # noqa: SLF001   # of this module
+            await job._take_back(error)  # of this module
             raise
         return job
 

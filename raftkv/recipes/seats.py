@@ -36,10 +36,7 @@ class Seat(Held):
     """The membership in a party, until it is released or lost."""
 
     _LOG, _BEGUN, _ENDED = LOG, "joined", "left"
-    _THREAD_TIMEOUT_S = 0.0
-
-    def _log_overlap(self) -> None:
-        """No-op: a seat excludes no other member."""
+    _EXCLUSIVE = False
 
     async def update(self, data: bytes | str) -> None:
         """Publishes new data. Raises LostError."""

@@ -43,8 +43,9 @@ class Semaphore(Acquirable[Held]):
         ttl: float = DEFAULT_TTL_S,
         timeout: float | None = None,
         blocking: bool = True,
+        stop_timeout: float | None = None,
     ) -> None:
-        super().__init__(sessions, name, ttl=ttl, timeout=timeout, blocking=blocking)
+        super().__init__(sessions, name, ttl=ttl, timeout=timeout, blocking=blocking, stop_timeout=stop_timeout)
         self._limit = arguments.whole("limit", limit, least=1)
         self._line = self.name.encode() + b"/line/"
         self._holders = self.name.encode() + b"/held/"

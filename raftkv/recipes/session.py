@@ -15,7 +15,7 @@ from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from functools import partial
 from math import ceil, inf, isinf
-from typing import Any, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 from weakref import WeakKeyDictionary
 
 from raftkv.errors import ClientClosedError, ConnectError, DeadlineExceededError, LostError, OutcomeUnknownError, RaftKVError
@@ -24,13 +24,15 @@ from raftkv.recipes.contenders import Owners
 from raftkv.recipes.lease_keeper import LeaseKeeper, request_lease
 from raftkv.recipes.lease_term import LeaseState
 from raftkv.recipes.protocol import KV, SessionKV, UnaryKV
-from raftkv.recipes.signal import Signal
-from raftkv.recipes.work import THREAD_TIMEOUT_S, Work
+from raftkv.recipes.signal import Signal, call_back
+
+if TYPE_CHECKING:
+    from raftkv.recipes.held import Held
 
 UNDO_TIMEOUT_S = 0.5
 """How long a cancelled caller waits until its key is deleted; after that the session deletes it in the background."""
 CLOSE_TIMEOUT_S = 2.0
-"""How long `close` waits until the lease is revoked; after that the lease expires by itself."""
+"""How long `close` waits for the work of threads, and then until the lease is revoked."""
 GRANT_MARGIN_S = 0.1
 """A KV with the client's timeout raises an error with the reason; it gets this much longer than the timeout to do so."""
 
@@ -84,8 +86,6 @@ class Session:
         self.lost_reason = ""
         self.abandoned = False
         """Whether its event loop has ended."""
-        self.left_to_expire = False
-        """Whether `close` has not revoked the lease, because a thread was still in its block."""
         self.owners = Owners()
         self.on_risk: dict[Callable[[], None], None] = {}
         """Called whenever `at_risk` has changed."""
@@ -95,8 +95,7 @@ class Session:
         self._closed = False
         self._tasks: dict[asyncio.Task[Any], None] = {}
         self._serial = 0
-        self.work: WeakKeyDictionary[Work, None] = WeakKeyDictionary()
-        """The work of its holds."""
+        self.holds: WeakKeyDictionary[Held, None] = WeakKeyDictionary()
         self._keeper.start(self.start)
 
     @property
@@ -128,14 +127,9 @@ class Session:
             return LeaseState.LOST
         return LeaseState.REVOKED if self._closed else self._keeper.state
 
-    def key(self, prefix: bytes, *, marked: bool = False) -> bytes:
-        """A key under the prefix that no other client uses: named after the lease, with a number from the second key on.
-
-        `marked`: the number begins with a zero, which distinguishes a candidate without a value from a client of a lock.
-        """
+    def key(self, prefix: bytes) -> bytes:
+        """A key under the prefix that no other client uses: named after the lease, with a number from the second key on."""
         self._serial += 1
-        if marked:
-            return prefix + b"%x-0%x" % (self.lease, self._serial)
         number = b"" if self._serial == 1 else b"-%x" % self._serial
         return prefix + b"%x" % self.lease + number
 
@@ -165,21 +159,30 @@ class Session:
             await _cancelled(task)
         if not was_lost:
             await self._wait_for_work()
-        if not (was_lost or self.left_to_expire):
+        if not (was_lost or self.at_work):
             with suppress(RaftKVError, TimeoutError):  # if the cluster is unreachable, the lease expires
                 async with asyncio.timeout(CLOSE_TIMEOUT_S):
                     await self.store.revoke(self.lease)
 
     async def _wait_for_work(self) -> None:
-        def leave_to_expire() -> None:
-            self.left_to_expire = True
-
-        running = [work for work in self.work if work.running]
+        running = [held._work for held in self.holds if held._work.running]
         for work in running:
-            work.give_up_after(THREAD_TIMEOUT_S, leave_to_expire if work.exclusive else bool, only_threads=True)
-            work.give_up_after(self._keeper.remaining)
+            work.give_up_after(CLOSE_TIMEOUT_S, lambda block: block.task is None and block.thread is not None)
+            work.give_up_after(self._keeper.remaining, lambda _: True)
         for work in running:
             await work.stopped()
+
+    @property
+    def at_work(self) -> "list[Held]":
+        """After `close`: the holds whose work has not left. Their lease must not be revoked yet."""
+        return [held for held in self.holds if held._EXCLUSIVE and held.lost_reason == CLOSED and held._work.busy]
+
+    def after_work(self, callback: Callable[[], object]) -> None:
+        """Calls a function or coroutine function when no hold is `at_work`."""
+        if holds := self.at_work:
+            holds[0]._work.when(lambda: not holds[0]._work.busy, partial(self.after_work, callback))
+        else:
+            call_back(callback)
 
     def abandon(self) -> None:
         """Called when the event loop ends, and with it the renewals. The holders' tasks have ended, so this notifies none;

@@ -7,6 +7,7 @@ uses its lease is lost, and the next call opens a new one.
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
+from functools import partial
 from math import inf
 from operator import call
 from typing import Any, NoReturn, TypeVar
@@ -114,13 +115,15 @@ class Sessions:
         """Called by the code that closes the client, so that `close` does not wait for the blocks that this code is in."""
         self._reset_if_replaced()
         for session in self._sessions.values():
-            for work in list(session.work):
-                work.excuse_caller()
+            for held in list(session.holds):
+                held._excuse_closer()
 
-    def to_revoke(self, leases: list[int]) -> list[int]:
-        """After `close`: the leases without those under which a thread is still at work."""
-        at_work = {session.lease for session in self._sessions.values() if session.left_to_expire}
-        return [lease for lease in leases if lease not in at_work]
+    def revoke_after_work(self, revoke: Callable[[list[int]], object]) -> list[int]:
+        """After `close`: returns the leases under which work has not left, and calls `revoke` for each when it has."""
+        at_work = [session for session in self._sessions.values() if session.at_work]
+        for session in at_work:
+            session.after_work(partial(revoke, [session.lease]))
+        return [session.lease for session in at_work]
 
     def of_lease(self, lease: int) -> Session | None:
         """The open session with this lease."""

@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from raftkv.client import BlockingClient
+from raftkv.testing import Cluster
 from raftkv_chaos.rigs.server_cluster import ServerCluster
 from tests.cli.interactive_process import PROGRAMS, RAFTKV, CommandLine
 from tests.client.targets import OPTIONS, TARGETS
@@ -24,6 +25,12 @@ def cluster(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFac
 def client(cluster: ServerCluster) -> Iterator[BlockingClient]:
     with BlockingClient(cluster.endpoints, timeout=20.0) as client:
         yield client
+
+
+@pytest.fixture
+def node() -> Iterator[Cluster]:
+    with Cluster() as node:
+        yield node
 
 
 def revoke_all(client: BlockingClient) -> None:
@@ -160,6 +167,39 @@ def test_candidate_whose_lease_ends_campaigns_again(cluster: ServerCluster, clie
     assert b"campaigning again" in output
 
 
-def test_election_without_a_value_is_not_listed_as_a_lock(cluster: ServerCluster, client: BlockingClient) -> None:
-    with client.election("plain").campaign(), CommandLine(RAFTKV, cluster.endpoints, "locks", "plain") as listing:
+def test_both_forms_of_a_candidate_without_a_value_are_read(cluster: ServerCluster, client: BlockingClient) -> None:
+    with client.election("plain").campaign() as leadership:
+        assert leadership.key == b"plain/%x" % leadership.lease
+        client.put(leadership.key + b"-01", "", lease=leadership.lease)
+    assert client.election("plain").leader().token.key == leadership.key + b"-01"
+    with CommandLine(RAFTKV, cluster.endpoints, "locks", "plain") as listing:
         assert b"election" in listing.end()[1]
+
+
+@pytest.mark.slow
+def test_killed_waiter_blocks_the_lock_for_its_ttl_without_its_grace(node: Cluster) -> None:
+    with node.client(timeout=30) as client:
+        with (
+            client.lock("x"),
+            CommandLine(
+                RAFTKV, node.endpoints, "lock", "x", "--ttl", "2", "--grace", "10m", "--", "true", one_output=True
+            ) as waiting,
+        ):
+            waiting.read_until(b"waiting for")
+            waiting.end(signal.SIGKILL)
+        client.lock("x").acquire(timeout=30)
+
+
+@pytest.mark.slow
+def test_holder_whose_connection_is_reset_keeps_the_lock_for_its_grace(node: Cluster) -> None:
+    link = node.link()
+    program = ["sh", "-c", "echo started; sleep 600"]
+    with (
+        node.client(timeout=30) as client,
+        CommandLine(RAFTKV, link.endpoints, "lock", "x", "--ttl", "2", "--grace", "10m", "--", *program) as holding,
+    ):
+        holding.read_until(b"started")
+        link.cut(reset=True)
+        with pytest.raises(TimeoutError):
+            client.lock("x").acquire(timeout=4)
+        holding.end()

@@ -9,9 +9,8 @@ import pytest
 from click.testing import CliRunner
 
 import raftkv.client
-from raftkv.client.pollers import Pollers
 from raftkv.client.recipe_methods import RecipeMethods
-from raftkv.recipes.callers import Callers
+from raftkv.recipes._compat import Callers, Pollers, enabled
 from raftkv.recipes.delivery import Delivery
 from raftkv.recipes.work import Work
 from raftkv.testing import Cluster
@@ -86,6 +85,35 @@ def test_programs_pass(first):
     assert result.exit_code == 0, result.output
 
 
+@pytest.mark.parametrize("first", range(0, campaign(20, 5000), 20))
+def test_programs_within_the_contract_pass_without_inference(first, monkeypatch, request):
+    monkeypatch.setenv("_RAFTKV_CONTRACT_ONLY", "1")
+    enabled.cache_clear()
+    request.addfinalizer(enabled.cache_clear)
+    test_programs_pass(first)
+
+
+@pytest.mark.parametrize(
+    ("found_by", "name", "planted"),
+    [
+        ("needless error", "held.GRACE_S", 0.05),
+        ("needless run", "held.Held._resigned", property(lambda _: False, lambda *_: None)),
+        ("needless wait", "work.Work.remove", lambda *_: None),
+    ],
+)
+def test_what_the_contract_has_no_cause_for_is_found(monkeypatch, found_by, name, planted):
+    leader = [step("lead", (step("work", seconds=5),), form="run", clean_up=0)]
+    helper = [
+        step("work", seconds=0.3),
+        step("working", whose="any", seconds=0.1, clean_up=0, releases=False),
+        step("work", seconds=9),
+    ]
+    program = program_of("election", leader, helper, [step("work", seconds=0.6), step("resign", whose="any")])
+    assert simulate(program).violation is None
+    monkeypatch.setattr(f"raftkv.recipes.{name}", planted, raising=False)
+    assert simulate(program).violation.found_by == found_by
+
+
 def test_programs_pass_on_threads():
     drawn = (draw_program(seed) for seed in range(1000))
     short = (each for each in drawn if all(fault.for_s < 1 for fault in each.faults) and "3.5" not in str(each))
@@ -110,7 +138,7 @@ def test_cancelling_at_every_await_finds_a_get_that_loses_its_item(monkeypatch):
 
 
 def test_a_release_that_guesses_its_owner_is_found_and_reduced(monkeypatch):
-    monkeypatch.setattr(Callers, "to_release", lambda self, caller: next(iter(self.held), None))
+    monkeypatch.setattr(Callers, "to_release", lambda self, caller: next((each.held for each in self._holds), None))
     late = [step("work", seconds=0.1), step("inspect", method="locked"), step("acquire", timeout=0.1), step("release")]
     result = explore(program_of("lock", [step("acquire")], late))
     assert result.outcome.violation.found_by == "ended by another"
@@ -135,7 +163,7 @@ def test_a_hand_over_during_work_that_polls_is_found(monkeypatch, cause, callbac
     leader = [step("poll_elector", piece=0.5, callback=callback, check="quick")]
     program = program_of("election", leader, [step("work", seconds=0.3), cause, step("acquire")])
     assert simulate(program).violation is None
-    monkeypatch.setattr(Pollers, "add_caller", lambda self, **_: None)
+    monkeypatch.setattr(Pollers, "_working", lambda self: [])
     assert simulate(program).violation.found_by == "two holders"
 
 
@@ -148,7 +176,7 @@ def test_a_leader_whose_helper_works_after_its_resignation_is_found(monkeypatch)
     body = (step("work", seconds=0.3), step("release_in_helper", form="wait", direct=False, beside=0.3))
     program = program_of("election", [step("with_object", body, clean_up=0)], [step("work", seconds=0.1), step("acquire")])
     assert simulate(program).violation is None
-    monkeypatch.setattr("raftkv.recipes.calling_tasks._awaits_other_work", lambda *_: False)
+    monkeypatch.setattr("raftkv.recipes._compat.calling_tasks._awaits_other_work", lambda *_: False)
     assert simulate(program).violation.found_by == "two holders"
 
 

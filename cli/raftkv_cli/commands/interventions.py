@@ -42,7 +42,7 @@ def hand_over(cli: CliContext, /, *, name: str, token: int | None, without_succe
     """Make a leader or the holder of a lock stop its work and release.
 
     The next client starts only after that, and the holder keeps its other locks. A holder that does not react keeps this one, too,
-    and the exit code is 1. A Python elector leads again if its work that polls `is_leader` outlasts --timeout.
+    and the exit code is 1. Work that is still stopping then releases when it has left.
     """
     if cli.settings.write_out != "simple":
         raise click.UsageError("hand-over supports the format simple only")

@@ -256,15 +256,16 @@ async def _campaign(cli: CliContext, client: "Client", election: "Election", val
 async def _hold(cli: CliContext, client: "Client", resource: "Acquirable[holding.AnyHeld]", task: _Task) -> int:
     """Acquires, runs the work, and releases; returns the exit code. A second Ctrl-C interrupts the release."""
     held = None
-    if task.program:
-        holding.reserve_grace(resource, task.grace)
+    must_claim_grace = bool(task.program) and holding.reserve_grace(resource, task.grace)
     try:
         with SignalQueue(FORWARDED_SIGNALS if task.program else STOP_SIGNALS) as signals:
             held = await holding.acquire(resource, signals, task.timeout, task.health)
+            if must_claim_grace:
+                await holding.claim_grace(held)
             return await _run_task(cli, client, held, signals, task)
     finally:
         if held is not None:
-            await held.release()
+            await holding.release(held)
 
 
 async def _run_task(cli: CliContext, client: "Client", held: "Held", signals: SignalQueue, task: _Task) -> int:

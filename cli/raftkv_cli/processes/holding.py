@@ -18,7 +18,7 @@ import signal
 from collections.abc import AsyncIterator, Callable, Coroutine
 from contextlib import asynccontextmanager, suppress
 from math import inf
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 import click
 
@@ -30,6 +30,7 @@ from raftkv_cli.processes.supervisor import KILL_S, TERMINATE, KeepLock, Program
 
 if TYPE_CHECKING:
     from raftkv.client import Client
+    from raftkv.client.recipe_methods import WaitingKV
     from raftkv.recipes.acquisition import Acquirable
     from raftkv.recipes.held import Held
 
@@ -48,9 +49,28 @@ class HandOver(click.ClickException):
 AnyHeld = TypeVar("AnyHeld", bound="Held")
 
 
-def reserve_grace(what: "Acquirable[AnyHeld]", grace_s: float) -> None:
-    """Lengthens the lease by the time that a program may need to end. Call it before `acquire`."""
-    what._lease_options = what._lease_options._replace(stop_time=grace_s + KILL_S)  # noqa: SLF001 - no option of the Python API
+def reserve_grace(what: "Acquirable[AnyHeld]", grace_s: float) -> bool:
+    """Lengthens the lease by the time that a program may need to end. Call it before `acquire`.
+
+    A waiting client has no program, so its lease ends one TTL after its connection. Returns whether `claim_grace` must undo that.
+    """
+    options = what._lease_options._replace(stop_time=grace_s + KILL_S)  # noqa: SLF001 - no option of the Python API
+    only_while_waiting = options.disconnect_grace is None
+    what._lease_options = options._replace(disconnect_grace=options.ttl) if only_while_waiting else options  # noqa: SLF001
+    return only_while_waiting
+
+
+async def claim_grace(held: "Held") -> None:
+    """Makes the lease independent of its connection. Call it before the program starts. Raises LostError."""
+    session = held._session  # noqa: SLF001
+    await session.run(held.name, cast("WaitingKV", held.store).outlast_connection(held.lease, session.ttl))
+    held.check()
+
+
+async def release(held: "Held") -> None:
+    """Also ends the lease, so that the next campaign waits with one that ends with its connection."""
+    if await held.release_in_time():
+        await held._session.close()  # noqa: SLF001
 
 
 async def acquire(

@@ -192,7 +192,7 @@ def test_copy_whose_polling_thread_is_stuck_does_not_lead_again(cluster, client,
     check = HealthCheck(lambda: not polled.is_set() or watchdog(), interval=0.2, stop_timeout=0)
     with recording(client, name, events, "a", healthy=check) as elector:
         assert take(events, 1) == ["a started"]
-        assert elector.is_leader
+        assert elector.leadership
         watchdog.feed()
         polled.set()
         assert take(events, 1) == ["a stopped"]
@@ -217,7 +217,7 @@ def test_callback_that_campaigns_in_its_own_election_gets_an_error(client, name)
 
 @pytest.mark.parametrize("cause", ["resign", "stop"])
 def test_status_page_does_not_delay_an_elector_whose_callback_works(client, name, cause, monkeypatch):
-    monkeypatch.setattr("raftkv.client.elector.MAX_POLLER_WAIT_S", 600)
+    monkeypatch.setattr("raftkv.recipes._compat.pollers.MAX_WAIT_S", 600)
     terms, events = queue.Queue(), queue.Queue()
     with client.elector(name, ttl=600, on_started_leading=terms.put) as first:
         (leadership,) = take(terms, 1)
@@ -232,10 +232,11 @@ def test_status_page_does_not_delay_an_elector_whose_callback_works(client, name
 
 @pytest.mark.parametrize("end", ["stop", "close"])
 def test_work_that_only_is_leader_guards_is_named_if_the_successor_may_overlap_it(cluster, name, end, caplog):
-    terms = queue.Queue()
-    with cluster.client(timeout=30) as client, client.elector(name, ttl=600, on_started_leading=terms.put) as elector:
-        take(terms, 1)
-        assert elector.is_leader
+    with (
+        cluster.client(timeout=30) as client,
+        client.elector(name, healthy=HealthCheck(lambda: True, stop_timeout=0)) as elector,
+    ):
+        cluster.wait_until(lambda: elector.is_leader)
         ending = threading.Thread(target=elector.stop if end == "stop" else client.close)
         ending.start()
         ending.join()

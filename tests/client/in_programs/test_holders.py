@@ -9,8 +9,9 @@ from queue import Queue
 
 import pytest
 
-from raftkv.client import Client, thread_owners
+from raftkv.client import Client
 from raftkv.errors import ArgumentError, LostError
+from raftkv.recipes._compat import pool_jobs
 from tests.client.programs import run
 
 
@@ -205,12 +206,12 @@ async def test_a_release_through_to_thread_after_a_loss_leaves_the_hold_of_a_thr
 
 
 @pytest.mark.slow
-def test_close_leaves_the_key_of_a_thread_that_is_still_in_its_block(cluster, client, name):
-    with cluster.client() as closed, ThreadPoolExecutor(1) as thread, suppress(LostError), closed.lock(name, ttl=60) as held:
+def test_close_leaves_the_key_of_a_thread_until_its_block_ends(cluster, client, name):
+    with cluster.client() as closed, ThreadPoolExecutor(1) as thread, suppress(LostError), closed.lock(name, ttl=600) as held:
         thread.submit(closed.close).result()
         assert held.lost.is_set()
         assert client.verify(held.token)
-    client.lease_revoke(held.lease)
+    cluster.wait_until(lambda: not client.verify(held.token))
 
 
 async def test_a_release_after_a_cancelled_acquire_in_a_thread_leaves_the_hold_of_another_task(client, name):
@@ -246,7 +247,7 @@ class SlowSubmitter(ThreadPoolExecutor):
 
 
 async def test_a_release_after_a_cancelled_acquire_that_began_before_its_await_leaves_another_hold(client, name, monkeypatch):
-    monkeypatch.setattr(thread_owners, "AWAITED_WITHIN_MS", 30_000)
+    monkeypatch.setattr(pool_jobs, "AWAITED_WITHIN_MS", 30_000)
     lock, waits, loop, pool = client.lock(name), asyncio.Event(), asyncio.get_running_loop(), SlowSubmitter()
     loop.set_default_executor(pool)
     lock.waiting_for = lambda _: loop.call_soon_threadsafe(waits.set)
@@ -269,7 +270,7 @@ async def test_a_release_after_a_cancelled_acquire_that_began_before_its_await_l
 
 
 async def test_a_job_that_no_task_awaits_is_not_delayed_by_a_task_that_holds(client, name, monkeypatch):
-    monkeypatch.setattr(thread_owners, "AWAITED_WITHIN_MS", 30_000)
+    monkeypatch.setattr(pool_jobs, "AWAITED_WITHIN_MS", 30_000)
     places, loop, acquired = client.semaphore(name, 2), asyncio.get_running_loop(), asyncio.Event()
     with places, ThreadPoolExecutor(1) as pool:
         pool.submit(lambda: places.acquire().release() or loop.call_soon_threadsafe(acquired.set))

@@ -1,13 +1,15 @@
 """The model of elections: campaigns as for a lock, functions that run while their process leads, and electors.
 
 term never ended   an elector has stopped, and `on_stopped_leading` was not called once for each term
+needless run       a function runs again, although its last term was not lost
 """
 
 from dataclasses import dataclass
 from functools import cached_property, partial
 from typing import Any
 
-from raftkv.errors import HeldAlreadyError
+from raftkv.errors import HeldAlreadyError, LostError
+from raftkv.recipes import _compat
 from raftkv_chaos.sim.programs.health import CHECKS, HealthModel
 from raftkv_chaos.sim.programs.holds import CLEAN_UPS_S, WHOSE, Hold
 from raftkv_chaos.sim.programs.locks import Attempt
@@ -32,8 +34,8 @@ class Candidate:
     stopped_terms: int = 0
 
     def is_leader(self) -> bool:
-        """As the elector shows it. Reading its `is_leader` would make a hand-over wait for the task that checks."""
-        return repr(self.elector).endswith(" leader>")
+        """It has a callback, so this read must change nothing."""
+        return bool(self.elector.is_leader)
 
 
 class ElectionModel(HealthModel):
@@ -75,12 +77,16 @@ class ElectionModel(HealthModel):
     @action(3, has_body=True, form=FORMS, clean_up=CLEAN_UPS_S)
     async def lead(self, task: Task, body: Steps, form: str, clean_up: float, check: str = "") -> None:
         bodies, options = iter([body] * MAX_TERMS), self.health_options(task.process, check)
+        terms: list[Hold] = []
 
         async def work(leadership: Any) -> None:
-            await self.run_body(self.begin(task, leadership, None, check=check), next(bodies, ()), clean_up)
+            if terms and self.calm and terms[-1].resigned:
+                self.report("needless run", f"the function of {task.name} runs again after {terms[-1].held!r}")
+            terms.append(self.begin(task, leadership, None, check=check))
+            await self.run_body(terms[-1], next(bodies, ()), clean_up)
 
         client, function = self.runtime.client(task.process), self.runtime.callback(work)
-        call = partial(self.call, task, raises=(ProgramError, HeldAlreadyError))
+        call = partial(self.call, task, raises=(ProgramError, HeldAlreadyError, LostError))
         self.attempts.append(attempt := Attempt(task, None, waits=not check))
         try:
             if form == "run":
@@ -89,6 +95,10 @@ class ElectionModel(HealthModel):
                 await call(client, form, self.name, function, ttl=TTL_S, **options)
             else:
                 await call(self.use(client, form)(self.name, ttl=TTL_S, **options)(function), "__call__")
+        except LostError:
+            if not (terms and (terms[-1].resigned or self.runtime.blocking)):
+                self.report("needless error", f"{form} raises LostError without a resignation")
+            raise
         finally:
             attempt.failed_at = self.runtime.now()
 
@@ -164,8 +174,8 @@ class ElectionModel(HealthModel):
         """By token."""
         return {}
 
-    @action(2, piece=(0.1, 0.5), callback=(False, True), check=("", "quick"))
-    async def poll_elector(self, task: Task, *, piece: float, callback: bool, check: str) -> None:
+    @action(2, piece=(0.1, 0.5), callback=(False, True), check=("", "quick"), declares=(False, True))
+    async def poll_elector(self, task: Task, *, piece: float, callback: bool, check: str, declares: bool = False) -> None:
         """Works for `piece` seconds whenever it leads. `callback`: `on_started_leading` also runs, for the whole term."""
         options = self.health_options(task.process, check)
         if callback:
@@ -174,14 +184,23 @@ class ElectionModel(HealthModel):
         poller = Task(f"loop of {task.name}", task.process, task.recipe)
         self.attempts.append(Attempt(poller, None, waits=False))
 
+        def hold_of(leadership: Any) -> Hold:
+            if leadership.token not in self._polled:
+                self._polled[leadership.token] = self.begin(poller, leadership, None, may_end=True, check=check)
+            return self._polled[leadership.token]
+
         async def poll() -> None:
             for _ in range(POLLS):
-                if (leadership := elector.leadership) is None:
+                if declares or not _compat.enabled():
+                    with self.use(elector, "working")() as leadership:
+                        if leadership is not None:
+                            await self.run_piece(task, hold_of(leadership), seconds=piece, clean_up=0.2, releases=False)
+                    await self.work(task, piece if elector.is_leader else POLL_INTERVAL_S)  # this read must delay nothing
+                elif (leadership := elector.leadership) is None:
                     await self.work(task, POLL_INTERVAL_S)
-                    continue
-                if leadership.token not in self._polled:
-                    self._polled[leadership.token] = self.begin(poller, leadership, None, may_end=True, check=check)
-                await self.run_body(self._polled[leadership.token], (), 0.0, then=partial(self.work, task, piece))
+                else:
+                    hold_of(leadership).polled = True
+                    await self.run_body(hold_of(leadership), (), 0.0, then=partial(self.work, task, piece))
 
         await self.enter(task, elector)
         await self.leave_after(task, elector, poll())

@@ -4,6 +4,8 @@ two holders        more holders are at work than the recipe has places
 work after loss    the body of a block goes on although its hold was lost
 ended by another   a hold was released, and no call was meant to release it
 lost for nothing   a hold was lost without a fault
+needless error     a body was cancelled, or its block has failed, without a cause in the contract
+needless wait      a planned end keeps the key, although all work has left
 """
 
 import asyncio
@@ -11,7 +13,7 @@ from collections.abc import Coroutine
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from contextvars import copy_context
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import cached_property, partial
 from math import inf
 from typing import Any
@@ -19,7 +21,7 @@ from typing import Any
 from raftkv.client import Put
 from raftkv.errors import LeaseNotFoundError, LostError
 from raftkv_chaos.sim.programs.model import PATIENCE_S, Call, Model, Task, Work, action
-from raftkv_chaos.sim.programs.program import Steps
+from raftkv_chaos.sim.programs.program import TTL_S, Steps
 
 HAND_OVER = b"+hand-over"
 """Appended to the key of a hold, it requests a hand-over."""
@@ -27,6 +29,9 @@ WHOSE = ("own", "any")
 """The task's last hold, or that of its process. Either may have ended long ago."""
 CLEAN_UPS_S = (0.0, 0.0, 0.2)
 """How long a cancelled body needs to stop."""
+GRACE_S = 3.0
+"""Of a planned end, as the contract has it. With a health check, it is half of the TTL."""
+SLACK_S = 0.3
 
 
 @dataclass(eq=False)
@@ -49,6 +54,16 @@ class Hold:
     ended_at: float = inf
     check: str = ""
     """The kind of its health check."""
+    pieces: list[Task] = field(default_factory=list)
+    """The tasks that rely on `working()`."""
+    polled: bool = False
+    released_itself: bool = False
+    resigned: bool = False
+    """Whether it was not lost when `ended` was set."""
+    notified_at: float = inf
+    """When `ended` was set. Known only in the simulator."""
+    left_at: float = 0.0
+    """When its last work has left."""
 
     @property
     def keeps_place(self) -> bool:
@@ -93,6 +108,13 @@ class HoldModel(Model):
         self.holds.append(
             hold := Hold(held, task, source, may_end=may_end or bool(check) or task.process in self.closed, check=check)
         )
+
+        def on_ended() -> None:
+            hold.notified_at = self.runtime.now()
+            hold.resigned = not held.lost.announced
+
+        if not self.runtime.blocking:
+            held.ended.add_callback(on_ended)
         self.check()
         return hold
 
@@ -112,22 +134,46 @@ class HoldModel(Model):
 
     def is_at_work(self, hold: Hold) -> bool:
         """Whether its task has the right to assume that it holds. Without a fault, a loss is a hand-over, which waits for it."""
-        if hold.task_knows or hold.held.lease in self.revoked:
+        if (hold.task_knows and not hold.pieces) or hold.held.lease in self.revoked:
             return False
-        return self.is_live(hold) or (hold.protected and (self.calm or not self.is_lost(hold)))
+        if self.is_live(hold):
+            return True
+        is_overdue = self.runtime.now() >= hold.notified_at + (TTL_S if hold.check else 10)
+        is_awaited = self.program.recipe != "party" and bool(hold.protected or hold.pieces) and not is_overdue
+        return is_awaited and (self.calm or not self.is_lost(hold))
 
     def check(self) -> None:
         for hold in self.holds:
             if hold.ended_at == inf and not self.is_live(hold):
-                if not hold.protected:
+                if not (hold.protected or hold.pieces):
                     hold.ended_at = self.runtime.now()
                 if not (hold.may_end or self.is_lost(hold)):
                     self.report("ended by another", f"{hold.task.name} no longer has {hold.held!r}")
                 if self.calm and not hold.may_end and self.is_lost(hold):
                     self.report("lost for nothing", f"{hold.task.name} has lost {hold.held!r}")
+            self._check_wait(hold)
         working = [hold for hold in self.holds if hold.ended_at == inf and self.is_at_work(hold)]
         if not self.may_work_together(working):
             self.report("two holders", " and ".join(f"{hold.task.name} works with {hold.held!r}" for hold in working))
+
+    def _check_wait(self, hold: Hold) -> None:
+        if self.calm and not (hold.body_runs or hold.pieces or hold.polled):
+            idle_s = self.runtime.now() - max(hold.notified_at, hold.left_at)
+            if idle_s > SLACK_S and not hold.held._over.done():
+                self.report("needless wait", f"{hold.held!r} has had no work for {idle_s:.1f} s")
+
+    def check_cancellation(self, hold: Hold, *, released_itself: bool) -> None:
+        """Called by work that is cancelled. If the hold has done that, the contract must have a cause."""
+        by_hold = any(block.cancellations and block.task is asyncio.current_task() for block in hold.held._work)
+        if not by_hold or hold.held._key_lost:
+            return
+        if self.program.recipe == "party":
+            has_cause = not hold.resigned
+        else:
+            grace_s = TTL_S / 2 if hold.check else GRACE_S
+            has_cause = not released_itself and self.runtime.now() >= hold.notified_at + grace_s - 0.001
+        if not has_cause:
+            self.report("needless error", f"work of {hold.held!r} is cancelled")
 
     async def stalled(self, _judge: Task) -> str:
         late = [hold.task.name for hold in self.holds if hold.must_end and hold.protected and self.is_live(hold)]
@@ -138,7 +184,11 @@ class HoldModel(Model):
 
     def on_worked(self, task: Task) -> None:
         for hold in self.holds if not self.runtime.blocking else ():
-            if hold.task is task and hold.protected and not hold.task_knows and hold.held.lost.announced:
+            relies = task in hold.pieces or (hold.task is task and hold.protected and not hold.task_knows)
+            has_grace = (
+                not self.calm or self.program.recipe == "party" or self.runtime.now() < hold.notified_at + GRACE_S + SLACK_S
+            )
+            if relies and (hold.held._key_lost or not has_grace):
                 self.report("work after loss", f"{task.name} goes on in the block of {hold.held!r}")
 
     async def run_body(self, hold: Hold, body: Steps, clean_up: float, then: Work | None = None) -> None:
@@ -150,13 +200,33 @@ class HoldModel(Model):
                 await then()
         except asyncio.CancelledError:
             self.note(hold.task, "its body is cancelled")
+            self.check_cancellation(hold, released_itself=hold.released_itself)
             if clean_up:
                 await self.runtime.sleep(clean_up)
             raise
         finally:
             self.check()
             self.note(hold.task, "its body ends")
+            hold.left_at = self.runtime.now()
             hold.body_runs, hold.protected, hold.may_end = False, False, True
+
+    async def run_piece(self, task: Task, hold: Hold, *, seconds: float, clean_up: float, releases: bool) -> None:
+        """The body of `working()`. With a `clean_up`, it outlasts its cancellation, as a thread does."""
+        try:
+            if releases:
+                await self.end(task, hold, "release")
+            else:
+                hold.pieces.append(task)
+            await self.work(task, seconds)
+        except asyncio.CancelledError:
+            self.check_cancellation(hold, released_itself=releases)
+            await self.runtime.sleep(clean_up)
+            raise
+        finally:
+            self.check()
+            hold.left_at = self.runtime.now()
+            if not releases:
+                hold.pieces.remove(task)
 
     async def call_held(self, task: Task, hold: Hold, method: str, *args: Any) -> Any:
         """Calls a method of a hold, which may report that the hold has ended."""
@@ -172,6 +242,7 @@ class HoldModel(Model):
         """Calls a method that ends the hold."""
         hold.may_end = True
         hold.task_knows |= hold.task is task
+        hold.released_itself |= hold.task is task and method in {"release", "resign"}
         await self.call_held(task, hold, method)
 
     async def let_go(self, task: Task) -> None:

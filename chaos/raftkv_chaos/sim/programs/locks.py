@@ -12,7 +12,8 @@ from math import inf
 from typing import Any, ClassVar
 
 from raftkv.errors import HeldAlreadyError, LostError, NotAcquiredError
-from raftkv_chaos.sim.programs.holds import CLEAN_UPS_S, Hold, HoldModel
+from raftkv.recipes import _compat
+from raftkv_chaos.sim.programs.holds import CLEAN_UPS_S, WHOSE, Hold, HoldModel
 from raftkv_chaos.sim.programs.model import TIMEOUTS_S, Errors, Task, Work, action
 from raftkv_chaos.sim.programs.program import TTL_S, Steps
 
@@ -137,6 +138,8 @@ class LockModel(HoldModel):
         """Ends the task's own hold. It means that of another if it has never tried to acquire, or if that was passed on."""
         source = self.acquirable(task)
         holds = [hold for hold in self.holds if hold.source is source and hold.ended_at == inf]
+        if not _compat.enabled() and not any(hold.task is task and self.is_live(hold) for hold in holds[-1:]):
+            return  # outside of the contract
         deliberate = not any(each.task is task and each.source is source for each in self.attempts)
         for hold in holds:
             hold.may_end |= deliberate or hold.task is task or self._is_passed_on(hold, task)
@@ -154,13 +157,43 @@ class LockModel(HoldModel):
     @action(3, has_body=True, clean_up=CLEAN_UPS_S)
     async def with_object(self, task: Task, body: Steps, clean_up: float) -> None:
         hold = await self._attempt(task, partial(self.enter, task, self.acquirable(task)))
-        await self.leave_after(task, hold.source, self.run_body(hold, body, clean_up), (LostError,))
+        await self._run_block(hold, hold.source, body, clean_up)
 
     @action(has_body=True, timeout=TIMEOUTS_S, clean_up=CLEAN_UPS_S)
     async def with_acquired(self, task: Task, body: Steps, clean_up: float, **options: Any) -> None:
         hold = await self.acquire(task, **options)
         await self.enter(task, hold.held, (LostError,))
-        await self.leave_after(task, hold.held, self.run_body(hold, body, clean_up), (LostError,))
+        await self._run_block(hold, hold.held, body, clean_up)
+
+    async def _run_block(self, hold: Hold, manager: Any, body: Steps, clean_up: float) -> None:
+        finished = False
+
+        async def run() -> None:
+            nonlocal finished
+            await self.run_body(hold, body, clean_up)
+            finished = True
+
+        try:
+            await self.leave_after(hold.task, manager, run(), (LostError,))
+        except LostError:
+            if finished and not self.is_lost(hold):
+                self.report("needless error", f"the finished block of {hold.held!r} raises LostError")
+            raise
+
+    @action(3, whose=(*WHOSE, "any"), seconds=(0.1, 1.0, 3.5), clean_up=CLEAN_UPS_S, releases=(False, False, True))
+    async def working(self, task: Task, whose: str, **options: Any) -> None:
+        if (hold := self.find(task, whose)) is None:
+            return
+        was_live = self.is_live(hold)
+        try:
+            with self.use(hold.held, "working")():
+                self.note(task, f"works for {hold.held!r}")
+                if not was_live:
+                    self.report("wrong result", f"working() begins after the end of {hold.held!r}")
+                await self.run_piece(task, hold, **options)
+        except LostError:
+            if self.is_live(hold):
+                self.report("needless error", f"working() raises LostError during {hold.held!r}")
 
     @action(0.5, method=("locked", "contenders"))
     async def inspect(self, task: Task, method: str) -> None:

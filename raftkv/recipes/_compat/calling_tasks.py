@@ -8,29 +8,16 @@ import asyncio
 import concurrent.futures
 import inspect
 import sys
-import threading
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial, wraps
 from typing import Any, TypeVar, cast
 from weakref import WeakKeyDictionary, ref
 
+from raftkv.recipes.caller import running_task
+
 Method = TypeVar("Method", bound=Callable[..., Any])
-Caller = asyncio.Task[Any] | threading.Thread
 _CREATORS: WeakKeyDictionary[object, ref[asyncio.Task[Any]]] = WeakKeyDictionary()
-
-
-def running_task() -> asyncio.Task[Any] | None:
-    """The current task; None also on a thread without an event loop."""
-    return None if asyncio._get_running_loop() is None else asyncio.current_task()  # noqa: SLF001   # exported by asyncio
-
-
-def current_caller() -> Caller | None:
-    """The current task or thread. None in a plain callback of an event loop, which ends before the loop continues."""
-    try:
-        return asyncio.current_task()
-    except RuntimeError:
-        return threading.current_thread()
 
 
 def records_caller(method: Method) -> Method:
@@ -61,6 +48,11 @@ def calling_tasks(
     """
     creator = _CREATORS[call.get_coro()]() if isinstance(call, asyncio.Task) and call.get_coro() in _CREATORS else None
     return _awaiting([call] if creator is None else [call, creator], only_idle=only_idle)
+
+
+def is_awaited_by_thread(task: asyncio.Task[Any] | None) -> bool:
+    """Whether `run_coroutine_threadsafe` has started it."""
+    return any(isinstance(each, concurrent.futures.Future) for callback in _callbacks(task) for each in _referents(callback))
 
 
 def _awaiting(futures: list[object], *, only_idle: bool) -> list[asyncio.Task[Any]]:

@@ -14,25 +14,20 @@ import asyncio
 from collections.abc import Callable, MutableMapping
 from dataclasses import dataclass
 from inspect import unwrap
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 from weakref import WeakKeyDictionary
 
-from raftkv.recipes.calling_tasks import calling_tasks
-from raftkv.recipes.held import Held, work_of
+from raftkv.recipes._compat.calling_tasks import calling_tasks
+from raftkv.recipes._compat.private_names import enabled
+from raftkv.recipes.caller import ThreadOwner
 from raftkv.recipes.log import ClientLogger
+
+if TYPE_CHECKING:
+    from raftkv.recipes.held import Held
 
 MAX_NAMED_OWNERS = 10_000
 """Bounds the records of owners that a program passes itself, because their end cannot be observed."""
 _LOG = ClientLogger("release", quiet=False)
-
-
-class ThreadOwner:
-    """A thread, or the request that a thread of a pool works for."""
-
-    def __init__(self, thread: int) -> None:
-        self.thread = thread
-        self.done: Callable[[], bool] = bool
-        """Whether the thread, or the job of a pool, that has last called `acquire` has ended."""
 
 
 @dataclass(slots=True)
@@ -45,21 +40,21 @@ class _Record:
     """Whether the pool job that made that call has ended."""
     failed: bool = False
     """Its last `acquire` has failed, or its hold was lost, and it has not called `release` since."""
-    lost: Held | None = None
+    lost: "Held | None" = None
     loss_released: bool = False
     """A block or another caller has made the release that belongs to `lost`."""
     releases_for_others: bool = False
 
 
 class _Hold(NamedTuple):
-    held: Held
+    held: "Held"
     acquirer: _Record
     acquirer_done: Callable[[], bool]
     attempt: int
 
     @property
     def has_block(self) -> bool:
-        return work_of(self.held).has_block
+        return any(block.main for block in self.held._work)
 
     @property
     def passed_on(self) -> bool:
@@ -82,14 +77,6 @@ def _means(record: _Record, hold: _Hold) -> bool:
     return in_later_job and hold.passed_on
 
 
-def task_that_calls(method: Callable[..., object]) -> object:
-    """The current task; or the one that has made the call, if it runs nothing but the method, as in `wait_for(lock.acquire(), 5)`."""
-    task = asyncio.current_task()
-    if task is not None and getattr(task.get_coro(), "cr_code", None) is unwrap(method).__code__:
-        return calling_tasks(task)[:2][-1]
-    return task
-
-
 class Callers:
     """The callers of one object, and their holds."""
 
@@ -101,10 +88,13 @@ class Callers:
         self._unreleased_loss: _Hold | None = None
         """The last hold without a block that was lost, until its `release`, which may come from any caller."""
 
-    @property
-    def held(self) -> list[Held]:
-        """All that this process holds through the object."""
-        return [hold.held for hold in self._holds if not hold.held.inherited]
+    @staticmethod
+    def task_that_calls(method: Callable[..., object]) -> object:
+        """The current task; or the one that has made the call, if it runs nothing but the method, as in `wait_for(lock.acquire(), 5)`."""
+        task = asyncio.current_task()
+        if enabled() and task is not None and getattr(task.get_coro(), "cr_code", None) is unwrap(method).__code__:
+            return calling_tasks(task)[:2][-1]
+        return task
 
     def _record(self, caller: object) -> _Record:
         if isinstance(caller, asyncio.Task | ThreadOwner):
@@ -121,7 +111,7 @@ class Callers:
         record.attempt, record.failed = self._attempts, True
         record.done = caller.done if isinstance(caller, ThreadOwner) else bool
 
-    def acquired(self, caller: object, held: Held) -> None:
+    def acquired(self, caller: object, held: "Held") -> None:
         """Called when `acquire` has succeeded."""
         record = self._record(caller)
         record.failed, record.lost = False, None
@@ -137,7 +127,7 @@ class Callers:
             if not hold.has_block:
                 self._unreleased_loss = hold
 
-    def to_release(self, caller: object) -> Held | None:
+    def to_release(self, caller: object) -> "Held | None":
         """The hold that a `release` of this caller refers to. It may be lost."""
         record = self._record(caller)
         holds = [hold for hold in self._holds if not hold.held.inherited]
@@ -158,7 +148,8 @@ class Callers:
             return None
         if not is_meant:
             _LOG.warning(
-                "%s: release() ignored: another caller holds it; to end that hold, call its release()", other.held.name
+                "%s: release() ignored: another caller holds it; use held.release(), or one object for each caller",
+                other.held.name,
             )
             return None
         record.releases_for_others = True

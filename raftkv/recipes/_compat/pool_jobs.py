@@ -1,4 +1,4 @@
-"""Identifies the threads that call blocking recipes, because the recipes themselves run on the client's thread."""
+"""Connects the jobs of a ThreadPoolExecutor that call a blocking lock to the tasks that await them."""
 
 import asyncio
 import sys
@@ -8,17 +8,19 @@ import weakref
 from collections.abc import Callable, Iterable
 from concurrent.futures import Future
 from contextlib import suppress
-from contextvars import Context, ContextVar
+from contextvars import Context
 from traceback import walk_stack
-from typing import Any, cast
+from typing import TYPE_CHECKING, Any, cast
 
-from raftkv.recipes.callers import ThreadOwner
-from raftkv.recipes.calling_tasks import calling_tasks, running_task
-from raftkv.recipes.held import Held, work_of
+from raftkv.recipes._compat.calling_tasks import calling_tasks
+from raftkv.recipes._compat.private_names import enabled
+from raftkv.recipes.caller import current_owner, running_task
+
+if TYPE_CHECKING:
+    from raftkv.recipes.held import Held
 
 AWAITED_WITHIN_MS = 200
 """A pool may start a job before the task that has submitted it begins to await it."""
-_REQUEST: ContextVar[ThreadOwner | None] = ContextVar("raftkv_work", default=None)
 
 
 class _Lifetime:
@@ -27,7 +29,6 @@ class _Lifetime:
 
 class _Local(threading.local):
     def __init__(self) -> None:
-        self.owner = ThreadOwner(threading.get_ident())
         self.lifetime = _Lifetime()
         self.awaited_job: Callable[[], object] = bool
         """A weak reference to the last job that `_wait_until_awaited` has handled."""
@@ -36,30 +37,7 @@ class _Local(threading.local):
 _LOCAL = _Local()
 
 
-def current_owner() -> ThreadOwner:
-    """Identifies the caller as an owner, which must not wait for itself.
-
-    A thread of a pool may enter a block for one request and then serve the next, which may wait: another thread leaves the block.
-    anyio (FastAPI) and `asyncio.to_thread` run each piece of work in a copy of its context, which distinguishes the requests. The
-    main thread is in no pool, and the tasks of an event loop do wait for each other, whatever their contexts.
-    """
-    thread, owner = threading.get_ident(), _REQUEST.get()
-    if owner is not None and owner.thread == thread:
-        return owner
-    if thread == threading.main_thread().ident or asyncio._get_running_loop() is not None:
-        return _LOCAL.owner
-    _REQUEST.set(owner := ThreadOwner(thread))
-    return owner
-
-
-def acquiring_owner() -> ThreadOwner:
-    """As `current_owner`, for `acquire`."""
-    owner = current_owner()
-    owner.done = _end_of_caller()
-    return owner
-
-
-def _end_of_caller() -> Callable[[], bool]:
+def end_of_caller() -> Callable[[], bool]:
     """Returns a function that reports whether the caller's job in a ThreadPoolExecutor has ended, or else its thread."""
     if (job := getattr(_work_item(), "future", None)) is not None:
         return cast("Future[Any]", job).done
@@ -69,7 +47,7 @@ def _end_of_caller() -> Callable[[], bool]:
 
 def _work_item() -> object:
     """The job of a ThreadPoolExecutor that the caller runs, if any."""
-    for frame, _ in walk_stack(sys._getframe()):
+    for frame, _ in walk_stack(sys._getframe()) if enabled() else ():
         if frame.f_code.co_qualname == "_WorkItem.run":
             return frame.f_locals.get("self")
     return None
@@ -82,7 +60,7 @@ def _is_from_to_thread(item: object) -> bool:
 
 def _served_tasks(known: Iterable[asyncio.Task[Any]]) -> list[asyncio.Task[Any]]:
     """The tasks that wait for the caller, the nearest first. `known`: tasks whose event loops may have submitted its job."""
-    if (task := running_task()) is not None:
+    if enabled() and (task := running_task()) is not None:
         return calling_tasks(task, only_idle=True)
     item = _work_item()
     job: Future[Any] | None = getattr(item, "future", None)
@@ -108,7 +86,7 @@ def _wait_until_awaited(job: Future[Any]) -> None:
             time.sleep(0.001)
 
 
-def _has_failed(held: Held | None) -> bool:
+def _has_failed(held: "Held | None") -> bool:
     return held is None or held.lost.announced
 
 
@@ -120,25 +98,26 @@ class TaskAttempts:
 
     def begin(self) -> None:
         """Called at the start of `acquire`, which counts as failed until its end, because its task may be cancelled meanwhile."""
+        current_owner().done = end_of_caller()
         results = self._of_running_tasks()
         self._set(None, _served_tasks(task for task, held in results.items() if held is not None and not held.ended.announced))
 
-    def record(self, held: Held | None) -> None:
+    def record(self, held: "Held | None") -> None:
         """Called at the end of `acquire`; None: it has failed."""
         failed = [task for task, earlier in self._of_running_tasks().items() if _has_failed(earlier)]
         self._set(held, _served_tasks(() if held is None else failed))
 
-    def _set(self, held: Held | None, tasks: list[asyncio.Task[Any]]) -> None:
+    def _set(self, held: "Held | None", tasks: list[asyncio.Task[Any]]) -> None:
         for task in tasks:
             earlier = self._results.get(task)
             if held is not None or earlier is None or earlier.ended.announced:
                 self._results[task] = held
 
-    def _of_running_tasks(self) -> dict[asyncio.Task[Any], Held | None]:
+    def _of_running_tasks(self) -> dict[asyncio.Task[Any], "Held | None"]:
         tasks = [task for each in self._results.keyrefs() if (task := each()) is not None and not task.done()]
         return {task: self._results.get(task) for task in tasks}
 
-    def release_is_late(self, holds: list[Held]) -> bool:
+    def release_is_late(self, holds: list["Held"]) -> bool:
         """Called by `release`. Whether its task has lost, or has failed and blocks or other running tasks will release all `holds`."""
         results = self._of_running_tasks()
         if not any(map(_has_failed, results.values())):
@@ -150,4 +129,6 @@ class TaskAttempts:
             if _has_failed(results[task]):
                 self._results.pop(task, None)
         has_lost = results[callers[0]] is not None
-        return bool(holds) and all(has_lost or held in results.values() or work_of(held).has_block for held in holds)
+        return bool(holds) and all(
+            has_lost or held in results.values() or any(block.main for block in held._work) for held in holds
+        )

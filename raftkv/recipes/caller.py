@@ -1,0 +1,54 @@
+"""Identifies the task or thread that calls a recipe. Blocking recipes run on the client's thread, not on that of their caller."""
+
+import asyncio
+import threading
+from collections.abc import Callable
+from contextvars import ContextVar
+
+CALLING_THREAD: ContextVar[int | None] = ContextVar("raftkv_calling_thread", default=None)
+"""The thread for which the blocking client makes the current call."""
+ANY_THREAD = -1
+"""As the caller: gevent's hub, which can wait for no block. As the thread of a block: any release ends the block."""
+_REQUEST: ContextVar["ThreadOwner | None"] = ContextVar("raftkv_work", default=None)
+_LOCAL = threading.local()
+
+
+class ThreadOwner:
+    """A thread, or the request that a thread of a pool works for."""
+
+    def __init__(self, thread: int) -> None:
+        self.thread = thread
+        self.done: Callable[[], bool] = lambda: False
+        """Whether the thread, or the job of a pool, that has last called `acquire` is known to have ended."""
+
+
+def running_loop() -> asyncio.AbstractEventLoop | None:
+    """The event loop of this thread, if it has one."""
+    try:
+        return asyncio.get_running_loop()
+    except RuntimeError:
+        return None
+
+
+def running_task() -> asyncio.Task[object] | None:
+    """The current task; None also on a thread without an event loop."""
+    return asyncio.current_task() if running_loop() else None
+
+
+def current_owner() -> ThreadOwner:
+    """Identifies the caller of a blocking recipe as an owner, which must not wait for itself.
+
+    A thread of a pool may enter a block for one request and then serve the next, which may wait: another thread leaves the block.
+    anyio (FastAPI) and `asyncio.to_thread` run each piece of work in a copy of its context, which distinguishes the requests. The
+    main thread is in no pool, and the tasks of an event loop do wait for each other, whatever their contexts.
+    """
+    thread = threading.get_ident()
+    owner = _REQUEST.get()
+    if owner is not None and owner.thread == thread:
+        return owner
+    new = ThreadOwner(thread)
+    if thread == threading.main_thread().ident or running_loop():
+        owners: dict[str, ThreadOwner] = vars(_LOCAL)
+        return owners.setdefault("owner", new)
+    _REQUEST.set(new)
+    return new

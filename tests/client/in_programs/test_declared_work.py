@@ -1,0 +1,155 @@
+"""The contract of a hold with real threads."""
+
+import asyncio
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import nullcontext
+from queue import Queue
+
+import pytest
+
+from raftkv.client import Client, HealthCheck, Watchdog
+from raftkv.recipes.key_names import HAND_OVER
+from tests.client.programs import run
+from tests.recipes.inference import inference  # noqa: F401 - a fixture
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("form", ["function", "elector"])
+async def test_a_hand_over_waits_for_the_thread_of_a_cancelled_leader(cluster, client, name, form):
+    cancelled = threading.Event()
+    kept_key = Queue()
+    seen_by_next_term = asyncio.Queue()
+
+    def job(leadership):
+        with leadership.working():
+            client.put(leadership.key + HAND_OVER, "")
+            cancelled.wait(60)
+            time.sleep(0.3)
+            kept_key.put(client.verify(leadership.token))
+
+    async def lead(leadership):
+        if cancelled.is_set():
+            seen_by_next_term.put_nowait(list(kept_key.queue))
+            return
+        try:
+            await asyncio.to_thread(job, leadership)
+        finally:
+            cancelled.set()
+
+    async with Client(cluster.endpoints, timeout=30) as own:
+        elector = own.elector(name, on_started_leading=lead)
+        await (elector.start() if form == "elector" else own.elect(name, lead))
+        assert await seen_by_next_term.get() == [True]
+        await elector.stop()
+
+
+def test_a_watchdog_resigns_for_a_thread_that_hangs(client, name, caplog):
+    def resign_and_succeed(leadership):
+        leadership.resign()
+        client.election(name).campaign(timeout=30).acquire().release()
+
+    with ThreadPoolExecutor(1) as watchdog:
+        client.elect(name, lambda held: watchdog.submit(resign_and_succeed, held).result(), stop_timeout=0.2)
+    assert [each.levelname for each in caplog.records if "has not stopped" in each.message] == ["ERROR"]
+
+
+@pytest.mark.parametrize("declared_by", ["callback", "working"])
+@pytest.mark.parametrize("end", ["request", "stop"])
+def test_reading_is_leader_changes_nothing_where_the_work_is_declared(cluster, client, name, *, declared_by, end, caplog):
+    callback = (lambda held: held.ended.wait()) if declared_by == "callback" else None
+    elector = client.elector(name, ttl=600, healthy=lambda: True, on_started_leading=callback)
+    if declared_by == "working":
+        with elector.working() as leadership:
+            assert leadership is None
+    with elector, ThreadPoolExecutor(1) as handler:
+        cluster.wait_until(lambda: handler.submit(lambda: elector.is_leader).result())
+        token = client.election(name).leader().token
+        if end == "request":
+            client.put(token.key + HAND_OVER, "")
+        else:
+            elector.stop()
+        cluster.wait_until(lambda: not client.verify(token))
+    assert "has not read" not in caplog.text
+
+
+@pytest.mark.parametrize("declares", [False, True])
+def test_periodic_jobs_that_feed_a_watchdog_lead_again_after_a_gap(cluster, client, name, declares):
+    watchdog = Watchdog(0.3)
+    check = HealthCheck(watchdog, interval=0.1, failures=1, stop_timeout=0)
+
+    def job():
+        with elector.working() if declares else nullcontext(elector.leadership) as leadership:
+            if leadership:
+                watchdog.feed()
+        return leadership
+
+    with client.elector(name, healthy=check) as elector, ThreadPoolExecutor(1) as pool:
+        while not (first := pool.submit(job).result()):
+            time.sleep(0.01)
+        assert first.ended.wait(30)
+        cluster.wait_until(lambda: pool.submit(job).result())
+
+
+def test_the_result_of_a_job_that_outlasts_a_hand_over_stands(cluster, client, name):
+    terms = []
+
+    @client.leader_only(name)
+    def job(leadership):
+        terms.append(leadership)
+        if len(terms) == 1:
+            client.put(leadership.key + HAND_OVER, "")
+            assert leadership.hand_over_requested.wait(30)
+            client.delete(leadership.key + HAND_OVER)
+            cluster.wait_until(lambda: not leadership._inner._request_pending)
+        return len(terms)
+
+    assert job() == 1
+
+
+def test_stop_waits_for_the_work_of_other_threads_but_not_for_its_caller(cluster, client, name):
+    with client.elector(name) as elector, ThreadPoolExecutor(1) as other:
+        cluster.wait_until(lambda: elector.is_leader)
+        with elector.working() as leadership:
+            assert isinstance(other.submit(elector.stop, 0.2).exception(), TimeoutError)
+            assert client.verify(leadership.token)
+            elector.stop(30)
+            assert not client.verify(leadership.token)
+
+
+async def test_a_loss_ends_only_the_block_of_a_task_that_works_for_a_blocking_elector(cluster, client, name):
+    with client.elector(name) as elector:
+        cluster.wait_until(lambda: elector.is_leader)
+        with elector.working() as leadership:
+            client.delete(leadership.key)
+            await asyncio.Event().wait()
+        assert asyncio.current_task().cancelling() == 0
+
+
+async def test_a_thread_releases_the_hold_of_an_event_loop(cluster, name):
+    async with Client(cluster.endpoints, timeout=30) as client:
+        held = await client.lock(name).acquire()
+        await asyncio.to_thread(asyncio.run, held.release())
+        assert not await client.verify(held.token)
+
+
+def test_a_program_ends_while_a_daemon_thread_works(cluster, name):
+    run(f"""
+        import math, threading, time
+        from raftkv.client import BlockingClient
+
+        def work():
+            while True:
+                with elector.working() as leadership:
+                    if leadership:
+                        began.set()
+                        time.sleep(1000)
+                time.sleep(0.01)
+
+        began = threading.Event()
+        elector = BlockingClient({cluster.endpoints}).elector("{name}", stop_timeout=math.inf)
+        elector.start()
+        threading.Thread(target=work, daemon=True).start()
+        began.wait()
+    """)

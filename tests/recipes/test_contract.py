@@ -1,0 +1,187 @@
+"""The contract of a hold under virtual time, with and without the inference for released programs."""
+
+import asyncio
+from contextlib import suppress
+from math import inf
+
+import anyio
+import pytest
+
+from raftkv.errors import LostError
+from raftkv.recipes._compat import private_names
+from raftkv.recipes.election import Election
+from raftkv.recipes.health import HealthCheck
+from raftkv.recipes.key_names import HAND_OVER
+from raftkv.recipes.lock import Lock
+from raftkv.recipes.party import Party
+from raftkv.recipes.requests import put, txn
+from tests.recipes.inference import inference  # noqa: F401 - a fixture
+from tests.recipes.memory_cluster import client, settle, simulate, spawn
+
+
+async def piece(held, seconds=1000, clean_up=0):
+    with held.working():
+        try:
+            await settle(seconds)
+        finally:
+            await settle(clean_up)
+
+
+async def resign(leadership):
+    await leadership.resign()
+
+
+def test_each_private_name_exists():
+    assert private_names.missing() == []
+
+
+def test_a_python_that_lacks_a_private_name_gets_the_plain_contract(monkeypatch):
+    monkeypatch.delattr(asyncio.tasks, "_GatheringFuture")
+    assert private_names.missing() == ["_children"]
+    assert not private_names.enabled()
+
+
+def test_a_loss_cancels_declared_work_at_once_and_no_more_can_begin():
+    async def scenario(cluster):
+        async with client(cluster) as sessions:
+            held = await Lock(sessions, "x").acquire()
+            working = spawn(piece(held))
+            await settle()
+            cluster.delete(held.key)
+            await settle(0.2)
+            assert isinstance(working.exception(), LostError)
+            with pytest.raises(LostError), held.working():
+                pytest.fail("it has begun")
+
+    simulate(scenario)
+
+
+@pytest.mark.parametrize("cause", ["release", "request", "health"])
+@pytest.mark.parametrize("stop_timeout", [20, inf])
+def test_a_planned_end_gives_a_grace_and_keeps_the_key_until_stop_timeout(cause, stop_timeout, caplog):
+    async def scenario(cluster):
+        healthy = [True]
+        check = HealthCheck(lambda: healthy, interval=0.1, failures=1) if cause == "health" else None
+        async with client(cluster) as sessions:
+            held = await Election(sessions, "x", stop_timeout=stop_timeout).campaign(healthy=check).acquire()
+            short = spawn(piece(held, 3.5))
+            stubborn = spawn(piece(held, clean_up=60))
+            await settle(1)
+            healthy.clear()
+            if cause == "release":
+                spawn(held.release())
+            elif cause == "request":
+                cluster.txn(txn([], [put(held.key + HAND_OVER, b"")]))
+            await settle(19)
+            assert short.exception() is None
+            assert held.key in cluster.keys(b"x")
+            await settle(2)
+            assert (held.key in cluster.keys(b"x")) == (stop_timeout == inf)
+            await settle(43)
+            assert isinstance(stubborn.exception(), LostError)
+            assert cluster.keys() == []
+
+    simulate(scenario)
+    assert ("released although its work has not stopped" in caplog.text) == (stop_timeout != inf)
+
+
+@pytest.mark.parametrize(("cause", "seconds"), [("resign", 10), ("request", 103)])
+def test_by_default_only_an_operator_waits_without_a_limit(cause, seconds):
+    async def scenario(cluster):
+        async with client(cluster) as sessions:
+            began = asyncio.get_running_loop().time()
+            with suppress(LostError):
+                async with Election(sessions, "x").campaign() as held:
+                    stubborn = spawn(piece(held, clean_up=100))
+                    if cause == "resign":
+                        spawn(resign(held))
+                    else:
+                        cluster.txn(txn([], [put(held.key + HAND_OVER, b"")]))
+                    await settle(1000)
+            assert asyncio.get_running_loop().time() - began == pytest.approx(seconds, abs=0.5)
+            assert cluster.keys() == []
+            await asyncio.gather(stubborn, return_exceptions=True)
+
+    simulate(scenario)
+
+
+async def through_anyio(leadership):
+    async with anyio.create_task_group() as group:
+        group.start_soon(resign, leadership)
+    await settle(2.9)
+
+
+async def through_as_completed(leadership):
+    await next(iter(asyncio.as_completed([resign(leadership)])))
+    await settle(2.9)
+
+
+async def beside_an_upload(leadership):
+    await asyncio.gather(resign(leadership), settle(3))
+
+
+async def by_itself(leadership):
+    with leadership.working():
+        await leadership.resign()
+        await settle(100)
+
+
+@pytest.mark.parametrize("work", [through_anyio, through_as_completed, beside_an_upload, by_itself])
+def test_a_leader_that_resigns_continues(work):
+    async def scenario(cluster):
+        async with client(cluster) as sessions:
+            await Election(sessions, "x").run(work, on_lost=pytest.fail)
+            await settle()
+            assert cluster.keys() == []
+
+    simulate(scenario)
+
+
+def test_a_function_that_outlasts_its_resignation_is_cancelled_and_does_not_run_again():
+    async def scenario(cluster):
+        async with client(cluster) as sessions, asyncio.timeout(4):
+            with pytest.raises(LostError, match="released"):
+                await Election(sessions, "x").run(lambda held: asyncio.gather(resign(held), settle(1000)))
+
+    simulate(scenario)
+
+
+def test_a_second_release_of_a_hold_leaves_the_next_one():
+    async def scenario(cluster):
+        async with client(cluster) as sessions:
+            lock = Lock(sessions, "x")
+            first = await lock.acquire()
+            await spawn(first.release())
+            second = await lock.acquire()
+            await first.release()
+            assert cluster.keys() == [second.key]
+
+    simulate(scenario)
+
+
+def test_giving_up_a_seat_cancels_nothing():
+    async def member(seat):
+        async with seat:
+            await settle(100)
+
+    async def scenario(cluster):
+        async with client(cluster) as sessions:
+            seat = await Party(sessions, "x").join().acquire()
+            serving = spawn(member(seat))
+            await settle()
+            await seat.release()
+            assert cluster.keys() == []
+            await serving
+
+    simulate(scenario)
+
+
+def test_a_registration_whose_seat_is_given_up_joins_again():
+    async def scenario(cluster):
+        async with client(cluster) as sessions, Party(sessions, "x").register() as registration:
+            await settle()
+            await registration.seat.release()
+            await settle(3)
+            assert cluster.keys() == [registration.seat.key]
+
+    simulate(scenario)
