@@ -69,11 +69,8 @@ nav:
   - Applications:
       - Python client: applications/client.md
       - Watches: applications/watches.md
-      - Leases: applications/leases.md
-      - Leader election: applications/leader-election.md
-      - Locks, queues and more: applications/recipes.md
-      - Service discovery: applications/discovery.md
-      - Fencing tokens: applications/fencing.md
+      - Leader election, locks and leases: applications/leader-election.md
+      - Queues, barriers and discovery: applications/recipes.md
       - Containers and proxies: applications/containers.md
       - Members in your program: applications/own-members.md
       - Testing: applications/testing.md
@@ -100,6 +97,7 @@ nav:
       - gRPC services: reference/services.md
       - gRPC clients: reference/grpc.md
       - HTTP and JSON: reference/gateway.md
+      - Undeclared work: reference/undeclared-work.md
       - Compatibility with etcd: reference/compatibility.md
       - Consistency: reference/consistency.md
       - Limits: reference/limits.md

@@ -25,7 +25,7 @@ def test_examples_of_the_guide_work(endpoint: str) -> None:
 @at_raftkv
 @pytest.mark.parametrize(
     "guide",
-    ["applications/containers.md", "applications/discovery.md", "applications/leader-election.md", "applications/leases.md"],
+    ["applications/containers.md", "applications/leader-election.md"],
 )
 def test_each_example_runs_when_pasted_into_a_file(endpoint: str, guide: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("RAFTKV_ENDPOINTS", endpoint)

@@ -45,14 +45,13 @@ OTHER_PROGRAMS = {
     "source",
     "torchrun",
 }
-RUN_HERE = ("checking", "fencing", "grpc", "simulator", "tracing")
+RUN_HERE = ("checking", "grpc", "simulator", "tracing")
 RUN_BY = {
     "README": "docs/test_tutorial.py",
     "auth": "server/state/auth/test_guide.py",
     "cli": "cli/test_documentation.py",
     "client": "client/test_guide.py",
     "containers": "client/test_recipe_guides.py",
-    "discovery": "client/test_recipe_guides.py",
     "frameworks": "frameworks/test_ordinary_week.py",
     "gateway": "server/gateway/test_documentation.py",
     "troubleshooting": "deploy/test_documentation.py",
@@ -60,7 +59,6 @@ RUN_BY = {
     "jobs": "server/state/jobs/test_rendezvous_guide.py",
     "kubernetes": "kubernetes/test_documentation.py",
     "leader-election": "client/test_recipe_guides.py",
-    "leases": "client/test_recipe_guides.py",
     "own-members": "embed/test_member.py",
     "production": "deploy/test_production.py",
     "quotas": "server/state/quotas/test_quotas_served.py",
