@@ -162,8 +162,10 @@ class Elector:
             repeat_if_dropped(self._campaign, lambda: block.task is self._campaign)
             block.cancellable = False  # a second cancellation would interrupt the callback's clean-up
             term._work.excuse(lambda each: each.is_caller and not each.main)
-            if term._stop_timeout_s is not None:
-                term._stop(term._stop_timeout_s)
+            if (
+                term._stop_timeout_s is not None or term._work.declared
+            ):  # otherwise the term lasts during the callback's clean-up
+                term._stop(term._timeout_s(supervised=True))
         return self._campaign
 
     async def __aenter__(self) -> Self:

@@ -257,7 +257,7 @@ async def test_stop_ends_a_callback_that_loops_over_wait_for(cluster, name):
     async def consume(_):
         leads.set()
         while True:
-            items.put_nowait("item")
+            asyncio.get_running_loop().call_soon(items.put_nowait, "item")  # since 3.12, a full queue would never suspend
             await asyncio.wait_for(items.get(), 60)
 
     async with Client(cluster.endpoints) as client:
