@@ -206,7 +206,7 @@ MUTANTS = (
         "raftkv.recipes.election",
         "Election.run",
         "if leadership is not None or not has_led:",
-        "if campaigning or has_led:",
+        "if leadership is None or has_led:",
         AWAY,
     ),
     _one(
