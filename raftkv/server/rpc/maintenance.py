@@ -125,7 +125,9 @@ class MaintenanceService:
         hashed = self._replica.store.hash(revision)
         if not isinstance(hashed, KeyValueHash):
             hashed = yield from hashed
-        response.hash, response.hash_revision, response.compact_revision = hashed
+        response.hash = hashed.checksum
+        response.hash_revision = hashed.revision
+        response.compact_revision = hashed.compact_revision
         return response
 
     def _status(self) -> rpc.StatusResponse:
