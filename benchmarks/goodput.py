@@ -32,8 +32,8 @@ from raftkv.client import BlockingClient
 from raftkv.clock import unix_time
 from raftkv.preloaded.server import PreloadedServer, worker_behind
 from raftkv.testing.ports import Ports
-from raftkv.testing.processes import Process
 from raftkv_chaos.rigs.raftkv import RaftkvCluster
+from raftkv_chaos.rigs.torchrun import PRELOADED, TORCHRUN, Torchrun, TorchrunJob, rendezvous_flags
 
 WORKER = str(Path(__file__).with_name("goodput_worker.py"))
 TARGETS = kills.TARGETS | {"save": "raftkv, survivors save", "stay": "raftkv, survivors stay"}
@@ -46,7 +46,6 @@ MODULES = (
     "raftkv.torch.checkpoint",
     "raftkv.torch.worlds",
 )
-PRELOADED = ("-m", "raftkv.preloaded")
 FAULTS = ("kill", "notice", "hang")
 HANG_S = 3
 """The limit for a step: `hang_timeout` with raftkv, the timeout of the collective with c10d."""
@@ -78,32 +77,29 @@ class Job(ExitStack):
     def __init__(self, target: str, endpoints: str, folders: Folders) -> None:
         super().__init__()
         self._target = target
-        self._folder = (folders.logs or Path(self.enter_context(tempfile.TemporaryDirectory()))) / target
-        self._folder.mkdir(parents=True)
-        self._checkpoints = self.enter_context(tempfile.TemporaryDirectory(dir=folders.checkpoints))
-        self._agents: list[Process] = []
         self._skipped = 0
         self._endpoints = f"127.0.0.1:{self.enter_context(Ports()).take()}" if target == "c10d" else endpoints
+        logs = folders.logs or Path(self.enter_context(tempfile.TemporaryDirectory()))
+        (logs / target).mkdir(parents=True)  # fails if it has the steps of an earlier run
+        checkpoints = self.enter_context(tempfile.TemporaryDirectory(dir=folders.checkpoints))
+        torchrun = [*PRELOADED, *TORCHRUN, "--nnodes=2", "--max-restarts=100", "--local-addr=127.0.0.1"]
+        torchrun += rendezvous_flags(target, self._endpoints, "c10d" if target == "c10d" else "raftkv")
+        program = [] if target in IMPORTING else [*PRELOADED]
+        program += [WORKER, checkpoints, target, *map(str, (HANG_S, STEP_S, SAVE_EVERY))]
+        environment = os.environ | {"TORCH_DISABLE_SHARE_RDZV_TCP_STORE": "1"}  # see kills.py
+        self._job = self.enter_context(TorchrunJob(logs / target, torchrun, program, environment, "last_call_timeout=1"))
+
+    @property
+    def _agents(self) -> list[Torchrun]:
+        return [*self._job.agents.values()]
 
     def fill(self, agents: int) -> None:
         """Starts agents until this many run."""
-        for _ in range(agents - sum(agent.running for agent in self._agents)):
-            name = f"agent-{len(self._agents)}"
-            environment = {"TORCH_DISABLE_SHARE_RDZV_TCP_STORE": "1"}  # see kills.py
-            agent = Process(name, self._command(), log=self._folder / f"{name}.log", environment=environment)
-            agent.start()
-            self.callback(_kill, agent)
-            self._agents.append(agent)
-
-    def _command(self) -> list[str]:
-        backend, conf = "raftkv", f"hang_timeout={HANG_S},save_timeout=60,restart_hung=true"
-        if self._target == "c10d":
-            backend, conf = "c10d", f"keep_alive_interval=1,is_host={int(not self._agents)}"
-        command = [sys.executable, *PRELOADED, "-m", "torch.distributed.run"]
-        command += ["--nnodes=2", "--max-restarts=100", "--local-addr=127.0.0.1", f"--rdzv-conf=last_call_timeout=1,{conf}"]
-        command += [f"--rdzv-backend={backend}", f"--rdzv-endpoint={self._endpoints}", f"--rdzv-id={self._target}"]
-        command += () if self._target in IMPORTING else PRELOADED
-        return [*command, WORKER, self._checkpoints, self._target, *map(str, (HANG_S, STEP_S, SAVE_EVERY))]
+        for _ in range(agents - len(self._job.running())):
+            conf = f"hang_timeout={HANG_S},save_timeout=60,restart_hung=true"
+            if self._target == "c10d":
+                conf = f"keep_alive_interval=1,is_host={int(not self._agents)}"
+            self.callback(_kill, self._job.add(conf=conf))
 
     def step(self) -> int:
         """The highest step that was trained."""
@@ -144,7 +140,7 @@ class Job(ExitStack):
 
     def result(self, times: Sequence[float]) -> Result:
         """Of the spans between these times."""
-        worlds = worlds_in("".join(agent.log.read_text() for agent in self._agents))
+        worlds = worlds_in(self._job.output())
         return Result([account(worlds, begin, end, SAVE_EVERY) for begin, end in pairwise(times)], self._skipped)
 
     def print_causes(self) -> None:
@@ -157,18 +153,18 @@ class Job(ExitStack):
         print(f"{self._target}: {lost}", *(ended.reason for ended in history.rounds), sep="\n  ", file=sys.stderr)
 
 
-def _steps(agent: Process) -> list[tuple[int, int]]:
+def _steps(agent: Torchrun) -> list[tuple[int, int]]:
     return [(int(step), int(pid)) for step, pid in re.findall(r"step (\d+) at \S+ pid (\d+);", agent.log.read_text())]
 
 
-def _workers(agent: Process) -> list[int]:
+def _workers(agent: Torchrun) -> list[int]:
     with suppress(OSError):  # it has just ended
         tasks = Path(f"/proc/{worker_behind(agent.pid)}/task").glob("*/children")
         return [worker_behind(int(child)) for task in tasks for child in task.read_text().split()]
     return []
 
 
-def _kill(agent: Process) -> None:
+def _kill(agent: Torchrun) -> None:
     for pid in [worker_behind(agent.pid), *_workers(agent)] if agent.running else []:
         with suppress(ProcessLookupError):
             os.kill(pid, signal.SIGKILL)

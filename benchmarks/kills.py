@@ -10,21 +10,20 @@ one that agents share by default, torch 2.13.0 keeps the addresses of killed wor
 import argparse
 import math
 import os
-import re
 import signal
 import statistics
-import sys
 import tempfile
-from collections.abc import Iterator, Mapping, Sequence
-from contextlib import ExitStack, contextmanager, suppress
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager
+from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
 from benchmarks.section import write_section
 from raftkv.clock import SystemClock
 from raftkv.testing.ports import Ports
-from raftkv.testing.processes import Process, ProcessEndedError
 from raftkv_chaos.rigs.raftkv import RaftkvCluster
+from raftkv_chaos.rigs.torchrun import PRELOADED, TORCHRUN, Torchrun, TorchrunJob, rendezvous_flags
 
 AGENTS = 3
 LIMIT_S = 180.0
@@ -50,57 +49,33 @@ class Pause(NamedTuple):
     trained: float
 
 
-class Agent:
-    """A torchrun with one worker."""
-
-    def __init__(self, folder: Path, number: int, arguments: Sequence[str], environment: Mapping[str, str]) -> None:
-        command = [sys.executable, "-m", "torch.distributed.run", "--nnodes", f"1:{AGENTS}", "--max-restarts", "10"]
-        command += ["--local-addr", "127.0.0.1", *arguments]
-        self.process = Process(f"agent {number}", command, log=folder / f"{number}.log", environment=environment)
-        self.process.start()
-
-    def events(self, kind: str) -> list[Event]:
-        """The output of its workers, in order."""
-        lines = re.findall(rf"^{kind} (\S+) rank (\d+) pid (\d+)$", self.process.log.read_text(), re.MULTILINE)
-        return [Event(float(at), int(rank), int(pid)) for at, rank, pid in lines]
-
-    def kill_worker(self) -> None:
-        """Sends SIGKILL to the worker that started last."""
-        os.kill(self.events("started")[-1].pid, signal.SIGKILL)
-
-    def kill(self) -> None:
-        """Kills the agent and its worker at the same time."""
-        self.process.kill()
-        with suppress(ProcessLookupError):  # a preloaded worker ends with its agent
-            self.kill_worker()
-
-    def end(self) -> None:
-        """Stops the agent, which stops its worker."""
-        if self.process.running:
-            with suppress(ProcessEndedError):
-                self.process.terminate()
+def events(agent: Torchrun, kind: str) -> list[Event]:
+    """The output of an agent's workers, in order."""
+    lines = agent.said(rf"(?m)^{kind} (\S+) rank (\d+) pid (\d+)$")
+    return [Event(float(at), int(rank), int(pid)) for at, rank, pid in lines]
 
 
-def wait_for_step(agents: Sequence[Agent], after: float) -> Pause | None:
+def wait_for_step(agents: Sequence[Torchrun], after: float) -> Pause | None:
     """Waits until the workers of these agents train in a new world. None: an agent has ended instead. Infinite: it exceeds the limit."""
     while True:
-        trained = [event.at for agent in agents for event in agent.events("trained")[-1:] if event.at > after]
+        trained = [event.at for agent in agents for event in events(agent, "trained")[-1:] if event.at > after]
         if len(trained) == len(agents):
-            started = max(agent.events("started")[-1].at for agent in agents)
+            started = max(events(agent, "started")[-1].at for agent in agents)
             return Pause(started - after, max(trained) - after)
-        if any(agent.process.ended_within(POLL_S) for agent in agents):
+        if any(agent.ended_within(POLL_S) for agent in agents):
             return None
         if CLOCK.now() > after + LIMIT_S:
             return Pause(math.inf, math.inf)
 
 
-def pauses(agents: Sequence[Agent]) -> list[Pause | None]:
+def pauses(agents: Sequence[Torchrun]) -> list[Pause | None]:
     """Kills a worker, an agent with its worker, and the agent of rank 0 with its worker, unless the job does not recover before."""
     if wait_for_step(agents, CLOCK.now()) is None:
-        raise RuntimeError(agents[0].process.log_tail())
+        raise RuntimeError(agents[0].log_tail())
     found: list[Pause | None] = []
-    left = sorted(agents, key=lambda agent: agent.events("started")[-1].rank)
-    for kill, survivors in ((left[-1].kill_worker, left), (left[-1].kill, left[:-1]), (left[0].kill, left[1:-1])):
+    left = sorted(agents, key=lambda agent: events(agent, "started")[-1].rank)
+    kill_worker = partial(os.kill, events(left[-1], "started")[-1].pid, signal.SIGKILL)
+    for kill, survivors in ((kill_worker, left), (left[-1].kill, left[:-1]), (left[0].kill, left[1:-1])):
         if not found or (found[-1] is not None and found[-1].trained < LIMIT_S):
             killed_at = CLOCK.now()
             kill()
@@ -111,27 +86,22 @@ def pauses(agents: Sequence[Agent]) -> list[Pause | None]:
 
 
 @contextmanager
-def job(target: str, folder: Path) -> Iterator[list[Agent]]:
+def job(target: str, folder: Path) -> Iterator[list[Torchrun]]:
     """Starts the agents, and for raftkv a cluster of three nodes."""
     with ExitStack() as stack:
+        torchrun = [*TORCHRUN, f"--nnodes=1:{AGENTS}", "--max-restarts=10", "--local-addr=127.0.0.1"]
+        environment = dict(os.environ)
         if target == "c10d":
-            ports = Ports()
-            stack.callback(ports.release)
-            options = ["--rdzv-backend", "c10d", "--rdzv-endpoint", f"127.0.0.1:{ports.take()}"]
+            torchrun += rendezvous_flags("bench", f"127.0.0.1:{stack.enter_context(Ports()).take()}", "c10d")
+            environment["TORCH_DISABLE_SHARE_RDZV_TCP_STORE"] = "1"
         else:
             cluster = stack.enter_context(RaftkvCluster(folder / "cluster", size=3))
-            options = ["--rdzv-backend", "raftkv", "--rdzv-endpoint", ",".join(cluster.endpoints)]
-        agents: list[Agent] = []
-        environment = {"TORCH_DISABLE_SHARE_RDZV_TCP_STORE": "1"} if target == "c10d" else {}
+            torchrun += rendezvous_flags("bench", ",".join(cluster.endpoints))
+        program = [*PRELOADED, WORKER] if target == "preloaded" else [WORKER]
+        agents = stack.enter_context(TorchrunJob(folder, torchrun, program, environment))
         for number in range(AGENTS):
-            arguments = [*options, "--rdzv-id", "bench"]
-            if target == "c10d":
-                arguments += ["--rdzv-conf", f"is_host={int(not number)}"]
-            if target == "preloaded":
-                arguments += ["--rdzv-conf", "preload=torch;torch._dynamo", "-m", "raftkv.preloaded"]
-            agents.append(Agent(folder, number, [*arguments, WORKER], environment))
-            stack.callback(agents[-1].end)
-        yield agents
+            agents.add(conf={"c10d": f"is_host={int(not number)}", "preloaded": "preload=torch;torch._dynamo"}.get(target, ""))
+        yield [*agents.agents.values()]
 
 
 def measure(target: str, times: int) -> list[tuple[str, str]]:

@@ -2,15 +2,16 @@
 
 import os
 import re
-import signal
 import subprocess
 import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from pathlib import Path
 
 from raftkv.clock import SystemClock
 from raftkv_chaos.rigs.server_cluster import ServerCluster
+from raftkv_chaos.rigs.torchrun import Torchrun, TorchrunJob
+from raftkv_chaos.rigs.torchrun import descendants as descendants  # noqa: PLC0414
 
 EXAMPLES = Path(__file__).parents[2] / "examples"
 TORCHRUN = (sys.executable, "-m", "torch.distributed.run")
@@ -24,7 +25,7 @@ DECIMAL = r"(\d+\.\d+)"
 """A worker of torchrun writes a line and its end one after the other, so that the line of another process may follow without a space."""
 
 
-class Agent:
+class Agent(Torchrun):
     """A torchrun, or the `launcher` that these arguments of Python start; `name` names its log."""
 
     def __init__(
@@ -36,20 +37,9 @@ class Agent:
         environment: Mapping[str, str],
         launcher: Sequence[str] = TORCHRUN[1:],
     ) -> None:
-        self.log = folder / f"{name}.log"
+        (folder / f"{name}.log").unlink(missing_ok=True)
         environment = {**os.environ, **environment, "OMP_NUM_THREADS": "1", "PYTHONUNBUFFERED": "1"}
-        with self.log.open("w") as log:
-            self.process = subprocess.Popen(
-                [sys.executable, *launcher, *arguments],
-                stdout=log,
-                stderr=subprocess.STDOUT,
-                cwd=folder,
-                env=environment,
-                start_new_session=True,
-            )
-
-    def said(self, pattern: str) -> list[str]:
-        return re.findall(pattern, self.log.read_text())
+        super().__init__(name, [*launcher, *arguments], folder, environment, directory=folder)
 
     def begun(self, world_size: int) -> list[tuple[int, int]]:
         """Of the workers that began in a world of that size: rank and step, in their order."""
@@ -59,14 +49,14 @@ class Agent:
     def wait(self) -> int:
         return self.process.wait(PATIENCE_S)
 
-    def kill(self) -> None:
-        """-9, with what it has started: workers have process groups of their own."""
-        if self.process.poll() is None:
-            for child in descendants(self.process.pid):
-                with suppress(ProcessLookupError):  # it has ended with its parent
-                    os.kill(child, signal.SIGKILL)
-            self.process.kill()
-            self.process.wait()
+
+class AgentsOfJob(TorchrunJob):
+    """Its agents run in its folder, and their output is shown if the test fails."""
+
+    def _launch(self, name, arguments, environment):
+        agent = Agent(name, arguments, folder=self.folder, environment=environment, launcher=())
+        self.enter_context(agents(agent))
+        return agent
 
 
 def registered(
@@ -78,18 +68,6 @@ def registered(
     arguments += ["--rdzv-endpoint", endpoints, "--rdzv-id", job, "--rdzv-conf", conf]
     arguments += [str(EXAMPLES / "train_registered.py"), str(folder / job)]
     return Agent(f"{job}-{name}", arguments, folder=folder, environment=environment)
-
-
-def descendants(pid: int) -> list[int]:
-    """The processes that a process has started, and theirs."""
-    found: list[int] = []
-    ended = suppress(FileNotFoundError, ProcessLookupError)  # a process or a thread may end at any moment
-    with ended:
-        for task in Path(f"/proc/{pid}/task").iterdir():
-            with ended:
-                for child in map(int, (task / "children").read_text().split()):
-                    found += [child, *descendants(child)]
-    return found
 
 
 @contextmanager

@@ -5,13 +5,13 @@ import signal
 import subprocess
 import sys
 from contextlib import ExitStack, closing, contextmanager
-from itertools import count
 from pathlib import Path
 from typing import NamedTuple
 from unittest.mock import patch
 
 from raftkv.preloaded.server import PreloadedServer, worker_behind
-from tests.torch.agents import Agent, agents, wait_until
+from raftkv_chaos.rigs.torchrun import PRELOADED, rendezvous_flags
+from tests.torch.agents import AgentsOfJob, wait_until
 
 PROGRAM = str(Path(__file__).parent / "programs" / "surviving.py")
 MODULES = [
@@ -21,7 +21,6 @@ MODULES = [
     "raftkv.torch.checkpoint",
     "raftkv.torch.worlds",
 ]
-PRELOADED = ["-m", "raftkv.preloaded"]
 TORCHRUN = [*PRELOADED, "-m", "torch.distributed.run"]
 LINE = r"round (\d+) rank (\d+) of (\d+) pid (\d+) from (\d+) step (\d+) threads (\d+) files (\d+) wrappers (\d+)\."
 
@@ -54,32 +53,23 @@ class Step(NamedTuple):
     wrappers: int
 
 
-class Job(ExitStack):
+class Job(AgentsOfJob):
     def __init__(self, client, endpoints, environment, folder, *, mode, options, conf="", steps=""):
-        super().__init__()
-        folder.mkdir()
-        self.folder, self.agents = folder, {}
         self.rendezvous = client.rendezvous(f"{folder.parent.name}-{folder.name}")
-        self._environment, self._names = environment, count()
-        self._options = [*options, "--rdzv-backend=raftkv", f"--rdzv-endpoint={endpoints}", f"--rdzv-id={self.rendezvous.job}"]
-        self._conf = ",".join(filter(None, ["last_call_timeout=1", conf]))
-        self._program = [*PRELOADED, PROGRAM, str(folder), mode, *filter(None, [str(steps)])]
+        torchrun = [*TORCHRUN, *options, *rendezvous_flags(self.rendezvous.job, endpoints)]
+        program = [*PRELOADED, PROGRAM, str(folder), mode, *filter(None, [str(steps)])]
+        super().__init__(folder, torchrun, program, environment, f"last_call_timeout=1,{conf}".rstrip(","))
 
     def start(self, number=1):
         for _ in range(number):
-            node = f"n{next(self._names)}"
-            arguments = [*self._options, f"--rdzv-conf=node={node},{self._conf}", *self._program]
-            self.agents[node] = Agent(node, arguments, folder=self.folder, environment=self._environment, launcher=TORCHRUN)
-            self.enter_context(agents(self.agents[node]))
+            node = f"n{len(self.agents)}"
+            self.add(node, f"node={node}")
 
     def steps(self):
-        return [Step(*map(int, line)) for agent in self.agents.values() for line in agent.said(LINE)]
-
-    def said(self, pattern):
-        return [found for agent in self.agents.values() for found in agent.said(pattern)]
+        return [Step(*map(int, line)) for line in self.said(LINE)]
 
     def wait_until(self, reached):
-        wait_until(reached, next(agent for agent in reversed(self.agents.values()) if agent.process.poll() is None))
+        wait_until(reached, self.running()[-1])
 
     def world(self, after=0):
         """Waits until a round after this one has trained three steps, and returns its workers' third lines by rank."""
@@ -100,7 +90,7 @@ class Job(ExitStack):
         return next(node for node, agent in self.agents.items() if agent.said(f"pid {worker.pid} "))
 
     def agent_pid(self, worker):
-        with patch.dict(os.environ, self._environment):
+        with patch.dict(os.environ, self.environment):
             return worker_behind(self.agents[self.node_of(worker)].process.pid)
 
     def order(self, moment, rank, fault="kill"):
@@ -114,8 +104,7 @@ class Job(ExitStack):
     def finish(self):
         """Returns the weights and the number of steps, on which all workers must agree."""
         (self.folder / "finish").touch()
-        running = [agent for agent in self.agents.values() if agent.process.poll() is None]
-        for agent in running:
+        for agent in self.running():
             agent.wait()
         ((weights, steps),) = set(self.said(r"weights (\w+) after (\d+)\."))
         return weights, int(steps)
