@@ -1,4 +1,4 @@
-"""Lightning's Trainer in a job: `raftkv.torch.lightning.attach(trainer)`. The guide is docs/training/lightning.md.
+"""Lightning's Trainer in a job: `raftkv.torch.lightning.attach(trainer)`. The guide is docs/training/frameworks.md.
 
 Lightning counts the batches of one worker, and what it does after a restart depends on the hook that saved the checkpoint. So a
 resumed training enters its epoch as a new one, and then moves to the step that the manifest has:
@@ -24,10 +24,9 @@ from raftkv.torch._adapters import lightning_private as private
 from raftkv.torch._adapters.lightning_data import TrainingData, finished_steps
 from raftkv.torch._adapters.lightning_saves import AsyncPlugin, CheckpointHooks, LightningSurvivor
 from raftkv.torch._adapters.lightning_state import FrozenLayers, TrainerState
-from raftkv.torch._loop.generators import States, get_states, report_persistent_workers, set_states
+from raftkv.torch._loop.generators import States, get_states, set_states
 from raftkv.torch._loop.patching import is_older, replaced, unattached
 from raftkv.torch._loop.program import absolute, in_job, log
-from raftkv.torch._loop.replicas import compare_replicas
 from raftkv.torch._loop.training import TrainingRun, manifest_of, training_run
 from raftkv.torch._survival.finished_step import TrainedWeights
 from raftkv.torch._survival.survivors import write_timeout
@@ -43,8 +42,6 @@ _PLATEAU_DUE = "raftkv_plateau_due"
 """Another key: saved at the end of a validation, before a ReduceLROnPlateau with the interval "step" has got its result."""
 _LOADED_IN = "raftkv_epoch_of_loader"
 """Another key, for `reload_dataloaders_every_n_epochs`."""
-_WITHIN_STEP = "raftkv_within_step"
-"""Another key: saved after a step has begun, and before its last batch has ended."""
 
 
 def attach(  # keywords
@@ -144,7 +141,6 @@ class RaftkvCallback(Callback):
         self._async: AsyncPlugin | None = None
         self._survivor: LightningSurvivor | None = None
         self._loaded_in: int | None = None
-        self._within_step = self._saved_within_step = False
         self._chosen = self._started = self._stepped = self._validation_due = self._plateau_due = False
 
     def connect(self, changes: ExitStack, survivor_timeout_s: float | None = None) -> None:
@@ -197,10 +193,11 @@ class RaftkvCallback(Callback):
         self._choose()
         with private.wrapped(self._trainer, "restore model", self._restore_model):
             restore(self._named, *args, **options)
+        self._state.note_loaded_model()
 
     def _restore_model(self, restore_model: Any) -> None:
         if self._data.resumed is not None:
-            self._state.prepare_load(private.loaded_checkpoint(self._trainer), within_epoch=self._data.resumed.epoch_step > 0)
+            self._state.prepare_load(private.loaded_checkpoint(self._trainer), self._data.resumed)
         restore_model()
 
     def _setup_data(self, setup_data: Any) -> None:
@@ -211,14 +208,14 @@ class RaftkvCallback(Callback):
         self._data.states.write(checkpoint)
         self._frozen.write(checkpoint)
         checkpoint[_METRICS] = dict(private.metrics(trainer))
-        checkpoint[_LOADED_IN], checkpoint[_WITHIN_STEP] = private.epoch_of_loader(trainer), self._within_step
+        checkpoint[_LOADED_IN] = private.epoch_of_loader(trainer)
         checkpoint[_PLATEAU_DUE] = trainer.validating and not (self._validation_due or private.is_accumulating(trainer))
 
     def on_load_checkpoint(self, _trainer: Trainer, _module: Any, checkpoint: dict[str, Any]) -> None:
         self._data.states.read(checkpoint)
         self._frozen.read(checkpoint)
         self._metrics, self._plateau_due = checkpoint.get(_METRICS, {}), checkpoint.get(_PLATEAU_DUE, False)
-        self._loaded_in, self._saved_within_step = checkpoint.get(_LOADED_IN), checkpoint.get(_WITHIN_STEP, False)
+        self._loaded_in = checkpoint.get(_LOADED_IN)
 
     def _run_loop(self, run_loop: Any) -> None:
         trainer = self._trainer
@@ -241,7 +238,7 @@ class RaftkvCallback(Callback):
             closing(TrainedWeights(trainer.optimizers))
         ).are_replaced
         self._started = True
-        CheckpointHooks(trainer, self._state, self._changes)
+        CheckpointHooks(trainer, self._run.saves, self._changes)
         if self._survivor is not None:
             self._survivor.start(self._own_folder(), self._changes)
         if not (self._run.saves.checkpoints and self._run.saves.checkpoints[0].ended == "early"):
@@ -273,17 +270,11 @@ class RaftkvCallback(Callback):
 
     def _watch_hooks(self) -> None:
         """The hooks that start a training and an epoch run again, because they may set up what no checkpoint has."""
-        if self._saved_within_step:
-            log(
-                "WARNING: the checkpoint was saved within a step, for example at an exception, or by a validation between accumulated"
-                " batches. That step begins again, so its random draws differ, and its hooks and validation take effect twice."
-                " Save after whole steps, and make val_check_interval a multiple of accumulate_grad_batches"
-            )
         for callback in self._frozen.resume():
             if self._repeats_epoch_start:
                 once = self._changes.enter_context(ExitStack())
                 once.enter_context(replaced(callback, on_train_epoch_start=lambda *_, once=once: once.close()))
-        if self._run.saves.checkpoints:
+        if self._run.saves.checkpoints and self._repeats_epoch_start:
             self._state.watch_hooks()
 
     def _has_ended(self) -> bool:
@@ -292,10 +283,11 @@ class RaftkvCallback(Callback):
     def _begin_epoch(self, on_run_start: Any, fetcher: Any) -> None:
         (resumed, self._entering), loop = (self._entering, None), self._trainer.fit_loop.epoch_loop
         if resumed is None:
-            on_run_start(fetcher)
+            with self._data.recording():
+                on_run_start(fetcher)
             return
         trainer, progress, loop.max_steps = self._trainer, loop.batch_progress, self._max_steps
-        self._state.check_hooks(within_epoch=True)
+        self._state.check_hooks()
         with self._data.returning_to_saved_size():
             batches = self._data.move_to(resumed, fetcher)
         set_states(self._drawn)
@@ -341,8 +333,7 @@ class RaftkvCallback(Callback):
         self._data.limit_growth()
 
     def on_train_epoch_start(self, *_: Any) -> None:
-        if not self._repeats_epoch_start:  # the hooks that follow may change the state
-            self._state.check_hooks(within_epoch=False)
+        """Does nothing. Subclasses may call it with any arguments."""
 
     def _advance(self, advance: Any, fetcher: Any) -> None:
         """Before each batch: the validation and the hooks of the last step have finished."""
@@ -355,13 +346,10 @@ class RaftkvCallback(Callback):
                 self._save_and_stop()
         self._data.states.before_batch()
         advance(fetcher)
-        if self._stepped:
-            self._frozen.check()
-            if self._survivor is not None:
-                self._survivor.after_batch()
+        if self._stepped and self._survivor is not None:
+            self._survivor.after_batch()
 
     def on_train_batch_start(self, *_: Any) -> None:
-        self._within_step = True
         self._run.section(None)
 
     def on_before_backward(self, trainer: Trainer, _module: Any, loss: Any) -> None:
@@ -372,7 +360,6 @@ class RaftkvCallback(Callback):
         if trainer.global_step != self._run.step:  # otherwise gradients accumulate, which no checkpoint holds
             self._run.step_done(trainer.global_step)
             self._stepped = self._validation_due = True
-            self._within_step = False
 
     def _validate(self, validate: Any) -> Any:
         """After an exception the states are kept, because ModelCheckpoint may save then."""
@@ -382,9 +369,6 @@ class RaftkvCallback(Callback):
         return result
 
     def on_validation_start(self, *_: Any) -> None:
-        loaders = private.validation_loaders(self._trainer) if self._data.resumed is not None else []
-        if any(getattr(each, "persistent_workers", False) for each in loaders):
-            report_persistent_workers()
         self._run.section(self._run.steps.paused())
 
     def on_validation_batch_start(self, *_: Any, **__: Any) -> None:
@@ -396,17 +380,14 @@ class RaftkvCallback(Callback):
             self._save_and_stop()
 
     def on_validation_end(self, *_: Any) -> None:
-        self._state.forget_save()
         self._validation_due = False
 
     def on_train_epoch_end(self, *_: Any) -> None:
         self._data.states.end_epoch()
-        self._state.forget_save()
-        self._validation_due = self._within_step = False
+        self._validation_due = False
         self._run.section(self._run.steps.paused())
 
     def on_train_end(self, *_: Any) -> None:
-        compare_replicas(self._trainer.lightning_module.parameters())
         self._run.stops.close()
 
     # --- saving
@@ -434,7 +415,9 @@ class RaftkvCallback(Callback):
 
     def _dump(self, dump: Any, *args: Any, **options: Any) -> Any:
         drawn = self._before_validation if self._validation_due else {}
-        return self._state.completed(dump(*args, **options), drawn or get_states())
+        checkpoint = self._state.completed(dump(*args, **options), drawn or get_states())
+        self._run.saves.has_diverged = self._state.has_diverged
+        return checkpoint
 
     def collect_saves(self, *, wait: bool) -> None:
         """Takes note of the checkpoints that AsyncCheckpointIO has written. A collective call."""

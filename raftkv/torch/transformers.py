@@ -1,7 +1,7 @@
-"""Hugging Face's Trainer in a job: `raftkv.torch.transformers.attach(trainer)`. The guide is docs/training/trainer.md."""
+"""Hugging Face's Trainer in a job: `raftkv.torch.transformers.attach(trainer)`. The guide is docs/training/frameworks.md."""
 
 import posixpath
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import ExitStack, closing
 from dataclasses import replace
 from functools import partial, wraps
@@ -17,7 +17,7 @@ from transformers.trainer_utils import PREFIX_CHECKPOINT_DIR, get_last_checkpoin
 from raftkv.errors import ConfigError
 from raftkv.torch._adapters import transformers_private as private
 from raftkv.torch._adapters.transformers_data import OLDEST, TrainerData
-from raftkv.torch._adapters.transformers_state import check_replicas, load_and_verify, load_generators, write_digests
+from raftkv.torch._adapters.transformers_state import load_and_verify, load_generators, write_digests
 from raftkv.torch._adapters.transformers_survivor import start_survivor
 from raftkv.torch._adapters.transformers_weights import converting_weights
 from raftkv.torch._loop.agreement import any_worker
@@ -30,6 +30,7 @@ from raftkv.torch._survival.finished_step import TrainedWeights
 from raftkv.torch._survival.survivors import Survivor, write_timeout
 from raftkv.training.manifest import Manifest, Progress
 
+NEWEST_TESTED = "5.27"
 _PATTERNS = (f"{PREFIX_CHECKPOINT_DIR}-*/{TRAINER_STATE_NAME}",)
 
 
@@ -95,6 +96,8 @@ class RaftkvCallback(TrainerCallback):
         self._resumed: Manifest | None = None
         self._folder = ""
         self._changes = ExitStack()
+        self._recording = ExitStack()
+        """Open from the start of an epoch until its first batches are read."""
         self._epoch_end = TrainerControl()
         """The evaluation and save that are due after an epoch's last step. A Trainer that resumes there would skip them."""
         self._after_evaluation: States = {}
@@ -106,6 +109,7 @@ class RaftkvCallback(TrainerCallback):
         """Connects to the Trainer until `changes` ends, and returns its `resume_from_checkpoint`."""
         trainer, run, self._changes = self._trainer, self._run, changes
         limit = trainer.args.max_steps if trainer.args.max_steps > 0 else trainer.args.num_train_epochs
+        _check_wrapped(trainer, self._wrappers())
         folder = private.output_folder(trainer, trial)
         self._resumed = run.resume(folder, trained=[trainer], limit=limit, patterns=_PATTERNS, named=bool(named))
         self._folder = run.training.folder
@@ -122,21 +126,24 @@ class RaftkvCallback(TrainerCallback):
         self._connect()
         return named
 
-    def _connect(self) -> None:
-        trainer, data, changes = self._trainer, self._data, self._changes
-        wrappers: dict[str, Any] = {
-            "get_train_dataloader": data.loader,
+    def _wrappers(self) -> dict[str, Any]:
+        return {
+            "get_train_dataloader": self._data.loader,
             "get_batch_samples": self._get_batch_samples,  # since transformers 4.46
-            "training_step": data.training_step,
+            "training_step": self._data.training_step,
             private.AFTER_STEP: self._after_step,
             private.SAVE: self._save_checkpoint,
             private.OUTPUT_FOLDER: lambda *_, **__: self._folder,
             private.LOAD_WEIGHTS: self._load_weights,
             private.LOAD_BEST_WEIGHTS: self._load_best_weights,
-            private.LOAD_OPTIMIZER: partial(load_and_verify, trainer, is_named=not self._run.saves.checkpoints),
+            private.LOAD_OPTIMIZER: partial(load_and_verify, self._trainer, is_named=not self._run.saves.checkpoints),
             private.LOAD_GENERATORS: self._load_generators,
             private.LOAD_CALLBACKS: self._load_callback_state,
         }
+
+    def _connect(self) -> None:
+        trainer, data, changes = self._trainer, self._data, self._changes
+        wrappers = self._wrappers()
         methods = {name: partial(each, getattr(trainer, name)) for name, each in wrappers.items() if hasattr(trainer, name)}
         changes.enter_context(replaced(trainer, **methods))
         changes.enter_context(
@@ -147,15 +154,9 @@ class RaftkvCallback(TrainerCallback):
         )
         changes.enter_context(replaced(trainer.accelerator, backward=partial(data.backward, trainer.accelerator.backward)))
         changes.enter_context(replaced(trainer.args, gradient_accumulation_steps=trainer.args.gradient_accumulation_steps))
-        handler = trainer.callback_handler
-        changes.enter_context(replaced(handler, on_train_end=partial(self._end_training, handler.on_train_end)))
+        changes.enter_context(self._recording)
         trainer.add_callback(self)
         changes.callback(trainer.remove_callback, self)
-
-    def _end_training(self, call_callbacks: Any, *args: Any, **options: Any) -> Any:
-        """The program's callbacks may change and export the model on one worker, for which the others must not wait."""
-        check_replicas(self._trainer)
-        return call_callbacks(*args, **options)
 
     def _load_weights(self, load: Any, resume_from_checkpoint: str, *args: Any, **options: Any) -> None:
         with converting_weights(self._trainer, resume_from_checkpoint):
@@ -236,6 +237,8 @@ class RaftkvCallback(TrainerCallback):
         if self._in_epochs:  # the rest of a stream's resumed pass may have had no step
             self._data.end_epoch()
         self._in_epochs = True
+        self._recording.close()
+        self._recording.enter_context(self._data.recording())
 
     def on_save(self, *_args: Any, **_: Any) -> None:
         self._run.saves.accept_changes()  # the program's callbacks come before this one
@@ -251,6 +254,7 @@ class RaftkvCallback(TrainerCallback):
         if self._stepped and self._run.stops.should_stop():
             self._save_and_stop()
         samples, items = get_batch_samples(batches, *args)
+        self._recording.close()
         scales = items is not None and (trainer.model_accepts_loss_kwargs or trainer.compute_loss_func is not None)
         scaled = getattr(trainer, "loss_is_scaled_for_ga", None)
         self._data.weigh(by_items=scales if scaled is None else scaled)
@@ -312,17 +316,31 @@ class RaftkvCallback(TrainerCallback):
         self._run.section(self._run.steps.saving())
         self._run.saves.claim_folder()
         location = f"{self._folder}/{PREFIX_CHECKPOINT_DIR}-{step}"
-        check_replicas(trainer)
         with replaced(trainer.args, save_total_limit=None):
             save(*args, **options)
-        write_digests(trainer, location)
+        self._run.saves.has_diverged = write_digests(trainer, location)
         any_worker(False)  # waits until all have written
         before_evaluation = self._epoch_end.should_evaluate and not trainer.control.should_training_stop
         progress = replace(self._data.at(step), evaluation_due=self._evaluation_due or before_evaluation)
         self._run.saved(location, progress)
         self._evaluated_since_save = False
-        if trainer.args.should_save:
+        if self._run.saves.has_diverged and (trainer.args.save_total_limit or 0) > 0:
+            old = self._run.saves.beyond(trainer.args.save_total_limit)
+            self._run.saves.delete([each for each in old if each.location != trainer.state.best_model_checkpoint])
+        elif trainer.args.should_save:
             private.rotate(trainer, self._folder, by_time=not is_older(transformers.__version__, OLDEST))
+
+
+def _check_wrapped(trainer: Trainer, methods: Iterable[str]) -> None:
+    """Versions before the oldest tested one are known to lack some, and train at a fixed size without them."""
+    missing = [name for name in methods if not hasattr(trainer, name)]
+    if not hasattr(transformers.trainer, "skip_first_batches"):
+        missing.append("skip_first_batches")
+    if missing and not is_older(transformers.__version__, OLDEST):
+        raise ConfigError(
+            f"the Trainer of transformers {transformers.__version__} lacks {', '.join(missing)}, which raftkv wraps."
+            f" The tested versions are {OLDEST} to {NEWEST_TESTED}: install one of those, or upgrade raftkv"
+        )
 
 
 def _named_checkpoint(location: str | None) -> Manifest | None:

@@ -1,4 +1,4 @@
-"""Keeps a worker's process when its world ends, and calls the program's function again in the next one. The guide is docs/training/survivors.md.
+"""Keeps a worker's process when its world ends, and calls the program's function again in the next one. The guide is docs/training/custom-loop.md#workers-that-stay.
 
     @in_each_world
     def main():
@@ -15,7 +15,7 @@ import os
 import sys
 import threading
 from collections.abc import Callable
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, suppress
 from functools import wraps
 from typing import ParamSpec, TypeVar
 
@@ -24,12 +24,12 @@ import torch.distributed as dist
 from raftkv.errors import ConfigError
 from raftkv.torch._adapters import accelerate_loops
 from raftkv.torch._launch.agent_link import END, STOPPED, Link, Message, connect_to_agent
+from raftkv.torch._loop.agreement import is_peer_failure
 from raftkv.torch._loop.generators import get_states, set_states
 from raftkv.torch._loop.program import in_job, log, this_program
 from raftkv.torch._loop.stops import PlannedStop
 from raftkv.torch._survival.abort import Abort, meeting_before_gloo_connects
-from raftkv.torch._survival.finished_step import is_peer_failure
-from raftkv.torch._survival.handover import KEPT, KeptState
+from raftkv.torch._survival.handover import KeptState
 
 __all__ = ["in_each_world"]
 
@@ -57,7 +57,7 @@ def in_each_world(function: Callable[Arguments, Result]) -> Callable[Arguments, 
 
     @wraps(function)
     def stay(*args: Arguments.args, **options: Arguments.kwargs) -> Result:
-        if KEPT:  # called by another such function
+        if KeptState.current is not None:  # called by another such function
             return function(*args, **options)
         if dist.is_initialized():
             raise ConfigError(
@@ -69,8 +69,8 @@ def in_each_world(function: Callable[Arguments, Result]) -> Callable[Arguments, 
         with ExitStack() as blocks:
             blocks.enter_context(closing(link))
             blocks.enter_context(meeting_before_gloo_connects())
-            KEPT.append(kept := KeptState())
-            blocks.callback(KEPT.clear)
+            kept = KeptState.current = KeptState()
+            blocks.callback(setattr, KeptState, "current", None)
             blocks.callback(kept.unwatch)
             while True:
                 with closing(World(link, kept)) as world:
@@ -176,6 +176,7 @@ def _enter(world: Message) -> None:
     os.environ.update(world["environment"])
     for number, stream, path in ((1, sys.stdout, world["stdout"]), (2, sys.stderr, world["stderr"])):
         if path:
-            stream.flush()
+            with suppress(OSError):  # its reader may have ended
+                stream.flush()
             with open(path, "wb") as file:  # noqa: PTH123  # as torch opens it
                 os.dup2(file.fileno(), number)

@@ -73,6 +73,12 @@ class Split:
         """The batches of a full step, on all workers together, for which no sample is left."""
         return max(0, self.accumulation * self.workers - self.global_batch)
 
+    @property
+    def batch_sizes(self) -> list[int]:
+        """The one or two sizes that the batches of a full step have."""
+        batches = self.accumulation * self.workers
+        return sorted({max(1, self.global_batch // batches), ceil_div(self.global_batch, batches)})
+
     def __len__(self) -> int:
         """The batches of a worker in the epoch."""
         full, rest = divmod(self.samples, self.global_batch)
@@ -104,7 +110,7 @@ class Split:
 
     def describe(self) -> str:
         """A line for the log."""
-        size = ceil_div(self.global_batch, self.accumulation * self.workers)
+        size = self.batch_sizes[-1]
         text = f"the global batch stays {self.global_batch}: workers={self.workers}, batch<={size}, accumulation={self.accumulation}"
         if self.placeholders:
             text += (

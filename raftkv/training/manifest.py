@@ -51,11 +51,13 @@ class Progress:
     epoch_steps: int = 0
     """All steps of an epoch; 0: unknown."""
     order: str = ""
-    """The fingerprint of the order of that epoch's samples; empty: unknown."""
+    """The settings of an ElasticSampler. Up to 0.3, also a fingerprint of an order that raftkv has seeded for a framework."""
     evaluation_due: bool = False
     """Whether the evaluation after this step has not finished."""
     save_due: bool = False
     """On the checkpoint of a survivor: whether the regular save of this step has not finished."""
+    indices: str = ""
+    """Digests of the indices that this epoch has trained; empty: unknown."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -91,6 +93,12 @@ class Manifest:
     """From `checkpoint.save`: the node and the token of the first worker."""
     writer_started_ms: int = 0
     """Since 1970."""
+    diverged: bool = False
+    """Whether DDP's replicas had different parameters."""
+    trained_sizes: list[int] = field(default_factory=list)
+    """The numbers of workers that have finished a step of the training, the latest last."""
+    failed_sizes: list[int] = field(default_factory=list)
+    """Those to which it has grown, and whose first step has failed."""
 
     def write(self) -> None:
         """Writes the manifest atomically."""

@@ -45,6 +45,17 @@ def sharded(model):
     return fully_shard(model, mesh=init_device_mesh("cpu", (dist.get_world_size(),)))
 
 
+class Draws:
+    def __init__(self, generator):
+        self.generator = generator
+
+    def state_dict(self):
+        return {"state": self.generator.get_state()}
+
+    def load_state_dict(self, state):
+        self.generator.set_state(state["state"])
+
+
 class Stream(torch.utils.data.IterableDataset):
     def __init__(self, rows):
         self.rows = rows
@@ -183,7 +194,7 @@ class Script:
         if step == self.error:
             self.error = 0
             raise FloatingPointError
-        note("rate", optimizer.param_groups[0]["lr"])
+        note("rate", float(optimizer.param_groups[0]["lr"]))
         tiny.trained(step)
         self.before_optimizer(step)
         if self.steps_before + step == self.crash:
@@ -311,7 +322,7 @@ class Script:
                 scheduler.step()
                 if self.evaluate and (step + 1) % sampler.steps_per_epoch == 0:
                     model.eval()
-                    for batch in loop.evaluating(DataLoader(rows[: 6 + dist.get_rank()])):
+                    for batch in loop.evaluating(DataLoader(rows[: 6 + dist.get_rank()]), ends_step=True):
                         model.module(**batch)
                     model.train()
                     note("evaluated", step + 1)

@@ -7,11 +7,6 @@ import time
 from pathlib import Path
 
 import pytest
-
-pytest.importorskip("transformers", reason="make test-frameworks")
-pytest.importorskip("lightning", reason="make test-frameworks")
-
-
 import torch
 import torch.distributed as dist
 from lightning.pytorch.plugins.io import AsyncCheckpointIO, TorchCheckpointIO

@@ -3,13 +3,8 @@
 import copy
 from functools import partial
 
-import pytest
-
-pytest.importorskip("transformers", reason="make test-frameworks")
-pytest.importorskip("lightning", reason="make test-frameworks")
-
-
 import lightning.pytorch as pl
+import pytest
 import torch
 import transformers
 from torch.utils.data import DataLoader
@@ -18,7 +13,8 @@ from transformers.trainer_callback import ExportableState
 import raftkv.torch.lightning
 import raftkv.torch.transformers
 from tests.frameworks import programs, tiny
-from tests.frameworks.faults import Fault, Nodes
+from tests.frameworks.faults import Fault
+from tests.frameworks.worlds import Nodes
 
 pytestmark = pytest.mark.filterwarnings("ignore")
 
@@ -142,7 +138,7 @@ def with_transformers(habit, before_optimizer=lambda _: None):
     ("program", "habit", "fault", "step"),
     [
         (with_lightning, "averages", "notice", 6),
-        (with_lightning, "manual", "kill", 16),
+        pytest.param(with_lightning, "manual", "kill", 16, marks=pytest.mark.exhaustive),
         (with_transformers, "averages", "notice", 6),
     ],
 )

@@ -3,12 +3,8 @@
 import os
 import signal
 
-import pytest
-
-pytest.importorskip("transformers", reason="make test-frameworks")
-pytest.importorskip("lightning", reason="make test-frameworks")
-
 import lightning.pytorch as pl
+import pytest
 import torch
 import transformers
 from torch.utils.data import DataLoader
@@ -39,11 +35,24 @@ class Network(torch.nn.Module):
 
 
 class Shuffled:
+    """A batch sampler. It draws from the global generator, from one of its own, or from one that `set_epoch` seeds."""
+
+    def __init__(self, habit):
+        self.habit = habit
+        self.source = None if habit == "shuffles" else torch.Generator().manual_seed(0)
+        self.sampler = self  # where Lightning looks for `set_epoch`
+        self.epoch = 0
+
+    def set_epoch(self, epoch):
+        self.epoch = epoch
+
     def __len__(self):
         return 6
 
     def __iter__(self):
-        return iter(torch.randperm(12).view(6, 2).tolist())
+        if self.habit == "shuffles by epoch":
+            self.source.manual_seed(self.epoch)
+        return iter(torch.randperm(12, generator=self.source).view(6, 2).tolist())
 
 
 class Module(pl.LightningModule):
@@ -52,8 +61,8 @@ class Module(pl.LightningModule):
         self.habit, self.network = habit, network
 
     def train_dataloader(self):
-        if self.habit == "shuffles":
-            return DataLoader(range(12), batch_sampler=Shuffled())
+        if "shuffles" in self.habit:
+            return DataLoader(range(12), batch_sampler=Shuffled(self.habit))
         first = int(torch.randint(100, ())) if self.habit == "draws its data" else 12 * self.current_epoch
         return DataLoader(range(first, first + 12), 2)
 
@@ -70,11 +79,6 @@ class Module(pl.LightningModule):
         self.network.layer.bias.data /= 2
 
 
-class EarlySave(pl.Callback):
-    def on_train_epoch_end(self, trainer, _module):
-        trainer.save_checkpoint("own.ckpt")
-
-
 def with_lightning(habit="", notice=0, crash=0):
     """An epoch has six batches."""
     pl.seed_everything(0)
@@ -82,23 +86,25 @@ def with_lightning(habit="", notice=0, crash=0):
     options = {
         "reloads": {"reload_dataloaders_every_n_epochs": 2},
         "draws its data": {"reload_dataloaders_every_n_epochs": 1},
-        "shuffles": {"use_distributed_sampler": False},
-        "validates within steps": {"accumulate_grad_batches": 2, "val_check_interval": 3},
-        "prunes": {"callbacks": [*callbacks, pl.callbacks.ModelPruning("l1_unstructured", amount=0.2)]},
-        "saves early": {"callbacks": [EarlySave()], "enable_checkpointing": False},
     }.get(habit, {})
+    options["use_distributed_sampler"] = "shuffles" not in habit
     quiet = {"logger": False, "enable_progress_bar": False, "enable_model_summary": False}
-    trainer = pl.Trainer(accelerator="cpu", strategy="ddp", max_epochs=4, **{"callbacks": callbacks} | quiet | options)
+    trainer = pl.Trainer(
+        accelerator="cpu",
+        strategy="ddp",
+        devices=int(os.environ["WORLD_SIZE"]),
+        max_epochs=4,
+        **{"callbacks": callbacks} | quiet | options,
+    )
     module = Module(habit, Network(notice, crash))
     module.network.finished_steps = lambda: trainer.global_step
-    validation = DataLoader(range(2), num_workers=int(habit == "persists"), persistent_workers=habit == "persists")
-    raftkv.torch.lightning.attach(trainer).fit(module, val_dataloaders=validation)
+    raftkv.torch.lightning.attach(trainer).fit(module, val_dataloaders=DataLoader(range(2)))
     note("weights", module.network.layer.weight.flatten().tolist())
 
 
 class Shuffling(transformers.Trainer):
     def get_train_dataloader(self):
-        return self.accelerator.prepare(DataLoader(self.train_dataset, batch_sampler=Shuffled()))
+        return self.accelerator.prepare(DataLoader(self.train_dataset, batch_sampler=Shuffled(self.habit)))
 
 
 def with_transformers(habit="", notice=0, crash=0):
@@ -106,13 +112,11 @@ def with_transformers(habit="", notice=0, crash=0):
     transformers.set_seed(0)
     network, data = Network(notice, crash), [{"labels": each} for each in range(12)]
     intervals = {"num_train_epochs": 3, "save_steps": 12, "eval_strategy": "epoch", "per_device_train_batch_size": 2}
-    workers = {"dataloader_num_workers": 1, "dataloader_persistent_workers": True} if habit == "persists" else {}
-    arguments = transformers.TrainingArguments(
-        "saved", use_cpu=True, disable_tqdm=True, report_to="none", **intervals | workers
-    )
-    trainer = (Shuffling if habit == "shuffles" else transformers.Trainer)(
+    arguments = transformers.TrainingArguments("saved", use_cpu=True, disable_tqdm=True, report_to="none", **intervals)
+    trainer = (Shuffling if "shuffles" in habit else transformers.Trainer)(
         network, arguments, train_dataset=data, eval_dataset=data
     )
+    trainer.habit = habit
     network.finished_steps = lambda: trainer.state.global_step
     raftkv.torch.transformers.attach(trainer).train()
     note("weights", network.layer.weight.flatten().tolist())
@@ -123,6 +127,8 @@ def with_transformers(habit="", notice=0, crash=0):
     [
         (with_transformers, "evaluates", [{"notice": 6}]),
         (with_transformers, "evaluates", [{"crash": 14}]),
+        (with_transformers, "shuffles by epoch", [{"notice": 2}, {"notice": 8}, {"notice": 9}]),
+        (with_lightning, "shuffles by epoch", [{"notice": 2}, {"notice": 8}, {"notice": 9}]),
         (with_lightning, "reloads", [{"notice": 8}, {"crash": 14}, {"crash": 20}]),
         (with_lightning, "draws its data", [{"crash": 14}]),
         (with_lightning, "saves at exceptions", [{"notice": 6}]),
@@ -138,24 +144,9 @@ def test_training_continues_exactly(endpoints, tmp_path, program, habit, faults)
     assert not any("raftkv: WARNING" in world.output for world in worlds)
 
 
-@pytest.mark.parametrize(
-    ("program", "habit", "fault", "warning"),
-    [
-        (with_transformers, "shuffles", {"notice": 8}, "the loader's sampler uses a global random generator"),
-        (with_lightning, "shuffles", {"notice": 8}, "the loader's sampler uses a global random generator"),
-        (with_lightning, "draws its data", {"notice": 8}, "train_dataloader() has run again after the resume"),
-        (with_lightning, "validates within steps", {"crash": 6}, "the checkpoint was saved within a step"),
-        (with_lightning, "prunes", {"notice": 8}, "the resumed module lacks model.network.layer.weight_orig"),
-        (with_lightning, "saves early", {"crash": 8}, "a hook has changed model.network.layer.bias after the program called"),
-    ],
-)
-def test_difference_is_reported(endpoints, tmp_path, *, program, habit, fault, warning):
-    job = Job(endpoints, tmp_path, program, habit=habit)
-    job.run(**fault)
-    assert job.run().output.count(f"WARNING: {warning}") == 1
-
-
 @pytest.mark.parametrize("program", [with_transformers, with_lightning])
-def test_seed_of_persistent_workers_is_reported(endpoints, tmp_path, program):
-    job = Job(endpoints, tmp_path, program, habit="persists")
-    assert [job.run(**fault).output.count("draws its seed again") for fault in ({"notice": 8}, {})] == [0, 1]
+@pytest.mark.parametrize(("habit", "workers"), [("shuffles", 1), ("shuffles with its own generator", 2)])
+def test_skipping_other_samples_than_were_trained_is_reported(endpoints, tmp_path, program, habit, workers):
+    job = Job(endpoints, tmp_path, program, habit=habit)
+    job.run(workers, notice=8 if program is with_transformers else 14)
+    assert job.run(workers).output.count("WARNING: the samples that the resume skips") == 1

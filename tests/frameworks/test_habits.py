@@ -5,11 +5,6 @@ from functools import partial
 from pathlib import Path
 
 import pytest
-
-pytest.importorskip("transformers", reason="make test-frameworks")
-pytest.importorskip("lightning", reason="make test-frameworks")
-
-
 import torch
 import torch.distributed as dist
 import transformers
@@ -18,7 +13,8 @@ from torch.distributed.checkpoint.state_dict import get_model_state_dict, set_mo
 
 from raftkv.torch import checkpoint
 from tests.frameworks import programs, tiny
-from tests.frameworks.faults import Fault, Nodes, die
+from tests.frameworks.faults import Fault, die
+from tests.frameworks.worlds import Nodes
 
 pytestmark = pytest.mark.filterwarnings("ignore")
 

@@ -3,12 +3,8 @@
 import os
 import signal
 
-import pytest
-
-pytest.importorskip("transformers", reason="make test-frameworks")
-pytest.importorskip("lightning", reason="make test-frameworks")
-
 import lightning.pytorch as pl
+import pytest
 import torch
 from torch.utils.data import DataLoader
 
@@ -55,16 +51,12 @@ class Module(pl.LightningModule):
         group = self.trainer.optimizers[0].param_groups[0]
         if self.habit == "decays":
             group["lr"] /= 2
-        if self.habit == "unfreezes once" and self.current_epoch == 1:
-            self.backbone.requires_grad_()
         if self.habit == "unfreezes and decays by epoch":
             self.backbone.requires_grad_(self.current_epoch >= 1)
             group["lr"] = 0.1 / 2**self.current_epoch
 
     def on_train_batch_end(self, *_):
-        if self.habit == "saves early":
-            self.trainer.save_checkpoint("own.ckpt")
-        if self.habit in {"averages", "resets", "saves early"}:
+        if self.habit in {"averages", "resets"}:
             self.average.lerp_(self.network[2].bias.detach().mean(), 0.1)
 
     def on_validation_end(self):
@@ -121,8 +113,6 @@ def test_hook_takes_effect_exactly_once(endpoints, tmp_path, habit, faults):
         ("decays", "has run again after the resume and has changed optimizers.0.param_groups.0.lr,"),
         ("resets", "has run again after the resume and has changed model.average,"),
         ("counts", "has run again after the resume and has changed callbacks.Counter.epochs,"),
-        ("unfreezes once", "has not restored model.network.0.weight.requires_grad, model.network.0.bias.requires_grad,"),
-        ("saves early", "has changed model.average after the program called save_checkpoint"),
     ],
 )
 def test_hook_that_makes_a_resume_differ_is_reported(endpoints, tmp_path, habit, warning):
@@ -137,10 +127,3 @@ def test_last_step_with_fewer_batches_keeps_its_gradient_in_another_size(endpoin
     job.run(first, notice=1)
     resized = job.run(later)
     assert resized.weights == pytest.approx(calm.run(first).weights, abs=1e-5)
-    assert "the last step of each epoch differs" not in resized.output
-
-
-def test_last_step_with_a_short_batch_is_reported_in_another_size(endpoints, tmp_path):
-    job = Job(endpoints, tmp_path, fit, samples=11)
-    job.run(1, notice=1)
-    assert "the last step of each epoch differs" in job.run(2).output

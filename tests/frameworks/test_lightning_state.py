@@ -5,12 +5,8 @@ import signal
 from functools import partial
 from operator import attrgetter
 
-import pytest
-
-pytest.importorskip("transformers", reason="make test-frameworks")
-pytest.importorskip("lightning", reason="make test-frameworks")
-
 import lightning.pytorch as pl
+import pytest
 import torch
 from lightning.fabric.utilities.distributed import DistributedSamplerWrapper
 from lightning.pytorch.utilities import CombinedLoader
@@ -60,13 +56,16 @@ class Module(pl.LightningModule):
         torch.rand(1)
 
     def configure_optimizers(self):
-        return torch.optim.Adam(self.parameters(), 0.01 * (1 + self.global_rank * (self.habit == "two rates")))
+        return torch.optim.Adam(self.parameters(), 0.01)
 
     def on_save_checkpoint(self, checkpoint):
         if self.habit == "counts":
             checkpoint["logged"] = self.global_step if self.global_rank == 0 else 0
+            checkpoint["histogram"] = [self.global_rank, 1]
 
     def on_load_checkpoint(self, checkpoint):
+        if self.habit == "loses the moments":
+            checkpoint["optimizer_states"][0]["state"] = {}
         if self.habit == "loses a weight":
             self.strict_loading = False
             del checkpoint["state_dict"]["network.0.bias"]
@@ -86,8 +85,6 @@ def fit(habit="", notice=0):
 
 @pytest.mark.parametrize("habit", ["validates", "stateful", "stateful stream", *campaign([], [""])])
 def test_each_rank_continues_its_samples_and_its_dropout(endpoints, tmp_path, habit):
-    if "stateful" in habit:
-        pytest.importorskip("torchdata.stateful_dataloader")
     calm, job = (Job(endpoints, tmp_path / name, fit, habit=habit) for name in ("calm", "stopped"))
     worlds = [job.run(2, notice=step) for step in (4, 6, 0)]  # an epoch has four steps
     assert sorted(each for world in worlds for each in world.of("trained")) == sorted(calm.run(2).of("trained"))
@@ -96,24 +93,22 @@ def test_each_rank_continues_its_samples_and_its_dropout(endpoints, tmp_path, ha
     assert all(torch.load(path, weights_only=True) for path in job.folder.glob("checkpoints/*.ckpt"))
 
 
-def test_counter_of_the_first_rank_lets_the_job_grow(endpoints, tmp_path):
+def test_counters_of_each_rank_let_the_job_grow(endpoints, tmp_path):
     job = Job(endpoints, tmp_path, fit, habit="counts")
     assert "stay spares" not in job.run(2, notice=2).output
     assert job.run(3, notice=3).of("trained")
 
 
-def test_weight_that_the_load_loses_is_refused(endpoints, tmp_path):
-    job = Job(endpoints, tmp_path, fit, habit="loses a weight")
+@pytest.mark.parametrize(
+    ("habit", "entry"), [("loses a weight", "model.network.0.bias:"), ("loses the moments", "optimizers.0.0.")]
+)
+def test_trained_tensor_that_the_load_loses_is_refused(endpoints, tmp_path, habit, entry):
+    job = Job(endpoints, tmp_path, fit, habit=habit)
     job.run(1, notice=2)
-    assert "has not restored model.network.0.bias:" in job.run(1, fails=True).output
-
-
-def test_diverged_replicas_are_an_error(endpoints, tmp_path):
-    assert "the replicas have diverged" in Job(endpoints, tmp_path, fit, habit="two rates").run(2, fails=True).output
+    assert f"ConfigError: the load has not restored {entry}" in job.run(1, fails=True).output
 
 
 def test_node_that_joins_a_training_on_a_stream_stays_a_spare(rehearse, tmp_path):
-    pytest.importorskip("torchdata")
     verdict = rehearse(partial(fit, "stateful stream"), "grow", at=3)["grow"]
     assert verdict.result != "different"
     assert "further nodes stay spares" in "".join(log.read_text() for log in tmp_path.glob("logs/grow-*"))

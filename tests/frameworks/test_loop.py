@@ -13,6 +13,7 @@ from raftkv.client import BlockingClient
 from raftkv.errors import ConfigError, RoundOverError
 from raftkv.pb import rendezvous as pb
 from raftkv.torch import checkpoint
+from raftkv.torch import lightning as integration
 from raftkv.torch._loop.program import this_program
 from raftkv.training import manifest
 
@@ -92,7 +93,6 @@ def test_outside_a_job_a_loop_has_its_batches_and_saves_nothing(tmp_path):
 
 
 def test_an_older_lightning_is_refused_in_one_line(monkeypatch):
-    integration = pytest.importorskip("raftkv.torch.lightning", reason="make test-frameworks")
     monkeypatch.setattr(integration.lightning, "__version__", "2.4.0")
     os.environ.update(RAFTKV_JOB="job", RAFTKV_WORLD_TOKEN="1")
     with pytest.raises(ConfigError, match=r"^raftkv needs lightning 2\.5 or later, and this is 2\.4\.0: pip"):

@@ -1,4 +1,4 @@
-"""Each rank of a loop gets its own random draws and values back, and replicas that diverge are an error."""
+"""Each rank of a loop gets its own random draws and values back."""
 
 import os
 import random
@@ -6,39 +6,22 @@ import signal
 from contextlib import nullcontext
 from functools import partial
 
-import pytest
-
-pytest.importorskip("transformers", reason="make test-frameworks")
-pytest.importorskip("lightning", reason="make test-frameworks")
-
 import numpy as np
+import pytest
 import torch
 import torch.distributed as dist
-from accelerate import Accelerator, DataLoaderConfiguration
+from accelerate import Accelerator
 from torch.utils.data import DataLoader
-from torchdata.stateful_dataloader import StatefulDataLoader
 
-from raftkv.errors import ConfigError
 from raftkv.torch import checkpoint
 from raftkv.torch.worlds import in_each_world
 from tests.campaigns import campaign
 from tests.frameworks import tiny
-from tests.frameworks.faults import Fault, Nodes
-from tests.frameworks.programs import note, sharded
-from tests.frameworks.worlds import Job
+from tests.frameworks.faults import Fault
+from tests.frameworks.programs import Draws, note, sharded
+from tests.frameworks.worlds import Job, Nodes
 
 pytestmark = pytest.mark.filterwarnings("ignore")
-
-
-class Draws:
-    def __init__(self, generator):
-        self.generator = generator
-
-    def state_dict(self):
-        return {"state": self.generator.get_state()}
-
-    def load_state_dict(self, state):
-        self.generator.set_state(state["state"])
 
 
 def drawing(habit="", notice=0, before_optimizer=lambda _: None, **options):
@@ -46,7 +29,7 @@ def drawing(habit="", notice=0, before_optimizer=lambda _: None, **options):
     dist.init_process_group("gloo")
     rank, model = dist.get_rank(), tiny.network().insert(1, torch.nn.BatchNorm1d(16))
     wrapper = sharded(model) if habit == "sharded" else torch.nn.parallel.DistributedDataParallel(model)
-    optimizer = torch.optim.Adam(model.parameters(), 0.01 * (1 + rank * (habit == "two rates")))
+    optimizer = torch.optim.Adam(model.parameters(), 0.01)
     for seed in (torch.manual_seed, random.seed, np.random.seed):
         seed(0 if habit == "one seed" else rank)
     generator = torch.Generator().manual_seed(rank) if habit == "own generator" else torch.default_generator
@@ -86,7 +69,8 @@ def test_each_rank_continues_its_draws_and_its_values(endpoints, tmp_path, habit
     assert draws(first, second) == draws(calm)
     assert sorted(second.of("loss")) == sorted(calm.of("loss"))
     assert "not verified" not in second.output
-    assert ("WARNING" in second.output) == (habit == "local SGD")
+    assert ("diverged" in second.output) == (habit == "local SGD")
+    assert "not restored" not in second.output
 
 
 @pytest.mark.parametrize(
@@ -116,15 +100,9 @@ def test_survivor_gives_no_rank_the_draws_of_another(endpoints, tmp_path, habit,
     assert len({str(each[2]) for each in trained}) == 16
 
 
-def test_diverged_replicas_are_not_saved(endpoints, tmp_path):
-    output = Job(endpoints, tmp_path, drawing, habit="two rates").run(2, fails=True).output
-    assert output.count("the replicas have diverged: the workers have different values of 0.weight") == 2
-    assert not list(tmp_path.glob("saved/step-*"))
-
-
-def counting(notice=0, *, has_loader=True, stride=0, max_norm=None, **options):
+def counting(notice=0, *, has_loader=True, stride=0, **options):
     dist.init_process_group("gloo")
-    model = torch.nn.parallel.DistributedDataParallel(torch.nn.Embedding(24, 2, max_norm=max_norm))
+    model = torch.nn.parallel.DistributedDataParallel(torch.nn.Embedding(24, 2))
     optimizer = torch.optim.Adam(model.parameters())
     state = checkpoint.state_of(model, optimizer, tokens=0, seed=dist.get_rank())
     loader = DataLoader(range(24), batch_sampler=checkpoint.ElasticSampler(range(24), global_batch=6))
@@ -150,28 +128,26 @@ def test_loop_grows_with_a_counter_and_a_new_rank_keeps_its_seed(endpoints, tmp_
 
 
 def test_new_rank_is_refused_if_an_integer_differs_from_the_start_and_advances(endpoints, tmp_path):
-    job = Job(endpoints, tmp_path, counting, stride=2)
+    job = Job(endpoints, tmp_path, counting, stride=2, has_loader=False)
     assert "each rank has its own seed" in job.run(2, notice=2, survivors_save=True).output
     assert "has its own seed, and only" in job.run(3, fails=True).output
 
 
 class Mean:
-    def __init__(self, error):
-        self.values, self.error = torch.rand(100), error
+    def __init__(self):
+        self.values = torch.rand(100)
 
     def state_dict(self):
         dist.all_reduce(total := self.values.clone())
         return {"values": total / dist.get_world_size()}
 
     def load_state_dict(self, state):
-        self.values = state["values"] * (1 + self.error)
+        self.values = state["values"]
 
 
 def reducing():
     dist.init_process_group("gloo")
-    if checkpoint.load(state := {"mean": Mean(0)}, folder="saved"):
-        with pytest.raises(ConfigError, match=r"has not restored mean\.values"):
-            checkpoint.load({"mean": Mean(1e-5)}, folder="saved")
+    if checkpoint.load(state := {"mean": Mean()}, folder="saved"):
         state["draws"] = Draws(torch.Generator().manual_seed(dist.get_rank()))
         checkpoint.save(state, "saved", 2)
     checkpoint.save(state, "saved", 1 + 2 * ("draws" in state))
@@ -181,12 +157,8 @@ def test_state_may_differ_by_the_rounding_of_a_reduction_and_a_save_limits_the_s
     job = Job(endpoints, tmp_path, reducing)
     assert "stay spares" not in job.run().output
     output = job.run(3).output
-    assert "restored up to rounding: mean.values" in output
+    assert "WARNING: the load has not restored mean.values" in output
     assert output.count("needs at most 3 workers") == 1
-
-
-def test_embedding_that_each_rank_rescales_is_only_a_warning(endpoints, tmp_path):
-    assert "WARNING: the workers have different values" in Job(endpoints, tmp_path, counting, max_norm=0.1).run(2).output
 
 
 def by_hand(**options):
@@ -210,26 +182,8 @@ def test_load_reports_another_number_of_workers(endpoints, tmp_path):
     assert ["the number of workers has changed" in each for each in outputs] == [False, False, True]
 
 
-def with_stateful_loaders():
-    accelerator = Accelerator(cpu=True, dataloader_config=DataLoaderConfiguration(use_stateful_dataloader=True))
-    state = {
-        "ordered": accelerator.prepare(DataLoader(range(8), 2)),
-        "shuffled": accelerator.prepare(DataLoader(range(8), 2, shuffle=True)),
-        "torchdata": StatefulDataLoader(range(8), 2, shuffle=True),
-    }
-    for _ in checkpoint.steps(state, "saved", total=1, every=1):
-        for loader in state.values():
-            next(iter(loader))
-
-
-def test_loader_whose_state_lacks_its_random_order_is_reported(endpoints, tmp_path):
-    job = Job(endpoints, tmp_path, with_stateful_loaders)
-    job.run()
-    assert "WARNING: the state of shuffled has no generator" in job.run().output
-
-
 def accelerated(*, prepares_scheduler=False, decay=0.9, dropout=0.0, notice=0):
-    """The recipe of docs/training/loops.md."""
+    """The recipe of docs/training/custom-loop.md."""
     accelerator = Accelerator(cpu=True)
     assert accelerator.num_processes == int(os.environ["WORLD_SIZE"])
     model, data = tiny.network().insert(1, torch.nn.Dropout(dropout)), tiny.samples()
@@ -282,7 +236,7 @@ def test_loop_that_repeats_its_first_shuffle_finds_its_place(endpoints, tmp_path
     job = Job(endpoints, tmp_path, reshuffling)
     first, second = job.run(notice=3), job.run()
     assert sorted(first.of("sample") + second.of("sample")) == [*range(6)]
-    assert "WARNING" not in second.output
+    assert first.output.count("Pass generators=True") == second.output.count("WARNING") == 1
 
 
 def drawing_and_staying():

@@ -5,14 +5,12 @@ import sys
 import pytest
 import torch
 
-pytest.importorskip("transformers", reason="make test-frameworks")
-pytest.importorskip("lightning", reason="make test-frameworks")
-pytestmark = [pytest.mark.filterwarnings("ignore"), pytest.mark.timeout(600)]
-
-# ruff: noqa: E402 (the packages are optional)
 from tests.frameworks.programs import Script, note
 from tests.frameworks.worlds import Job, trained
 from tests.surface.conftest import release  # noqa: F401  # a fixture
+
+pytestmark = [pytest.mark.filterwarnings("ignore"), pytest.mark.timeout(600)]
+
 
 HOOKS = {
     "transformers": "train_begin step_begin step_end epoch_end evaluate save",

@@ -6,24 +6,20 @@ from contextlib import suppress
 from functools import partial
 from unittest.mock import patch
 
-import pytest
-
-from raftkv.client import BlockingClient
-from raftkv.pb import rendezvous as pb
-
-pytest.importorskip("transformers", reason="make test-frameworks")
-pytest.importorskip("lightning", reason="make test-frameworks")
-pytestmark = [pytest.mark.filterwarnings("ignore"), pytest.mark.timeout(600)]
-
-# ruff: noqa: E402 (the packages are optional)
 import lightning.pytorch as pl
+import pytest
 import torch
 import transformers
 
 import raftkv.torch.lightning
 import raftkv.torch.transformers
+from raftkv.client import BlockingClient
+from raftkv.pb import rendezvous as pb
 from raftkv.torch import checkpoint
 from tests.frameworks import tiny
+
+pytestmark = [pytest.mark.filterwarnings("ignore"), pytest.mark.timeout(600)]
+
 
 STEPS = 9
 DATA = [dict(zip(("inputs", "labels"), tiny.samples()[index], strict=True)) for index in range(6)]

@@ -12,13 +12,11 @@ import pytest
 
 from raftkv.training import manifest
 from tests.campaigns import campaign
+from tests.frameworks.worlds import Job, learning_rates, trained
 from tests.torch.agents import CLOCK
 
-pytest.importorskip("transformers", reason="make test-frameworks")
-pytest.importorskip("lightning", reason="make test-frameworks")
 pytestmark = [pytest.mark.filterwarnings("ignore"), pytest.mark.timeout(600)]
 
-from tests.frameworks.worlds import Job, learning_rates, trained  # noqa: E402  # the packages are optional
 
 FRAMEWORKS = ["transformers", "lightning"]
 each_program = pytest.mark.parametrize("program", [*FRAMEWORKS, "loop"])
@@ -92,11 +90,12 @@ def test_a_loss_that_is_divided_by_the_tokens_of_a_step_is_not_weighted_twice(jo
 
 
 @each_program
-def test_another_order_or_global_batch_is_refused(job):
+def test_another_order_is_reported_and_another_global_batch_is_refused(job, program):
     changed = job()
     changed.run(notice=2)
-    assert "cannot resume" in changed.run(seed=1, fails=True).output
     assert "cannot resume with global_batch=16" in changed.run(global_batch=16, fails=True).output
+    output = changed.run(2, seed=1, fails=program == "loop").output
+    assert ("cannot resume" if program == "loop" else "the samples that the resume skips are not those") in output
 
 
 @each_framework

@@ -6,11 +6,6 @@ from functools import partial
 from pathlib import Path
 
 import pytest
-
-pytest.importorskip("transformers", reason="make test-frameworks")
-pytest.importorskip("lightning", reason="make test-frameworks")
-
-
 import torch
 import torch.distributed as dist
 import transformers
@@ -20,8 +15,8 @@ from raftkv.torch.transformers import attach
 from raftkv.training import manifest
 from tests.campaigns import campaign
 from tests.frameworks import programs, tiny
-from tests.frameworks.faults import MOMENTS, Fault, Nodes, repeated_steps
-from tests.frameworks.worlds import Job, trained
+from tests.frameworks.faults import MOMENTS, Fault
+from tests.frameworks.worlds import Job, Nodes, repeated_steps, trained
 from tests.torch.agents import kill_leader
 
 pytestmark = pytest.mark.filterwarnings("ignore")
@@ -175,20 +170,13 @@ def test_a_save_that_comes_too_late_does_not_count(endpoints, tmp_path):
     assert not list(tmp_path.glob("saved/survivor-*"))
 
 
-def zero(parameters):
-    from torch.distributed.optim import ZeroRedundancyOptimizer  # noqa: PLC0415  # it warns
-
-    return ZeroRedundancyOptimizer(parameters, torch.optim.Adam)
-
-
 @pytest.mark.parametrize(
     ("options", "reason"),
     [
         ({"wrap": programs.sharded}, "FSDP shards the state"),
-        ({"optimizer": zero}, "ZeroRedundancyOptimizer shards the state"),
         ({"others": lambda: {f"of {dist.get_rank()}": torch.zeros(1)}}, "the keys of the state differ between the workers"),
     ],
-    ids=["FSDP", "ZeRO", "keys"],
+    ids=["FSDP", "keys"],
 )
 def test_a_state_that_no_worker_has_whole_is_never_saved(endpoints, tmp_path, options, reason):
     with Nodes(endpoints, tmp_path, own_loop, nodes=2, **options) as job:

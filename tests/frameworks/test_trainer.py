@@ -6,20 +6,17 @@ import re
 import signal
 
 import pytest
-
-transformers = pytest.importorskip("transformers", reason="make test-frameworks")
-pytest.importorskip("lightning", reason="make test-frameworks")
-pytestmark = [pytest.mark.filterwarnings("ignore"), pytest.mark.timeout(600)]
-
-# ruff: noqa: E402 (the packages are optional)
 import torch
+import transformers
 
 from raftkv.torch._adapters import transformers_private as private
 from raftkv.torch.transformers import attach
 from tests.campaigns import campaign
-from tests.docs.pages import page_named
 from tests.frameworks.programs import note
 from tests.frameworks.worlds import Job, trained
+
+pytestmark = [pytest.mark.filterwarnings("ignore"), pytest.mark.timeout(600)]
+
 
 ROWS = [{"input_ids": torch.arange(row, row + 4), "labels": torch.arange(row, row + 4)} for row in range(24)]
 SMALL = {"vocab_size": 32, "hidden_size": 8, "intermediate_size": 16, "num_hidden_layers": 1, "num_attention_heads": 2}
@@ -83,12 +80,6 @@ def test_the_private_names_exist():
     assert names - defined == set()
 
 
-def test_the_program_of_the_guide_trains_and_saves(job):
-    guide = job(lambda: exec(re.findall(r"```python\n(.*?)```", page_named("trainer").read_text(), re.DOTALL)[0], {}))
-    guide.run()
-    assert sorted(each.step for each in guide.checkpoints()) == [10, 20]
-
-
 def test_weights_that_are_saved_under_other_names_are_restored(job):
     experts = job(train, model="experts")
     experts.run(notice=2)
@@ -138,24 +129,6 @@ def test_adapters_are_verified_without_the_weights_below_them(job):
     assert "lora_B" in (adapted.folder / "saved/checkpoint-2/raftkv-digests.json").read_text()
 
 
-def test_replicas_that_have_diverged_are_not_saved(job):
-    diverged = job(lambda: train(learning_rate=0.1 + int(os.environ["RANK"])))
-    assert "the replicas have diverged" in diverged.run(2, fails=True).output
-    assert not diverged.checkpoints()
-
-
-def test_a_callback_may_change_the_finished_model_on_one_worker(job):
-    class Export(transformers.TrainerCallback):
-        def on_train_end(self, args, state, control, model, **_):
-            if state.is_world_process_zero:
-                model.half()
-
-    def exporting(*args, callbacks, **options):
-        return Noting(*args, callbacks=[*callbacks, Export()], **options)
-
-    assert "different values" not in job(train, kind=exporting).run(2).output
-
-
 def test_workers_without_a_saved_generator_repeat_no_earlier_draw(job):
     growing = job(train, max_steps=6)
     draws = [set(growing.run(workers, notice=step).of("draw")) for workers, step in ((1, 2), (2, 4), (3, 0))]
@@ -184,9 +157,7 @@ def test_a_stream_continues_within_and_at_the_end_of_its_later_passes(job, strea
 
 @pytest.fixture
 def grpo():
-    trl, datasets, tokenizers = (
-        pytest.importorskip(name, reason="make test-frameworks") for name in ("trl", "datasets", "tokenizers")
-    )
+    trl, datasets, tokenizers = map(pytest.importorskip, ("trl", "datasets", "tokenizers"))  # the oldest torch lacks them
     kind = trl.GRPOTrainer
 
     def reward(prompts, completions, **_):

@@ -53,13 +53,14 @@ def test_forgotten_optimizer_is_refused_and_the_way_out_works(tmp_path, monkeypa
     ("saved", "live", "message"),
     [
         ({"weight": torch.ones(2)}, {"weight": torch.ones(2).half()}, "not verified"),
+        ({"window": torch.ones(2)}, {"window": torch.zeros(2)}, "WARNING: the load has not restored it.window"),
         ({"lr": 0.1}, {"lr": 0.2}, "WARNING: the load has not restored it.lr"),
         ({"param_groups": [torch.tensor(0.1)]}, {"param_groups": [torch.tensor(0.2)]}, "WARNING"),
         ({"unknown": range(2)}, {"unknown": range(2)}, "not verified"),
     ],
 )
 def test_change_that_may_be_intended_is_reported(capsys, saved, live, message):
-    verify(Digests.of({"it": saved}), {"it": live})
+    verify(Digests.of({"it": saved}), {"it": live}, [])
     assert message in capsys.readouterr().err
 
 

@@ -1,4 +1,4 @@
-"""A loop without a loader continues its draws, or is warned. One that finds its place by itself is left alone."""
+"""A loop without a loader continues its draws. One that finds its place by itself is left alone."""
 
 import random
 from itertools import count, islice
@@ -82,22 +82,17 @@ def train(program, source, *stops):
 
 
 @pytest.mark.parametrize("source", ["torch", "random", "numpy"])
-def test_loop_that_draws_its_batches_continues_exactly(capsys, source):
+def test_loop_that_draws_its_batches_continues_exactly(source):
     assert train(drawing, source, 2, 3, 3, 11) == train(drawing, source)
-    assert "WARNING" not in capsys.readouterr().err
 
 
 @pytest.mark.parametrize("program", [shuffling, augmenting, with_dropout, seeding])
-def test_loop_that_finds_its_place_keeps_its_samples(capsys, program):
+def test_loop_that_finds_its_place_keeps_its_samples(program):
     assert train(program, "torch", 2, EPOCH, 7, 7, 12) == train(program, "torch")
-    assert ("WARNING" in capsys.readouterr().err) == (program in {with_dropout, seeding})
 
 
 @pytest.mark.parametrize("program", [drawing, evaluating, evaluating_afterwards, skipping, augmenting])
 @pytest.mark.parametrize("source", SOURCES)
-def test_other_samples_come_with_a_warning_and_at_most_one_step_repeats(capsys, program, source):
-    undisturbed = train(program, source)
+def test_at_most_one_step_repeats(program, source):
     for stop in (1, 3, EPOCH):
-        samples, output = train(program, source, stop), capsys.readouterr().err
-        assert samples == undisturbed or "WARNING" in output
-        assert len({*samples}) >= STEPS - 1
+        assert len({*train(program, source, stop)}) >= STEPS - 1

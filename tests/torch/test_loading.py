@@ -9,12 +9,13 @@ import pytest
 import torch
 import torch.distributed.checkpoint as dcp
 
+from raftkv.torch._adapters.custom_loop import _write_async
 from raftkv.torch._loop.load_planner import load_checkpoint
 from raftkv.torch._loop.state import load_state_dicts, state_dicts
 from raftkv.torch._loop.verified_state import VerifiedState
 from raftkv.torch._survival.handover import _load_and_verify
 from raftkv.torch._survival.transfer import Copy
-from raftkv.torch.checkpoint import _write_async, save, state_of
+from raftkv.torch.checkpoint import save, state_of
 
 pytestmark = pytest.mark.filterwarnings("ignore:torch.distributed is", "ignore:TypedStorage")
 
@@ -169,21 +170,12 @@ def test_program_that_assigns_new_arrays_reads_them_from_the_state(resume):
     data = numpy.arange(4)
     state = dict.fromkeys("ab", numpy.zeros(1)) | {"batch": data[:2], "history": numpy.zeros(0)}
     saved = {"a": numpy.ones(1), "b": numpy.full(1, 2.0), "batch": data[2:], "history": numpy.ones(3)}
-    assert "cannot restore batch, history in place" in resume(saved, state)
+    resume(saved, state)
     assert {key: each.tolist() for key, each in state.items()} == {key: each.tolist() for key, each in saved.items()}
     assert data.tolist() == [0, 1, 2, 3]
 
 
-def test_object_that_cannot_be_filled_is_reported(resume):
-    def objects(count):
-        return {
-            "meter": SimpleNamespace(count=count),
-            "options": SimpleNamespace(rate=1),
-            "in": [deque([1], count)],
-            "n": count,
-        }
-
-    state = objects(1)
-    passed = [*state.values(), *state["in"]]
-    assert "WARNING: the load cannot restore meter, in.0 in place" in resume(objects(2), state)
-    assert (state["meter"].count, passed[0].count) == (2, 1)
+def test_object_that_cannot_be_filled_is_replaced_in_the_state(resume):
+    state = {"meter": SimpleNamespace(count=1), "in": [deque([1], 1)]}
+    resume({"meter": SimpleNamespace(count=2), "in": [deque([1], 2)]}, state)
+    assert (state["meter"].count, state["in"][0].maxlen) == (2, 2)

@@ -151,7 +151,7 @@ TORCHRUN_OPTIONS: Mapping[str, Option] = {
     "shutdown_timeout": Option(SECONDS, "how long the workers have to save after a signal", unset="torchrun's, 30 seconds"),
     "success_delay": Option(SECONDS, "how long an agent [waits for a signal](../training/schedulers.md#schedulers-that-signal-every-process) after its workers have exited with 0", "1s"),
     "outcome_file": Option(TEXT, "a shared file in which the agents leave [the job's outcome](../training/schedulers.md#exit-codes)"),
-    "stay_timeout": Option(SECONDS, "how long a [survivor](../training/survivors.md) has to offer its state after the end of its world", "30s"),
+    "stay_timeout": Option(SECONDS, "how long a [survivor](../training/custom-loop.md#workers-that-stay) has to offer its state after the end of its world", "30s"),
     "health_check": Option(TEXT, "[checks of the machine](../training/training.md#checks-before-joining) before it joins: `gpu:8;disk:/ckpt`"),
     "health_check_cool_down": Option(COOL_DOWN, "how long a machine is excluded if a check fails; 0: until it is readmitted", "10m"),
     "preload": Option(MODULES, "modules of [preloaded workers](../training/torch.md#preloaded-workers): `torch;torch._dynamo`"),

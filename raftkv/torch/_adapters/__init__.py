@@ -1,1 +1,1 @@
-"""Runs in workers: the parts of `raftkv.torch.lightning` and `raftkv.torch.transformers`."""
+"""Runs in workers: the parts of `raftkv.torch.checkpoint`, `raftkv.torch.lightning` and `raftkv.torch.transformers`."""

@@ -3,7 +3,7 @@
 import copy
 import os
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import AbstractContextManager, ExitStack, contextmanager
 from typing import Any
 
 from lightning.fabric.utilities.distributed import DistributedSamplerWrapper
@@ -12,7 +12,7 @@ from torch.utils.data import BatchSampler, DataLoader, DistributedSampler, Itera
 
 from raftkv.errors import ConfigError
 from raftkv.torch._adapters import lightning_private as private
-from raftkv.torch._loop.generators import differ_from, get_states, preserved
+from raftkv.torch._loop.generators import preserved
 from raftkv.torch._loop.patching import replaced
 from raftkv.torch._loop.program import log
 from raftkv.torch._loop.rank_values import LimitSizes
@@ -20,11 +20,12 @@ from raftkv.torch._loop.sampler import (
     EpochOrder,
     Skipping,
     SplitBatches,
-    UnseededBatches,
     first_batching,
     in_replicas,
+    warn_of_other_batches,
     with_batches,
 )
+from raftkv.torch._loop.trained_indices import TrainedIndices
 from raftkv.training.batches import Batching, Split, ceil_div
 from raftkv.training.manifest import Progress
 
@@ -43,17 +44,30 @@ class TrainingData:
         self._first: Batching | None = None
         self._workers = 1
         self.states = LoaderStates(trainer)
-        self._order: EpochOrder | None = None
+        self._indices = TrainedIndices()
         self._skipping: Skipping | None = None
         self._split: Split | None = None
-        self._request_draws = False
-        """Whether the program has used a global generator to create its current loader."""
 
     def setup_data(self, setup_data: Any) -> None:
         """Replaces the fit loop's method, which loads the data anew in some epochs."""
-        if private.needs_loader(self._trainer):
-            with private.wrapped(self._trainer, "request loader", self._request), self.returning_to_saved_size():
-                setup_data()
+        if not private.needs_loader(self._trainer):
+            return
+        self._indices.resumed = None
+        with ExitStack() as changes, self.returning_to_saved_size():
+
+            def record_from_here(prepare_iterators: Any) -> None:
+                prepare_iterators()
+                changes.enter_context(self.recording())
+
+            changes.enter_context(private.wrapped(self._trainer, "request loader", self._request))
+            changes.enter_context(private.wrapped(self._trainer, "prepare iterators", record_from_here))
+            setup_data()
+
+    def recording(self, resumed: Progress | None = None) -> AbstractContextManager[None]:
+        """For a block that starts the loaders. `resumed`: they skip the trained steps of that epoch."""
+        self._indices.resumed = resumed
+        loaders = [] if self.divides_samples() else private.training_loaders(self._trainer)
+        return self._indices.recording(loaders, self._trainer.accumulate_grad_batches)
 
     def resume_loader(self, loaded_in: int | None) -> None:
         """Sets up the loader as of the epoch that has requested it. Lightning would count the epochs until a reload from this one."""
@@ -61,13 +75,8 @@ class TrainingData:
         if loaded_in is None or not period:
             loop.setup_data()
             return
-        with replaced(epochs := loop.epoch_progress.current, completed=loaded_in):  # that is `current_epoch`
+        with replaced(loop.epoch_progress.current, completed=loaded_in):  # that is `current_epoch`
             loop.setup_data()
-        if loaded_in and self._request_draws and epochs.processed < loaded_in + period:
-            log(
-                "WARNING: train_dataloader() has run again after the resume, and uses a global random generator. Unless it seeds that"
-                " from current_epoch, the loader has other samples than before the restart"
-            )
 
     @contextmanager
     def returning_to_saved_size(self) -> Iterator[None]:
@@ -95,9 +104,7 @@ class TrainingData:
 
     def _request(self, request: Any) -> Any:
         """Returns the program's loader with Lightning's DistributedSampler, cut for this world."""
-        before = get_states()
         trainer, loader = self._trainer, request()
-        self._request_draws = differ_from(before)
         if isinstance(loader, DataLoader):
             loader = private.distributed(trainer, loader)
         replicas = trainer.distributed_sampler_kwargs or {}
@@ -112,7 +119,7 @@ class TrainingData:
         first = self._first = self._first or first_batching(current, self.resumed, self._global_batch)
         if self.resumed is None and self._global_batch is None:  # the program may change its batch size between epochs
             first = self._first = current
-        self._order = self._skipping = self._split = None
+        self._skipping = self._split = None
         if whole is not None:
             return self._cut(loader, whole, first, current, replicas.get("rank", 0))
         if first != current:
@@ -126,12 +133,13 @@ class TrainingData:
             if isinstance(self._limit, int):
                 trainer.limit_train_batches = self._rescaled(self._limit)
             log(f"the global batch stays the same: workers={current.workers}, accumulation={accumulation}")
+            warn_of_other_batches(current._replace(accumulation=accumulation), current)
         return loader
 
     def _cut(self, loader: DataLoader, whole: Any, first: Batching, current: Batching, rank: int) -> DataLoader:
         loop, drop_last = self._trainer.fit_loop, loader.batch_sampler.drop_last
-        seed, resumed = int(os.environ.get("PL_GLOBAL_SEED", "0")), self.resumed if self._skip_batches else None
-        self._order = order = EpochOrder(whole, seed, lambda: loop.epoch_progress.current.processed, resumed)
+        seed = int(os.environ.get("PL_GLOBAL_SEED", "0"))
+        order = EpochOrder(whole, seed, lambda: loop.epoch_progress.current.processed, self._indices, first.global_batch)
         even = isinstance(loader.sampler, DistributedSampler) and loader.sampler.drop_last
         if first == current:
             mine = DistributedSamplerWrapper(order, current.workers, rank, shuffle=False, drop_last=even)
@@ -142,11 +150,7 @@ class TrainingData:
             batches, self._trainer.limit_train_batches = SplitBatches(order, split), 1.0
             self._accumulate(split.accumulation)
             log(split.describe())
-            if _ends_unevenly(samples, first):
-                log(
-                    "the last step of each epoch differs from that of the first world, which pads it or gives the samples of a short"
-                    " batch more weight. A number of samples that fills all batches avoids that"
-                )
+            warn_of_other_batches(split, current)
         self._skipping = Skipping(batches)
         return with_batches(loader, self._skipping)
 
@@ -211,8 +215,7 @@ class TrainingData:
         """Where the training stands. The gradients of an unfinished step are in no checkpoint, so its batches do not count."""
         trainer, epochs = self._trainer, self._trainer.fit_loop.epoch_progress.current
         step = finished_steps(trainer, trainer.accumulate_grad_batches) if epochs.started > epochs.processed else 0
-        order = "" if self._order is None else self._order.fingerprint
-        return Progress(self._workers, self._first, epochs.processed, step, order=order)
+        return Progress(self._workers, self._first, epochs.processed, step, indices=self._indices.after(step))
 
     def move_to(self, resumed: Progress, fetcher: Any) -> int:
         """Starts the loaders after the trained steps of the epoch, and returns the number of their batches."""
@@ -231,14 +234,12 @@ class TrainingData:
             if self.states.load(fetcher, begins_epoch=not resumed.epoch_step) or were_pending:
                 iter(fetcher)
             return batches
+        recording = self.recording(resumed if skip else None)
         if self._skipping is not None:
-            with replaced(self._skipping, skip=skip):
+            with recording, replaced(self._skipping, skip=skip):
                 iter(fetcher)
         else:
-            with ExitStack() as watching:
-                for loader in loaders if skip else ():
-                    if isinstance(loader, DataLoader) and loader.batch_sampler is not None:
-                        watching.enter_context(replaced(loader, batch_sampler=UnseededBatches(loader.batch_sampler)))
+            with recording:
                 iter(fetcher)
             for _ in range(skip):
                 next(fetcher)
@@ -293,12 +294,6 @@ class LoaderStates:
         """Another class may count the trained batches by itself."""
         loaders = [each for each in private.training_loaders(self._trainer) if hasattr(each, "load_state_dict")]
         return loaders if all(each.load_state_dict.__module__.startswith("torchdata.stateful_") for each in loaders) else []
-
-
-def _ends_unevenly(samples: int, first: Batching) -> bool:
-    """Whether the samples of an epoch's last step have different weights in the first world."""
-    batches, rest = divmod(samples % first.global_batch, first.workers * first.batch_size)
-    return bool(rest % first.workers or (batches and rest))
 
 
 def _whole_order(loader: Any, workers: int, *, distributed: bool) -> Any:

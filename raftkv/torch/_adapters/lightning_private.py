@@ -22,12 +22,13 @@ METHODS = {
     "dump checkpoint": "_checkpoint_connector.dump_checkpoint",
     "request loader": "fit_loop._data_source.dataloader",
     "set up data": "fit_loop.setup_data",
+    "prepare iterators": "fit_loop._load_combined_loader_states",
     "run": "fit_loop.run",
     "begin epoch": "fit_loop.epoch_loop.on_run_start",
     "advance": "fit_loop.epoch_loop.advance",
     "validate": "fit_loop.epoch_loop.val_loop.run",
     "end batch": "_logger_connector.on_batch_end",
-    "end epoch": "_logger_connector.on_epoch_end",
+    "remove checkpoint": "strategy.remove_checkpoint",
     "end validation": "strategy.on_validation_end",
 }
 """Those that raftkv wraps, as paths from the Trainer."""
@@ -137,11 +138,6 @@ def training_loaders(trainer: Any) -> list[Any]:
     """Empty until they are set up."""
     combined = trainer.fit_loop._combined_loader
     return [] if combined is None else [*combined.flattened]
-
-
-def validation_loaders(trainer: Any) -> list[Any]:
-    """During a validation."""
-    return [*trainer.fit_loop.epoch_loop.val_loop._combined_loader.flattened]
 
 
 def has_prefetched(trainer: Any) -> bool:

@@ -18,6 +18,7 @@ from raftkv.torch._loop.async_saves import AsyncSaves, copied
 from raftkv.torch._loop.generators import get_states
 from raftkv.torch._loop.patching import is_older, replaced
 from raftkv.torch._loop.program import absolute, log
+from raftkv.torch._loop.saves import Saves
 from raftkv.torch._loop.training import TrainingRun
 from raftkv.torch._survival.survivors import Survivor
 from raftkv.training import manifest
@@ -34,8 +35,11 @@ class CheckpointHooks:
     step, because a resume repeats the batches of an unfinished one.
     """
 
-    def __init__(self, trainer: Any, state: TrainerState, changes: ExitStack) -> None:
-        self._trainer, self._state = trainer, state
+    def __init__(self, trainer: Any, saves: Saves, changes: ExitStack) -> None:
+        self._trainer = trainer
+        self._saves = saves
+        self._replaced: set[str] = set()
+        """The checkpoints whose removal waits."""
         self._delayed: list[tuple[str, Callable[[], None]]] = []
         self._step = trainer.global_step
         """Before the current batch."""
@@ -43,8 +47,8 @@ class CheckpointHooks:
             hooks = {name: self._delaying(name, getattr(callback, name)) for name in _DELAYED_HOOKS}
             changes.enter_context(replaced(callback, **hooks))
         changes.enter_context(private.wrapped(trainer, "end batch", self._end_batch))
-        changes.enter_context(private.wrapped(trainer, "end validation", self._end_validation))
-        changes.enter_context(private.wrapped(trainer, "end epoch", self._end_epoch))
+        changes.enter_context(private.wrapped(trainer, "end validation", self._run_delayed))
+        changes.enter_context(private.wrapped(trainer, "remove checkpoint", self._remove))
 
     def _delaying(self, name: str, hook: Any) -> Callable[..., None]:
         """Returns a plain function, because a deep copy of the callback would follow a method to the Trainer."""
@@ -57,19 +61,17 @@ class CheckpointHooks:
         return delay
 
     def _end_batch(self, end: Callable[[], None]) -> None:
-        if self._trainer.global_step != self._step:
-            self._step = self._trainer.global_step
-            self._state.check_early_save("on_train_batch_end")
+        self._step = self._trainer.global_step
         self._run_delayed(end)
 
-    def _end_validation(self, end: Callable[[], None]) -> None:
-        self._state.check_early_save("on_validation_end")
-        self._run_delayed(end)
-
-    def _end_epoch(self, end: Callable[[], None]) -> None:
-        if self._trainer.training:  # a validation calls this too
-            self._state.check_early_save("on_train_epoch_end")
-        end()
+    def _remove(self, remove: Callable[[Any], None], filepath: Any) -> None:
+        """Keeps the checkpoints from before a divergence while that lasts."""
+        if any(each.location == absolute(filepath) and self._saves.is_protected(each) for each in self._saves.checkpoints):
+            self._replaced.add(filepath)
+            return
+        remove(filepath)
+        while self._replaced and not self._saves.has_diverged:
+            remove(self._replaced.pop())
 
     def _run_delayed(self, end: Callable[[], None]) -> None:
         delayed, self._delayed = self._delayed, []
@@ -196,7 +198,7 @@ class LightningSurvivor(Callback):
         checkpoint = private.dump_checkpoint(self._trainer)
         constants = {key: checkpoint.pop(key) for key in [*checkpoint] if str(key).endswith("hyper_parameters")}
         drawn, workers = {self._trainer.global_rank: get_states()}, self._trainer.world_size
-        return checkpoint, lambda: constants | self._state.of_survivor(drawn, workers)
+        return checkpoint, lambda: constants | self._state.of_survivor(checkpoint, drawn, workers)
 
     def _write(self, captured: Any, location: str) -> None:
         checkpoint, constants = captured

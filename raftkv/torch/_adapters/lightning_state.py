@@ -17,10 +17,11 @@ from raftkv.torch._loop.agreement import from_all_workers, world_rank, world_siz
 from raftkv.torch._loop.digests import OBJECT, Digests, is_exempt, kind_of, listed, verify, way_out
 from raftkv.torch._loop.generators import States
 from raftkv.torch._loop.program import log, log_once
-from raftkv.torch._loop.rank_values import LimitSizes, RankValues, differing, own_values, with_own
-from raftkv.torch._loop.replicas import compare_replicas
-from raftkv.torch._loop.state import State
+from raftkv.torch._loop.rank_values import LimitSizes, RankValues, own_values, with_own
+from raftkv.torch._loop.replicas import have_diverged
+from raftkv.torch._loop.state import State, address_of
 from raftkv.torch._loop.torch_private import tree_map
+from raftkv.training.manifest import Progress
 
 KEY = "raftkv_state"
 """In a checkpoint."""
@@ -50,45 +51,38 @@ class TrainerState:
         self._saved_parts = Digests(0, {})
         self._restored: Digests | None = None
         """The settings after the load, until they have been compared with those after the hooks that start the training."""
-        self._last_save: tuple[int, Digests] | None = None
-        """With its step."""
+        self._loaded: set[str] = set()
+        """The entries of the model that were right directly after its load."""
+        self.has_diverged = False
+        """Whether DDP's replicas differed at the latest save."""
 
     # --- saving
 
     def completed(self, checkpoint: State, drawn: States) -> State:
-        """Returns the checkpoint with raftkv's entry. Raises ConfigError if the replicas have diverged."""
-        digests = Digests.of(self._live())
-        self._last_save = self._trainer.global_step, digests
-        if differing(digests):
-            compare_replicas(self._trainer.lightning_module.parameters())
+        """Returns the checkpoint with raftkv's entry."""
+        live = self._live()
+        digests = Digests.of(live)
+        self.has_diverged = have_diverged(self._trainer.lightning_module.parameters(), live, digests)
         parts = self._parts(checkpoint)
         of_parts = self.ranks.survey(parts, divides_samples=self._divides_samples())
         own = own_values(parts, of_parts, [_LOADERS] if world_size() > 1 else [])
         own = {name: each for name, each in own.items() if each is not None}  # a hook may gather its values on rank 0
         ranks: list[State] = []
         from_all_workers({"generators": {world_rank(): drawn}, "values": tree_map(_on_host, own)}, ranks.extend)
-        return checkpoint | {KEY: {"digests": digests.to_json(), "parts": of_parts.to_json(), "ranks": ranks}}
+        return checkpoint | self._entry(checkpoint, digests, of_parts, ranks)
 
-    def forget_save(self) -> None:
-        """The hooks that follow run again after a resume from the last save. Not collective."""
-        self._last_save = None
+    def _entry(self, checkpoint: State, digests: Digests, parts: Digests, ranks: list[State]) -> State:
+        """Leaves out the parameters in whose place a hook has saved others, because it may swap them back at any time."""
+        weights = checkpoint.get("state_dict", {})
+        parameters = self._trainer.lightning_module.named_parameters()
+        swapped = {f"model.{name}" for name, each in parameters if address_of(weights.get(name, each)) != address_of(each)}
+        entry = {"digests": digests.only(digests.entries.keys() - swapped).to_json(), "parts": parts.to_json(), "ranks": ranks}
+        return {KEY: entry | {"divides_samples": self._divides_samples()}}
 
-    def check_early_save(self, hook: str) -> None:
-        """All hooks of this name have run. Warns if the program has saved this step, and they have changed the state since."""
-        if self._last_save is None or self._last_save[0] != self._trainer.global_step:
-            return
-        saved = self._last_save[1]
-        if changed := _changed(saved.entries, Digests.of(self._live()), saved):
-            log_once(
-                f"WARNING: a hook has changed {listed(changed)} after the program called save_checkpoint in the same step, so a"
-                " resume from that checkpoint misses the change. Save with ModelCheckpoint, or at the end of the module's"
-                f" {hook}. If the change does not matter, {way_out(changed)}"
-            )
-
-    def of_survivor(self, drawn: dict[int, States], workers: int) -> State:
+    def of_survivor(self, checkpoint: State, drawn: dict[int, States], workers: int) -> State:
         """The entry for a survivor's checkpoint. Only the parameters and moments are still those of its step. Not collective."""
         digests, ranks = Digests.of(self._trained(), alone=True), [{"generators": drawn, "values": {}}]
-        return {KEY: {"digests": digests.to_json(), "parts": Digests(workers, {}).to_json(), "ranks": ranks}}
+        return self._entry(checkpoint, digests, Digests(workers, {}), ranks)
 
     def survey(self) -> None:
         """Looks for irreplaceable entries without a save."""
@@ -129,16 +123,15 @@ class TrainerState:
 
     # --- loading
 
-    def prepare_load(self, checkpoint: State, *, within_epoch: bool) -> None:
+    def prepare_load(self, checkpoint: State, resumed: Progress) -> None:
         """Puts this rank's values into a checkpoint that was just read. Raises ConfigError if it lacks an irreplaceable one."""
         if (entry := checkpoint.get(KEY)) is None:
-            if world_size() > 1 and private.of_fit_loop(checkpoint).get("combined_loader"):
-                log("WARNING: this earlier checkpoint has only the first rank's state of the loaders, so all ranks get that")
             return
         saved = Digests.from_json(entry["parts"])
-        if not within_epoch:
+        if not resumed.epoch_step:
             saved.irreplaceable = [name for name in saved.irreplaceable if not name.startswith(f"{_LOADERS}.")]
-        self.ranks.check_resume(saved, self._describe_initial)
+        divides_samples = entry.get("divides_samples", bool(resumed.order))  # the loaders are not set up yet
+        self.ranks.check_resume(saved, self._describe_initial, divides_samples=divides_samples)
         if world_rank() < len(entry["ranks"]):
             mine = entry["ranks"][world_rank()]
             checkpoint.update(with_own(checkpoint, mine["values"]))
@@ -157,6 +150,12 @@ class TrainerState:
             log(f"not verified whether each rank needs its own state of the data module or of a callback: {error!r}")
             return {}, set()
 
+    def note_loaded_model(self) -> None:
+        """Comes before hooks such as `on_fit_start`, which may put averages in place of the weights."""
+        if self._expected is not None and replicates(self._trainer.strategy):
+            live = Digests.of({"model": self._live()["model"]})
+            self._loaded = {name for name in live.entries if live.distinct(name) <= self._expected.distinct(name)}
+
     def verify(self) -> States:
         """The Trainer has restored all. Returns the states with which this rank's global generators should continue."""
         trainer = self._trainer
@@ -168,14 +167,15 @@ class TrainerState:
             )
         else:
             live = self._live()
-            verify(self._expected.only(self._expected.entries.keys() - self._left_out(live["model"])), live)
+            names = self._expected.entries.keys() - self._loaded - self._left_out(live["model"])
+            verify(self._expected.only(names), live, trainer.optimizers)
         return generators.continued(self._drawn, trainer.global_step)
 
     def watch_hooks(self) -> None:
-        """The state is complete, and the hooks that start the training are about to run again."""
+        """The state is complete, and `on_train_epoch_start` is about to run again, which Lightning alone would leave out."""
         self._restored = Digests.of(self._settings())
 
-    def check_hooks(self, *, within_epoch: bool) -> None:
+    def check_hooks(self) -> None:
         """Warns once if the hooks since `watch_hooks` have changed the state that the checkpoint had."""
         restored, self._restored = self._restored, None
         if restored is None:
@@ -184,17 +184,13 @@ class TrainerState:
         names = {name for name in restored.entries if ".param_groups." in name}
         if self._expected is not None and "model" in values:
             names |= saved.entries.keys() - self._left_out(values["model"])
-        if within_epoch:
-            with suppress(
-                Exception
-            ):  # Lightning calls no `state_dict` before the first batch, so a program need not support it
-                values["callbacks"] = {key: each.state_dict() for key, each in self._own_callbacks().items()}
-            names |= self._saved_parts.below(["callbacks"]).entries.keys()
+        with suppress(Exception):  # Lightning calls no `state_dict` before the first batch, so a program need not support it
+            values["callbacks"] = {key: each.state_dict() for key, each in self._own_callbacks().items()}
+        names |= self._saved_parts.below(["callbacks"]).entries.keys()
         if changed := _changed(sorted(names), Digests.of(values), saved, restored, self._saved_parts):
-            hooks = "on_train_start or on_train_epoch_start" if within_epoch else "on_train_start"
             log(
-                f"WARNING: {hooks} has run again after the resume and has changed {listed(changed)}, so the training differs from an"
-                " undisturbed one. Compute such values from current_epoch, or keep in a state_dict that the hook has run."
+                f"WARNING: on_train_start or on_train_epoch_start has run again after the resume and has changed {listed(changed)},"
+                " so the training differs. Compute such values from current_epoch, or keep in a state_dict that the hook has run."
                 f" If the change is intended, {way_out(changed)}"
             )
 
@@ -225,9 +221,6 @@ class FrozenLayers:
     def __init__(self, trainer: Any) -> None:
         self._trainer = trainer
         self._saved: dict[str, bool] = {}
-        self._unrestored: dict[str, bool] = {}
-        self._trained: list[str] = []
-        """The flags of the parameters that were trained at the save, until they are checked."""
 
     def write(self, checkpoint: State) -> None:
         """Adds the flags."""
@@ -244,36 +237,10 @@ class FrozenLayers:
         are, because the program may have changed them on purpose.
         """
         finetuning = [each for each in self._trainer.callbacks if isinstance(each, BaseFinetuning)] if self._saved else []
-        self._unrestored = self._differing(self._saved)
-        self._trained = [name for name, flag in self._saved.items() if flag and name.endswith(".requires_grad")]
-        if finetuning and self._unrestored:
-            log(f"restoring {listed([*self._unrestored])} for {type(finetuning[0]).__name__}")
-            places = self._places()
-            for name, flag in self._unrestored.items():
-                setattr(*places[name], flag)
-            self._unrestored = {}
+        for name, (owner, flag) in self._places().items():
+            if finetuning and name in self._saved:
+                setattr(owner, flag, self._saved[name])
         return finetuning
-
-    def check(self) -> None:
-        """After the first step, because any hook up to there may set the flags. Warns once."""
-        unrestored, self._unrestored = self._unrestored, {}
-        trained, self._trained = self._trained, []
-        places = self._places() if trained else {}
-        lost = [name.removesuffix(".requires_grad") for name in trained if name not in places and not is_exempt(name)]
-        if lost:
-            log(
-                f"WARNING: the resumed module lacks {listed(lost)}, which it had at the save. The checkpoint does not restore changes"
-                f" of a module's structure, such as the masks of ModelPruning. If that is intended, {way_out(lost)}"
-            )
-        if unrestored and (names := [name for name in self._differing(unrestored) if not is_exempt(name)]):
-            log(
-                f"WARNING: the resume has not restored {listed(names)}, so it trains other layers than before. Lightning does not"
-                " save which layers are frozen: set that in each on_train_epoch_start, from current_epoch."
-                f" If the change is intended, {way_out(names)}"
-            )
-
-    def _differing(self, flags: dict[str, bool]) -> dict[str, bool]:
-        return {name: flags[name] for name, place in self._places().items() if name in flags and flags[name] != getattr(*place)}
 
     def _places(self) -> dict[str, tuple[Any, str]]:
         """The owner and the attribute of each flag."""

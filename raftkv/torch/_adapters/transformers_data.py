@@ -11,12 +11,13 @@ another size, because each step keeps its samples (raftkv.training.batches).
 """
 
 from collections import deque
+from contextlib import AbstractContextManager
 from dataclasses import replace
 from functools import partial
 from typing import Any
 
 import transformers
-from accelerate.data_loader import BatchSamplerShard, DataLoaderDispatcher, DataLoaderShard, SkipBatchSampler
+from accelerate.data_loader import BatchSamplerShard, DataLoaderDispatcher, DataLoaderShard
 from torch.utils.data import BatchSampler, IterableDataset
 from transformers import Trainer
 from transformers.trainer_utils import has_length
@@ -24,8 +25,16 @@ from transformers.trainer_utils import has_length
 from raftkv.errors import ConfigError
 from raftkv.torch._adapters import transformers_private as private
 from raftkv.torch._loop.patching import is_older
-from raftkv.torch._loop.program import log, log_once
-from raftkv.torch._loop.sampler import EpochOrder, SplitBatches, UnseededBatches, first_batching, in_replicas, with_batches
+from raftkv.torch._loop.program import log
+from raftkv.torch._loop.sampler import (
+    EpochOrder,
+    SplitBatches,
+    first_batching,
+    in_replicas,
+    warn_of_other_batches,
+    with_batches,
+)
+from raftkv.torch._loop.trained_indices import TrainedIndices
 from raftkv.torch._loop.training import TrainingRun
 from raftkv.training.batches import Batching, Split, ceil_div
 from raftkv.training.manifest import Manifest, Progress
@@ -47,8 +56,9 @@ class TrainerData:
         """As the program has set it."""
         self._order: EpochOrder | None = None
         self._split: Split | None = None
-        self._has_uneven_batches = False
-        """Whether the first world's last step of an epoch has accumulated a short batch with full ones."""
+        self._indices = TrainedIndices()
+        self._unordered: list[Any] = []
+        """The loader, if the program decides about its order."""
         self._epoch_step = 0
         self._weights: list[float] = []
         """Of the remaining batches of this step."""
@@ -82,12 +92,12 @@ class TrainerData:
         elif not obstacle:
             self._limit_sizes(loader, first, current, resumed)
             self._accumulate(loader, first, current)
-        if resumed is not None and not obstacle and self._split is None:
-            self._warn_of_padding(loader, first, current)
+        self._unordered = [getattr(loader, "base_dataloader", loader)] if self._order is None else []
         steps = ceil_div(len(loader), args.gradient_accumulation_steps) if has_length(loader) else 0
         self.progress = Progress(current.workers, first, epoch_steps=steps)
         if resumed is not None and not args.ignore_data_skip:
             self._check(loader, resumed)
+            self._indices.resumed = resumed
         self._stream = None if steps else loader
         return loader
 
@@ -118,9 +128,10 @@ class TrainerData:
 
     def _cut(self, loader: Any, batches: BatchSampler, first: Batching, current: Batching) -> None:
         args, length = self._trainer.args, len(batches.sampler)
-        resumed = None if self._resumed is None or args.ignore_data_skip else self._resumed.progress
         seed = args.seed if args.data_seed is None else args.data_seed
-        self._order = batches.sampler = EpochOrder(batches.sampler, seed, lambda: self.progress.epoch, resumed)
+        self._order = batches.sampler = EpochOrder(
+            batches.sampler, seed, lambda: self.progress.epoch, self._indices, first.global_batch
+        )
         if first == current:
             return
         samples, dealt = length, first.workers * first.batch_size
@@ -128,12 +139,12 @@ class TrainerData:
             samples -= length % dealt
         elif first.workers > 1 and self._trainer.accelerator.even_batches:  # each worker has got a full last batch
             samples += -length % dealt
-        self._has_uneven_batches = samples % first.global_batch > first.batch_size and samples % first.batch_size > 0
         rank = getattr(loader.batch_sampler, "process_index", 0)
         self._split = split = Split(samples, first.global_batch, current.batch_size, current.workers, rank)
         loader.base_dataloader = with_batches(loader.base_dataloader, SplitBatches(self._order, split))
         args.gradient_accumulation_steps = split.accumulation
         log(split.describe())
+        warn_of_other_batches(split, current)
 
     def _limit_sizes(self, loader: Any, first: Batching, current: Batching, resumed: Progress | None) -> None:
         """For a loader whose batches cannot be cut anew. Comes before each refusal, so that the job can form a world that fits."""
@@ -161,17 +172,7 @@ class TrainerData:
         args.gradient_accumulation_steps = accumulation
         if first != current:
             log(f"the global batch stays {first.global_batch}: workers={current.workers}, accumulation={accumulation}")
-
-    def _warn_of_padding(self, loader: Any, first: Batching, current: Batching) -> None:
-        """For a loader whose batches are not cut anew. With split_batches, the earlier number of workers is unknown."""
-        dataset: Any = getattr(loader, "dataset", None)
-        if has_length(dataset) and len(dataset) % first.global_batch == 0:
-            return
-        if first.workers != current.workers or (self._trainer.accelerator.split_batches and has_length(dataset)):
-            log(
-                f"WARNING: the last step of a pass over {_kind(loader)} may get other samples at another size, because the padding"
-                f" of its batches depends on the number of workers. To avoid that, use a multiple of {first.global_batch} samples"
-            )
+            warn_of_other_batches(current._replace(accumulation=accumulation), current)
 
     def _check(self, loader: Any, resumed: Progress) -> None:
         assert self._resumed is not None
@@ -203,13 +204,14 @@ class TrainerData:
         self._epoch_step = epoch_step if skips else 0
         self._after_last_step = replace(self.progress, epoch_step=self._epoch_step)
 
+    def recording(self) -> AbstractContextManager[None]:
+        """For the block in which the Trainer begins to read an epoch."""
+        return self._indices.recording(self._unordered, self._trainer.args.gradient_accumulation_steps)
+
     def skip_batches(self, skip_first_batches: Any, loader: Any, batches: int = 0) -> Any:
         """Replaces accelerate's function. The Trainer takes all steps over a stream for steps of its first pass."""
         if not self._must_skip:
-            rest = skip_first_batches(loader, batches)
-            if self._order is None and isinstance(skipping := getattr(rest, "batch_sampler", None), SkipBatchSampler):
-                skipping.batch_sampler = UnseededBatches(skipping.batch_sampler)
-            return rest
+            return skip_first_batches(loader, batches)
         self._must_skip = False
         if not hasattr(loader.dataset, "set_epoch"):  # it may count its passes itself
             log(f"reading {self.progress.epoch} earlier passes over the stream, because it has no set_epoch()")
@@ -232,6 +234,7 @@ class TrainerData:
 
     def end_epoch(self) -> None:
         """The next iteration of the loader is of the next epoch."""
+        self._indices.resumed = None
         self.progress, self._epoch_step = replace(self.progress, epoch=self.progress.epoch + 1), 0
 
     def at(self, step: int) -> Progress:
@@ -239,8 +242,7 @@ class TrainerData:
         if not self.progress.epoch_steps:
             return self.progress if self._stream is None else self._after_last_step
         epoch, epoch_step = divmod(step, self.progress.epoch_steps)
-        order = self._order.fingerprint if self._order is not None and epoch_step else ""
-        return replace(self.progress, epoch=epoch, epoch_step=epoch_step, order=order)
+        return replace(self.progress, epoch=epoch, epoch_step=epoch_step, indices=self._indices.after(epoch_step))
 
     def weigh(self, *, by_items: bool) -> None:
         """Sets the factors for the losses of the next step; `by_items`: whether the Trainer divides them by the step's tokens."""
@@ -253,11 +255,6 @@ class TrainerData:
             self._weights = [max(1, len(weights) * split.workers / samples) if weight else 0 for weight in weights]
         else:
             self._weights = [weight * len(weights) for weight in weights]
-            if self._has_uneven_batches:
-                log_once(
-                    "WARNING: the last step of each epoch weights all its samples equally, whereas the first world gave those of its"
-                    " short last batch more weight. To avoid that, begin a training with dataloader_drop_last=True"
-                )
 
     def backward(self, backward: Any, loss: Any, **options: Any) -> None:
         """Replaces the Accelerator's method."""

@@ -15,7 +15,7 @@ from raftkv.torch._loop import generators
 from raftkv.torch._loop.agreement import any_worker, from_first_worker
 from raftkv.torch._loop.digests import Digests, verify
 from raftkv.torch._loop.program import log
-from raftkv.torch._loop.replicas import compare_replicas
+from raftkv.torch._loop.replicas import have_diverged
 
 
 def sharded_by(trainer: Trainer) -> str:
@@ -28,30 +28,26 @@ def sharded_by(trainer: Trainer) -> str:
     return "FSDP" if trainer.is_fsdp_enabled else ""
 
 
-def check_replicas(trainer: Trainer) -> None:
-    """Raises ConfigError if the workers' parameters have diverged. A collective call."""
-    if not sharded_by(trainer):
-        compare_replicas(trainer.model.parameters())
-
-
-def write_digests(trainer: Trainer, location: str) -> None:
-    """Adds digests to the checkpoint that the Trainer has just written. A collective call."""
+def write_digests(trainer: Trainer, location: str) -> bool:
+    """Adds digests to the checkpoint that the Trainer has just written. Returns whether the replicas have diverged. Collective."""
     if sharded_by(trainer):
-        return
+        return False
     model, weights = trainer.model, trainer.model.state_dict()
     if hasattr(model, "peft_config"):  # its checkpoint has only the adapters
         names = {name for name, each in model.named_parameters() if each.requires_grad}
     else:
         names = weights.keys() - private.unsaved_weights(model)
-    digests = Digests.of(_state(trainer, {name: each for name, each in weights.items() if name in names}))
+    values = _state(trainer, {name: each for name, each in weights.items() if name in names})
+    digests = Digests.of(values)
     if trainer.args.should_save:
         digests.write(location)
+    return have_diverged(model.parameters(), values, digests)
 
 
 def load_and_verify(trainer: Trainer, load: Callable[[str | None], None], checkpoint: str | None, *, is_named: bool) -> None:
     """Replaces the Trainer's last load, that of the optimizer and the scheduler.
 
-    A difference raises ConfigError. It is a warning if the program names the checkpoint, because its user may have edited that.
+    The error of `verify` is a warning if the program names the checkpoint, because its user may have edited that.
     """
     load(checkpoint)
     if checkpoint is None:
@@ -60,7 +56,8 @@ def load_and_verify(trainer: Trainer, load: Callable[[str | None], None], checkp
         log(f"the state is not verified, because {library} saves and loads it")
         return
     try:
-        verify(from_first_worker(lambda: _read_digests(str(checkpoint))), _state(trainer, trainer.model.state_dict()))
+        saved = from_first_worker(lambda: _read_digests(str(checkpoint)))
+        verify(saved, _state(trainer, trainer.model.state_dict()), [trainer.optimizer])
     except ConfigError as error:
         if not is_named:
             raise
@@ -83,8 +80,6 @@ def _state(trainer: Trainer, weights: dict[str, Any]) -> dict[str, Any]:
 def load_generators(trainer: Trainer, load: Callable[[str], None], checkpoint: str) -> None:
     """Replaces the Trainer's method, with which a worker without a saved state would repeat the draws of the first steps."""
     load(checkpoint)
-    if trainer.args.dataloader_persistent_workers:
-        generators.report_persistent_workers()
     rank, step = trainer.args.process_index, trainer.state.global_step
     is_saved = Path(checkpoint, f"rng_state_{rank}.pth" if trainer.args.world_size > 1 else "rng_state.pth").exists()
     any_saved, any_new = any_worker(is_saved, not is_saved)

@@ -5,7 +5,7 @@ the vote could interleave with the collectives of another thread, such as those 
 """
 
 import os
-import sys
+import re
 import weakref
 from collections.abc import Callable
 from datetime import timedelta
@@ -13,8 +13,10 @@ from typing import Any, TypeVar
 
 import torch
 import torch.distributed as dist
+from torch.distributed.checkpoint import CheckpointException
 
-from raftkv.errors import ConfigError
+from raftkv.errors import ConfigError, RoundOverError
+from raftkv.log_line import log_line
 from raftkv.torch._loop.torch_private import copy_default_timeout
 
 Result = TypeVar("Result")
@@ -26,6 +28,8 @@ VOTES = "raftkv_votes"
 ALONE = object()
 """In place of a process group: the worker decides for itself."""
 
+_GLOO_TRANSPORT = re.compile(r"gloo/transport/|Gloo connectFullMesh")
+"""gloo raises plain RuntimeErrors, whose texts begin with the file of its source."""
 _VOTING: "weakref.WeakKeyDictionary[Any, Callable[[], Any]]" = weakref.WeakKeyDictionary()
 """Returns the group for votes, by default group. The references are weak, so that `destroy_process_group` ends both."""
 
@@ -52,7 +56,7 @@ def prepare_votes() -> None:
     try:
         group = dist.new_group(backend="gloo", timeout=CONNECT_TIMEOUT, group_desc=VOTES)
     except RuntimeError as error:  # NCCL also works where gloo finds no route
-        sys.stderr.write(f"raftkv: gloo cannot connect, so each step waits for the device. Set GLOO_SOCKET_IFNAME ({error})\n")
+        log_line(f"gloo cannot connect, so each step waits for the device. Set GLOO_SOCKET_IFNAME ({error})")
     if not any_worker(group is None)[0]:
         copy_default_timeout(group, collective_device())  # a program raises it if its workers wait long for each other
         _VOTING[dist.group.WORLD] = weakref.ref(group)
@@ -60,12 +64,17 @@ def prepare_votes() -> None:
 
 def any_worker(*flags: bool) -> list[bool]:
     """For each flag, whether it is set on any worker. A collective call, if there is a process group."""
-    if not dist.is_initialized() or dist.get_world_size() == 1:
-        return list(flags)
+    return [count > 0 for count in sum_of_workers([*flags])]
+
+
+def sum_of_workers(numbers: list[int]) -> list[int]:
+    """The sums must fit into 63 bits. A collective call, if there is a process group."""
+    if not numbers or not dist.is_initialized() or dist.get_world_size() == 1:
+        return numbers
     group = _group_for_votes()
-    values = torch.tensor(flags, dtype=torch.int32, device=collective_device() if group is None else "cpu")
-    dist.all_reduce(values, dist.ReduceOp.MAX, group)
-    return [bool(value) for value in values.tolist()]
+    values = torch.tensor(numbers, dtype=torch.int64, device=collective_device() if group is None else "cpu")
+    dist.all_reduce(values, group=group)
+    return [*values.tolist()]
 
 
 def collective_device() -> torch.device:
@@ -102,3 +111,18 @@ def from_first_worker(decide: Callable[[], Result], group: Any = None) -> Result
         raise ConfigError(outcome[0])
     result: Result = outcome[0]
     return result
+
+
+def is_peer_failure(error: BaseException | None) -> bool:
+    """Whether an exception, or its cause, is that of a collective whose peer has failed, and not one of the program's own."""
+    seen = set()
+    while error is not None and id(error) not in seen:
+        seen.add(id(error))
+        if isinstance(error, CheckpointException):
+            return all(is_peer_failure(failure) for failure, _ in error.failures.values())
+        if isinstance(error, dist.DistError | RoundOverError):
+            return True
+        if isinstance(error, RuntimeError) and _GLOO_TRANSPORT.search(str(error)):
+            return True
+        error = error.__cause__ or error.__context__
+    return False

@@ -1,41 +1,45 @@
-"""Digests of the entries of a state, which show whether a load has restored what was saved. The guide is docs/reference/verification.md.
+"""Digests of the entries of a state, which show whether a load has restored what was saved. The guide is docs/reference/resuming.md.
 
     before a save   Digests.of(values of the live objects).write(location)
     after a load    verify(Digests.read(location), values of the live objects)
 
 A digest is "KIND:HASH". Two digests can be compared only if their kinds are equal.
 
-    kind            the entry is                                    if it differs after a load
-    float32[3, 4]   a tensor or an array                            error
-    shard ...       a sharded tensor, with one hash for all ranks   error
-    generator       a random generator                              error
-    count           integers or bytes                               warning: a program may change its limits on purpose
-    value           floats, strings, flags or None                  warning: likewise its learning rate, and timers go on
-    object          anything else                                   not verified, because equal objects have different pickles
+    float32[3, 4]   a tensor or an array
+    shard ...       a sharded tensor, with one hash for all ranks
+    generator       a random generator
+    count           integers or bytes
+    value           floats, strings, flags or None
+    object          anything else. It is not verified, because equal objects have different pickles
+
+The first rank gathers only the digests that differ from its own, and the hashes of shards are summed in one `all_reduce`. So the
+cost follows the number of tensors plus that of ranks, and not their product.
 """
 
 import ctypes
 import json
 import os
 import pickle
+import re
 import sys
-from collections import defaultdict
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from fnmatch import fnmatchcase
-from itertools import compress
+from itertools import compress, islice
 from typing import Any
 
 import torch
 from torch import Tensor
 from torch.nn import Parameter
+from torch.optim import Optimizer
 from xxhash import xxh3_64_hexdigest
 
 from raftkv.errors import ConfigError
-from raftkv.torch._loop.agreement import any_worker, from_all_workers, world_size
+from raftkv.torch._loop.agreement import from_all_workers, sum_of_workers
 from raftkv.torch._loop.generators import state_of_generator
 from raftkv.torch._loop.program import log
-from raftkv.torch._loop.state import is_stateful, values_of
+from raftkv.torch._loop.state import address_of, is_stateful, moments_of, parts_of, values_of
+from raftkv.torch._loop.torch_private import has_step_hooks
 from raftkv.training import manifest
 
 FILE = "raftkv-digests.json"
@@ -45,8 +49,10 @@ UNVERIFIED = "RAFTKV_UNVERIFIED"
 COUNT, VALUE, OBJECT, GENERATOR, SHARD = "count", "value", "object", "generator", "shard"
 NAMED_ENTRIES = 5
 """In a message."""
-MAX_ROUNDING = 0.02
-"""Relative. It limits the tolerance for half precision in large worlds."""
+SHARD_HASH_DIGITS = 10
+"""Hexadecimal. The sum over eight million ranks fits into 63 bits."""
+_MOMENT = re.compile(r"^optimizers\.\d+\.\d+\.")
+"""In the digests of Lightning."""
 _SCALARS = frozenset({int, float, bool, str, bytes, type(None)})
 
 
@@ -64,17 +70,36 @@ class Digests:
     @classmethod
     def of(cls, values: Any, *, alone: bool = False) -> "Digests":
         """`values`: dictionaries and lists of tensors, plain values and objects with `state_dict`. A collective call, unless `alone`."""
-        mine = {name: digest_of(each) for name, each in entries_of(values)}
-        return cls.merged([mine]) if alone else from_all_workers(mine, cls.merged)
+        entries = dict(entries_of(values))
+        mine = {name: digest_of(each) for name, each in entries.items()}
+        if alone:
+            return cls(1, {**mine})
+        digests = cls.of_ranks(mine)
+        _sum_shards(digests, entries, mine)
+        return digests
 
     @classmethod
-    def merged(cls, of_ranks: list[dict[str, str]]) -> "Digests":
-        """Combines the digests of each rank."""
-        by_name: dict[str, dict[str, str]] = defaultdict(dict)
-        for rank, digests in enumerate(of_ranks):
-            for name, digest in digests.items():
-                by_name[name][str(rank)] = digest
-        return cls(len(of_ranks), {name: _merged(by_rank, len(of_ranks)) for name, by_rank in by_name.items()})
+    def of_ranks(cls, mine: dict[str, str]) -> "Digests":
+        """Combines the digests of each rank, without the hashes of shards. A collective call."""
+        mine = {name: f"{kind_of(each)}:" if each.startswith(SHARD) else each for name, each in mine.items()}
+        first = from_all_workers(None, lambda _: mine)
+        changes = {name: mine.get(name) for name in first | mine if mine.get(name) != first.get(name)}
+        return from_all_workers(changes, lambda everyone: cls.merged(first, everyone))
+
+    @classmethod
+    def merged(cls, first: dict[str, str], changes: list[dict[str, str | None]]) -> "Digests":
+        """Takes the digests of the first rank, and those in which each rank differs from it. None: it lacks the entry."""
+        by_name: dict[str, dict[str, str]] = {}
+        ranks = [*map(str, range(len(changes)))]
+        for rank, of_rank in zip(ranks, changes, strict=True):
+            for name, digest in of_rank.items():
+                if name not in by_name:
+                    by_name[name] = dict.fromkeys(ranks, first[name]) if name in first else {}
+                if digest is None:
+                    del by_name[name][rank]
+                else:
+                    by_name[name][rank] = digest
+        return cls(len(ranks), {**first, **by_name})
 
     @classmethod
     def read(cls, location: str) -> "Digests | None":
@@ -107,6 +132,15 @@ class Digests:
         entry = self.entries.get(name, {})
         return {entry} if isinstance(entry, str) else {*entry.values()}
 
+    def of_rank(self, name: str, rank: int) -> str | None:
+        """None: that rank lacks the entry."""
+        entry = self.entries.get(name, {})
+        return entry if isinstance(entry, str) else entry.get(str(rank))
+
+    def differing(self) -> list[str]:
+        """The entries for which two ranks have different values."""
+        return [name for name in self.entries if len(self.distinct(name)) > 1]
+
     def below(self, keys: Iterable[object]) -> "Digests":
         """Keeps the entries of these items of the state."""
         prefixes = tuple(f"{key}." for key in keys)
@@ -119,39 +153,40 @@ class Digests:
         return Digests(self.workers, entries, personal, irreplaceable)
 
 
-def verify(
-    saved: Digests | None, values: Any, *, by_rank: bool = False, alone: bool = False, read: Callable[[str], Any] | None = None
-) -> None:
+def verify(saved: Digests | None, values: Any, holders: list[object], *, by_rank: bool = False, alone: bool = False) -> None:
     """Compares a state that was just loaded with its digests, and logs what it cannot verify.
 
     Args:
         saved: None if the checkpoint has no digests.
         values: As for `Digests.of`. Entries that were not saved are ignored.
+        holders: The optimizers of the state, or objects that have them as attributes.
         by_rank: Whether each rank has got its own values. Otherwise it may have those of any rank.
         alone: Otherwise this is a collective call.
-        read: Returns the saved value of an entry, or None. With it, floats may differ by the rounding of a sum over the workers.
+
 
     Raises:
-        ConfigError: A tensor or a generator differs or is missing.
+        ConfigError: A trained parameter or a moment differs. Any other difference is a warning, because it may be intended.
     """
     if saved is None:
         log("the state is not verified, because the checkpoint has no digests")
         return
-    live = Digests.of(values, alone=alone)
-    wrong, changed, unverified = [], [], []
+    entries = {name: each for name, each in entries_of(values) if name in saved.entries}
+    live = Digests.of(entries, alone=alone)
+    changed = []
+    unverified = []
     for name in saved.entries:
         kinds, live_kinds = ({*map(kind_of, each.distinct(name))} for each in (saved, live))
         if OBJECT not in kinds and _is_restored(name, saved, live, by_rank=by_rank):
             continue
-        if OBJECT in kinds or is_exempt(name):
-            unverified.append(name)
-        elif kinds <= {COUNT, VALUE} or ".param_groups." in name:  # a learning rate may be a tensor
-            changed.append(name)
-        elif live_kinds - kinds - {COUNT, VALUE}:
+        if OBJECT in kinds or is_exempt(name) or live_kinds - kinds - {COUNT, VALUE}:
             unverified.append(name)
         else:
-            wrong.append(name)
-    if wrong := _beyond_rounding(saved.only({*wrong}), values, read, alone=alone):
+            changed.append(name)
+    tensors = [name for name in changed if not min(saved.distinct(name)).startswith((COUNT, VALUE))]
+    wrong = [*compress(tensors, _are_trained(tensors, live, entries, holders))]
+    if not alone:  # the ranks may have different entries
+        wrong = from_all_workers(wrong, lambda everyone: max(everyone, key=len))
+    if wrong:
         raise ConfigError(
             f"the load has not restored {listed(wrong)}: the values differ from those that were saved. Check that"
             f" load_state_dict restores all that state_dict returns. If the change is intended, {way_out(wrong)}"
@@ -163,35 +198,29 @@ def verify(
         log(f"not verified, because of another dtype or sharding, an unknown class, or {UNVERIFIED}: {listed(unverified)}")
 
 
-def _beyond_rounding(saved: Digests, values: Any, read: Callable[[str], Any] | None, *, alone: bool) -> list[str]:
-    if not saved.entries or read is None or world_size() == 1:
-        return [*saved.entries]
-    live = dict(entries_of(values))
-    differs = [not _is_rounded(live.get(name), read(name), saved.distinct(name)) for name in saved.entries]
-    if not (names := [*compress(saved.entries, differs if alone else any_worker(*differs))]):
-        log(f"restored up to rounding: {listed([*saved.entries])}")
-    return names
-
-
-def _is_rounded(live: Any, original: Any, digests: set[str]) -> bool:
-    """A `state_dict` that reduces over the workers returns other last bits than `load_state_dict` has got."""
-    digest = digest_of(original)
-    if {digest} != digests or not digest.startswith(("float", "bfloat")) or kind_of(digest) != kind_of(digest_of(live)):
-        return False
-    live, original = (torch.as_tensor(each, device="cpu") for each in (live, original))
-    precision = torch.finfo(live.dtype)
-    tolerance = min(MAX_ROUNDING, precision.eps * world_size())
-    return bool(live.double().allclose(original.double(), tolerance, tolerance * precision.tiny, equal_nan=True))
+def _are_trained(names: list[str], live: Digests, entries: dict[str, Any], holders: list[object]) -> Iterator[bool]:
+    """For each entry, whether an optimizer changes it. A moment that no rank has got is known by its name."""
+    addresses: set[int] = set()
+    for optimizer in filter(has_step_hooks, parts_of(holders, Optimizer)):
+        parameters = [each for group in optimizer.param_groups for each in group["params"] if each.requires_grad]
+        addresses.update(map(address_of, (*parameters, *moments_of(optimizer))))
+    addresses.discard(0)
+    of_optimizers = tuple({f"{name.partition('.param_groups.')[0]}.state." for name in entries if ".param_groups." in name})
+    for name in names:
+        if name in live.entries:
+            yield address_of(entries.get(name)) in addresses
+        else:
+            yield name.startswith(of_optimizers) or bool(_MOMENT.match(name))
 
 
 def _is_restored(name: str, saved: Digests, live: Digests, *, by_rank: bool) -> bool:
-    before, now = saved.entries[name], live.entries.get(name, {})
+    before = saved.entries[name]
     if isinstance(before, str):
         return live.distinct(name) == {before}
     if not by_rank:
         return live.distinct(name) <= saved.distinct(name)
     remaining = (rank for rank in before if int(rank) < live.workers)
-    return all(before[rank] == (now if isinstance(now, str) else now.get(rank)) for rank in remaining)
+    return all(before[rank] == live.of_rank(name, int(rank)) for rank in remaining)
 
 
 def is_exempt(name: str) -> bool:
@@ -278,13 +307,35 @@ def _of_tensor(tensor: Any) -> str:
     return f"{str(tensor.dtype).removeprefix('torch.')}{[*tensor.shape]}:{xxh3_64_hexdigest(memory)}"
 
 
-def _merged(by_rank: dict[str, str], workers: int) -> str | dict[str, str]:
-    distinct = sorted({*by_rank.values()})
-    if not distinct[0].startswith(SHARD):
-        return distinct[0] if len(distinct) == 1 and len(by_rank) == workers else by_rank
-    if len({each.rpartition("/")[0] for each in distinct}) < len(distinct):
-        return f"{OBJECT}:"  # copies of one shard differ, and torch saves any of them
-    return f"{kind_of(distinct[0])} in {len(distinct)} parts:{_hash(distinct)}"
+def _sum_shards(digests: Digests, entries: dict[str, Any], mine: dict[str, str]) -> None:
+    """Gives each sharded entry the sum of the hashes of one copy of its shards. A collective call.
+
+    Two copies of the shards a and b sum to 2(a + b) on four ranks, and to a + b on the two ranks of the first copy. Any other ratio
+    shows that the copies differ. Such an entry cannot be verified, because torch saves any of them.
+    """
+    names = [name for name in digests.entries if min(digests.distinct(name)).startswith(SHARD)]
+    terms = []
+    for name in names:
+        has_shard = mine.get(name, "").startswith(SHARD)
+        lowest = next(rank for rank in range(digests.workers) if digests.of_rank(name, rank))
+        is_first = has_shard and _is_in_first_copy(entries[name], lowest)
+        term = int(_hash(mine.get(name))[:SHARD_HASH_DIGITS], 16)
+        terms += [has_shard, has_shard * term, is_first, is_first * term]
+    sums = iter(sum_of_workers(terms))
+    for name in names:
+        shards, total, parts, first = islice(sums, 4)
+        if parts and total * parts == first * shards:
+            digests.entries[name] = f"{kind_of(min(digests.distinct(name)))} sum of {parts:d}:{first:x}"
+        else:
+            digests.entries[name] = f"{OBJECT}:"
+
+
+def _is_in_first_copy(tensor: Any, lowest_rank: int) -> bool:
+    if not hasattr(tensor, "placements"):
+        return any(each.placement.rank() == lowest_rank for each in tensor.metadata().shards_metadata)
+    mesh = tensor.device_mesh
+    places = zip(tensor.placements, mesh.get_coordinate() or (), strict=False)
+    return lowest_rank in mesh.mesh and not any(index for placement, index in places if placement.is_replicate())
 
 
 def _hash(plain: object) -> str:

@@ -1,14 +1,15 @@
-"""Decides when a loop that chooses its own samples gets its saved global generators back.
+"""Guesses `generators=` for a call of `checkpoint.steps` that passes neither that nor `loader=`, as programs of 0.3 may.
+
 
 A loop that draws each batch needs them before its first step. A loop that finds its place by shuffling again in that step needs
 the states that the program has seeded. So a training counts the random words that its first steps draw, and saves the counts:
 
     a generator's counts                             a resume restores it
-    the first step draws as an ordinary one does     before the first step, and checks that this step is ordinary too
-    the first step draws another number of words     after that step, with a warning
-    ordinary steps draw nothing, or set a seed       never, with a warning
+    the first step draws as an ordinary one does     before the first step
+    the first step draws another number of words     after that step
+    ordinary steps draw nothing, or set a seed       never
 
-In the last two cases a generator is left without a warning if the first step takes it one step beyond its saved state.
+In the last two cases a generator is left if the first step takes it one step beyond its saved state.
 """
 
 import random
@@ -19,7 +20,7 @@ from typing import Any
 import torch
 
 from raftkv.torch._loop.generators import COUNTS, States, get_states, set_states
-from raftkv.torch._loop.program import log
+from raftkv.torch._loop.program import log_once
 
 COUNTED_STEPS = 8
 SEARCHED_WORDS = (1 << 12, 1 << 17, 1 << 22)
@@ -37,21 +38,21 @@ class Draws:
         self._at_start: States = {}
         self._before_step: States = {}
         self._postponed: States = {}
-        self._restored: list[str] = []
         self._steps = 0
 
     def resume(self, saved: States) -> None:
         """Takes a result of `generators.continued`."""
+        log_once(
+            "WARNING: checkpoint.steps has to guess whether a resume restores the global random generators. Pass generators=True,"
+            " or generators=False if the loop finds its place by seeding or by repeating its draws"
+        )
         counts, used = saved.get(COUNTS, ({}, saved))
         self._counts, self._used = {name: [*each] for name, each in counts.items()}, {*used}
         for name in sorted(self._used.intersection(_changed(saved, get_states()))):
             if (ordinary := self._ordinary(name)) and self._counts[name][0] in {0, ordinary}:
-                self._restored.append(name)
                 set_states({name: saved[name]})
             else:
                 self._postponed[name] = saved[name]
-        if self._restored:
-            log(f"restored {_named(self._restored)}. A batch that is drawn ahead of its step must be in the state")
 
     def states(self) -> States:
         """Returns what a checkpoint or a survivor keeps."""
@@ -77,17 +78,12 @@ class Draws:
             if not counts or (self._steps and len(counts) < COUNTED_STEPS and None not in counts[1:]):
                 counts.append(words_between(name, state, after[name]))
         if not self._steps:
-            self._check_restored(before, after)
             self._settle_postponed(before, after)
         self._steps += 1
 
     def _ordinary(self, name: str) -> int | None:
         """The least count of a later step, because some steps also evaluate or shuffle. None: it is unknown."""
         return min((each for each in self._counts.get(name, [])[1:] if each is not None), default=None)
-
-    def _check_restored(self, before: States, after: States) -> None:
-        if names := [name for name in self._restored if words_between(name, before[name], after[name]) != self._ordinary(name)]:
-            _warn(f"the first step has not drawn from {_named(names)} as others do. If it repeats draws, it has got new ones")
 
     def _settle_postponed(self, before: States, after: States) -> None:
         postponed, self._postponed = self._postponed, {}
@@ -97,9 +93,6 @@ class Draws:
                 continue
             if ordinary and not beyond and words_between(name, before[name], after[name]) is not None:
                 set_states({name: saved})
-                _warn(f"{_named([name])} is restored only after the first step, which may have repeated earlier draws")
-            else:
-                _warn(f"{_named([name])} is not restored, so a seeded training may repeat its first draws")
 
 
 def words_between(name: str, earlier: Any, later: Any) -> int | None:
@@ -137,15 +130,3 @@ def _are_equal(one: Any, other: Any) -> bool:
 
 def _changed(earlier: States, later: States) -> list[str]:
     return [name for name in later if name in earlier and not _are_equal(earlier[name], later[name])]
-
-
-def _named(names: list[str]) -> str:
-    return f"the global generator of {' and '.join(names)}"
-
-
-def _warn(finding: str) -> None:
-    log(
-        f"WARNING: {finding}. Pass generators=True to checkpoint.steps if the loop draws its batches,"
-        " or generators=False if it finds its place by seeding or by repeating its draws",
-        on_any_worker=True,
-    )

@@ -20,7 +20,7 @@ import torch.distributed as dist
 from xxhash import xxh32_intdigest
 
 from raftkv.torch._loop.agreement import from_all_workers, world_rank
-from raftkv.torch._loop.program import log, log_once
+from raftkv.torch._loop.program import log
 
 States = dict[str, Any]
 """By the name of the generator. `torch.load` accepts them with `weights_only`."""
@@ -79,14 +79,6 @@ def preserved() -> Iterator[None]:
 def differ_from(states: States) -> bool:
     """Whether `set_states` would change a generator."""
     return any(_checksum(each) != _checksum(states[name]) for name, each in get_states().items() if name in states)
-
-
-def report_persistent_workers() -> None:
-    """For a resumed training with such a loader, which draws a seed only in the first iteration of a process."""
-    log_once(
-        "a loader with persistent workers draws its seed again after the resume, so later random draws, such as those of dropout,"
-        " differ from an undisturbed training"
-    )
 
 
 def seed_anew(step: int) -> None:

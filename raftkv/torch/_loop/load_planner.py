@@ -27,7 +27,7 @@ from raftkv.torch._loop.digests import entries_of
 from raftkv.torch._loop.program import log
 from raftkv.torch._loop.rank_values import with_own
 from raftkv.torch._loop.state import State, filled, holders_of, parts_of
-from raftkv.torch._loop.torch_private import flatten_state_dict, load_alone, set_element
+from raftkv.torch._loop.torch_private import flatten_state_dict, set_element
 
 Keys = tuple[str | int, ...]
 """The path to an entry. torch writes the keys of dictionaries as strings, so only the indices of lists are integers."""
@@ -55,25 +55,6 @@ def load_checkpoint(state: State, location: str, own: State | None = None, **opt
     for key, each in loaded.items():
         state[key] = filled(state[key], each, seen)
     return names
-
-
-def read_entry(location: str, reader: Any, name: str) -> Any:
-    """Returns one entry without collectives; None if it is missing or sharded. `reader`: the program's `storage_reader`, or None."""
-    values: State = {}
-    load_alone(values, location, reader, _EntryPlanner(name))
-    return values.get(name)
-
-
-class _EntryPlanner(dcp.DefaultLoadPlanner):
-    def __init__(self, name: str) -> None:
-        super().__init__()
-        self._name = name
-
-    def set_up_planner(self, state_dict: State, metadata: Any = None, *args: Any, **options: Any) -> None:
-        description = metadata.state_dict_metadata.get(self._name)
-        if description is not None and len(getattr(description, "chunks", ())) <= 1:
-            state_dict[self._name] = _place_for(description, None)
-        super().set_up_planner(state_dict, metadata, *args, **options)
 
 
 def _in_new_containers(value: Any) -> Any:

@@ -3,7 +3,6 @@
 import atexit
 import math
 import os
-import sys
 from collections import Counter
 from collections.abc import Sequence
 from contextlib import suppress
@@ -14,6 +13,7 @@ from typing import Any
 from raftkv.client import BlockingClient
 from raftkv.client.jobs.worker import JOB, TOKEN, Place, place_from
 from raftkv.errors import RaftKVError
+from raftkv.log_line import log_line
 from raftkv.torch._loop.agreement import world_rank
 from raftkv.training import manifest
 from raftkv.training.fence import Claim, Fence, ManifestFence
@@ -42,7 +42,7 @@ def absolute(location: str | os.PathLike[str]) -> str:
 def log(text: str, *, on_any_worker: bool = False) -> None:
     """Writes a line, by default on the first worker only."""
     if on_any_worker or world_rank() == 0:
-        sys.stderr.write(f"raftkv: {text}\n")
+        log_line(text)
 
 
 @cache
@@ -72,7 +72,8 @@ class Program:
     fences: dict[str, Fence] = field(default_factory=dict)
     """By folder, on the first worker."""
 
-    has_limited_sizes: bool = False
+    sizes: Sequence[int] = ()
+    """The numbers of workers to which this process has limited the job; empty: it has not."""
 
     def limit_sizes(self, worker_counts: Sequence[int], reason: str) -> None:
         """Keeps the job at these numbers of workers, and logs the reason."""
@@ -80,7 +81,7 @@ class Program:
         sizes = f"at most {counts[-1]}" if 1 < len(counts) == counts[-1] else " or ".join(map(str, counts))
         log(f"this training needs {sizes} workers, so further nodes stay spares: {reason}")
         self.client.job().limit_sizes(counts)
-        self.has_limited_sizes = True
+        self.sizes = counts
 
     def add_fence(self, folder: str) -> None:
         """Only the first one may wait for the cluster. A world that has lost any folder has lost all."""

@@ -8,6 +8,8 @@ Each rank saves its own values, and gets them back. A new rank has none, and nei
     personal: any other, such as a mean loss            takes another rank's, with a warning
     irreplaceable: a generator, integers or bytes       cannot train, because it would repeat the samples of another rank
 
+Where raftkv divides the samples, no entry decides about them. An irreplaceable one then only keeps survivors from passing their state on.
+
 A single integer that begins equal on all ranks is only personal, such as a count of tokens, unless the state has a loader. Where the
 program divides the samples it may be a position, so a rank that has had one never takes a survivor's. In a loop, a new rank keeps
 its own integers if the other ranks have never changed theirs, as with a seed.
@@ -25,7 +27,7 @@ from torch.nn import Module
 from torch.optim import Optimizer
 
 from raftkv.errors import ConfigError
-from raftkv.torch._loop.agreement import from_all_workers, world_size
+from raftkv.torch._loop.agreement import any_worker, world_rank, world_size
 from raftkv.torch._loop.digests import (
     COUNT,
     GENERATOR,
@@ -41,9 +43,11 @@ from raftkv.torch._loop.digests import (
 )
 from raftkv.torch._loop.generators import get_states
 from raftkv.torch._loop.program import log
-from raftkv.torch._loop.state import State, filled, is_stateful, moments_of, parameters_of, parts_of, values_of
+from raftkv.torch._loop.state import State, address_of, filled, is_stateful, moments_of, parameters_of, parts_of, values_of
 
 LimitSizes = Callable[[Sequence[int], str], None]
+Description = tuple[dict[str, str], set[str]]
+"""A result of `RankValues.describe`."""
 _DISCRETE = (COUNT, GENERATOR, "int", "uint")
 _MAY_BE_LARGE = (SHARD, "float", "bfloat", "complex", "object")
 
@@ -56,7 +60,7 @@ class RankValues:
         self.irreplaceable: list[str] = []
         """An entry stays in the list, also in a world of one worker."""
         self._positions: set[str] = set()
-        """The personal integers that may be positions in the data, or seeds."""
+        """The further entries that a rank never takes from a survivor, such as integers that may be positions or seeds."""
 
     @property
     def obstacle(self) -> str:
@@ -66,45 +70,52 @@ class RankValues:
 
     def survey(self, values: State, *, divides_samples: bool, has_loader: bool = True) -> Digests:
         """Returns the digests of all ranks, and keeps the job from growing if it finds an irreplaceable entry. A collective call."""
+        entries = dict(entries_of(values))
         allows_counters = divides_samples or not has_loader
-        counters = {name for name, each in entries_of(values) if _is_counter(each)} if allows_counters else set()
-        digests = from_all_workers(self.describe(values), lambda everyone: _classified(everyone, counters))
-        if not divides_samples:
+        counters = {name for name, each in entries.items() if allows_counters and _is_counter(each)}
+        digests = Digests.of(entries)
+        mine = {name: digests.of_rank(name, world_rank()) or "" for name in entries}
+        _classify(digests, self._common(entries, mine), counters)
+        if divides_samples:
+            self._positions.update(digests.irreplaceable)
+        else:
             self._positions.update(name for name in digests.personal if _is_discrete(digests, name))
-        self._add(digests.irreplaceable)
+            self._add(digests.irreplaceable)
         digests.irreplaceable = [*self.irreplaceable]
         return digests
 
-    def note_seeds(self, initial: tuple[dict[str, str], set[str]]) -> None:
+    def note_seeds(self, initial: Description) -> None:
         """Keeps survivors from passing on integers that differ from the start. Takes a result of `describe`. A collective call."""
-        self._positions.update(from_all_workers(initial, _classified).irreplaceable)
+        self._positions.update(classified(initial).irreplaceable)
 
-    def describe(self, values: State) -> tuple[dict[str, str], set[str]]:
+    def describe(self, values: State) -> Description:
         """This worker's digests, and the names of the entries that any rank may take from another."""
-        of_models, entries = _addresses(self._holders), dict(entries_of(values))
+        entries = dict(entries_of(values))
         digests = {name: digest_of(each) for name, each in entries.items()}
-        common = {name for name, each in entries.items() if _address(each) in of_models}
-        return digests, common | _copies_of_generators(digests)
+        return digests, self._common(entries, digests)
 
-    def check_resume(self, saved: Digests | None, initial: Callable[[], tuple[dict[str, str], set[str]]]) -> None:
+    def _common(self, entries: State, digests: dict[str, str]) -> set[str]:
+        of_models = _addresses(self._holders)
+        return {name for name, each in entries.items() if address_of(each) in of_models} | _copies_of_generators(digests)
+
+    def check_resume(self, saved: Digests, initial: Callable[[], Description], *, divides_samples: bool) -> None:
         """Raises ConfigError if a rank lacks an irreplaceable value. A collective call.
 
         Args:
-            saved: None for a checkpoint without digests.
+            saved: Of the state that is to be loaded.
             initial: Describes the state as the program has built it. The digests of a single worker cannot show what differs.
+            divides_samples: Whether raftkv chooses the samples of each rank. The error is then a warning.
         """
-        size, names = world_size(), [] if saved is None else [*saved.irreplaceable]
-        if size > 1 and (saved is None or saved.workers == 1):
-            names += from_all_workers(initial(), _classified).irreplaceable
-        elif saved is not None and size > saved.workers and saved.personal:  # a seed looks like a counter at a save
-            names += {*from_all_workers(initial(), _classified).irreplaceable} & {*saved.personal}
+        size = world_size()
+        names = [*saved.irreplaceable]
+        if size > 1 and saved.workers == 1:
+            names += classified(initial()).irreplaceable
+        elif size > saved.workers and saved.personal:  # a seed looks like a counter at a save
+            names += {*classified(initial()).irreplaceable} & {*saved.personal}
         names = sorted({name for name in names if not is_exempt(name)})
-        if saved is None:
-            if names:
-                log(
-                    f"WARNING: the ranks have their own {listed(names)}, but this earlier checkpoint gives all of them one value"
-                )
-            return
+        personal = sorted({*names, *(name for name in saved.personal if not is_exempt(name))})
+        if divides_samples:
+            names = []
         if names and size > saved.workers:
             self._limit_sizes(range(1, saved.workers + 1), f"each rank has its own {listed(names)}")
             raise ConfigError(
@@ -112,7 +123,7 @@ class RankValues:
                 " Resume with that size, or draw from the global generators, which raftkv saves and seeds for each rank."
                 f" If a new rank may take the value of another, {way_out(names)}"
             )
-        if size != saved.workers and (personal := [name for name in saved.personal if not is_exempt(name)]):
+        if size != saved.workers and personal:
             effect = "new ranks take the values of others" if size > saved.workers else "the values of the other ranks are lost"
             log(f"WARNING: {saved.workers} ranks had their own {listed(personal)}. With {size} workers, {effect}")
         self._add(names)
@@ -130,43 +141,32 @@ def _is_counter(value: object) -> bool:
     return value.numel() == 1 if isinstance(value, Tensor) else isinstance(value, Integral) and int(value).bit_length() < 64
 
 
-def _classified(everyone: list[tuple[dict[str, str], set[str]]], counters: Collection[str] = ()) -> Digests:
-    digests = Digests.merged([each for each, _ in everyone])
-    common = {name for _, names in everyone for name in names}
-    digests.personal = [name for name in differing(digests) if name not in common]
-    for name in digests.personal:
-        if _is_discrete(digests, name) and name not in counters:
-            digests.irreplaceable.append(name)
+def classified(described: Description) -> Digests:
+    """The digests of all ranks, with their personal and irreplaceable entries. A collective call."""
+    mine, common = described
+    digests = Digests.of_ranks(mine)
+    _classify(digests, common, set())
     return digests
+
+
+def _classify(digests: Digests, common: set[str], counters: set[str]) -> None:
+    digests.personal = _on_no_worker(digests.differing(), common)
+    digests.irreplaceable = _on_no_worker([name for name in digests.personal if _is_discrete(digests, name)], counters)
+
+
+def _on_no_worker(names: list[str], mine: set[str]) -> list[str]:
+    found = any_worker(*(name in mine for name in names))
+    return [name for name, is_found in zip(names, found, strict=True) if not is_found]
 
 
 def _is_discrete(digests: Digests, name: str) -> bool:
     return sum(kind_of(each).startswith(_DISCRETE) for each in digests.distinct(name)) > 1 and not is_exempt(name)
 
 
-def constants(saved: Digests, initial: list[dict[str, str]]) -> set[str]:
-    """The integers that differ between the ranks from the start, and that each rank has saved as the program builds them."""
-    now, of_savers = Digests.merged(initial), Digests.merged(initial[: saved.workers])
-    integers = [name for name in differing(now) if name in saved.entries and _is_discrete(now, name)]
-    return {name for name in integers if saved.entries[name] == of_savers.entries.get(name)}
-
-
-def differing(digests: Digests) -> list[str]:
-    """The entries for which two ranks have different values."""
-    return [name for name in digests.entries if len(digests.distinct(name)) > 1]
-
-
 def _addresses(holders: list[object]) -> set[int]:
     buffers = [each for model in parts_of(holders, Module) for each in model.buffers()]
     moments = [each for optimizer in parts_of(holders, Optimizer) for each in moments_of(optimizer)]
-    return {*map(_address, (*parameters_of(holders), *buffers, *moments))} - {0}
-
-
-def _address(value: object) -> int:
-    try:
-        return value.data_ptr() if isinstance(value, Tensor) else 0
-    except RuntimeError:  # it is sparse, or sharded
-        return 0
+    return {*map(address_of, (*parameters_of(holders), *buffers, *moments))} - {0}
 
 
 def _copies_of_generators(digests: dict[str, str]) -> set[str]:
@@ -183,7 +183,7 @@ def _copies_of_generators(digests: dict[str, str]) -> set[str]:
 
 def own_values(values: State, digests: Digests, whole: Collection[str] = ()) -> State:
     """What this rank has to save, by name: the differing entries, and the items of `whole`."""
-    names = {*differing(digests)}
+    names = {*digests.differing()}
     rest = {key: each for key, each in values.items() if key not in whole} if names else {}
     return {name: each for name, each in entries_of(rest) if name in names} | {str(key): values[key] for key in whole}
 

@@ -8,6 +8,8 @@ from typing import Any
 from raftkv.client import BlockingClient
 from raftkv.errors import ConfigError, JobNotFoundError
 from raftkv.torch._loop.agreement import any_worker, from_first_worker
+from raftkv.torch._loop.digests import way_out
+from raftkv.torch._loop.program import log_once
 from raftkv.training import manifest
 from raftkv.training.manifest import HAS_MANIFEST, Manifest, Progress
 from raftkv.training.resume import RESUME_FROM, Choice, Record, Training, choose, warning_about
@@ -102,6 +104,12 @@ def announce_checkpoint(client: BlockingClient, saved: Manifest, *, writes: bool
     recorded = client.job().announce(
         saved.job_step, saved.location, HAS_MANIFEST + saved.training, by_worker=True, wait=ANNOUNCE_WAIT_S
     )
+    if saved.diverged:
+        log_once(
+            "WARNING: the replicas have diverged: the workers have different values of parameters that DDP replicates. The checkpoint"
+            " is saved, and earlier ones are kept. Check that all workers use the same learning rate and make the same optimizer"
+            f" steps. If this is intended, as with local SGD or stochastic rounding, {way_out(['replicas'])}"
+        )
     return saved, recorded
 
 

@@ -3,7 +3,7 @@
 import copy
 import random
 import sys
-import zlib
+import weakref
 from collections.abc import Callable, Iterable, Iterator, Sized
 from contextlib import contextmanager, nullcontext
 from dataclasses import replace
@@ -15,27 +15,28 @@ from torch.utils.data import DataLoader
 
 from raftkv.errors import ConfigError
 from raftkv.torch._loop.agreement import world_rank, world_size
-from raftkv.torch._loop.generators import differ_from, get_states, preserved
+from raftkv.torch._loop.generators import preserved
 from raftkv.torch._loop.program import log_once
 from raftkv.torch._loop.torch_private import forget_iterator
+from raftkv.torch._loop.trained_indices import TrainedIndices
 from raftkv.training.batches import Batching, Position, Split
 from raftkv.training.manifest import Progress
 
-FINGERPRINTED = 1000
-"""The first samples of an epoch, by which its order is recognized."""
+SEEDED_INDICES = 1000
+"""Of each epoch. The orders of saved trainings depend on this number."""
+ELASTIC_SAMPLERS: "weakref.WeakValueDictionary[int, ElasticSampler]" = weakref.WeakValueDictionary()
+"""Those of this process, for `checkpoint.save` and `load`, which get no loader."""
 
 
 class EpochOrder:
     """A sampler's order of all samples, as a function of the epoch alone: the same on all workers, and after a restart."""
 
-    def __init__(self, sampler: Any, seed: int, epoch: Callable[[], int], resumed: Progress | None = None) -> None:
-        """`resumed`: iterating raises ConfigError if the order of that epoch has changed."""
+    def __init__(self, sampler: Any, seed: int, epoch: Callable[[], int], indices: TrainedIndices, global_batch: int) -> None:
         self._sampler = sampler
         self._seed = seed
         self._epoch = epoch
-        self._resumed = resumed
-        self.fingerprint = ""
-        """Of the latest iteration."""
+        self._indices = indices
+        self._global_batch = global_batch
 
     def __len__(self) -> int:
         return len(self._sampler)
@@ -48,15 +49,8 @@ class EpochOrder:
             generator.manual_seed(self._seed + epoch)
         with _seeded(self._seed + epoch):  # samplers shuffle when they are asked for their first index
             rest = iter(self._sampler)
-            first = list(islice(rest, FINGERPRINTED))
-        self.fingerprint = f"{len(self)} {zlib.crc32(repr(first).encode()):08x}"
-        resumed = self._resumed
-        if resumed and resumed.order and resumed.epoch_step and resumed.epoch == epoch and resumed.order != self.fingerprint:
-            raise ConfigError(
-                f"cannot resume after step {resumed.epoch_step} of epoch {epoch}: the order of its samples has changed, so some"
-                " would be repeated and others skipped. Use the same data and seed, and a sampler that depends only on set_epoch()"
-            )
-        return chain(first, rest)
+            first = list(islice(rest, SEEDED_INDICES))
+        return self._indices.record("order", self._global_batch, chain(first, rest))
 
 
 @contextmanager
@@ -99,31 +93,6 @@ class Skipping:
 
     def __iter__(self) -> Iterator[list[Any]]:
         return islice(self._batches, self.skip, None)
-
-
-class UnseededBatches:
-    """Wraps a program's batch sampler in a resumed epoch, if no `EpochOrder` seeds it. Warns if it uses a global generator."""
-
-    def __init__(self, batches: Any) -> None:
-        self._batches = batches
-
-    def __getattr__(self, name: str) -> Any:
-        """Frameworks search nested samplers for `set_epoch`."""
-        return getattr(vars(self).get("_batches"), name)
-
-    def __len__(self) -> int:
-        return len(self._batches)
-
-    def __iter__(self) -> Iterator[list[Any]]:
-        before = get_states()
-        rest = iter(self._batches)
-        first = [*islice(rest, 1)]
-        if differ_from(before):
-            log_once(
-                "WARNING: the loader's sampler uses a global random generator. Unless it seeds that for each epoch, the resumed epoch"
-                " has another order, so samples are repeated or skipped. Give the sampler a generator that set_epoch() seeds"
-            )
-        yield from chain(first, rest)
 
 
 def with_batches(loader: Any, batches: Iterable[list[Any]]) -> Any:
@@ -183,6 +152,7 @@ class ElasticSampler:
         """Everything that decides about the order."""
         self._length, self._seed = len(dataset), seed if shuffle else None
         self._step = 0
+        ELASTIC_SAMPLERS[id(self)] = self
 
     @property
     def steps_per_epoch(self) -> int:
@@ -251,3 +221,20 @@ def first_batching(current: Batching, resumed: Progress | None, global_batch: in
             " Use that value, or load only the weights into a new training"
         )
     return first
+
+
+def warn_of_other_batches(now: Split | Batching, before: Split | Batching) -> None:
+    """`before`: the batches that the program has set, or has had."""
+    if _batches_of(now) != _batches_of(before):
+        log_once(
+            f"WARNING: to keep the global batch, each worker trains {_batches_of(now)} in a step, instead of {_batches_of(before)}."
+            " That changes all that happens once for each batch or across a batch, such as an average of the weights in a hook,"
+            " batch statistics, and the weighting of an epoch's short last step. To forbid it, give torchrun a fixed --nnodes at"
+            " which the program's own settings make the global batch"
+        )
+
+
+def _batches_of(step: Split | Batching) -> str:
+    sizes = step.batch_sizes if isinstance(step, Split) else [step.batch_size]
+    batches = "1 batch" if step.accumulation == 1 else f"{step.accumulation} batches"
+    return f"{batches} of {' or '.join(map(str, sizes))} samples"

@@ -27,6 +27,8 @@ class Saves:
         self.serial = self.serial_at_start = 0
         self.shares_folder = False
         """Whether the training starts from nothing beside the checkpoints of others."""
+        self.has_diverged = False
+        """Whether DDP's replicas differed at the latest save."""
         self.world = program.place.token
         """For the names of checkpoints. After `claim_folder`, no other world of any cluster has this number."""
 
@@ -64,6 +66,14 @@ class Saves:
         """Makes a recorded checkpoint the latest."""
         self.checkpoints = [saved, *(each for each in self.checkpoints if each.location != saved.location)]
         self.delete_replaced()
+
+    def beyond(self, limit: int) -> list[Manifest]:
+        """The checkpoints that a limit on their number deletes."""
+        return [each for each in self.checkpoints if not each.survivor and not self.is_protected(each)][limit:]
+
+    def is_protected(self, saved: Manifest) -> bool:
+        """The checkpoints of diverged replicas replace only each other."""
+        return self.has_diverged and not saved.diverged
 
     def delete_replaced(self) -> None:
         """Deletes the checkpoints of survivors that a later one has replaced. Limits on the number of checkpoints do not count them."""

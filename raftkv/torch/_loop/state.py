@@ -87,6 +87,16 @@ def moments_of(optimizer: Optimizer) -> Iterator[torch.Tensor]:
             yield from (each for each in state.values() if isinstance(each, torch.Tensor) and each.layout == torch.strided)
 
 
+def address_of(value: Any) -> int:
+    """Identifies a tensor in a `state_dict`, which has other objects for the same memory. 0: it has no memory of its own."""
+    if not isinstance(value, torch.Tensor):
+        return 0
+    try:
+        return int((value.to_local() if hasattr(value, "to_local") else value).data_ptr())
+    except (RuntimeError, ValueError):  # it is sparse or lazy, or has several shards
+        return 0
+
+
 def holders_of(state: object) -> list[object]:
     """The tensors, models and other objects of a state."""
     if isinstance(state, ModelAndOptimizer):

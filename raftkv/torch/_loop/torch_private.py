@@ -14,9 +14,7 @@ from torch.distributed import distributed_c10d as c10d
 from torch.distributed.checkpoint._nested_dict import flatten_state_dict as flatten_state_dict  # noqa: PLC0414
 from torch.distributed.checkpoint._storage_utils import _storage_setup
 from torch.distributed.checkpoint._traverse import set_element as set_element  # noqa: PLC0414
-from torch.distributed.checkpoint.state_dict_loader import _load_state_dict
 from torch.distributed.checkpoint.state_dict_saver import _save_state_dict
-from torch.nn.parallel import DistributedDataParallel
 from torch.optim import Optimizer
 from torch.utils._pytree import tree_map as tree_map  # noqa: PLC0414
 
@@ -41,16 +39,6 @@ def forget_step(scaler: torch.amp.GradScaler) -> None:
 def forget_iterator(loader: Any) -> None:
     """Separates the copy of a DataLoader from the persistent workers of its original."""
     loader._iterator = None
-
-
-def averages_gradients(wrapper: DistributedDataParallel) -> bool:
-    """Whether the wrapper has run, has no communication hook, and has synchronized its last pass."""
-    return bool(wrapper._lazy_init_ran and not wrapper._comm_hooks and wrapper.require_forward_param_sync)
-
-
-def load_alone(values: dict[str, Any], location: str, reader: Any, planner: Any) -> None:
-    """Loads without collectives, which the public function of torch 2.6 cannot."""
-    _load_state_dict(values, _storage_setup(reader, location, reader=True), no_dist=True, planner=planner)
 
 
 def save_alone(values: dict[str, Any], location: str) -> None:

@@ -8,7 +8,6 @@ record the checkpoints, so the trainings go on while raftkv is away.
 """
 
 import os
-import sys
 import weakref
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, ExitStack, contextmanager
@@ -17,7 +16,9 @@ from typing import Any, NoReturn
 
 from raftkv.client import BlockingClient
 from raftkv.errors import ConfigError
+from raftkv.log_line import log_line
 from raftkv.torch._loop.agreement import any_worker, from_first_worker, prepare_votes, world_rank
+from raftkv.torch._loop.growth import Growth
 from raftkv.torch._loop.program import EXIT_WAIT_S, absolute, log, this_program
 from raftkv.torch._loop.records import find_checkpoint, read_record, record_checkpoint
 from raftkv.torch._loop.saves import Saves
@@ -52,6 +53,7 @@ class TrainingRun:
         self._program = this_program()
         self.name, self._resume_from = name, resume_from
         self.first_job_step = self._program.steps
+        self.growth = Growth(self._program, None)
         self.on_end: Callable[[BaseException | None], None] = lambda _: None
         """Gets the exception that has ended the training, after the heartbeats and the notices have ended."""
         blocks.push(lambda _kind, error, _trace: self._end(error))
@@ -75,6 +77,7 @@ class TrainingRun:
 
     def _end(self, error: BaseException | None) -> None:
         on_end, self.on_end = self.on_end, lambda _: None  # the program keeps its last run, which must not keep the model
+        self.growth.end(error)
         on_end(error)
 
     def resume(
@@ -120,7 +123,11 @@ class TrainingRun:
             log_choice(choice, self.training.job)
         if choice.usable or named:
             self.section(self.steps.restoring())
-        return choice.usable[0] if choice.usable else None
+        saved = choice.usable[0] if choice.usable else None
+        self.growth = Growth(self._program, saved)
+        if self.has_trained:
+            self.growth.succeed()
+        return saved
 
     def _continues(self, last: "TrainingRun", folder: str) -> bool:
         """Whether the program calls its last training again: after an error or a `break`, or with a higher limit."""
@@ -161,16 +168,18 @@ class TrainingRun:
 
     def limit_sizes(self, worker_counts: Sequence[int], reason: str) -> None:
         """Keeps the job at these numbers of workers until the next training. All workers call it, also before they refuse a size."""
-        self._program.limit_sizes(worker_counts, reason)
+        working = [each for each in worker_counts if each not in self.growth.failed_sizes]
+        self._program.limit_sizes(working or worker_counts, reason)
 
     def _lift_limit(self) -> None:
-        if self._program.has_limited_sizes:
-            self._program.has_limited_sizes = False
+        if self._program.sizes:
+            self._program.sizes = ()
             self._job.limit_sizes([])
 
     def step_done(self, step: int) -> None:
         """Reports a step."""
         self.has_trained = True
+        self.growth.succeed()
         self._advance(step)
         self.steps.done(self._program.steps)
 
@@ -184,7 +193,7 @@ class TrainingRun:
             data = HAS_MANIFEST + saved.training if saved.serial else ""
             self._job.announce(self._program.steps, saved.location, data, by_worker=True)
         if self._job.place.worker == 0:
-            sys.stderr.write(f"raftkv: stopped after step {saved.step}, which is saved\n")
+            log_line(f"stopped after step {saved.step}, which is saved")
         self.stops.close()
         self._job.flush(EXIT_WAIT_S)
         raise PlannedStop(0)
@@ -213,11 +222,15 @@ class TrainingRun:
             self.saves.serial,
             self._program.steps,
             progress=progress,
+            diverged=self.saves.has_diverged,
+            trained_sizes=self.growth.trained_sizes,
+            failed_sizes=self.growth.failed_sizes,
         )
 
     def finish(self, *, early: bool = False) -> None:
         """The training has ended by itself; `early`: before its limit, where a restart must not take it further."""
         self.finished = True
+        self.growth.succeed()
         if self.saves.writes:  # the Trainer may have kept its best checkpoint only
             self.saves.checkpoints = [each for each in self.saves.checkpoints if manifest.exists(each.location)]
         if self.saves.checkpoints:

@@ -12,7 +12,6 @@ that, and a sample of each parameter's values shows a write through `.data`, whi
 """
 
 import copy
-import re
 import threading
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator
@@ -22,9 +21,7 @@ from functools import partial
 from typing import Any
 
 import torch
-import torch.distributed as dist
 from torch import Tensor
-from torch.distributed.checkpoint import CheckpointException
 from torch.nn import Module, Parameter
 from torch.optim import Optimizer
 
@@ -37,27 +34,10 @@ SAMPLED_VALUES = 16
 SAMPLED_PARAMETERS = 8
 """Of each optimizer, for `TrainedWeights`."""
 _SCALARS = frozenset({int, float, bool, str, bytes, type(None)})
-_GLOO_TRANSPORT = re.compile(r"gloo/transport/|Gloo connectFullMesh")
-"""gloo raises plain RuntimeErrors, whose texts begin with the file of its source."""
 
 
 class NotWholeError(Exception):
     """The worker does not have the state of a finished step. The text is the reason."""
-
-
-def is_peer_failure(error: BaseException | None) -> bool:
-    """Whether an exception, or its cause, is that of a collective whose peer has failed, and not one of the program's own."""
-    seen = set()
-    while error is not None and id(error) not in seen:
-        seen.add(id(error))
-        if isinstance(error, CheckpointException):
-            return all(is_peer_failure(failure) for failure, _ in error.failures.values())
-        if isinstance(error, dist.DistError | RoundOverError):
-            return True
-        if isinstance(error, RuntimeError) and _GLOO_TRANSPORT.search(str(error)):
-            return True
-        error = error.__cause__ or error.__context__
-    return False
 
 
 @dataclass(slots=True)

@@ -7,12 +7,11 @@ drops its copy only when it has loaded a state, so a failure during the transfer
 """
 
 import os
-import sys
 import weakref
 import zlib
 from collections.abc import Callable, Generator
-from functools import cache, partial
-from typing import Any, NamedTuple, TypeVar
+from functools import partial
+from typing import Any, ClassVar, NamedTuple, TypeVar
 
 import torch
 import torch.distributed as dist
@@ -23,14 +22,15 @@ from torch.optim import Optimizer
 from raftkv.client.jobs.blocking import BlockingHandover
 from raftkv.client.jobs.worker import place_from
 from raftkv.errors import RaftKVError, RoundOverError
+from raftkv.log_line import log_line
 from raftkv.torch._loop.agreement import world_rank, world_size
-from raftkv.torch._loop.digests import entries_of, verify
+from raftkv.torch._loop.digests import verify
 from raftkv.torch._loop.generators import States, continued, get_states
 from raftkv.torch._loop.program import log
 from raftkv.torch._loop.state import State, holders_of, keys_of, labelled, load_state_dicts, parts_of, state_dicts
 from raftkv.torch._loop.torch_private import forget_step
 from raftkv.torch._loop.training import TrainingRun
-from raftkv.torch._loop.verified_state import reporting_replacements, verifiable
+from raftkv.torch._loop.verified_state import verifiable
 from raftkv.torch._survival.finished_step import NotWholeError, WholeState
 from raftkv.torch._survival.transfer import Copy, Label
 from raftkv.training.manifest import Manifest
@@ -47,7 +47,10 @@ class _Watched(NamedTuple):
 
 
 class KeptState:
-    """Of one worker, through all of its worlds. `checkpoint.steps` calls `restore`, `watch` and `unwatch`; worlds.py the rest."""
+    """Of one worker, through all of its worlds. loop_survivors.py calls `restore`, `watch` and `unwatch`; worlds.py the rest."""
+
+    current: ClassVar["KeptState | None"] = None
+    """Set while a function of `in_each_world` runs under an agent."""
 
     def __init__(self) -> None:
         self.loops: weakref.WeakSet[Generator[int, None, None]] = weakref.WeakSet()
@@ -236,16 +239,10 @@ class KeptState:
                 raise RoundOverError("the round has ended, so the results of its last collectives do not count")
 
 
-KEPT: list[KeptState] = []
-"""One while a function of `in_each_world` runs under an agent."""
-
-
 def _load_and_verify(state: State, copy: Copy) -> None:
-    with reporting_replacements(state):
-        load_state_dicts(state, values := copy.values())
-    sent = cache(lambda: dict(entries_of(labelled(state, values))))
-    checked = verifiable(state, copy.digests)
-    verify(copy.digests.below(checked), labelled(checked, state_dicts(checked)), alone=True, read=lambda name: sent().get(name))
+    load_state_dicts(state, copy.values())
+    checked = verifiable(state)
+    verify(copy.digests.below(checked), labelled(checked, state_dicts(checked)), holders_of(state), alone=True)
 
 
 def _from_last_step(watched: _Watched, make: Callable[[Label, State], Result]) -> Result | None:
@@ -259,7 +256,7 @@ def _from_last_step(watched: _Watched, make: Callable[[Label, State], Result]) -
 
 
 def _say_no_state(reason: str) -> None:
-    sys.stderr.write(f"raftkv: rank {os.environ['RANK']} has no state for the next world: {reason}\n")
+    log_line(f"rank {os.environ['RANK']} has no state for the next world: {reason}")
 
 
 def _gathered(mine: Any) -> list[Any]:

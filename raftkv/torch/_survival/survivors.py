@@ -20,9 +20,11 @@ from typing import Any
 
 from raftkv.clock import SystemClock
 from raftkv.errors import ConfigError, RaftKVError
+from raftkv.log_line import log_line
+from raftkv.torch._loop.agreement import is_peer_failure
 from raftkv.torch._loop.program import log
 from raftkv.torch._loop.training import TrainingRun
-from raftkv.torch._survival.finished_step import FinishedStep, NotWholeError, WholeState, is_peer_failure
+from raftkv.torch._survival.finished_step import FinishedStep, NotWholeError, WholeState
 from raftkv.training import manifest
 from raftkv.training.manifest import ACCEPTED, HAS_MANIFEST, OFFERED, Manifest
 from raftkv.training.resume import free_location
@@ -178,7 +180,7 @@ class Survivor:
                 self._hand_over(folder, write, extension)
         except RaftKVError as error:
             if self._handing_over:
-                _say(f"WARNING: this survivor cannot save: {error}")
+                log_line(f"WARNING: this survivor cannot save: {error}")
         finally:
             self._close()
 
@@ -196,10 +198,10 @@ class Survivor:
             saved.write()
         except BaseException as error:  # noqa: BLE001  # torch's CheckpointException is no Exception
             if saved is not None:
-                _say(f"WARNING: the save of step {saved.step} has failed, so the last regular checkpoint counts: {error!r}")
+                log_line(f"WARNING: the save of step {saved.step} has failed, so the last regular checkpoint counts: {error!r}")
                 manifest.remove(saved.location)
             elif not isinstance(error, NotWholeError) or (self._progress is not None and run.client.job().place.worker == 0):
-                _say(f"this survivor cannot save: {error}")
+                log_line(f"this survivor cannot save: {error}")
             self._handover.decline()
         else:
             self._announce(saved)
@@ -218,21 +220,19 @@ class Survivor:
             run.first_job_step + last.step,
             progress=last.state[1],
             survivor=OFFERED,
+            trained_sizes=run.growth.trained_sizes,
+            failed_sizes=run.growth.failed_sizes,
         )
 
     def _announce(self, saved: Manifest) -> None:
-        _say(
+        log_line(
             f"this survivor has saved step {saved.step} to {saved.location}"
         )  # once it is accepted, the agent ends this worker
         if not self._handover.saved(saved.location, HAS_MANIFEST + saved.training):
-            _say(
+            log_line(
                 f"WARNING: the save of step {saved.step} has come too late, and does not count. Allow more seconds with survivors_save="
             )
             manifest.remove(saved.location)
             return
         with suppress(OSError):  # the next world does the same, if the agent ends this worker first
             replace(saved, survivor=ACCEPTED, announced=True).write()
-
-
-def _say(text: str) -> None:
-    sys.stderr.write(f"raftkv: {text}\n")

@@ -1,0 +1,242 @@
+"""The training behind `checkpoint.steps`. It saves only between two bodies of the program's loop."""
+
+import os
+import sys
+from collections.abc import Callable, Generator
+from contextlib import AbstractContextManager
+from dataclasses import dataclass, replace
+from typing import Any
+
+import torch
+import torch.distributed.checkpoint as dcp
+from torch.distributed.checkpoint.stateful import Stateful
+from torch.utils.data import DataLoader
+
+from raftkv.client.jobs.worker import place_from
+from raftkv.errors import ConfigError
+from raftkv.torch._adapters.accelerate_loops import check_schedulers
+from raftkv.torch._loop.agreement import world_size
+from raftkv.torch._loop.async_saves import AsyncSaves, copied, group_for_saves
+from raftkv.torch._loop.draws import Draws
+from raftkv.torch._loop.generators import get_states, set_states
+from raftkv.torch._loop.patching import is_older
+from raftkv.torch._loop.program import absolute, in_job, log
+from raftkv.torch._loop.records import record_checkpoint
+from raftkv.torch._loop.sampler import ElasticSampler, first_batching, warn_of_other_batches
+from raftkv.torch._loop.state import (
+    State,
+    for_saving,
+    holders_of,
+)
+from raftkv.torch._loop.training import TrainingRun, training_run
+from raftkv.torch._loop.verified_state import VerifiedState, check_optimizers, use_device_of
+from raftkv.torch._survival.loop_survivors import Restored, survivors_of_loop
+from raftkv.torch._survival.survivors import end_survivors
+from raftkv.training.batches import Batching
+from raftkv.training.manifest import Manifest, Progress
+from raftkv.training.resume import free_location
+
+PATTERNS = ("step-*-world-*/.metadata",)
+
+
+@dataclass(frozen=True, slots=True)
+class Options:
+    """The options of `steps` for checkpoints."""
+
+    folder: str | os.PathLike[str]
+    keep: int | None
+    survivor_timeout_s: float | None
+    is_async: bool
+    restores_generators: bool | None
+
+
+class CustomLoop:
+    """The generator of a `Loop` must not refer to that: a `break` then frees it at once, which ends the training."""
+
+    def __init__(self, state: State, options: Options, loader: DataLoader | None) -> None:
+        self._state = state
+        self._options = options
+        self._loader = loader
+        self._verified: VerifiedState
+        self._draws = Draws() if options.restores_generators is None else None
+        self._async: AsyncSaves | None = None
+        self.survivors = survivors_of_loop(options.survivor_timeout_s)
+        self.loop: Callable[[], AbstractContextManager[object] | None] = lambda: None
+        self.closing: list[BaseException | None] = []
+        """Has one item when `Loop` closes the generator: the exception of its block."""
+        self.sampler: ElasticSampler | None = None if loader is None else loader.batch_sampler
+        self.run: TrainingRun | None = None
+        self.step = 0
+        self.batches: list[tuple[Any, float]] = []
+
+    def alone(self, total: int, first: int = 0) -> Generator[int, None, None]:
+        """Yields the steps, and reads their batches."""
+        reading = None if self.sampler is None else self.sampler.read(self._loader, first)
+        for step in range(first, total):
+            self.step, self.batches = step, [] if reading is None else next(reading)
+            yield step
+
+    def in_job(self, total: int, every: int, name: str | None, resume_from: str | None) -> Generator[int, None, None]:
+        """As `alone`, from the latest checkpoint and with saves."""
+        end_survivors()
+        use_device_of(self._state)
+        check_optimizers(self._state)
+        with training_run(name, resume_from) as run:
+            saved_step = self._resume(run, total)
+            self._async = AsyncSaves(run) if self._options.is_async else None
+            self.survivors.start(run, self._verified, self._close_loop)
+            self._check_survivors()
+            self.run = run
+            try:
+                if run.step // every > saved_step // every or saved_step < run.step == total:
+                    self._save(run)  # a failure has prevented this save, and survivors have passed their state on
+                for step in self.alone(total, first := run.step):
+                    if self._draws is not None:
+                        self._draws.begin_step()
+                    yield step
+                    self.end_step(run)
+                    if step == first:  # positions in the data often begin equal
+                        self._verified.survey(with_new_optimizers=self.survivors.keep_state)
+                        self._check_survivors()
+                    self._collect(run, wait=False)
+                    if run.step < total and run.stops.should_stop():
+                        self.save_and_stop(run)
+                    if run.step == total or run.step % every == 0:
+                        self._save(run)
+                self._collect(run, wait=True)
+                run.finish()
+                self.survivors.finish()
+            except GeneratorExit as unknown:  # `break` ends the loop normally
+                error, on_end = self.closing[0] if self.closing else unknown, run.on_end
+                run.on_end = lambda _: on_end(error)
+                run.growth.end(error)
+            finally:
+                self.run = None
+                self._end_async(run)
+
+    def _resume(self, run: TrainingRun, total: int) -> int:
+        """Returns the step of the latest regular checkpoint. Survivors may be further."""
+        saved = run.resume(self._options.folder, trained=holders_of(self._state), limit=total, patterns=PATTERNS)
+        step, workers, drawn = self._load(run, saved)
+        check_schedulers(self._state, workers, total, run.limit_sizes)
+        if self._draws is not None:
+            self._draws.resume(drawn | get_states() if drawn and run.has_trained else drawn)
+        elif self._options.restores_generators and not run.has_trained:
+            set_states(drawn)
+        if self.sampler is not None and self.sampler.split.placeholders:
+            log(self.sampler.split.describe())
+        run.section(None)
+        run.begin_loop(step)
+        return next((each.step for each in run.saves.checkpoints if not each.survivor), 0)
+
+    def _load(self, run: TrainingRun, saved: Manifest | None) -> Restored:
+        drawn = get_states if self._draws is None else self._draws.states
+        self._verified = VerifiedState(self._state, run.limit_sizes, has_sampler=self.sampler is not None, drawn=drawn)
+        kept = self.survivors.restore(run, self._verified, saved)
+        if kept is not None:
+            _check_samples(Progress(kept.workers), self.sampler)
+            return kept
+        return Restored(0, 0, {}) if saved is None else load_state(self._verified, saved, self.sampler, {})
+
+    def _check_survivors(self) -> None:
+        if self._verified.ranks.obstacle:
+            self.survivors.refuse(self._verified.ranks.obstacle)
+
+    def _close_loop(self, error: BaseException) -> None:
+        if (loop := self.loop()) is not None:
+            loop.__exit__(None, error, None)
+
+    def end_step(self, run: TrainingRun) -> None:
+        """The state is that after the current step."""
+        if self._draws is not None:
+            self._draws.end_step()
+        run.step_done(self.step + 1)
+        self.survivors.step_done(run.step, self._progress(run.step))
+
+    def _progress(self, step: int) -> Progress:
+        if (sampler := self.sampler) is None:
+            return Progress(world_size())
+        batching, steps = Batching(1, sampler.split.global_batch, 1), sampler.steps_per_epoch
+        return Progress(world_size(), batching, step // steps, step % steps, steps, sampler.fingerprint)
+
+    def save_and_stop(self, run: TrainingRun) -> None:
+        """Raises SystemExit."""
+        self._save(run)
+        self._collect(run, wait=True)
+        run.stop()
+
+    def _save(self, run: TrainingRun) -> None:
+        self._collect(run, wait=True)
+        with run.steps.saving():
+            run.saves.claim_folder()
+            location = location_of(self._options.folder, run.step, run.training.name, run.saves.world)
+            progress = self._progress(run.step)
+            saved = run.describe(location, progress)
+            if self._async is not None and run.saves.writes:
+                # Not in the background, where a failure could leave files that the next world does not delete.
+                saved.write_ahead(is_folder=True)
+            values = self._verified.prepare_save(location, {})
+            run.saves.has_diverged = self._verified.has_diverged
+            saved = replace(saved, diverged=run.saves.has_diverged)
+            if self._async is None:
+                dcp.save(values, checkpoint_id=location)
+                run.saves.add(record_checkpoint(run.client, saved, writes=run.saves.writes))
+                self._rotate(run)
+            else:
+                self._async.add(saved, _write_async(values, location))
+        self._check_survivors()
+        self.survivors.step_done(run.step, progress)  # a program's own `get_state_dict` steps an optimizer that has no state
+
+    def _collect(self, run: TrainingRun, *, wait: bool) -> None:
+        if self._async is not None and self._async.collect(wait=wait):
+            with run.steps.saving():
+                self._rotate(run)
+
+    def _rotate(self, run: TrainingRun) -> None:
+        if self._options.keep is not None:
+            run.saves.delete(run.saves.beyond(self._options.keep))
+
+    def _end_async(self, run: TrainingRun) -> None:
+        if self._async is not None and self._async.close(sys.exception()):
+            self._rotate(run)
+
+
+def load_state(verified: VerifiedState, saved: Manifest, sampler: ElasticSampler | None, options: dict[str, Any]) -> Restored:
+    """The load of `checkpoint.steps` and of `checkpoint.load`. `options` go to torch's `load`."""
+    _check_samples(saved.progress, sampler)
+    return Restored(saved.step, saved.progress.workers, verified.load(saved.location, saved.step, options))
+
+
+def _check_samples(resumed: Progress, sampler: ElasticSampler | None) -> None:
+    if sampler is not None and resumed.batching is not None:
+        first_batching(resumed.batching, resumed, sampler.split.global_batch)
+        if resumed.order != sampler.fingerprint:
+            raise ConfigError(f"cannot resume with {sampler.fingerprint}: the checkpoint has {resumed.order}")
+    if resumed.workers in {0, world_size()}:
+        return
+    if sampler is None:
+        log(
+            f"WARNING: the number of workers has changed from {resumed.workers} to {world_size()}. If the samples of a step"
+            " depend on it, some are now repeated or skipped: choose them with an ElasticSampler"
+        )
+    else:
+        replicas = max(1, resumed.workers * sampler.split.workers // world_size())
+        warn_of_other_batches(sampler.split, replace(sampler.split, workers=replicas))
+
+
+def location_of(folder: str | os.PathLike[str], step: int, training: str, world: int) -> str:
+    """Each world has its own names, so one that repeats a step does not overwrite a complete checkpoint.
+
+    Tokens begin anew on another cluster, and a folder may have several trainings, so a name can be taken.
+    """
+    location = f"{absolute(folder).rstrip('/')}/step-{step:08}-world-{world}"
+    return free_location(location, place_from().job, training, marker=".metadata") if in_job() else location
+
+
+def _write_async(state: State, location: str) -> Callable[[], object]:
+    """Returns when the state is copied. The result waits until all workers have written their parts."""
+    values = {key: each.state_dict() if isinstance(each, Stateful) else each for key, each in for_saving(state).items()}
+    if is_older(torch.__version__, "2.13"):  # torch 2.6 copies only what it moves to the CPU
+        values = copied(values, on_devices=False)
+    written: Callable[[], object] = dcp.async_save(values, checkpoint_id=location, process_group=group_for_saves()).result
+    return written
