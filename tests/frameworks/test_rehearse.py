@@ -16,9 +16,6 @@ from itertools import cycle
 from pathlib import Path
 
 import pytest
-
-pytest.importorskip("torch", reason="make test-frameworks")
-
 import torch
 import torch.distributed as dist
 from torch import nn
@@ -28,9 +25,11 @@ from raftkv.torch import checkpoint
 from raftkv_chaos.rehearse.rehearsal import CHECKS, Rehearsal, exit_status
 from raftkv_chaos.rehearse.run import Options
 from tests.frameworks import tiny
+from tests.frameworks.programs import Script
 from tests.torch.agents import Agent, agents, descendants, wait_until
 
 pytestmark = [pytest.mark.filterwarnings("ignore"), pytest.mark.timeout(600)]
+
 
 GUIDE = (Path(__file__).parents[2] / "docs/training/rehearse.md").read_text()
 COMMAND = ("-m", "raftkv_chaos.command", "rehearse")
@@ -103,7 +102,7 @@ def test_a_right_loop_with_dropout_and_batch_norm_is_the_same(rehearse):
     ("without", "fault", "step", "quantity"),
     [
         ("scheduler", "notice", 6, "scheduler's position"),
-        ("scheduler", "shrink", 7, "learning rate"),
+        pytest.param("scheduler", "shrink", 7, "learning rate", marks=pytest.mark.exhaustive),
         ("model", "notice", 6, "weights before the step"),
         ("optimizer", "kill", 5, "weights"),
         ("average", "shrink", 6, "untrained tensors"),
@@ -148,26 +147,76 @@ def averaging(kind, *, is_kept=False):
                 logged[step] = [each.bfloat16() for each in weights], [each * 1.5 for each in average]
 
 
-@pytest.mark.parametrize(("kind", "fault"), [("list", "kill"), ("list", "grow"), ("lazy", "notice"), ("sum", "shrink")])
+@pytest.mark.parametrize(
+    ("kind", "fault"),
+    [
+        ("list", "kill"),
+        pytest.param("list", "grow", marks=pytest.mark.exhaustive),
+        pytest.param("lazy", "notice", marks=pytest.mark.exhaustive),
+        pytest.param("sum", "shrink", marks=pytest.mark.exhaustive),
+    ],
+)
 def test_an_average_outside_the_state_is_reported_wherever_it_is(rehearse, kind, fault):
     assert rehearse(partial(averaging, kind), fault, at=4, steps=7)[fault].quantity == "averaged weights"
 
 
-@pytest.mark.parametrize("kind", ["list", "lazy", "sum"])
+@pytest.mark.parametrize("kind", ["list", *(pytest.param(each, marks=pytest.mark.exhaustive) for each in ("lazy", "sum"))])
 def test_an_average_in_the_state_is_the_same_although_other_tensors_are_lost(rehearse, kind):
     verdicts = rehearse(partial(averaging, kind, is_kept=True), "notice", "grow", at=4, steps=7)
     assert exit_status([*verdicts.values()]) == 0
 
 
-def diverging():
-    from tests.frameworks.test_rank_state import drawing  # noqa: PLC0415  # needs the frameworks
+class Augmented(torch.utils.data.Dataset):
+    def __len__(self):
+        return 40
 
-    drawing("two rates")
+    def __getitem__(self, index):
+        return tiny.samples()[index][0] + torch.rand(8)
 
 
-def test_diverged_replicas_get_their_remedy(rehearse):
-    pytest.importorskip("tests.frameworks.test_rank_state", reason="make test-frameworks")
-    assert "same state and learning rate" in rehearse(diverging)["undisturbed"].remedy
+def augmenting(*, loses_moments=False, ends_step=False, processes=1, generators=True):
+    """An epoch has five steps. The scheduler steps after its validation."""
+    dist.init_process_group("gloo")
+    model = nn.parallel.DistributedDataParallel(tiny.network())
+    optimizer = torch.optim.Adam(model.parameters())
+    scheduler = torch.optim.lr_scheduler.StepLR(optimizer, 1)
+    state = {"model": model, "scheduler": scheduler} | ({} if loses_moments else {"optimizer": optimizer})
+    sampler = checkpoint.ElasticSampler(Augmented(), global_batch=8)
+    loader = DataLoader(Augmented(), batch_sampler=sampler, num_workers=processes)
+    with checkpoint.steps(state, "saved", total=100, every=100, loader=loader, generators=generators) as steps:
+        for step in steps:
+            optimizer.zero_grad()
+            for inputs, weight in steps.batches:
+                (model(inputs / 2).square().mean() * weight).backward()
+            optimizer.step()
+            if step % 5 == 4:
+                list(steps.evaluating(range(2), ends_step=ends_step))
+                scheduler.step()
+
+
+def test_other_augmentations_of_the_same_indices_are_a_remark(rehearse):
+    verdicts = rehearse(augmenting, "notice", "shrink", steps=7)
+    assert exit_status([*verdicts.values()]) == 0
+    assert "the same indices give other values" in verdicts["notice"].remark
+
+
+@pytest.mark.parametrize(
+    ("options", "detail", "remedy"),
+    [
+        ({"loses_moments": True}, "step 3, weights: the optimizer's exp_avg", "Put the optimizer"),
+        ({"ends_step": True}, "step 6, learning rate: 0.001 instead of 0.0001; at the end of an epoch", "Remove ends_step"),
+    ],
+)
+def test_a_loss_is_found_despite_augmentations_and_gets_a_remedy_that_applies(rehearse, options, detail, remedy):
+    verdict = rehearse(partial(augmenting, **options), "notice", steps=7, nodes=1)["notice"]
+    assert verdict.detail.startswith(detail)
+    assert verdict.remedy.startswith(remedy)
+
+
+def test_draws_that_begin_again_are_a_difference(rehearse):
+    verdict = rehearse(partial(augmenting, processes=0, generators=False), "notice", steps=5, nodes=1)["notice"]
+    assert verdict.quantity == "random draws"
+    assert verdict.remedy.startswith("Pass generators=True")
 
 
 def differs_in_a_job():
@@ -179,13 +228,11 @@ def test_a_training_that_the_job_alone_changes_is_reported(rehearse):
 
 
 def larger_steps():
-    from tests.frameworks.programs import Script  # noqa: PLC0415  # needs the frameworks
 
     Script(global_batch=24, epochs=4).run("transformers")
 
 
 def test_a_global_batch_that_the_program_requests_is_no_difference(rehearse):
-    pytest.importorskip("tests.frameworks.programs", reason="make test-frameworks")
     verdict = rehearse(larger_steps, "options")["options"]
     assert verdict.result == "same"
     assert "steps of 24 samples instead of 16" in verdict.detail
@@ -234,7 +281,7 @@ def test_without_a_gpu_for_another_node_the_job_grows_from_a_smaller_size(testbe
 # --- the user's files
 
 
-@pytest.mark.parametrize("folder", ["saved", ".", "{work}/saved", "link"])
+@pytest.mark.parametrize("folder", ["saved", ".", pytest.param("{work}/saved", marks=pytest.mark.exhaustive), "link"])
 def test_real_checkpoints_are_neither_read_nor_changed(rehearse, tmp_path, folder):
     """A training would refuse to start beside this damaged one."""
     work = tmp_path / "work"
@@ -339,13 +386,14 @@ def test_a_file_in_shared_memory_does_not_change(tmp_path, change):
 
 
 def test_a_child_process_cannot_change_a_real_file(rehearse, tmp_path):
-    if ctypes.CDLL(None).syscall(444, None, ctypes.c_long(0), 1) < 2 or tmp_path.is_relative_to("/dev"):
-        pytest.skip("needs Landlock, and a temporary folder outside /dev/shm")
-    (real := tmp_path / "work/real.txt").write_text("old")
-    (tmp_path / "work/train.py").write_text("import os\nos.system('echo new > real.txt')")
-    rehearse("train.py")
-    assert "Permission denied" in (tmp_path / "logs/undisturbed-node-0.log").read_text()
-    assert real.read_text() == "old"
+    if ctypes.CDLL(None).syscall(444, None, ctypes.c_long(0), 1) < 2:
+        pytest.skip("needs Landlock")
+    with tempfile.NamedTemporaryFile(dir="/var/tmp") as real:  # tmp_path may be in /dev/shm, which stays writable
+        Path(real.name).write_text("old")
+        (tmp_path / "work/train.py").write_text(f"import os\nos.system('echo new > {real.name}')")
+        rehearse("train.py")
+        assert "Permission denied" in (tmp_path / "logs/undisturbed-node-0.log").read_text()
+        assert real.read() == b"old"
 
 
 # --- the command

@@ -127,14 +127,15 @@ def _print_table(verdicts: Sequence[Verdict]) -> None:
     console = Console(highlight=False, markup=False, emoji=False, width=None if sys.stdout.isatty() else 128)
     fixed = [Column(name, no_wrap=True) for name in ("CHECK", "RESULT", "LOST")]
     table = Table(*fixed, Column("DETAIL", overflow="fold"), box=None, pad_edge=False)
-    remedies: dict[str, list[str]] = {}
+    notes: dict[tuple[str, str], list[str]] = {}
     for each in verdicts:
         lost = "" if each.seconds_lost is None else f"{each.seconds_lost:.1f} s"
         if each.repeated_steps:
             lost += f", {each.repeated_steps} step{'s' * (each.repeated_steps > 1)}"
         table.add_row(each.check, Text(each.result, _COLORS[each.result]), lost, each.detail)
-        if each.remedy:
-            remedies.setdefault(each.remedy, []).append(each.check)
+        for kind, text in (("Likely remedy", each.remedy), ("Remark", each.remark)):
+            if text:
+                notes.setdefault((kind, text), []).append(each.check)
     console.print(table)
-    for remedy, checks in remedies.items():
-        console.print(f"\nLikely remedy ({', '.join(checks)}): {remedy}")
+    for (kind, text), checks in notes.items():
+        console.print(f"\n{kind} ({', '.join(checks)}): {text}")

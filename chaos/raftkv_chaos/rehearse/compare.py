@@ -8,6 +8,7 @@ An update is compared in the order of cause and effect, so the first quantity th
 import math
 from collections import ChainMap, Counter
 from collections.abc import Collection, Iterator, Mapping, Sequence
+from dataclasses import replace
 from enum import StrEnum
 from itertools import pairwise
 from typing import NamedTuple
@@ -70,6 +71,10 @@ class Comparison:
         self._replicated = all(each.weights == update.ranks[0].weights for update in reference for each in update.ranks)
         drawn = [sample for update in reference if update.number == 0 for sample in samples_of(update).elements()]
         self._repeats_samples = len(set(drawn)) < 0.9 * len(drawn)
+        self._draws = draws_in_steps(reference)
+        indices = [_indices(update) for update in reference if update.number == 0]
+        self._has_indices = sum(old != new for old, new in pairwise(indices)) > len(indices) / 2
+        """Otherwise the program's loaders, if it has any, are not the source of its batches."""
         self._moved: dict[tuple[int, int], float] = {}
         self._first_others = ChainMap(*(update.ranks[0].others for update in reference))
         self._trained = {name for update in reference for name in update.ranks[0].weights}
@@ -84,6 +89,21 @@ class Comparison:
     def first(self, run: Sequence[WorldUpdate], ignored: Collection[Quantity] = ()) -> Difference | None:
         """Steps that a later world has repeated are compared each time."""
         return next((each for each in self._differences(run) if each.quantity not in ignored), None)
+
+    def first_without_draws(self, run: Sequence[WorldUpdate], step: int) -> Difference | None:
+        """For a run that has other random numbers from this step on. Compares the state before it, and then rates and indices."""
+        update = next(each for each in reversed(run) if (each.step, each.number) == (step, 0))
+        old = self._reference[step, 0].ranks[0]
+        new = update.ranks[0]
+        if detail := _furthest(old.moments, new.moments, self._tolerance * _norm(old.moments), "the optimizer's "):
+            return Difference(step, Quantity.WEIGHTS, detail)
+        parameters = {name: each for name, each in old.others.items() if name.partition(" ")[0] not in old.buffers}
+        if name := self._others(replace(old, others=parameters), new):
+            return Difference(step, Quantity.OTHERS, name)
+        first = self._reference[min(self._reference)].ranks[0]
+        if {*new.generators} & {*first.generators} - {*old.generators}:
+            return Difference(step, Quantity.DRAWS, "they repeat those of the first step")
+        return self.first(run, OF_VALUES)
 
     def _differences(self, run: Sequence[WorldUpdate]) -> Iterator[Difference]:
         first_steps = {sample: update.step for update in reversed(run) for sample in samples_of(update)}
@@ -117,7 +137,8 @@ class Comparison:
         if not all(_distance(old.gradients, new.gradients) < SAME_GRADIENT * _norm(old.gradients) for old, new in pairs):
             yield from self._samples(expected, found, earlier)
         for old, new in pairs:
-            cause = Quantity.DRAWS if same_size and old.generators != new.generators else Quantity.GRADIENTS
+            has_other_draws = self._draws and (not same_size or _generators(expected) != _generators(found))
+            cause = Quantity.DRAWS if has_other_draws else Quantity.GRADIENTS
             yield cause, _furthest(old.gradients, new.gradients, self._tolerance * _norm(old.gradients), "the gradient of ")
             if self._replicated:
                 yield Quantity.REPLICAS, _furthest(found.ranks[0].weights, new.weights, 0)
@@ -131,6 +152,9 @@ class Comparison:
         if (
             old.total() != new.total() and _checksum(expected) == _checksum(found) != 0
         ):  # the rows are time steps, as for an LSTM
+            return
+        if self._has_indices and _indices(expected) == _indices(found):
+            yield Quantity.DRAWS, "the same indices give other values, as with random augmentations"
             return
         if _share_batches(found) and not _share_batches(expected):
             yield Quantity.REPEATS, "two workers train the same batches"
@@ -208,6 +232,20 @@ def first_outside_stream(one: Sequence[WorldUpdate], other: Sequence[WorldUpdate
         if mine.keys() - theirs.keys() or (mine.total() == theirs.total() and mine != theirs):
             return update.step
     return None
+
+
+def _generators(update: WorldUpdate) -> list[list[str]]:
+    return [each.generators for each in update.ranks]
+
+
+def _indices(update: WorldUpdate) -> set[int]:
+    return {index for each in update.ranks for index in each.indices}
+
+
+def first_epoch_end(run: Sequence[WorldUpdate]) -> int | None:
+    """The first step after which a loader begins again."""
+    ends = (old.step for old, new in pairwise(run) if new.ranks[0].begins_epoch and not old.ranks[0].begins_epoch)
+    return next((step for step in ends if step < run[-1].step), None)
 
 
 def _checksum(update: WorldUpdate) -> int:

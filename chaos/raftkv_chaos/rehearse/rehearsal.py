@@ -1,6 +1,7 @@
 """Chooses the runs that each fault needs, and judges them.
 
-Only what two undisturbed runs reproduce is compared. A verdict is SAME only if that includes the samples and the weights.
+Only what two undisturbed runs reproduce is compared. A resume must keep the restored state, the rates and the indices of the
+samples. Other random numbers are a remark, unless they repeat earlier ones.
 """
 
 import shutil
@@ -14,14 +15,15 @@ from statistics import median
 from raftkv_chaos.rehearse.compare import (
     OF_VALUES,
     Comparison,
-    Difference,
     Quantity,
     draws_in_steps,
+    first_epoch_end,
     first_outside_stream,
     is_finite,
     samples_of,
 )
 from raftkv_chaos.rehearse.mirror import RealPathError
+from raftkv_chaos.rehearse.remedies import remedy_for
 from raftkv_chaos.rehearse.run import Options, Run
 from raftkv_chaos.rehearse.testbed import Testbed
 from raftkv_chaos.rehearse.trace import Fault, Feature, Kind, Plan, Trace, WorldUpdate
@@ -34,33 +36,13 @@ MOST_ATTEMPTS = 20
 ROUNDING, ROUNDING_OF_HALVES = 0.01, 0.1
 """Tolerances. Rounding itself is far smaller, but it flips single ReLUs, and grows from step to step."""
 
-_SCHEDULE = (
-    "Put the scheduler and its optimizer into the state: state_of(model, optimizer, scheduler=scheduler). It must step once in each step, and the"
-    " rate must not depend on the number of workers."
-)
-REMEDIES = {
-    Quantity.STEPS: "Take the number of the step from the checkpoint, and keep the total independent of the number of workers.",
-    Quantity.RESTORED: "Put this model into the state, and do not initialize it again after the load.",
-    Quantity.RATE: _SCHEDULE,
-    Quantity.SCHEDULER: _SCHEDULE,
-    Quantity.COUNT: "Keep the global batch with an ElasticSampler, or give the job a fixed size. Accumulate within one step.",
-    Quantity.REPEATS: "Pass a loader with an ElasticSampler or generators=True, or put each worker's position or generator into the state.",
-    Quantity.SAMPLES: "Pass a loader with an ElasticSampler, or put the position in the data into the state. Fetch no batch"
-    " ahead of its step. Seed splits of the data, and seed augmentations by epoch and sample.",
-    Quantity.REPLICAS: "Give all workers the same state and learning rate, and average their gradients.",
-    Quantity.DRAWS: "The global random generators differ. Pass generators=True to checkpoint.steps or load, or seed them in each step.",
-    Quantity.GRADIENTS: "Put all that the loss depends on into the state, such as counters, generators and hidden states. After"
-    " a change of size, weight each batch's loss by its part of the step; a loss across a batch needs a fixed size.",
-    Quantity.WEIGHTS: "The gradients are the same, so the optimizer differs. Put each optimizer into the state.",
-    Quantity.AVERAGES: "Create the average before the loop, and put it into the state: state_of(model, optimizer, average=average).",
-    Quantity.OTHERS: "Put the module that has this tensor into the state: state_of(model, optimizer, average=average).",
-}
+_NO_EPOCH_END = "No epoch has ended. To stop there too, give the program less data, or raise --steps."
 _REFUSED = "Follow the error; the logs have all of it."
 _RESUME = "Use attach(trainer) or checkpoint.steps, or save within the first steps and load that checkpoint at the start."
 _PATH = "Make the path relative, or pass it as an argument. If its folder has no checkpoints, allow that with --writable."
 _INPUT = "If it is an input, such as data or pretrained weights, name it or its folder with --readable."
 _SEED = "Seed each generator that the program creates, and call torch.use_deterministic_algorithms(True)."
-_FIT = "Remove global_batch=, or set a batch size and an accumulation that give it. raftkv also seeds samplers by epoch."
+_FIT = "Remove global_batch=, or set a batch size and an accumulation that give it."
 
 
 class Result(StrEnum):
@@ -85,6 +67,8 @@ class Verdict:
     resumed_after: int | None = None
     repeated_steps: int | None = None
     seconds_lost: float | None = None
+    remark: str = ""
+    """What the check could not compare."""
 
 
 def exit_status(verdicts: Sequence[Verdict]) -> int:
@@ -145,7 +129,7 @@ class Rehearsal:
             return [Verdict(UNDISTURBED, Result.UNKNOWN, *error.args)]
         for check in checks:
             try:
-                verdicts.append(self._without_raftkv() if check == OPTIONS else self._disturbed(Fault(check)))
+                verdicts.append(self._check(check))
             except _UnknownError as error:
                 verdicts.append(Verdict(check, Result.UNKNOWN, *error.args))
         return verdicts
@@ -168,8 +152,6 @@ class Rehearsal:
             remedy = f"The program must run under torchrun on {plan.workers} workers."
             if "Permission denied" in trace.failure:
                 remedy = _PATH
-            elif "the replicas have diverged" in trace.failure:
-                remedy = REMEDIES[Quantity.REPLICAS]
             elif "ConfigError" in trace.failure:
                 remedy = _REFUSED
             elif trace.timed_out:
@@ -188,6 +170,21 @@ class Rehearsal:
         return self._references[key]
 
     # --- checks
+
+    def _check(self, check: str) -> Verdict:
+        """A notice also comes at the end of an epoch, where programs evaluate, export, and step their schedulers."""
+        if check == OPTIONS:
+            return self._without_raftkv()
+        verdict = self._disturbed(Fault(check), self._options.at)
+        if check != Fault.NOTICE or self._options.at or verdict.result != Result.SAME:
+            return verdict
+        end = first_epoch_end(self._reference(self._plan).updates())
+        if end is None:
+            return replace(verdict, remark=f"{verdict.remark} {_NO_EPOCH_END}".lstrip())
+        at_end = self._disturbed(Fault.NOTICE, end)
+        return (
+            replace(at_end, detail=f"{at_end.detail}; at the end of an epoch") if at_end.result == Result.DIFFERENT else verdict
+        )
 
     def _undisturbed(self) -> Verdict:
         if 0 < (gpus := len(self._testbed.gpus)) < self._plan.workers:
@@ -228,7 +225,8 @@ class Rehearsal:
         expected = [mine._replace(ranks=theirs.ranks) for mine, theirs in zip(in_job, alone, strict=False)]
         verdict = self._judge(OPTIONS, expected, in_job, _rounding(reference))
         if verdict.result == Result.DIFFERENT:
-            return replace(verdict, remedy=f"raftkv changes this training even without a fault. {_FIT}")
+            cause = _FIT if reference.of(Kind.GLOBAL_BATCH) else "It seeds the samplers of frameworks by epoch."
+            return replace(verdict, remedy=f"raftkv changes this training even without a fault. {cause}")
         return replace(verdict, detail=f"with and without raftkv, {verdict.detail}")
 
     def _per_sample(self) -> Plan:
@@ -237,13 +235,13 @@ class Rehearsal:
     def _switched_off(self) -> list[str]:
         return [each for each in (Feature.DROPOUT, Feature.BATCH_NORM) if self._reference(self._plan).uses(each)]
 
-    def _disturbed(self, fault: Fault) -> Verdict:
+    def _disturbed(self, fault: Fault, at: int | None) -> Verdict:
         resizes = fault in {Fault.GROW, Fault.SHRINK}
         # The generators of a killed worker are lost if survivors pass their state on.
         draws_anew = resizes or (fault == Fault.KILL and self._reference(self._plan).uses(Feature.SURVIVORS))
         plan = replace(self._per_sample() if draws_anew else self._plan, workers=self._first_size(fault))
         reference = self._reference(plan)
-        trace = self._run_with(fault, plan, reference)
+        trace = self._run_with(fault, at, plan, reference)
         if trace.timed_out or not trace.fault_times_s:
             raise _UnknownError(trace.failure, "See the logs, or raise --timeout.")
         if trace.failure:
@@ -254,10 +252,15 @@ class Rehearsal:
         # With three workers, DDP adds the gradients of a process's first step in another order.
         tolerance = 0 if self._has_equal_bits and not resizes and plan.workers <= 2 else _rounding(reference)
         verdict = self._judge(fault, expected, found, tolerance, other_draws=draws_anew and draws_in_steps(expected))
+        if verdict.quantity is not None:
+            verdict = replace(verdict, remedy=remedy_for(verdict.quantity, trace))
         verdict = _with_costs(verdict, reference, trace)
         if verdict.resumed_after == 0:
             result = Result.DIFFERENT if trace.uses(Feature.NOTICES) or _has_saved(trace, fault) else Result.UNKNOWN
-            return replace(verdict, result=result, detail="the training begins again", remedy=_RESUME, quantity=Quantity.STEPS)
+            remedy = remedy_for(Quantity.STEPS, trace) if trace.uses(Feature.ADAPTER) else _RESUME
+            return replace(verdict, result=result, detail="the training begins again", remedy=remedy, quantity=Quantity.STEPS)
+        if trace.error_of_growth:
+            verdict = replace(verdict, remark=f"{verdict.remark} A larger world has failed: {trace.error_of_growth}".lstrip())
         notes = []
         if resizes:
             size, before = len(found[-1].ranks), f"{plan.workers} worker{'s' * (plan.workers > 1)}"
@@ -274,9 +277,10 @@ class Rehearsal:
             raise _UnknownError("this needs two nodes", "Raise --nodes, or choose other --checks.")
         return workers - of_node if begins_smaller else workers
 
-    def _run_with(self, fault: Fault, plan: Plan, reference: Trace) -> Trace:
+    def _run_with(self, fault: Fault, at: int | None, plan: Plan, reference: Trace) -> Trace:
         steps = reference.steps()
-        at = self._options.at or steps[max(1, len(steps) // 2 - 2)]
+        name = fault if at == self._options.at else f"{fault}, end of epoch"
+        at = at or steps[max(1, len(steps) // 2 - 2)]
         if at not in steps[:-1]:
             raise _UnknownError(f"no update follows one in step {at}", f"Choose --at from {', '.join(map(str, steps[:-1]))}.")
         faults: dict[str, int] = {fault: at}
@@ -285,7 +289,7 @@ class Rehearsal:
         if fault == Fault.KILL and not has_state and reference.uses(Feature.NOTICES) and at > steps[0]:
             faults = {Fault.NOTICE: steps[max(0, steps.index(at) - 2)], **faults}  # leaves a checkpoint to go back to
         last_step = steps[-1] if reference.of(Kind.END) else steps[-1] + 1  # a program that has ended must do so again
-        return self._run(fault, replace(plan, faults=faults, last_step=last_step), saves_before_kill=saves)
+        return self._run(name, replace(plan, faults=faults, last_step=last_step), saves_before_kill=saves)
 
     def _judge(
         self, check: str, expected: list[WorldUpdate], found: list[WorldUpdate], tolerance: float, *, other_draws: bool = False
@@ -293,15 +297,19 @@ class Rehearsal:
         """`other_draws`: the steps draw random numbers, and a right program draws others after this fault."""
         comparison = Comparison(expected, tolerance)
         difference = comparison.first(found, self._irreproducible)
-        if difference and other_draws and difference.quantity in {Quantity.SAMPLES, Quantity.DRAWS, Quantity.GRADIENTS}:
-            difference = comparison.first(found, {*self._irreproducible, *OF_VALUES, Quantity.SAMPLES}) or difference
-            if difference.quantity in {*OF_VALUES, Quantity.SAMPLES}:
-                detail = (
-                    f"new workers draw other random numbers ({difference}). The restored weights and the rates are the same"
-                )
+        remark = ""
+        if difference and difference.quantity == Quantity.DRAWS:
+            remark = f"Random numbers differ, so later gradients and weights are not compared ({difference})."
+            difference = comparison.first_without_draws(found, difference.step)
+        if difference and other_draws and difference.quantity == Quantity.SAMPLES:  # the steps may draw their batches
+            detail = f"new workers draw other random numbers ({difference}). The restored weights and the rates are the same"
+            difference = comparison.first(found, {*self._irreproducible, *OF_VALUES, Quantity.SAMPLES})
+            if difference is None:
                 return Verdict(check, Result.UNKNOWN, detail, "To compare the rest, seed the draws by step and sample.")
         if difference:
-            return _different(check, difference)
+            return Verdict(check, Result.DIFFERENT, str(difference), step=difference.step, quantity=difference.quantity)
+        if remark:
+            return Verdict(check, Result.SAME, "in its restored state, rates and indices", remark=remark)
         if self._irreproducible:
             return Verdict(check, Result.UNKNOWN, "the same in what two undisturbed runs reproduce", _SEED)
         return Verdict(check, Result.SAME, "up to rounding" if Comparison(expected, 0).first(found) else "bit for bit")
@@ -312,10 +320,6 @@ def _with_unread(verdict: Verdict, paths: list[str]) -> Verdict:
         return verdict
     remedy = f"A file was hidden because it may be a checkpoint. {_INPUT} {verdict.remedy}".rstrip()
     return replace(verdict, detail=f"{verdict.detail}; without {', '.join(paths)}", remedy=remedy)
-
-
-def _different(check: str, found: Difference) -> Verdict:
-    return Verdict(check, Result.DIFFERENT, str(found), REMEDIES[found.quantity], found.step, found.quantity)
 
 
 def _rounding(reference: Trace) -> float:

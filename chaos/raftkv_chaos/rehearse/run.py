@@ -14,12 +14,12 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 
 from raftkv.clock import SystemClock, unix_time
-from raftkv.embed.process import Process
 from raftkv.errors import JobNotFoundError
 from raftkv.pb import rendezvous as pb
 from raftkv_chaos.rehearse.mirror import Mirror, RealPathError
 from raftkv_chaos.rehearse.testbed import FORKED_PYTHON, Testbed
 from raftkv_chaos.rehearse.trace import RELEASE, Event, Fault, Feature, Kind, Plan, Trace
+from raftkv_chaos.rigs.torchrun import TORCHRUN, Torchrun, TorchrunJob, rendezvous_flags
 
 POLL_S = 0.05
 EXIT_WAIT_S = 30.0
@@ -41,10 +41,6 @@ class Options:
     readable: tuple[str, ...] = ()
 
 
-class _Agent(Process):
-    ignored_variables = ("",)  # it gets only those of the testbed
-
-
 class _FailedError(Exception):
     """The job cannot reach its last step."""
 
@@ -59,7 +55,7 @@ class Run:
         self._trace = Trace(self.folder)
         self._job = testbed.client.rendezvous(self.folder.name)
         self._nodes = plan.workers // options.workers_per_node
-        self._agents: dict[int, _Agent] = {}
+        self._torchrun = self._job_of_torchrun()
         self._disturbed_rounds: set[int] = set()
         """Errors of their workers are effects of the fault."""
 
@@ -80,33 +76,33 @@ class Run:
             self._end()
         return self._trace
 
-    def _start(self, node: int) -> None:
-        faults, workers, environment = self._plan.faults, self._options.workers_per_node, dict(self._testbed.environment)
-        if gpus := self._testbed.gpus[node * workers : (node + 1) * workers]:
-            environment["CUDA_VISIBLE_DEVICES"] = ",".join(gpus)
+    def _job_of_torchrun(self) -> TorchrunJob:
+        faults = self._plan.faults
         limit_s = self._options.timeout_s
         last_call_s = 1 if Fault.GROW in faults else limit_s  # only a job that is to grow begins below its largest size
-        flags = {
-            "nnodes": f"{self._nodes - (Fault.SHRINK in faults)}:{self._nodes + (Fault.GROW in faults)}",
-            "nproc-per-node": workers,
-            "max-restarts": 2 * len(faults),
-            "local-addr": "127.0.0.1",
-            "rdzv-backend": "raftkv",
-            "rdzv-endpoint": environment["RAFTKV_ENDPOINTS"],
-            "rdzv-id": self._job.job,
-            "rdzv-conf": f"node=node-{node},machine=node-{node},ttl=600,last_call_timeout={last_call_s},"
-            f"shutdown_timeout={limit_s},stay_timeout={limit_s}",
-        }
-        torchrun = [*FORKED_PYTHON, "-m", "torch.distributed.run", *(f"--{name}={value}" for name, value in flags.items())]
+        torchrun = [
+            *FORKED_PYTHON[1:],
+            *TORCHRUN,
+            f"--nnodes={self._nodes - (Fault.SHRINK in faults)}:{self._nodes + (Fault.GROW in faults)}",
+            f"--nproc-per-node={self._options.workers_per_node}",
+            f"--max-restarts={2 * len(faults)}",
+            "--local-addr=127.0.0.1",
+            "--no-python",
+            *rendezvous_flags(self._job.job, self._testbed.environment["RAFTKV_ENDPOINTS"]),
+        ]
         worker = ["-m", f"{__package__}.worker", str(self.folder), str(self._mirror.private(self._options.directory))]
-        command = [*torchrun, "--no-python", *FORKED_PYTHON, *worker]
-        self._agents[node] = _Agent(f"node-{node}", command, log=self.folder / f"node-{node}.log", environment=environment)
-        self._agents[node].start()
+        conf = f"ttl=600,last_call_timeout={last_call_s},shutdown_timeout={limit_s},stay_timeout={limit_s}"
+        return TorchrunJob(self.folder, torchrun, [*FORKED_PYTHON, *worker], self._testbed.environment, conf)
+
+    def _start(self, node: int) -> None:
+        workers = self._options.workers_per_node
+        gpus = self._testbed.gpus[node * workers : (node + 1) * workers]
+        variables = {"CUDA_VISIBLE_DEVICES": ",".join(gpus)} if gpus else {}
+        self._torchrun.add(f"node-{node}", f"node=node-{node},machine=node-{node}", **variables)
 
     def _end(self) -> None:
         """The workers die with their agents. The next run needs their memory."""
-        for agent in self._agents.values():
-            agent.end()
+        self._torchrun.close()
         deadline = CLOCK.now() + EXIT_WAIT_S
         for pid in {event.pid for event in self._trace.events}:
             while Path(f"/proc/{pid}/cwd").exists() and CLOCK.now() < deadline:
@@ -126,7 +122,7 @@ class Run:
             case Fault.KILL:
                 os.kill(first.pid, signal.SIGKILL)
             case Fault.NOTICE:
-                self._give_notice(list(self._agents.values()))
+                self._give_notice(self._torchrun.running())
                 for node in range(self._nodes):
                     self._start(node)
             case Fault.GROW:
@@ -147,7 +143,7 @@ class Run:
             return False
         return not self._trace.uses(Feature.SURVIVORS) or status.handover.token == status.token
 
-    def _give_notice(self, agents: list[_Agent]) -> None:
+    def _give_notice(self, agents: list[Torchrun]) -> None:
         for agent in agents:
             agent.send_signal(signal.SIGTERM)
         self._wait(lambda: not any(agent.running for agent in agents))
@@ -162,7 +158,7 @@ class Run:
     def _shrink(self, old_round: int) -> None:
         """A job that does not accept the smaller size gets its node back."""
         last = self._nodes - 1
-        self._give_notice([self._agents[last]])
+        self._give_notice([self._torchrun.agents[f"node-{last}"]])
         self._wait(lambda: (status := self._job.look()).round > old_round and not status.awaited)
         if self._job.look().phase == pb.GATHERING:
             self._start(last)
@@ -172,10 +168,7 @@ class Run:
     def _has_ended(self) -> bool:
         if ended := self._trace.of(Kind.END):
             return len(ended) >= ended[-1].workers
-        return not self._has_agents() and self._status().outcome == pb.SUCCEEDED
-
-    def _has_agents(self) -> bool:
-        return any(agent.running for agent in self._agents.values())
+        return not self._torchrun.running() and self._status().outcome == pb.SUCCEEDED
 
     def _status(self) -> pb.JobStatus:
         with suppress(JobNotFoundError):
@@ -186,14 +179,16 @@ class Run:
         timeout_s = self._options.timeout_s
         deadline = CLOCK.now() + timeout_s
         while True:
-            had_agents, holds = self._has_agents(), condition()
+            had_agents, holds = self._torchrun.running(), condition()
             if self._trace.read():
                 deadline = CLOCK.now() + timeout_s
                 self._check_events()
             if holds:
                 return
             if not had_agents:
-                raise _FailedError(self._status().reason or f"torchrun has ended: {self._agents[0].log_tail(1)}")
+                raise _FailedError(
+                    self._status().reason or f"torchrun has ended: {self._torchrun.agents['node-0'].log_tail(1)}"
+                )
             if CLOCK.now() > deadline:
                 self._trace.timed_out = True
                 raise _FailedError(f"no progress within {timeout_s:g} s")
@@ -203,6 +198,10 @@ class Run:
         if refused := self._trace.of(Kind.REAL_PATH):
             raise RealPathError(**refused[0].value)
         if errors := [event for event in self._trace.of(Kind.ERROR) if event.round not in self._disturbed_rounds]:
-            raise _FailedError(errors[0].value)
+            if errors[0].workers <= self._plan.workers or self._trace.error_of_growth:
+                raise _FailedError(errors[0].value)
+            self._trace.error_of_growth = errors[0].value  # the job may return to its size
+            self._disturbed_rounds.add(errors[0].round)
+            (self.folder / RELEASE).touch()
         if steps := self._trace.of(Kind.STEP):
             self._on_step(steps[-1].value)

@@ -44,6 +44,12 @@ class Feature(StrEnum):
     """What a program was observed to use."""
 
     ADAPTER = "attach or checkpoint.steps"
+    FRAMEWORK = "attach"
+    ELASTIC_SAMPLER = "ElasticSampler"
+    GENERATORS = "restored generators"
+    SCHEDULER_IN_STATE = "a scheduler in the state"
+    OPTIMIZER_IN_STATE = "an optimizer in the state"
+    ENDS_STEP = "ends_step"
     NOTICES = "notices"
     SURVIVORS = "survivors"
     DROPOUT = "dropout"
@@ -107,14 +113,21 @@ class Update:
     weights: dict[str, Sketch]
     others: dict[str, list[Sketch]]
     """The other tensors of all modules, such as averaged weights. Several modules may have the same name."""
-    generators: str
-    """A digest of the global random generators."""
+    generators: list[str]
+    """Marks of the global random generators. Two states of torch's that are a few draws apart have some in common."""
     checksum: int = 0
     """A sum over the bytes of the samples, which does not depend on how they are cut into rows."""
     averages: list[Average] = field(default_factory=list)
     """Those that have got a new value since the optimizer's last update."""
     loose: dict[str, list[Sketch]] = field(default_factory=dict)
     """All tensors of the process that have the size of an average, by that size."""
+    indices: list[int] = field(default_factory=list)
+    """Of the samples in their dataset; empty: unknown."""
+    begins_epoch: bool = False
+    moments: dict[str, Sketch] = field(default_factory=dict)
+    """The optimizer's, before the update."""
+    buffers: list[str] = field(default_factory=list)
+    """Those of `others` that are no parameters, so that a forward pass may change them."""
 
 
 class Event(NamedTuple):
@@ -149,6 +162,8 @@ class Trace:
         self.fault_times_s: dict[str, float] = {}
         self.failure = ""
         """Why the job has not reached its last step."""
+        self.error_of_growth = ""
+        """Why its first larger world has failed."""
         self.timed_out = False
         self._offsets: dict[Path, int] = {}
 

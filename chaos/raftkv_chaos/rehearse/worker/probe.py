@@ -25,8 +25,10 @@ from torch.optim.optimizer import register_optimizer_step_post_hook, register_op
 from raftkv_chaos.rehearse.compare import FLOAT32_EPSILON
 from raftkv_chaos.rehearse.trace import Average, Feature, Sketch, Update
 from raftkv_chaos.rehearse.worker.averages import WeightRanges, loose_tensors
+from raftkv_chaos.rehearse.worker.indices import Batch, Loaders
 
 COLUMNS, ROWS, SKETCH_SIZE = 1021, 4096, 8
+UPCOMING_NUMBERS = 8
 HALVES = (torch.float16, torch.bfloat16)
 DROPOUTS = ("dropout", "dropout1d", "dropout2d", "dropout3d", "alpha_dropout", "feature_alpha_dropout")
 
@@ -41,11 +43,14 @@ class Probe:
         self._on_update, self._on_batch, self._per_sample = on_update, on_batch, per_sample
         self._uses = dict.fromkeys(Feature, False)
         self._in_module = False
+        self._loaders = Loaders(lambda batch: (_digest_of(_bytes_of(row)) for rows in _batches(batch) for row in rows))
         self.begin_world()
 
     def begin_world(self) -> None:
         """Forgets the step that the end of the last world has interrupted."""
         self._samples: list[str] = []
+        self._sources: list[Batch] = []
+        self._moments: dict[str, Sketch] = {}
         self._checksum = self._nested_steps = 0
         self._before: dict[str, Sketch] = {}
         self._names: weakref.WeakKeyDictionary[Optimizer, dict[int, str]] = weakref.WeakKeyDictionary()
@@ -75,6 +80,7 @@ class Probe:
                 self._in_module = outer
 
         setattr(Module, "__call__", observed)  # noqa: B010  # for the type checker, with and without torch
+        self._loaders.install()
         register_optimizer_step_pre_hook(self._before_step)
         register_optimizer_step_post_hook(self._after_step)
         for name in DROPOUTS:
@@ -110,10 +116,12 @@ class Probe:
                 self._uses[Feature.DROPOUT], each.dropout = True, 0.0 if self._per_sample else each.dropout
         if torch.is_grad_enabled() and any(each.requires_grad for each in module.parameters()):
             self._on_batch()
-            for row in next(_batches(inputs), []):
-                data = row.flatten().clone(memory_format=torch.contiguous_format).view(torch.uint8)
-                self._samples.append(digest(ctypes.string_at(data.data_ptr(), len(data))))  # NumPy is optional
-                self._checksum += int(data.long().pow(3).sum())
+            rows = [*map(_bytes_of, next(_batches(inputs), []))]
+            samples = [*map(_digest_of, rows)]
+            self._samples += samples
+            self._checksum += sum(int(row.long().pow(3).sum()) for row in rows)
+            if source := self._loaders.source_of(samples):
+                self._sources.append(source)
 
     # --- updates
 
@@ -123,6 +131,7 @@ class Probe:
             self._on_batch()
             parameters = self._parameters(optimizer)
             self._before = {name: sketch(each) for name, each in parameters.items()}
+            self._moments = {name: sketch(each) for name, each in _moments_of(optimizer, parameters)}
             self._ranges.setdefault(optimizer, WeightRanges()).add(parameters)
 
     def _after_step(self, optimizer: Optimizer, *_: object) -> None:
@@ -144,7 +153,12 @@ class Probe:
             checksum=self._checksum,
             averages=self._find_averages(optimizer, parameters),
             loose=self._loose[optimizer],
+            indices=[index for each in self._sources for index in each.indices],
+            begins_epoch=any(each.is_first for each in self._sources),
+            moments=self._moments,
+            buffers=[name for name, each in self._tensors() if not isinstance(each, torch.nn.Parameter)],
         )
+        self._sources = []
         self._samples, self._checksum, self._before = [], 0, {}
         self._on_update(optimizer, update)
 
@@ -234,6 +248,22 @@ def digest(data: bytes) -> str:
     return hashlib.blake2b(data, digest_size=8).hexdigest()
 
 
+def _bytes_of(row: Tensor) -> Tensor:
+    return row.flatten().clone(memory_format=torch.contiguous_format).view(torch.uint8)
+
+
+def _digest_of(data: Tensor) -> str:
+    return digest(ctypes.string_at(data.data_ptr(), len(data)))  # NumPy is optional
+
+
+def _moments_of(optimizer: Optimizer, parameters: dict[str, Tensor]) -> Iterator[tuple[str, Tensor]]:
+    for name, parameter in parameters.items():
+        state = optimizer.state.get(parameter, {})
+        for key in sorted(state, key=str) if isinstance(state, dict) else ():
+            if type(state[key]) in {Tensor, DTensor} and state[key].dim():
+                yield f"{key} of {name}", state[key]
+
+
 def _batches(inputs: object) -> Iterator[list[Tensor]]:
     """The rows of each tensor among a model's inputs. Those of a tokenizer lose their padding, which depends on the batch."""
     if isinstance(inputs, Tensor):
@@ -261,10 +291,13 @@ def _only_creates_state(optimizer: Optimizer) -> bool:
     return bool(gradients) and not any(any(sketch(each)) for each in gradients)
 
 
-def _generators() -> str:
-    states: list[object] = [random.getstate(), torch.get_rng_state().tolist()]
+def _generators() -> list[str]:
+    """A resumed loader may draw one seed more or less, so the marks of torch's generator are its next numbers."""
+    copy = torch.Generator("cpu").set_state(torch.get_rng_state())
+    upcoming = torch.empty(UPCOMING_NUMBERS, dtype=torch.int32, device="cpu").random_(generator=copy)
+    states: list[object] = [random.getstate(), *upcoming.tolist()]
     if (numpy := sys.modules.get("numpy.random")) is not None:
         states.append([each.tolist() if hasattr(each, "tolist") else each for each in numpy.get_state()])
     if torch.cuda.is_initialized():
         states.append(torch.cuda.get_rng_state().tolist())
-    return digest(repr(states).encode())
+    return [digest(repr(each).encode()) for each in states]

@@ -12,9 +12,13 @@ from dataclasses import asdict
 from pathlib import Path
 from typing import NoReturn
 
+from torch.optim import Optimizer
+from torch.optim.lr_scheduler import LRScheduler
+
 from raftkv.client.jobs.preemption import Preemption
 from raftkv.client.jobs.worker import ROUND
 from raftkv.clock import unix_time
+from raftkv.torch._loop.state import holders_of, parts_of
 from raftkv_chaos.rehearse.trace import RELEASE, Event, Fault, Feature, Kind, Plan, Sketch, Update
 from raftkv_chaos.rehearse.worker.patches import Arguments, Patches
 from raftkv_chaos.rehearse.worker.probe import Probe, digest
@@ -47,7 +51,9 @@ class Recorder:
         patches.before("raftkv.client.jobs.worker:Worker.announce", self._on_checkpoint)
         for adapter in ADAPTERS:
             patches.before(adapter, self._on_adapter)
-        patches.before("raftkv.torch.checkpoint:load", lambda call: call.update(resume_from=None))
+        patches.before("raftkv.torch.checkpoint:load", self._on_load)
+        patches.before("raftkv.torch.checkpoint:Loop.evaluating", self._on_evaluation)
+        patches.before("raftkv.torch._loop.sampler:ElasticSampler.__init__", lambda _: self._use(Feature.ELASTIC_SAMPLER))
 
     def write(self, kind: Kind, value: object = None) -> None:
         """Any thread may call it."""
@@ -70,9 +76,25 @@ class Recorder:
 
     def _on_adapter(self, call: Arguments) -> None:
         self._use(Feature.ADAPTER)
-        call["resume_from"] = None  # it names a real job
+        self._on_load(call)
         if call.get("global_batch"):
             self.write(Kind.GLOBAL_BATCH, call["global_batch"])
+
+    def _on_load(self, call: Arguments) -> None:
+        call["resume_from"] = None  # it names a real job
+        holders = holders_of(call.get("state"))
+        features = {
+            Feature.FRAMEWORK: "trainer" in call,
+            Feature.GENERATORS: call.get("generators", call.get("loader") is not None),
+            Feature.SCHEDULER_IN_STATE: parts_of(holders, LRScheduler),
+            Feature.OPTIMIZER_IN_STATE: any(isinstance(each, Optimizer) for each in holders),
+        }
+        for feature in filter(features.get, features):
+            self._use(feature)
+
+    def _on_evaluation(self, call: Arguments) -> None:
+        if call.get("ends_step"):
+            self._use(Feature.ENDS_STEP)
 
     def _on_training(self, _call: Arguments) -> None:
         self._reports_steps, self._pending = True, []
