@@ -54,12 +54,9 @@ nav:
   - Training:
       - PyTorch: training/torch.md
       - Embedded members: training/embedded.md
-      - Frameworks: training/frameworks.md
-      - Hugging Face's Trainer: training/trainer.md
-      - Lightning: training/lightning.md
-      - A loop of your own: training/loops.md
+      - Trainer and Lightning: training/frameworks.md
+      - A custom training loop: training/custom-loop.md
       - Rehearsals: training/rehearse.md
-      - Workers that stay: training/survivors.md
       - Schedulers: training/schedulers.md
       - torchft: training/torchft.md
       - JAX: training/jax.md
@@ -105,9 +102,7 @@ nav:
       - Rules of jobs: reference/jobs.md
       - Agents and their store: reference/agents.md
       - Rules of embedded members: reference/embedded-runs.md
-      - Rules of trainings: reference/trainings.md
-      - Checkpoints: reference/checkpoints.md
-      - Verified resumes: reference/verification.md
+      - Resuming: reference/resuming.md
       - Benchmarks of the store: reference/benchmarks.md
       - Benchmarks of training: reference/training-benchmarks.md
   - Internals:

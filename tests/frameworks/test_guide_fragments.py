@@ -1,30 +1,25 @@
-"""The fragments of programs in the guides run in a job, with fewer steps and on one CPU."""
+"""The programs and fragments in the guides run in a job, with fewer steps and on one CPU."""
 
 import re
 from functools import partial
 
-import pytest
-
-from tests.docs.pages import page_named
-
-pytest.importorskip("transformers", reason="make test-frameworks")
-pytest.importorskip("lightning", reason="make test-frameworks")
-
 import lightning.pytorch as pl
+import pytest
 import torch
 from accelerate import Accelerator
 from torch.utils.data import DataLoader
 
 from raftkv.torch import checkpoint
 from raftkv.torch.lightning import attach
-from tests.frameworks import programs, tiny
+from tests.docs.pages import page_named
+from tests.frameworks import tiny
 from tests.frameworks.worlds import Job
 
 pytestmark = pytest.mark.filterwarnings("ignore")
 
 
 def run_fragments(page, marks):
-    model, data = programs.Module(programs.Script()) if page == "lightning" else tiny.network(), tiny.samples()
+    model, data = tiny.network(), tiny.samples()
     optimizer = torch.optim.Adam(model.parameters())
     names = {
         "Accelerator": Accelerator,
@@ -34,7 +29,8 @@ def run_fragments(page, marks):
         "attach": attach,
         "checkpoint": checkpoint,
         "data": data,
-        "loader": DataLoader([{"ids": 0, "inputs": data[0][0], "labels": data[0][1]}]),
+        "evaluate": lambda _batch: None,
+        "validation_loader": range(2),
         "model": model,
         "optimizer": optimizer,
         "scheduler": torch.optim.lr_scheduler.StepLR(optimizer, 1),
@@ -45,15 +41,17 @@ def run_fragments(page, marks):
     blocks = re.findall(r"```python\n(.*?)```", page_named(page).read_text(), re.DOTALL)
     for mark in marks:
         (block,) = [each for each in blocks if mark in each]
-        exec(block.replace("devices=8", "devices=1").replace("total=1000,", "total=2,"), names)
+        exec(block.replace("epochs=20", "epochs=1").replace("devices=8", "devices=1").replace("total=1000,", "total=2,"), names)
 
 
 @pytest.mark.parametrize(
     ("page", "marks", "last_step"),
     [
-        ("lightning", ["attach("], 64),
-        ("loops", ["Accelerator"], 2),
-        ("checkpoints", ["async_save", "AsyncCheckpointIO", "for total"], 500),
+        ("frameworks", ["GPT2"], 80),
+        ("frameworks", ["BoringModel"], 64),
+        ("custom-loop", ["steps_per_epoch", "loop.evaluating"], 400),
+        ("custom-loop", ["Accelerator"], 2),
+        ("resuming", ["async_save", "AsyncCheckpointIO", "for total"], 500),
     ],
 )
 def test_fragments_train_and_save(endpoints, tmp_path, page, marks, last_step):
