@@ -74,7 +74,7 @@ from raftkv_chaos.sim.nemesis import SimNemesis
 from raftkv_chaos.sim.recorder import SimRecorder
 from raftkv_chaos.sim.scripts.runner import ScriptRunner
 from raftkv_chaos.sim.swarm import BiasedRandom
-from raftkv_chaos.sim.thresholds import lowered
+from raftkv_chaos.sim.thresholds import REPLICATED, lowered
 from raftkv_chaos.sim.training import TenantRows, drill, end_load, judge_training, make_clients, tenant_rows
 from raftkv_jepsen.history import Event, Operation
 
@@ -169,7 +169,8 @@ def run_seed(
     journal = Journal(loop) if keep else None
     run = _Run(seed, setup, clients, journal)
     loop.on_busy_loop = run.on_busy_loop
-    with _one_at_a_time, captured_logs(journal), _without_garbage_collection(), lowered(setup.limits):
+    replicated = {name: value for name, value in setup.thresholds.items() if name in REPLICATED}
+    with _one_at_a_time, captured_logs(journal), _without_garbage_collection(), lowered({**setup.limits, **replicated}):
         with lowered(setup.thresholds), seeded_secrets(seed), simulated_time(loop), simulated_processes():
             runner = asyncio.Runner(loop_factory=lambda: loop)
             try:

@@ -51,6 +51,8 @@ RECORDED_RESPONSES = "replica.leader.recorded_responses"
 """Its limits only have an effect together."""
 LARGE_ITEM_BYTES = 4200
 ROOM_FOR_SCRIPTS = {f"{RECORDED_RESPONSES}.START_BYTES": 1, "rpc.response_room.MAX_BYTES": 30 * LARGE_ITEM_BYTES}
+REPLICATED = frozenset({"state.jobs.checkpoints.SWEPT_SHARDS", "state.jobs.checkpoints.MAX_LISTED_SHARDS"})
+"""Thresholds that decide what an entry changes, so a replay of the log needs the same values."""
 
 CLIENT_THRESHOLDS = (
     "raftkv.tcpstore.key_watches.MANY_KEYS",
