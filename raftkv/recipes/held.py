@@ -455,6 +455,9 @@ class Held:
         if self._released or self._key_lost:
             return
         self._key_lost = True
+        if self._over.get_loop().is_closed():  # its tasks and timers have ended
+            self._announce_loss(reason)
+            return
         self._end_watching()
         self.lost_reason = reason  # first, because a task on another thread reads it when it is cancelled
         for block in self._work:
