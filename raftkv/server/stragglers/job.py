@@ -9,6 +9,7 @@
     UNWATCHED   never
 
 While a worker saves or restores under a limit, the time of the others does not count, because they may be waiting for it.
+A pause does the same for the workers that are not paused. Without a limit, it does so only while its heartbeats arrive.
 While a stalled agent holds a change of a worker, no time counts. That lasts at most until the node's lease expires.
 
 The leader learns of a step up to one heartbeat interval late, so by its own clock a limit passes that much later. Heartbeats therefore
@@ -82,6 +83,8 @@ class JobHeartbeats:
         self._restoring: set[Key] = set()
         self._excused_at = now
         """The last time at which a worker was saving or restoring under a limit."""
+        self._paused_at = now
+        """The last time at which a worker was paused."""
         self._awaiting_agent: set[WorkerHeartbeats] = set()
         self._stalled_at = now
         """The last time at which a worker was waiting for its stalled agent."""
@@ -149,7 +152,7 @@ class JobHeartbeats:
         if worker.section != STEP:
             return inf
         limit_s = max(self._timeout_s(worker, settings), MIN_HANG_INTERVALS * self.again_ms / 1000)
-        return limit_s - min(worker.still_s, worker.last_heartbeat_at - self._excused_at)
+        return limit_s - min(worker.still_s, worker.last_heartbeat_at - self._excused_until(worker))
 
     def _take_stack(self, worker: WorkerHeartbeats, request: HeartbeatRequest, now: float) -> None:
         """Stacks are collected before a limit passes, so that they delay no restart."""
@@ -199,6 +202,9 @@ class JobHeartbeats:
         limits = [(worker, limit_s) for worker in still if (limit_s := self._timeout_s(worker, settings)) < inf]
         if any(worker.section in {SAVING, RESTORING} for worker, _ in limits):
             self._excused_at = now
+        paused = (each for each in workers if each.paused and each.section == STEP)
+        if any(settings.hang_timeout_ms or not self.is_late(worker, now) for worker in paused):
+            self._paused_at = now
         if not all(self.is_late(worker, now) for worker in self._awaiting_agent):
             self._excused_at = self._stalled_at = now
         hung = [
@@ -214,14 +220,16 @@ class JobHeartbeats:
         return now - worker.last_heartbeat_at > LATE_INTERVALS * self.again_ms / 1000
 
     def unexcused_for(self, worker: WorkerHeartbeats, now: float) -> float:
-        """As `still_for`, without the time in which it may have waited for a worker that saved or restored."""
+        """As `still_for`, without the time in which it may have waited for a worker that saved, restored or paused."""
         return min(worker.still_for(now), now - self._excused_until(worker))
 
     def _counted_from(self, worker: WorkerHeartbeats) -> float:
         return max(worker.step_changed_at, self._excused_until(worker))
 
     def _excused_until(self, worker: WorkerHeartbeats) -> float:
-        return self._stalled_at if worker.section in {SAVING, RESTORING} else self._excused_at
+        if worker.section in {SAVING, RESTORING}:
+            return self._stalled_at
+        return self._excused_at if worker.paused else max(self._excused_at, self._paused_at)
 
     def _timeout_s(self, worker: WorkerHeartbeats, settings: JobSettings) -> float:
         if worker.section != STEP:

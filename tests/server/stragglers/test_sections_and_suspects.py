@@ -14,14 +14,14 @@ RANKS = {"a": 0, "b": 1, "c": 2}
 WAITS = {"stack": "all_reduce", "in_collective": True}
 
 
-def first_hang(silent="", **workers):
+def first_hang(silent="", limits=LIMITS, **workers):
     """Each node repeats its heartbeat, each a little later than the one before, so that `a` is the first to reach a limit."""
     heartbeats = JobHeartbeats(0.0, 1)
     for second in range(100):
         for node, fields in workers.items():
             if node != silent or not second:
                 heartbeats.record(pb.HeartbeatRequest(node=node, **{"step": 60, **fields}), second + (node != "a") / 2)
-        heartbeats.evaluate(LIMITS, second + 0.5)
+        heartbeats.evaluate(limits, second + 0.5)
         if heartbeats.hung:
             return hang_of(heartbeats, RANKS, second + 0.5)
     return None
@@ -62,6 +62,20 @@ def test_the_worker_that_differs_is_blamed_and_its_stack_comes_first(workers):
     found = first_hang(**workers)
     assert reason(found).startswith("b did not move on")
     assert format_stacks(found.stacks).startswith("rank 1 on b:\n")
+
+
+@pytest.mark.parametrize(
+    ("timeout_ms", "silent", "expected"),
+    [
+        (0, "", None),
+        (50_000, "", "a did not move on from step 60 for 51.5 s"),
+        (0, "a", "a did not move on from step 60 for 22 s"),
+    ],
+)
+def test_workers_that_wait_for_a_paused_one_have_its_limit_unless_it_is_frozen(timeout_ms, silent, expected):
+    limits = pb.JobSettings(hang_factor=20, hang_timeout_ms=timeout_ms)
+    found = first_hang(silent, limits, a={"paused": True, "stack": "evaluate"}, b={**WAITS, "step_seconds": 1})
+    assert reason(found) == expected
 
 
 def test_ranks_are_right_if_only_the_first_worker_of_each_node_reports():

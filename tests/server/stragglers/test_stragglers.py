@@ -107,7 +107,7 @@ def test_only_hang_timeout_applies_to_a_paused_worker() -> None:
     heartbeats = job({"a": 0.4, "b": 0.4}, seconds=10)
     heartbeats.record(beat("a", 9, 0.0, paused=True), 10.0)
     assert hung(heartbeats, 200.0, hang_factor=10) == ["b"]
-    assert hung(heartbeats, 200.0, hang_timeout_ms=100_000, hang_factor=10) == ["b", "a"]
+    assert hung(heartbeats, 200.0, hang_timeout_ms=100_000, hang_factor=10) == ["a"]
     heartbeats.record(beat("a", 9, 0.0), 300.0)
     assert hung(heartbeats, 305.0, hang_factor=10) == ["b"]
 
