@@ -22,6 +22,8 @@ from raftkv.preloaded import ADDRESS, passed_signals
 from raftkv.preloaded.imports import Imports
 
 REQUEST_TIMEOUT_S = 10.0
+MAX_FOLDER_BYTES = 84
+"""The path of a socket has at most 107 bytes, of which its own folder and name take 23."""
 
 
 class PreloadedServer:
@@ -31,7 +33,10 @@ class PreloadedServer:
     """
 
     def __init__(self, modules: Sequence[str]) -> None:
-        address = str(Path(tempfile.mkdtemp(prefix="raftkv-")) / "socket")  # in a folder that only this user can enter
+        parent = None if len(tempfile.gettempdirb()) <= MAX_FOLDER_BYTES else "/tmp"  # noqa: S108 (for mkdtemp)
+        address = str(
+            Path(tempfile.mkdtemp(prefix="raftkv-", dir=parent)) / "socket"
+        )  # in a folder that only this user can enter
         with socket.socket(socket.AF_UNIX) as listener:
             listener.bind(address)
             listener.listen(socket.SOMAXCONN)  # workers that start while the server imports modules wait for it
@@ -39,6 +44,7 @@ class PreloadedServer:
             self._process = subprocess.Popen(  # noqa: S603  # this module
                 [sys.executable, "-u", "-m", __name__, str(descriptor), *modules],
                 stdin=subprocess.PIPE,
+                env=os.environ,  # as for the workers: without variables that C code has set, such as readline's COLUMNS
                 pass_fds=[descriptor],
                 start_new_session=True,
             )
