@@ -120,7 +120,7 @@ class JobSettings(_message.Message):
     def __init__(self, min_nodes: _Optional[int] = ..., max_nodes: _Optional[int] = ..., last_call_ms: _Optional[int] = ..., gather_timeout_ms: _Optional[int] = ..., max_restarts: _Optional[int] = ..., max_rounds_without_progress: _Optional[int] = ..., max_node_failures: _Optional[int] = ..., cool_down_ms: _Optional[int] = ..., rank_order: _Optional[_Union[RankOrder, str]] = ..., keep_checkpoints: _Optional[int] = ..., hang_timeout_ms: _Optional[int] = ..., hang_factor: _Optional[int] = ..., restart_hung: _Optional[bool] = ..., startup_timeout_ms: _Optional[int] = ..., restore_timeout_ms: _Optional[int] = ..., save_timeout_ms: _Optional[int] = ..., stop_timeout_ms: _Optional[int] = ..., grow_interval_ms: _Optional[int] = ..., same_program: _Optional[bool] = ..., node_multiple: _Optional[int] = ..., hang_factor_thousandths: _Optional[int] = ..., common_shards: _Optional[bool] = ...) -> None: ...
 
 class JoinRequest(_message.Message):
-    __slots__ = ("job", "node", "incarnation", "lease", "after_token", "settings", "address", "data", "segments", "slot", "failure", "failed_at_ms", "more_settings", "machine", "temporary_name", "program", "keep_paused", "local_world_size", "role")
+    __slots__ = ("job", "node", "incarnation", "lease", "after_token", "settings", "address", "data", "segments", "slot", "failure", "failed_at_ms", "more_settings", "machine", "temporary_name", "program", "keep_paused", "local_world_size", "role", "command", "reopen")
     JOB_FIELD_NUMBER: _ClassVar[int]
     NODE_FIELD_NUMBER: _ClassVar[int]
     INCARNATION_FIELD_NUMBER: _ClassVar[int]
@@ -140,6 +140,8 @@ class JoinRequest(_message.Message):
     KEEP_PAUSED_FIELD_NUMBER: _ClassVar[int]
     LOCAL_WORLD_SIZE_FIELD_NUMBER: _ClassVar[int]
     ROLE_FIELD_NUMBER: _ClassVar[int]
+    COMMAND_FIELD_NUMBER: _ClassVar[int]
+    REOPEN_FIELD_NUMBER: _ClassVar[int]
     job: str
     node: str
     incarnation: str
@@ -159,7 +161,9 @@ class JoinRequest(_message.Message):
     keep_paused: bool
     local_world_size: int
     role: str
-    def __init__(self, job: _Optional[str] = ..., node: _Optional[str] = ..., incarnation: _Optional[str] = ..., lease: _Optional[int] = ..., after_token: _Optional[int] = ..., settings: _Optional[_Union[JobSettings, _Mapping]] = ..., address: _Optional[str] = ..., data: _Optional[str] = ..., segments: _Optional[_Iterable[str]] = ..., slot: _Optional[int] = ..., failure: _Optional[str] = ..., failed_at_ms: _Optional[int] = ..., more_settings: _Optional[_Union[JobSettings, _Mapping]] = ..., machine: _Optional[str] = ..., temporary_name: _Optional[bool] = ..., program: _Optional[str] = ..., keep_paused: _Optional[bool] = ..., local_world_size: _Optional[int] = ..., role: _Optional[str] = ...) -> None: ...
+    command: str
+    reopen: bool
+    def __init__(self, job: _Optional[str] = ..., node: _Optional[str] = ..., incarnation: _Optional[str] = ..., lease: _Optional[int] = ..., after_token: _Optional[int] = ..., settings: _Optional[_Union[JobSettings, _Mapping]] = ..., address: _Optional[str] = ..., data: _Optional[str] = ..., segments: _Optional[_Iterable[str]] = ..., slot: _Optional[int] = ..., failure: _Optional[str] = ..., failed_at_ms: _Optional[int] = ..., more_settings: _Optional[_Union[JobSettings, _Mapping]] = ..., machine: _Optional[str] = ..., temporary_name: _Optional[bool] = ..., program: _Optional[str] = ..., keep_paused: _Optional[bool] = ..., local_world_size: _Optional[int] = ..., role: _Optional[str] = ..., command: _Optional[str] = ..., reopen: _Optional[bool] = ...) -> None: ...
 
 class LeaveRequest(_message.Message):
     __slots__ = ("job", "node", "incarnation", "reason", "preempted")
@@ -222,14 +226,16 @@ class CloseRequest(_message.Message):
     def __init__(self, job: _Optional[str] = ..., outcome: _Optional[_Union[Outcome, str]] = ..., reason: _Optional[str] = ...) -> None: ...
 
 class ReopenRequest(_message.Message):
-    __slots__ = ("job", "only_failed", "succeeded")
+    __slots__ = ("job", "only_failed", "succeeded", "same_run")
     JOB_FIELD_NUMBER: _ClassVar[int]
     ONLY_FAILED_FIELD_NUMBER: _ClassVar[int]
     SUCCEEDED_FIELD_NUMBER: _ClassVar[int]
+    SAME_RUN_FIELD_NUMBER: _ClassVar[int]
     job: str
     only_failed: bool
     succeeded: bool
-    def __init__(self, job: _Optional[str] = ..., only_failed: _Optional[bool] = ..., succeeded: _Optional[bool] = ...) -> None: ...
+    same_run: bool
+    def __init__(self, job: _Optional[str] = ..., only_failed: _Optional[bool] = ..., succeeded: _Optional[bool] = ..., same_run: _Optional[bool] = ...) -> None: ...
 
 class RemoveRequest(_message.Message):
     __slots__ = ("job",)
@@ -606,7 +612,7 @@ class Hang(_message.Message):
     def __init__(self, nodes: _Optional[_Iterable[str]] = ..., workers: _Optional[int] = ..., whole_job: _Optional[bool] = ..., step: _Optional[int] = ..., still_ms: _Optional[int] = ..., section: _Optional[_Union[Section, str]] = ..., suspects: _Optional[int] = ...) -> None: ...
 
 class JobStatus(_message.Message):
-    __slots__ = ("job", "phase", "round", "token", "role", "rank", "world_size", "master_node", "master_address", "master_data", "ready", "waiting", "spares", "reason", "outcome", "restarts", "step", "preemption", "settings", "awaited", "hang", "incarnation", "rules", "paused", "planned_stop", "preempted", "stoppable", "growth_delayed", "hangs", "warning", "answered", "handover", "handover_answers", "sizes", "identical_workers")
+    __slots__ = ("job", "phase", "round", "token", "role", "rank", "world_size", "master_node", "master_address", "master_data", "ready", "waiting", "spares", "reason", "outcome", "restarts", "step", "preemption", "settings", "awaited", "hang", "incarnation", "rules", "paused", "planned_stop", "preempted", "stoppable", "growth_delayed", "hangs", "warning", "answered", "handover", "handover_answers", "sizes", "identical_workers", "other_run", "cooling_down")
     JOB_FIELD_NUMBER: _ClassVar[int]
     PHASE_FIELD_NUMBER: _ClassVar[int]
     ROUND_FIELD_NUMBER: _ClassVar[int]
@@ -642,6 +648,8 @@ class JobStatus(_message.Message):
     HANDOVER_ANSWERS_FIELD_NUMBER: _ClassVar[int]
     SIZES_FIELD_NUMBER: _ClassVar[int]
     IDENTICAL_WORKERS_FIELD_NUMBER: _ClassVar[int]
+    OTHER_RUN_FIELD_NUMBER: _ClassVar[int]
+    COOLING_DOWN_FIELD_NUMBER: _ClassVar[int]
     job: str
     phase: Phase
     round: int
@@ -677,7 +685,9 @@ class JobStatus(_message.Message):
     handover_answers: HandoverAnswers
     sizes: _containers.RepeatedScalarFieldContainer[int]
     identical_workers: bool
-    def __init__(self, job: _Optional[str] = ..., phase: _Optional[_Union[Phase, str]] = ..., round: _Optional[int] = ..., token: _Optional[int] = ..., role: _Optional[_Union[Role, str]] = ..., rank: _Optional[int] = ..., world_size: _Optional[int] = ..., master_node: _Optional[str] = ..., master_address: _Optional[str] = ..., master_data: _Optional[str] = ..., ready: _Optional[int] = ..., waiting: _Optional[int] = ..., spares: _Optional[int] = ..., reason: _Optional[str] = ..., outcome: _Optional[_Union[Outcome, str]] = ..., restarts: _Optional[int] = ..., step: _Optional[int] = ..., preemption: _Optional[_Union[Preemption, _Mapping]] = ..., settings: _Optional[_Union[JobSettings, _Mapping]] = ..., awaited: _Optional[int] = ..., hang: _Optional[_Union[Hang, _Mapping]] = ..., incarnation: _Optional[str] = ..., rules: _Optional[int] = ..., paused: _Optional[bool] = ..., planned_stop: _Optional[bool] = ..., preempted: _Optional[bool] = ..., stoppable: _Optional[bool] = ..., growth_delayed: _Optional[bool] = ..., hangs: _Optional[int] = ..., warning: _Optional[str] = ..., answered: _Optional[bool] = ..., handover: _Optional[_Union[HandoverStatus, _Mapping]] = ..., handover_answers: _Optional[_Union[HandoverAnswers, _Mapping]] = ..., sizes: _Optional[_Iterable[int]] = ..., identical_workers: _Optional[bool] = ...) -> None: ...
+    other_run: bool
+    cooling_down: bool
+    def __init__(self, job: _Optional[str] = ..., phase: _Optional[_Union[Phase, str]] = ..., round: _Optional[int] = ..., token: _Optional[int] = ..., role: _Optional[_Union[Role, str]] = ..., rank: _Optional[int] = ..., world_size: _Optional[int] = ..., master_node: _Optional[str] = ..., master_address: _Optional[str] = ..., master_data: _Optional[str] = ..., ready: _Optional[int] = ..., waiting: _Optional[int] = ..., spares: _Optional[int] = ..., reason: _Optional[str] = ..., outcome: _Optional[_Union[Outcome, str]] = ..., restarts: _Optional[int] = ..., step: _Optional[int] = ..., preemption: _Optional[_Union[Preemption, _Mapping]] = ..., settings: _Optional[_Union[JobSettings, _Mapping]] = ..., awaited: _Optional[int] = ..., hang: _Optional[_Union[Hang, _Mapping]] = ..., incarnation: _Optional[str] = ..., rules: _Optional[int] = ..., paused: _Optional[bool] = ..., planned_stop: _Optional[bool] = ..., preempted: _Optional[bool] = ..., stoppable: _Optional[bool] = ..., growth_delayed: _Optional[bool] = ..., hangs: _Optional[int] = ..., warning: _Optional[str] = ..., answered: _Optional[bool] = ..., handover: _Optional[_Union[HandoverStatus, _Mapping]] = ..., handover_answers: _Optional[_Union[HandoverAnswers, _Mapping]] = ..., sizes: _Optional[_Iterable[int]] = ..., identical_workers: _Optional[bool] = ..., other_run: _Optional[bool] = ..., cooling_down: _Optional[bool] = ...) -> None: ...
 
 class RendezvousResponse(_message.Message):
     __slots__ = ("header", "standing")

@@ -23,6 +23,12 @@ def test_waits_end_with_their_round_and_unopened_objects_can_be_closed(monkeypat
     assert (result.found_by, result.counts["acknowledged"] > 0) == ("", True), str(result)
 
 
+def test_runs_under_one_name_follow_each_other(monkeypatch):
+    assert run_script(monkeypatch, jobs.runs_under_one_name).found_by == ""
+    monkeypatch.setattr("raftkv.server.state.jobs.runs.Run.includes", lambda *_: True)
+    assert run_script(monkeypatch, jobs.runs_under_one_name).verdict == VIOLATION
+
+
 def test_random_keys_and_handshakes_do_not_change_a_trace(monkeypatch):
     runner.certificates.cache_clear()
     first, second = (run_script(monkeypatch, access.tls) for _ in range(2))

@@ -21,7 +21,7 @@ from typing import Any, TypeVar
 from raftkv.client.jobs.calls import HISTORY, LOOK, STEPS, change
 from raftkv.client.jobs.participant import Participant, Round
 from raftkv.client.jobs.stacks import format_stacks
-from raftkv.errors import DeadlineExceededError, JobNotFoundError, RaftKVError, RoundOverError
+from raftkv.errors import DeadlineExceededError, JobNotFoundError, NodeExcludedError, RaftKVError, RoundOverError
 from raftkv.pb import rendezvous as pb
 from raftkv.recipes.arguments import optional_seconds, seconds
 
@@ -29,6 +29,8 @@ HISTORY_TIMEOUT_S = 5.0
 WORKER_POLL_S = 0.02
 """The interval at which a handover checks which workers still run."""
 MIN_PROBE_INTERVAL_S = 0.1
+EXCLUDED_POLL_S = 3.0
+"""The interval at which an excluded node tries to join. Its status does not show the exclusion of its machine."""
 EXPLAIN_S = 60.0
 """After this time a node that has finished logs what it waits for, and a node whose workers report no steps logs that."""
 
@@ -50,8 +52,14 @@ def explained_wait(job: str) -> Iterator[None]:
 class NodeAgent:
     """The decisions of a launcher, for an open Participant."""
 
-    def __init__(self, participant: Participant, *, outage_timeout: float | None = None) -> None:
-        """`outage_timeout`: seconds for which the workers may go on after the node's lease has come to be at risk; None: no limit."""
+    def __init__(
+        self, participant: Participant, *, outage_timeout: float | None = None, wait_for_cool_down: bool = False
+    ) -> None:
+        """`outage_timeout`: seconds for which the workers may go on after the node's lease has come to be at risk; None: no limit.
+
+        `wait_for_cool_down`: whether `next_round` outlasts an exclusion that ends after the job's cool-down.
+        """
+        self._wait_for_cool_down = wait_for_cool_down
         self.participant = participant
         self.cut_off = False
         """Whether that time has passed in this round. Kill the workers then, because another world may be saving where they do."""
@@ -78,6 +86,25 @@ class NodeAgent:
             PreemptedError: The job is paused, or this node has stopped for a notice of its own.
         """
         node, timeout = self.participant, optional_seconds("timeout", timeout)
+        waiting = False
+        while True:
+            try:
+                return await self._next_round(timeout, failure, failed_at, None if waiting else max_hangs)
+            except NodeExcludedError as error:
+                status = node.status
+                if not self._wait_for_cool_down or status is None or not status.cooling_down:
+                    raise
+                cool_down_s = status.settings.cool_down_ms / 1000
+                if not waiting:
+                    if timeout is not None and cool_down_s >= timeout and _lacks_nodes(status):
+                        raise  # the others would give up first, so only a replacement can help
+                    _LOG.warning("raftkv: %s, and joins again within cool_down=%g s", error, cool_down_s)
+            waiting = True
+            await asyncio.sleep(min(EXCLUDED_POLL_S, cool_down_s))
+
+    async def _next_round(self, timeout: float | None, failure: str, failed_at: float, max_hangs: int | None) -> Round:
+        """`max_hangs` None: the last round has been checked for a hang already."""
+        node = self.participant
         loop = self._loop = asyncio.get_running_loop()
         limit, self.cut_off = asyncio.timeout(timeout), False
         self._check_steps_at = None
@@ -93,7 +120,8 @@ class NodeAgent:
         stop_observing = node.observe(on_status)
         try:
             async with limit:
-                await self._after_hang(max_hangs)
+                if max_hangs is not None:
+                    await self._after_hang(max_hangs)
                 return await node.next_round(failure=failure, failed_at=failed_at, resume=False)
         except TimeoutError:
             stop_observing()
@@ -281,6 +309,11 @@ class NodeAgent:
             request = pb.PreemptRequest(job=self.participant.job, reason="to let nodes in", token=token, grow=True)
             await self._calls.call(change("Preempt"), request)
         self._making_room = False
+
+
+def _lacks_nodes(status: pb.JobStatus) -> bool:
+    needed = min(status.sizes, default=status.settings.min_nodes)
+    return status.phase == pb.GATHERING and status.ready + status.awaited < needed
 
 
 def _needs_workers(status: pb.JobStatus, node: str, workers: int) -> bool:

@@ -142,6 +142,8 @@ NODE_OPTIONS: Mapping[str, Option] = {
 
 TORCHRUN_OPTIONS: Mapping[str, Option] = {
     "machine": Option(TEXT, "name under which the whole machine is excluded; set it in containers", unset="the host's name"),
+    "scheduler_job": Option(TEXT, "the scheduler's job, which [tells two runs apart](../training/torch.md#one-id-for-several-runs)", unset="`SLURM_JOB_ID`, `PBS_JOBID` or `LSB_JOBID`"),
+    "exit_when_excluded": Option(FLAG, "an [excluded](../training/rendezvous.md#a-node-that-keeps-failing) agent exits instead of waiting for `cool_down`", "false"),
     "slot": Option(NUMBER, "position in the natural order of ranks, from 1", unset="by name"),
     "join_timeout": Option(SECONDS, "how long an agent waits for the cluster and a world, in total", "10m"),
     "outage_timeout": Option(SECONDS, "how long the workers go on [without the cluster](../training/rendezvous.md#a-node-that-is-cut-off)", unset="no limit"),

@@ -32,6 +32,7 @@ from raftkv.client.transport.dispatcher import CallDispatcher
 from raftkv.clock import unix_time
 from raftkv.errors import (
     JobClosedError,
+    JobInUseError,
     LeaseNotFoundError,
     NodeExcludedError,
     NodeReplacedError,
@@ -266,6 +267,10 @@ class Participant:
             except LeaseNotFoundError:
                 self._lease = None  # the lease has ended, and this process has not noticed yet
                 continue
+            except JobInUseError:
+                self._warn(f"job {self.job} has ended, and this run waits until the nodes of the last one have left")
+                await asyncio.sleep(DISCONNECT_GRACE_S)
+                continue
             if self._reopen and response.standing.outcome == pb.FAILED:
                 await reopen_job(self._calls, self.job, only_failed=True)
                 self._reopen = False
@@ -278,7 +283,7 @@ class Participant:
             if request.HasField("more_settings") and not response.standing.rules:
                 names = ", ".join(field.name for field, _ in request.more_settings.ListFields())
                 self._warn(f"{names}: no effect until all members of the cluster are upgraded")
-            self._has_joined = True
+            self._has_joined |= not response.standing.cooling_down
             self._opened_status_watch().take_change(response, sent_at)
             return
 

@@ -146,6 +146,7 @@ class Rendezvous:
         reopen: bool = False,
         workers: int = 0,
         role: str = "",
+        command: str = "",
     ) -> "Participant":
         """A node of the job, for `async with`.
 
@@ -168,6 +169,7 @@ class Rendezvous:
             reopen: Whether this node reopens the job if that has failed before the node first joins.
             workers: The number of the node's workers, for `Round.identical_workers`; 0: unknown.
             role: The role of those workers, as in torchrun.
+            command: Identifies the node's run: words for the scheduler's job, the program and each argument. Empty: not compared.
         """
         first, more = split(pb.JoinRequest(settings=settings).settings)
         join = pb.JoinRequest(
@@ -184,6 +186,8 @@ class Rendezvous:
             program=program,
             local_world_size=whole("workers", workers),
             role=role,
+            command=command,
+            reopen=reopen,
         )
         return Participant(
             self._calls,

@@ -139,17 +139,20 @@ class Trainer(Program):
             temporary_name=temporary,
             reopen=True,
             workers=traffic.workers,
+            command="allocation train.py" if self.number % 3 else "",  # agents of earlier versions have none
         )
         record = JobRecord(saves=self.rng.random() < 0.5, stays=self.rng.random() < 0.6)  # the first node decides
         self.survivors = Survivors(self.client, self.node, self.collectives.records.setdefault(self.node.job, record), self.rng)
         async with self.node, Relay(self.node) as self.relay:
             try:
-                await self._launch(NodeAgent(self.node))
+                await self._launch(NodeAgent(self.node, wait_for_cool_down=self.number % 3 > 0))
             except PreemptedError:
                 self._requeues += 1
             except (JobClosedError, NodeExcludedError, NodeReplacedError, UnimplementedError):
                 await asyncio.sleep(1.0)
             if (status := self.node.status) is not None and status.outcome == pb.SUCCEEDED:
+                if status.other_run:
+                    raise ViolationError("training: another run", f"{self.node.node} has the command of its job: {status}")
                 self._note("succeeded", 0, round=status.round)
                 self.generation += 1
 

@@ -199,3 +199,23 @@ async def older_members(stage: Stage) -> None:
     async with stage.connect(endpoint).job(place).handover() as handover:
         await eventually(lambda: handover.supported, expected=False)
         same((await handover.offer(1), await handover.granted()), (False, False))
+
+
+async def runs_under_one_name(stage: Stage) -> None:
+    """Each command of a launch script with a constant id runs once on each node, however far one node is ahead of the other."""
+
+    async def launch(client: Client, name: str) -> None:
+        for program in ("prepare", "train", "evaluate"):
+            job, command = client.rendezvous(stage.name), f"allocation {program} {name}"
+            async with job.participant(
+                name, job_settings(2, 2, {}), ttl=TTL_S, disconnect_grace=TTL_S, command=command
+            ) as node:
+                agent = NodeAgent(node)
+                same((await agent.next_round()).number, 1)
+                same(await agent.finish(), expected=True)
+                await asyncio.sleep(stage.rng.choice((0.0, 0.7)))
+
+    async with stage.other.rendezvous(f"{stage.name}-rules").participant("n", job_settings(1, 1, {}), ttl=TTL_S) as probe:
+        await probe.next_round()
+    if probe.status is not None and probe.status.rules >= 5:
+        await asyncio.gather(stage.start(launch(stage.client, "a")), stage.start(launch(stage.other, "b")))

@@ -11,6 +11,7 @@ history         why rounds ended                          rules           versio
 failures        limits and reasons of failed rounds       joins           what a request to join means
 exclusions      nodes that may not join                   round_timers    the timeouts of an open round
 changes         what each other request means             timeouts        what an expired timer or a hang means
+runs            which launchers belong to a job's run
 """
 
 from raftkv.server.state.jobs.barriers import barrier_states, ranks_of

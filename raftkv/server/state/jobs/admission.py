@@ -1,8 +1,11 @@
-"""What a node must match to join a job (settings, program), and the names by which operators mean it."""
+"""What a node must match to join a job (settings, program, run), and the names by which operators mean it."""
+
+from collections.abc import Iterable
 
 from raftkv.errors import InvalidArgumentError
-from raftkv.pb.rendezvous import JobSettings, JoinRequest
+from raftkv.pb.rendezvous import FAILED, SUCCEEDED, JobSettings, JoinRequest
 from raftkv.server.state.jobs.job import Job, JobNode, settings_row
+from raftkv.server.state.jobs.runs import Launcher
 
 
 def settings_of(request: JoinRequest) -> JobSettings:
@@ -51,6 +54,51 @@ def check_program(job: Job, request: JoinRequest) -> str:
     return text
 
 
+def _launcher_of(request: JoinRequest) -> Launcher:
+    name = request.machine if request.temporary_name and request.machine else request.node
+    return Launcher(name, request.command, request.local_world_size)
+
+
+def _is_of_other_run(job: Job, request: JoinRequest) -> bool:
+    if not request.command:
+        return False
+    if job.run is None:  # earlier versions record one program, and a warning if there are several
+        return job.program not in {"", request.program} and not job.warning
+    return not job.run.includes(_launcher_of(request))
+
+
+def replaces_job(job: Job, request: JoinRequest) -> bool:
+    """Whether this is the first join of another run, and the job has ended without anything to continue."""
+    has_ended = job.outcome == SUCCEEDED or (job.outcome == FAILED and not request.reopen)
+    has_joined = request.keep_paused or request.after_token
+    return has_ended and not has_joined and not job.checkpoints and _is_of_other_run(job, request)
+
+
+def check_success(job: Job, request: JoinRequest) -> None:
+    """Raises InvalidArgumentError if a node would take the success of another run for its own."""
+    if job.outcome == SUCCEEDED and _is_of_other_run(job, request):
+        raise InvalidArgumentError(
+            f"raftkv: job {job.name} has succeeded with another command or in another job of the scheduler, so this command has "
+            f"not run. Give this run an id of its own. To go on from that job's checkpoints, run `raftkv job reopen --succeeded "
+            f"{job.name}`; to forget the job, `raftkv job remove {job.name}`"
+        )
+
+
+def check_takeover(job: Job, request: JoinRequest) -> str:
+    """Returns a warning if other arguments have led to the job's checkpoints. Raises InvalidArgumentError if another script has."""
+    if job.run is None or not job.checkpoints or not request.command or request.reopen:
+        return ""
+    launcher = _launcher_of(request)
+    if launcher.program not in job.run.programs:
+        raise InvalidArgumentError(
+            f"raftkv: job {job.name} has the checkpoints of {job.program}, but this node runs {request.program}. "
+            "Give this run an id of its own, or set reopen=true to go on from those checkpoints"
+        )
+    if job.run.has_command(launcher):
+        return ""
+    return f"job {job.name} goes on from its checkpoints with another command. A new training needs an id of its own"
+
+
 def names_of(node: JobNode | JoinRequest) -> set[str]:
     """The name of a node, its address, and the name of its machine with and without the domain."""
     host = node.machine.partition(".")[0]
@@ -69,3 +117,9 @@ def is_excluded(job: Job, request: JoinRequest) -> bool:
     if job.legacy or not job.excluded or request.node in job.members:
         return request.node in job.excluded
     return any(name in job.excluded for name in names_of(request))
+
+
+def is_cooling_down(job: Job, names: Iterable[str]) -> bool:
+    """For the names of an excluded node: whether it may return after the job's cool-down."""
+    lengths = {job.excluded[name].cool_down_ms for name in names if name in job.excluded}
+    return job.rules >= 5 and job.settings.cool_down_ms > 0 and lengths == {job.settings.cool_down_ms}

@@ -34,7 +34,7 @@ from raftkv.pb.rendezvous import (
     ReportRequest,
     Standing,
 )
-from raftkv.server.state.jobs import admission, failures
+from raftkv.server.state.jobs import admission
 from raftkv.server.state.jobs.job import REPORTED, WORKER_FAILED, Cause, Job
 from raftkv.server.state.jobs.joins import Joins
 from raftkv.server.state.jobs.state_machine import JobStateMachine
@@ -100,6 +100,7 @@ class JobChanges:
         job = self._jobs.get(request.job) or self._begin(request)
         if not self._joins.join(job, request):
             self.remark.role = EXCLUDED
+            self.remark.cooling_down = admission.is_cooling_down(job, admission.names_of(request))
         return job
 
     def _begin(self, request: JoinRequest) -> Job:
@@ -162,7 +163,7 @@ class JobChanges:
         return job
 
     def _fail(self, job: Job, node: str, why: str) -> None:
-        failing = failures.count_node(job, node)
+        failing = self._machine.exclusions.count(job, node)
         self._machine.open_round(job, why, Cause(REPORTED, node=node))
         if failing and job.phase != CLOSED:
             self._machine.exclude_failing(job, failing, node)
@@ -179,7 +180,7 @@ class JobChanges:
         job = self.job(request.job)
         canceled = job.outcome == Outcome.CANCELED and not request.only_failed
         if job.outcome == Outcome.FAILED or canceled or (job.outcome == Outcome.SUCCEEDED and request.succeeded):
-            self._machine.reopen(job)
+            self._machine.reopen(job, same_run=request.same_run)
         elif job.phase != CLOSED and not request.only_failed:
             self._warn(job, f"job {job.name} is not closed")
         return job

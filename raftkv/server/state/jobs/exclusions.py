@@ -19,8 +19,25 @@ class Exclusions:
 
     def count_failure(self, job: Job, node: str) -> None:
         """Counts a failure of a node, and excludes it or its machine at max_node_failures."""
-        if name := failures.count_node(job, node):
-            self.add(job, name, f"failed {job.settings.max_node_failures} times", job.settings.cool_down_ms)
+        if name := self.count(job, node):
+            self.add(job, name, failures.exclusion_reason(job), job.settings.cool_down_ms)
+
+    def count(self, job: Job, node: str) -> str:
+        """As `failures.count_node`. But when the last of several nodes fails too, the cause is not in the nodes: all counts and
+        the exclusions for them end.
+
+        One round cannot show that, because a single broken node also makes the collectives of all others fail.
+        """
+        if job.rules < 5 or not job.settings.max_node_failures or node not in job.members:
+            return failures.count_node(job, node)
+        excluded = sorted(name for name, each in job.excluded.items() if each.reason == failures.exclusion_reason(job))
+        names = {member.lasting_name for member in job.members.values()}.union(excluded)
+        if len(names) == 1 or names - {job.members[node].lasting_name, *job.failures, *excluded}:
+            return failures.count_node(job, node)
+        job.failures = {}
+        for name in excluded:
+            self.readmit(job, name)
+        return ""
 
     def add(self, job: Job, node: str, reason: str, cool_down_ms: int) -> None:
         """Excludes a node or a machine, in place of an earlier exclusion. `cool_down_ms` 0: until it is readmitted."""

@@ -47,6 +47,11 @@ def count_node(job: Job, node: str) -> str:
     return ""
 
 
+def exclusion_reason(job: Job) -> str:
+    """Of a node that has reached max_node_failures."""
+    return f"failed {job.settings.max_node_failures} times"
+
+
 def is_dispensable(job: Job, node: str) -> bool:
     """Whether a node has joined a running job, no step is known since, and min_nodes remain without it."""
     member, proven = job.members.get(node), max(job.proven_token, job.goodput.started_token)

@@ -42,6 +42,7 @@ from raftkv.server.state.jobs.common_shards import CommonShard
 from raftkv.server.state.jobs.offers import Handover
 from raftkv.server.state.jobs.ranks import NO_LAST_WORLD, EligibleNode, LastWorld, Path
 from raftkv.server.state.jobs.rules import LAST_LEGACY_SETTING, SETTING_SINCE, VERSION
+from raftkv.server.state.jobs.runs import Launcher, Run
 
 Json = dict[str, Any]
 
@@ -65,6 +66,7 @@ class JobNode:
 
     __slots__ = (
         "address",
+        "command",
         "data",
         "incarnation",
         "lease",
@@ -102,6 +104,7 @@ class JobNode:
         self.temporary_name: bool = row.get("temporary_name", False)
         self.workers: int = row.get("workers", 0)
         self.role: str = row.get("role", "")
+        self.command: str = row.get("command", "")
         self.reported: int = row.get("reported", 0)
         """The sequence number of its last NodeReport that has succeeded."""
 
@@ -109,6 +112,10 @@ class JobNode:
     def lasting_name(self) -> str:
         """The name under which its failures are counted."""
         return self.machine if self.temporary_name and self.machine else self.node
+
+    @property
+    def launcher(self) -> Launcher:
+        return Launcher(self.lasting_name, self.command, self.workers)
 
     def encode(self) -> str:
         """Encodes the row. Each join writes one, and a JSON encoder would need three times as long."""
@@ -118,6 +125,8 @@ class JobNode:
             newer += f',"machine":{quote(self.machine)},"temporary_name":{"true" if self.temporary_name else "false"}'
         if self.workers or self.role:
             newer += f',"workers":{self.workers},"role":{quote(self.role)}'
+        if self.command:
+            newer += f',"command":{quote(self.command)}'
         if self.reported:
             newer += f',"reported":{self.reported}'
         return (
@@ -274,6 +283,8 @@ class Job:
         self.sizes: list[int] = []
         """The numbers of nodes that the workers can train with and the settings admit, ascending; empty: any."""
         self.program = ""
+        self.run: Run | None = None
+        """None: no node with a command has had a rank since the job began or was reopened."""
         self.warning = ""
         self.phase: Phase = GATHERING
         self.round = 1

@@ -28,21 +28,23 @@ class Joins:
         if admission.is_excluded(job, request):
             return False
         if job.phase == CLOSED:
+            admission.check_success(job, request)
             return True
         known = job.members.get(request.node)
         replaces = known is not None and known.incarnation != request.incarnation
         takes_over = not job.legacy and admission.is_vacant(job, request) and (known is None or replaces)
         if not job.legacy and not takes_over:
             self._match(job, request, admission.settings_of(request))
+        warning = admission.check_takeover(job, request) if takes_over else ""
         if replaces:
             self._machine.drop(job, request.node, "was started anew", failed=True)
             known = None
             if not job.legacy and admission.is_excluded(job, request):  # for the failure of its last process
                 return False
-        self._enter(job, request, known, takes_over=takes_over)
+        self._enter(job, request, known, takes_over=takes_over, warning=warning)
         return True
 
-    def _enter(self, job: Job, request: JoinRequest, known: JobNode | None, *, takes_over: bool) -> None:
+    def _enter(self, job: Job, request: JoinRequest, known: JobNode | None, *, takes_over: bool, warning: str) -> None:
         if known is not None and not self._joins_next_round(job, request):
             if known.lease != request.lease and request.node in job.members:
                 self._machine.move(job, known, request.lease)
@@ -54,7 +56,7 @@ class Joins:
             if resized or request.program != job.program:
                 job.sizes = []
             job.settings, job.has_all_settings = admission.settings_of(request), True
-            job.program, job.warning = request.program, ""
+            job.program, job.warning = request.program, warning
             self._machine.write(job)
         if (not request.keep_paused) if job.paused else takes_over:
             self._machine.gather_anew(job)
@@ -104,6 +106,7 @@ class Joins:
                 "temporary_name": request.temporary_name and bool(request.machine),  # stored only with a machine
                 "workers": request.local_world_size,
                 "role": request.role,
+                "command": request.command,
                 "reported": 0 if known is None else known.reported,
             }
         )

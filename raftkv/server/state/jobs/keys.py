@@ -127,6 +127,11 @@ def goodput_key(job: str) -> str:
     return f"{PREFIX}{job}/goodput"
 
 
+def run_key(job: str) -> str:
+    """The name of the row with the launchers of a job's run. It has no key."""
+    return f"{PREFIX}{job}/run"
+
+
 def announced_key(job: str, step: int, group: int) -> str:
     """The name of the row with the workers of some ranks that have announced the common shard. It has no key."""
     return f"{PREFIX}{job}/announced/{step:020d}/{group}"

@@ -16,6 +16,7 @@ from raftkv.server.state.jobs.common_shards import COMMON, CommonShard
 from raftkv.server.state.jobs.job import Checkpoint, Exclusion, Job, JobNode, PartialCheckpoint, World, WorldBarrier
 from raftkv.server.state.jobs.keys import parts_of, shards_prefix
 from raftkv.server.state.jobs.offers import Handover, NodeOffers
+from raftkv.server.state.jobs.runs import Run
 from raftkv.server.state.jobs.writer import JobWriter
 from raftkv.server.state.mvcc.sliced_work import SLICE_ROWS, SlicedWork
 
@@ -59,6 +60,7 @@ def _read_job(name: str, kinds: dict[str, list[tuple[str, Any]]]) -> Job:
     job.excluded = {node: Exclusion(row) for node, row in kinds["excluded"]}
     job.preempted = {node: None for node, _ in kinds["preempted"]}
     job.stopped = {node: row["gone"] for node, row in kinds["stopped"]}
+    job.run = next((Run(row) for _, row in kinds["run"]), None)
     for _, row in kinds["goodput"]:
         job.goodput = Goodput.FromString(bytes.fromhex(row))
     for _, row in kinds["handover"]:

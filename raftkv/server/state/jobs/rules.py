@@ -8,6 +8,7 @@
         fractions of hang_factor
     4   reports for several workers and nodes, common_shards, shards and jobs deleted or replaced in slices,
         `identical_workers`
+    5   runs, ranks by name in a world of new nodes, `cooling_down`, no exclusion when all nodes have failed
 
 All members must apply an entry alike, also during an upgrade. So a cluster follows a version only when its leader has seen that all
 members know it, and has written that to the log (JobRules). Until then
@@ -22,7 +23,7 @@ from google.protobuf.message import Message
 
 from raftkv.pb.rendezvous import AnnounceRequest, JoinRequest, LeaveRequest, ReopenRequest
 
-VERSION = 4
+VERSION = 5
 MAX_JOBS = 10_000
 """Including closed ones. The limit of the legacy rules, and the default."""
 CHANGE_SINCE = {"discard": 1, "reopen": 2, "hand_over": 2}
@@ -43,9 +44,7 @@ SETTING_SINCE = {"node_multiple": 2, "hang_factor_thousandths": 3, "common_shard
 def clear_newer_fields(message: Message, version: int = 0) -> None:
     """Leaves what a member reads that has only this version of the rules."""
     if isinstance(message, JoinRequest):
-        _clear_newer_settings(message, version)
-        if version < 4:
-            message.local_world_size, message.role = 0, ""
+        _clear_join(message, version)
     if version < 4 and "others" in message.DESCRIPTOR.fields_by_name:
         message.ClearField("others")
     if version < 3 and isinstance(message, LeaveRequest):
@@ -60,7 +59,11 @@ def clear_newer_fields(message: Message, version: int = 0) -> None:
                 message.ClearField(field.name)
 
 
-def _clear_newer_settings(request: JoinRequest, version: int) -> None:
+def _clear_join(request: JoinRequest, version: int) -> None:
+    if version < 5:
+        request.command, request.reopen = "", False
+    if version < 4:
+        request.local_world_size, request.role = 0, ""
     for settings in (request.settings, request.more_settings):
         for name, since in SETTING_SINCE.items():
             if version < since and getattr(settings, name):

@@ -22,6 +22,7 @@ from raftkv.pb.rendezvous import (
     Hang,
     Outcome,
     PreemptRequest,
+    RankOrder,
     Stack,
 )
 from raftkv.server.state.jobs import failures, history, stops
@@ -31,9 +32,10 @@ from raftkv.server.state.jobs.exclusions import Exclusions
 from raftkv.server.state.jobs.handovers import Handovers
 from raftkv.server.state.jobs.history import MAX_WORLDS
 from raftkv.server.state.jobs.job import DIED, REPORTED, WORKER_FAILED, Cause, Job, JobNode, encode, world_of
-from raftkv.server.state.jobs.keys import head_key, member_key, succeeded_key, world_key
+from raftkv.server.state.jobs.keys import head_key, member_key, run_key, succeeded_key, world_key
 from raftkv.server.state.jobs.ranks import assign, choose
 from raftkv.server.state.jobs.round_timers import RoundTimers
+from raftkv.server.state.jobs.runs import Run
 from raftkv.server.state.jobs.timers import Timers
 from raftkv.server.state.jobs.writer import JobWriter
 
@@ -241,6 +243,8 @@ class JobStateMachine:
             return
         ready = [member.eligible() for member in job.ready.values()]
         chosen = choose(ready, job.last, job.size_with(len(ready)))
+        if job.rules >= 5 and not any(each.node in job.last.ranks for each in chosen):
+            chosen = assign(chosen, job.last, RankOrder.NATURAL)  # rank 0 returns to the host that has its local files
         ranked = assign(chosen, job.last, job.settings.rank_order)
         world = world_of(job, ranked, self._writer.revision)
         missing = sorted(job.awaited)
@@ -254,6 +258,7 @@ class JobStateMachine:
         proven = max(job.proven_token, job.goodput.started_token)
         if all(job.members[node].since > proven for node in world.nodes):
             job.proven_token = world.token
+        self._record_run(job, [job.members[node] for node in world.nodes])
         job.phase, job.world = FORMED, world
         job.master_data = job.members[world.nodes[0]].data
         kinds = {(job.members[node].workers, job.members[node].role) for node in world.nodes}
@@ -272,6 +277,25 @@ class JobStateMachine:
             self.checkpoints.release_world(job, world.round - MAX_WORLDS)
         self.write(job)
 
+    def _record_run(self, job: Job, members: Sequence[JobNode]) -> None:
+        """Adds the nodes of a new world to the job's run. A world without any node of that run begins another one."""
+        run = job.run
+        if run is not None and not any(member.survivor or run.includes(member.launcher) for member in members):
+            run = None
+        launchers = [member.launcher for member in members if member.command and (run is None or not member.survivor)]
+        if launchers:
+            run = (run or Run({})).with_launchers(launchers)
+        self._set_run(job, run)
+
+    def _set_run(self, job: Job, run: Run | None) -> None:
+        if run is job.run:
+            return
+        job.run = run
+        if run is None:
+            self._writer.delete_row(run_key(job.name))
+        else:
+            self._writer.put_row(run_key(job.name), encode(run.row()))
+
     def _make_spares(self, job: Job) -> None:
         """Survivors that the new world has no place for are spares like any other: their death is no failure of a round."""
         for node in sorted(node for node, member in job.ready.items() if member.survivor):
@@ -288,7 +312,7 @@ class JobStateMachine:
             return True
         if failures.failed_at_start(job, cause):
             self._dismiss(job, cause.node, "failed before its first step")
-        elif name := failures.count_node(job, cause.node):
+        elif name := self.exclusions.count(job, cause.node):
             if not job.legacy:
                 job.cause = cause._replace(kind=REPORTED)  # it is counted
                 self._save(job)
@@ -359,7 +383,7 @@ class JobStateMachine:
             job.warning = failures.advice(job) or job.warning
         self.close(job, Outcome.FAILED, reason)
 
-    def reopen(self, job: Job) -> None:
+    def reopen(self, job: Job, *, same_run: bool) -> None:
         """Pauses a closed job, so that the next node resumes it. Checkpoints, configuration and history stay; the limits count
         from 0. Nodes that have not left yet join like new ones.
         """
@@ -374,6 +398,8 @@ class JobStateMachine:
         job.outcome, job.closed_at, job.cause, job.warning = Outcome.UNDECIDED, 0, None, ""
         job.restarts = job.idle_rounds = job.hangs = job.deaths = 0
         job.failures, job.sizes = {}, []
+        if not same_run:
+            self._set_run(job, None)
         job.reason = f"{job.reason}; reopened" if job.reason else "reopened"
         self.write(job)
 
@@ -431,7 +457,7 @@ class JobStateMachine:
 
     def exclude_failing(self, job: Job, name: str, node: str) -> None:
         """Excludes a node that has reached max_node_failures under this name."""
-        self.exclude(job, name, [node, name], f"failed {job.settings.max_node_failures} times", job.settings.cool_down_ms)
+        self.exclude(job, name, [node, name], failures.exclusion_reason(job), job.settings.cool_down_ms)
 
     def preempt(self, job: Job, request: PreemptRequest, nodes: Sequence[str]) -> None:
         """Records a notice of preemption for these nodes. The first one in a world starts the stop, and gives its reason."""

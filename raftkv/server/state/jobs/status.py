@@ -20,6 +20,7 @@ from raftkv.pb.rendezvous import (
     Standing,
     Survivor,
 )
+from raftkv.server.state.jobs.admission import is_cooling_down
 from raftkv.server.state.jobs.job import Job
 from raftkv.server.state.jobs.offers import Handover
 
@@ -112,6 +113,10 @@ def fill_node_status(status: Standing, job: Job, node: str) -> None:
         status.rank = job.world.ranks[node]
     if (member := job.members.get(node)) is not None:
         status.incarnation = member.incarnation
+        if (job.phase == CLOSED or job.paused) and job.run is not None and member.command:
+            status.other_run = not job.run.includes(member.launcher)
+    if role == EXCLUDED:
+        status.cooling_down = is_cooling_down(job, [node])
     if node in job.preempted and node not in job.ready:
         status.preempted = True
     if (node in job.acknowledged or node in job.answering) and not job.legacy:

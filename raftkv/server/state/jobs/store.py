@@ -14,6 +14,7 @@ from typing import Any, Protocol
 
 from raftkv.errors import (
     InvalidArgumentError,
+    JobInUseError,
     LeaseNotFoundError,
     NotLeaderError,
     RequestError,
@@ -136,7 +137,8 @@ class JobStore:
             return None
         if job.settings != (request.settings if job.legacy else admission.settings_of(request)):
             return None
-        if job.rules >= 4 and (member.workers, member.role) != (request.local_world_size, request.role):
+        has_other_workers = (member.workers, member.role) != (request.local_world_size, request.role)
+        if (job.rules >= 4 and has_other_workers) or (job.rules >= 5 and member.command != request.command):
             return None
         # Only a likelier cause than the known one has an effect, and the known one only gives way to likelier ones.
         if request.failure and job.cause is not None and Cause(WORKER_FAILED, request.failed_at_ms, node) < job.cause:
@@ -214,6 +216,8 @@ class JobStore:
         check_change(request)
         if kind == "join" and request.job not in self._jobs and len(self._jobs) >= self.rules.max_jobs:
             return begin(self._evict_and_join(request))
+        if kind == "join" and request.job in self._jobs and admission.replaces_job(self._jobs[request.job], request):
+            return begin(self._replace_and_join(request))
         if (room := self._room_for(kind, request)) is not None:
             return begin(self._change_after(room, kind, request))
         return begin(self._remove_in_slices(request)) if kind == "remove" else self._change(kind, request)
@@ -245,6 +249,15 @@ class JobStore:
         if self.rules.version >= 4:
             events = yield from self._writer.empty_job(unneeded.name)
         self._changes.apply("remove", RemoveRequest(job=unneeded.name))
+        response, later = self._change("join", request)
+        return response, [*events, *later]
+
+    def _replace_and_join(self, request: JoinRequest) -> SlicedWork[Changed]:
+        if not self._lessor.exists(request.lease):
+            raise LeaseNotFoundError
+        if self._jobs[request.job].members:  # they may not have seen their outcome yet
+            raise JobInUseError
+        _, events = yield from self._remove_in_slices(RemoveRequest(job=request.job))
         response, later = self._change("join", request)
         return response, [*events, *later]
 

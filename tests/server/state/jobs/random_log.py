@@ -75,6 +75,9 @@ class RandomLog:
             program=self.rng.choice(("a.py", "b.py")),
             keep_paused=self.chance(),
         )
+        if self.version >= 5:
+            request.command = self.rng.choice(("", "x", f"7 {request.program} 1", f"7 {request.program} {node}"))
+            request.reopen = self.chance(0.2)
         request.settings.max_nodes += job is not None and self.chance(0.02)
         rank = self.log.machine.rendezvous.rank_if_unchanged(request)
         if rank is not None and self.chance():

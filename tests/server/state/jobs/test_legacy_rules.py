@@ -18,6 +18,8 @@ RELEASED_1 = "73df14adda076613fd768ad92028f0a19a4399b608a5ce166940a7a686ab1144"
 """Likewise for d2c8063, with version 1 of the rules."""
 RELEASED_2 = "f317a06a3297bd9568ddf304fb9025cee29043c48741d2b0de22abb8ff4bf96b"
 """Likewise for 892d42ce, with version 2."""
+RELEASED_4 = "5363f7fac78377cea78c7babdbf6430ab8a8d4434382be38de8c278d769c32c9"
+"""Likewise for ff922b17, with version 4."""
 
 
 def digest_of(machines):
@@ -51,6 +53,10 @@ def test_under_version_1_requests_of_version_2_have_the_effect_that_they_have_in
 @pytest.mark.slow
 def test_under_version_2_requests_of_version_3_have_the_effect_that_they_have_in_the_release():
     assert digest_of(logs(drawn_for=3, followed=2)) == RELEASED_2
+
+
+def test_under_version_4_requests_of_version_5_have_the_effect_that_they_have_in_the_release():
+    assert digest_of(logs(drawn_for=5, followed=4)) == RELEASED_4
 
 
 def test_a_late_entry_with_version_1_does_not_undo_a_newer_one():

@@ -1,0 +1,146 @@
+"""Several runs under one name, the order of a world of new nodes, and failures of all nodes."""
+
+import itertools
+
+import pytest
+
+from raftkv.errors import InvalidArgumentError, JobInUseError
+from raftkv.pb import rendezvous as pb
+from tests.server.state.jobs.jobs import JOB, Jobs, settings
+
+OWN_ARGUMENTS = {"a": "7 train lr1 shard0", "b": "7 train lr1 shard1"}
+
+
+def running(*, saved=False):
+    jobs = Jobs(settings(2, 2))
+    for node, command in OWN_ARGUMENTS.items():
+        jobs.join(node, command=command)
+    for node in "ab" if saved else "":
+        jobs.change(announce=pb.AnnounceRequest(job=JOB, node=node, token=jobs.look().token, step=5, location="/5"))
+    return jobs
+
+
+def succeeded(jobs):
+    for node in jobs.world():
+        jobs.report(node, "SUCCESS")
+    return jobs
+
+
+def left(jobs):
+    jobs.leave("a")
+    jobs.leave("b")
+    return jobs.restarted()
+
+
+@pytest.mark.parametrize(
+    ("node", "command", "phase"),
+    [
+        ("a", "7 train lr1 shard0", pb.CLOSED),
+        ("a", "7 train lr1 shard1", pb.CLOSED),
+        ("late", "7 train lr1 shard2", pb.CLOSED),
+        ("earlier version", "", pb.CLOSED),
+        ("a", "7 train lr1 shard2", pb.GATHERING),
+        ("c", "7 train lr2 shard0", pb.GATHERING),
+        ("c", "7 train lr1 shard0 more", pb.GATHERING),
+        ("c", "7 evaluate lr1 shard0", pb.GATHERING),
+        ("c", "8 train lr1 shard0", pb.GATHERING),
+    ],
+)
+def test_only_a_node_of_the_same_run_sees_its_success(node, command, phase):
+    assert left(succeeded(running())).join(node, command=command).phase == phase
+
+
+def test_next_run_waits_until_the_nodes_of_the_last_one_have_left():
+    with pytest.raises(JobInUseError):
+        succeeded(running()).join("c", command="7 evaluate")
+
+
+def test_another_run_deletes_no_checkpoints():
+    jobs = left(succeeded(running(saved=True)))
+    before = jobs.keys()
+    with pytest.raises(InvalidArgumentError, match="an id of its own"):
+        jobs.join("a", command="7 evaluate")
+    assert jobs.keys() == before
+    jobs.change(reopen=pb.ReopenRequest(job=JOB, succeeded=True))
+    assert jobs.join("a", command="7 evaluate").step == 5
+
+
+def test_another_script_resumes_only_if_it_requests_that():
+    jobs = left(running(saved=True))
+    with pytest.raises(InvalidArgumentError, match="reopen=true"):
+        jobs.join("a", command="7 evaluate")
+    assert jobs.join("a", command="7 evaluate", reopen=True).role == pb.READY
+
+
+@pytest.mark.parametrize(("command", "warned"), [("8 train lr1 shard0", False), ("8 train lr2 shard0", True)])
+def test_next_allocation_resumes(command, warned):
+    status = left(running(saved=True)).join("a", command=command)
+    assert (status.role, status.step, bool(status.warning)) == (pb.READY, 5, warned)
+
+
+@pytest.mark.parametrize(("command", "other"), [("7 train lr1 shard2", False), ("7 train lr2 shard0", True)])
+def test_spare_learns_whether_the_success_is_that_of_its_run(command, other):
+    jobs = running()
+    jobs.join("spare", command=command)
+    assert succeeded(jobs).look("spare").other_run == other
+
+
+def test_run_that_was_abandoned_does_not_share_the_success_of_the_next():
+    jobs = left(running())
+    for node in "ab":
+        jobs.join(node, command="7 evaluate")
+    assert left(succeeded(jobs)).join("a", command=OWN_ARGUMENTS["a"]).phase == pb.GATHERING
+
+
+@pytest.mark.parametrize(("outcome", "phase"), [(pb.FAILED, pb.GATHERING), (pb.CANCELED, pb.CLOSED)])
+def test_another_run_replaces_a_failed_job_but_not_a_canceled_one(outcome, phase):
+    jobs = running()
+    jobs.change(close=pb.CloseRequest(job=JOB, outcome=outcome))
+    assert left(jobs).join("a", command="8 train lr1 shard0").phase == phase
+
+
+@pytest.mark.parametrize(("program", "phase"), [("train", pb.CLOSED), ("evaluate", pb.FORMED)])
+def test_job_of_earlier_agents_is_compared_by_its_program(program, phase):
+    jobs = Jobs(settings(1, 1))
+    jobs.join("a", program="train")
+    assert left(succeeded(jobs)).join("a", program=program, command=f"7 {program}").phase == phase
+
+
+def test_world_of_new_nodes_is_ordered_by_name():
+    jobs = Jobs(settings(3, 3))
+    jobs.join_all("n10", "n9", "n1")
+    assert jobs.world() == ["n1", "n9", "n10"]
+    jobs.die(*jobs.world())
+    jobs.join_all("m3", "m1", "m2")
+    assert jobs.world() == ["m1", "m2", "m3"]
+
+
+def fail_round(jobs, first):
+    token, world = jobs.look().token, jobs.world()
+    for node in world:
+        jobs.join(node, after=token, failure="no storage", failed_at_ms=1 + (node != first))
+
+
+@pytest.mark.parametrize("cool_down_ms", [0, 9])
+def test_exclusions_end_when_the_last_node_fails_too(cool_down_ms):
+    jobs = Jobs(settings(1, 3, max_node_failures=2, cool_down_ms=cool_down_ms))
+    jobs.join_all(*"abc")
+    for node in "aabb":
+        fail_round(jobs, node)
+    assert (jobs.world(), jobs.role("a"), jobs.look("a").cooling_down) == (["c"], "EXCLUDED", bool(cool_down_ms))
+    fail_round(jobs, "c")
+    assert jobs.join_all("a", "b").waiting == 2
+
+
+def test_failures_that_rotate_among_all_nodes_exclude_none():
+    jobs = Jobs(settings(1, 3, max_node_failures=2))
+    jobs.join_all(*"abc")
+    for node in itertools.islice(itertools.cycle("abc"), 20):
+        fail_round(jobs, node)
+        assert len(jobs.world()) == 3
+
+
+def test_exclusion_by_an_operator_is_no_cool_down():
+    jobs = Jobs(settings(cool_down_ms=9))
+    jobs.join("a")
+    assert not jobs.change(exclude=pb.ExcludeRequest(job=JOB, node="a")).cooling_down
