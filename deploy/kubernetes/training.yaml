@@ -34,6 +34,9 @@ spec:
             - name: RUN
               valueFrom:
                 fieldRef: {fieldPath: "metadata.labels['batch.kubernetes.io/job-name']"}
+            - name: JOB_UID # a Job that is created again is another run
+              valueFrom:
+                fieldRef: {fieldPath: "metadata.labels['batch.kubernetes.io/controller-uid']"}
             - name: INDEX
               valueFrom:
                 fieldRef: {fieldPath: "metadata.annotations['batch.kubernetes.io/job-completion-index']"}
@@ -53,7 +56,7 @@ spec:
             - --rdzv-backend=raftkv
             - --rdzv-endpoint=raftkv-0.raftkv-peers:2379,raftkv-1.raftkv-peers:2379,raftkv-2.raftkv-peers:2379
             - --rdzv-id=$(RUN)
-            - --rdzv-conf=node=$(RUN)-$(INDEX),machine=$(MACHINE),requeue_exit_code=75,shutdown_timeout=300,max_node_failures=2,cool_down=10m
+            - --rdzv-conf=node=$(RUN)-$(INDEX),machine=$(MACHINE),scheduler_job=$(JOB_UID),requeue_exit_code=75,shutdown_timeout=300,max_node_failures=2,cool_down=10m,join_timeout=15m
             - train.py
             - /checkpoints/$(RUN)
           resources:

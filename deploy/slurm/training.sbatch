@@ -19,7 +19,8 @@ set -euo pipefail
 : "${1:?usage: sbatch training.sbatch [OPTIONS OF TORCHRUN] train.py [ARGUMENTS]}"
 run=${TRAINING_RUN:-$SLURM_JOB_ID}
 requeue_code=75
-conf=requeue_exit_code=$requeue_code,max_node_failures=2,cool_down=10m,success_delay=5
+conf=requeue_exit_code=$requeue_code,max_node_failures=2,cool_down=10m,join_timeout=15m,success_delay=5
+conf+=,scheduler_job=${run//[,=]/-} # allocations with one TRAINING_RUN are one run
 # The time for saving, within that of --signal above, unless torchrun gets its own flag for it.
 if [[ " $*" != *" --shutdown"[-_]timeout* ]]; then conf+=,shutdown_timeout=${TORCH_ELASTIC_SHUTDOWN_TIMEOUT:-300}; fi
 
@@ -48,7 +49,13 @@ else
     if [[ ${SLURM_RESTART_COUNT:-0} != 0 && $(job_field State 2>/dev/null) == succeeded ]]; then raftkv job reopen --succeeded "$run"; fi
     # The pause of an earlier allocation is no outcome of this one: a torchrun that cannot start would be requeued for ever.
     first_round=$(job_field Round 2>/dev/null) || true
-    job_state() { state=$(job_field State) && [[ $state != paused || $(job_field Round) != "$first_round" ]] && echo "$state"; }
+    first_state=$(job_field State 2>/dev/null) || true
+    job_state() {
+        state=$(job_field State) || return
+        [[ $first_state-$state != paused-paused || $(job_field Round) != "$first_round" ]] || return
+        # Nor is the success of another command, for which torchrun exits with 1.
+        [[ $state-$status != succeeded-1 || $first_state =~ ^(|paused|failed)$ ]] && echo "$state"
+    }
 fi
 conf+=${TRAINING_RDZV_CONF:+,$TRAINING_RDZV_CONF}
 

@@ -6,7 +6,6 @@ Each run takes the file over with a higher generation. An earlier run that is st
 import json
 import os
 import shutil
-import socket
 import subprocess
 import tempfile
 from collections.abc import Sequence
@@ -16,7 +15,7 @@ from typing import NamedTuple
 
 from google.protobuf.json_format import MessageToDict, ParseDict, ParseError
 
-from raftkv.embed.member import Member
+from raftkv.embed.member import Member, free_ports
 from raftkv.embed.process import RAFTKV, command_line
 from raftkv.errors import ConfigError, JobNotFoundError
 from raftkv.pb.rendezvous import Checkpoint
@@ -84,8 +83,7 @@ def convert_snapshot(path: str, job: str) -> None:
 
 
 def _in_snapshot(path: str, job: str) -> Sequence[Checkpoint] | None:
-    with socket.create_server(("127.0.0.1", 0)) as one, socket.create_server(("127.0.0.1", 0)) as other:
-        port, peer_port = one.getsockname()[1], other.getsockname()[1]
+    port, peer_port = free_ports()
     with tempfile.TemporaryDirectory() as folder:
         member = Member(f"127.0.0.1:{port}", data_dir=folder, peer_port=peer_port)
         flags = {name: member.flags[name] for name in ("name", "data-dir", "initial-cluster", "initial-advertise-peer-urls")}

@@ -14,6 +14,7 @@ import socket
 import subprocess
 from collections.abc import Callable, Coroutine, Iterable, Mapping
 from contextlib import AsyncExitStack, suppress
+from dataclasses import replace
 from ipaddress import ip_address
 from pathlib import Path
 from typing import Any
@@ -45,6 +46,8 @@ LEAVE_S = 5.0
 """A node that leaves waits this long to detect whether the whole job ends."""
 LAST_NODE_S = 300.0
 """If the job ends, it waits this long for the other nodes, which may still be saving."""
+IS_HOST = frozenset({"1", "true", "t", "yes", "y"})
+"""The values for which c10d's option is true."""
 CLOCK = SystemClock()
 
 
@@ -237,7 +240,9 @@ class JobMembers:
         """Adds those of the members that are on this host. A name may lead here only later, as that of a new pod does."""
         hosts = dict(zip(self._settings.endpoints, self._hosts, strict=True))
         for endpoint in endpoints:
-            if endpoint not in self._folders and await asyncio.to_thread(is_this_host, hosts[endpoint]):
+            if endpoint in self._folders:
+                continue
+            if self._settings.forwarded or await asyncio.to_thread(is_this_host, hosts[endpoint]):
                 folder = Folder(self._settings.folder(endpoint))
                 self._locks.append(await asyncio.to_thread(folder.use))
                 self._folders = {**self._folders, endpoint: folder}  # a thread may be reading it
@@ -339,7 +344,15 @@ class JobMembers:
 def job_members(job: str, access: Access, options: Mapping[str, Any], label: Callable[[str], str]) -> JobMembers | None:
     """Returns None unless the option `embed` is true. `label` names an option in messages. Raises ConfigError."""
     settings = embed_settings(job, access, options, label)
-    return None if settings is None else JobMembers(settings, label("embed_checkpoint_list"))
+    if settings is None:
+        return None
+    if str(options.get("is_host", "")).lower() in IS_HOST:
+        first, *others = parse_endpoints(settings.endpoints)
+        if others:
+            log_line(f"{label('is_host')}: no effect with several endpoints")
+        else:
+            settings = replace(settings, forwarded=not is_this_host(first.host))
+    return JobMembers(settings, label("embed_checkpoint_list"))
 
 
 def job_members_from_environment(job: str) -> JobMembers | None:

@@ -27,9 +27,10 @@ from dataclasses import asdict
 from pathlib import Path
 
 from raftkv.client import Client
+from raftkv.client.transport.endpoint import parse_endpoint
 from raftkv.clock import SystemClock
 from raftkv.embed.checkpoint_list import CheckpointList
-from raftkv.embed.member import Member
+from raftkv.embed.member import Member, listening_everywhere
 from raftkv.embed.run import Runs, RunState
 from raftkv.embed.settings import EmbedSettings
 from raftkv.errors import ConfigError, RaftKVError
@@ -154,6 +155,10 @@ class Keeper:
     def __init__(self, settings: EmbedSettings, endpoint: str) -> None:
         self._settings = settings
         self._folder = Folder(settings.folder(endpoint))
+        options = {"auto-compaction-retention": "1h"}
+        if settings.forwarded:
+            own = parse_endpoint(endpoint, tls=bool(settings.secret or settings.certificate))
+            options |= listening_everywhere(own, settings.peer_port)
         self._member = _KeptMember(
             endpoint,
             settings.endpoints,
@@ -162,7 +167,7 @@ class Keeper:
             secret=settings.secret or None,
             tls=settings.tls,
             peer_port=settings.peer_port,
-            options={"auto-compaction-retention": "1h"},
+            options=options,
         )
         self._views = {
             each: Runs(Client(each, tls=self._member.tls, timeout=CALL_S, wait_for_ready=False), settings)

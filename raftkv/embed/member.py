@@ -307,6 +307,18 @@ def is_loopback(host: str) -> bool:
     return host == "localhost" if address is None else address.is_loopback
 
 
+def free_ports() -> tuple[int, int]:
+    """A client port and a peer port that are free now."""
+    with socket.create_server(("127.0.0.1", 0)) as one, socket.create_server(("127.0.0.1", 0)) as other:
+        return one.getsockname()[1], other.getsockname()[1]
+
+
+def listening_everywhere(own: ServerAddress, peer_port: int | None) -> dict[str, str]:
+    """The flags for a member whose endpoint may be no address of its host."""
+    everywhere = replace(own, host="::" if ":" in own.host else "0.0.0.0")  # noqa: S104 (documented)
+    return {"listen-client-urls": _url(everywhere), "listen-peer-urls": _url(_peer(everywhere, peer_port))}
+
+
 def _is_taken(address: ServerAddress) -> bool:
     try:
         socket.create_server(
@@ -341,8 +353,7 @@ def _flags(
         f"{own.authority}@{cluster}", data, client_url=_url(own), peer_url=_url(peer), cluster=first, state="auto"
     )
     if _ip(own.host) is None and not is_loopback(own.host):  # on the host itself, its name may stand for a loopback address
-        for flag, address in (("listen-client-urls", own), ("listen-peer-urls", peer)):
-            flags[flag] = _url(replace(address, host="0.0.0.0"))  # noqa: S104 (documented)
+        flags |= listening_everywhere(own, peer_port)
     return flags
 
 

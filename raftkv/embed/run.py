@@ -128,7 +128,7 @@ class Runs:
             return
         if status.phase != pb.CLOSED:
             await self.job.close("its run has ended")  # ends the exclusions; reopening resets the limits
-        await self.job.reopen()
+        await self.client.call(change("Reopen"), pb.ReopenRequest(job=self._settings.job, same_run=True))
 
     async def restore(self, node: str) -> None:
         """Gives the job the checkpoints of the list, once in a run. The job exists, and no worker has started."""

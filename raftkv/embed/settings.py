@@ -40,6 +40,8 @@ class EmbedSettings:
     secret: str = field(default="", repr=False)
     certificate: tuple[str, ...] = ()
     """The files of the authority, the certificate and its key; empty: none."""
+    forwarded: bool = False
+    """Of this node alone: the only endpoint is no address of its host, but leads to it, as that of a Service does."""
 
     @property
     def cluster(self) -> str:

@@ -4,6 +4,7 @@ import os
 import re
 import shutil
 import signal
+import sys
 from pathlib import Path
 
 import pytest
@@ -20,6 +21,7 @@ until [ -s code ]; do sleep 0.2; done
 exit $(cat code)
 """
 pytestmark = [
+    pytest.mark.exhaustive,
     pytest.mark.timeout(900),
     pytest.mark.skipif(
         os.getuid() != 0 or not shutil.which("slurmctld"), reason="needs root, and Debian's slurmctld and slurmd"
@@ -64,10 +66,10 @@ def test_job_loses_no_step_by_a_requeue_on_other_nodes_or_by_its_time_limit(tmp_
 class WaitingJob:
     """Its workers wait for a file with their exit code."""
 
-    def __init__(self, slurm, nodes):
+    def __init__(self, slurm, nodes, restarts=0, program=WAITS):
         self.slurm, self.output = slurm, slurm.folder / "output"
         self.output.touch()
-        options = ["--nproc-per-node=1", "--max-restarts=0", "--no-python", "sh", "-c", WAITS]
+        options = ["--nproc-per-node=1", f"--max-restarts={restarts}", "--no-python", "sh", "-c", program]
         self.id = slurm.run("sbatch", "--parsable", f"--nodes={nodes}", f"--output={self.output}", SCRIPT, *options)
 
     def has_ended(self):
@@ -120,3 +122,35 @@ def test_requeue_trains_although_the_exit_of_the_workers_has_counted_as_a_succes
         slurm.run("scontrol", "requeue", job.id)
         job.world(1, times=2)
         assert job.end(0) == ["1", "COMPLETED"], job.output.read_text()
+
+
+def test_job_finishes_on_all_nodes_after_their_workers_have_failed_for_six_rounds(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("slurm")
+    # The nodes of this Slurm share a host name.
+    (folder / "torchrun").write_text(
+        f'#!/bin/bash\nexec {sys.executable} -m torch.distributed.run "${{@/machine=NODE/machine=$SLURMD_NODENAME}}"'
+    )
+    (folder / "torchrun").chmod(0o755)
+    with running(folder) as slurm:
+        slurm.environment["PATH"] = f"{folder}:{slurm.environment['PATH']}"
+        slurm.environment["TRAINING_RDZV_CONF"] = "machine=NODE"
+        # The nodes fail in the order n1, n1, n2, n2, n3, which excludes as many as possible.
+        outage = "[ $RAFTKV_RESTARTS -ge 6 ] || { [ $SLURM_NODEID = $((RAFTKV_RESTARTS / 2)) ] || sleep 20; exit 3; }"
+        job = WaitingJob(slurm, 3, restarts=100, program=outage + WAITS)
+        assert sorted(job.world(3)) == ["n1", "n2", "n3"]
+        assert job.end(0) == ["0", "COMPLETED"], job.output.read_text()
+    assert job.output.read_text().count("joins again within cool_down=600 s") == 2
+
+
+def test_allocation_after_the_success_completes_only_with_the_same_command(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("slurm")
+    (folder / "saves.py").write_text("from raftkv.client import BlockingClient\nBlockingClient().job().announce(5, '/5')")
+    with RaftkvCluster(folder / "cluster") as cluster, running(folder) as slurm:
+        slurm.environment |= {"TRAINING_ENDPOINTS": cluster.endpoints[0], "TRAINING_RUN": "constant"}
+
+        def outcome(rate):
+            job = slurm.run("sbatch", "--parsable", "--nodes=1", SCRIPT, "--nproc-per-node=1", "saves.py", rate)
+            slurm.wait_until(lambda: slurm.state(job) in {"COMPLETED", "FAILED"})
+            return slurm.state(job)
+
+        assert [outcome(rate) for rate in "112"] == ["COMPLETED", "COMPLETED", "FAILED"]

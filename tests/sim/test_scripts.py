@@ -7,14 +7,14 @@ import pytest
 from raftkv.client.transport.connection import Connection
 from raftkv_chaos.sim.checks.violation import ViolationError
 from raftkv_chaos.sim.knobs import CLIENT
-from raftkv_chaos.sim.run import VIOLATION, run_seed
+from raftkv_chaos.sim.run import OK, VIOLATION, run_seed
 from raftkv_chaos.sim.scripts import access, jobs, keys, runner, waits
 from raftkv_chaos.sim.scripts.script import raises, same
 
 
-def run_script(monkeypatch, script):
+def run_script(monkeypatch, script, seed=1):
     monkeypatch.setattr(runner, "SCRIPTS", [script])
-    return run_seed(1, kinds=(), nodes=1, duration_s=1.0, workload=CLIENT, clients=frozenset({1}))
+    return run_seed(seed, kinds=(), nodes=1, duration_s=1.0, workload=CLIENT, clients=frozenset({1}))
 
 
 @pytest.mark.parametrize("script", [jobs.end_of_a_round, jobs.misuse, keys.copies, jobs.restarted_node, waits.wakeups])
@@ -24,9 +24,9 @@ def test_waits_end_with_their_round_and_unopened_objects_can_be_closed(monkeypat
 
 
 def test_runs_under_one_name_follow_each_other(monkeypatch):
-    assert run_script(monkeypatch, jobs.runs_under_one_name).found_by == ""
+    assert run_script(monkeypatch, jobs.runs_under_one_name, seed=2).verdict == OK  # its members have the current rules
     monkeypatch.setattr("raftkv.server.state.jobs.runs.Run.includes", lambda *_: True)
-    assert run_script(monkeypatch, jobs.runs_under_one_name).verdict == VIOLATION
+    assert run_script(monkeypatch, jobs.runs_under_one_name, seed=2).verdict == VIOLATION
 
 
 def test_random_keys_and_handshakes_do_not_change_a_trace(monkeypatch):

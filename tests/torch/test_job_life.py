@@ -127,7 +127,7 @@ def test_command_of_the_kubernetes_job_saves_on_sigterm_and_exits_with_the_ignor
     spec = yaml.safe_load((EXAMPLES.parent / "deploy" / "kubernetes" / "training.yaml").read_text())["spec"]
     (container,) = spec["template"]["spec"]["containers"]
     options = " ".join(container["command"][1:-2])
-    values = {"RUN": job.job, "INDEX": "0", "ADDRESS": "127.0.0.1", "MACHINE": "gpu-7"}
+    values = {"RUN": job.job, "JOB_UID": "5f1c", "INDEX": "0", "ADDRESS": "127.0.0.1", "MACHINE": "gpu-7"}
     for variable in container["env"]:
         options = options.replace(f"$({variable['name']})", values[variable["name"]])
     here = ["--nnodes=1", "--nproc-per-node=1", f"--rdzv-endpoint={endpoints}", PROGRAM]

@@ -139,7 +139,7 @@ def test_failed_job_names_the_option_that_reopens_it(job, launch):
     with pytest.raises(ChildFailedError):
         launch("false")
     with pytest.raises(RendezvousClosedError, match=f"`raftkv job reopen {job.job}` .* --rdzv-conf reopen=true"):
-        launch("true")
+        launch("false")
     launch("true", reopen="true")
     assert job.status().outcome == pb.SUCCEEDED
 

@@ -5,6 +5,7 @@
     a worker fails              SIGTERM to the others, which is a       the round ends first
                                 notice to them
     a round ends                stops all workers                       waits for survivors that save, and keeps those that stay
+    another node fails the job  the workers go on                       they have shutdown_timeout to end by themselves
     a signal of signals.py      signals the workers' process groups,    a notice through the cluster, if the workers answer notices;
                                 which kills their DataLoaders           while the cluster is away, a signal to each worker alone
     SIGKILL                     the workers live on                     the kernel kills them
@@ -25,6 +26,7 @@ import sys
 import threading
 from collections.abc import Callable, Coroutine, Iterator
 from contextlib import contextmanager, nullcontext, suppress
+from enum import Enum, auto
 from types import FrameType
 from typing import Any
 
@@ -99,6 +101,38 @@ def _signal_unmasked() -> Iterator[None]:
         raise
 
 
+class State(Enum):
+    """Where the workers of a node are in their round.
+
+    STOPPED -> STARTING -> RUNNING -> HANDED_OVER -> RESTARTING -> STOPPED or INTERRUPTED
+                              |-> EXITED -> SUCCEEDED, or HANDED_OVER for another round
+                              '-> NOTIFIED [-> SIGNALLED] -> STOPPED or INTERRUPTED
+
+    The end of the agent leads from each state but SUCCEEDED to STOPPED or INTERRUPTED.
+    """
+
+    STOPPED = auto()
+    STARTING = auto()
+    """The round has formed. An agent without local processes stays here while its workers run."""
+    RUNNING = auto()
+    HANDED_OVER = auto()
+    """The hand-over has begun, which happens once in a round."""
+    RESTARTING = auto()
+    """torch stops the workers, and the agent goes on."""
+    NOTIFIED = auto()
+    """The agent has had a signal, and sends a notice through the cluster."""
+    SIGNALLED = auto()
+    """The workers have got that notice as a signal. It may end them, which is no failure."""
+    EXITED = auto()
+    """All have exited with 0, but the job has not succeeded."""
+    SUCCEEDED = auto()
+    INTERRUPTED = auto()
+    """The agent has stopped them during their round, which they may have taken for a notice."""
+
+
+_ENDED = frozenset({State.STOPPED, State.EXITED, State.SUCCEEDED, State.INTERRUPTED})
+
+
 class AgentHooks:
     """The replaced methods of one agent."""
 
@@ -124,9 +158,7 @@ class AgentHooks:
             shutdown_timeout_s = getattr(agent, "_shutdown_timeout", SHUTDOWN_TIMEOUT_S)
         self._shutdown_timeout_s: float = shutdown_timeout_s
         self._stay_timeout_s = stay_timeout_s
-        self._signalled = False
-        self._signalled_workers = False
-        """Whether the workers have got a notice as a signal. It may end them, which is no failure."""
+        self.state = State.STOPPED
         self._agent = agent
         self._host = host
         self._signals = signals
@@ -138,22 +170,15 @@ class AgentHooks:
         spec.monitor_interval = 0  # torch reads it once, after the first start. `_pause` sleeps instead
         self._news: queue.SimpleQueue[None] = queue.SimpleQueue()
         """Has an item after a change of the job's status. Unlike an Event, it survives the exception of a signal handler."""
-        self._observed: NodeAgent | None = None
         self._node: NodeAgent | None = None
-        """Set while workers run."""
-        self._started = False
-        self._handing_over: NodeAgent | None = None
-        """Set from the start of workers until their hand-over, or the end of the agent."""
+        """Set from the first round on."""
+        self._finish_by: float | None = None
+        """After another node has failed the job: when the workers are stopped."""
         self._kept = KeptWorkers() if sys.platform == "linux" else None
-        self._restarting = False
         self._lifelines: dict[int, Lifeline] = {}
         """By process id."""
         self.failure: WorkerFailure | None = None
         """The first failure of this node's workers in their round."""
-        self.finished: bool | None = None
-        """After all workers have exited with 0: whether the job has succeeded, or needs another round."""
-        self.interrupted = False
-        """Whether the agent has signalled its workers during their round, which they may have taken for a notice."""
         self._start, agent._start_workers = agent._start_workers, self._start_workers
         self._monitor, agent._monitor_workers = agent._monitor_workers, self._monitor_workers
         self._stop_group, agent._stop_workers = agent._stop_workers, self._stop_workers
@@ -167,10 +192,25 @@ class AgentHooks:
 
     def begin_round(self, node: NodeAgent) -> None:
         """The agent is about to start workers."""
-        self._node, self.failure, self.finished, self.interrupted = node, None, None, False
-        if self._observed is not node:
-            self._observed = node
+        self.state = State.STARTING
+        self.failure = self._finish_by = None
+        if self._node is None:
+            self._node = node
             node.participant.observe(self._on_status)
+
+    def lets_workers_finish(self) -> bool:
+        """Whether the workers go on although another node has failed the job. They may be in their final save, and no round waits."""
+        if self._node is None or self.state is not State.RUNNING:
+            return False
+        status, world = self._node.participant.status, self._node.participant.round
+        if status is None or world is None or status.outcome != pb.FAILED:
+            return False
+        if status.round != world.number or " failed: " not in status.reason:
+            return False
+        if self._finish_by is None:
+            self._finish_by = CLOCK.now() + self._shutdown_timeout_s
+            log_line(f"{status.reason}. The workers of this node have shutdown_timeout={self._shutdown_timeout_s:g} s to end")
+        return CLOCK.now() < self._finish_by
 
     def _on_status(self, _status: pb.JobStatus) -> None:
         if self._news.empty():
@@ -185,7 +225,6 @@ class AgentHooks:
 
     def dismiss_workers(self) -> None:
         """This node takes part in no further round, so workers that wait for one exit."""
-        self._handing_over = None
         if self._kept is not None:
             self._kept.dismiss(getattr(self._agent, "_pcontext", None), self._shutdown_timeout_s)
 
@@ -196,7 +235,7 @@ class AgentHooks:
         workers = getattr(self._agent, "_pcontext", None)  # only LocalElasticAgent has it
         if workers is None:
             return pids
-        self._started, self._handing_over = True, self._node
+        self.state = State.RUNNING
         are_programs = hasattr(workers, "subprocess_handlers")  # not functions: each has a process group
         if are_programs and sys.platform == "linux":
             self._release_lifelines(self._lifelines.keys() - pids.values())  # of kept workers that have died since
@@ -208,18 +247,24 @@ class AgentHooks:
                 failures = {group.workers[local].global_rank: each for local, each in workers._failures.items()}
                 self._report_failure(first_failure(failures, self._host))
                 self._hand_over()
-            close(death_sig, self._shutdown_timeout_s if self._signalled else timeout)
+            if isinstance(sys.exception(), SignalException) or self.state in {State.NOTIFIED, State.SIGNALLED}:
+                timeout = self._shutdown_timeout_s
+            close(death_sig, timeout)
 
         workers.close = report_and_close
         return pids
 
     def _report_failure(self, failure: WorkerFailure) -> None:
-        if self.failure is not None or self._node is None or self._signalled_workers:
+        if self.failure is not None or self._node is None or self.state in {*_ENDED, State.SIGNALLED}:
             return
         self.failure = failure
         participant = self._node.participant
         if (status := participant.status) is None or self._round_status() is not None:
-            _report(participant.fail(self.failure.text, failed_at=self.failure.at_ms / 1000))
+            # The end of a round makes the other agents stop their workers at once, which only helps those that then save.
+            # Without a restart, the handler's `shutdown` fails the job instead.
+            others_save = status is None or status.stoppable or status.HasField("handover")
+            if others_save or self._agent._remaining_restarts > 0:
+                _report(participant.fail(self.failure.text, failed_at=self.failure.at_ms / 1000))
         elif status.phase != pb.CLOSED and not status.reason.startswith("worker failed"):
             self._agent._remaining_restarts += 1  # the end of the round made them fail, and would have cost no restart
 
@@ -235,21 +280,29 @@ class AgentHooks:
             self._report_failure(WorkerFailure(text, round(1000 * unix_time())))
         elif result.state == WorkerState.HEALTHY and self._have_stopped():
             result = RunResult(WorkerState.SUCCEEDED, return_values={each.global_rank: None for each in group.workers})
-        if result.state != WorkerState.SUCCEEDED or self._node is None:
+        if result.state != WorkerState.SUCCEEDED or self._node is None or self.state in _ENDED:
             return result
-        node, self._node = self._node, None
+        self.state = State.EXITED
         self._agent._in_exit_barrier = True  # for torch's health check
-        self.finished = self._finish(node)
+        if self._finish(self._node):
+            self.state = State.SUCCEEDED
         self._agent._in_exit_barrier = False
-        return result if self.finished else RunResult(state=WorkerState.HEALTHY)
+        return result if self.state is State.SUCCEEDED else RunResult(state=WorkerState.HEALTHY)
 
     def _have_stopped(self) -> bool:
-        return self._started and self._kept is not None and self._kept.have_stopped(_running(self._agent._pcontext))
+        return (
+            self.state is not State.STARTING
+            and self._kept is not None
+            and self._kept.have_stopped(_running(self._agent._pcontext))
+        )
 
     def _hand_over(self) -> None:
         """Once in a round, before torch stops the workers: waits for survivors that save, and keeps those that stay."""
-        node, self._handing_over = self._handing_over, None
-        if node is None or node.cut_off:
+        node = self._node
+        if node is None or self.state not in {State.RUNNING, State.EXITED}:
+            return
+        self.state = State.HANDED_OVER
+        if node.cut_off or getattr(self._agent, "_pcontext", None) is None:
             return
         workers, kept = self._agent._pcontext, self._kept
         notified = set() if kept is None else kept.end_world()
@@ -271,25 +324,21 @@ class AgentHooks:
     def _stop_workers(self, *args: Any, **options: Any) -> None:
         """Called between two worlds. When the agent ends, torch calls `_shutdown` alone."""
         self._hand_over()
-        self._restarting = True
-        try:
-            self._stop_group(*args, **options)
-        finally:
-            self._restarting = False
+        self.state = State.RESTARTING
+        self._stop_group(*args, **options)
 
     def _shutdown(self, death_sig: signal.Signals = signal.SIGTERM, *args: Any, **options: Any) -> None:
-        signalled = self._signalled = isinstance(sys.exception(), SignalException)
-        if not self._restarting:
-            self._handing_over = None
+        signalled = isinstance(sys.exception(), SignalException)
         status, received = self._round_status(), death_sig
-        if signalled and received in self._signals.all and status is not None and status.stoppable and self._started:
+        running = self.state in {State.RUNNING, State.HANDED_OVER}
+        if signalled and received in self._signals.all and status is not None and status.stoppable and running:
             death_sig = self._stop_with_notice(received)
-        elif self._node is not None and self._node.cut_off:
+        elif self._node is not None and self._node.cut_off and self.state not in _ENDED:
             death_sig = signal.SIGKILL  # SIGTERM would be a notice, after which they save
-        if not self._restarting:
+        if signalled or self.state is not State.RESTARTING:
             self.dismiss_workers()
-        self.interrupted = status is not None
-        self._node, self._started = None, False
+        if self.state is not State.SUCCEEDED:
+            self.state = State.STOPPED if status is None else State.INTERRUPTED
         self._stop(death_sig, *args, **options)
         if self._lifelines:
             self._release_lifelines(self._lifelines.keys() & self._agent._pcontext.pids().values())
@@ -306,20 +355,21 @@ class AgentHooks:
         participant, workers, timeout_s = self._node.participant, self._agent._pcontext, self._shutdown_timeout_s
         deadline, signal_at = CLOCK.now() + timeout_s, CLOCK.now() + CONFIRM_S
         self._signals.ignore()
+        self.state = State.NOTIFIED
         log_line(f"{received.name}: the workers have {timeout_s:g} s to finish their step and save")
         notice = participant.preempt(received.name)
         threading.Thread(target=_report, args=(notice, timeout_s), name="raftkv notice", daemon=True).start()
         while (status := self._round_status()) is not None:
             recorded = status.HasField("preemption")
             # torch's poll stops all workers if one has ended by a signal, and the others may still be saving.
-            may_poll = not _running(workers) if self._signalled_workers else recorded
+            may_poll = not _running(workers) if self.state is not State.NOTIFIED else recorded
             result = workers.wait(0) if may_poll else None
             if result is not None or self._have_stopped():
                 # Without a stop the report would be a success. But a handler of the program's own may have exited with 0.
                 if (
                     status.preemption.stopping
                     and not (result is not None and result.is_failed())
-                    and not self._signalled_workers
+                    and self.state is State.NOTIFIED
                 ):
                     _report(participant.succeed())
                     if result is None:
@@ -336,16 +386,16 @@ class AgentHooks:
 
     def _signal_workers(self, received: signal.Signals) -> None:
         """Signals each worker alone: its group has the processes of its DataLoaders."""
-        if not self._signalled_workers:
+        if self.state is State.NOTIFIED:
             log_line("the cluster has not confirmed the notice, so the workers get the signal itself")
-        self._signalled_workers = True
+        self.state = State.SIGNALLED
         for pid in _running(self._agent._pcontext).values():
             with suppress(ProcessLookupError):
                 os.kill(worker_behind(pid), received)
 
     def _round_status(self) -> pb.Standing | None:
         """The job's status while the round of the running workers lasts."""
-        if self._node is None:
+        if self._node is None or self.state in _ENDED:
             return None
         status, world = self._node.participant.status, self._node.participant.round
         return status if status is not None and world is not None and status.token == world.token else None

@@ -51,6 +51,7 @@ from raftkv.client.loop_thread import run_on_loop
 from raftkv.client.transport.endpoint import parse_endpoints
 from raftkv.clock import SystemClock, unix_time
 from raftkv.embed.job import job_members
+from raftkv.embed.member import free_ports
 from raftkv.errors import (
     ConfigError,
     JobClosedError,
@@ -64,8 +65,15 @@ from raftkv.log_line import log_line
 from raftkv.pb import rendezvous as pb
 from raftkv.preloaded.server import PreloadedServer
 from raftkv.tcpstore import Namespace
-from raftkv.torch._launch.agent import REPORT_S, AgentHooks
-from raftkv.torch._launch.launcher import WorkerFailure, calling_agent, program_of, under_torchrun
+from raftkv.torch._launch.agent import REPORT_S, AgentHooks, State
+from raftkv.torch._launch.launcher import (
+    WorkerFailure,
+    calling_agent,
+    command_of,
+    program_of,
+    under_torchrun,
+    without_traceback,
+)
 from raftkv.torch._launch.outcome_file import OutcomeFile
 from raftkv.torch._launch.ranks import WorkerRanks
 from raftkv.torch._launch.rdzv_conf import check_names, label
@@ -89,8 +97,20 @@ def create_handler(parameters: RendezvousParameters) -> "RaftkvRendezvous":
 
     Raises ConfigError for invalid options, before anything is sent.
     """
+    try:
+        return _checked_handler(parameters)
+    except ConfigError as error:
+        without_traceback(error)
+        raise
+
+
+def _checked_handler(parameters: RendezvousParameters) -> "RaftkvRendezvous":
     check_names(parameters.config)
-    if parameters.run_id == TORCHRUNS_DEFAULT:
+    if parameters.endpoint.endswith(":0") and parameters.min_nodes == 1 and Options(parameters.config, label)["embed"]:
+        port, peer_port = free_ports()  # no other job can find these members, so this one needs no id
+        parameters.endpoint = f"{parameters.endpoint.removesuffix(':0')}:{port}"
+        parameters.config.setdefault("embed_peer_port", peer_port)
+    elif parameters.run_id == TORCHRUNS_DEFAULT:
         raise ConfigError(
             "--rdzv-id is not set: every job needs an id of its own, such as --rdzv-id resnet-1. "
             "If your launcher has no such flag (accelerate, Kubeflow), set PET_RDZV_ID=resnet-1 in its environment"
@@ -135,7 +155,10 @@ class RaftkvRendezvous(RendezvousHandler):
         self._requeue_code: int = options["requeue_exit_code"]
         self._shutdown_timeout_s: float | None = options["shutdown_timeout"]
         self._stay_timeout_s: float = options["stay_timeout"]
-        self._outage_timeout_s: float | None = options["outage_timeout"]
+        self._ttl_s: int = options["ttl"]
+        self._node_agent = partial(
+            NodeAgent, outage_timeout=options["outage_timeout"], wait_for_cool_down=not options["exit_when_excluded"]
+        )
         self._success_delay_s: float = options["success_delay"]
         self._finish_timeout_s: float | None = options["finish_timeout"]
         if self._finish_timeout_s is None and self._members is not None:
@@ -143,7 +166,8 @@ class RaftkvRendezvous(RendezvousHandler):
         self._outcome_file = OutcomeFile(options["outcome_file"]) if options["outcome_file"] else None
         self._signals = NoticeSignals(options.text("notice_signals"))
         self._hooks: AgentHooks | None = None
-        self._program = ""
+        self._launcher: Any = None
+        """torch's agent."""
         self._ranks = WorkerRanks()
         self._max_hangs = 0
         self._left = False
@@ -167,20 +191,22 @@ class RaftkvRendezvous(RendezvousHandler):
             os.environ.update(self._signals.environment())
             if self._finish_timeout_s:
                 os.environ[FINISH_TIMEOUT] = f"{self._finish_timeout_s:f}"
-        self._close_store()
         if self._modules and self._preloaded is None:
             self._preloaded = PreloadedServer(self._modules)  # imports them while this node waits for the others
         self._hook_agent()
         with _translated():
-            world = self._next_round()
-            client, participant, node, relay = self._joined().value
-            namespace = Namespace(self._job, f"{world.number}.{world.token}", self._store_ttl_s)
-            bound = self._bound if world.rank == 0 else None
-            self._ranks.identical = world.identical_workers
-            lazy = world.identical_workers and world.rank > 0
-            self._server = StoreServer(self._access, namespace, host=LOCAL, bound=bound, client=client, lazy=lazy)
-        if self._hooks is not None:
-            self._hooks.begin_round(node)
+            while True:
+                self._close_store()
+                world = self._next_round()
+                client, participant, node, relay = self._joined().value
+                namespace = Namespace(self._job, f"{world.number}.{world.token}", self._store_ttl_s)
+                bound = self._bound if world.rank == 0 else None
+                lazy = world.identical_workers and world.rank > 0
+                self._server = StoreServer(self._access, namespace, host=LOCAL, bound=bound, client=client, lazy=lazy)
+                if self._hooks is not None:
+                    self._hooks.begin_round(node)
+                if self._ranks.assign(self._server.store(), world, participant):
+                    break
         if self._outcome_file is not None and world.rank == 0:
             self._outcome_file.clear()
         place = Place(self._job, participant.node, world.token, round=world.number, restarts=world.restarts)
@@ -207,9 +233,9 @@ class RaftkvRendezvous(RendezvousHandler):
         if self._members is not None:
             self._members.check()
         standing = self._standing()
-        if standing is None:
+        if standing is None or (self._hooks is not None and self._hooks.lets_workers_finish()):
             return 0
-        stopped = self._hooks is not None and self._hooks.finished is False
+        stopped = self._hooks is not None and self._hooks.state is State.EXITED
         return max(1, standing.waiting) if stopped or self._joined().value.node.must_restart() else 0
 
     def get_run_id(self) -> str:
@@ -246,7 +272,8 @@ class RaftkvRendezvous(RendezvousHandler):
                 finish=self._finish,
                 leave=self._leave,
             )
-            self._program, self._max_hangs = program_of(agent), agent.get_worker_group().spec.max_restarts
+            self._launcher = agent
+            self._max_hangs = agent.get_worker_group().spec.max_restarts
             if self._resident is None:
                 self._ranks = WorkerRanks(agent)
             if self._requeue_code and under_torchrun():
@@ -257,18 +284,50 @@ class RaftkvRendezvous(RendezvousHandler):
         agent = self._joined()
         left_s = max(0.0, round(self._join_timeout_s - (CLOCK.now() - began), 1))  # the error message has this number
         text, at_ms = ("", 0) if hooks is None or hooks.failure is None else hooks.failure
+        self._explain_restart(agent.value.participant)
         try:
             return self._wait_for(
                 agent.value.node.next_round(timeout=left_s, failure=text, failed_at=at_ms / 1000, max_hangs=self._max_hangs)
             )
+        except errors.InvalidArgumentError:
+            self._outcome_file = None  # the job has rejected this node
+            raise
+        except JobClosedError as error:
+            if error.outcome == "SUCCEEDED":
+                self._check_own_run("has succeeded")
+            raise
         except PreemptedError as error:
-            if hooks is not None and hooks.interrupted:
+            if hooks is not None and hooks.state is State.INTERRUPTED:
                 return self._wait_for(agent.value.participant.next_round(timeout=left_s))
+            if not self._requeue_code:
+                self._check_own_run("is paused")
             self._leave()
             if not under_torchrun():
                 raise RendezvousClosedError(str(error)) from None
             log_line(str(error), prefix="")
             raise SystemExit(self._requeue_code) from None
+
+    def _check_own_run(self, event: str) -> None:
+        """Call it before a node that has waited exits with 0."""
+        if (status := self._standing()) is not None and status.other_run:
+            self._outcome_file = None
+            text = (
+                f"job {self._job} {event} with another command or in another job of the scheduler, so this command has not run. "
+                "Give this run an --rdzv-id of its own"
+            )
+            raise without_traceback(RendezvousClosedError(text)) from None
+
+    def _explain_restart(self, participant: Participant) -> None:
+        """Torch logs a restart only at a level that is off by default."""
+        status, world = participant.status, participant.round
+        if status is None or world is None or status.phase == pb.CLOSED or status.paused or status.token == world.token:
+            return
+        log_line(f"round {world.number} has ended: {status.reason}")
+        if " died" in status.reason:
+            log_line(
+                f"a node also counts as dead if it stands still for {self._ttl_s} s, as in a suspended job. "
+                f"To outlast that without a restart, raise {label('ttl')}"
+            )
 
     def _wait_for(self, joining: Coroutine[Any, Any, Round]) -> Round:
         agent = self._joined()
@@ -315,7 +374,7 @@ class RaftkvRendezvous(RendezvousHandler):
             run_on_loop(self._members.leave())
 
     async def _report(self, participant: Participant, raised: BaseException | None) -> None:
-        if participant.round is None or (self._hooks is not None and self._hooks.finished):
+        if participant.round is None or (self._hooks is not None and self._hooks.state is State.SUCCEEDED):
             return
         async with asyncio.timeout(REPORT_S):
             if (failure := self._final_failure(raised)) is not None:
@@ -333,8 +392,8 @@ class RaftkvRendezvous(RendezvousHandler):
         if self._resident is None:
             if self._members is not None:
                 run_on_loop(self._members.enter(self._join_timeout_s))
-            take_part = partial(self._take_part, self._program, self._ranks)
-            agent = partial(_agent, self._access, take_part, self._join_timeout_s, outage_timeout_s=self._outage_timeout_s)
+            take_part = partial(self._take_part, self._launcher, self._ranks)
+            agent = partial(_agent, self._access, take_part, self._node_agent, self._join_timeout_s)
             self._resident = Resident(agent, f"agent of {self._job}")
         return self._resident
 
@@ -349,10 +408,10 @@ class RaftkvRendezvous(RendezvousHandler):
 
 @asynccontextmanager
 async def _agent(
-    access: Access, take_part: Callable[[Client], Participant], timeout_s: float, *, outage_timeout_s: float | None
+    access: Access, take_part: Callable[[Client], Participant], node_agent: Callable[[Participant], NodeAgent], timeout_s: float
 ) -> AsyncIterator[Agent]:
     async with connected(access, timeout=timeout_s) as client, take_part(client) as participant, Relay(participant) as relay:
-        yield Agent(client, participant, NodeAgent(participant, outage_timeout=outage_timeout_s), relay)
+        yield Agent(client, participant, node_agent(participant), relay)
 
 
 def _bound(host: str) -> socket.socket:
@@ -370,7 +429,7 @@ def _bound(host: str) -> socket.socket:
 
 def _participation(
     parameters: RendezvousParameters, address: str, data: str
-) -> Callable[[str, WorkerRanks, Client], Participant]:
+) -> Callable[[Any, WorkerRanks, Client], Participant]:
     """Parses the node's options at once, so that an invalid one fails before anything is sent."""
     options = Options(parameters.config, label)
     of_job = job_settings(parameters)
@@ -380,14 +439,16 @@ def _participation(
     checks, cool_down = options.text("health_check"), options["health_check_cool_down"]
     reopen = options["reopen"]
 
-    def take_part(program: str, ranks: WorkerRanks, client: Client) -> Participant:
+    def take_part(launcher: Any, ranks: WorkerRanks, client: Client) -> Participant:
+        nodes = f"{parameters.min_nodes}:{parameters.max_nodes}"
         job = client.rendezvous(parameters.run_id)
         return job.participant(
             node,
             of_job,
             machine=options.text("machine") or socket.gethostname(),
             temporary_name=not options.text("node"),
-            program=program,
+            program="" if launcher is None else program_of(launcher),
+            command="" if launcher is None else command_of(launcher, options.text("scheduler_job"), nodes),
             address=address,
             data=data,
             segments=segments,
@@ -439,5 +500,7 @@ def _translated() -> Iterator[None]:
         raise RendezvousTimeoutError(str(error)) from None
     except (NodeExcludedError, NodeReplacedError, NodeUnfitError) as error:
         raise RendezvousStateError(str(error)) from None
+    except (ConfigError, errors.InvalidArgumentError) as error:
+        raise without_traceback(RendezvousConnectionError(str(error))) from None
     except RaftKVError as error:
         raise RendezvousConnectionError(str(error)) from None

@@ -7,8 +7,10 @@ import os
 import signal
 import sys
 from collections.abc import Iterator, Mapping
+from hashlib import blake2b
+from itertools import dropwhile
 from pathlib import Path
-from types import FrameType
+from types import FrameType, TracebackType
 from typing import NamedTuple
 
 import torch
@@ -16,6 +18,7 @@ from torch.distributed.elastic.agent.server.api import SimpleElasticAgent
 from torch.distributed.elastic.multiprocessing.errors import ProcessFailure
 
 from raftkv.clock import unix_time
+from raftkv.log_line import log_line
 
 TORCHRUN = str(Path(torch.__file__).with_name("distributed") / "run.py")
 POLL_S = 0.1
@@ -25,6 +28,9 @@ SIGNAL_LEAD_S = 1.0
 written down before the agent notices its death.
 """
 MAX_LINE = 300
+MAX_ARGUMENTS = 100
+"""Further ones share a digest."""
+SCHEDULER_JOBS = ("SLURM_JOB_ID", "PBS_JOBID", "LSB_JOBID")
 
 
 class WorkerFailure(NamedTuple):
@@ -52,11 +58,41 @@ def calling_agent() -> SimpleElasticAgent | None:
 
 def program_of(agent: SimpleElasticAgent) -> str:
     """The name of the script, module or function that the workers run, without folder and arguments."""
+    return Path(_command_line(agent)[0]).name
+
+
+def command_of(agent: SimpleElasticAgent, scheduler_job: str, nodes: str) -> str:
+    """JoinRequest.command. It has digests, because arguments can be long or secret."""
+    scheduler_job = scheduler_job or next(filter(None, map(os.environ.get, SCHEDULER_JOBS)), "")
+    script, *arguments = _command_line(agent)
+    words = [scheduler_job, Path(script).name, nodes, str(Path(script).absolute()), *arguments[:MAX_ARGUMENTS]]
+    words.append("\0".join(arguments[MAX_ARGUMENTS:]))
+    return " ".join(blake2b(ascii(word).encode(), digest_size=4).hexdigest() for word in words)
+
+
+def _command_line(agent: SimpleElasticAgent) -> list[str]:
+    """Without the interpreter. The text of other objects than these may have an address, which differs in each process."""
     spec = agent.get_worker_group().spec
-    name: str = spec.get_entrypoint_name()
-    if name == "run_script_path" or spec.entrypoint == os.environ.get("PYTHON_EXEC", sys.executable):
-        name = next((each for each in map(str, spec.args) if each not in {"-u", "-m", "raftkv.preloaded"}), name)
-    return Path(name).name
+    name = spec.entrypoint if isinstance(spec.entrypoint, str) else spec.get_entrypoint_name()
+    arguments = [str(each) if isinstance(each, str | int | float | Path) else type(each).__name__ for each in spec.args]
+    if name in {"run_script_path", os.environ.get("PYTHON_EXEC", sys.executable)}:
+        return list(dropwhile({"-u", "-m", "raftkv.preloaded"}.__contains__, arguments)) or [name]
+    return [name, *arguments]
+
+
+def without_traceback(error: Exception) -> Exception:
+    """Returns the error. If it ends torchrun, only its text is printed, which has the remedy. Callers can still catch it."""
+    earlier = sys.excepthook
+
+    def report(kind: type[BaseException], raised: BaseException, trace: TracebackType | None) -> None:
+        if raised is error:
+            log_line(str(error).removeprefix("raftkv: "))
+        else:
+            earlier(kind, raised, trace)
+
+    if under_torchrun():
+        sys.excepthook = report
+    return error
 
 
 def under_torchrun() -> bool:

@@ -5,7 +5,7 @@ from collections.abc import Mapping
 from difflib import get_close_matches
 from typing import Any
 
-from raftkv.client.jobs.options import JOB_OPTIONS, OPTIONS
+from raftkv.client.jobs.options import JOB_OPTIONS, OPTIONS, Options
 from raftkv.errors import ConfigError
 from raftkv.log_line import log_line
 
@@ -36,7 +36,8 @@ def check_names(given: Mapping[str, Any]) -> None:
             near = get_close_matches(name, KNOWN, 1, 0.5)
             hint = f"write {near[0]}" if near else f"the options are {', '.join(sorted(KNOWN))}"
             raise ConfigError(f"--rdzv-conf has no option {name}: {hint}")
-    if without_effect := sorted(IGNORED_C10D_OPTIONS.intersection(given)):
+    ignored = IGNORED_C10D_OPTIONS - {"is_host"} if Options(given, label)["embed"] else IGNORED_C10D_OPTIONS
+    if without_effect := sorted(ignored.intersection(given)):
         log_line(f"--rdzv-conf: {', '.join(without_effect)}: no effect with this backend")
     if str(given.get("timeout", TORCHS_TIMEOUT)) != TORCHS_TIMEOUT and "join_timeout" not in given:
         log_line("--rdzv-conf: timeout: no effect with this backend; write join_timeout")

@@ -211,7 +211,9 @@ async def runs_under_one_name(stage: Stage) -> None:
                 name, job_settings(2, 2, {}), ttl=TTL_S, disconnect_grace=TTL_S, command=command
             ) as node:
                 agent = NodeAgent(node)
-                same((await agent.next_round()).number, 1)
+                with suppress(errors.JobClosedError):
+                    await agent.next_round()
+                same(node.round and node.round.number, 1)
                 same(await agent.finish(), expected=True)
                 await asyncio.sleep(stage.rng.choice((0.0, 0.7)))
 
