@@ -100,13 +100,6 @@ class SavingSwapped(programs.Module):
             Swapping.on_fit_start(self)
 
 
-class WithTensorRate(programs.Module):
-    def configure_optimizers(self):
-        optimizer = torch.optim.Adam(self.parameters(), torch.tensor(0.1))
-        phases = [torch.optim.lr_scheduler.LinearLR(optimizer), torch.optim.lr_scheduler.ExponentialLR(optimizer, 0.9)]
-        return [optimizer], [{"scheduler": torch.optim.lr_scheduler.SequentialLR(optimizer, phases, [2]), "interval": "step"}]
-
-
 def with_class(framework, kind, **options):
     setattr(programs, kind.__base__.__name__, kind)
     programs.Script(**options).run(framework)
@@ -117,7 +110,6 @@ def with_class(framework, kind, **options):
     [
         ("lightning", Swapping),
         ("lightning", SavingSwapped),
-        ("lightning", WithTensorRate),
         ("transformers", Stamped),
         ("loop", Stamped),
     ],

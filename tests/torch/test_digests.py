@@ -6,10 +6,12 @@ import numpy as np
 import pytest
 import torch
 import torch.distributed.checkpoint as dcp
+from torch.optim.lr_scheduler import CosineAnnealingLR, LinearLR, SequentialLR
 
 from raftkv.errors import ConfigError
 from raftkv.torch._loop.digests import Digests, digest_of, verify
 from raftkv.torch._loop.verified_state import VerifiedState
+from raftkv.torch.checkpoint import state_of
 from tests.torch.test_loading import Training, Wrapper
 
 pytestmark = pytest.mark.filterwarnings("ignore:torch.distributed is", "ignore:TypedStorage")
@@ -88,3 +90,23 @@ def test_checkpoint_without_digests_loads_and_says_so(tmp_path, capsys):
     VerifiedState(state).load(str(tmp_path), 1, {})
     assert state["weight"] == 1
     assert "not verified" in capsys.readouterr().err
+
+
+def test_schedule_continues_if_its_rate_is_a_tensor(tmp_path):
+    def build():
+        model = torch.nn.Linear(2, 1)
+        optimizer = torch.optim.Adam(model.parameters(), torch.tensor(0.1))
+        model(torch.ones(2)).backward()
+        phases = [LinearLR(optimizer), CosineAnnealingLR(optimizer, 9)]
+        return state_of(model, optimizer, scheduler=SequentialLR(optimizer, phases, [2]))
+
+    def train(scheduler):
+        for _ in range(3):
+            scheduler.optimizer.step()
+            scheduler.step()
+        return scheduler.get_last_lr()
+
+    old, new = build(), build()
+    train(old["scheduler"])
+    restart(old, new, tmp_path)
+    assert train(new["scheduler"]) == train(old["scheduler"])
