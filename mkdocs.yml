@@ -48,68 +48,50 @@ not_in_nav: |
 nav:
   - Home: index.md
   - Start:
+      - Installation: start/install.md
       - Tutorial: start/tutorial.md
       - Concepts: start/concepts.md
-      - Installation: start/install.md
   - Training:
-      - PyTorch: training/torch.md
-      - Embedded members: training/embedded.md
+      - torchrun: training/torchrun.md
       - Trainer and Lightning: training/frameworks.md
-      - A custom training loop: training/custom-loop.md
+      - Custom training loop: training/custom-loop.md
+      - Jobs and failures: training/jobs.md
+      - Embedded members: training/embedded.md
       - Rehearsals: training/rehearse.md
-      - Schedulers: training/schedulers.md
-      - torchft: training/torchft.md
+      - Slurm and Kubernetes: training/schedulers.md
       - JAX: training/jax.md
-      - Training loops: training/training.md
-      - Rendezvous: training/rendezvous.md
-      - A launcher of your own: training/launchers.md
+      - torchft: training/torchft.md
   - Applications:
       - Python client: applications/client.md
-      - Watches: applications/watches.md
-      - Leader election, locks and leases: applications/leader-election.md
-      - Queues, barriers and discovery: applications/recipes.md
-      - Containers and proxies: applications/containers.md
-      - Members in your program: applications/own-members.md
-      - Testing: applications/testing.md
+      - Leader election and locks: applications/leader-election.md
+      - Queues and other recipes: applications/recipes.md
       - Command line: applications/cli.md
+      - Containers and proxies: applications/containers.md
+      - Testing: applications/testing.md
   - Operations:
       - Production: operations/production.md
-      - Configuration: operations/configuration.md
       - Deployment: operations/deployment.md
-      - Kubernetes on raftkv: operations/kubernetes.md
-      - Backup and members: operations/operations.md
-      - Monitoring: operations/monitoring.md
-      - Tracing: operations/tracing.md
-      - Dashboard: operations/dashboard.md
-      - Troubleshooting: operations/troubleshooting.md
-      - Failures: operations/failures.md
-      - Game days: operations/game-days.md
+      - Runbooks: operations/runbooks.md
       - Security: operations/security.md
-      - Users and roles: operations/auth.md
-      - Quotas: operations/quotas.md
-      - Migration from etcd: operations/migration.md
+      - Monitoring: operations/monitoring.md
+      - Replacing etcd: operations/replacing-etcd.md
+      - Troubleshooting: operations/troubleshooting.md
+      - Game days: operations/game-days.md
   - Reference:
+      - Guarantees and limits: reference/guarantees-and-limits.md
+      - Configuration: reference/configuration.md
+      - Job options: reference/job-options.md
+      - Resuming: reference/resuming.md
+      - The API of jobs: reference/job-api.md
+      - Undeclared work: reference/undeclared-work.md
+      - HTTP and JSON: reference/gateway.md
+      - Benchmarks of the store: reference/benchmarks.md
+      - Benchmarks of training: reference/training-benchmarks.md
       - Commands: reference/cli.md
       - Python API: reference/python.md
       - gRPC services: reference/services.md
-      - gRPC clients: reference/grpc.md
-      - HTTP and JSON: reference/gateway.md
-      - Undeclared work: reference/undeclared-work.md
-      - Compatibility with etcd: reference/compatibility.md
-      - Consistency: reference/consistency.md
-      - Limits: reference/limits.md
-      - Job options: reference/job-options.md
-      - Rules of jobs: reference/jobs.md
-      - Agents and their store: reference/agents.md
-      - Rules of embedded members: reference/embedded-runs.md
-      - Resuming: reference/resuming.md
-      - Benchmarks of the store: reference/benchmarks.md
-      - Benchmarks of training: reference/training-benchmarks.md
   - Internals:
       - Architecture: architecture.md
-      - Raft: internals/raft.md
       - Chaos tests: internals/chaos.md
       - Simulator: internals/simulator.md
-      - Generated programs: internals/generated-programs.md
-      - Checking histories: internals/checking.md
       - Changelog: changelog.md

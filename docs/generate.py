@@ -57,8 +57,8 @@ def job_options() -> Iterator[str]:
 
 
 TABLES: Mapping[str, Callable[[], Iterator[str]]] = {
-    "operations/configuration.md": settings,
-    "reference/compatibility.md": etcd_flags,
+    "reference/configuration.md": settings,
+    "operations/replacing-etcd.md": etcd_flags,
     "reference/job-options.md": job_options,
 }
 

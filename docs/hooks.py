@@ -29,7 +29,7 @@ The names on this page are public: a program that uses them keeps working with l
 that belong to the [gRPC services](services.md), `raftkv.pb.get_include()`, and the command `-m raftkv.preloaded`.
 **All other modules and names are internal**, and may change in any release.
 
-The guides begin with [the Python client](../applications/client.md) and [PyTorch](../training/torch.md).
+The guides begin with [the Python client](../applications/client.md) and [PyTorch](../training/torchrun.md).
 """
 
 

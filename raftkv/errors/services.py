@@ -181,7 +181,7 @@ class WriteTimeoutError(OutcomeUnknownError, DeadlineExceededError):
     code = Code.DEADLINE_EXCEEDED
 
 
-# --- quotas of tenants (docs/operations/quotas.md)
+# --- quotas of tenants (docs/operations/security.md)
 
 
 class QuotaExceededError(RequestError):

@@ -1,4 +1,4 @@
-"""PyTorch integration: needs `raftkv[torch]`. The guide is docs/training/torch.md.
+"""PyTorch integration: needs `raftkv[torch]`. The guide is docs/training/torchrun.md.
 
 StoreServer   serves TCPStore's clients from a thread of this process; workers connect to it
 Store         a torch.distributed.Store over the same keys, for use in this process

@@ -1,4 +1,4 @@
-"""The steps of docs/operations/operations.md for the worst moments, typed on a cluster of real processes."""
+"""The steps of docs/operations/runbooks.md for the worst moments, typed on a cluster of real processes."""
 
 import re
 import shlex
@@ -22,7 +22,7 @@ from tests.harness.raftkv import RaftkvCluster
 
 pytestmark = pytest.mark.slow
 
-PAGE = (ROOT / "docs" / "operations/operations.md").read_text()
+PAGE = (ROOT / "docs" / "operations/runbooks.md").read_text()
 
 
 def commands(heading: str) -> list[list[str]]:

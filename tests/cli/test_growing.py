@@ -1,4 +1,4 @@
-"""A cluster of real processes grows from one node to five and shrinks back, by the commands of docs/operations/operations.md."""
+"""A cluster of real processes grows from one node to five and shrinks back, by the commands of docs/operations/runbooks.md."""
 
 import re
 import shlex
@@ -15,7 +15,7 @@ from tests.harness.raftkv import RaftkvCluster
 pytestmark = pytest.mark.slow
 
 EXIT_S = 60.0
-SECTION = (ROOT / "docs" / "operations/operations.md").read_text().partition("\n## Members\n")[2].partition("\n## ")[0]
+SECTION = (ROOT / "docs" / "operations/runbooks.md").read_text().partition("\n## Members\n")[2].partition("\n## ")[0]
 GROW, SHRINK = (found[3] for found in FENCE.finditer(SECTION))
 ADD, SERVE = (shlex.split(line) for line in GROW.replace("\\\n", " ").splitlines() if not line.startswith("#"))
 REMOVE = shlex.split(SHRINK)

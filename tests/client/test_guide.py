@@ -14,7 +14,6 @@ pytestmark = pytest.mark.builtin_transport
 
 DOCS = Path(__file__).parents[2] / "docs"
 GUIDE = DOCS / "applications/client.md"
-WATCHES = DOCS / "applications/watches.md"
 EXAMPLE = re.compile(r"^```python\n(.*?)^```", re.MULTILINE | re.DOTALL)
 
 
@@ -64,10 +63,5 @@ def test_examples_of_the_guide_work(cluster, endpoint: str) -> None:
     run_program(program(GUIDE, endpoint, at_etcd=cluster.target == "etcd"), name=str(GUIDE))
 
 
-def test_examples_of_the_guide_to_watches_work(endpoint: str) -> None:
-    run(WATCHES, endpoint)
-
-
-@pytest.mark.parametrize("guide", [GUIDE, WATCHES], ids=lambda path: path.stem)
-def test_guide_has_examples(guide: Path) -> None:
-    assert len(ast.parse(program(guide, "node1:2379"), mode="exec").body) > 5
+def test_guide_has_examples() -> None:
+    assert len(ast.parse(program(GUIDE, "node1:2379"), mode="exec").body) > 5

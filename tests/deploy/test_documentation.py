@@ -16,7 +16,7 @@ from tests.docs.pages import page_named
 from tests.harness.raftkv import RaftkvCluster
 
 ROOT = Path(__file__).parents[2]
-PAGES = ("monitoring", "troubleshooting", "migration", "deployment", "production")
+PAGES = ("monitoring", "troubleshooting", "replacing-etcd", "deployment", "production")
 COMPARE = doctest.OutputChecker().check_output
 
 

@@ -1,4 +1,4 @@
-"""The table of docs/reference/consistency.md agrees with every error."""
+"""The table of docs/reference/guarantees-and-limits.md agrees with every error."""
 
 import re
 from pathlib import Path
@@ -8,7 +8,7 @@ import pytest
 from raftkv import errors
 from raftkv.server.rpc.method import CODE_NAMES
 
-PAGE = Path(__file__).parents[2] / "docs" / "reference/consistency.md"
+PAGE = Path(__file__).parents[2] / "docs" / "reference/guarantees-and-limits.md"
 
 
 def test_the_first_row_that_matches_an_error_has_its_meaning():

@@ -1,4 +1,4 @@
-"""The loop of docs/training/training.md, reading from a DataLoader with processes."""
+"""The loop of docs/reference/job-api.md, reading from a DataLoader with processes."""
 
 import os
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""The programs and commands of docs/training/torch.md and docs/training/schedulers.md run as they are written."""
+"""The programs and commands of docs/training/torchrun.md and docs/training/schedulers.md run as they are written."""
 
 import subprocess
 import sys
@@ -27,15 +27,15 @@ def client(endpoints):
 
 
 def test_first_job(endpoints, client, tmp_path):
-    (tmp_path / "train.py").write_text(recipe("torch", "all_reduce", "").replace("STEPS = 600", "STEPS = 10"))
-    agent = Agent("first", words(recipe("torch", "--rdzv-id demo", endpoints))[1:], folder=tmp_path, environment={})
+    (tmp_path / "train.py").write_text(recipe("torchrun", "all_reduce", "").replace("STEPS = 600", "STEPS = 10"))
+    agent = Agent("first", words(recipe("torchrun", "--rdzv-id demo", endpoints))[1:], folder=tmp_path, environment={})
     with agents(agent):
         assert (agent.wait(), sorted(agent.said(r"rank (\d) of 2 begins after step 0"))) == (0, ["0", "1"])
     assert ((tmp_path / "checkpoint.pt").exists(), client.rendezvous("demo").status().outcome) == (True, pb.SUCCEEDED)
 
 
 def test_process_group_without_torchrun(endpoints):
-    subprocess.run([sys.executable, "-c", recipe("torch", "registers raftkv://", endpoints)], check=True)
+    subprocess.run([sys.executable, "-c", recipe("torchrun", "registers raftkv://", endpoints)], check=True)
 
 
 def test_job_that_can_be_stopped(endpoints, client, tmp_path):

@@ -17,7 +17,7 @@ from raftkv.preloaded.server import PreloadedServer
 from tests.torch.agents import EXAMPLES, wait_until
 from tests.torch.launches import AT_IMPORT, BACKENDS, C10D, EMBEDDED, MODULES, STANDING, Launches
 
-GUIDE = EXAMPLES.parent / "docs" / "training" / "torch.md"
+GUIDE = EXAMPLES.parent / "docs" / "training" / "torchrun.md"
 SITUATIONS = []
 TWO = "0/2 exit 0; 1/2 exit 0"
 TWICE = "0/1 exit 0; 0/1 exit 0"

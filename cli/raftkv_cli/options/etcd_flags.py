@@ -1,6 +1,6 @@
 """ETCD_FLAGS lists every flag of etcd 3.5, 3.6 and 3.7, and what `raftkv serve` does with it.
 
-It applies to the variables ETCD_<FLAG> and to the keys of a configuration file, too. docs/reference/compatibility.md has the table.
+It applies to the variables ETCD_<FLAG> and to the keys of a configuration file, too. docs/operations/replacing-etcd.md has the table.
 """
 
 from collections.abc import Iterator, Mapping
@@ -55,7 +55,7 @@ ETCD_FLAGS = (
     _same("config-file", note="Flags and variables take precedence over the file; etcd ignores them."),
     _same(
         "data-dir",
-        note="Default: `<name>.raftkv`. A directory with data of etcd is refused, see [migration](../operations/migration.md).",
+        note="Default: `<name>.raftkv`. A directory with data of etcd is refused, see [migration](../operations/replacing-etcd.md).",
     ),
     _same("snapshot-count", note="Default: 10000, as from etcd 3.6 on."),
     _same("snapshot-catchup-entries", "experimental-snapshot-catchup-entries"),

@@ -1,1 +1,1 @@
-"""Training jobs: rendezvous, workers, steps and preemption (docs/training/rendezvous.md)."""
+"""Training jobs: rendezvous, workers, steps and preemption (docs/training/jobs.md)."""

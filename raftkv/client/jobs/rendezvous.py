@@ -1,4 +1,4 @@
-"""Training jobs, for their nodes and their operators; docs/training/rendezvous.md is the guide."""
+"""Training jobs, for their nodes and their operators; docs/training/jobs.md is the guide."""
 
 import os
 import socket

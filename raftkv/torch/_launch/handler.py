@@ -93,7 +93,7 @@ CLOCK = SystemClock()
 
 
 def create_handler(parameters: RendezvousParameters) -> "RaftkvRendezvous":
-    """Makes the handler for torchrun's options; docs/training/torch.md lists those of --rdzv-conf.
+    """Makes the handler for torchrun's options; docs/training/torchrun.md lists those of --rdzv-conf.
 
     Raises ConfigError for invalid options, before anything is sent.
     """

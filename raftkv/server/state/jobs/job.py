@@ -16,7 +16,7 @@ r"""The state of one job, and the rows that store it.
 
 A join outlives the round: a node that waited outside the world of round 3 is ready in round 4.
 A paused job is GATHERING with `paused` set, because clients of earlier versions know no other phase.
-docs/training/rendezvous.md has the table of all states and events.
+docs/training/jobs.md has the table of all states and events.
 """
 
 import json

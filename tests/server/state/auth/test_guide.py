@@ -1,4 +1,4 @@
-"""Runs the examples of docs/operations/auth.md."""
+"""Runs the examples of docs/operations/security.md."""
 
 import doctest
 import os
@@ -11,7 +11,7 @@ from raftkv_chaos.rigs.server_cluster import ServerCluster
 from tests.conftest import StartCluster
 from tests.harness.raftkv import RaftkvCluster
 
-GUIDE = Path(__file__).parents[4] / "docs" / "operations/auth.md"
+GUIDE = Path(__file__).parents[4] / "docs" / "operations/security.md"
 BLOCK = re.compile(r"^```(console|python)\n(.*?)^```", re.DOTALL | re.MULTILINE)
 PYTHON_PRINTS = "etcdserver: permission denied\n"
 
@@ -28,7 +28,7 @@ def test_examples_of_the_guide_work(start_cluster: StartCluster, shell_path: str
     raftkv_node = start_cluster(RaftkvCluster, options={"bcrypt-cost": "4"})
     compare = doctest.OutputChecker().check_output
     ran = 0
-    for kind, text in BLOCK.findall(GUIDE.read_text()):
+    for kind, text in BLOCK.findall(GUIDE.read_text().partition("\n## Quotas")[0]):
         if kind == "python":
             program = text.replace("127.0.0.1:2379", raftkv_node.endpoints[0])
             assert run(sys.executable, "-W", "error", "-c", program, cluster=raftkv_node, path=shell_path) == PYTHON_PRINTS

@@ -1,4 +1,4 @@
-"""The examples of the guides to rendezvous and to training loops."""
+"""The examples of the API of jobs."""
 
 import subprocess
 import sys
@@ -21,16 +21,11 @@ def endpoint(tmp_path: Path) -> Iterator[str]:
 
 
 def test_examples_of_the_guides_work(endpoint: str) -> None:
-    run(DOCS / "training/rendezvous.md", endpoint)
-    run(DOCS / "reference/jobs.md", endpoint)
-    run(DOCS / "training/training.md", endpoint)
+    run(DOCS / "reference/job-api.md", endpoint)
 
 
-@pytest.mark.parametrize(
-    ("guide", "last_line"), [("rendezvous", "all nodes succeeded"), ("training", "finished: export the model")]
-)
-def test_the_first_program_of_a_guide_runs_when_pasted_into_a_file(endpoint, tmp_path, guide, last_line):
+def test_the_first_program_runs_when_pasted_into_a_file(endpoint, tmp_path):
     program = tmp_path / "first.py"
-    program.write_text(blocks(page_named(guide))[0].text.replace("127.0.0.1:2379", endpoint))
+    program.write_text(blocks(page_named("job-api"))[0].text.replace("127.0.0.1:2379", endpoint))
     done = subprocess.run([sys.executable, program], capture_output=True, text=True, check=True)
-    assert (done.stdout.splitlines()[-1], done.stderr) == (last_line, "")
+    assert (done.stdout.splitlines()[-1], done.stderr) == ("finished: export the model", "")

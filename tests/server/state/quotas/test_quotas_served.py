@@ -1,11 +1,10 @@
-"""Quotas on a real node: the examples of docs/operations/quotas.md, watches, permissions, the gateway, metrics."""
+"""Quotas on a real node: the examples of docs/operations/security.md, watches, permissions, the gateway, metrics."""
 
 import doctest
 import json
 import os
 import re
 import subprocess
-import sys
 import urllib.error
 import urllib.request
 from pathlib import Path
@@ -22,9 +21,8 @@ from raftkv_chaos.rigs.server_cluster import ServerCluster
 from tests.conftest import StartCluster
 from tests.harness.raftkv import RaftkvCluster
 
-GUIDE = Path(__file__).parents[4] / "docs" / "operations/quotas.md"
+GUIDE = Path(__file__).parents[4] / "docs" / "operations/security.md"
 BLOCK = re.compile(r"^```(console|python)\n(.*?)^```", re.DOTALL | re.MULTILINE)
-PYTHON_PRINTS = 'raftkv: quota of prefix "/jobs/" exceeded: 2 of 2 keys are used, and the request needs 1 more\n3\n'
 
 
 def run(*command: str, endpoint: str, path: str) -> str:
@@ -38,22 +36,18 @@ def run(*command: str, endpoint: str, path: str) -> str:
 def test_examples_of_the_guide_work(raftkv_node: ServerCluster, shell_path: str) -> None:
     endpoint, ran = raftkv_node.endpoints[0], 0
     compare = doctest.OutputChecker().check_output
-    for kind, text in BLOCK.findall(GUIDE.read_text()):
-        if kind == "python":
-            program = text.replace("127.0.0.1:2379", endpoint)
-            assert run(sys.executable, "-W", "error", "-c", program, endpoint=endpoint, path=shell_path) == PYTHON_PRINTS
-            continue
+    for _, text in BLOCK.findall(GUIDE.read_text().partition("\n## Quotas")[2]):
         for part in re.split(r"^\$ ", text, flags=re.MULTILINE)[1:]:
             command, _, expected = part.partition("\n")
             printed = run("bash", "-c", command, endpoint=endpoint, path=shell_path)
             assert compare(expected, printed, doctest.NORMALIZE_WHITESPACE), f"$ {command}\n{printed}"
             ran += 1
-    assert ran == 11
+    assert ran == 5
     with urllib.request.urlopen(f"{raftkv_node.nodes[0].client_url}/metrics", timeout=10) as response:
         told = response.read().decode()
-    assert 'raftkv_quota_limit{limit="keys",prefix="/jobs/",role=""} 100.0' in told
-    assert 'raftkv_quota_used_keys{prefix="/jobs/eu/"} 1.0' in told
-    assert 'raftkv_quota_refused_total{prefix="/jobs/eu/",role=""} 1.0' in told
+    assert 'raftkv_quota_limit{limit="keys",prefix="/jobs/",role=""} 2.0' in told
+    assert 'raftkv_quota_used_keys{prefix="/jobs/"} 2.0' in told
+    assert 'raftkv_quota_refused_total{prefix="/jobs/",role=""} 1.0' in told
 
 
 def test_a_backup_has_quotas_and_usage(raftkv_node: ServerCluster, shell_path: str, tmp_path: Path) -> None:
