@@ -227,6 +227,17 @@ def test_a_training_that_the_job_alone_changes_is_reported(rehearse):
     assert rehearse(differs_in_a_job, "options")["options"].detail == "step 3, learning rate: 0.009 instead of 0.01"
 
 
+def short_epochs(framework):
+    Script(evaluate=True, epochs=3).run(framework)
+
+
+@pytest.mark.parametrize("framework", ["transformers", pytest.param("lightning", marks=pytest.mark.exhaustive)])
+def test_a_trainer_also_gets_a_notice_at_the_end_of_its_epoch(rehearse, tmp_path, framework):
+    verdict = rehearse(partial(short_epochs, framework), "notice", steps=5)["notice"]
+    assert (verdict.detail, verdict.remark) == ("bit for bit", "")
+    assert "stopped after step 3," in (tmp_path / "logs/notice-end-of-epoch-node-0.log").read_text()
+
+
 def larger_steps():
 
     Script(global_batch=24, epochs=4).run("transformers")
