@@ -24,7 +24,7 @@ from raftkv.recipes.caller import CALLING_THREAD
 from raftkv.recipes.dropped_cancellations import repeat_if_dropped
 from raftkv.recipes.election import CALLBACK_TERM, Election, Leadership
 from raftkv.recipes.health import Healthy
-from raftkv.recipes.held import describe
+from raftkv.recipes.held import describe, is_loss
 from raftkv.recipes.log import ClientLogger
 from raftkv.recipes.signal import PROCESS_ENDS, Signal
 from raftkv.recipes.waiters import within
@@ -47,7 +47,7 @@ class _Working(Generic[Term]):
         term = self._current()
         if term is None:
             return None
-        self._blocks.push(lambda _kind, error, _trace: isinstance(error, LostError) and error.name == term.name)
+        self._blocks.push(lambda _kind, error, _trace: is_loss(error, term.name))
         try:
             self._blocks.enter_context(term.working())
         except LostError:
@@ -162,9 +162,8 @@ class Elector:
             repeat_if_dropped(self._campaign, lambda: block.task is self._campaign)
             block.cancellable = False  # a second cancellation would interrupt the callback's clean-up
             term._work.excuse(lambda each: each.is_caller and not each.main)
-            if (
-                term._stop_timeout_s is not None or term._work.declared
-            ):  # otherwise the term lasts during the callback's clean-up
+            # In other programs, the term lasts during the callback's clean-up.
+            if term._stop_timeout_s is not None or term._work.declared:
                 term._stop(term._timeout_s(supervised=True))
         return self._campaign
 
@@ -245,9 +244,11 @@ class Elector:
         try:
             await _call(self._on_started, term)
             if self._current():  # the callback may have caught the cancellation
+                self._pollers.callback_returned = True
                 await term.ended.wait()
         except Exception as error:  # noqa: BLE001   # any exception of the callback
-            if not (isinstance(error, LostError) and error.name == self.name):
+            if not is_loss(error, self.name):
+                self._pollers.callback_returned = True
                 _LOG.exception("%s: on_started_leading failed, resigning", self.name)
 
     async def _end_term(self) -> None:

@@ -287,6 +287,6 @@ class Acquirable(Cancellable, ABC, Generic[AnyHeld]):
     ) -> None:
         held, block = self._blocks.leave(asyncio.current_task())
         try:
-            held._leave(block, kind)
+            held._leave(block, error)
         finally:
             await held._release_after_work()

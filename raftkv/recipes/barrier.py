@@ -156,7 +156,7 @@ class DoubleBarrier(Cancellable):
     ) -> None:
         held, block = self._blocks.leave(asyncio.current_task())
         try:
-            held._leave(block, kind)
+            held._leave(block, error)
         finally:
             await self.leave(held)
 

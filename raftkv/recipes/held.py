@@ -155,19 +155,20 @@ class Held:
     ) -> None:
         try:
             if self._blocks:  # `ExitStack.push` and destructors leave without having entered
-                self._leave(self._blocks.leave(asyncio.current_task()), kind)
+                self._leave(self._blocks.leave(asyncio.current_task()), error)
         finally:
             await self._release_after_work()
 
     def _enter(self) -> Block:
         return self._work.enter(asyncio.current_task())
 
-    def _leave(self, block: Block, kind: type[BaseException] | None) -> None:
+    def _leave(self, block: Block, error: BaseException | None) -> None:
         """Ends the main block of a task. Raises LostError if the end of the hold has cancelled it, or if the hold was lost."""
         try:
-            if block.uncancel() and kind is asyncio.CancelledError:
+            cancelled = block.uncancel() and isinstance(error, asyncio.CancelledError)
+            if cancelled or (isinstance(error, ExceptionGroup) and is_loss(error, self.name)):
                 self.check()
-            elif kind is None:
+            elif error is None:
                 self.check_lost()
         finally:
             self._work.remove(block)
@@ -240,6 +241,8 @@ class Held:
         """Raises LostError if it was lost, but not if it was released, or if this is a forked child, which never held it."""
         if self._session.inherited:
             return
+        if self._stopping:
+            _compat.on_check_in_grace(self)
         if not (self._released or self.lost.announced):
             try:
                 self._session.check(self.name)
@@ -494,6 +497,13 @@ class Held:
             self._checking.cancel()
         if self._watching is not asyncio.current_task():
             self._watching.cancel()
+
+
+def is_loss(error: BaseException | None, name: str) -> bool:
+    """Whether it is a LostError with this name, or a group of only those, as a TaskGroup raises it."""
+    if isinstance(error, ExceptionGroup):
+        return all(is_loss(each, name) for each in error.exceptions)
+    return isinstance(error, LostError) and error.name == name
 
 
 def describe(thing: object, name: str, *facts: str) -> str:

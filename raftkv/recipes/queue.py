@@ -259,7 +259,7 @@ class Queue(Cancellable):
             yield job
         except BaseException as error:
             try:
-                job._leave(block, type(error))
+                job._leave(block, error)
             finally:
                 await (job.failed() if isinstance(error, Exception) else job.release())
             raise

@@ -185,3 +185,58 @@ def test_a_registration_whose_seat_is_given_up_joins_again():
             assert cluster.keys() == [registration.seat.key]
 
     simulate(scenario)
+
+
+@pytest.mark.parametrize("also_fails", [False, True])
+def test_a_function_whose_task_group_reports_only_the_hand_over_runs_again(also_fails):
+    async def pieces(held):
+        while True:
+            await piece(held, 1)
+
+    async def other():
+        try:
+            await settle(1000)
+        finally:
+            if also_fails:
+                raise OSError
+
+    async def scenario(cluster):
+        terms = []
+
+        async def lead(held):
+            terms.append(held)
+            if len(terms) < 3:
+                async with asyncio.TaskGroup() as group:
+                    group.create_task(pieces(held))
+                    group.create_task(other())
+                    cluster.txn(txn([], [put(held.key + HAND_OVER, b"")]))
+
+        async with client(cluster) as sessions:
+            leader = spawn(Election(sessions, "x").run(lead))
+            await settle(10)
+            assert isinstance(leader.exception(), ExceptionGroup) == also_fails
+            assert len(terms) == (1 if also_fails else 3)
+
+    simulate(scenario)
+
+
+def test_a_failed_check_cancels_neither_declared_work_nor_tasks_outside_of_the_hold():
+    async def checks(held):
+        await held.ended.wait()
+        held.check()
+
+    async def scenario(cluster):
+        async def lead():
+            async with held:
+                await asyncio.gather(checks(held), declared)
+
+        async with client(cluster) as sessions:
+            held = await Election(sessions, "x").campaign().acquire()
+            declared = spawn(piece(held, 2))
+            outside = spawn(settle(5))
+            cluster.txn(txn([], [put(held.key + HAND_OVER, b"")]))
+            with pytest.raises(LostError):
+                await asyncio.gather(lead(), outside)
+            await asyncio.gather(declared, outside)
+
+    simulate(scenario)

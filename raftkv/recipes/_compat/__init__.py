@@ -9,6 +9,17 @@ from raftkv.recipes._compat.calling_tasks import records_caller
 from raftkv.recipes._compat.pollers import Feeder, Pollers
 from raftkv.recipes._compat.pool_jobs import TaskAttempts
 from raftkv.recipes._compat.private_names import enabled
-from raftkv.recipes._compat.releases import block_site, on_close, on_release
+from raftkv.recipes._compat.releases import block_site, on_check_in_grace, on_close, on_release
 
-__all__ = ["Callers", "Feeder", "Pollers", "TaskAttempts", "block_site", "enabled", "on_close", "on_release", "records_caller"]
+__all__ = [
+    "Callers",
+    "Feeder",
+    "Pollers",
+    "TaskAttempts",
+    "block_site",
+    "enabled",
+    "on_check_in_grace",
+    "on_close",
+    "on_release",
+    "records_caller",
+]

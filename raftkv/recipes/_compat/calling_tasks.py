@@ -47,7 +47,8 @@ def calling_tasks(
     `only_idle`: omits a task that awaits it together with other work, unless that task has made the call.
     """
     creator = _CREATORS[call.get_coro()]() if isinstance(call, asyncio.Task) and call.get_coro() in _CREATORS else None
-    return _awaiting([call] if creator is None else [call, creator], only_idle=only_idle)
+    futures = awaiting([call] if creator is None else [call, creator], only_idle=only_idle)
+    return [future for future in futures if isinstance(future, asyncio.Task)]
 
 
 def is_awaited_by_thread(task: asyncio.Task[Any] | None) -> bool:
@@ -55,7 +56,8 @@ def is_awaited_by_thread(task: asyncio.Task[Any] | None) -> bool:
     return any(isinstance(each, concurrent.futures.Future) for callback in _callbacks(task) for each in _referents(callback))
 
 
-def _awaiting(futures: list[object], *, only_idle: bool) -> list[asyncio.Task[Any]]:
+def awaiting(futures: list[Any], *, only_idle: bool = False) -> list[Any]:
+    """Extends the list by all tasks and other futures that wait for one in it, and returns it."""
     for future in futures:
         for callback in _callbacks(future):
             for woken in _referents(callback):
@@ -64,7 +66,7 @@ def _awaiting(futures: list[object], *, only_idle: bool) -> list[asyncio.Task[An
                 is_waiting = not isinstance(woken, asyncio.Task) or getattr(woken, "_fut_waiter", None) is future
                 if is_waiting and not (only_idle and _awaits_other_work(woken, future, callback)):
                     futures.append(woken)  # a breadth-first search
-    return [future for future in futures if isinstance(future, asyncio.Task)]
+    return futures
 
 
 def _awaits_other_work(parent: asyncio.Future[Any], child: object, callback: object) -> bool:

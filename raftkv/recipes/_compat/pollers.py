@@ -47,8 +47,11 @@ class Pollers:
         self.active = enabled() and campaign._stop_timeout_s is None
         """False once the program has used a part of the contract that 0.3 lacks."""
         self.has_callback = has_callback
+        self.callback_returned = False
+        """Whether `on_started_leading` has ended before its term. The work is then in other code."""
         self._campaign = campaign
         self._callers: set[ref[Caller]] = set()  # unlike a WeakSet, it can be copied while another thread adds to it
+        self._with_token: set[ref[Caller]] = set()
         self._overdue: set[ref[Caller]] = set()
         self._stop_deadline: float | None = None
         self._was_read = False
@@ -62,7 +65,9 @@ class Pollers:
         """Returns `current()`. If that is a term, the caller is at work from now on."""
         self._was_read = True
         caller = _current_caller()
-        if self.active and caller is not None and (with_token or not self.has_callback):
+        if self.active and caller is not None:
+            if with_token:
+                self._with_token.add(ref(caller, self._with_token.discard))
             self._callers.add(ref(caller, self._callers.discard))  # first, because another thread may end the term at any time
             self._overdue.discard(ref(caller))
         term = current()
@@ -74,6 +79,7 @@ class Pollers:
         """The current task or thread is not at work."""
         if (caller := _current_caller()) is not None:
             self._callers.discard(ref(caller))
+            self._with_token.discard(ref(caller))
             self._overdue.discard(ref(caller))
 
     def excuse_caller(self) -> None:
@@ -93,10 +99,14 @@ class Pollers:
 
         def on_ended() -> None:
             self.active &= not term._work.declared
+            readers_work = self.callback_returned and (term._on_request_only or self._campaign._health is not None)
+            if self.has_callback and not readers_work:
+                self._callers -= self._callers.copy() - self._with_token.copy()
             if self._working():
                 self._keep_key(term, Context().run(term._work.enter, None, main=False), inf)
 
         self._stop_deadline = None
+        self.callback_returned = False
         term._pollers = self
         term.ended.add_callback(on_ended)
 

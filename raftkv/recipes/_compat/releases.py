@@ -8,10 +8,10 @@ import asyncio
 import sys
 from typing import TYPE_CHECKING, Any
 
-from raftkv.recipes._compat.calling_tasks import calling_tasks, is_awaited_by_thread
+from raftkv.recipes._compat.calling_tasks import awaiting, calling_tasks, is_awaited_by_thread
 from raftkv.recipes._compat.pollers import POLL_INTERVAL_S, THREAD_TIMEOUT_S
 from raftkv.recipes._compat.private_names import enabled
-from raftkv.recipes.caller import ANY_THREAD, CALLING_THREAD
+from raftkv.recipes.caller import ANY_THREAD, CALLING_THREAD, running_task
 
 if TYPE_CHECKING:
     from raftkv.recipes.held import Held
@@ -45,6 +45,23 @@ def on_release(held: "Held", *, from_inside: bool) -> bool:
     if excuse_when_idle() and not work.declared:
         return False
     return from_inside or is_awaited_by_thread(releaser)
+
+
+def on_check_in_grace(held: "Held") -> None:
+    """A LostError ends a `gather` and its block before the grace does, so no cancellation would reach the other tasks of that `gather`."""
+
+    def cancel_rest(gather: Any) -> None:
+        declared = awaiting([block.task for block in held._work])
+        for child in gather._children:
+            if isinstance(child, asyncio.Task) and child not in declared and not child.cancelling():
+                child.cancel()
+
+    for block in held._work:
+        if enabled() and block.main and block.running and block.task and block.encloses_caller:
+            outside = awaiting([block.task])
+            for future in awaiting([running_task()]):
+                if hasattr(future, "_children") and future not in outside:
+                    future.add_done_callback(cancel_rest)
 
 
 def _excuse(held: "Held", caller: asyncio.Task[Any] | None, *, only_idle: bool) -> None:

@@ -3,6 +3,7 @@
 import asyncio
 import queue
 import threading
+import time
 
 import pytest
 
@@ -192,7 +193,7 @@ def test_copy_whose_polling_thread_is_stuck_does_not_lead_again(cluster, client,
     check = HealthCheck(lambda: not polled.is_set() or watchdog(), interval=0.2, stop_timeout=0)
     with recording(client, name, events, "a", healthy=check) as elector:
         assert take(events, 1) == ["a started"]
-        assert elector.leadership
+        assert elector.is_leader
         watchdog.feed()
         polled.set()
         assert take(events, 1) == ["a stopped"]
@@ -269,3 +270,17 @@ async def test_stop_ends_a_callback_that_loops_over_wait_for(cluster, name):
             for _ in range(turns):
                 await asyncio.sleep(0)
             await elector.stop(timeout=30)
+
+
+def test_hand_over_waits_for_a_loop_that_polls_beside_a_callback_that_has_returned(cluster, client, name):
+    terms = queue.Queue()
+    with client.elector(name, on_started_leading=terms.put) as elector:
+        (leadership,) = take(terms, 1)
+        cluster.wait_until(lambda: elector._inner._pollers.callback_returned)
+        assert elector.is_leader
+        client.put(leadership.key + HAND_OVER, "")
+        assert leadership.ended.wait(30)
+        time.sleep(0.3)  # the rest of a piece of work
+        assert client.verify(leadership.token)
+        assert not elector.is_leader
+        cluster.wait_until(lambda: not client.verify(leadership.token))
