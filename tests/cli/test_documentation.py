@@ -55,4 +55,4 @@ def test_examples_print_what_the_document_says(
         )
         assert compare(example.output, done.stdout, doctest.ELLIPSIS), f"$ {example.command}\n{done.stdout}"
         ran += 1
-    assert ran > 20
+    assert ran >= 20

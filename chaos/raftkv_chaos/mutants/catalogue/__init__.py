@@ -56,7 +56,7 @@ GROUPS = {
     "B": "busy node",
     "C": "client",
     "T": "cost",
-    "U": "chosen blind",
+    "U": "miscellaneous",
 }
 """The group of each first letter of an id."""
 
