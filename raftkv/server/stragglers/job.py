@@ -9,7 +9,7 @@
     UNWATCHED   never
 
 While a worker saves or restores under a limit, the time of the others does not count, because they may be waiting for it.
-A pause does the same for the workers that are not paused. Without a limit, it does so only while its heartbeats arrive.
+A pause does the same for the workers that are not paused. A pause or a save without a limit does so while its heartbeats arrive.
 While a stalled agent holds a change of a worker, no time counts. That lasts at most until the node's lease expires.
 
 The leader learns of a step up to one heartbeat interval late, so by its own clock a limit passes that much later. Heartbeats therefore
@@ -84,7 +84,7 @@ class JobHeartbeats:
         self._excused_at = now
         """The last time at which a worker was saving or restoring under a limit."""
         self._paused_at = now
-        """The last time at which a worker was paused."""
+        """The last time at which a worker was paused, or saving without a limit."""
         self._awaiting_agent: set[WorkerHeartbeats] = set()
         self._stalled_at = now
         """The last time at which a worker was waiting for its stalled agent."""
@@ -204,6 +204,8 @@ class JobHeartbeats:
             self._excused_at = now
         paused = (each for each in workers if each.paused and each.section == STEP)
         if any(settings.hang_timeout_ms or not self.is_late(worker, now) for worker in paused):
+            self._paused_at = now
+        if SAVING not in limited and any(each.section == SAVING and not self.is_late(each, now) for each in workers):
             self._paused_at = now
         if not all(self.is_late(worker, now) for worker in self._awaiting_agent):
             self._excused_at = self._stalled_at = now

@@ -78,6 +78,12 @@ def test_workers_that_wait_for_a_paused_one_have_its_limit_unless_it_is_frozen(t
     assert reason(found) == expected
 
 
+@pytest.mark.parametrize("silent", ["", "a"])
+def test_save_without_a_limit_excuses_the_others_unless_its_worker_is_frozen(silent):
+    found = first_hang(silent, pb.JobSettings(hang_factor=20), a={"section": pb.SAVING}, b={**WAITS, "step_seconds": 1})
+    assert bool(found) == bool(silent)
+
+
 def test_ranks_are_right_if_only_the_first_worker_of_each_node_reports():
     heartbeats = JobHeartbeats(0.0, 1)
     for node in RANKS:
