@@ -54,7 +54,8 @@ def check_program(job: Job, request: JoinRequest) -> str:
     return text
 
 
-def _launcher_of(request: JoinRequest) -> Launcher:
+def launcher_of(request: JoinRequest) -> Launcher:
+    """As `JobNode.launcher`, for a node that has not entered yet."""
     name = request.machine if request.temporary_name and request.machine else request.node
     return Launcher(name, request.command, request.local_world_size)
 
@@ -64,7 +65,7 @@ def _is_of_other_run(job: Job, request: JoinRequest) -> bool:
         return False
     if job.run is None:  # earlier versions record one program, and a warning if there are several
         return job.program not in {"", request.program} and not job.warning
-    return not job.run.includes(_launcher_of(request))
+    return not job.run.includes(launcher_of(request))
 
 
 def replaces_job(job: Job, request: JoinRequest) -> bool:
@@ -84,12 +85,19 @@ def check_success(job: Job, request: JoinRequest) -> None:
         )
 
 
+def has_foreign_checkpoints(job: Job, launcher: Launcher) -> bool:
+    """Whether the job has checkpoints, and the launcher's script has had no part in them."""
+    if job.run is None or not job.checkpoints or not launcher.command:
+        return False
+    return launcher.program not in job.run.programs
+
+
 def check_takeover(job: Job, request: JoinRequest) -> str:
     """Returns a warning if other arguments have led to the job's checkpoints. Raises InvalidArgumentError if another script has."""
     if job.run is None or not job.checkpoints or not request.command or request.reopen:
         return ""
-    launcher = _launcher_of(request)
-    if launcher.program not in job.run.programs:
+    launcher = launcher_of(request)
+    if has_foreign_checkpoints(job, launcher):
         raise InvalidArgumentError(
             f"raftkv: job {job.name} has the checkpoints of {job.program}, but this node runs {request.program}. "
             "Give this run an id of its own, or set reopen=true to go on from those checkpoints"

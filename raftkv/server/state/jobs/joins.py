@@ -57,6 +57,8 @@ class Joins:
                 job.sizes = []
             job.settings, job.has_all_settings = admission.settings_of(request), True
             job.program, job.warning = request.program, warning
+            if admission.has_foreign_checkpoints(job, admission.launcher_of(request)):  # it has `reopen`
+                self._machine.set_run(job, None)
             self._machine.write(job)
         if (not request.keep_paused) if job.paused else takes_over:
             self._machine.gather_anew(job)

@@ -25,7 +25,7 @@ from raftkv.pb.rendezvous import (
     RankOrder,
     Stack,
 )
-from raftkv.server.state.jobs import failures, history, stops
+from raftkv.server.state.jobs import admission, failures, history, stops
 from raftkv.server.state.jobs.barriers import Barriers
 from raftkv.server.state.jobs.checkpoints import Checkpoints
 from raftkv.server.state.jobs.exclusions import Exclusions
@@ -239,7 +239,7 @@ class JobStateMachine:
 
     def form(self, job: Job) -> None:
         """Makes a world of the ready nodes, at most max_nodes of them. The others become spares."""
-        if not self._still_enough(job):
+        if not self._still_enough(job) or self._turn_away_other_scripts(job):
             return
         ready = [member.eligible() for member in job.ready.values()]
         chosen = choose(ready, job.last, job.size_with(len(ready)))
@@ -277,6 +277,17 @@ class JobStateMachine:
             self.checkpoints.release_world(job, world.round - MAX_WORLDS)
         self.write(job)
 
+    def _turn_away_other_scripts(self, job: Job) -> bool:
+        """Removes the nodes if only spares with other scripts are left. They join again, and that is checked as a takeover."""
+        if any(each.survivor or not admission.has_foreign_checkpoints(job, each.launcher) for each in job.members.values()):
+            return False
+        for node in sorted(job.members):
+            self._forget(job, node)
+            self._touch(job, node)
+        self._round_timers.disarm_last_call(job)
+        self.write(job)
+        return True
+
     def _record_run(self, job: Job, members: Sequence[JobNode]) -> None:
         """Adds the nodes of a new world to the job's run. A world without any node of that run begins another one."""
         run = job.run
@@ -285,9 +296,10 @@ class JobStateMachine:
         launchers = [member.launcher for member in members if member.command and (run is None or not member.survivor)]
         if launchers:
             run = (run or Run({})).with_launchers(launchers)
-        self._set_run(job, run)
+        self.set_run(job, run)
 
-    def _set_run(self, job: Job, run: Run | None) -> None:
+    def set_run(self, job: Job, run: Run | None) -> None:
+        """None: the next world begins a run, whatever its script."""
         if run is job.run:
             return
         job.run = run
@@ -399,7 +411,7 @@ class JobStateMachine:
         job.restarts = job.idle_rounds = job.hangs = job.deaths = 0
         job.failures, job.sizes = {}, []
         if not same_run:
-            self._set_run(job, None)
+            self.set_run(job, None)
         job.reason = f"{job.reason}; reopened" if job.reason else "reopened"
         self.write(job)
 

@@ -72,6 +72,18 @@ def test_another_script_resumes_only_if_it_requests_that():
     assert jobs.join("a", command="7 evaluate", reopen=True).role == pb.READY
 
 
+def test_spares_with_another_script_resume_only_if_they_request_that():
+    jobs = running(saved=True)
+    for node in "cd":
+        jobs.join(node, command="8 evaluate")
+    jobs = left(jobs)
+    with pytest.raises(InvalidArgumentError, match="reopen=true"):
+        jobs.join("c", command="8 evaluate", keep_paused=True)
+    for node in "cd":
+        jobs.join(node, command="8 evaluate", keep_paused=True, reopen=True)
+    assert jobs.world() == ["c", "d"]
+
+
 @pytest.mark.parametrize(("command", "warned"), [("8 train lr1 shard0", False), ("8 train lr2 shard0", True)])
 def test_next_allocation_resumes(command, warned):
     status = left(running(saved=True)).join("a", command=command)
