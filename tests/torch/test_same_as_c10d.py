@@ -318,6 +318,29 @@ def test_excluded_agent_exits_so_that_a_scheduler_can_replace_it(on, conf):
     assert on.outcome() == "0/2 0/2 exit 0; 1/2 exit 1; 1/2 exit 0"
 
 
+def test_agent_that_was_excluded_from_its_start_ends_when_the_job_pauses(on):
+    options = {"options": "--nnodes=1:2 --max-restarts=5", "ours": "cool_down=10m,last_call_timeout=0.1,requeue_exit_code=75"}
+    working = on.start("a", work="await never", **options).until_ran()
+    on.job.exclude("b", cool_down=600)
+    excluded = on.start("b", **options)
+    wait_until(lambda: excluded.said("is excluded"), excluded)
+    working.process.terminate()
+    assert on.outcome() == "0/1 exit 75; exit 75"
+
+
+def test_spare_with_another_script_does_not_inherit_the_checkpoints(on):
+    (on.folder / "saves.py").write_text(
+        "import signal\nfrom raftkv.client import BlockingClient\nBlockingClient().job().announce(5, '/5')\nsignal.pause()"
+    )
+    first = on.start(program="saves.py")
+    wait_until(lambda: on.job.status().step, first)
+    spare = on.start("b")
+    wait_until(lambda: on.job.status().spares, spare)
+    first.process.terminate()
+    assert on.outcome() == "exit 1; exit 1"
+    assert spare.said("has the checkpoints of saves.py")
+
+
 def test_another_run_gets_the_remedy_and_no_outcome_if_the_job_has_checkpoints(on):
     (on.folder / "saves.py").write_text("from raftkv.client import BlockingClient\nBlockingClient().job().announce(5, '/5')")
     on.run(program="saves.py")

@@ -72,7 +72,14 @@ class NodeAgent:
         """When to check that the workers of this round report steps; infinity after that check."""
 
     async def next_round(
-        self, *, timeout: float | None = None, failure: str = "", failed_at: float = 0.0, max_hangs: int = 0
+        self,
+        *,
+        timeout: float | None = None,
+        failure: str = "",
+        failed_at: float = 0.0,
+        max_hangs: int = 0,
+        restarts: int = 0,
+        max_restarts: int = 0,
     ) -> Round:
         """As `Participant.next_round`, but a spare of a full world waits without a limit: `timeout` starts anew when that ends.
 
@@ -81,6 +88,8 @@ class NodeAgent:
             failure: Likewise.
             failed_at: Likewise.
             max_hangs: The job fails if hangs have ended more rounds than this since it last reached a higher step; 0: no limit.
+            restarts: How often the launcher has restarted failed workers.
+            max_restarts: Its limit for that. An excluded node that is close to it waits for no cool-down; 0: no limit.
 
         Raises:
             PreemptedError: The job is paused, or this node has stopped for a notice of its own.
@@ -98,6 +107,9 @@ class NodeAgent:
                 if not waiting:
                     if timeout is not None and cool_down_s >= timeout and _lacks_nodes(status):
                         raise  # the others would give up first, so only a replacement can help
+                    limits = ((restarts, max_restarts), (status.restarts, status.settings.max_restarts))
+                    if any(_lacks_restarts(status, used=used, limit=limit) for used, limit in limits):
+                        raise
                     _LOG.warning("raftkv: %s, and joins again within cool_down=%g s", error, cool_down_s)
             waiting = True
             await asyncio.sleep(min(EXCLUDED_POLL_S, cool_down_s))
@@ -314,6 +326,11 @@ class NodeAgent:
 def _lacks_nodes(status: pb.JobStatus) -> bool:
     needed = min(status.sizes, default=status.settings.min_nodes)
     return status.phase == pb.GATHERING and status.ready + status.awaited < needed
+
+
+def _lacks_restarts(status: pb.JobStatus, *, used: int, limit: int) -> bool:
+    """A broken node costs all nodes max_node_failures restarts at each return, so it would fail a long job in the end."""
+    return limit > 0 and limit - used < max(status.settings.max_node_failures, limit / 2)
 
 
 def _needs_workers(status: pb.JobStatus, node: str, workers: int) -> bool:

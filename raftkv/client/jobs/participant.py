@@ -283,7 +283,8 @@ class Participant:
             if request.HasField("more_settings") and not response.standing.rules:
                 names = ", ".join(field.name for field, _ in request.more_settings.ListFields())
                 self._warn(f"{names}: no effect until all members of the cluster are upgraded")
-            self._has_joined |= not response.standing.cooling_down
+            has_to_resume = response.standing.cooling_down and response.standing.paused
+            self._has_joined |= not has_to_resume
             self._opened_status_watch().take_change(response, sent_at)
             return
 

@@ -186,6 +186,10 @@ class AgentHooks:
         agent._exit_barrier = lambda: None
         signals.catch()
 
+    @property
+    def remaining_restarts(self) -> int:
+        return int(self._agent._remaining_restarts)
+
     def catch_sigterm(self) -> None:
         """Handles SIGTERM before the first workers start, which torch does not."""
         signal.signal(signal.SIGTERM, _terminate_process_handler)

@@ -169,7 +169,7 @@ class RaftkvRendezvous(RendezvousHandler):
         self._launcher: Any = None
         """torch's agent."""
         self._ranks = WorkerRanks()
-        self._max_hangs = 0
+        self._max_restarts = 0
         self._left = False
         self._outer_error: BaseException | None = None
         """An exception that the caller was already handling when it joined, and that is therefore no failure of the job."""
@@ -273,7 +273,7 @@ class RaftkvRendezvous(RendezvousHandler):
                 leave=self._leave,
             )
             self._launcher = agent
-            self._max_hangs = agent.get_worker_group().spec.max_restarts
+            self._max_restarts = agent.get_worker_group().spec.max_restarts
             if self._resident is None:
                 self._ranks = WorkerRanks(agent)
             if self._requeue_code and under_torchrun():
@@ -287,7 +287,14 @@ class RaftkvRendezvous(RendezvousHandler):
         self._explain_restart(agent.value.participant)
         try:
             return self._wait_for(
-                agent.value.node.next_round(timeout=left_s, failure=text, failed_at=at_ms / 1000, max_hangs=self._max_hangs)
+                agent.value.node.next_round(
+                    timeout=left_s,
+                    failure=text,
+                    failed_at=at_ms / 1000,
+                    max_hangs=self._max_restarts,
+                    restarts=0 if hooks is None else self._max_restarts - hooks.remaining_restarts,
+                    max_restarts=self._max_restarts,
+                )
             )
         except errors.InvalidArgumentError:
             self._outcome_file = None  # the job has rejected this node
