@@ -84,6 +84,7 @@ class _Kind(IntEnum):
 _RESPONSE_KINDS = {response: kind for kind, response in RECORDED_RESPONSES.items()}
 _PUT_KIND = bytes((_RESPONSE_KINDS[PutResponse],))
 _TXN_KIND = bytes((_RESPONSE_KINDS[TxnResponse],))
+_UPDATE_KIND = _RESPONSE_KINDS[UpdateResponse]
 _TOO_LARGE = bytes((_Kind.TOO_LARGE,))
 
 
@@ -142,7 +143,7 @@ class _SizeClass:
 
 
 class _Accounts:
-    """The rows above MAX_RESPONSE_BYTES, by their clients and accounts."""
+    """The rows of updates above MAX_RESPONSE_BYTES, by their clients and accounts."""
 
     def __init__(self) -> None:
         self.rows: dict[bytes, dict[bytes, str | bytes]] = {}
@@ -157,6 +158,8 @@ class _Accounts:
 
     def remove(self, row: bytes, size: int) -> None:
         client = row[:-_SEQUENCE_BYTES]
+        if row not in self.rows.get(client, {}):
+            return
         account = self.rows[client].pop(row)
         if not self.rows[client]:
             del self.rows[client]
@@ -209,7 +212,7 @@ class RequestTable:
 
     @property
     def bytes_by_account(self) -> Mapping[str | bytes, int]:
-        """The size of the rows above MAX_RESPONSE_BYTES, by `account_of`."""
+        """The size of the rows of updates above MAX_RESPONSE_BYTES, by `account_of`."""
         return self._accounts.sizes
 
     def __len__(self) -> int:
@@ -232,7 +235,7 @@ class RequestTable:
             latest[client] = max(latest.get(client, 0), index)
             if _is_large(value):
                 large.append((_Large(index, len(value)), row))
-                if len(value) > MAX_RESPONSE_BYTES:
+                if _is_charged(value):
                     accounts.add(row, len(value), _decode(value[8], value[9:]).user)
             work += 1 + len(value) * SLICE_ROWS // SLICE_BYTES
             if work >= SLICE_ROWS:
@@ -356,11 +359,12 @@ class RequestTable:
         value = index.to_bytes(8, "big") + result
         self._state.put(_REQUESTS, _row(client, sequence), value)
         if len(value) > MAX_SMALL_BYTES and _is_large(value):  # the first test saves a put the call
-            self._add_large(_row(client, sequence), _Large(index, len(value)), user)
+            self._add_large(_row(client, sequence), index, value, user)
 
-    def _add_large(self, row: bytes, large: _Large, user: str) -> None:
+    def _add_large(self, row: bytes, index: int, value: bytes, user: str) -> None:
+        large = _Large(index, len(value))
         self._size_class(large).add(row, large)
-        if large.size > MAX_RESPONSE_BYTES:
+        if _is_charged(value):
             self._accounts.add(row, large.size, user)
         while 0 < self.max_large_bytes < self.large_bytes:
             self._drop(next(self._oldest_first())[0])
@@ -403,6 +407,11 @@ def _row(client: bytes, sequence: int) -> bytes:
 def _is_large(value: bytes) -> bool:
     """An error is never dropped, because the row that replaces a response says that the request was applied."""
     return len(value) > MAX_SMALL_BYTES and value[8] != _Kind.ERROR
+
+
+def _is_charged(value: bytes) -> bool:
+    """The row of another write can exceed the size by its head. A blocking client acknowledges such a write while it still repeats it."""
+    return len(value) > MAX_RESPONSE_BYTES and value[8] == _UPDATE_KIND
 
 
 def _encode_outcome(result: RecordedResponse) -> bytes:

@@ -10,7 +10,7 @@ from raftkv.server.raft.messages import Entry, EntryKind
 from raftkv.server.state import ApplyResult
 from raftkv.server.state.command import PUT, TXN, body
 from raftkv.server.state.mvcc import finish
-from raftkv.server.state.request_ids import WINDOW, RequestTable
+from raftkv.server.state.request_ids import MAX_RESPONSE_BYTES, WINDOW, RequestTable
 from raftkv.server.storage.engine import Table
 from tests.server.state.auth.making import AuthMachine, cluster_of_three_users
 from tests.server.state.commands import Machine, command, put
@@ -45,6 +45,19 @@ def test_retry_is_answered_as_the_first_time_and_not_applied(*, restart: bool) -
     assert again.events == ()
     assert machine.machine.store.revision == 4
     assert machine.machine.applied_index == 4
+
+
+@pytest.mark.parametrize("restart", [False, True])
+def test_an_acknowledgement_drops_only_the_responses_of_updates(*, restart: bool) -> None:
+    machine = Machine()
+    machine.apply(**put(b"a", bytes(MAX_RESPONSE_BYTES - 20)))
+    first = put_as(machine, 1, prev_kv=True)
+    assert table(machine).large_bytes > MAX_RESPONSE_BYTES
+    if restart:
+        machine = machine.restarted()
+    table(machine).honor_acknowledgements()
+    table(machine).acknowledge(CLIENT, 1)
+    assert put_as(machine, 1, prev_kv=True).response == first.response
 
 
 def test_rejection_is_recorded() -> None:
