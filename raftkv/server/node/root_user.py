@@ -31,6 +31,8 @@ def read_root_password(path: Path) -> str:
         raise ConfigError(f"--root-password-file: cannot read {path} as UTF-8 text: {error}") from None
     if not 0 < len(password.encode()) <= MAX_PASSWORD_BYTES or not password.isprintable():
         raise ConfigError(f"--root-password-file: {path} must have one line of 1 to {MAX_PASSWORD_BYTES} bytes")
+    if has_stray_text(password):
+        log.warning("blanks, quotes and comments in --root-password-file are part of the password")
     return password
 
 
@@ -38,9 +40,6 @@ async def require_authentication(replica: Replica, passwords: PasswordHasher, pa
     """Returns when a quorum confirms that authentication is enabled: the member's own data may lack an `auth disable`.
 
     If it was not, a user root from before gets the password, because any client could have added it.
-
-    Raises:
-        ConfigError: The password has stray text. A cluster that has authentication starts nevertheless, because it needs no password.
     """
     if not replica.machine.auth.enabled:
         log.info("serving no clients until a quorum has enabled authentication")
@@ -57,7 +56,6 @@ async def require_authentication(replica: Replica, passwords: PasswordHasher, pa
             for step in steps:
                 if await replica.read(lambda: replica.machine.auth.enabled):
                     return
-                _refuse_stray_text(password)
                 await _delete_root_without_password(replica)
                 with suppress(UserAlreadyExistsError):
                     await replica.propose(step)
@@ -66,14 +64,6 @@ async def require_authentication(replica: Replica, passwords: PasswordHasher, pa
                 reasons.add(str(error))
                 log.info("cannot enable authentication yet", reason=str(error))
             await asyncio.sleep(RETRY_S)
-
-
-def _refuse_stray_text(password: str) -> None:
-    if has_stray_text(password):
-        raise ConfigError(
-            "--root-password-file has blanks, quotes or a comment around its password: remove them;"
-            " if they belong to it, set it afterwards with raftkv user passwd"
-        )
 
 
 async def _delete_root_without_password(replica: Replica) -> None:

@@ -50,22 +50,12 @@ def restart_with_password(node, path, text):
     node.start()
 
 
-def test_a_trailing_space_is_refused_before_it_locks_root_out(raftkv_node, tmp_path):
+def test_a_trailing_space_is_part_of_the_password_and_causes_a_warning(raftkv_node, tmp_path):
     (node,) = raftkv_node.nodes
     restart_with_password(node, tmp_path / "password", "secret \n")
-    assert node.process.ended_within(60)
-    assert "has blanks, quotes or a comment" in node.log.read_text().splitlines()[-1]
-    assert "Traceback" not in node.log.read_text()
-
-
-def test_a_cluster_that_has_such_a_password_still_starts(raftkv_node, tmp_path):
-    with BlockingClient(raftkv_node.endpoints, timeout=60) as client:
-        client.user_add("root", "secret ")
-        client.user_grant_role("root", "root")
-        client.auth_enable()
-    restart_with_password(raftkv_node.nodes[0], tmp_path / "password", "secret \n")
-    with BlockingClient(raftkv_node.endpoints, user="root", password="secret ", timeout=60) as root:
+    with BlockingClient(node.endpoint, user="root", password="secret ", timeout=60) as root:
         assert root.auth_status().enabled
+    assert "are part of the password" in node.log.read_text()
 
 
 def test_a_root_without_a_password_gets_that_of_the_file(raftkv_node, tmp_path):
