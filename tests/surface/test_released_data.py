@@ -6,6 +6,8 @@ import urllib.request
 from prometheus_client.parser import text_string_to_metric_families
 
 from raftkv.client import BlockingClient
+from raftkv.client.transport.method import HASH_KV
+from raftkv.pb.rpc import HashKVRequest
 from raftkv.testing.processes import Process
 from raftkv_chaos.rigs.raftkv import RaftkvCluster
 from tests.surface.releases import ROOT, environment_of, python
@@ -23,6 +25,7 @@ def state_of(node):
             "job": (job.look().reason, job.latest()),
             "roles": list(client.user_get("alice").roles),
             "quotas": client.quotas(),
+            "checksum": client.call(HASH_KV, HashKVRequest(revision=90)).hash,
         }
 
 

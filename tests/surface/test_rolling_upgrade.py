@@ -8,9 +8,11 @@ from itertools import count
 import pytest
 
 from raftkv.client import Client
+from raftkv.client.transport.method import UPDATE
 from raftkv.errors import AnswerNotKeptError, Code, LeaseNotFoundError, UserEmptyError
 from raftkv.pb import rpc
 from raftkv.pb.rendezvous import JobSettings
+from raftkv.pb.update import Change, UpdateRequest
 from raftkv.testing.processes import Process
 from raftkv_chaos.rigs.calls import Failure
 from raftkv_chaos.rigs.raftkv import RaftkvCluster
@@ -24,6 +26,8 @@ PROGRESS = 20
 WHILE_DOWN = 62
 """Transactions while a member is down. The leader compacts its log past that member within 60 entries (OPTIONS)."""
 ALL_KEYS = rpc.RangeRequest(key=b"\0", range_end=b"\0")
+LARGE_UPDATE = UpdateRequest(changes=[Change(kind=Change.COMPARE_SET, key=b"/large", expected=b"other")] * 30)
+"""Two of its responses are enough for a leader to honor acknowledgements as soon as it may."""
 
 
 class RootCaller:
@@ -60,6 +64,7 @@ class Load:
         self.revisions = {}
         self.added = self.expired = 0
         self.events = []
+        self.sequences = count(1)
 
     async def transact(self):
         """Sends each transaction twice under one request id, to different members. Every fourth has a large response."""
@@ -87,6 +92,23 @@ class Load:
             await self.client.counter("/counter").add(1)
             self.added += 1
             await asyncio.sleep(0.02)
+
+    async def members_that_keep_an_acknowledged_response(self):
+        """Each member answers a retry from its own rows."""
+        first, second = next(self.sequences), next(self.sequences)
+        retry = {"raftkv-request-id": f"ef-{first}"}
+        acknowledgement = {"raftkv-request-id": f"ef-{second}", "raftkv-acknowledged": str(first)}
+        response = await self.root.answered(self.nodes, LARGE_UPDATE, retry)
+        assert response.results == (await self.root.answered(self.nodes, LARGE_UPDATE, acknowledgement)).results
+        kept = 0
+        for node in self.nodes:
+            again = await self.root.answered([node], LARGE_UPDATE, retry)
+            if isinstance(again, Failure):
+                assert again.details == AnswerNotKeptError.text
+            else:
+                assert again.results == response.results
+                kept += 1
+        return kept
 
     async def let_leases_expire(self):
         while self.running:
@@ -140,6 +162,12 @@ async def upgrade(cluster, load, upgraded):
             await lead(nodes, root, leader)
             await administer(nodes, root)
             await load.progress()
+            await load.client.call(UPDATE, LARGE_UPDATE)
+            if node is not nodes[-1]:
+                assert await load.members_that_keep_an_acknowledged_response() == 3
+    while kept := await load.members_that_keep_an_acknowledged_response():
+        assert kept == 3
+        await load.progress()
 
 
 @pytest.mark.timeout(600)
@@ -183,7 +211,15 @@ async def test_a_rolling_upgrade_under_load_loses_nothing(release, tmp_path):
             await check(cluster, load)
 
 
+async def until_all_rows_are_equal(nodes, root):
+    """Hash covers every replicated table as it is now, so an entry between two requests changes it."""
+    async with asyncio.timeout(120):
+        while len({(await root.answered([node], rpc.HashRequest())).hash for node in nodes}) > 1:  # noqa: ASYNC110 (as above)
+            await asyncio.sleep(0.2)
+
+
 async def check(cluster, load):
+    await until_all_rows_are_equal(cluster.nodes, load.root)
     last = (await load.root.answered(cluster.nodes, ALL_KEYS)).header.revision
     request = rpc.RangeRequest(key=b"\0", range_end=b"\0", revision=last)
     stores = [list((await load.root.answered([node], request)).kvs) for node in cluster.nodes]
