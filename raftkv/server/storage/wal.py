@@ -87,7 +87,7 @@ def cut_unfinished_end(directory: Path, last_flushed: Callable[[], int] = lambda
 
 
 def _follows_lost_batches(data: bytes, expected: int | None, last_flushed: Callable[[], int]) -> bool:
-    """Whether the previous file has lost its end. RocksDB never leaves an empty file for a new one."""
+    """Whether the previous file has lost its end. RocksDB leaves an empty file only when it opens, and then a mark follows."""
     if (_size_of_record(data, 0, checked=True) or 0) < _RECORD.size + _BATCH.size:
         return False  # empty, or broken by itself
     return expected is None or (_sequence(data, 0) != expected and last_flushed() < expected)
