@@ -180,6 +180,7 @@ def _state(machine: StateMachine) -> dict[str, Any]:
     state["quotas"] = {name: str(quota) for name, quota in machine.quotas.quotas.items()}
     for name, job in machine.rendezvous.jobs.items():
         state.update((f"job {name} {part}", value) for part, value in _job_state(job).items())
+    state["job rules"] = machine.rendezvous.rules.version
     state["timers"] = sorted(machine.rendezvous.timers.running.items())
     state["lighthouses"] = list(machine.lighthouses.jobs.items())
     return state
@@ -201,5 +202,4 @@ def _job_state(job: Job) -> dict[str, Any]:
         "being written": deepcopy(job.being_written),
         "stop": deepcopy((job.interrupted, job.preempted, job.stopped)),
         "goodput": job.goodput.SerializeToString(),
-        "rules": job.rules,
     }

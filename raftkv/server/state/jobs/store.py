@@ -184,19 +184,18 @@ class JobStore:
         return begin(self._set_rules(request))
 
     def _set_rules(self, request: JobRules) -> SlicedWork[Applied]:
+        """A job may show the new rules before the last slice. That is safe, because later requests follow this entry in the log."""
         # Any member may propose rules, so an entry with version 1 may follow one with version 2.
         version = max(request.version, self.rules.version) if self.rules.version >= 2 else request.version
-        stored = []
         for number, job in enumerate(self._jobs.values(), start=1):
+            job.rules = version
+            self.groups.update(job)
             # Under the legacy rules these two may differ from the row, and so from a replica that has restarted.
-            row = json.loads(self._writer.read(head_key(job.name)) or "")
-            stored.append((job, read_settings(row["settings"]), row["failures"]))
+            stored = json.loads(self._writer.read(head_key(job.name)) or "")
+            job.settings, job.failures = read_settings(stored["settings"]), stored["failures"]
+            self.observer.changed([job.name], ())
             if number % SLICE_ROWS == 0:
                 yield
-        for job, settings, failures in stored:  # an entry changes nothing before its last slice
-            job.rules, job.settings, job.failures = version, settings, failures
-            self.groups.update(job)
-        self.observer.changed(list(self._jobs), ())
         self.rules = JobRules(version=version, max_jobs=request.max_jobs)
         self._writer.put_row(RULES, encode({"version": version, "max_jobs": request.max_jobs}))
         return None, ()

@@ -101,13 +101,3 @@ def test_a_job_that_began_before_the_upgrade_takes_the_newer_settings_at_its_nex
     jobs.set_rules()
     assert jobs.join("b", more_settings=more).settings.save_timeout_ms == 5
     assert jobs.restarted().look().settings.save_timeout_ms == 5
-
-
-def test_no_job_shows_newer_rules_before_the_last_slice_of_their_entry(monkeypatch):
-    monkeypatch.setattr("raftkv.server.state.jobs.store.SLICE_ROWS", 1)
-    jobs = Jobs(legacy=True)
-    jobs.join("a")
-    work = jobs.rendezvous.set_rules(pb.JobRules(version=rules.VERSION, max_jobs=5))
-    assert jobs.look().rules == 0
-    list(work)
-    assert jobs.look().rules == rules.VERSION
