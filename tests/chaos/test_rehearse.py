@@ -19,7 +19,10 @@ def run(*steps, **last):
     updates = []
     for step, words in enumerate(steps, 1):
         gradient = {"w": [sum(ord(each) for each in set(words) - {" "})]}
-        ranks = [Update([*word], [0.1], [], {"w": [step - 1]}, gradient, {"w": [step]}, {}, "") for word in words.split()]
+        ranks = [
+            Update([*word], [0.1], [], {"w": [step - 1]}, gradient, {"w": [step]}, {}, [f"after {step}"])
+            for word in words.split()
+        ]
         updates.append(WorldUpdate(1, step, 0, 0, ranks))
     ranks[-1] = replace(ranks[-1], **last)
     return updates
@@ -39,7 +42,7 @@ def run(*steps, **last):
         (run("ab cd", "ef gh", rates=[0.2]), "step 2, learning rate"),
         (run("ab cd", "ef gh", weights={"w": [2.000001]}), "step 2, replicas: w"),
         (run("ab cd", "efgh", weights={"w": [math.inf]}), "step 2, weights: w"),
-        (run("ab cd", "ef gh", gradients={}, generators="other"), "step 2, random draws"),
+        (run("ab cd", "ef gh", gradients={}, generators=["other"]), "step 2, random draws"),
     ],
 )
 def test_the_first_difference_is_named(found, difference):
@@ -55,7 +58,7 @@ def test_steps_of_another_size_must_read_the_same_stream(steps, step):
 
 
 def test_the_same_values_in_other_rows_are_the_same_samples():
-    assert Comparison(run("ab cd", checksum=7), 0.01).first(run("xy", checksum=7)).quantity == "gradients"
+    assert Comparison(run("ab cd", checksum=7), 0.01).first(run("x y", checksum=7)).quantity == "gradients"
 
 
 def test_a_mirror_has_everything_but_the_hidden_paths(tmp_path):

@@ -40,7 +40,7 @@ def check_reference_describes_methods_and_settings(site: Path) -> None:
     assert "raftkv.v1.Rendezvous" in grpc
     assert "Leaves a job." in grpc  # a comment of the .proto file
     assert "etcdserverpb.KV" in grpc
-    assert "--quota-backend-bytes" in (site / "operations" / "configuration" / "index.html").read_text()
+    assert "--quota-backend-bytes" in (site / "reference" / "configuration" / "index.html").read_text()
     assert "leader_only" in (site / "reference" / "python" / "index.html").read_text()
 
 
