@@ -90,7 +90,12 @@ class Elector:
         self._disconnected = Signal()
         self._block: Block
         """The main block of the last term."""
-        self._pollers = _compat.Pollers(self._candidacy, has_callback=on_started_leading is not None)
+        self._pollers = _compat.Pollers(
+            self._candidacy._health,
+            ttl=self._candidacy._lease_options.ttl,
+            has_stop_timeout=self._candidacy._stop_timeout_s is not None,
+            has_callback=on_started_leading is not None,
+        )
 
     def __repr__(self) -> str:
         return describe(self, self.name, "stopped" if not self._running else "leader" if self._current() else "candidate")

@@ -9,7 +9,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Sequence
 from functools import partial
 from types import TracebackType
-from typing import Any, Generic, TypeVar
+from typing import Any, Generic, TypeVar, cast
 
 from raftkv.errors import LostError, NotAcquiredError, SessionExpiredError
 from raftkv.recipes import _compat, arguments
@@ -229,7 +229,7 @@ class Acquirable(Cancellable, ABC, Generic[AnyHeld]):
         another caller. Use `held.release()`, or one object for each caller.
         """
         if _compat.enabled():
-            held = self._callers.to_release(owner or self._callers.task_that_calls(Acquirable.release))
+            held = cast("Held | None", self._callers.to_release(owner or self._callers.task_that_calls(Acquirable.release)))
         else:
             holds = [each for each in reversed(self._owners) if not each.inherited]
             held = max(holds, key=lambda each: self._owners[each] == (owner or asyncio.current_task()), default=None)

@@ -12,7 +12,7 @@ from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import aclosing
 from contextvars import ContextVar
 from inspect import isawaitable
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple, Self, TypeVar
 
 from raftkv.errors import HeldAlreadyError, LostError, NoElectedLeaderError, NotElectedError
 from raftkv.recipes import _compat, arguments, candidacy
@@ -68,6 +68,13 @@ class Leadership(Held):
         except NotElectedError:
             self._lose("its key was deleted")
             raise LostError(self.name, self.lost_reason) from None
+
+    def _with_same_key(self) -> Self:
+        """Ends this term without deleting its key, and returns the next one."""
+        self._mark_released()
+        successor = type(self)(self.name, self._session, self._candidacy)
+        successor._watched_revision = self._watched_revision
+        return successor
 
     @_compat.records_caller
     async def resign(self) -> None:

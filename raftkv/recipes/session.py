@@ -15,7 +15,7 @@ from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from functools import partial
 from math import ceil, inf, isinf
-from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, TypeVar
 from weakref import WeakKeyDictionary
 
 from raftkv.errors import ClientClosedError, ConnectError, DeadlineExceededError, LostError, OutcomeUnknownError, RaftKVError
@@ -27,7 +27,7 @@ from raftkv.recipes.protocol import KV, SessionKV, UnaryKV
 from raftkv.recipes.signal import Signal, call_back
 
 if TYPE_CHECKING:
-    from raftkv.recipes.held import Held
+    from raftkv.recipes.work import Work
 
 UNDO_TIMEOUT_S = 0.5
 """How long a cancelled caller waits until its key is deleted; after that the session deletes it in the background."""
@@ -51,6 +51,17 @@ REVOKED_AT_EXIT: set[int] = set()
 """The leases that the exiting process revokes. They count as lost; an exit handler of the program can still get new ones."""
 
 Result = TypeVar("Result")
+
+
+class SessionHold(Protocol):
+    """What a session uses of a `Held`."""
+
+    name: str
+    lost_reason: str
+    _EXCLUSIVE: bool
+    _work: "Work"
+
+    def _excuse_closer(self) -> None: ...
 
 
 class LeaseOptions(NamedTuple):
@@ -95,7 +106,7 @@ class Session:
         self._closed = False
         self._tasks: dict[asyncio.Task[Any], None] = {}
         self._serial = 0
-        self.holds: WeakKeyDictionary[Held, None] = WeakKeyDictionary()
+        self.holds: WeakKeyDictionary[SessionHold, None] = WeakKeyDictionary()
         self._keeper.start(self.start)
 
     @property
@@ -173,7 +184,7 @@ class Session:
             await work.stopped()
 
     @property
-    def at_work(self) -> "list[Held]":
+    def at_work(self) -> list[SessionHold]:
         """After `close`: the holds whose work has not left. Their lease must not be revoked yet."""
         return [held for held in self.holds if held._EXCLUSIVE and held.lost_reason == CLOSED and held._work.busy]
 

@@ -14,16 +14,14 @@ import asyncio
 from collections.abc import Callable, MutableMapping
 from dataclasses import dataclass
 from inspect import unwrap
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 from weakref import WeakKeyDictionary
 
 from raftkv.recipes._compat.calling_tasks import calling_tasks
+from raftkv.recipes._compat.holds import Hold
 from raftkv.recipes._compat.private_names import enabled
 from raftkv.recipes.caller import ThreadOwner
 from raftkv.recipes.log import ClientLogger
-
-if TYPE_CHECKING:
-    from raftkv.recipes.held import Held
 
 MAX_NAMED_OWNERS = 10_000
 """Bounds the records of owners that a program passes itself, because their end cannot be observed."""
@@ -40,14 +38,14 @@ class _Record:
     """Whether the pool job that made that call has ended."""
     failed: bool = False
     """Its last `acquire` has failed, or its hold was lost, and it has not called `release` since."""
-    lost: "Held | None" = None
+    lost: Hold | None = None
     loss_released: bool = False
     """A block or another caller has made the release that belongs to `lost`."""
     releases_for_others: bool = False
 
 
 class _Hold(NamedTuple):
-    held: "Held"
+    held: Hold
     acquirer: _Record
     acquirer_done: Callable[[], bool]
     attempt: int
@@ -111,7 +109,7 @@ class Callers:
         record.attempt, record.failed = self._attempts, True
         record.done = caller.done if isinstance(caller, ThreadOwner) else bool
 
-    def acquired(self, caller: object, held: "Held") -> None:
+    def acquired(self, caller: object, held: Hold) -> None:
         """Called when `acquire` has succeeded."""
         record = self._record(caller)
         record.failed, record.lost = False, None
@@ -127,7 +125,7 @@ class Callers:
             if not hold.has_block:
                 self._unreleased_loss = hold
 
-    def to_release(self, caller: object) -> "Held | None":
+    def to_release(self, caller: object) -> Hold | None:
         """The hold that a `release` of this caller refers to. It may be lost."""
         record = self._record(caller)
         holds = [hold for hold in self._holds if not hold.held.inherited]

@@ -5,10 +5,11 @@ import threading
 from collections.abc import Callable
 from contextvars import Context
 from math import inf
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeVar
 from weakref import ref
 
 from raftkv.recipes._compat.calling_tasks import calling_tasks
+from raftkv.recipes._compat.holds import Health, Term, Watchdog
 from raftkv.recipes._compat.pool_jobs import end_of_caller
 from raftkv.recipes._compat.private_names import enabled
 from raftkv.recipes.caller import ANY_THREAD, CALLING_THREAD, running_loop
@@ -17,11 +18,10 @@ from raftkv.recipes.session import CLOSED
 from raftkv.recipes.signal import PROCESS_ENDS
 
 if TYPE_CHECKING:
-    from raftkv.recipes.election import Campaign, Leadership
-    from raftkv.recipes.health import Watchdog
     from raftkv.recipes.work import Block
 
 Caller = asyncio.Task[Any] | threading.Thread
+T = TypeVar("T", bound=Term)
 POLL_INTERVAL_S = 0.05
 """No event reports the end of a thread."""
 MAX_WAIT_S = 10.0
@@ -43,25 +43,25 @@ class Feeder:
 class Pollers:
     """The tasks and threads whose last read of an elector was true. Any thread may call `read` and `remove_caller`."""
 
-    def __init__(self, campaign: "Campaign", *, has_callback: bool) -> None:
-        self.active = enabled() and campaign._stop_timeout_s is None
+    def __init__(self, health: Health | None, *, ttl: float, has_stop_timeout: bool, has_callback: bool) -> None:
+        self.active = enabled() and not has_stop_timeout
         """False once the program has used a part of the contract that 0.3 lacks."""
         self.has_callback = has_callback
         self.callback_returned = False
         """Whether `on_started_leading` has ended before its term. The work is then in other code."""
-        self._campaign = campaign
+        self._health = health
         self._callers: set[ref[Caller]] = set()  # unlike a WeakSet, it can be copied while another thread adds to it
         self._with_token: set[ref[Caller]] = set()
         self._overdue: set[ref[Caller]] = set()
         self._stop_deadline: float | None = None
         self._was_read = False
         self._read_at = -inf
-        self._limit_s = min(campaign._lease_options.ttl, MAX_WAIT_S)
-        if campaign._health is not None:
-            self._limit_s = campaign._health.stop_timeout_s
-            campaign._health.counts_standby = self._counts_standby
+        self._limit_s = min(ttl, MAX_WAIT_S)
+        if health is not None:
+            self._limit_s = health.stop_timeout_s
+            health.counts_standby = self._counts_standby
 
-    def read(self, current: Callable[[], "Leadership | None"], *, with_token: bool) -> "Leadership | None":
+    def read(self, current: Callable[[], T | None], *, with_token: bool) -> T | None:
         """Returns `current()`. If that is a term, the caller is at work from now on."""
         self._was_read = True
         caller = _current_caller()
@@ -94,12 +94,12 @@ class Pollers:
         self.excuse_caller()
         self._stop_deadline = min(self._stop_deadline or inf, asyncio.get_running_loop().time() + seconds)
 
-    def begin_term(self, term: "Leadership") -> None:
+    def begin_term(self, term: Term) -> None:
         """From the end of the term on, a block without a task or thread keeps the key for the work that polls."""
 
         def on_ended() -> None:
             self.active &= not term._work.declared
-            readers_work = self.callback_returned and (term._on_request_only or self._campaign._health is not None)
+            readers_work = self.callback_returned and (term._on_request_only or self._health is not None)
             if self.has_callback and not readers_work:
                 self._callers -= self._callers.copy() - self._with_token.copy()
             if self._working():
@@ -110,21 +110,19 @@ class Pollers:
         term._pollers = self
         term.ended.add_callback(on_ended)
 
-    async def next_term(self, term: "Leadership") -> "Leadership | None":
+    async def next_term(self, term: T) -> T | None:
         """Called after the callbacks. If an operator gives up before the work ends, returns a new term with the same key."""
         while self._working() and self._may_refuse(term):
             if not term._request_pending:
                 _LOG.warning("%s: hand-over refused, leading again: %s", term.name, self._describe())
-                term._mark_released()
-                successor = type(term)(term.name, term._session, term._candidacy)
-                successor._watched_revision = term._watched_revision
-                if self._campaign._health is not None:
-                    self._campaign._health.check_holder(successor)
+                successor = term._with_same_key()
+                if self._health is not None:
+                    self._health.check_holder(successor)
                 return successor
             await asyncio.sleep(POLL_INTERVAL_S)
         return None
 
-    def _keep_key(self, term: "Leadership", block: "Block", deadline: float) -> None:
+    def _keep_key(self, term: Term, block: "Block", deadline: float) -> None:
         loop = asyncio.get_running_loop()
         closed = term.lost_reason == CLOSED
         if not self._may_refuse(term):
@@ -139,12 +137,12 @@ class Pollers:
             self._callers.clear()
         term._work.remove(block)
 
-    def _may_refuse(self, term: "Leadership") -> bool:
+    def _may_refuse(self, term: Term) -> bool:
         """Whether an operator's request is the only reason for the end of the term."""
-        health = self._campaign._health
+        health = self._health
         return term._on_request_only and self._stop_deadline is None and not (health is not None and health.unhealthy)
 
-    def _counts_standby(self, watchdog: "Watchdog") -> bool:
+    def _counts_standby(self, watchdog: Watchdog) -> bool:
         """A main loop feeds on standby, too. Periodic jobs need not: it is enough that the last has ended and others still poll."""
         if self._was_read:
             self._was_read = False

@@ -5,19 +5,17 @@ import sys
 import threading
 import time
 import weakref
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import Future
 from contextlib import suppress
 from contextvars import Context
 from traceback import walk_stack
-from typing import TYPE_CHECKING, Any, cast
+from typing import Any, cast
 
 from raftkv.recipes._compat.calling_tasks import calling_tasks
+from raftkv.recipes._compat.holds import Hold
 from raftkv.recipes._compat.private_names import enabled
 from raftkv.recipes.caller import current_owner, running_task
-
-if TYPE_CHECKING:
-    from raftkv.recipes.held import Held
 
 AWAITED_WITHIN_MS = 200
 """A pool may start a job before the task that has submitted it begins to await it."""
@@ -86,7 +84,7 @@ def _wait_until_awaited(job: Future[Any]) -> None:
             time.sleep(0.001)
 
 
-def _has_failed(held: "Held | None") -> bool:
+def _has_failed(held: Hold | None) -> bool:
     return held is None or held.lost.announced
 
 
@@ -94,7 +92,7 @@ class TaskAttempts:
     """The result of each task's last `acquire` of a blocking lock. With `to_thread`, only the task connects it to its `release`."""
 
     def __init__(self) -> None:
-        self._results: weakref.WeakKeyDictionary[asyncio.Task[Any], Held | None] = weakref.WeakKeyDictionary()
+        self._results: weakref.WeakKeyDictionary[asyncio.Task[Any], Hold | None] = weakref.WeakKeyDictionary()
 
     def begin(self) -> None:
         """Called at the start of `acquire`, which counts as failed until its end, because its task may be cancelled meanwhile."""
@@ -102,22 +100,22 @@ class TaskAttempts:
         results = self._of_running_tasks()
         self._set(None, _served_tasks(task for task, held in results.items() if held is not None and not held.ended.announced))
 
-    def record(self, held: "Held | None") -> None:
+    def record(self, held: Hold | None) -> None:
         """Called at the end of `acquire`; None: it has failed."""
         failed = [task for task, earlier in self._of_running_tasks().items() if _has_failed(earlier)]
         self._set(held, _served_tasks(() if held is None else failed))
 
-    def _set(self, held: "Held | None", tasks: list[asyncio.Task[Any]]) -> None:
+    def _set(self, held: Hold | None, tasks: list[asyncio.Task[Any]]) -> None:
         for task in tasks:
             earlier = self._results.get(task)
             if held is not None or earlier is None or earlier.ended.announced:
                 self._results[task] = held
 
-    def _of_running_tasks(self) -> dict[asyncio.Task[Any], "Held | None"]:
+    def _of_running_tasks(self) -> dict[asyncio.Task[Any], Hold | None]:
         tasks = [task for each in self._results.keyrefs() if (task := each()) is not None and not task.done()]
         return {task: self._results.get(task) for task in tasks}
 
-    def release_is_late(self, holds: list["Held"]) -> bool:
+    def release_is_late(self, holds: Sequence[Hold]) -> bool:
         """Called by `release`. Whether its task has lost, or has failed and blocks or other running tasks will release all `holds`."""
         results = self._of_running_tasks()
         if not any(map(_has_failed, results.values())):

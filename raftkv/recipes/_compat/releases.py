@@ -6,26 +6,24 @@ helper that it awaits. If it awaits other work together with a helper, that work
 
 import asyncio
 import sys
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from raftkv.recipes._compat.calling_tasks import awaiting, calling_tasks, is_awaited_by_thread
+from raftkv.recipes._compat.holds import Hold
 from raftkv.recipes._compat.pollers import POLL_INTERVAL_S, THREAD_TIMEOUT_S
 from raftkv.recipes._compat.private_names import enabled
 from raftkv.recipes.caller import ANY_THREAD, CALLING_THREAD, running_task
 
-if TYPE_CHECKING:
-    from raftkv.recipes.held import Held
-
 _DELEGATING = frozenset({"__enter__", "__exit__", "__aenter__", "__aexit__", "enter_context", "enter_async_context"})
 
 
-def on_close(held: "Held") -> None:
+def on_close(held: Hold) -> None:
     """Called by the code that closes the client."""
     if enabled():
         _excuse(held, asyncio.current_task(), only_idle=True)
 
 
-def on_release(held: "Held", *, from_inside: bool) -> bool:
+def on_release(held: Hold, *, from_inside: bool) -> bool:
     """Called by the code that releases. Returns `from_inside`, corrected: whether the work may be waiting for this call."""
     work = held._work
     if not enabled() or not work.running:
@@ -47,7 +45,7 @@ def on_release(held: "Held", *, from_inside: bool) -> bool:
     return from_inside or is_awaited_by_thread(releaser)
 
 
-def on_check_in_grace(held: "Held") -> None:
+def on_check_in_grace(held: Hold) -> None:
     """A LostError ends a `gather` and its block before the grace does, so no cancellation would reach the other tasks of that `gather`."""
 
     def cancel_rest(gather: Any) -> None:
@@ -64,7 +62,7 @@ def on_check_in_grace(held: "Held") -> None:
                     future.add_done_callback(cancel_rest)
 
 
-def _excuse(held: "Held", caller: asyncio.Task[Any] | None, *, only_idle: bool) -> None:
+def _excuse(held: Hold, caller: asyncio.Task[Any] | None, *, only_idle: bool) -> None:
     if held._pollers is not None:
         held._pollers.excuse_caller()
     tasks = calling_tasks(caller, only_idle=only_idle)
