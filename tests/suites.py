@@ -38,7 +38,8 @@ MARKED_PATHS = {
     "kubernetes": "kubernetes",
     "installed": "installed",
     "client": "packaging/test_installed_client.py",
-    "slow": "applications benchmarks chaos deploy docs etcd_clients examples mutants packaging sim surface",
+    "slow": "applications benchmarks chaos deploy docs etcd_clients examples mutants packaging sim surface"
+    " client/daily client/in_programs conformance jepsen server/node",
     "builtin_transport": "client/daily client/in_programs",
 }
 """Markers of whole folders, and of modules that cannot be imported outside their environment."""

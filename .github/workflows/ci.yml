@@ -28,12 +28,13 @@ jobs:
     container:
       image: python:${{ matrix.python }}-bookworm
       options: --init --shm-size=6g
-    timeout-minutes: 45
+    timeout-minutes: 60
     steps:
       - uses: actions/checkout@v4
         with:
+          fetch-depth: 0
           path: raftkv
-      - run: make -C raftkv test test-installed CLIENTS_PYTHON=/usr/bin/python3 # Debian's 3.11, for the clients of etcd
+      - run: make -C raftkv test test-slow test-installed CLIENTS_PYTHON=/usr/bin/python3 # Debian's 3.11, for the clients of etcd
   long:
     if: github.event_name == 'schedule'
     runs-on: ubuntu-latest

@@ -32,6 +32,7 @@ def read(file: Path, names: Iterable[bytes]) -> Content:
 rows = st.dictionaries(st.binary(min_size=1, max_size=300), st.binary(max_size=9000), max_size=40)
 
 
+@pytest.mark.slow
 @settings(max_examples=60, deadline=None)
 @given(st.dictionaries(st.binary(min_size=1, max_size=20), rows, max_size=4))
 def test_rows_are_read_as_they_were_written(

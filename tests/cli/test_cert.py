@@ -107,6 +107,7 @@ def test_the_log_warns_before_and_at_the_expiry_of_a_revocation_list(encoding):
     assert ["expired" in line["problem"] for line in logs] == [False, True]
 
 
+@pytest.mark.slow
 def test_doctor_reports_a_revocation_list_before_and_after_its_expiry(raftkv_node):
     (node,) = raftkv_node.nodes
     write_crl(24)

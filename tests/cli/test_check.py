@@ -52,6 +52,7 @@ def test_result_of_the_check_equals_that_of_etcdctl(
     assert capsys.readouterr().out == printed
 
 
+@pytest.mark.slow
 def test_checks_write_and_clean_up(start_cluster: StartCluster, capfd: pytest.CaptureFixture[str]) -> None:
     """Whether the cluster passes depends on the machine; that it is printed, and nothing is left, does not."""
     endpoints = f"--endpoints={start_cluster(EtcdCluster, options={'unsafe-no-fsync': 'true'}).endpoints[0]}"

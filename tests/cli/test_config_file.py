@@ -134,6 +134,7 @@ def test_the_home_directory_is_expanded_unless_data_lies_in_a_folder_of_that_nam
     assert "move it to use /home/a/data" in capsys.readouterr().err
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("setting", ["name", "log-outputs"])
 def test_a_name_that_the_locale_cannot_encode_is_explained(tmp_path, setting):
     (tmp_path / "node").write_bytes(f"{setting}: Zürich".encode())

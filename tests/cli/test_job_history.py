@@ -2,6 +2,8 @@
 
 import json
 
+import pytest
+
 from raftkv.client import BlockingClient
 from raftkv.client.jobs.settings import job_settings
 from tests.cli.test_jobs import cluster, pair, raftkv  # noqa: F401 (fixtures)
@@ -10,6 +12,7 @@ from tests.harness.raftkv import RaftkvCluster
 # ruff: noqa: F811 (fixtures)
 
 
+@pytest.mark.slow
 def test_missing_nodes_lost_time_and_reasons_are_shown(cluster, pair):
     pair[1].leave("maintenance")
     assert raftkv(cluster, "job", "history", "mnist") == (0, "Round 1:  b left: maintenance\n")
@@ -42,6 +45,7 @@ def test_a_discarded_checkpoint_gives_way_to_the_one_before(cluster, pair):
     assert raftkv(cluster, "checkpoint", "discard", "mnist", "200") == (1, "Error: job mnist has no checkpoint of step 200\n")
 
 
+@pytest.mark.slow
 def test_show_warns_if_no_further_member_may_be_lost(tmp_path):
     with RaftkvCluster(tmp_path, size=3) as three:
         with (

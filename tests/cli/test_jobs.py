@@ -239,6 +239,7 @@ def test_checks_without_a_job_need_no_cluster() -> None:
         assert run_raftkv(*command, "network").returncode == 1
 
 
+@pytest.mark.slow
 def test_barrier_wait_prints_the_missing_nodes(cluster: ServerCluster, pair: Pair) -> None:
     with CommandLine(RAFTKV, cluster.endpoints, "barrier", "wait", "mnist", "data", "--node", "a", one_output=True) as waiting:
         waiting.read_until(b"data: waiting for b\n")

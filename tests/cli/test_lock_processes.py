@@ -95,6 +95,7 @@ def test_program_that_exits_by_itself_holds_for_its_background_job_but_not_for_a
         assert holder.end()[0] == 3
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("stop", ["Ctrl-C", "SIGTERM"])
 def test_child_is_waited_for_at_a_terminal(client, tmp_path, stop):
     terminal, device = pty.openpty()

@@ -89,6 +89,7 @@ def test_member_add_can_wait_until_the_member_has_joined(start_cluster: StartClu
     assert "snapshot installed" in log
 
 
+@pytest.mark.slow
 def test_promote_fails_or_waits_until_the_learner_is_in_sync(start_cluster: StartCluster) -> None:
     cluster: Any = start_cluster(RaftkvCluster)
     node = cluster._node(2, cluster.directory)

@@ -122,6 +122,7 @@ def test_clients_that_request_no_format_get_etcds_snapshots(own, agent, bolt):
     assert (first.blob[16:20] == b"\xed\xda\x0c\xed") == bolt
 
 
+@pytest.mark.slow
 def test_a_snapshot_is_saved_checked_and_restored(raftkv: Shell, own: ServerCluster, tmp_path: Path) -> None:
     for number in range(20):
         etcdctl(own, "put", f"key{number}", "value" * number)

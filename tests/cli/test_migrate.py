@@ -19,6 +19,8 @@ from tests.conftest import StartCluster
 from tests.harness.preloaded import run_raftkv
 from tests.harness.raftkv import RaftkvCluster
 
+pytestmark = pytest.mark.slow
+
 EVERYTHING = rpc.RangeRequest(key=b"\0", range_end=b"\0")
 
 
@@ -77,7 +79,6 @@ def fill(old: ServerNode) -> None:
         old.caller.ask(rpc.AuthUserGrantRoleRequest(user=user, role="reader"))
 
 
-@pytest.mark.slow
 def test_a_live_etcd_is_copied_followed_and_cut_over(start_cluster: StartCluster, tmp_path: Path) -> None:
     source, target = start_cluster(EtcdCluster), start_cluster(RaftkvCluster)
     old, new = source.nodes[0], target.nodes[0]
@@ -103,7 +104,6 @@ def test_a_live_etcd_is_copied_followed_and_cut_over(start_cluster: StartCluster
     assert list(new.caller.ask(rpc.AuthUserGetRequest(name="bob")).roles) == ["reader"]
 
 
-@pytest.mark.slow
 def test_the_way_back_is_the_same_command(start_cluster: StartCluster) -> None:
     source, target = start_cluster(RaftkvCluster), start_cluster(EtcdCluster)
     fill(source.nodes[0])
@@ -129,7 +129,6 @@ def test_an_old_cluster_with_authentication_is_read_as_root(start_cluster: Start
     assert [one.key for one in everything(target.nodes[0])] == [b"key"]
 
 
-@pytest.mark.slow
 def test_an_interrupted_migration_continues(start_cluster: StartCluster) -> None:
     source, target = start_cluster(EtcdCluster), start_cluster(RaftkvCluster)
     old, new = source.nodes[0], target.nodes[0]
@@ -179,7 +178,6 @@ def test_a_write_to_the_old_cluster_during_the_comparison_prevents_the_cut_over(
     assert b"late" in [one.key for one in everything(target.nodes[0])]
 
 
-@pytest.mark.slow
 def test_a_migration_whose_revisions_were_compacted_can_start_again(start_cluster):
     source, target = start_cluster(EtcdCluster), start_cluster(RaftkvCluster)
     old = source.nodes[0]

@@ -53,6 +53,7 @@ def raftkv(client, capsys, monkeypatch):
     return raftkv
 
 
+@pytest.mark.slow
 def test_command_line_shows_each_recipe_as_what_it_is(raftkv):
     listed = [(row["name"], row["kind"]) for row in raftkv("locks", "app/", "-wjson")]
     assert listed == list(STATES)

@@ -76,6 +76,7 @@ def test_the_advice_of_auth_enable_gives_root_a_password(start_cluster):
     raftkv(nodes, "--user", "root:new", "put", "k", "v")
 
 
+@pytest.mark.slow
 def test_the_way_back_from_a_lockout(start_cluster, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     cluster = start_cluster(RaftkvCluster, options=FAST)

@@ -108,6 +108,7 @@ def test_requests_to_an_unreachable_cluster_end_within_the_timeout(ask, leave, h
     run(main())
 
 
+@pytest.mark.slow
 def test_a_call_that_was_given_up_logs_nothing_later():
     async def main():
         reports = []

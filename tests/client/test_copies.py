@@ -26,6 +26,7 @@ def test_repr_of_a_closed_client_says_closed() -> None:
     assert repr(client) == "<BlockingClient a:1 closed>"
 
 
+@pytest.mark.slow
 @at_raftkv
 def test_a_client_can_be_passed_to_the_processes_of_a_pool(endpoint: str, prefix: str) -> None:
     with BlockingClient(endpoint, timeout=20) as client, ProcessPoolExecutor(2, get_context("spawn")) as pool:

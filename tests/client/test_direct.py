@@ -134,6 +134,7 @@ def test_ctrl_c_ends_a_call_and_no_later_one_gets_its_response(client, relay):
     assert client.get("k").value == b"v"
 
 
+@pytest.mark.slow
 def test_large_requests_and_responses_are_complete(client):
     large = os.urandom(1_000_000)
     client.put("large", large)
@@ -144,6 +145,7 @@ def test_large_requests_and_responses_are_complete(client):
         assert client.get("large").value == large
 
 
+@pytest.mark.slow
 def test_threads_call_at_the_same_time(client):
     def work(thread):
         for number in range(30):

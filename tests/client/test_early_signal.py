@@ -10,6 +10,8 @@ import pytest
 from tests.campaigns import campaign
 from tests.harness.namespaces import AS_PROCESS_1, needs_namespaces, terminated
 
+pytestmark = pytest.mark.slow
+
 
 @needs_namespaces
 @pytest.mark.parametrize("waiting", ["elector('a')", *campaign([], ["lease(10)"])])

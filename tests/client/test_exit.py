@@ -99,6 +99,7 @@ def test_the_first_call_does_not_log_in_the_thread_that_signal_handlers_interrup
     assert output == "{'raftkv-client'}\n"
 
 
+@pytest.mark.slow
 def test_the_garbage_collector_may_close_clients_on_any_thread(endpoint: str) -> None:
     run(f"""
         import gc

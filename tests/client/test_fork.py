@@ -200,6 +200,7 @@ def test_fork_in_the_middle_of_calls_of_another_thread(endpoint: str, prefix: st
     """)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("module", "use"),
     [

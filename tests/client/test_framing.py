@@ -70,6 +70,7 @@ def test_violation_of_the_protocol_is_an_error(data):
         read(data)
 
 
+@pytest.mark.slow
 @settings(max_examples=200)
 @given(st.lists(st.tuples(st.integers(0, 10), st.integers(0, 255), st.integers(0, 3), st.binary(max_size=12)), max_size=4))
 def test_random_frames_raise_no_other_error(frames):

@@ -59,6 +59,7 @@ def run_program(text: str, *, name: str) -> None:
     assert (result.stderr, result.returncode) == ("", 0)
 
 
+@pytest.mark.slow
 def test_examples_of_the_guide_work(cluster, endpoint: str) -> None:
     run_program(program(GUIDE, endpoint, at_etcd=cluster.target == "etcd"), name=str(GUIDE))
 

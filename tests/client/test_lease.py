@@ -48,6 +48,7 @@ asyncio.run(main())
 """
 
 
+@pytest.mark.slow
 @at_raftkv
 async def test_a_lease_ends_with_the_connection_of_a_killed_process(client: Client, prefix: str) -> None:
     async with client.watch(f"{prefix}k") as watch:
@@ -61,6 +62,7 @@ async def test_a_lease_ends_with_the_connection_of_a_killed_process(client: Clie
         assert [event.type for event in batch.events] == [Event.DELETE]
 
 
+@pytest.mark.slow
 @pytest.mark.builtin_transport  # with grpcio the kill may come before the first keepalive
 @at_raftkv
 async def test_a_lock_is_released_when_its_holder_is_killed(client: Client, prefix: str) -> None:

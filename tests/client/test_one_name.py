@@ -99,6 +99,7 @@ def line_with(lines, text):
     return next(line for line in lines if text in line)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("transport", ["builtin", pytest.param("grpcio", marks=pytest.mark.slow)])
 def test_calls_and_a_leader_leave_a_stopped_member_for_addresses_that_the_name_has_by_then(named, transport):
     node, address, others = follower(named)
@@ -146,6 +147,7 @@ def test_a_client_logs_why_it_cannot_connect_and_uses_the_renewed_certificate(na
         assert evaluate("member(client) > 0") == "True"
 
 
+@pytest.mark.slow
 def test_watch_prints_why_it_cannot_connect_and_continues_after_the_renewal(named):
     node, address, _ = follower(named)
     named.name_has(address)

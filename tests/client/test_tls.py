@@ -173,6 +173,7 @@ def guarded_etcd(tmp_path: Path) -> Iterator[str]:
             process.end()
 
 
+@pytest.mark.slow
 def test_client_needs_a_certificate(guarded_etcd: str) -> None:
     known = TLSConfig(ca_file=CA, cert_file=CLIENT)
     with BlockingClient(guarded_etcd, tls=known, timeout=30.0) as client:

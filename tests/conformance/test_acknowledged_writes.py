@@ -6,16 +6,12 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from random import Random
 from typing import Any
 
-import pytest
-
 from raftkv.pb import rpc
 from raftkv_chaos.rigs.server_cluster import ServerCluster
 from tests.campaigns import campaign
 from tests.conformance.writers import PersistentClient, PutCounter, SharedLog, UniqueKeys, Writer
 from tests.conftest import StartCluster
 from tests.harness.raftkv import RaftkvCluster
-
-pytestmark = pytest.mark.slow
 
 KILLS = campaign(3, 20)
 WRITES_BETWEEN_KILLS = 25

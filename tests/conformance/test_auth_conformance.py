@@ -20,8 +20,6 @@ from raftkv_chaos.rigs.server_cluster import ServerCluster
 from tests.conformance.comparison import comparable, shown
 from tests.harness.raftkv import RaftkvCluster
 
-pytestmark = pytest.mark.slow
-
 READ, WRITE, READWRITE = Permission.READ, Permission.WRITE, Permission.READWRITE
 NO_PASSWORD = UserAddOptions(no_password=True)
 OPTIONS = {"bcrypt-cost": "4"}

@@ -4,8 +4,6 @@ import os
 import subprocess
 from typing import Any
 
-import pytest
-
 from raftkv_chaos.rigs.etcd import ETCDCTL, EtcdCluster
 from raftkv_chaos.rigs.server_cluster import ServerCluster
 from tests.conformance.etcdctl import etcdctl, etcdctl_json, table_rows
@@ -37,7 +35,6 @@ def outputs(cluster: ServerCluster) -> list[Any]:
     ]
 
 
-@pytest.mark.slow
 def test_key_value_commands_print_the_same(start_cluster: StartCluster) -> None:
     etcd = start_cluster(EtcdCluster, options={"unsafe-no-fsync": "true"})
     assert outputs(start_cluster(RaftkvCluster, size=3)) == outputs(etcd)

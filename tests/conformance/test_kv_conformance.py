@@ -18,8 +18,6 @@ from tests.conformance.generator import MANY_KEYS
 from tests.conftest import StartCluster
 from tests.harness.raftkv import RaftkvCluster
 
-pytestmark = pytest.mark.slow
-
 SEEDS = tuple(int(seed) for seed in os.environ.get("RAFTKV_CONFORMANCE_SEEDS", "1,2").split(","))
 REQUESTS = int(os.environ.get("RAFTKV_CONFORMANCE_REQUESTS", campaign(400, 5_000)))
 UNSYNCED = {"unsafe-no-fsync": "true"}

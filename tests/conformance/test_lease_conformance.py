@@ -176,7 +176,6 @@ def test_keepalives_get_the_same_responses(servers: list[Server]) -> None:
     assert actual == expected
 
 
-@pytest.mark.slow
 def test_an_expired_lease_deletes_its_keys_in_one_revision(servers: list[Server]) -> None:
     def scenario(server: Server) -> list[Any]:
         stream = RawKeepAlive(server.endpoint)

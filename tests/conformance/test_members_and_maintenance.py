@@ -17,8 +17,6 @@ from tests.conformance.comparison import shown
 from tests.conftest import StartCluster
 from tests.harness.raftkv import RaftkvCluster
 
-pytestmark = pytest.mark.slow
-
 BAD_URLS: tuple[list[str], ...] = (
     [],
     ["x"],

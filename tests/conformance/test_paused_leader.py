@@ -1,14 +1,10 @@
 """A leader that was paused (SIGSTOP) and replaced meanwhile returns no stale reads."""
 
-import pytest
-
 from raftkv.pb import rpc
 from raftkv_chaos.rigs.calls import Failure
 from raftkv_chaos.rigs.server_cluster import ServerCluster, ServerNode
 from tests.conftest import StartCluster
 from tests.harness.raftkv import RaftkvCluster
-
-pytestmark = pytest.mark.slow
 
 FAST_ELECTIONS = {"heartbeat-interval": "50", "election-timeout": "500"}
 ROUNDS = 3

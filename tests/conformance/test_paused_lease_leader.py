@@ -1,15 +1,11 @@
 """A leader that was paused and replaced meanwhile revokes no lease that others have renewed, and renews none that has expired."""
 
-import pytest
-
 from raftkv.pb import rpc
 from raftkv_chaos.rigs.calls import Failure
 from raftkv_chaos.rigs.server_cluster import ServerCluster, ServerNode
 from tests.conformance.keepalives import RawKeepAlive
 from tests.conftest import StartCluster
 from tests.harness.raftkv import RaftkvCluster
-
-pytestmark = pytest.mark.slow
 
 FAST_ELECTIONS = {"heartbeat-interval": "50", "election-timeout": "500"}
 RENEWED, EXPIRING = 1, 2

@@ -2,8 +2,6 @@
 snapshot, they must respond like an etcd that was never stopped.
 """
 
-import pytest
-
 from raftkv.pb import rpc
 from raftkv_chaos.rigs.etcd import EtcdCluster
 from raftkv_chaos.rigs.server_cluster import ServerCluster, ServerNode
@@ -11,8 +9,6 @@ from tests.campaigns import campaign
 from tests.conformance.comparison import Comparison
 from tests.conftest import StartCluster
 from tests.harness.raftkv import RaftkvCluster
-
-pytestmark = pytest.mark.slow
 
 UNSYNCED = {"unsafe-no-fsync": "true"}
 SHORT_LOG = {"snapshot-count": "40", "snapshot-catchup-entries": "100", "heartbeat-interval": "50", "election-timeout": "500"}

@@ -15,8 +15,6 @@ from tests.conformance.watching import RawWatch
 from tests.conftest import StartCluster
 from tests.harness.raftkv import RaftkvCluster
 
-pytestmark = pytest.mark.slow
-
 NOPUT, NODELETE = rpc.WatchCreateRequest.NOPUT, rpc.WatchCreateRequest.NODELETE
 OPTIONS = {"max-request-bytes": "100000"}
 Scenario = Callable[["Server"], Any]

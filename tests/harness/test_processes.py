@@ -56,6 +56,7 @@ def test_terminate_returns_the_exit_status(tmp_path: Path) -> None:
     assert process.terminate() == -15
 
 
+@pytest.mark.slow
 def test_cluster_whose_program_fails_shows_its_log(tmp_path: Path) -> None:
     class Broken(ServerCluster):
         target = "broken"

@@ -149,6 +149,7 @@ def test_all_values_for_jax_are_of_one_round(settings: Callable[..., dict[str, s
         assert standing.outcome == SUCCEEDED
 
 
+@pytest.mark.slow
 def test_the_failure_of_a_process_ends_the_round_and_the_next_has_the_same_ids(settings: Callable[..., dict[str, str]]) -> None:
     processes = [Process(from_environment(settings(node))) for node in "ab"]
     with ThreadPoolExecutor() as threads:

@@ -102,7 +102,6 @@ def test_value_appended_twice_is_bad_input() -> None:
         check_list_append(together([("append", "x", 1)], [("append", "x", 1)]))
 
 
-@pytest.mark.slow
 def test_components_of_a_long_cycle_are_found_without_recursion() -> None:
     graph = Graph(20_000)
     for node in range(20_000):

@@ -2,8 +2,6 @@
 
 from concurrent.futures import ProcessPoolExecutor
 
-import pytest
-
 from raftkv_jepsen.history import Operation
 from raftkv_jepsen.linearizability import check_linearizable
 from raftkv_jepsen.linearizability.budget import Budget
@@ -17,7 +15,6 @@ def wrong_after_appends(key, clients):
     return [*appends, Operation(98, "put", "p", None, 98, 198, key), Operation(99, "get", None, "p?", 200, 201, key)]
 
 
-@pytest.mark.slow
 def test_the_violation_in_an_easier_part_ends_the_check():
     history = [*wrong_after_appends("hard", 50), *wrong_after_appends("easier", 6)]
     verdict = check_linearizable(history, AppendKV(), Budget(max_steps=500_000))

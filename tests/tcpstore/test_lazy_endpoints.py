@@ -38,6 +38,7 @@ async def test_unused_lazy_endpoint_keeps_the_keys_of_a_closed_one(client: Clien
         assert await lazy.space.check([b"/a"])
 
 
+@pytest.mark.slow
 async def test_lazy_endpoint_that_has_only_read_ends_with_the_lease(client: Client, namespace: Namespace) -> None:
     namespace = replace(namespace, ttl_s=4)
     async with serve(client, namespace) as first:

@@ -13,8 +13,9 @@ from raftkv.errors import ArgumentError, LeaseNotFoundError
 from raftkv.testing import Cluster, ProcessEndedError
 from tests.docs.pages import ROOT, blocks
 
+pytestmark = pytest.mark.slow
 
-@pytest.mark.slow
+
 def test_cluster_survives_its_faults_and_leaves_nothing_behind(monkeypatch, tmp_path, caplog):
     monkeypatch.setenv("RAFTKV_CONFIG_FILE", str(tmp_path / "of-a-real-node.yml"))
     caplog.set_level("INFO", "raftkv.client")
@@ -64,7 +65,6 @@ def test_condition_that_would_always_be_true_is_rejected():
                 cluster.wait_until(condition)
 
 
-@pytest.mark.slow
 def test_killed_test_leaves_no_data_behind():
     program = "from raftkv.testing import Cluster\nwith Cluster() as c: print(c.directory, flush=True); input()"
     with subprocess.Popen([sys.executable, "-c", program], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as owner:
@@ -76,7 +76,6 @@ def test_killed_test_leaves_no_data_behind():
     waiting.stop()
 
 
-@pytest.mark.slow
 def test_fixtures_work_in_another_project_and_load_nothing_until_they_are_used(tmp_path):
     (tmp_path / "test_app.py").write_text("""
 import sys, pytest

@@ -17,6 +17,8 @@ from tests.harness.certificates import Authority, trusting
 from tests.harness.preloaded import PreloadedProcess, run_raftkv
 from tests.tls.secure import SecureCluster, credentials, etcdctl
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def cluster(tmp_path: Path, authority: Authority) -> Iterator[SecureCluster]:
@@ -40,7 +42,6 @@ def http(endpoint: str, request: bytes, context: ssl.SSLContext) -> bytes:
         return b"".join(iter(lambda: s.recv(65_536), b""))
 
 
-@pytest.mark.slow
 def test_all_clients_can_use_a_cluster_with_tls_and_none_without_a_certificate(
     cluster: SecureCluster, other_authority: Authority, tmp_path: Path
 ) -> None:
@@ -81,7 +82,6 @@ def test_all_clients_can_use_a_cluster_with_tls_and_none_without_a_certificate(
     assert cluster.nodes[0].data.stat().st_mode & 0o777 == 0o700
 
 
-@pytest.mark.slow
 def test_certificates_are_renewed_one_node_after_another_without_restarts(tmp_path: Path, authority: Authority) -> None:
     with SecureCluster(tmp_path / "secure", authority, size=3) as cluster:
         leader = cluster.leader()

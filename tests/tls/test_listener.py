@@ -186,6 +186,7 @@ async def stalled(authority: Authority) -> AsyncIterator[RunningServer]:
         yield server
 
 
+@pytest.mark.slow
 async def test_stalled_handshakes_are_counted_and_end(authority: Authority, stalled: RunningServer) -> None:
     limiter = stalled.running.server._limiter
     connections = [await asyncio.open_connection(LOOPBACK, stalled.running.port) for _ in range(5)]

@@ -137,6 +137,7 @@ def check_logs(cluster: ServerCluster, trace_id: str) -> None:
     assert "czNjcmV0" not in text
 
 
+@pytest.mark.slow
 def test_a_node_logs_to_all_outputs_and_works_without_its_collector(start_cluster: StartCluster, tmp_path: Any) -> None:
     options = {
         "log-outputs": f"stderr,{tmp_path}/node.log",

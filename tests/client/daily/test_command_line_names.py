@@ -87,7 +87,6 @@ def test_the_id_in_json_can_be_given_to_any_command(node: ServerCluster, options
     assert raftkv(node, "lease", "revoke", identity)[0] == 0
 
 
-@pytest.mark.slow
 def test_keep_alive_continues_while_a_node_restarts(node: ServerCluster) -> None:
     identity = raftkv(node, "lease", "grant", "9")[1].split()[1].decode()
     with CommandLine(RAFTKV, node.endpoints, "lease", "keep-alive", identity) as keeping:

@@ -70,7 +70,6 @@ else:
 """
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("how", "number", "code"),
     [

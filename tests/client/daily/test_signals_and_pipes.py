@@ -16,7 +16,6 @@ from tests.harness.preloaded import run_raftkv
 INTERRUPTING = Path(__file__).with_name("interrupting.py")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("phase", "command"),
     [
@@ -68,7 +67,6 @@ def test_nohup_survives_the_end_of_its_terminal(node: ServerCluster, words: tupl
             assert command.end(signal.SIGTERM)[0] in {0, -signal.SIGTERM}
 
 
-@pytest.mark.slow
 def test_a_snapshot_goes_through_a_named_pipe(node: ServerCluster, tmp_path: Path) -> None:
     pipe, copy = tmp_path / "pipe", tmp_path / "copy"
     os.mkfifo(pipe)
@@ -79,7 +77,6 @@ def test_a_snapshot_goes_through_a_named_pipe(node: ServerCluster, tmp_path: Pat
     assert raftkv(node, "snapshot", "status", "-", input=copy.read_bytes()).returncode == 0
 
 
-@pytest.mark.slow
 def test_a_snapshot_goes_from_standard_output_to_standard_input(node: ServerCluster, tmp_path: Path) -> None:
     saved = raftkv(node, "snapshot", "save", "-")
     assert saved.returncode == 0

@@ -26,7 +26,6 @@ def events(watch: BlockingWatch) -> list[kv.Event]:
     return batch.events
 
 
-@pytest.mark.slow
 def test_quiet_watch_outlives_compactions_and_the_restart_of_every_node(cluster: RaftkvCluster) -> None:
     with BlockingClient(cluster.endpoints, timeout=30.0) as client, client.watch("quiet/", prefix=True) as watch:
         for node in cluster.nodes:
@@ -55,7 +54,6 @@ def test_tree_cache_outlives_compactions_and_restarts(cluster: RaftkvCluster) ->
         assert cache["cached/a"] == b"b"
 
 
-@pytest.mark.slow
 def test_a_running_watch_reports_that_the_cluster_was_restored_from_an_older_backup(cluster: RaftkvCluster) -> None:
     with BlockingClient(cluster.endpoints, timeout=30.0) as client, client.watch("job/", prefix=True) as watch:
         client.put("job/state", "old")

@@ -24,7 +24,6 @@ def described(cluster, lock, count):
     return lock.contenders()
 
 
-@pytest.mark.slow
 def test_holder_and_waiters_are_shown_with_their_processes_also_by_the_next_leader(start_cluster):
     cluster, began = start_cluster(RaftkvCluster, size=3), datetime.now(UTC)
     with (

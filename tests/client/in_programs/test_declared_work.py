@@ -15,7 +15,6 @@ from tests.client.programs import run
 from tests.recipes.inference import inference  # noqa: F401 - a fixture
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("form", ["function", "elector"])
 async def test_a_hand_over_waits_for_the_thread_of_a_cancelled_leader(cluster, client, name, form):
     cancelled = threading.Event()

@@ -26,7 +26,6 @@ def take(events, count):
     return [events.get(timeout=60) for _ in range(count)]
 
 
-@pytest.mark.slow
 def test_leader_that_is_cut_off_stops_before_the_next_starts_and_campaigns_again(cluster, client, name, caplog):
     caplog.set_level("INFO", "raftkv.client")
     events, states, link = queue.Queue(), queue.Queue(), cluster.link()
@@ -115,7 +114,6 @@ async def test_coroutine_is_cancelled_at_a_loss_and_a_candidate_leaves_no_key(cl
         assert (await client.range(name, prefix=True)).count == 0
 
 
-@pytest.mark.slow
 def test_is_leader_is_false_right_after_a_pause_and_a_program_may_end_without_stop(cluster, client, name):
     run(f"""
         import ctypes, sys, threading

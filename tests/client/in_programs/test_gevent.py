@@ -6,8 +6,6 @@ import sys
 
 import pytest
 
-pytestmark = pytest.mark.slow
-
 PROGRAM = """
 import gevent, gevent.monkey, sys, warnings
 

@@ -138,7 +138,6 @@ def test_leader_only_rejects_generators(cluster, client, name):
         client.leader_only(name)(contextmanager(steps))()
 
 
-@pytest.mark.slow
 def test_leases_last_during_the_clean_up_after_sys_exit(cluster, name):
     output = run(f"""
         import asyncio, sys
@@ -205,7 +204,6 @@ async def test_a_release_through_to_thread_after_a_loss_leaves_the_hold_of_a_thr
         held.release()
 
 
-@pytest.mark.slow
 def test_close_leaves_the_key_of_a_thread_until_its_block_ends(cluster, client, name):
     with cluster.client() as closed, ThreadPoolExecutor(1) as thread, suppress(LostError), closed.lock(name, ttl=600) as held:
         thread.submit(closed.close).result()

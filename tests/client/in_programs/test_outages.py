@@ -14,8 +14,6 @@ from raftkv.testing import Cluster
 from raftkv.testing.ports import Ports
 from raftkv_chaos.rigs.etcd import ETCD
 
-pytestmark = pytest.mark.slow
-
 STUCK_LEADER = """
 @client.leader_only("stuck", ttl=3, healthy=Watchdog(0.5))
 def lead(leadership):

@@ -38,6 +38,7 @@ def send(cluster, tmp_path):
         connection.close()
 
 
+@pytest.mark.slow
 def test_watch_delivers_each_event_at_once(cluster, send):
     with send("/kv/v3/watch", WATCH) as stream, BlockingClient(cluster.endpoints, timeout=30) as client:
         assert (stream.status, json.loads(stream.readline())["result"]["created"]) == (200, True)

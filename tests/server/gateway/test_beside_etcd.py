@@ -22,6 +22,8 @@ from tests.conftest import StartCluster
 from tests.harness.raftkv import RaftkvCluster
 from tests.server.gateway.plain import Json, Plain
 
+pytestmark = pytest.mark.slow
+
 REQUESTS = campaign(150, 400)
 BROKEN = campaign(500, 1500)
 OF_THE_CLUSTER = ("cluster_id", "member_id", "raft_term")
@@ -93,7 +95,6 @@ def alike(request: Message, expected: Json, actual: Json) -> bool:
     return settled[0] == settled[1] and shape(without_identity(expected)) == shape(without_identity(actual))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", [1, 2])
 def test_random_requests_get_the_same_responses_as_from_etcd(both: tuple[Plain, Plain], seed: int) -> None:
     etcd, raftkv = both
@@ -125,7 +126,6 @@ def damaged(random: Random, text: str) -> bytes:
     return bytes(data)
 
 
-@pytest.mark.slow
 def test_malformed_requests_get_the_same_errors_as_from_etcd(both: tuple[Plain, Plain]) -> None:
     """Sends reads only, because etcd 3.5.1 may apply broken writes, and both stores must stay equal."""
     etcd, raftkv = both

@@ -4,10 +4,14 @@ import re
 import urllib.error
 import urllib.request
 
+import pytest
+
 from raftkv_chaos.rigs.etcd import EtcdCluster
 from raftkv_chaos.rigs.server_cluster import ServerNode
 from tests.conftest import StartCluster
 from tests.harness.raftkv import RaftkvCluster
+
+pytestmark = pytest.mark.slow
 
 CALLS = (
     ("lease/grant", '{"ID":5,"TTL":60}'),

@@ -63,6 +63,7 @@ async def texts_of(endpoint: str) -> list[Any]:
     return [without_identity(text) for text in texts]
 
 
+@pytest.mark.slow
 async def test_watch_lines_equal_those_of_etcd(endpoints: list[str]) -> None:
     responses = [await lines_of(endpoint) for endpoint in endpoints]
     assert responses[0] == responses[-1]
@@ -111,6 +112,7 @@ async def test_a_closed_websocket_ends_the_handler(start_gateway: StartGateway) 
     assert not running.crashes
 
 
+@pytest.mark.slow
 async def test_stop_closes_websockets(start_gateway: StartGateway) -> None:
     running = await start_gateway()
     async with running.session.ws_connect(KEEP_ALIVE) as socket:

@@ -162,6 +162,7 @@ async def test_a_malformed_message_in_a_stream_ends_the_call(start: StartServer,
         assert (await client.ask(request_headers(SERVICE + method), content)).status[0] == Code.INTERNAL
 
 
+@pytest.mark.slow
 async def test_a_message_above_the_limit_gets_the_error_of_grpc_go(start: StartServer) -> None:
     running = await start(max_message_bytes=1000)
     client = running.client()
@@ -234,6 +235,7 @@ async def test_an_unknown_encoding_gets_the_list_of_supported_ones(start: StartS
 # --- deadlines and cancels ------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("method", "name"), [("Unary", "w"), ("Down", "w"), ("Up", "w"), ("Both", "w"), ("Later", "later")])
 async def test_a_deadline_cancels_the_handler_and_returns_deadline_exceeded(start: StartServer, method: str, name: str) -> None:
     running = await start()

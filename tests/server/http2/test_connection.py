@@ -276,6 +276,7 @@ def test_cancelling_calls_at_a_moderate_rate_is_always_allowed() -> None:
     assert not wire.connection.closed
 
 
+@pytest.mark.slow
 def test_resets_after_the_response_are_not_limited() -> None:
     wire = Wire()
     for index in range(2 * int(RESET_BURST)):

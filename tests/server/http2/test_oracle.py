@@ -90,6 +90,7 @@ async def oracle() -> AsyncIterator[str]:
     await server.stop(None)
 
 
+@pytest.mark.slow
 async def test_responses_codes_and_details_equal_those_of_grpc_aio(start: StartServer, oracle: str) -> None:
     address = (await start()).address
     for name, scenario in SCENARIOS.items():

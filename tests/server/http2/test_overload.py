@@ -228,6 +228,7 @@ class Deaf:
         return held
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "make",
     [
@@ -246,6 +247,7 @@ async def test_a_client_that_never_reads_is_disconnected(start: StartServer, mak
     assert load_of(running).response_bytes == 0
 
 
+@pytest.mark.slow
 async def test_a_failed_connection_closes_even_if_the_client_never_reads(start: StartServer) -> None:
     running = await start(keepalive_timeout_seconds=0.2)
     async with Deaf(running) as client:

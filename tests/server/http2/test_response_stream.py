@@ -16,6 +16,8 @@ from raftkv.server.rpc.stream_handler import ResponseStream
 from tests.server.http2.raw import RawClient, request_headers
 from tests.server.http2.running import LOOPBACK, Client
 
+pytestmark = pytest.mark.slow
+
 PATH = "/test.Echo/Both"
 
 

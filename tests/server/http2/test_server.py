@@ -170,6 +170,7 @@ async def test_a_client_that_sends_nothing_is_disconnected(start: StartServer, s
     assert await read_all(running.port, sent) == b""
 
 
+@pytest.mark.slow
 async def test_a_client_that_sends_no_settings_is_disconnected(start: StartServer) -> None:
     running = await start(handshake_seconds=0.5)
     last = parse(await read_all(running.port, frames.PREFACE))[-1]
@@ -199,6 +200,7 @@ async def test_a_silent_client_that_does_not_acknowledge_a_ping_is_disconnected(
     writer.close()
 
 
+@pytest.mark.slow
 async def test_a_silent_client_that_acknowledges_pings_stays_connected(start: StartServer) -> None:
     running = await start(keepalive_interval_seconds=0.02, keepalive_timeout_seconds=1.0, handshake_seconds=0.5)
     async with RawClient(running.port) as client:

@@ -143,6 +143,7 @@ def test_metrics_change_with_requests(raftkv_node: ServerCluster) -> None:
     assert after["etcd_server_proposals_pending"] == after["etcd_server_proposals_failed_total"] == 0
 
 
+@pytest.mark.slow
 def test_members_report_their_traffic_with_each_other(start_cluster: StartCluster) -> None:
     cluster = start_cluster(RaftkvCluster, size=3)
     cluster.leader().caller.ask(rpc.PutRequest(key=b"a"))

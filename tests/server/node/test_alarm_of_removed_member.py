@@ -1,11 +1,8 @@
 """An alarm ends with its member."""
 
-import pytest
-
 from raftkv.pb import rpc
 
 
-@pytest.mark.slow
 def test_only_the_alarm_of_a_removed_member_is_disarmed(raftkv_node):
     call = raftkv_node.nodes[0].caller.call
     added = call(rpc.MemberAddRequest(peerURLs=["http://127.0.0.1:1"], isLearner=True))

@@ -11,8 +11,6 @@ from raftkv.testing.processes import Process
 from raftkv_chaos.rigs.server_cluster import ServerCluster
 from tests.harness.raftkv import RaftkvCluster
 
-pytestmark = pytest.mark.slow
-
 SOFT, HARD = 100, 200
 
 

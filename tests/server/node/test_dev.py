@@ -81,7 +81,6 @@ def dev(request: pytest.FixtureRequest, tmp_path: Path, base_port: int) -> Itera
         running.process.terminate()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("dev", [3], indirect=True, ids=["three nodes"])
 def test_dev_keeps_running_without_one_node_and_stops_all(dev: Dev) -> None:
     dev.until(r"leader \| n\d")
@@ -139,7 +138,6 @@ def test_a_second_dev_on_the_same_ports_fails_with_one_line(dev: Dev, tmp_path: 
         assert complaint in line.decode()
 
 
-@pytest.mark.slow
 def test_a_node_that_cannot_start_ends_dev_with_one_line(tmp_path: Path, base_port: int) -> None:
     arguments = ["dev", "--nodes", "2", "--base-port", str(base_port), "--data-dir", str(tmp_path)]
     done = run_raftkv(*arguments, env={**os.environ, "RAFTKV_LOG_FORMAT": "prose"})

@@ -7,8 +7,6 @@ from tests.harness.preloaded import run_raftkv
 from tests.harness.raftkv import RaftkvCluster
 from tests.server.node.test_other_histories import EXIT_S, keys, lose, start
 
-pytestmark = pytest.mark.slow
-
 AUTO = "--initial-cluster-state=auto"
 
 

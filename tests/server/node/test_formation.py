@@ -18,8 +18,6 @@ from raftkv_chaos.rigs.calls import Failure
 from raftkv_chaos.rigs.server_cluster import ServerNode
 from tests.harness.raftkv import RaftkvCluster
 
-pytestmark = pytest.mark.slow
-
 EXIT_S = 20.0
 KEYS = 20
 

@@ -39,7 +39,6 @@ finally:
 """
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "hosts",
     [pytest.param(("127.0.0.1", "::1"), id="both"), *campaign([], [pytest.param(("127.0.0.1",), id="IPv6 is disabled")])],

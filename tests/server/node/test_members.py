@@ -13,8 +13,6 @@ from raftkv_chaos.rigs.server_cluster import ServerNode
 from tests.harness.preloaded import PreloadedProcess
 from tests.harness.raftkv import RaftkvCluster
 
-pytestmark = pytest.mark.slow
-
 EXIT_S = 30.0
 MORE_THAN_THE_LOG_KEEPS = 400
 

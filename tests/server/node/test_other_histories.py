@@ -8,8 +8,6 @@ from raftkv.pb import rpc
 from raftkv_chaos.rigs.calls import Failure
 from tests.harness.raftkv import RaftkvCluster
 
-pytestmark = pytest.mark.slow
-
 EXIT_S = 30.0
 REJECTED = "members have different histories and reject each other"
 

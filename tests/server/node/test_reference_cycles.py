@@ -11,8 +11,6 @@ from raftkv.client import Client, Get, Put, Version
 from raftkv.errors import FutureRevisionError, LeaseNotFoundError
 from raftkv_chaos.rigs.raftkv import RaftkvCluster
 
-pytestmark = pytest.mark.slow
-
 REQUESTS = 100
 
 COLLECTS_ON_DEMAND = """

@@ -28,7 +28,6 @@ def test_a_file_without_one_password_is_refused(tmp_path, content):
         read_root_password(tmp_path / "password")
 
 
-@pytest.mark.slow
 def test_a_member_that_has_missed_auth_disable_enables_authentication_at_its_start(tmp_path):
     (tmp_path / "password").write_text("secret")
     cluster = RaftkvCluster(tmp_path / "cluster", size=3, options={"root-password-file": str(tmp_path / "password")})

@@ -166,7 +166,6 @@ def test_a_node_with_data_needs_no_valid_initial_cluster(start_cluster: StartClu
     cluster.wait_ready()
 
 
-@pytest.mark.slow
 def test_sigterm_transfers_leadership_and_stops_cleanly(start_cluster: StartCluster) -> None:
     # a node that stands still for a second or two on a busy machine keeps its leader
     cluster = start_cluster(RaftkvCluster, size=3, options={"election-timeout": "3000"})
@@ -179,7 +178,6 @@ def test_sigterm_transfers_leadership_and_stops_cleanly(start_cluster: StartClus
     assert after == before + 1, "one transfer, no further election"
 
 
-@pytest.mark.slow
 def test_sigterm_stops_a_node_without_a_quorum_in_time(start_cluster: StartCluster) -> None:
     cluster = start_cluster(RaftkvCluster, size=3)
     survivor, *others = cluster.nodes
@@ -209,7 +207,6 @@ def test_malformed_metadata_is_rejected(raftkv_node: ServerCluster) -> None:
     assert bad_age == Failure(3, "raftkv: invalid max staleness")  # type: ignore[arg-type] # as above
 
 
-@pytest.mark.slow
 def test_requests_that_require_a_leader_fail_at_once_without_one(start_cluster: StartCluster) -> None:
     cluster = start_cluster(RaftkvCluster, size=3)
     survivor, *others = cluster.nodes

@@ -45,7 +45,6 @@ def test_sigusr1_prints_the_stacks_of_a_node_that_hangs(cluster: ServerCluster) 
     node.caller.ask(rpc.PutRequest(key=b"k", value=b"v"))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("start", "line"),
     [

@@ -18,8 +18,6 @@ from tests.conformance.test_acknowledged_writes import RunningWriters, await_wri
 from tests.harness.raftkv import RaftkvCluster
 from tests.server.node.test_other_histories import form_a_second_cluster, start
 
-pytestmark = pytest.mark.slow
-
 RELEASE = "6135a4e"
 SHORT_LOG = {"snapshot-count": "10", "snapshot-catchup-entries": "5"}
 """A node that restarts needs a snapshot, so snapshots pass between the versions."""

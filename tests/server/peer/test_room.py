@@ -66,6 +66,7 @@ def test_heartbeats_with_stack_traces_are_batched_by_their_size():
     simulate(scenario)
 
 
+@pytest.mark.slow
 async def test_a_large_entry_does_not_end_its_connection():
     async with asyncio.TaskGroup() as tasks:
         a, b = await pair(tasks)

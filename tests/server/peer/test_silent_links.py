@@ -63,6 +63,7 @@ async def test_a_link_without_responses_is_dialled_again(monkeypatch, pauses_s, 
         await b.peers.close()
 
 
+@pytest.mark.slow
 async def test_a_snapshot_outlasts_a_closed_window(monkeypatch):
     monkeypatch.setattr(greeting, "USER_TIMEOUT_MS", 200)
 

@@ -48,6 +48,7 @@ message = st.one_of(
 event = st.one_of(message, message, message, st.sampled_from(["tick", "turn", "sync", "campaign"]))
 
 
+@pytest.mark.slow
 @settings(max_examples=campaign(150, 400), deadline=None, derandomize=True, database=None)
 @given(st.lists(event, max_size=30), st.booleans())
 def test_no_message_raises_an_exception_or_breaks_an_invariant(events: list[m.Message | str], leads: bool) -> None:  # noqa: FBT001 (hypothesis calls it by name)

@@ -17,6 +17,8 @@ from raftkv_chaos.rigs.replicas import ReplicaCluster, ReplicaNode, insist, simu
 from raftkv_chaos.sim.machine.loop import LoopClock
 from tests.campaigns import campaign
 
+pytestmark = pytest.mark.slow
+
 MANY = campaign(20_000, 50_000)
 STORM = campaign(3_000, 10_000)
 TTL_S = 60
@@ -90,7 +92,6 @@ def watch_slices(keeper: PrimaryLessor, taken: list[int]) -> None:
     keeper._take_over = slice_  # type: ignore[method-assign] # a spy
 
 
-@pytest.mark.slow
 def test_thousands_of_leases_that_end_together_hold_up_no_write(monkeypatch: Any) -> None:
     ended: list[int] = []
     expire = LeaseApplier.expire

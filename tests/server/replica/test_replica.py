@@ -86,6 +86,7 @@ def test_a_defragmentation_includes_the_pending_rows() -> None:
     simulate(scenario)
 
 
+@pytest.mark.slow
 def test_many_deleted_versions_are_not_written_in_one_batch() -> None:
     async def scenario(cluster: ReplicaCluster) -> None:
         leader = await cluster.leader()

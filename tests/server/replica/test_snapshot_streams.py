@@ -189,6 +189,7 @@ def test_half_a_snapshot_leaves_nothing_on_the_disk(stream: Callable[[Reader], A
     simulate(scenario)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("pause_s", [0.01, 0.03, 0.07])
 @pytest.mark.parametrize(
     "limits", [{"snapshot_count": 10, "catch_up_entries": 5}, {"catch_up_bytes": 150}], ids=["entries", "bytes"]

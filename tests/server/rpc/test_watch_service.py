@@ -68,6 +68,7 @@ def test_a_watch_is_cancelled_when_its_user_loses_the_permission(caller: Caller)
     stream.close()
 
 
+@pytest.mark.slow
 def test_one_node_serves_thousands_of_watches(caller: Caller) -> None:
     streams = [RawWatch(caller.endpoint) for _ in range(4)]
     for stream in streams:

@@ -17,6 +17,8 @@ from raftkv_chaos.rigs.server_cluster import ServerCluster
 from tests.conftest import StartCluster
 from tests.server.state.commands import Machine
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def etcd(start_cluster: StartCluster) -> ServerCluster:

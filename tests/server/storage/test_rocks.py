@@ -221,6 +221,7 @@ def test_torn_end_of_zeros_leaves_a_prefix(path: Path, ends: list[int]) -> None:
             assert keys_of_image(copy) == rows(left)
 
 
+@pytest.mark.slow
 def test_unfinished_write_of_100_kb_leaves_what_was_acknowledged(path: Path, ends: list[int], engine: RocksEngine) -> None:
     big = random.Random(5).randbytes(100_000)
     write(engine, b"big", value=big)
@@ -340,6 +341,7 @@ def test_damaged_table_file_is_an_error_not_an_end(path: Path) -> None:
     engine.close()
 
 
+@pytest.mark.slow
 def test_failed_write_is_the_last_one(path: Path) -> None:
     script = (
         "import resource, signal, sys\n"

@@ -128,6 +128,7 @@ async def test_killed_inline_storage_runs_nothing_more() -> None:
     assert ran == []
 
 
+@pytest.mark.slow
 async def test_stop_gives_up_on_a_job_that_hangs_but_not_on_a_long_queue() -> None:
     storage = StorageThread(asyncio.get_running_loop(), hang_s=1.0)
     ran: list[object] = []

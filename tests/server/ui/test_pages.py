@@ -204,6 +204,7 @@ def test_invalid_queries_get_a_short_error(cluster: ServerCluster) -> None:
     assert get(cluster, "/ui/api/quorum?name=nope").json == {"quorum": None}
 
 
+@pytest.mark.slow
 def test_a_stream_sends_changed_responses_and_the_node_status_each_second(cluster: ServerCluster) -> None:
     received = events(cluster, "jobs", 3)
     assert [name for name, _ in received] == ["node_status", "jobs", "node_status"]
@@ -317,6 +318,7 @@ def test_a_user_sees_only_what_it_may_read(guarded: ServerCluster, alice: dict[s
     assert subjects == {"jobs"}
 
 
+@pytest.mark.slow
 def test_a_stream_ends_when_its_user_loses_the_permission(guarded: ServerCluster, alice: dict[str, str]) -> None:
     connection = http.client.HTTPConnection(guarded.endpoints[0], timeout=20)
     connection.request("GET", "/ui/api/live?topic=jobs", None, alice)

@@ -6,6 +6,8 @@ import re
 from itertools import product
 from random import Random
 
+import pytest
+
 from raftkv.clock import ManualClock
 from raftkv.errors import InvalidAuthTokenError, TooManyRequestsError
 from raftkv.pb.auth import Permission
@@ -106,6 +108,7 @@ def random_changes(log):
         yield log.do(log.as_(rng.choice((ROOT, ROOT, "a"))), **{kind: requests[kind]})
 
 
+@pytest.mark.slow
 def test_a_replica_that_loads_the_rows_over_its_earlier_state_has_the_same_users():
     steady = AuthMachine()
     loaded = AuthMachine(steady.engine).machine.auth

@@ -7,9 +7,13 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from raftkv_chaos.rigs.server_cluster import ServerCluster
 from tests.conftest import StartCluster
 from tests.harness.raftkv import RaftkvCluster
+
+pytestmark = pytest.mark.slow
 
 GUIDE = Path(__file__).parents[4] / "docs" / "operations/security.md"
 BLOCK = re.compile(r"^```(console|python)\n(.*?)^```", re.DOTALL | re.MULTILINE)

@@ -85,6 +85,7 @@ def guarded_requests() -> list[Message]:
     return [NAMED.get(kind, kind()) for kind, route in ROUTES.items() if ACCESS_RULES[route.path] is not AccessRule.OPEN]
 
 
+@pytest.mark.slow
 def test_every_method_needs_authentication(cluster: ServerCluster) -> None:
     for request in guarded_requests():
         response = cluster.nodes[0].caller.call(request)
@@ -355,6 +356,7 @@ def test_logs_and_data_have_no_password(cluster: ServerCluster) -> None:
 # --- enabling authentication
 
 
+@pytest.mark.slow
 async def test_authentication_is_enabled_under_load_without_losing_writes(tmp_path: Path) -> None:
     """Clients with a user keep writing, even if the leader dies. Clients without a user are rejected."""
     with RaftkvCluster(tmp_path / "migrated", size=3, options=OPTIONS) as cluster:

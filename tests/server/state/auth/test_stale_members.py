@@ -205,6 +205,7 @@ def test_a_learner_issues_the_token_that_its_status_requires(monkeypatch):
     simulate(scenario)
 
 
+@pytest.mark.slow
 def test_a_process_without_state_serves_nothing_on_grpc_gateway_and_dashboard(tmp_path):
     def fetch(path, data=None):
         try:

@@ -76,6 +76,7 @@ class Training:
         raise AssertionError(f"some wait for ever: {self.steps}, stopped {self.stopped}")
 
 
+@pytest.mark.slow
 def test_all_stop_after_the_same_step_without_deadlock() -> None:
     for seed in range(100):
         assert len(Training(Random(seed)).run()) == 1, seed

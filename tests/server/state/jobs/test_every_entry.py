@@ -13,6 +13,8 @@ from tests.server.state.jobs.jobs import JOB, Jobs, settings
 from tests.server.state.jobs.test_legacy_rules import digest_of
 from tests.server.state.jobs.wide_log import LOW_LIMITS, WideLog
 
+pytestmark = pytest.mark.slow
+
 RELEASED_2 = "42acfe02ec0c17a8ca141f82c9440ba617da18d74ecb5ef8aac58f2bc96a581b"
 """The digest after 892d42ce has applied the same entries. If WideLog changes, feed its entries to that release again."""
 NODES = "abcd"
@@ -92,7 +94,6 @@ def test_a_replica_that_restarts_after_each_entry_writes_the_same_rows(seed):
     assert restless.rows() == steady.rows()
 
 
-@pytest.mark.slow
 def test_under_version_2_rows_keys_and_responses_are_those_of_the_release():
     assert digest_of(log_of(seed, 2) for seed in range(20)) == RELEASED_2
 

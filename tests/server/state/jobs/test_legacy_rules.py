@@ -12,6 +12,8 @@ from tests.server.state.commands import Machine
 from tests.server.state.jobs.jobs import Jobs, settings
 from tests.server.state.jobs.random_log import RandomLog
 
+pytestmark = pytest.mark.slow
+
 RELEASED = "320e64a761e961df1a4abe4dd6165045cc057320b41bb0faf4882dd20afe14ae"
 """The digest after 6135a4e has applied the same entries. If RandomLog changes, feed its entries to that release again."""
 RELEASED_1 = "73df14adda076613fd768ad92028f0a19a4399b608a5ce166940a7a686ab1144"
@@ -45,12 +47,10 @@ def test_until_all_members_are_upgraded_rows_keys_and_responses_are_those_of_the
     assert digest_of(logs(drawn_for=1, followed=0)) == RELEASED
 
 
-@pytest.mark.slow
 def test_under_version_1_requests_of_version_2_have_the_effect_that_they_have_in_the_release():
     assert digest_of(logs(drawn_for=2, followed=1)) == RELEASED_1
 
 
-@pytest.mark.slow
 def test_under_version_2_requests_of_version_3_have_the_effect_that_they_have_in_the_release():
     assert digest_of(logs(drawn_for=3, followed=2)) == RELEASED_2
 

@@ -220,6 +220,7 @@ def drop(jobs):
     return {"term": 3, "timers": [timer._asdict() for timer in jobs.rendezvous.surplus()]}
 
 
+@pytest.mark.slow
 def test_closed_jobs_are_dropped_one_at_a_time_and_in_slices():
     def work(size):
         jobs, closing = with_closed_jobs([JOB, *map(str, range(size))], keys=8 * size)

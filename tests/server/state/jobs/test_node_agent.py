@@ -78,6 +78,7 @@ class Run:
         await eventually(found)
 
 
+@pytest.mark.slow
 async def test_no_step_is_lost_through_growing_a_notice_and_a_pause(job):
     async with asyncio.TaskGroup() as tasks:
         run = Run(job, tasks, 1, 2, grow_interval="200ms")
@@ -202,6 +203,7 @@ async def test_the_first_failure_is_the_reason_whatever_the_clocks(endpoint, mon
         assert b.status.reason == "b failed: the cause"
 
 
+@pytest.mark.slow
 async def test_restarts_for_hangs_end_at_the_limit(job):
     async with job.participant("a", job_settings(1, 1, {"startup_timeout": "1ms", "restart_hung": "yes"})) as node:
         agent = NodeAgent(node)
@@ -212,6 +214,7 @@ async def test_restarts_for_hangs_end_at_the_limit(job):
             await agent.next_round(max_hangs=1)
 
 
+@pytest.mark.slow
 async def test_without_a_limit_of_the_launcher_the_limit_of_the_job_ends_restarts_for_hangs(job):
     settings = job_settings(1, 1, {"startup_timeout": "1ms", "restart_hung": "yes", "max_restarts": 1})
     async with job.participant("a", settings) as node:
@@ -232,6 +235,7 @@ async def test_a_limit_that_watches_no_worker_is_logged(job, caplog, monkeypatch
         await poll_until_logged(agent, caplog, "no worker reports its steps")
 
 
+@pytest.mark.slow
 async def test_a_hang_that_ends_no_round_is_logged(job, caplog):
     async with job.participant("a", job_settings(1, 1, {"hang_timeout": "1ms"})) as node:
         agent = NodeAgent(node)

@@ -199,6 +199,7 @@ def test_a_job_is_evicted_in_slices(monkeypatch):
     assert (list(jobs.rendezvous.jobs), jobs.keys()) == (["new"], {})
 
 
+@pytest.mark.slow
 def test_the_interval_of_heartbeats_follows_the_nodes():
     heartbeats = JobHeartbeats(0.0)
     for number in range(20_000):

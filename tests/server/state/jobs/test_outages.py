@@ -98,6 +98,7 @@ def test_a_node_whose_lease_the_cluster_has_ended_joins_with_a_new_one(client, j
         assert node.next_round(timeout=PATIENCE_S).number == 2
 
 
+@pytest.mark.slow
 async def test_a_launcher_whose_calls_have_no_timeout_gives_up_waiting_for_a_world(cluster):
     async with (
         Client(cluster.endpoints, timeout=math.inf) as client,
@@ -107,6 +108,7 @@ async def test_a_launcher_whose_calls_have_no_timeout_gives_up_waiting_for_a_wor
             await asyncio.wait_for(NodeAgent(node).next_round(timeout=0.1), PATIENCE_S)
 
 
+@pytest.mark.slow
 def test_announcements_return_during_an_outage_and_follow_in_order(cluster, job):
     saved, delivered = range(2 * MAX_BEING_WRITTEN), []
     with pair(job) as (a, b), a.worker().steps(), b.worker().steps(), away(cluster):
@@ -183,6 +185,7 @@ def train(node, vote, saved, *, notice_at=None, last=1000):
     return step
 
 
+@pytest.mark.slow
 def test_workers_that_vote_stop_together_during_an_outage_and_the_job_has_not_succeeded(cluster, job):
     vote, saved = Vote(), threading.Barrier(3, timeout=PATIENCE_S)
     with pair(job) as (a, b), ThreadPoolExecutor() as threads:

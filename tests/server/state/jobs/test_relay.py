@@ -274,6 +274,7 @@ async def end_a_loop(worker):
         assert not await notice.stop_at(1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "change",
     [
@@ -337,6 +338,7 @@ async def test_the_timeout_of_a_change_begins_anew_when_its_agent_resumes(endpoi
         assert await own.job(replace(place, workers=2)).announce(1, "/1", by_worker=True), "it is sent after REPORT_WINDOW_S"
 
 
+@pytest.mark.slow
 async def test_a_stopped_agent_does_not_bring_back_a_discarded_checkpoint(endpoint):
     async with agent_process(endpoint, "discards") as (agent, place), Client(endpoint, timeout=60) as own:
         worker = own.job(place)

@@ -86,6 +86,7 @@ def test_a_new_leader_waits_for_a_group_of_which_no_node_has_heard() -> None:
     play(scenario)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(campaign(2, 6)))
 def test_ids_never_decrease_or_repeat_under_failures(seed: int) -> None:
     async def scenario(training: Training, tasks: asyncio.TaskGroup) -> None:
@@ -247,6 +248,7 @@ def test_leader_rejects_malformed_reports() -> None:
     play(scenario)
 
 
+@pytest.mark.slow
 def test_thousand_groups_form_each_quorum_at_once() -> None:
     async def scenario(training: Training, tasks: asyncio.TaskGroup) -> None:
         names = [f"{number:04d}" for number in range(1000)]

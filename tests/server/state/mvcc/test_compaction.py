@@ -150,6 +150,7 @@ def busy_store(state: Overlay) -> MvccStore:
     return store
 
 
+@pytest.mark.slow
 @pytest.mark.interpreted
 @pytest.mark.usefixtures("method")
 def test_compaction_continues_after_a_crash_at_any_step() -> None:

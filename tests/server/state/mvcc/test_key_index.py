@@ -61,6 +61,7 @@ def test_index_equals_a_sorted_set(
         assert (first in index) == (first in plain)
 
 
+@pytest.mark.slow
 @settings(max_examples=campaign(50, 100))
 @given(loaded=st.sets(KEYS), changes=CHANGES, later=CHANGES)
 def test_copies_of_an_index_are_independent(

@@ -67,6 +67,7 @@ READS = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("request_", READS)
 @pytest.mark.parametrize("after", [0, 1, 2])
 def test_sliced_read_sees_one_revision(store: MvccStore, engine: WatchedEngine, request_: RangeRequest, after: int) -> None:

@@ -181,10 +181,12 @@ def test_negative_revisions(etcd: ServerCluster) -> None:
     assert_equal_answers(etcd, negative_revisions())
 
 
+@pytest.mark.slow
 def test_orders_and_limits(etcd: ServerCluster) -> None:
     assert_equal_answers(etcd, orders_and_limits())
 
 
+@pytest.mark.slow
 def test_compares(etcd: ServerCluster) -> None:
     assert_equal_answers(etcd, compares())
 

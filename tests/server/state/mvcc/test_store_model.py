@@ -18,6 +18,8 @@ from raftkv_chaos.rigs.requests import delete, get, new_store, op, put, run
 from tests.campaigns import campaign
 from tests.server.state.mvcc.model import Model, Refused
 
+pytestmark = pytest.mark.slow
+
 KEYS = st.sampled_from([b"a", b"a\0", b"a\0\0", b"a\xff", b"ab", b"b", b"b\xff\xff", b"c"])
 ENDS = st.sampled_from([b"\0", b"d", b"c", b"", b"", b"a\0\0", b"b", b"b\xff", b"c", b"d"])
 VALUES = st.sampled_from([b"", b"1", b"2", b"3"])

@@ -33,6 +33,7 @@ def run(*command: str, endpoint: str, path: str) -> str:
     return done.stdout
 
 
+@pytest.mark.slow
 def test_examples_of_the_guide_work(raftkv_node: ServerCluster, shell_path: str) -> None:
     endpoint, ran = raftkv_node.endpoints[0], 0
     compare = doctest.OutputChecker().check_output
