@@ -10,6 +10,16 @@ from raftkv.client.loop_thread import run_on_loop
 READ_BYTES = 64 * 1024
 
 
+async def _stop_listening(server: asyncio.Server) -> None:
+    """Asyncio leaves a socket open that it accepted in the turn before `close`."""
+    loop = asyncio.get_running_loop()
+    if isinstance(loop, asyncio.SelectorEventLoop):
+        for listener in server.sockets:
+            loop.remove_reader(listener)
+        await asyncio.sleep(0)
+    server.close()
+
+
 class Link:
     """Created by `Cluster.link`. Give its `endpoints` to the clients that the test will cut off, in this process or another."""
 
@@ -39,9 +49,9 @@ class Link:
         """Closes its ports and connections. The cluster does this when it stops."""
 
         async def close() -> None:
-            for server in self._servers:
-                server.close()
             await self._cut(reset=True)
+            for server in self._servers:
+                await _stop_listening(server)
 
         run_on_loop(close())
 
