@@ -55,7 +55,7 @@ def typed(command: list[str], text: str, folder: Path) -> str:
 @pytest.mark.parametrize("program", [JUPYTER, TERMINAL], ids=["notebook", "terminal"])
 def test_the_guide_works_in_a_notebook(cluster: ServerCluster, client: BlockingClient, tmp_path: Path, program: str) -> None:
     text = GUIDE.read_text().replace("127.0.0.1:2379", cluster.endpoints[0])
-    client.delete("job/", prefix=True)  # of the other run
+    client.delete(b"\0", from_key=True)  # the keys of the other tests
     cells = [example[1] for example in EXAMPLE.finditer(text)]
     typed([sys.executable, "-c", program], json.dumps(cells), tmp_path)
 

@@ -55,7 +55,7 @@ ETCD_FLAGS = (
     _same("config-file", note="Flags and variables take precedence over the file; etcd ignores them."),
     _same(
         "data-dir",
-        note="Default: `<name>.raftkv`. A directory with data of etcd is refused, see [migration](../operations/replacing-etcd.md).",
+        note="Default: `<name>.raftkv`. A directory with data of etcd is refused.",
     ),
     _same("snapshot-count", note="Default: 10000, as from etcd 3.6 on."),
     _same("snapshot-catchup-entries", "experimental-snapshot-catchup-entries"),
