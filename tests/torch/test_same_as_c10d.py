@@ -144,14 +144,16 @@ def too_few_nodes(on):
 
 
 @situation(
-    "0/2 exit 1; 1/2 saved exit 0",
+    "0/2 exit 1; 1/2 exit 1",
     ours="0/2 exit 1; 1/2 saved exit 1",
     row="a node fails for good while another makes its final save",
 )
 def failure_during_the_final_save(on):
     failing = on.start("a", "--nnodes=2", "await 1b.ran; exit 3")
-    on.start("b", "--nnodes=2", "await failed; sleep 1; note saved")
+    saving = on.start("b", "--nnodes=2", "await failed; sleep 1; note saved")
     wait_until(lambda: failing.said("exitcode: 3"), failing)
+    if on.backend == C10D:  # its store ends with the failed node, about a second later, and a real save takes longer
+        saving.wait()
     on.touch("failed")
 
 
