@@ -95,6 +95,21 @@ class Skipping:
         return islice(self._batches, self.skip, None)
 
 
+class UnseededBatches:
+    """The wrapper of a batch sampler in a loader that was pickled under 0.3."""
+
+    _batches: Any
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(vars(self).get("_batches"), name)
+
+    def __len__(self) -> int:
+        return len(self._batches)
+
+    def __iter__(self) -> Iterator[list[Any]]:
+        return iter(self._batches)
+
+
 def with_batches(loader: Any, batches: Iterable[list[Any]]) -> Any:
     """A copy of a DataLoader with another batch sampler. Calling its class instead would need the arguments of subclasses."""
     other = copy.copy(loader)
