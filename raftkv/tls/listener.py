@@ -9,6 +9,8 @@ import asyncio
 import socket
 import ssl
 from collections.abc import Callable, Coroutine
+from contextlib import suppress
+from functools import partial
 from typing import Any, Protocol
 
 import structlog
@@ -60,6 +62,8 @@ class TLSListener:
         self._throttle = LogThrottle(self._loop.time)
         self._sockets: list[socket.socket] = []
         self._accepting: list[asyncio.Task[None]] = []
+        self._unclaimed: set[socket.socket] = set()
+        """Those whose handshake has not begun. Its task may be cancelled before that."""
 
     async def open(self, host: str, port: int) -> int:
         """Starts listening. Returns the port. Raises OSError."""
@@ -82,7 +86,7 @@ class TLSListener:
     async def _accept(self, listener: socket.socket) -> None:
         while True:
             try:
-                connection, address = await self._loop.sock_accept(listener)
+                connection, address = await self._next_connection(listener)
             except OSError:
                 await asyncio.sleep(PAUSE_SECONDS)
                 continue
@@ -97,9 +101,32 @@ class TLSListener:
                 work.close()
                 connection.close()
                 pending.release()
+            else:
+                self._unclaimed.add(connection)
+                pending.handshake.add_done_callback(partial(self._close_unclaimed, connection))
+
+    async def _next_connection(self, listener: socket.socket) -> tuple[socket.socket, Any]:
+        """Like `loop.sock_accept`, which loses a socket if it is cancelled in the turn in which it accepts."""
+        while True:
+            with suppress(BlockingIOError):
+                connection, address = listener.accept()
+                connection.setblocking(False)
+                return connection, address
+            readable = asyncio.Event()
+            self._loop.add_reader(listener, readable.set)
+            try:
+                await readable.wait()
+            finally:
+                self._loop.remove_reader(listener)
+
+    def _close_unclaimed(self, connection: socket.socket, _handshake: object) -> None:
+        if connection in self._unclaimed:
+            self._unclaimed.remove(connection)
+            connection.close()
 
     async def _handshake(self, pending: Any, connection: socket.socket, address: str) -> None:
         """Performs the handshake. An error ends only this connection."""
+        self._unclaimed.discard(connection)
         try:
             await self._start_tls(pending, connection)
         except Exception as error:  # noqa: BLE001 (an exception in a task would end the node)
