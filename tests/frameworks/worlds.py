@@ -24,6 +24,7 @@ from raftkv.clock import SystemClock, unix_time
 from raftkv.errors import RoundOverError
 from raftkv.pb import rendezvous as pb
 from raftkv.testing.ports import Ports
+from raftkv.torch._adapters.accelerate_loops import forget_world
 from raftkv.torch._loop.program import log_once
 from raftkv.torch._loop.sampler import ELASTIC_SAMPLERS
 from raftkv.torch._survival.survivors import ROUND_END_WAIT_S
@@ -197,6 +198,7 @@ def work(folder, variables, program, options):
     gc.freeze()  # the Trainer's collections would otherwise copy the parent's heap, which takes longer than its training
     log_once.cache_clear()
     ELASTIC_SAMPLERS.clear()
+    forget_world()  # an earlier test may have run a Trainer in the parent
     os.chdir(folder)
     torch.set_num_threads(1)  # OpenMP hangs after a fork if an earlier test has used it
     os.environ.update({name: str(value) for name, value in variables.items()}, TORCHELASTIC_RUN_ID="test", OMP_NUM_THREADS="1")
