@@ -147,12 +147,16 @@ class Elector:
     async def stop(self, timeout: float | None = None) -> None:
         """Withdraws the candidate. A leader waits for its work, and then lets the next one lead. Idempotent.
 
+        A task or thread that a `working()` block has started does not wait, because that block may be waiting for it.
+
         Raises:
             TimeoutError: The work has not left within `timeout` seconds. It resigns when it has.
         """
         seconds = arguments.optional_seconds("timeout", timeout)
         campaign = await self._begin_stop(inf if seconds is None else seconds)
-        if campaign is not None and asyncio.current_task() not in {campaign, self._ending}:
+        work = () if self._leadership is None else self._leadership._work
+        from_inside = any(block.running and block.encloses_caller and not block.main for block in work)
+        if campaign is not None and not from_inside and asyncio.current_task() not in {campaign, self._ending}:
             async with within(seconds, lambda: f"the elector of {self.name} has not stopped"):
                 await asyncio.wait([campaign])
 

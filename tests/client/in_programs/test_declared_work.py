@@ -117,6 +117,28 @@ def test_stop_waits_for_the_work_of_other_threads_but_not_for_its_caller(cluster
             assert not client.verify(leadership.token)
 
 
+@pytest.mark.parametrize("caller", ["task", "thread"])
+async def test_work_that_stops_its_elector_through_a_helper_continues(cluster, client, name, caller):
+    loop = asyncio.get_running_loop()
+    elected = asyncio.Event()
+
+    def job():
+        with elector.working() as leadership:
+            asyncio.run_coroutine_threadsafe(elector.stop(), loop).result(10)
+            return client.verify(leadership.token)
+
+    async def job_of_task():
+        with elector.working() as leadership:
+            await asyncio.gather(elector.stop())
+            return await leadership.verify()
+
+    async with Client(cluster.endpoints, timeout=30) as own:
+        async with own.elector(name, on_started_leading=lambda _: elected.set()) as elector:
+            await elected.wait()
+            assert await (asyncio.to_thread(job) if caller == "thread" else job_of_task())
+        assert await own.election(name).leader() is None
+
+
 async def test_a_loss_ends_only_the_block_of_a_task_that_works_for_a_blocking_elector(cluster, client, name):
     with client.elector(name) as elector:
         cluster.wait_until(lambda: elector.is_leader)
