@@ -1,6 +1,6 @@
 """What a node must match to join a job (settings, program, run), and the names by which operators mean it."""
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 
 from raftkv.errors import InvalidArgumentError
 from raftkv.pb.rendezvous import FAILED, SUCCEEDED, JobSettings, JoinRequest
@@ -92,19 +92,25 @@ def has_foreign_checkpoints(job: Job, launcher: Launcher) -> bool:
     return launcher.program not in job.run.programs
 
 
-def check_takeover(job: Job, request: JoinRequest) -> str:
-    """Returns a warning if other arguments have led to the job's checkpoints. Raises InvalidArgumentError if another script has."""
-    if job.run is None or not job.checkpoints or not request.command or request.reopen:
-        return ""
-    launcher = launcher_of(request)
-    if has_foreign_checkpoints(job, launcher):
+def check_takeover(job: Job, request: JoinRequest) -> None:
+    """Raises InvalidArgumentError if a node would resume the checkpoints of another script without `reopen`."""
+    if has_foreign_checkpoints(job, launcher_of(request)) and not request.reopen:
         raise InvalidArgumentError(
             f"raftkv: job {job.name} has the checkpoints of {job.program}, but this node runs {request.program}. "
             "Give this run an id of its own, or set reopen=true to go on from those checkpoints"
         )
-    if job.run.has_command(launcher):
-        return ""
-    return f"job {job.name} goes on from its checkpoints with another command. A new training needs an id of its own"
+
+
+def warning_about_runs(job: Job, launchers: Sequence[Launcher]) -> str:
+    """For the launchers of a new world: a warning if they may belong to several runs, or to another one than the checkpoints."""
+    if len({each.scheduler_job for each in launchers}) > 1:
+        return (
+            f"job {job.name} has nodes of several jobs of the scheduler. If they are different runs, give each an id of its own. "
+            "If they are one run, give them the same scheduler_job"
+        )
+    if job.checkpoints and job.run is not None and not any(map(job.run.has_command, launchers)):
+        return f"job {job.name} goes on from its checkpoints with another command. A new training needs an id of its own"
+    return ""
 
 
 def names_of(node: JobNode | JoinRequest) -> set[str]:

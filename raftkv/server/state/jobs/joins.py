@@ -35,16 +35,17 @@ class Joins:
         takes_over = not job.legacy and admission.is_vacant(job, request) and (known is None or replaces)
         if not job.legacy and not takes_over:
             self._match(job, request, admission.settings_of(request))
-        warning = admission.check_takeover(job, request) if takes_over else ""
+        if takes_over:
+            admission.check_takeover(job, request)
         if replaces:
             self._machine.drop(job, request.node, "was started anew", failed=True)
             known = None
             if not job.legacy and admission.is_excluded(job, request):  # for the failure of its last process
                 return False
-        self._enter(job, request, known, takes_over=takes_over, warning=warning)
+        self._enter(job, request, known, takes_over=takes_over)
         return True
 
-    def _enter(self, job: Job, request: JoinRequest, known: JobNode | None, *, takes_over: bool, warning: str) -> None:
+    def _enter(self, job: Job, request: JoinRequest, known: JobNode | None, *, takes_over: bool) -> None:
         if known is not None and not self._joins_next_round(job, request):
             if known.lease != request.lease and request.node in job.members:
                 self._machine.move(job, known, request.lease)
@@ -56,7 +57,7 @@ class Joins:
             if resized or request.program != job.program:
                 job.sizes = []
             job.settings, job.has_all_settings = admission.settings_of(request), True
-            job.program, job.warning = request.program, warning
+            job.program, job.warning = request.program, ""
             if admission.has_foreign_checkpoints(job, admission.launcher_of(request)):  # it has `reopen`
                 self._machine.set_run(job, None)
             self._machine.write(job)

@@ -39,6 +39,10 @@ class Launcher(NamedTuple):
         return blake2b(f"{self.workers} {self.command}".encode(), digest_size=8).hexdigest()
 
     @property
+    def scheduler_job(self) -> str:
+        return self.command.partition(" ")[0]
+
+    @property
     def program(self) -> str:
         return "".join(self.command.split(maxsplit=FIRST_ARGUMENT)[PROGRAM:FIRST_ARGUMENT])
 

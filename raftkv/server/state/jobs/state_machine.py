@@ -295,6 +295,7 @@ class JobStateMachine:
             run = None
         launchers = [member.launcher for member in members if member.command and (run is None or not member.survivor)]
         if launchers:
+            job.warning = job.warning or admission.warning_about_runs(job, [each.launcher for each in members if each.command])
             run = (run or Run({})).with_launchers(launchers)
         self.set_run(job, run)
 

@@ -84,10 +84,22 @@ def test_spares_with_another_script_resume_only_if_they_request_that():
     assert jobs.world() == ["c", "d"]
 
 
+@pytest.mark.parametrize("as_spares", [False, True])
 @pytest.mark.parametrize(("command", "warned"), [("8 train lr1 shard0", False), ("8 train lr2 shard0", True)])
-def test_next_allocation_resumes(command, warned):
-    status = left(running(saved=True)).join("a", command=command)
-    assert (status.role, status.step, bool(status.warning)) == (pb.READY, 5, warned)
+def test_next_allocation_resumes(command, warned, as_spares):
+    jobs = running(saved=True) if as_spares else left(running(saved=True))
+    for node in "cd":
+        jobs.join(node, command=command)
+    if as_spares:
+        jobs = left(jobs)
+    assert (jobs.world(), jobs.look().step, "another command" in jobs.look().warning) == (["c", "d"], 5, warned)
+
+
+@pytest.mark.parametrize(("command", "warned"), [("7 train lr2", False), ("", False), ("8 train lr2", True)])
+def test_world_of_several_jobs_of_the_scheduler_gets_a_warning(command, warned):
+    jobs = Jobs(settings(2, 2))
+    jobs.join("a", command="7 train lr1")
+    assert ("scheduler_job" in jobs.join("b", command=command).warning) == warned
 
 
 @pytest.mark.parametrize(("command", "other"), [("7 train lr1 shard2", False), ("7 train lr2 shard0", True)])
