@@ -19,7 +19,8 @@ set -euo pipefail
 : "${1:?usage: sbatch training.sbatch [OPTIONS OF TORCHRUN] train.py [ARGUMENTS]}"
 run=${TRAINING_RUN:-$SLURM_JOB_ID}
 requeue_code=75
-conf=requeue_exit_code=$requeue_code,max_node_failures=2,cool_down=10m,join_timeout=15m,success_delay=5
+node_failures=$((SLURM_NNODES > 1 ? 2 : 0)) # without its only node, a job would stand still for each cool-down
+conf=requeue_exit_code=$requeue_code,max_node_failures=$node_failures,cool_down=10m,join_timeout=15m,success_delay=5
 conf+=,scheduler_job=${run//[,=]/-} # allocations with one TRAINING_RUN are one run
 # The time for saving, within that of --signal above, unless torchrun gets its own flag for it.
 if [[ " $*" != *" --shutdown"[-_]timeout* ]]; then conf+=,shutdown_timeout=${TORCH_ELASTIC_SHUTDOWN_TIMEOUT:-300}; fi

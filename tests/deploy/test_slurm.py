@@ -94,6 +94,12 @@ def test_own_options_of_the_rendezvous_do_not_turn_the_members_off(tmp_path, fla
     assert words[-1] == "train.py"
 
 
+@pytest.mark.parametrize(("nodes", "limit"), [("1", 0), ("2", 2)])
+def test_a_job_of_one_node_does_not_stand_still_for_a_cool_down(tmp_path, nodes, limit):
+    done = sbatch(tmp_path, "n1", torchrun='#!/bin/sh\necho "$@"\n', SLURM_NNODES=nodes)
+    assert f",max_node_failures={limit}," in done.stdout
+
+
 def test_a_paused_job_whose_launcher_cannot_start_fails_instead_of_being_requeued_for_ever(tmp_path):
     with RaftkvCluster(tmp_path / "cluster") as cluster, BlockingClient(cluster.endpoints, timeout=30) as client:
         job = client.rendezvous("42")
