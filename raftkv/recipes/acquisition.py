@@ -6,13 +6,12 @@ async with lock as held: ...         released at the end; if the lock is lost, t
 
 import asyncio
 from abc import ABC, abstractmethod
-from collections.abc import Sequence
 from functools import partial
 from types import TracebackType
 from typing import Any, Generic, TypeVar, cast
 
 from raftkv.errors import LostError, NotAcquiredError, SessionExpiredError
-from raftkv.recipes import _compat, arguments
+from raftkv.recipes import _compat, arguments, key_names
 from raftkv.recipes.cancellation import Cancellable
 from raftkv.recipes.contenders import Contender
 from raftkv.recipes.health import Health
@@ -113,6 +112,8 @@ class Acquirable(Cancellable, ABC, Generic[AnyHeld]):
     when that changes. It is not called if there is no need to wait.
     """
 
+    _KIND = key_names.LOCK
+
     def __init__(
         self,
         sessions: Sessions,
@@ -127,6 +128,7 @@ class Acquirable(Cancellable, ABC, Generic[AnyHeld]):
     ) -> None:
         super().__init__()
         self.name = arguments.text(name)
+        self._prefix = self.name.encode() + b"/"
         self._sessions = sessions
         self._lease_options = LeaseOptions(
             arguments.ttl("ttl", ttl),
@@ -151,9 +153,9 @@ class Acquirable(Cancellable, ABC, Generic[AnyHeld]):
         """Waits in the queue of the recipe, and returns what is held. `waiting_for`: as the attribute."""
 
     @property
-    @abstractmethod
     def _ahead(self) -> Waiters:
         """The clients to wait for."""
+        return Waiters(self._prefix)
 
     async def acquire(
         self,
@@ -247,7 +249,7 @@ class Acquirable(Cancellable, ABC, Generic[AnyHeld]):
         """The holders, and then the waiting clients in their order, each with its host, its process and since when."""
         line = self._line_of_all
         found = sorted(line.members((await self._sessions.calls.range(line.all())).kvs), key=lambda each: each.create_revision)
-        holders = set(self._holders_among([each.key for each in found]))
+        holders = key_names.owner_keys(self._KIND, self._prefix, found)
         contenders = [Contender(each.key, each.value, each.create_revision, each.lease, each.key in holders) for each in found]
         return await self._sessions.key_owners.describe(sorted(contenders, key=lambda each: not each.holds))
 
@@ -255,10 +257,6 @@ class Acquirable(Cancellable, ABC, Generic[AnyHeld]):
     def _line_of_all(self) -> Waiters:
         """All clients that hold it or wait for it."""
         return self._ahead
-
-    def _holders_among(self, keys: Sequence[bytes]) -> Sequence[bytes]:
-        """`keys`: those of `_line_of_all`, the oldest first."""
-        return keys[:1]
 
     @property
     def _holds(self) -> list[Held]:

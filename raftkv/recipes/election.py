@@ -28,7 +28,7 @@ from raftkv.recipes.requests import get, one, txn
 from raftkv.recipes.session import RETRY_INTERVAL_S, UNREACHABLE_ERRORS, Session, retry_until_known
 from raftkv.recipes.sessions import Sessions
 from raftkv.recipes.signal import call_back
-from raftkv.recipes.waiters import Position, Waiters, WaitingFor
+from raftkv.recipes.waiters import Position, WaitingFor
 
 Result = TypeVar("Result")
 READS_PER_TXN = 64
@@ -111,11 +111,6 @@ class Campaign(Acquirable[Leadership]):
         self._parents = () if election is None else (election,)
         self._health = None if healthy is None else Health(sessions, self.name, healthy, ttl, stop_timeout=stop_timeout)
         self._value = value
-        self._prefix = self.name.encode() + b"/"
-
-    @property
-    def _ahead(self) -> Waiters:
-        return Waiters(self._prefix)
 
     async def contenders(self) -> list[Contender]:
         """As for a lock. Reads the values by key, because other keys under the prefix may have large ones."""

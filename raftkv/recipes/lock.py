@@ -1,9 +1,6 @@
 """Fair locks, which clients get in the order of their requests: `Lock`, and `ReadWriteLock` for many readers or one writer."""
 
-from collections.abc import Sequence
-from itertools import takewhile
-
-from raftkv.recipes import arguments
+from raftkv.recipes import arguments, key_names
 from raftkv.recipes.acquisition import Acquirable, take_turn
 from raftkv.recipes.arguments import DEFAULT_TTL_S
 from raftkv.recipes.held import Held, describe
@@ -19,16 +16,11 @@ class Lock(Acquirable[Held]):
     `Client.lock` describes the arguments.
     """
 
-    @property
-    def _prefix(self) -> bytes:
-        return self.name.encode() + b"/"
-
-    @property
-    def _ahead(self) -> Waiters:
-        return Waiters(self._prefix)
+    _FOLDER = b""
+    """Where its keys are, below the name."""
 
     async def _acquire(self, session: Session, *, blocking: bool, waiting_for: WaitingFor) -> Held:
-        key = session.key(self._prefix)
+        key = session.key(self._prefix + self._FOLDER)
         place = await take_turn(session, self.name, key, self._ahead, blocking=blocking, waiting_for=waiting_for)
         return Held(self.name, session, place)
 
@@ -36,52 +28,38 @@ class Lock(Acquirable[Held]):
 # --- readers and writers
 
 
-class _ReaderOrWriter(Acquirable[Held]):
+class _ReaderOrWriter(Lock):
     """Common to `ReadLock` and `WriteLock`."""
 
-    def __init__(
-        self,
-        sessions: Sessions,
-        name: str | bytes,
-        key: bytes,
-        ahead: Waiters,
-        *,
-        ttl: float,
-        timeout: float | None,
-        blocking: bool,
-        stop_timeout: float | None = None,
-    ) -> None:
-        super().__init__(sessions, name, ttl=ttl, timeout=timeout, blocking=blocking, stop_timeout=stop_timeout)
-        self._key = key
-        self._waits_for = ahead
+    _KIND = key_names.READ_WRITE
 
     @property
     def _identity(self) -> object:
         return ReadWriteLock, self.name
 
     @property
-    def _ahead(self) -> Waiters:
-        return self._waits_for
-
-    @property
     def _line_of_all(self) -> Waiters:
-        return Waiters(self.name.encode() + b"/read/", self.name.encode() + b"/write/")
-
-    def _holders_among(self, keys: Sequence[bytes]) -> Sequence[bytes]:
-        return list(takewhile(lambda key: key.startswith(self.name.encode() + b"/read/"), keys)) or keys[:1]
-
-    async def _acquire(self, session: Session, *, blocking: bool, waiting_for: WaitingFor) -> Held:
-        key = session.key(self._key)
-        place = await take_turn(session, self.name, key, self._ahead, blocking=blocking, waiting_for=waiting_for)
-        return Held(self.name, session, place)
+        return Waiters(self._prefix + ReadLock._FOLDER, self._prefix + WriteLock._FOLDER)
 
 
 class ReadLock(_ReaderOrWriter):
     """Held together with other readers."""
 
+    _FOLDER = b"read/"
+
+    @property
+    def _ahead(self) -> Waiters:
+        return Waiters(self._prefix + WriteLock._FOLDER)
+
 
 class WriteLock(_ReaderOrWriter):
     """Held alone."""
+
+    _FOLDER = b"write/"
+
+    @property
+    def _ahead(self) -> Waiters:
+        return self._line_of_all
 
 
 class ReadWriteLock:
@@ -98,36 +76,16 @@ class ReadWriteLock:
         self._sessions = sessions
         self.name = arguments.text(name)
         self._ttl = arguments.ttl("ttl", ttl)
-        self._readers = self.name.encode() + b"/read/"
-        self._writers = self.name.encode() + b"/write/"
 
     def __repr__(self) -> str:
         return describe(self, self.name, f"ttl={self._ttl:g}s")
 
     def read(self, *, timeout: float | None = None, blocking: bool = True, stop_timeout: float | None = None) -> ReadLock:
         """The lock for reading, for `async with`: held together with other readers. The arguments are those of a `Lock`."""
-        ahead = Waiters(self._writers)
-        return ReadLock(
-            self._sessions,
-            self.name,
-            self._readers,
-            ahead,
-            ttl=self._ttl,
-            timeout=timeout,
-            blocking=blocking,
-            stop_timeout=stop_timeout,
-        )
+        return ReadLock(self._sessions, self.name, ttl=self._ttl, timeout=timeout, blocking=blocking, stop_timeout=stop_timeout)
 
     def write(self, *, timeout: float | None = None, blocking: bool = True, stop_timeout: float | None = None) -> WriteLock:
         """The lock for writing, for `async with`: held alone. The arguments are those of a `Lock`."""
-        ahead = Waiters(self._readers, self._writers)
         return WriteLock(
-            self._sessions,
-            self.name,
-            self._writers,
-            ahead,
-            ttl=self._ttl,
-            timeout=timeout,
-            blocking=blocking,
-            stop_timeout=stop_timeout,
+            self._sessions, self.name, ttl=self._ttl, timeout=timeout, blocking=blocking, stop_timeout=stop_timeout
         )

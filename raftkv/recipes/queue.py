@@ -119,7 +119,7 @@ class Job(Held):
             if not (await calls.txn(queue.make_dead_letter(self._item, [self.guard()], [delete(self.key)]))).succeeded:
                 await self._delete_key()  # the item was changed in the meantime, so it counts as another one
             return
-        pause = await _grant_lease(queue.calls, queue.retries.pause_after(self.attempt))
+        pause = (await retry_until_known(lambda: queue.calls.grant(queue.retries.pause_after(self.attempt)))).ID
         try:
             await calls.txn(txn([self.guard()], [put(self.key, b"%x" % pause, pause)]))
         except LeaseNotFoundError:  # a call was late, and the pause has passed
@@ -392,15 +392,6 @@ class Queue(Cancellable):
             request = txn(there, [put(key, letter.value), delete(letter.key)])
             moved += (await self.calls.txn(request)).succeeded
         return moved
-
-
-async def _grant_lease(calls: UnaryKV, ttl: int) -> int:
-    """Grants a lease that is not renewed, and returns its id. Retries while the cluster is unreachable."""
-    while True:
-        try:
-            return (await calls.grant(ttl)).ID
-        except UNREACHABLE_ERRORS:
-            await asyncio.sleep(RETRY_INTERVAL_S)
 
 
 async def _attempts(calls: UnaryKV, item: kv.KeyValue, keys: ItemKeys) -> int:

@@ -18,7 +18,7 @@ from raftkv.recipes.log import ClientLogger
 from raftkv.recipes.requests import created_at, get, one, prefix_end, put, txn, under
 from raftkv.recipes.session import Session, retry_until_known
 from raftkv.recipes.sessions import Sessions
-from raftkv.recipes.waiters import Position, Waiters, WaitingFor, after_lease
+from raftkv.recipes.waiters import Position, WaitingFor, after_lease
 
 LOG = ClientLogger("party", quiet=False)
 
@@ -57,10 +57,6 @@ class Joining(Acquirable[Seat]):
     def _identity(self) -> object:
         return object()  # one owner may join several times
 
-    @property
-    def _ahead(self) -> Waiters:
-        return Waiters(self.name.encode() + b"/")
-
     async def locked(self) -> bool:
         """Always False, because the number of members is not limited."""
         return False
@@ -70,7 +66,7 @@ class Joining(Acquirable[Seat]):
         return []
 
     async def _acquire(self, session: Session, *, blocking: bool, waiting_for: WaitingFor) -> Seat:  # noqa: ARG002   # joining never waits
-        key = session.key(self.name.encode() + b"/") + b"-seat"
+        key = session.key(self._prefix) + b"-seat"
         joining = session.start(retry_until_known(lambda: self._put(session, key), within=session.limit))
         try:
             place = await session.wait(self.name, joining)

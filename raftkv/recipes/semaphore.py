@@ -7,20 +7,19 @@ A client that does not wait takes a place from any position, if that leaves one 
 the holder that entered the queue last has counted all the others, as holders or as clients before it.
 """
 
-from collections.abc import Sequence
 from functools import partial
 from math import inf
 
 from raftkv.errors import LostError, NotAcquiredError
-from raftkv.recipes import arguments
-from raftkv.recipes.acquisition import Acquirable, take_turn
+from raftkv.recipes import arguments, key_names
+from raftkv.recipes.acquisition import Acquirable, delete_after, take_turn
 from raftkv.recipes.arguments import DEFAULT_TTL_S
 from raftkv.recipes.held import Held
 from raftkv.recipes.requests import created_at, delete, get, one, prefix_end, put, txn
 from raftkv.recipes.session import Session, retry_until_known
 from raftkv.recipes.sessions import Sessions
 from raftkv.recipes.signal import call_back
-from raftkv.recipes.waiters import DELETES, Position, Waiters, WaitingFor, changed, withdraw
+from raftkv.recipes.waiters import DELETES, Position, Waiters, WaitingFor, changed
 
 
 class Semaphore(Acquirable[Held]):
@@ -33,6 +32,8 @@ class Semaphore(Acquirable[Held]):
         timeout: Maximum wait in seconds; None: no limit.
         blocking: False: do not wait, but raise NotAcquiredError if no place is free.
     """
+
+    _KIND = key_names.SEMAPHORE
 
     def __init__(
         self,
@@ -47,8 +48,8 @@ class Semaphore(Acquirable[Held]):
     ) -> None:
         super().__init__(sessions, name, ttl=ttl, timeout=timeout, blocking=blocking, stop_timeout=stop_timeout)
         self._limit = arguments.whole("limit", limit, least=1)
-        self._line = self.name.encode() + b"/line/"
-        self._holders = self.name.encode() + b"/held/"
+        self._line = self._prefix + b"line/"
+        self._holders = self._prefix + b"held/"
 
     @property
     def _identity(self) -> object:
@@ -61,9 +62,6 @@ class Semaphore(Acquirable[Held]):
     @property
     def _line_of_all(self) -> Waiters:
         return Waiters(self._holders, self._line)
-
-    def _holders_among(self, keys: Sequence[bytes]) -> Sequence[bytes]:
-        return [key for key in keys if key.startswith(self._holders)]
 
     async def locked(self) -> bool:
         """Whether all places are taken, according to the cluster."""
@@ -81,7 +79,7 @@ class Semaphore(Acquirable[Held]):
             taken = await session.wait(self.name, taking)
         except BaseException as error:
             taking.cancel()
-            await session.undo(_delete_keys(session, place, key), error)
+            await session.undo(delete_after(taking, session, place.key, key), error)
             raise
         finally:
             session.owners.remove(place.key)
@@ -118,8 +116,3 @@ class Semaphore(Acquirable[Held]):
             call_back(waiting_for, holders[0].key)
             calls, limit = session.store, inf  # from here on it waits even while the cluster is unreachable
             await changed(session.store, self._holders, prefix_end(self._holders), response.header.revision, DELETES)
-
-
-async def _delete_keys(session: Session, place: Position, key: bytes) -> None:
-    await retry_until_known(lambda: withdraw(session.store, place.key))
-    await retry_until_known(lambda: withdraw(session.store, key))

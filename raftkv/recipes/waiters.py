@@ -225,18 +225,7 @@ async def oldest(store: UnaryKV, waiters: Waiters, revision: int = 0) -> tuple[r
 
 async def wait_until_deleted(store: KV, key_value: kv.KeyValue, revision: int) -> None:
     """Returns when a key that existed at `revision` has been deleted, or may have been because the history is compacted."""
-    with suppress(CompactedError):
-        await deletion(store, key_value.key, revision)
-
-
-async def deletion(store: KV, key: bytes, revision: int) -> None:
-    """Returns when a key is deleted after `revision`. Raises CompactedError."""
-    request = rpc.WatchCreateRequest(key=key, start_revision=revision + 1, filters=[rpc.WatchCreateRequest.NOPUT])
-    async with aclosing(store.watch(request)) as responses:
-        async for response in responses:
-            if response.events:
-                return
-    raise AssertionError("a watch ends with an error or not at all")
+    await changed(store, key_value.key, b"", revision, DELETES)
 
 
 async def leave(store: UnaryKV, place: Position) -> rpc.TxnResponse:
