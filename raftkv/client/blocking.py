@@ -5,7 +5,7 @@ transport/direct.py). The client's CallDispatcher, on the event loop of the clie
 endpoint, and takes over when a direct attempt fails. So retries, failover and errors are those of `Client`.
 """
 
-from collections.abc import Callable, Coroutine, Iterable, Mapping
+from collections.abc import Callable, Coroutine, Iterable
 from functools import partial
 from random import Random
 from types import TracebackType
@@ -54,7 +54,6 @@ if TYPE_CHECKING:
     from raftkv.client.blocking_watch import BlockingLease, BlockingTreeCache, BlockingWatch
     from raftkv.client.elector import BlockingElector
     from raftkv.client.jobs.blocking import BlockingRendezvous, BlockingWorker
-    from raftkv.client.jobs.worker import Place
     from raftkv.client.live_config import BlockingLiveConfig
     from raftkv.client.transport.direct import DirectConnection
     from raftkv.recipes.health import Healthy
@@ -356,28 +355,6 @@ class BlockingClient(BlockingTwin[Client]):
         )
         return BlockingElector(make, on_started_leading, on_stopped_leading, healthy=healthy)
 
-    def live_config(
-        self, prefix: Data, defaults: Mapping[str, object] | None = None, *, timeout: float = 2.0, keep_last_good: bool = False
-    ) -> "BlockingLiveConfig":
-        """The keys under a prefix as settings that follow the cluster, for `with`. It also starts while the cluster is
-        unreachable.
-
-        Args:
-            prefix: The prefix of the keys. The rest of a key is the name of the setting.
-            defaults: Values for names without a key, and before the first contact: strings, or anything that JSON can represent.
-            timeout: Seconds for which opening it waits for the cluster.
-            keep_last_good: If a value has the wrong type, `get_int` and the like log a warning and return the last valid one.
-        """
-        return BlockingLiveConfig(self._inner.live_config(prefix, defaults, timeout=timeout, keep_last_good=keep_last_good))
-
-    def rendezvous(self, job: Data) -> "BlockingRendezvous":
-        """A training job: read its status, close it, or take part in it. Makes no call."""
-        return BlockingRendezvous(self._inner.rendezvous(job))
-
-    def job(self, place: "Place | None" = None) -> "BlockingWorker":
-        """The training job that this process belongs to; see `Client.job`. Raises ConfigError if there is none."""
-        return BlockingWorker(self._inner.job(place))
-
     def close(self) -> None:
         """Revokes the client's leases and closes its connections; pending calls fail. Idempotent."""
         self._direct_client.close_connections()
@@ -405,6 +382,9 @@ class BlockingClient(BlockingTwin[Client]):
     party = wrapping(Client.party, BlockingParty)
     tree_cache = wrapping(Client.tree_cache, BlockingTreeCache)
     election = wrapping(Client.election, BlockingElection)
+    live_config = wrapping(Client.live_config, BlockingLiveConfig)
+    rendezvous = wrapping(Client.rendezvous, BlockingRendezvous)
+    job = wrapping(Client.job, BlockingWorker)
     verify = blocking(Client.verify)
     lease_grant = blocking(Client.lease_grant)
     lease_revoke = blocking(Client.lease_revoke)

@@ -35,6 +35,7 @@ from raftkv.errors import ArgumentError, ClientClosedError, ConfigError, RaftKVE
 from raftkv.pb import rpc
 from raftkv.recipes.arguments import check_function, seconds, ttl, whole
 from raftkv.recipes.sessions import Sessions
+from raftkv.recipes.signal import subscribe
 
 if TYPE_CHECKING:
     from opentelemetry.trace import Tracer
@@ -230,13 +231,7 @@ class Client(
         `listener` runs on the client's event loop and must not block; it may be a coroutine function.
         """
         check_function("listener", listener, may_be_coroutine_function=True, called_with=("status",))
-        key = object()
-        self._listeners[key] = listener
-
-        def end() -> None:
-            self._listeners.pop(key, None)
-
-        return end
+        return subscribe(self._listeners, listener)
 
     # --- the cluster
 

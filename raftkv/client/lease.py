@@ -2,13 +2,12 @@
 
 import asyncio
 import os
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from functools import partial
-from itertools import count
 from math import isinf
 from types import TracebackType
-from typing import Any, Literal, NamedTuple, Self, TypeVar
+from typing import Any, Literal, Self, TypeVar
 
 from raftkv.client.client_part import ClientPart
 from raftkv.client.exit_handlers import HELD_LEASES, REVOKE_TIMEOUT_S
@@ -42,7 +41,7 @@ from raftkv.recipes.lease_keeper import LeaseKeeper, LeaseResponse, request_leas
 from raftkv.recipes.lease_term import LeaseState
 from raftkv.recipes.log import ClientLogger
 from raftkv.recipes.session import EXITING, INHERITED, LOOP_ENDED, REVOKED_AT_EXIT
-from raftkv.recipes.signal import call_back
+from raftkv.recipes.signal import call_back, subscribe
 
 Observer = Callable[[LeaseState], object]
 Result = TypeVar("Result")
@@ -65,18 +64,6 @@ class ClockedEvent(asyncio.Event):
         return True if self._due() else await super().wait()
 
 
-class LeaseCalls(NamedTuple):
-    """The functions of the client that a `HeldLease` uses."""
-
-    grant: Callable[[int, int], Awaitable[rpc.LeaseGrantResponse]]
-    renew: Callable[[int], Awaitable[rpc.LeaseKeepAliveResponse]]
-    revoke: Callable[[int, float | None], Awaitable[rpc.LeaseRevokeResponse]]
-    revoke_at_exit: Callable[[int], None]
-    """Registers the lease to be revoked when the process exits."""
-    forget: Callable[[int], None]
-    """Reverses `revoke_at_exit`."""
-
-
 class HeldLease:
     """A lease that this process keeps alive. Keys that are put with its id are deleted when it ends.
 
@@ -93,7 +80,7 @@ class HeldLease:
 
     def __init__(
         self,
-        calls: LeaseCalls,
+        calls: "LeaseMethods",
         session: Callable[[], CallDispatcher],
         *,
         ttl: int,
@@ -125,8 +112,7 @@ class HeldLease:
         self._keeper: LeaseKeeper
         self._renewing = False
         self._state = LeaseState.NEW
-        self._observers: dict[int, Observer] = {}
-        self._numbers = count()
+        self._observers: dict[object, Observer] = {}
 
     # --- start and end
 
@@ -149,20 +135,20 @@ class HeldLease:
         self._state = LeaseState.ALIVE
         dispatcher.on_revoke[self.id] = partial(self._lose, "it was revoked", revoked_later=True)
         if self._revoke:
-            self._calls.revoke_at_exit(self.id)
+            HELD_LEASES.add(self._calls._revoke_at_exit, self.id)
         self._renewing = True
         self._keeper.start(partial(dispatcher.background.start, name=f"lease {self.id:x}"))
 
     async def _grant_or_adopt(self) -> tuple[LeaseResponse, float]:
         """Returns the same as `request_lease`."""
         if self._adopt:
-            response, sent_at = await request_lease(partial(self._calls.renew, self.id))
+            response, sent_at = await request_lease(partial(self._calls.lease_keep_alive, self.id))
             if response.TTL <= 0:
                 raise LeaseLostError(self.id, "there is no such lease")
             return response, sent_at
         # A chosen id cannot be granted again, and a renewal would prove nothing: another client may have granted it by now.
         may_repeat = self._ends_by_clock and not self.id
-        response, sent_at = await request_lease(partial(self._calls.grant, self.ttl, self.id), may_repeat=may_repeat)
+        response, sent_at = await request_lease(partial(self._calls.lease_grant, self.ttl, self.id), may_repeat=may_repeat)
         if self._ends_by_clock and asyncio.get_running_loop().time() >= sent_at + response.TTL:
             raise LeaseLostError(response.ID, f"its grant took longer than its TTL of {response.TTL} s")
         return response, sent_at
@@ -177,8 +163,8 @@ class HeldLease:
         self._end(LeaseState.REVOKED)
         if revoke:
             with suppress(RaftKVError):
-                await self._calls.revoke(self.id, timeout)
-            self._calls.forget(self.id)
+                await self._calls.lease_revoke(self.id, timeout=timeout)
+            HELD_LEASES.remove(self._calls._revoke_at_exit, self.id)
 
     async def __aenter__(self) -> Self:
         await self.open()
@@ -253,13 +239,7 @@ class HeldLease:
 
         `observer` runs on the client's event loop and must not block. Its exceptions go to the loop's exception handler.
         """
-        number = next(self._numbers)
-        self._observers[number] = observer
-
-        def end() -> None:
-            self._observers.pop(number, None)
-
-        return end
+        return subscribe(self._observers, observer)
 
     # --- LeaseOwner
 
@@ -314,7 +294,7 @@ class HeldLease:
         self._loss = LeaseLostError(self.id, reason)
         _LOG.warning("lease %x: lost: %s", self.id, reason)
         if not revoked_later:
-            self._calls.forget(self.id)
+            HELD_LEASES.remove(self._calls._revoke_at_exit, self.id)
         self._end(LeaseState.LOST)
 
     def _end(self, state: LeaseState) -> None:
@@ -351,7 +331,7 @@ class LeaseMethods(ClientPart):
                 example because the process is killed. A client that reconnects earlier keeps it. None: only the TTL counts.
         """
         return HeldLease(
-            self._lease_calls(),
+            self,
             self._get_dispatcher,
             ttl=whole_ttl("ttl", ttl),
             lease_id=whole("lease_id", lease_id),
@@ -362,7 +342,7 @@ class LeaseMethods(ClientPart):
 
     def adopt_lease(self, lease_id: LeaseId, *, revoke: bool = False) -> HeldLease:
         """Keeps an existing lease alive during an `async with` block; with `revoke`, revokes it at the end of the block."""
-        return HeldLease(self._lease_calls(), self._get_dispatcher, ttl=0, lease_id=id_of(lease_id), adopt=True, revoke=revoke)
+        return HeldLease(self, self._get_dispatcher, ttl=0, lease_id=id_of(lease_id), adopt=True, revoke=revoke)
 
     async def lease_grant(self, ttl: float, lease_id: int = 0, *, timeout: float | None = None) -> rpc.LeaseGrantResponse:
         """Grants a lease without keeping it alive, unlike `lease`. The response has its ID and the granted TTL.
@@ -434,15 +414,6 @@ class LeaseMethods(ClientPart):
                 raise renewal.failure from None
             because = f": {renewal.failure}" if renewal.failure is not None else ""
             raise DeadlineExceededError(f"no response to a keepalive within {seconds:g} s{because}") from None
-
-    def _lease_calls(self) -> LeaseCalls:
-        return LeaseCalls(
-            self.lease_grant,
-            self.lease_keep_alive,
-            lambda lease_id, timeout: self.lease_revoke(lease_id, timeout=timeout),
-            partial(HELD_LEASES.add, self._revoke_at_exit),
-            partial(HELD_LEASES.remove, self._revoke_at_exit),
-        )
 
 
 async def _despite_cancellation(work: Coroutine[Any, Any, Result]) -> Result:

@@ -24,7 +24,7 @@ from raftkv.client.transport.dispatcher import CallDispatcher
 from raftkv.errors import ArgumentError, ClientClosedError, ConfigError, InheritedError, RaftKVError
 from raftkv.recipes.arguments import check_function
 from raftkv.recipes.log import ClientLogger
-from raftkv.recipes.signal import call_back, loop_of_child
+from raftkv.recipes.signal import call_back, loop_of_child, subscribe
 from raftkv.recipes.tree_cache import Snapshot, TreeCache
 
 RETRY_INTERVAL_S = 1.0
@@ -151,13 +151,7 @@ class LiveConfig(Settings):
         """
         check_function("callback", callback, may_be_coroutine_function=True, called_with=("names",))
         self._follow_in_child()
-        key = object()
-        self._callbacks[key] = callback
-
-        def end() -> None:
-            self._callbacks.pop(key, None)
-
-        return end
+        return subscribe(self._callbacks, callback)
 
     async def open(self) -> None:
         """Returns when the settings have been read, or after the timeout if the cluster is unreachable."""

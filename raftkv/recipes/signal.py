@@ -47,6 +47,17 @@ def call_back(callback: Callable[P, object], *arguments: P.args, **options: P.kw
             task.add_done_callback(_RUNNING.discard)
 
 
+def subscribe(callbacks: dict[object, Callable[P, object]], callback: Callable[P, object]) -> Callable[[], None]:
+    """Adds a callback, which may already be there. Returns an idempotent function that removes this entry."""
+    key = object()
+    callbacks[key] = callback
+
+    def end() -> None:
+        callbacks.pop(key, None)
+
+    return end
+
+
 def loop_of_child(what: str, replaced: "asyncio.Task[None] | None") -> asyncio.AbstractEventLoop:
     """The event loop on which a forked child replaces a task of its parent. Raises InheritedError if none is running."""
     try:

@@ -125,10 +125,7 @@ class DirectConnection:
         try:
             self._send(stream, call)
             return self._receive_response(stream, now, deadline)
-        except ConnectionBrokenError:
-            self.close()
-            raise
-        except TimeoutError:
+        except (ConnectionBrokenError, TimeoutError):
             self.close()
             raise
         except (OSError, FramingError) as error:

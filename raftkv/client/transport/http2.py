@@ -138,14 +138,10 @@ async def _connect_socket(endpoint: ServerAddress, addresses: Addresses = ()) ->
     The socket is created here and not by asyncio, because a forked child must be able to close it (`forked`).
     """
     loop = asyncio.get_running_loop()
-
-    def attempt(family: int, address: Any) -> Callable[[], Coroutine[Any, Any, socket.socket]]:
-        return lambda: _connect_address(family, address, loop)
-
     addresses = addresses or await _addresses(endpoint)
     if len(addresses) == 1:
         return await _connect_address(*addresses[0], loop)
-    return await race([attempt(*address) for address in addresses], HEAD_START_S, socket.socket.close)
+    return await race([partial(_connect_address, *address, loop) for address in addresses], HEAD_START_S, socket.socket.close)
 
 
 async def _connect_address(family: int, address: Any, loop: asyncio.AbstractEventLoop) -> socket.socket:
@@ -352,7 +348,7 @@ class Http2Channel:
     async def _connect(self, *, only_here: bool) -> "AnyConnection":
         """Returns the connection for new calls. Raises ConnectionBrokenError (not sent)."""
         if self._closed:
-            raise self._not_connected("the client is closed")
+            raise _broken(self._endpoint, "the client is closed")
         if self._dialling is None or self._dialling.done():
             self._dialling = _start(self._dial(), f"dial {self._endpoint}")
             self._search = None
@@ -361,9 +357,9 @@ class Http2Channel:
             await self._wait_for_faster(dialling)
         await asyncio.wait({dialling})
         if dialling.cancelled():
-            raise self._not_connected("the client is closed")
+            raise _broken(self._endpoint, "the client is closed")
         if isinstance(error := dialling.exception(), ConnectionBrokenError):
-            raise self._not_connected(error.reason) from error  # a new exception for each caller
+            raise _broken(self._endpoint, error.reason) from error  # a new exception for each caller
         return dialling.result()
 
     async def _dial(self) -> "AnyConnection":
@@ -382,7 +378,7 @@ class Http2Channel:
         search = self._search
         await asyncio.wait({search})
         if not dialling.done() and not search.cancelled() and (faster := search.result()) is not None:
-            raise self._not_connected(f"no connection yet, but {faster} is reachable")
+            raise _broken(self._endpoint, f"no connection yet, but {faster} is reachable")
 
     async def _find_faster(self, dialling: "asyncio.Task[AnyConnection]") -> ServerAddress | None:
         """Returns another endpoint that connects before this one; None: there is none, or this one was fast."""
@@ -407,9 +403,6 @@ class Http2Channel:
             return await race([partial(connect, other) for other in self._endpoint.others], 0.0, lambda _: None)
         except ConnectionBrokenError:
             return None
-
-    def _not_connected(self, reason: str) -> ConnectionBrokenError:
-        return ConnectionBrokenError(str(self._endpoint), reason, sent=False)
 
 
 def _start(work: Coroutine[Any, Any, T], name: str) -> asyncio.Task[T]:

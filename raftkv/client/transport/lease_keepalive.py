@@ -3,7 +3,6 @@
 import asyncio
 from collections.abc import Callable
 from math import ceil, inf
-from typing import Protocol
 
 from raftkv.client.transport.method import LEASE_KEEP_ALIVE_PATH
 from raftkv.client.transport.reconnecting_stream import ReconnectingStream, StreamContext
@@ -14,27 +13,6 @@ from raftkv.recipes.lease_term import response_timeout_s
 from raftkv.recipes.signal import Signal
 
 DISCONNECT_GRACE_HEADER = b"raftkv-disconnect-grace-ms"
-
-
-class KeepaliveUser(Protocol):
-    """A lease on a `KeepaliveStream`."""
-
-    @property
-    def id(self) -> int:
-        """The id of the lease."""
-        ...
-
-    def stream_opened(self) -> None:
-        """Called when the stream is new: earlier keepalives are lost, and pending ones can be sent again."""
-        ...
-
-    def on_response(self, ttl: int) -> None:
-        """Called with the TTL in seconds when the server has renewed the lease; 0: the lease does not exist."""
-        ...
-
-    def failed(self, error: RaftKVError) -> None:
-        """Called when the stream has ended for good. The lease is no longer on it."""
-        ...
 
 
 class KeepaliveStream:
@@ -56,7 +34,7 @@ class KeepaliveStream:
         """Whether the previous server was left because it did not respond. Then this one gets more time, because all may be slow."""
         self._binding: set[int] = set()
         """Leases whose first keepalive on this stream has no response yet. That response does not count as a renewal."""
-        self._leases: dict[int, KeepaliveUser] = {}
+        self._leases: dict[int, LeaseRenewer] = {}
         self._closed = False
         self.last_failure: RaftKVError | None = None
         """Why the stream was last interrupted; None once it works again."""
@@ -67,7 +45,7 @@ class KeepaliveStream:
         self.grace_passed = Signal(lambda: self._loop.time() + suspended_s() >= self._grace_ends_at)
         """Set while the stream has been interrupted for longer than `disconnect_grace`, so that its leases may have ended."""
 
-    def add(self, lease: KeepaliveUser) -> None:
+    def add(self, lease: "LeaseRenewer") -> None:
         """Adds a lease, which then calls `renew`. Raises ClientClosedError, and ValueError if the lease is already on the stream."""
         if self._closed:
             raise ClientClosedError
@@ -77,7 +55,7 @@ class KeepaliveStream:
         self._bind(lease.id)
         self._stream.keep_open()
 
-    def remove(self, lease: KeepaliveUser) -> None:
+    def remove(self, lease: "LeaseRenewer") -> None:
         """Removes a lease. Idempotent."""
         if self._leases.get(lease.id) is lease:
             del self._leases[lease.id]
@@ -224,13 +202,15 @@ class LeaseRenewer:
         self._expiry.cancel()
         self._expiry = self._loop.call_later(self._ttl, self.drop)
 
-    # --- KeepaliveUser
+    # --- for KeepaliveStream
 
     def stream_opened(self) -> None:
+        """Called when the stream is new: earlier keepalives are lost, and pending ones can be sent again."""
         if self._response is not None:
             self._keepalives.renew(self.id)
 
     def on_response(self, ttl: int) -> None:
+        """Called with the TTL in seconds when the server has renewed the lease; 0: the lease does not exist."""
         if ttl > 0:
             self._ttl = ttl
         if self._response is not None and not self._response.done():
@@ -239,6 +219,7 @@ class LeaseRenewer:
             self._on_end(None)
 
     def failed(self, error: RaftKVError) -> None:
+        """Called when the stream has ended for good. The lease is no longer on it."""
         self._on_stream = False
         if self._response is not None and not self._response.done():
             self._response.set_exception(error)
