@@ -230,6 +230,12 @@ def sweep_in_one_allocation(on):
         on.run(program=f"--no-python ./train --lr {rate}", SLURM_JOB_ID="7")
 
 
+@situation(TWICE)
+def elements_of_an_lsf_array(on):
+    for index in "12":
+        on.run(LSB_JOBID="7", LSB_JOBINDEX=index)
+
+
 @situation("0/1 exit 0; 0/2 1/2 exit 0")
 def benchmark_with_more_workers(on):
     on.run()
@@ -288,6 +294,13 @@ def test_outcome_is_that_of_c10d_or_the_guide_has_the_difference(play, expected,
 def on(endpoints, tmp_path):
     with Launches(STANDING, tmp_path, endpoints) as launches:
         yield launches
+
+
+@pytest.mark.parametrize(("nodes", "late"), [("1:2", "exit 0"), ("1", "0/1 exit 0")])
+def test_late_element_of_an_array_does_not_train_again_if_the_elements_are_nodes_of_one_run(on, nodes, late):
+    for node, number in zip("ab", "12", strict=True):
+        on.run(node, f"--nnodes={nodes}", conf="last_call_timeout=0", SLURM_ARRAY_JOB_ID=on.id, SLURM_JOB_ID=number)
+    assert on.outcome() == f"0/1 exit 0; {late}"
 
 
 def test_next_round_forms_if_one_of_unequal_nodes_freezes_after_it_has_joined(on):

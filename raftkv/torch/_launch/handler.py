@@ -71,6 +71,7 @@ from raftkv.torch._launch.launcher import (
     calling_agent,
     command_of,
     program_of,
+    scheduler_job_of,
     under_torchrun,
     without_traceback,
 )
@@ -445,6 +446,7 @@ def _participation(
     ttl, grace = options["ttl"], options["disconnect_grace"]
     checks, cool_down = options.text("health_check"), options["health_check_cool_down"]
     reopen = options["reopen"]
+    scheduler_job = options.text("scheduler_job") or scheduler_job_of(parameters.run_id, parameters.max_nodes)
 
     def take_part(launcher: Any, ranks: WorkerRanks, client: Client) -> Participant:
         nodes = f"{parameters.min_nodes}:{parameters.max_nodes}"
@@ -455,7 +457,7 @@ def _participation(
             machine=options.text("machine") or socket.gethostname(),
             temporary_name=not options.text("node"),
             program="" if launcher is None else program_of(launcher),
-            command="" if launcher is None else command_of(launcher, options.text("scheduler_job"), nodes),
+            command="" if launcher is None else command_of(launcher, scheduler_job, nodes),
             address=address,
             data=data,
             segments=segments,

@@ -61,9 +61,18 @@ def program_of(agent: SimpleElasticAgent) -> str:
     return Path(_command_line(agent)[0]).name
 
 
+def scheduler_job_of(run_id: str, max_nodes: int) -> str:
+    """Each element of an array is a job of its own, unless the run is named after the array and is larger than the element."""
+    array = os.environ.get("SLURM_ARRAY_JOB_ID") or os.environ.get("LSB_JOBID")
+    if array and array in run_id and int(os.environ.get("SLURM_JOB_NUM_NODES") or 1) < max_nodes:
+        return array
+    job = next(filter(None, map(os.environ.get, SCHEDULER_JOBS)), "")
+    index = os.environ.get("LSB_JOBINDEX")  # only LSF gives all elements the same id
+    return f"{job}[{index}]" if index else job
+
+
 def command_of(agent: SimpleElasticAgent, scheduler_job: str, nodes: str) -> str:
     """JoinRequest.command. It has digests, because arguments can be long or secret."""
-    scheduler_job = scheduler_job or next(filter(None, map(os.environ.get, SCHEDULER_JOBS)), "")
     script, *arguments = _command_line(agent)
     words = [scheduler_job, Path(script).name, nodes, str(Path(script).absolute()), *arguments[:MAX_ARGUMENTS]]
     words.append("\0".join(arguments[MAX_ARGUMENTS:]))
