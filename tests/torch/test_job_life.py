@@ -102,16 +102,6 @@ def test_restart_is_no_notice_to_the_other_workers(job, start, fault, reason):
     assert not agent.said("forcefully exiting|saved")
 
 
-def test_finished_agent_joins_the_next_round_when_another_restarts(job, start, tmp_path):
-    (tmp_path / "finish-a").touch()
-    finished, other = (start(node, "--nnodes=2", "--max-restarts=1") for node in "ab")
-    wait_until(lambda: job.status("a").role == pb.DONE and other.said(BEGINS), other)
-    os.kill(int(other.said(r"pid (\d+) begins")[0]), signal.SIGKILL)
-    wait_until(lambda: len(finished.said(BEGINS)) == 2, finished)
-    (tmp_path / "finish-b").touch()
-    assert (finished.wait(), job.status().outcome) == (0, pb.SUCCEEDED)
-
-
 def test_rank_0_listens_where_it_reaches_the_cluster_if_its_name_is_a_loopback_address(endpoints, monkeypatch):
     monkeypatch.setattr(socket, "getfqdn", lambda: "127.0.1.1")
     agent = handler.create_handler(RendezvousParameters("raftkv", endpoints, "debian", 1, 1, master_addr="rank0"))

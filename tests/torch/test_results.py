@@ -128,16 +128,11 @@ def test_sigterm_while_torch_begins_to_time_a_poll_leaves_the_job_open(job, laun
     assert job.status().phase != pb.CLOSED
 
 
-def test_failed_worker_without_restarts_fails_the_job(job, launch):
+def test_failed_worker_without_restarts_fails_the_job_until_it_is_reopened(job, launch):
     with pytest.raises(ChildFailedError):
         launch("false")
     assert job.status().outcome == pb.FAILED
     assert "exit code 1" in job.status().reason
-
-
-def test_failed_job_names_the_option_that_reopens_it(job, launch):
-    with pytest.raises(ChildFailedError):
-        launch("false")
     with pytest.raises(RendezvousClosedError, match=f"`raftkv job reopen {job.job}` .* --rdzv-conf reopen=true"):
         launch("false")
     launch("true", reopen="true")

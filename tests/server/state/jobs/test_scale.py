@@ -1,10 +1,7 @@
 """Large jobs: the cost of a join does not depend on the number of nodes, and 10,000 nodes form a round."""
 
 import asyncio
-import sys
-from collections.abc import Callable, Iterable
-from types import FrameType
-from typing import Any
+from collections.abc import Iterable
 
 import pytest
 
@@ -15,6 +12,7 @@ from raftkv.server.state.command import LEASE_GRANT, RENDEZVOUS, body
 from raftkv_chaos.rigs.replicas import ReplicaCluster, simulate
 from raftkv_chaos.sim.machine.loop import LoopClock
 from tests.campaigns import campaign
+from tests.growth import executed_lines
 from tests.server.state.jobs.jobs import JOB, Jobs, settings
 
 MANY = campaign(2_000, 10_000)
@@ -33,32 +31,12 @@ def test_join_writes_one_key_in_jobs_of_any_size() -> None:
     assert max(size for _, size in sizes[1:]) < 400
 
 
-def lines_of(work: Callable[[], object]) -> int:
-    """How many lines of the rendezvous run, each turn of a loop counted."""
-    count = 0
-
-    def trace(frame: FrameType, event: str, _: object) -> Any:
-        nonlocal count
-        if "/raftkv/" not in frame.f_code.co_filename:
-            return None
-        count += event == "line"
-        return trace
-
-    before = sys.gettrace()
-    sys.settrace(trace)
-    try:
-        work()
-    finally:
-        sys.settrace(before)
-    return count
-
-
 def test_join_costs_the_same_in_jobs_of_any_size() -> None:
     jobs = Jobs(settings(2 * SEVERAL, 2 * SEVERAL))
     work = []
     for number in range(2 * SEVERAL - 1):
         jobs.lease(f"{number:04}")
-        work.append(lines_of(lambda name=f"{number:04}": jobs.join(name)) if number % 50 == 1 else 0)  # type: ignore[misc] # bound now
+        work.append(executed_lines(jobs.join, f"{number:04}") if number % 50 == 1 else 0)
         if number % 50 != 1:
             jobs.join(f"{number:04}")
     measured = [lines for lines in work if lines]
