@@ -11,7 +11,8 @@
       coordination    events for many watchers, a lock passed between clients, writes while many leases expire
       saturation      latency at fixed request rates
       figures         samples -> medians and ratios, without I/O
-      report          figures -> text, docs/reference/benchmarks.md
+      report          figures -> text, results/store.md
+      summary         results/store.md -> the main and the lost rows in docs/reference/benchmarks.md
       chart           curves -> SVG
 
 Benchmarks only report; no figure makes them fail.

@@ -3,36 +3,42 @@
 TMPDIR chooses the file system.
 """
 
+import argparse
 import shutil
 import statistics
-import sys
 import tempfile
 import time
 import warnings
 from collections import defaultdict
 from collections.abc import Iterator
 from contextlib import contextmanager
+from pathlib import Path
 
 import torch
 import torch.distributed as dist
 import torch.distributed.checkpoint as dcp
 
+from benchmarks.section import write_section
 from raftkv.torch._loop.verified_state import VerifiedState
 from raftkv.torch.checkpoint import state_of
 
+DOCUMENT = Path(__file__).parent.parent / "docs" / "reference/training-benchmarks.md"
 ROUNDS = 11
 
 
 def main() -> None:
     """Starts the workers."""
-    workers = int(sys.argv[1]) if sys.argv[1:] else 1
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("workers", type=int, nargs="?", default=1, help="number of workers (1)")
+    parser.add_argument("--write", action="store_true", help="insert the table into docs/reference/training-benchmarks.md")
+    options = parser.parse_args()
     with tempfile.TemporaryDirectory() as root:
-        torch.multiprocessing.start_processes(measure, (workers, root), workers, start_method="fork")
+        torch.multiprocessing.start_processes(measure, (options, root), options.workers, start_method="fork")
 
 
-def measure(rank: int, workers: int, root: str) -> None:
+def measure(rank: int, options: argparse.Namespace, root: str) -> None:
     """Prints the medians of all workers' time together, for four layers of a transformer with Adam, and a mean loss of each rank."""
-    dist.init_process_group("gloo", f"file://{root}/store", rank=rank, world_size=workers)
+    dist.init_process_group("gloo", f"file://{root}/store", rank=rank, world_size=options.workers)
     torch.manual_seed(0)
     warnings.simplefilter("ignore")
     torch.set_num_threads(1)
@@ -71,12 +77,14 @@ def measure(rank: int, workers: int, root: str) -> None:
     dist.destroy_process_group()
     if rank:
         return
-    sys.stdout.write(f"{3 * sum(each.nbytes for each in model.parameters()) / 1e6:.0f} MB\n")
+    megabytes = 3 * sum(each.nbytes for each in model.parameters()) / 1e6
+    lines = [f"| {megabytes:.0f} MB, median of {ROUNDS} | torch alone | verified | added |", "|---|---|---|---|"]
     for name in ("save", "load"):
         plain, verified = statistics.median(seconds[name]), statistics.median(seconds[f"verified {name}"])
-        sys.stdout.write(
-            f"{name}: torch alone {plain * 1000:.0f} ms, verified {verified * 1000:.0f} ms, {verified / plain - 1:+.0%}\n"
-        )
+        lines.append(f"| {name} | {plain * 1000:.0f} ms | {verified * 1000:.0f} ms | {verified / plain - 1:.0%} |")
+    print("\n".join(lines), flush=True)
+    if options.write:
+        write_section(DOCUMENT, "digests", "\n".join(lines))
 
 
 if __name__ == "__main__":

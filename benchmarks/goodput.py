@@ -265,7 +265,7 @@ def main() -> None:
     faults = list(islice(cycle(FAULTS), options.faults))
     folders = Folders(options.checkpoints, options.logs)
     place = "" if options.checkpoints is None else f"; checkpoints in {options.checkpoints}"
-    head = f"{len(faults)} faults, {options.interval:g} s apart{place}; {os.cpu_count()} CPUs, load {os.getloadavg()[0]:.1f} at the beginning."
+    head = f"{len(faults)} faults, {options.interval:g} s apart{place}; {os.cpu_count()} CPUs."
     measured: dict[str, Result] = {}
     for imports in (True, False):
         if group := [target for target in options.targets if (target in IMPORTING) == imports]:

@@ -320,10 +320,10 @@ def main() -> None:
     setup = ", ".join(
         f"`{each}`" for each in ["common_shards=true", f"ttl={options.ttl}", *(f"--{flag}" for flag in options.flag)]
     )
-    machine = f"{'; '.join(facts(Path(tempfile.gettempdir())))}. Load {os.getloadavg()[0]:.1f} at the beginning."
+    machine = "; ".join(facts(Path(tempfile.gettempdir())))
     plans = [Plan(size, options.workers, options.ttl, direct=options.direct) for size in sizes]
     results = [measure(plan, flags, lambda row: print(row, flush=True)) for plan in plans]
-    parts = [f"{machine} Workers on each node: {options.workers}. Settings: {setup}.", *map(measured_table, results)]
+    parts = [f"{machine}. Workers on each node: {options.workers}. Settings: {setup}.", *map(measured_table, results)]
     needs = sizes_table(results, options.extrapolate)
     print("", *parts, needs, sep="\n\n")
     if options.write:

@@ -158,7 +158,7 @@ def main() -> None:
     parser.add_argument("--write", action="store_true", help="put the tables into docs/reference/training-benchmarks.md")
     options = parser.parse_args()
     with tempfile.TemporaryDirectory() as folder:
-        lines = [f"{'; '.join(facts(Path(folder)))}. Load {os.getloadavg()[0]:.1f} at the beginning.", ""]
+        lines = [f"{'; '.join(facts(Path(folder)))}.", ""]
     lines += [
         "| nodes | join, µs | join again, µs | form, ms | death, ms | form again, ms | memory, MiB |",
         "|---|---|---|---|---|---|---|",

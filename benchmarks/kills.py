@@ -130,7 +130,7 @@ def main() -> None:
     options = parser.parse_args()
     heading = "Seconds from `kill -9` until the new workers have started, and until they have trained their first step"
     lines = [
-        f"{heading}; {'a single run' if options.times == 1 else f'the median of {options.times}'}; {os.cpu_count()} CPUs, load {os.getloadavg()[0]:.1f} at the beginning.",
+        f"{heading}; {'a single run' if options.times == 1 else f'the median of {options.times}'}; {os.cpu_count()} CPUs.",
         "",
         f"| killed | {' | '.join(f'{TARGETS[target]}: started | first step' for target in options.targets)} |",
         f"|---|{'---|---|' * len(options.targets)}",

@@ -154,7 +154,7 @@ def main() -> None:
     parser.add_argument("--write", action="store_true", help="insert the table into docs/reference/training-benchmarks.md")
     options = parser.parse_args()
     lines = [
-        f"Seconds until a round has formed; the median of {options.times}; {os.cpu_count()} CPUs, load {os.getloadavg()[0]:.1f} at the beginning.",
+        f"Seconds until a round has formed; the median of {options.times}; {os.cpu_count()} CPUs.",
         "",
         f"| nodes | {' | '.join(options.targets)} |",
         f"|---|{'---|' * len(options.targets)}",

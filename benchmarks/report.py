@@ -1,4 +1,4 @@
-"""Formats figures as Markdown tables, for the terminal and docs/reference/benchmarks.md."""
+"""Formats figures as Markdown tables, for the terminal and benchmarks/results/store.md."""
 
 from collections.abc import Sequence
 

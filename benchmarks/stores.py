@@ -241,7 +241,7 @@ def main() -> None:
     options = parser.parse_args()
     CONTEXT.set_forkserver_preload(["torch.distributed", "raftkv_chaos.rigs.raftkv"])
     method = f"{options.clients} clients, {options.count} operations each; medians of {options.rounds} alternating rounds"
-    lines = [f"{method}; {os.cpu_count()} CPUs, load {os.getloadavg()[0]:.1f} at the beginning.", ""]
+    lines = [f"{method}; {os.cpu_count()} CPUs.", ""]
     with tempfile.TemporaryDirectory() as folder, RaftkvCluster(Path(folder), size=3) as cluster:
         servers: list[Serve] = [_only_server, partial(_endpoints, cluster)]
         lines += _operations_table(servers, options.clients, options.count, options.rounds)

@@ -1,14 +1,21 @@
-"""`python -m benchmarks.transports`: the CPU time that a read costs the client's process on each transport (docs/reference/benchmarks.md)."""
+"""`python -m benchmarks.transports`: the CPU time that a read costs the client's process on each transport.
 
+With --write, the table goes into docs/reference/benchmarks.md.
+"""
+
+import argparse
 import asyncio
 import time
 from functools import partial
+from pathlib import Path
 from statistics import median
 
+from benchmarks.section import write_section
 from raftkv.client import BlockingClient, Client
 from raftkv.client.transport.options import Transport
 from raftkv.testing import Cluster
 
+PAGE = Path(__file__).parent.parent / "docs" / "reference/benchmarks.md"
 READS = 2000
 ROUNDS = 3
 TRANSPORTS: tuple[Transport, ...] = ("builtin", "grpcio")
@@ -43,16 +50,23 @@ def concurrent(endpoints: list[str], transport: Transport, *, tasks: int) -> flo
 
 def main() -> None:
     """Prints a table of medians."""
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--write", action="store_true", help="also write the table into the manual")
+    options = parser.parse_args()
     cases = {
         "`Client`, 1 task": partial(concurrent, tasks=1),
         "`Client`, 100 tasks": partial(concurrent, tasks=100),
         "`BlockingClient`": partial(blocking),
     }
-    print("| CPU time of a read (µs) | builtin | grpcio |\n|---|---:|---:|")
+    lines = ["| CPU time of a read (µs) | builtin | grpcio |", "|---|---:|---:|"]
     with Cluster() as cluster:
         for name, case in cases.items():
             seconds = [median(case(cluster.endpoints, transport) for _ in range(ROUNDS)) for transport in TRANSPORTS]
-            print("|", name, *(f"| {each / READS * 1e6:.0f}" for each in seconds), "|")
+            cells = [f"{each / READS * 1e6:.0f}" for each in seconds]
+            lines.append(f"| {name} | {' | '.join(cells)} |")
+    print("\n".join(lines))
+    if options.write:
+        write_section(PAGE, "transports", "\n".join(lines))
 
 
 if __name__ == "__main__":

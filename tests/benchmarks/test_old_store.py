@@ -37,7 +37,10 @@ def test_report_names_the_cells_that_are_slow_or_grow():
 def test_writing_one_part_keeps_the_machine_of_the_others(tmp_path, monkeypatch):
     document = tmp_path / "benchmarks.md"
     document.write_text("<!-- machine -->\n\n- first\n\n<!-- end of machine -->\n<!-- old -->\n<!-- end of old -->\n")
+    page = tmp_path / "page.md"
+    page.write_text("<!-- main -->\n<!-- end of main -->\n<!-- lost -->\n<!-- end of lost -->\n")
     monkeypatch.setattr("benchmarks.__main__.DOCUMENT", document)
+    monkeypatch.setattr("benchmarks.__main__.PAGE", page)
     monkeypatch.setattr("benchmarks.__main__.run_old_store", lambda *_, **__: None)
     monkeypatch.setattr("sys.argv", ["benchmarks", "--parts", "old", "--write"])
     for name, last_line in (("second", "- second"), ("first", "Rounds: 1; N = 100 (`--parts old`).")):

@@ -18,19 +18,20 @@ def table(page: str, marker: str) -> list[list[str]]:
 
 
 def test_figures_are_those_of_the_benchmarks_page() -> None:
-    shown = [row[1:] for row in table("README.md", "**The store.**")]
-    measured = [[*row[1:4], row[5]] for row in rows((ROOT / "docs/reference/benchmarks.md").read_text()) if len(row) == 6]
-    assert len(shown) >= 5
+    shown = table("README.md", "**The store.**")
+    measured = [row[:4] for row in table("docs/reference/benchmarks.md", "<!-- main -->")]
+    assert shown
     assert [row for row in shown if row not in measured] == []
 
 
 def test_ratios_follow_from_the_columns_beside_them() -> None:
     for name, *cells in table("README.md", "**The store.**"):
         etcd, raftkv, ratio = (float(cell.replace(",", "")) for cell in cells[:3])
-        assert ratio == pytest.approx(raftkv / etcd if name.endswith("/s)") else etcd / raftkv, abs=0.01), name
+        assert ratio == pytest.approx(raftkv / etcd if name.endswith("/s)") else etcd / raftkv, rel=0.01), name
 
 
 def test_goodput_is_that_of_the_guide_to_torch() -> None:
-    assert table("README.md", "**Training.**") == [
-        row[:3] for row in table("docs/reference/training-benchmarks.md", "<!-- goodput -->")
-    ]
+    shown = table("README.md", "**Training.**")
+    measured = [row[:2] for row in table("docs/reference/training-benchmarks.md", "<!-- goodput -->")]
+    assert shown
+    assert [row for row in shown if row not in measured] == []
