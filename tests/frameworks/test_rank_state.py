@@ -133,6 +133,27 @@ def test_new_rank_is_refused_if_an_integer_differs_from_the_start_and_advances(e
     assert "has its own seed, and only" in job.run(3, fails=True).output
 
 
+def evaluating_on_one_rank(evaluator, total, **options):
+    """The best loss begins as a number, and becomes a tensor on the rank that evaluates."""
+    dist.init_process_group("gloo")
+    state = {"best": 1e9, "metrics": {"best": None}}
+    for step in checkpoint.steps(state, "saved", total=total, every=1, generators=True, **options):
+        note("best", [dist.get_rank(), repr(state["best"]), repr(state["metrics"]["best"])], everywhere=True)
+        if dist.get_rank() == evaluator:
+            state["best"] = state["metrics"]["best"] = torch.tensor(0.5 + step)
+
+
+@pytest.mark.parametrize(("evaluator", "async_save"), [(0, False), (1, True)])
+def test_value_may_be_a_tensor_on_one_rank_and_a_number_on_another(endpoints, tmp_path, evaluator, async_save):
+    job = Job(endpoints, tmp_path, evaluating_on_one_rank, evaluator=evaluator, async_save=async_save)
+    job.run(2, total=1)
+    resumed = job.run(2, total=2)
+    wanted = [[evaluator, "tensor(0.5000)", "tensor(0.5000)"], [1 - evaluator, "1000000000.0", "None"]]
+    assert sorted(resumed.of("best")) == sorted(wanted)
+    assert "raftkv: WARNING" not in resumed.output
+    assert len(job.run(3, total=3).of("best")) == 3
+
+
 class Mean:
     def __init__(self):
         self.values = torch.rand(100)

@@ -32,6 +32,7 @@ from raftkv.torch._loop.digests import (
     COUNT,
     GENERATOR,
     SHARD,
+    VALUE,
     Digests,
     digest_of,
     entries_of,
@@ -194,6 +195,12 @@ def small_items(values: State, digests: Digests) -> list[str]:
     large = [f"{name}." for name in digests.entries if any(each.startswith(_MAY_BE_LARGE) for each in digests.distinct(name))]
     different = [key for key in values if any(name.startswith(f"{key}.") for name in by_rank)]
     return [key for key in different if not any(name.startswith(f"{key}.") for name in large)]
+
+
+def numbers_beside_tensors(digests: Digests) -> list[str]:
+    """The entries that are a number or None on this rank, and a tensor on another. torch's `save` fails if it gets both."""
+    numbers = [name for name in digests.differing() if kind_of(digests.of_rank(name, world_rank()) or "") in {COUNT, VALUE}]
+    return [name for name in numbers if any(kind_of(each).endswith("]") for each in digests.distinct(name))]
 
 
 def with_own(value: Any, own: State, name: str = "") -> Any:

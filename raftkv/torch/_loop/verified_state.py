@@ -9,7 +9,7 @@ raftkv-rank-N.pt        the global generators of a rank (generators.py), and its
 
 import copy
 import io
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from typing import Any, TypeVar
 
 import torch
@@ -25,7 +25,15 @@ from raftkv.torch._loop.digests import Digests, entries_of, listed, verify
 from raftkv.torch._loop.generators import States
 from raftkv.torch._loop.load_planner import load_checkpoint
 from raftkv.torch._loop.program import log
-from raftkv.torch._loop.rank_values import Description, LimitSizes, RankValues, classified, own_values, small_items
+from raftkv.torch._loop.rank_values import (
+    Description,
+    LimitSizes,
+    RankValues,
+    classified,
+    numbers_beside_tensors,
+    own_values,
+    small_items,
+)
 from raftkv.torch._loop.replicas import have_diverged
 from raftkv.torch._loop.state import ModelAndOptimizer, State, holders_of, is_stateful, parameters_of, parts_of, values_of
 from raftkv.torch._loop.torch_private import save_alone
@@ -92,7 +100,7 @@ class VerifiedState:
         _write_rank(location, world_rank(), {world_rank(): self.drawn()}, own)
         if world_rank() == 0:
             digests.write(location)
-        return values
+        return _without(values, numbers_beside_tensors(digests))
 
     def check_resume(self, saved: Digests) -> None:
         """As `RankValues.check_resume`, before the state is loaded."""
@@ -190,6 +198,13 @@ def _values(state: State) -> State:
     """A `state_dict` may be a collective call, so all workers use one order."""
     values = {key: values_of(state[key]) for key in sorted(state, key=str)}
     return {key: values[key] for key in state}
+
+
+def _without(values: State, names: Collection[str], prefix: str = "") -> State:
+    if not any(name.startswith(prefix) for name in names):
+        return values
+    kept = {key: each for key, each in values.items() if f"{prefix}{key}" not in names}
+    return {key: _without(each, names, f"{prefix}{key}.") if isinstance(each, dict) else each for key, each in kept.items()}
 
 
 def _write_rank(location: str, rank: int, drawn: dict[int, States], own: State) -> None:
