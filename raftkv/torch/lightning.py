@@ -274,8 +274,8 @@ class RaftkvCallback(Callback):
             if self._repeats_epoch_start:
                 once = self._changes.enter_context(ExitStack())
                 once.enter_context(replaced(callback, on_train_epoch_start=lambda *_, once=once: once.close()))
-        if self._run.saves.checkpoints and self._repeats_epoch_start:
-            self._state.watch_hooks()
+        if self._repeats_epoch_start:
+            self._state.keep_schedule()
 
     def _has_ended(self) -> bool:
         return bool(self._run.saves.checkpoints and self._run.saves.checkpoints[0].ended)
@@ -287,7 +287,7 @@ class RaftkvCallback(Callback):
                 on_run_start(fetcher)
             return
         trainer, progress, loop.max_steps = self._trainer, loop.batch_progress, self._max_steps
-        self._state.check_hooks()
+        self._state.after_epoch_start()
         with self._data.returning_to_saved_size():
             batches = self._data.move_to(resumed, fetcher)
         set_states(self._drawn)
@@ -333,7 +333,7 @@ class RaftkvCallback(Callback):
         self._data.limit_growth()
 
     def on_train_epoch_start(self, *_: Any) -> None:
-        """Does nothing. Subclasses may call it with any arguments."""
+        self._state.before_epoch_start()
 
     def _advance(self, advance: Any, fetcher: Any) -> None:
         """Before each batch: the validation and the hooks of the last step have finished."""

@@ -37,20 +37,29 @@ class Module(pl.LightningModule):
         pass
 
     def configure_optimizers(self):
-        return torch.optim.SGD((self.network[2] if self.habit == "finetunes" else self).parameters(), 0.1)
+        optimizer = torch.optim.SGD((self.network[2] if self.habit == "finetunes" else self).parameters(), 0.1)
+        return [optimizer], [torch.optim.lr_scheduler.StepLR(optimizer, 3)] if self.habit == "steps its scheduler" else []
 
-    def on_before_optimizer_step(self, _optimizer):
+    def on_before_optimizer_step(self, optimizer):
+        note("rate", optimizer.param_groups[0]["lr"])
         if self.global_step + 1 == self.crash:
             os._exit(1)
 
     def on_train_start(self):
         if self.habit == "resets":
             self.average.fill_(1)
+            self.trainer.optimizers[0].param_groups[0]["lr"] = self.global_step / 1000
+        if self.habit == "unfreezes and decays by epoch":
+            self.trainer.optimizers[0].param_groups[0]["lr"] = 1
 
     def on_train_epoch_start(self):
         group = self.trainer.optimizers[0].param_groups[0]
         if self.habit == "decays":
             group["lr"] /= 2
+        if self.habit == "steps its scheduler":
+            self.lr_schedulers().step()
+        if self.habit == "shrinks a weight":
+            self.backbone.bias.data /= 2
         if self.habit == "unfreezes and decays by epoch":
             self.backbone.requires_grad_(self.current_epoch >= 1)
             group["lr"] = 0.1 / 2**self.current_epoch
@@ -95,6 +104,8 @@ def fit(habit="", notice=0, crash=0, samples=12):
     [
         ("averages", [{"crash": 3}, {"crash": 3}]),
         ("validates", [{"crash": 5}]),
+        ("decays", [{"notice": 3}, {"notice": 7}]),
+        ("steps its scheduler", [{"notice": 1}, {"notice": 6}]),
         ("finetunes", [{"notice": 4}, {"notice": 6}, {"notice": 7}, {"crash": 11}]),
         ("unfreezes and decays by epoch", [{"notice": 7}, {"crash": 11}]),
     ],
@@ -110,8 +121,7 @@ def test_hook_takes_effect_exactly_once(endpoints, tmp_path, habit, faults):
 @pytest.mark.parametrize(
     ("habit", "warning"),
     [
-        ("decays", "has run again after the resume and has changed optimizers.0.param_groups.0.lr,"),
-        ("resets", "has run again after the resume and has changed model.average,"),
+        ("shrinks a weight", "has run again after the resume and has changed model.network.0.bias,"),
         ("counts", "has run again after the resume and has changed callbacks.Counter.epochs,"),
     ],
 )
@@ -119,6 +129,14 @@ def test_hook_that_makes_a_resume_differ_is_reported(endpoints, tmp_path, habit,
     job = Job(endpoints, tmp_path, fit, habit=habit)
     job.run(notice=7)
     assert job.run().output.count(warning) == 1
+
+
+def test_on_train_start_may_change_the_state_as_with_lightning_alone(endpoints, tmp_path):
+    job = Job(endpoints, tmp_path, fit, habit="resets")
+    job.run(notice=7)
+    resumed = job.run()
+    assert set(resumed.of("rate")) == {0.007}
+    assert "raftkv: WARNING" not in resumed.output
 
 
 @pytest.mark.parametrize(("first", "later"), [(2, 1), (1, 3)])

@@ -3,7 +3,7 @@
 The digests are those of the live module, optimizers and schedulers, because hooks may save them in another form.
 """
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
 
@@ -14,12 +14,13 @@ from torch import Tensor
 from raftkv.torch._adapters import lightning_private as private
 from raftkv.torch._loop import generators
 from raftkv.torch._loop.agreement import from_all_workers, world_rank, world_size
+from raftkv.torch._loop.async_saves import copied
 from raftkv.torch._loop.digests import OBJECT, Digests, is_exempt, kind_of, listed, verify, way_out
 from raftkv.torch._loop.generators import States
 from raftkv.torch._loop.program import log, log_once
 from raftkv.torch._loop.rank_values import LimitSizes, RankValues, own_values, with_own
 from raftkv.torch._loop.replicas import have_diverged
-from raftkv.torch._loop.state import State, address_of
+from raftkv.torch._loop.state import State, address_of, filled
 from raftkv.torch._loop.torch_private import tree_map
 from raftkv.training.manifest import Progress
 
@@ -49,8 +50,9 @@ class TrainerState:
         self._saved_dtypes: dict[str, Any] = {}
         self._drawn: dict[int, States] = {}
         self._saved_parts = Digests(0, {})
-        self._restored: Digests | None = None
-        """The settings after the load, until they have been compared with those after the hooks that start the training."""
+        self._restore_schedule: Callable[[], None] | None = None
+        """Set from the load until `on_train_epoch_start` has run again."""
+        self._before_hook = Digests(0, {})
         self._loaded: set[str] = set()
         """The entries of the model that were right directly after its load."""
         self.has_diverged = False
@@ -171,37 +173,52 @@ class TrainerState:
             verify(self._expected.only(names), live, trainer.optimizers)
         return generators.continued(self._drawn, trainer.global_step)
 
-    def watch_hooks(self) -> None:
-        """The state is complete, and `on_train_epoch_start` is about to run again, which Lightning alone would leave out."""
-        self._restored = Digests.of(self._settings())
+    def keep_schedule(self) -> None:
+        """The state is complete, and `on_train_epoch_start` will run again, which Lightning alone would leave out. Not collective."""
+        groups = [group for each in self._trainer.optimizers for group in each.param_groups]
+        settings = [copied({key: each for key, each in group.items() if key != "params"}, on_devices=True) for group in groups]
+        schedulers = [(each.scheduler, {**each.scheduler.state_dict()}) for each in self._trainer.lr_scheduler_configs]
 
-    def check_hooks(self) -> None:
-        """Warns once if the hooks since `watch_hooks` have changed the state that the checkpoint had."""
-        restored, self._restored = self._restored, None
-        if restored is None:
+        def restore() -> None:
+            for scheduler, state in schedulers:
+                scheduler.load_state_dict(state)
+            for group, saved in zip(groups, settings, strict=True):
+                group.update({key: filled(group.get(key), each, {}) for key, each in saved.items()})
+
+        self._restore_schedule = restore
+
+    def before_epoch_start(self) -> None:
+        """Comes after `on_train_start`, whose changes are the program's."""
+        if self._restore_schedule is not None:
+            self._before_hook = Digests.of(self._watched())
+
+    def after_epoch_start(self) -> None:
+        """Undoes what the repeated hook has changed in the schedule, and warns of its other changes to the saved state."""
+        restore, self._restore_schedule = self._restore_schedule, None
+        if restore is None:
             return
-        values, saved = self._live() | self._settings(), self._expected or Digests(0, {})
-        names = {name for name in restored.entries if ".param_groups." in name}
+        values, saved = self._watched(), self._expected or Digests(0, {})
+        changed = _changed(Digests.of(values), self._before_hook, saved, self._saved_parts)
+        if of_schedule := {name for name in changed if ".param_groups." in name or name.startswith("schedulers.")}:
+            restore()
+        names = {*self._saved_parts.below(["callbacks"]).entries}
         if self._expected is not None and "model" in values:
             names |= saved.entries.keys() - self._left_out(values["model"])
-        with suppress(Exception):  # Lightning calls no `state_dict` before the first batch, so a program need not support it
-            values["callbacks"] = {key: each.state_dict() for key, each in self._own_callbacks().items()}
-        names |= self._saved_parts.below(["callbacks"]).entries.keys()
-        if changed := _changed(sorted(names), Digests.of(values), saved, restored, self._saved_parts):
+        if changed := [name for name in changed if name in names and name not in of_schedule]:
             log(
-                f"WARNING: on_train_start or on_train_epoch_start has run again after the resume and has changed {listed(changed)},"
-                " so the training differs. Compute such values from current_epoch, or keep in a state_dict that the hook has run."
+                f"WARNING: on_train_epoch_start has run again after the resume and has changed {listed(changed)}, so the training"
+                " differs. Compute such values from current_epoch, or keep in a state_dict that the hook has run."
                 f" If the change is intended, {way_out(changed)}"
             )
 
-    def _settings(self) -> State:
-        """The entries that may differ from the checkpoint on purpose."""
+    def _watched(self) -> State:
         trainer = self._trainer
-        groups = {
-            f"optimizers.{index}.param_groups": [group | {"params": None} for group in each.param_groups]
-            for index, each in enumerate(trainer.optimizers)
-        }
-        return groups | {"schedulers": [each.scheduler for each in trainer.lr_scheduler_configs]}
+        values = self._live() | {"schedulers": [each.scheduler for each in trainer.lr_scheduler_configs]}
+        for index, each in enumerate(trainer.optimizers):
+            values[f"optimizers.{index}.param_groups"] = [group | {"params": None} for group in each.param_groups]
+        with suppress(Exception):  # Lightning calls no `state_dict` before the first batch, so a program need not support it
+            values["callbacks"] = {key: each.state_dict() for key, each in self._own_callbacks().items()}
+        return values
 
     def _left_out(self, model: State) -> set[str]:
         """The tensors that a hook has saved with another dtype, and those that are neither saved nor trained."""
@@ -250,11 +267,11 @@ class FrozenLayers:
         return {f"model.{name}.{flag}": (each, flag) for flag, named in owners.items() for name, each in named}
 
 
-def _changed(names: Iterable[str], live: Digests, *earlier: Digests) -> list[str]:
+def _changed(live: Digests, *earlier: Digests) -> list[str]:
     """The entries that have a value which no rank had in any of the earlier states."""
     return [
         name
-        for name in names
+        for name in live.entries
         if any(kind_of(each) != OBJECT for each in live.distinct(name).difference(*(each.distinct(name) for each in earlier)))
         and not is_exempt(name)
     ]
