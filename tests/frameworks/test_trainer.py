@@ -113,12 +113,29 @@ def test_a_load_that_loses_a_weight_is_refused_and_names_the_way_out(job):
     assert forgetful.run(variables={"RAFTKV_UNVERIFIED": re.search(r"RAFTKV_UNVERIFIED='(.+)'", refused.output)[1]}).weights
 
 
-def test_an_edited_checkpoint_that_the_program_names_loads_with_a_warning(job):
+def with_another_parameter(model):
+    model.scale = torch.nn.Parameter(torch.ones(1))
+    return model
+
+
+@pytest.mark.parametrize("change", [lambda model: model, with_another_parameter], ids=["same model", "other parameters"])
+def test_an_edited_checkpoint_that_the_program_names_loads_as_with_the_trainer_alone(job, change):
     (first := job(train)).run(notice=2)
-    network("gpt2").save_pretrained(edited := first.folder / "saved/checkpoint-2")
-    second = job(train, "second").run(named=str(edited))
-    assert "was edited, the load has not restored model." in second.output
+    other = network("gpt2")
+    other.unused = torch.nn.Linear(8, 1)
+    other.save_pretrained(edited := first.folder / "saved/checkpoint-2")
+    (edited / "optimizer.pt").unlink()
+    second = job(train, "second").run(named=str(edited), change=change)
+    assert "raftkv: WARNING" not in second.output
     assert len(second.of("samples")) == 2
+
+
+def test_a_dataset_that_has_grown_resumes_with_a_warning(job):
+    growing = job(train)
+    growing.run(data=ROWS[:12], notice=2)
+    resumed = growing.run()
+    assert "WARNING: an epoch had 3 steps, and now has 6" in resumed.output
+    assert len(resumed.of("samples")) == 2
 
 
 def test_adapters_are_verified_without_the_weights_below_them(job):

@@ -178,9 +178,7 @@ class TrainerData:
         assert self._resumed is not None
         now, step = self.progress, self._resumed.step
         if resumed.epoch_steps not in {0, now.epoch_steps}:
-            raise ConfigError(
-                f"cannot resume: an epoch had {resumed.epoch_steps} steps, and now has {now.epoch_steps}. {_OPT_OUT}"
-            )
+            log(f"WARNING: an epoch had {resumed.epoch_steps} steps, and now has {now.epoch_steps}, so the next samples differ")
         if not now.epoch_steps and resumed.epoch and not resumed.epoch_step:
             raise ConfigError(
                 f"cannot resume: an earlier raftkv has saved no position in this pass over the stream. {_OPT_OUT}"

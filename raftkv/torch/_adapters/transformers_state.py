@@ -7,9 +7,7 @@ from typing import Any
 
 import torch
 from transformers import Trainer, set_seed
-from transformers.trainer import OPTIMIZER_NAME, SCHEDULER_NAME
 
-from raftkv.errors import ConfigError
 from raftkv.torch._adapters import transformers_private as private
 from raftkv.torch._loop import generators
 from raftkv.torch._loop.agreement import any_worker, from_first_worker
@@ -45,32 +43,15 @@ def write_digests(trainer: Trainer, location: str) -> bool:
 
 
 def load_and_verify(trainer: Trainer, load: Callable[[str | None], None], checkpoint: str | None, *, is_named: bool) -> None:
-    """Replaces the Trainer's last load, that of the optimizer and the scheduler.
-
-    The error of `verify` is a warning if the program names the checkpoint, because its user may have edited that.
-    """
+    """Replaces the Trainer's last load, that of the optimizer and the scheduler. A checkpoint that the program names may be edited."""
     load(checkpoint)
-    if checkpoint is None:
+    if checkpoint is None or is_named:
         return
     if library := sharded_by(trainer):
         log(f"the state is not verified, because {library} saves and loads it")
         return
-    try:
-        saved = from_first_worker(lambda: _read_digests(str(checkpoint)))
-        verify(saved, _state(trainer, trainer.model.state_dict()), [trainer.optimizer])
-    except ConfigError as error:
-        if not is_named:
-            raise
-        log(f"WARNING: unless {checkpoint} was edited, {error}")
-
-
-def _read_digests(location: str) -> Digests | None:
-    """Users delete these files of a checkpoint that they name, in order to begin with a new optimizer."""
-    saved = Digests.read(location)
-    if saved is None or all(Path(location, name).exists() for name in (OPTIMIZER_NAME, SCHEDULER_NAME)):
-        return saved
-    log(f"only the weights are verified, because {location} lacks {OPTIMIZER_NAME} or {SCHEDULER_NAME}")
-    return saved.only({name for name in saved.entries if name.startswith("model.")})
+    saved = from_first_worker(lambda: Digests.read(str(checkpoint)))
+    verify(saved, _state(trainer, trainer.model.state_dict()), [trainer.optimizer])
 
 
 def _state(trainer: Trainer, weights: dict[str, Any]) -> dict[str, Any]:

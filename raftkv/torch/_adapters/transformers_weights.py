@@ -13,14 +13,13 @@ from typing import Any
 import torch
 from transformers import PreTrainedModel, Trainer
 
-from raftkv.errors import ConfigError
 from raftkv.torch._loop.patching import replaced
 from raftkv.torch._loop.program import log
 
 
 @contextmanager
 def converting_weights(trainer: Trainer, location: str) -> Iterator[None]:
-    """In this block the Trainer's model also accepts converted weights. Raises ConfigError if they cannot be converted back."""
+    """In this block the Trainer's model also accepts converted weights. The digests show whether they are complete."""
     model = trainer.model
     if not isinstance(model, PreTrainedModel) or trainer.is_fsdp_enabled or trainer.is_deepspeed_enabled:
         yield
@@ -29,7 +28,7 @@ def converting_weights(trainer: Trainer, location: str) -> Iterator[None]:
     read = cache(lambda: _read_converted(model, location))  # the Trainer loads a large checkpoint file by file
 
     def load_converted(saved: Mapping[str, Any], *args: Any, **options: Any) -> Any:
-        return load(read() if _is_converted(model, saved) else saved, *args, **options)
+        return load((read() or saved) if _is_converted(model, saved) else saved, *args, **options)
 
     with replaced(model, load_state_dict=load_converted):
         yield
@@ -48,6 +47,7 @@ def _shape(value: Any) -> Any:
 
 
 def _read_converted(model: PreTrainedModel, location: str) -> dict[str, Any]:
+    """Empty if that fails, which leaves the load to the Trainer."""
     log(f"{location} has the weights in another layout than the model, so from_pretrained converts them")
     widest = reduce(torch.promote_types, {each.dtype for each in model.parameters() if each.is_floating_point()})
     try:
@@ -56,15 +56,7 @@ def _read_converted(model: PreTrainedModel, location: str) -> dict[str, Any]:
                 location, config=copy.deepcopy(model.config), dtype=widest, output_loading_info=True
             )
     except (OSError, RuntimeError, TypeError, ValueError) as error:
-        raise ConfigError(
-            f"cannot resume from {location}: its weights do not fit {type(model).__name__}, and from_pretrained cannot convert"
-            f" them ({error}). Resume with the model and the version of transformers that saved them"
-        ) from error
+        log(f"WARNING: from_pretrained cannot convert them: {error}")
+        return {}
     source, report = result
-    weights = {name: value for name, value in source.state_dict().items() if name not in report["missing_keys"]}
-    if missing := [name for name, each in model.named_parameters() if each.requires_grad and name not in weights]:
-        raise ConfigError(
-            f"cannot resume from {location}: from_pretrained finds no values for {len(missing)} parameters, such as {missing[0]}."
-            f" Create all parameters in the constructor of {type(model).__name__}, and resume with the model that was saved"
-        )
-    return weights
+    return {name: value for name, value in source.state_dict().items() if name not in report["missing_keys"]}
