@@ -339,7 +339,7 @@ class BlockingElection(BlockingRecipe[Election]):
         If leadership is lost, `work` runs again from the start once this process leads again. A thread cannot be cancelled, so
         `work` must call `check` of its leadership to notice the loss; its result after a loss is ignored. Any other exception
         ends `run` and lets the next candidate lead. `on_lost` is called after each loss; its exceptions are logged.
-        After `resign`, it never runs again.
+        If `resign` ends the term, it never runs again.
 
         If the cluster cannot be reached at the start, this raises an error, as any call does. After the first campaign it waits
         for the cluster without a limit.

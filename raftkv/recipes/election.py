@@ -219,7 +219,7 @@ class Election(Cancellable):
 
         If leadership is lost, `work` is cancelled, and runs again from the start once this process leads again. Any other
         exception ends `run` and lets the next candidate lead. `on_lost` is called after each loss; its exceptions are logged.
-        After `resign`, it never runs again: if it is cancelled for that, this raises LostError. `healthy`: as for `campaign`.
+        If `resign` ends the term, it never runs again, and a cancellation raises LostError. `healthy`: as for `campaign`.
 
         If the cluster cannot be reached at the start, this raises an error, as any call does. After the first campaign it waits
         for the cluster without a limit.
