@@ -191,11 +191,6 @@ class CallDispatcher:
         with suppress(StopIteration):  # runs up to the `yield`, without awaiting anything
             self._loop_end.asend(None).send(None)
 
-    @property
-    def endpoints(self) -> tuple[ServerAddress, ...]:
-        """The endpoints for new calls."""
-        return self._endpoints.all
-
     def use_endpoints(self, endpoints: Sequence[ServerAddress]) -> None:
         """Replaces the endpoints, but keeps the current one if it is among the new."""
         self._endpoints.replace(endpoints)
