@@ -15,6 +15,7 @@ from functools import partial
 from itertools import cycle
 from pathlib import Path
 
+import lightning.pytorch as pl
 import pytest
 import torch
 import torch.distributed as dist
@@ -22,6 +23,7 @@ from torch import nn
 from torch.utils.data import DataLoader, DistributedSampler, random_split
 
 from raftkv.torch import checkpoint
+from raftkv.torch.lightning import attach
 from raftkv_chaos.rehearse.rehearsal import CHECKS, Rehearsal, exit_status
 from raftkv_chaos.rehearse.run import Options
 from tests.frameworks import tiny
@@ -241,6 +243,42 @@ def test_a_trainer_also_gets_a_notice_at_the_end_of_its_epoch(rehearse, tmp_path
 def larger_steps():
 
     Script(global_batch=24, epochs=4).run("transformers")
+
+
+class Adversarial(pl.LightningModule):
+    """Calls its generator at the end of each epoch, with gradients enabled."""
+
+    def __init__(self):
+        super().__init__()
+        self.generator, self.critic = torch.nn.Linear(2, 8), torch.nn.Linear(8, 1)
+        self.automatic_optimization = False
+
+    def training_step(self, batch):
+        for sign, optimizer in zip((-1, 1), self.optimizers(), strict=True):
+            optimizer.zero_grad()
+            loss = sign * self.critic(self.generator(torch.randn(len(batch[0]), 2))).mean()
+            self.manual_backward(loss if sign < 0 else loss - self.critic(batch[0]).mean())
+            optimizer.step()
+
+    def on_train_epoch_end(self):
+        self.generator(torch.ones(4, 2))
+
+    def configure_optimizers(self):
+        return [torch.optim.SGD(each.parameters(), 0.1) for each in (self.generator, self.critic)]
+
+
+def adversarial():
+    """An epoch has two batches, and so four steps."""
+    pl.seed_everything(0)
+    trainer = pl.Trainer(accelerator="cpu", strategy="ddp", devices=1, max_epochs=9, logger=False, enable_progress_bar=False)
+    data = torch.utils.data.TensorDataset(torch.randn(24, 8))
+    attach(trainer).fit(Adversarial(), torch.utils.data.DataLoader(data, 6))
+
+
+def test_a_gan_that_draws_samples_at_the_end_of_its_epoch_is_the_same(rehearse):
+    verdicts = rehearse(adversarial, "kill", "grow", at=4, steps=4)
+    assert verdicts["kill"].detail == "bit for bit"
+    assert verdicts["grow"].detail == "in its restored state, rates and indices; from 2 workers to 3"
 
 
 def test_a_global_batch_that_the_program_requests_is_no_difference(rehearse):

@@ -48,6 +48,8 @@ class Probe:
 
     def begin_world(self) -> None:
         """Forgets the step that the end of the last world has interrupted."""
+        self.is_between_steps = False
+        """Whether a trainer evaluates, saves or ends its epoch. What a model gets then is no batch to train on."""
         self._samples: list[str] = []
         self._sources: list[Batch] = []
         self._moments: dict[str, Sketch] = {}
@@ -114,7 +116,7 @@ class Probe:
                 self._uses[Feature.BATCH_NORM], each.training = True, not self._per_sample
             elif isinstance(each, torch.nn.RNNBase) and each.dropout:
                 self._uses[Feature.DROPOUT], each.dropout = True, 0.0 if self._per_sample else each.dropout
-        if torch.is_grad_enabled() and any(each.requires_grad for each in module.parameters()):
+        if torch.is_grad_enabled() and not self.is_between_steps and any(each.requires_grad for each in module.parameters()):
             self._on_batch()
             rows = [*map(_bytes_of, next(_batches(inputs), []))]
             samples = [*map(_digest_of, rows)]

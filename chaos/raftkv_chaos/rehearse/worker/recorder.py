@@ -53,6 +53,7 @@ class Recorder:
             patches.before(adapter, self._on_adapter)
         patches.before("raftkv.torch.checkpoint:load", self._on_load)
         patches.before("raftkv.torch.checkpoint:Loop.evaluating", self._on_evaluation)
+        patches.before("raftkv.torch._loop.training:TrainingRun.section", self._on_section)
         patches.before("raftkv.torch._loop.sampler:ElasticSampler.__init__", lambda _: self._use(Feature.ELASTIC_SAMPLER))
 
     def write(self, kind: Kind, value: object = None) -> None:
@@ -95,6 +96,9 @@ class Recorder:
     def _on_evaluation(self, call: Arguments) -> None:
         if call.get("ends_step"):
             self._use(Feature.ENDS_STEP)
+
+    def _on_section(self, call: Arguments) -> None:
+        self._probe.is_between_steps = call["section"] is not None
 
     def _on_training(self, _call: Arguments) -> None:
         self._reports_steps, self._pending = True, []
