@@ -45,6 +45,7 @@ validation:
   omitted_files: warn
 not_in_nav: |
   /internals/mutants.md
+  /benchmarks/results/store.md
 nav:
   - Home: index.md
   - Start:

@@ -39,8 +39,8 @@ def on_files(files: Files, config: MkDocsConfig) -> Files:
         "reference/cli.md": command_line(),
         "reference/python.md": python_api(),
         "reference/services.md": services(),
-        "architecture.md": (ROOT / "ARCHITECTURE.md").read_text().replace("](docs/", "]("),
-        "changelog.md": (ROOT / "CHANGELOG.md").read_text().replace("](docs/", "]("),
+        "architecture.md": (ROOT / "ARCHITECTURE.md").read_text(),
+        "changelog.md": (ROOT / "CHANGELOG.md").read_text(),
     }
     for folder in LINKED:
         for path in sorted((ROOT / folder).rglob("*")):
@@ -52,12 +52,12 @@ def on_files(files: Files, config: MkDocsConfig) -> Files:
 
 
 def on_page_markdown(markdown: str, *, page: Page, config: MkDocsConfig, files: Files) -> str:
-    """Pages point out of this folder, so that their links work in the repository; on the site those files lie in it."""
+    """Pages point out of this folder and into it, so that their links work in the repository; on the site those files lie in it."""
     del config, files
     up = "../" * page.file.src_uri.count("/")
     for name in ("ARCHITECTURE.md", "CHANGELOG.md"):
         markdown = markdown.replace(f"]({up}../{name}", f"]({up}{name.lower()}")
-    return markdown.replace(f"]({up}../", f"]({up}")
+    return markdown.replace(f"]({up}../", f"]({up}").replace(f"]({up}docs/", f"]({up}")
 
 
 def command_line() -> str:
