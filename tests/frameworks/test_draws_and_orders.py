@@ -11,6 +11,7 @@ from torch.utils.data import DataLoader
 
 import raftkv.torch.lightning
 import raftkv.torch.transformers
+from raftkv.torch import checkpoint
 from tests.frameworks.programs import note
 from tests.frameworks.worlds import Job
 
@@ -150,3 +151,33 @@ def test_skipping_other_samples_than_were_trained_is_reported(endpoints, tmp_pat
     job = Job(endpoints, tmp_path, program, habit=habit)
     job.run(workers, notice=8 if program is with_transformers else 14)
     assert job.run(workers).output.count("WARNING: the samples that the resume skips") == 1
+
+
+class Augmented:
+    def __len__(self):
+        return 4
+
+    def __getitem__(self, _index):
+        return torch.rand((), dtype=torch.float64)
+
+
+def augmenting(persistent, notice=0):
+    """Only the loader's process draws, as for a model without dropout. All ranks have the same seed."""
+    torch.distributed.init_process_group("gloo")
+    torch.manual_seed(0)
+    sampler = checkpoint.ElasticSampler(Augmented(), global_batch=1, num_replicas=1, rank=0)
+    loader = DataLoader(Augmented(), batch_sampler=sampler, num_workers=1, persistent_workers=persistent)
+    with checkpoint.steps({"weight": torch.ones(1)}, "saved", total=8, every=8, loader=loader) as loop:
+        for step in loop:
+            note(f"drawn by {os.environ['RANK']}", loop.batches[0][0].item(), everywhere=True)
+            if step + 1 == notice:
+                signal.raise_signal(signal.SIGTERM)
+
+
+@pytest.mark.parametrize("persistent", [False, True])
+def test_the_processes_of_a_resumed_loader_repeat_no_draws_and_stay_alike_on_all_ranks(endpoints, tmp_path, persistent):
+    job = Job(endpoints, tmp_path, augmenting, persistent=persistent)
+    worlds = [job.run(2, notice=step) for step in (1, 2, 0)]
+    first, second = ([each for world in worlds for each in world.of(f"drawn by {rank}")] for rank in (0, 1))
+    assert len(first) == len({*first}) == 8
+    assert first == second

@@ -64,6 +64,14 @@ def _seeded(seed: int) -> Iterator[None]:
         yield
 
 
+@contextmanager
+def _branched(step: int) -> Iterator[None]:
+    """Undoes a block's draws from torch's generator. They differ from its next draws, and from those of a block at another step."""
+    with preserved():
+        torch.default_generator.manual_seed(int(torch.randint(2**31, (), device="cpu")) + step)
+        yield
+
+
 class SplitBatches:
     """The batch sampler of a `Split`. If that has more samples than the order, the first ones are repeated, as Accelerate pads."""
 
@@ -197,7 +205,7 @@ class ElasticSampler:
             first = max(0, first_step - epoch * self.steps_per_epoch)
             self.seek(Position(epoch, first * self.split.global_batch))
             has_drawn = first or (epoch and getattr(loader, "persistent_workers", False))
-            with preserved() if has_drawn else nullcontext():  # a new iterator draws a seed, as it did before the restart
+            with _branched(first_step) if has_drawn else nullcontext():  # a new iterator draws a seed for its processes
                 batches = iter(loader)
             for step in range(first, self.steps_per_epoch):
                 yield [(next(batches), weight) for weight in self.split.weights(step)]
