@@ -81,7 +81,7 @@ def measure(rank: int, options: argparse.Namespace, root: str) -> None:
     lines = [f"| {megabytes:.0f} MB, median of {ROUNDS} | torch alone | verified | added |", "|---|---|---|---|"]
     for name in ("save", "load"):
         plain, verified = statistics.median(seconds[name]), statistics.median(seconds[f"verified {name}"])
-        lines.append(f"| {name} | {plain * 1000:.0f} ms | {verified * 1000:.0f} ms | {verified / plain - 1:.0%} |")
+        lines.append(f"| {name} | {plain * 1000:.0f} ms | {verified * 1000:.0f} ms | {(verified / plain - 1) * 100:.0f} % |")
     print("\n".join(lines), flush=True)
     if options.write:
         write_section(DOCUMENT, "digests", "\n".join(lines))
