@@ -18,10 +18,11 @@ from tests.surface.releases import ROOT, environment_of
 pytestmark = pytest.mark.timeout(300)
 
 PROGRAMS = sorted(Path(__file__).parent.glob("programs/*/*.py"))
+MARKS = {"torch": pytest.mark.torch, "lightning": pytest.mark.frameworks}
 
 
 def case(program, *others):
-    marks = [pytest.mark.torch] if "torch" in program.read_text() else []
+    marks = [mark for package, mark in MARKS.items() if package in program.read_text()]
     return pytest.param(program, *others, id=f"{program.parent.name}/{program.stem}", marks=marks)
 
 

@@ -8,7 +8,7 @@ import zlib
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack, contextmanager
 from functools import partial
-from typing import Any
+from typing import Any, SupportsIndex
 
 from torch.utils.data import DataLoader, IterableDataset
 
@@ -87,6 +87,10 @@ class _Recorded:
 
     def __setattr__(self, name: str, value: object) -> None:
         setattr(self._proxied, name, value)
+
+    def __reduce_ex__(self, protocol: SupportsIndex) -> Any:
+        """A pickle or a copy is one of the sampler alone, so no checkpoint names this class."""
+        return self._proxied.__reduce_ex__(protocol)
 
     def __len__(self) -> int:
         return len(self._proxied)
