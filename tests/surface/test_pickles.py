@@ -1,5 +1,6 @@
 """A pickle names a class by its module, so each path that a release could write must resolve."""
 
+import dataclasses
 import json
 import pickle
 
@@ -21,6 +22,22 @@ IN_CHECKPOINTS = {
     "raftkv.torch.transformers": ["RaftkvCallback"],
 }
 
+PICKLE_DATACLASSES = """
+import dataclasses, pickle, runpy, sys
+
+instances = []
+for kind in filter(dataclasses.is_dataclass, runpy.run_path(sys.argv[1])["public_items"]().values()):
+    if kind.__name__ == "Method":  # describes an RPC, and was a dataclass only before there were checkpoints
+        continue
+    instance = object.__new__(kind)
+    names = [field.name for field in dataclasses.fields(kind)]
+    for name in names:
+        object.__setattr__(instance, name, name)
+    instances.append((instance, names))
+print(pickle.dumps(instances).hex())
+"""
+"""The value of each field is its name."""
+
 
 def unpickled_class(module, name):
     return pickle.loads(pickle.GLOBAL + f"{module}\n{name}\n".encode() + pickle.STOP)
@@ -40,3 +57,11 @@ def test_the_public_classes_of_a_release_resolve(release):
     assert len(paths) > 100
     for module, name in paths:
         assert isinstance(unpickled_class(module, name), type)
+
+
+def test_a_pickled_dataclass_of_a_release_keeps_its_values_and_gets_the_defaults_of_later_fields(release):
+    instances = pickle.loads(bytes.fromhex(python(release, "-c", PICKLE_DATACLASSES, ROOT / "tests/surface/surface.py")))
+    assert instances
+    for instance, names in pickle.loads(pickle.dumps(instances)):  # as the next checkpoint has them
+        for field in dataclasses.fields(instance):
+            assert getattr(instance, field.name) == (field.name if field.name in names else field.default), type(instance)

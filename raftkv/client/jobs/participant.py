@@ -26,7 +26,7 @@ from raftkv.client.jobs.calls import (
     reopen_job,
     wait_at_barrier,
 )
-from raftkv.client.jobs.worker import Place, Worker
+from raftkv.client.jobs.worker import PickledByPosition, Place, Worker
 from raftkv.client.lease import HeldLease
 from raftkv.client.transport.dispatcher import CallDispatcher
 from raftkv.clock import unix_time
@@ -57,8 +57,8 @@ ROUND_START_MS = 1 << 41
 _LOG = logging.getLogger(__name__)
 
 
-@dataclass(frozen=True, slots=True)
-class Round:
+@dataclass(frozen=True)
+class Round(PickledByPosition):
     """A round of the job, as one of its nodes sees it."""
 
     number: int

@@ -47,8 +47,21 @@ _LONGEST_SAVE_S = 1e9
 """In place of an infinite time."""
 
 
-@dataclass(frozen=True, slots=True)
-class Place:
+class PickledByPosition:
+    """A dataclass whose pickle is a list of its values. Fields that an earlier release lacked get their defaults.
+
+    `slots=True` would replace both methods in early versions of Python 3.11.
+    """
+
+    def __getstate__(self) -> list[object]:
+        return list(vars(self).values())
+
+    def __setstate__(self, values: list[object]) -> None:
+        type(self).__init__(self, *values)
+
+
+@dataclass(frozen=True)
+class Place(PickledByPosition):
     """Identifies a worker of a job."""
 
     job: str
