@@ -1,4 +1,4 @@
-"""A job under the torchrun of release 0.2, and one of this version, train while their cluster is upgraded from that release."""
+"""A job under the torchrun of a release, and one of this version, train while their cluster is upgraded from that release."""
 
 import sys
 from pathlib import Path
@@ -30,8 +30,8 @@ def wait_for_checkpoints(job, agent):
 
 @pytest.mark.exhaustive
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("release", ["892d42ce"], indirect=True)
-def test_jobs_of_both_versions_keep_their_processes_and_checkpoints(release, tmp_path):  # noqa: F811
+@pytest.mark.parametrize(("release", "its_rules"), [("892d42ce", 2), ("ff922b17", 4)], indirect=["release"])
+def test_jobs_of_both_versions_keep_their_processes_and_checkpoints(release, its_rules, tmp_path):  # noqa: F811
     cluster, trees = RaftkvCluster(tmp_path, size=3), {"old": release, "new": ROOT}
     upgraded = {node: node.process for node in cluster.nodes}
     for node in cluster.nodes:
@@ -43,7 +43,7 @@ def test_jobs_of_both_versions_keep_their_processes_and_checkpoints(release, tmp
             for node in cluster.nodes:
                 for job, agent in jobs.items():
                     wait_for_checkpoints(job, agent)
-                    assert job.status().rules == 2
+                    assert job.status().rules == its_rules
                 assert node.process.terminate() == 0
                 node.process = upgraded[node]
                 node.start()
