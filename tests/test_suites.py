@@ -1,6 +1,7 @@
 """No test escapes the gate by accident."""
 
 import re
+import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -26,7 +27,8 @@ def test_the_makefile_runs_each_suite():
     [
         ("def test_it(): pass", "1 passed"),
         ("@pytest.mark.slow\ndef test_it(): pass", "1 deselected"),
-        ("def test_it(): pytest.skip('needs user namespaces')", "1 skipped"),
+        ("def test_it(): pytest.skip('this machine lacks user namespaces')", "1 skipped"),
+        ("def test_it(): pytest.skip('/root/bin has no helm for Linux')", "1 failed"),
         ("def test_it(): pytest.skip('needs a package')", "1 failed"),
         ("pytest.importorskip('a_missing_package')", "1 error"),
     ],
@@ -36,3 +38,13 @@ def test_a_new_test_runs_unless_it_is_marked_and_must_not_skip(source, summary, 
     command = [sys.executable, "-m", "pytest", "-p", "tests.suites", "--suite=quick", "--no-skips", tmp_path]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
     assert summary in done.stdout.splitlines()[-1]
+
+
+@pytest.mark.slow
+def test_a_marker_moves_a_test_out_of_the_suite_of_its_folder(tmp_path):
+    shutil.copy(ROOT / "tests/suites.py", tmp_path / "conftest.py")
+    (tmp_path / "installed").mkdir()
+    (tmp_path / "installed/test_new.py").write_text("import pytest\n@pytest.mark.ui\ndef test_it(): pass\n")
+    command = ["env", "RAFTKV_INSTALLED=1", "RAFTKV_BROWSER=1", sys.executable, "-m", "pytest", "--suite=ui", tmp_path]
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
+    assert "1 passed" in done.stdout.splitlines()[-1]

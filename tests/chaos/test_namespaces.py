@@ -83,7 +83,7 @@ async def try_each_direction(switch: Namespaces) -> None:
 
 def test_packet_faults_apply_to_one_direction_and_stop_cleans_up() -> None:
     if reason := why_unavailable():
-        pytest.skip(reason)
+        pytest.skip(reason if "not installed" in reason else f"this machine lacks network namespaces: {reason}")
     home, open_files = HOME.readlink(), len(list(Path("/proc/self/fd").iterdir()))
     switch = Namespaces(Random(1))
     try:

@@ -21,7 +21,7 @@ CLEANS_UP = "trap 'sleep 0.3; touch {done}; exit' TERM; echo begun; while :; do 
 @pytest.fixture(scope="module")
 def client(tmp_path_factory):
     if subprocess.run([*UNSHARE, "--mount-proc", "true"], check=False, capture_output=True).returncode:
-        pytest.skip("needs PID namespaces")
+        pytest.skip("this machine lacks PID namespaces")
     with RaftkvCluster(tmp_path_factory.mktemp("cluster")) as cluster, BlockingClient(cluster.endpoints, timeout=30) as client:
         yield client
 

@@ -11,7 +11,7 @@ from raftkv.recipes.lease_term import LeaseState, LeaseTerm
 from tests.client.targets import at_raftkv
 from tests.harness.namespaces import needs_namespaces
 
-needs_time_namespaces = pytest.mark.skipif(not Path("/proc/self/ns/time").exists(), reason="needs Linux 5.6")
+needs_time_namespaces = pytest.mark.skipif(not Path("/proc/self/ns/time").exists(), reason="this machine lacks Linux 5.6")
 
 SUSPEND = """
     import ctypes, os

@@ -20,8 +20,10 @@ END = "end-of-command\n"
 @pytest.mark.slow
 @pytest.mark.timeout(600)
 def test_the_page_leads_from_empty_machines_to_an_upgraded_cluster(tmp_path):
-    if not shutil.which("ip") or subprocess.run([*ISOLATED, "true"], check=False).returncode:
-        pytest.skip("needs root, namespaces and iproute2")
+    if not shutil.which("ip"):
+        pytest.skip("needs iproute2")
+    if subprocess.run([*ISOLATED, "true"], check=False).returncode:
+        pytest.skip("this machine lacks root's privileges or namespaces")
     steps = [example for block in blocks(ROOT / "docs" / "operations/production.md") for example in examples(block.text)]
     script = f"umask 022\n{sys.executable} {machines.__file__} {tmp_path} create\n"
     script += "".join(f"{step.command}\ntest $? = 0\necho {END}" for step in steps)

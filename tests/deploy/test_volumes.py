@@ -13,7 +13,7 @@ class UnprivilegedCluster(RaftkvCluster):
     program = ("setpriv", "--bounding-set=-all", "--inh-caps=-all", *RaftkvCluster.program)
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="only root can create a directory of another user")
+@pytest.mark.skipif(os.geteuid() != 0, reason="this machine lacks root's right to create a directory of another user")
 def test_node_backup_and_restore_work_on_volumes_of_another_owner(tmp_path):
     cluster = UnprivilegedCluster(tmp_path)
     (node,) = cluster.nodes

@@ -436,7 +436,7 @@ def test_a_file_in_shared_memory_does_not_change(tmp_path, change):
 
 def test_a_child_process_cannot_change_a_real_file(rehearse, tmp_path):
     if ctypes.CDLL(None).syscall(444, None, ctypes.c_long(0), 1) < 2:
-        pytest.skip("needs Landlock")
+        pytest.skip("this machine lacks Landlock")
     with tempfile.NamedTemporaryFile(dir="/var/tmp") as real:  # tmp_path may be in /dev/shm, which stays writable
         Path(real.name).write_text("old")
         (tmp_path / "work/train.py").write_text(f"import os\nos.system('echo new > {real.name}')")

@@ -23,9 +23,8 @@ exit $(cat code)
 pytestmark = [
     pytest.mark.exhaustive,
     pytest.mark.timeout(900),
-    pytest.mark.skipif(
-        os.getuid() != 0 or not shutil.which("slurmctld"), reason="needs root, and Debian's slurmctld and slurmd"
-    ),
+    pytest.mark.skipif(os.getuid() != 0, reason="this machine lacks root's privileges"),
+    pytest.mark.skipif(not shutil.which("slurmctld"), reason="needs Slurm, which make tools installs"),
 ]
 
 

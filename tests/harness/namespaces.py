@@ -35,4 +35,4 @@ def _allowed():
     return bool(shutil.which("unshare")) and subprocess.run(probe, capture_output=True, check=False).returncode == 0
 
 
-needs_namespaces = pytest.mark.skipif(not _allowed(), reason="needs unshare and user namespaces")
+needs_namespaces = pytest.mark.skipif(not _allowed(), reason="this machine lacks user namespaces")

@@ -111,8 +111,10 @@ def test_an_api_server_installs_and_upgrades_the_chart_under_the_restricted_poli
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("values", [(), (SECURE,)], ids=["plain", "secure"])
 def test_the_containers_survive_a_lost_volume_a_scale_down_and_a_restore(tmp_path, values):
-    if not shutil.which("ip") or subprocess.run([*ISOLATED, "true"], check=False).returncode:
-        pytest.skip("needs root, namespaces and iproute2")
+    if not shutil.which("ip"):
+        pytest.skip("needs iproute2")
+    if subprocess.run([*ISOLATED, "true"], check=False).returncode:
+        pytest.skip("this machine lacks root's privileges or namespaces")
     raftkv, tls = Path(sys.executable).with_name("raftkv"), tmp_path / "tls"
     subprocess.run([raftkv, "cert", "ca", "--dir", tls], check=True)
     subprocess.run([raftkv, "cert", "member", "kv", "--host", "kv,*.kv-peers.default.svc", "--dir", tls], check=True)

@@ -13,6 +13,7 @@ from raftkv.clock import SystemClock
 from raftkv.testing import Cluster
 from raftkv.testing.ports import Ports
 from raftkv_chaos.rigs.etcd import ETCD
+from tests.suites import WITHOUT_ETCD
 
 STUCK_LEADER = """
 @client.leader_only("stuck", ttl=3, healthy=Watchdog(0.5))
@@ -85,7 +86,7 @@ def ports():
         yield ports
 
 
-@pytest.mark.skipif(not ETCD.exists(), reason="needs etcd")
+@pytest.mark.skipif(not ETCD.exists(), reason=WITHOUT_ETCD)
 def test_the_naming_package_of_etcd_finds_the_members(cluster, client, ports, tmp_path):
     """etcd's proxy lists the endpoints that `naming/endpoints` finds, the package on which the gRPC resolver is built."""
     own, address = (f"127.0.0.1:{ports.take()}" for _ in range(2))

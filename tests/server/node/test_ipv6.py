@@ -45,12 +45,12 @@ finally:
 )
 def test_both_ports_serve_each_protocol_of_the_machine(tmp_path, hosts):
     if not Path("/proc/net/if_inet6").exists() or subprocess.run([*ISOLATED, "true"], check=False).returncode:
-        pytest.skip("needs network namespaces and a kernel with IPv6")
+        pytest.skip("this machine lacks network namespaces or IPv6")
     done = subprocess.run(
         [*ISOLATED, sys.executable, "-c", PROGRAM, tmp_path, *hosts], capture_output=True, text=True, check=False
     )
     if "Read-only file system" in done.stderr:
-        pytest.skip("needs a writable /proc/sys")
+        pytest.skip("this machine lacks a writable /proc/sys")
     assert done.stdout.splitlines() == [f"{host} value" for host in hosts], done.stderr
 
 
