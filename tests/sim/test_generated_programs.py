@@ -122,6 +122,14 @@ def test_programs_pass_on_threads():
     assert [(each.violation, each.trace) for each in outcomes if each.violation] == []
 
 
+def test_a_thread_is_inside_its_barrier_after_a_request_for_a_hand_over():
+    """It enters again, and so waits for itself. That is the program's fault."""
+    body = (step("request_hand_over"), step("wait_for_end", whose="own"), step("with_object", ()))
+    with Cluster() as cluster:
+        outcome = run_on_threads(program_of("double_barrier", [step("with_object", body)], count=1), cluster.endpoints)
+    assert outcome.violation is None
+
+
 def test_a_seed_always_gives_the_same_run():
     program = draw_program(1, ["lock"])
     assert simulate(program).trace == simulate(program).trace

@@ -89,7 +89,7 @@ class DoubleBarrierModel(HoldModel):
         return self.begin(task, held, task.recipe, may_end=True)
 
     async def stalled(self, _judge: Task) -> str:
-        if any(self.is_live(hold) for hold in self.holds):
+        if any(self.is_live(hold) or (self.runtime.blocking and hold.keeps_place) for hold in self.holds):
             return ""
         entering = sum(call.ended == inf for call in self._entries())
         leaving = sum(call.ended == inf for call in self.calls_of("leave", "__aexit__", "__exit__"))

@@ -34,7 +34,7 @@ class Candidate:
     stopped_terms: int = 0
 
     def is_leader(self) -> bool:
-        """It has a callback, so this read must change nothing."""
+        """While its callback runs, this read must change nothing."""
         return bool(self.elector.is_leader)
 
 
@@ -144,6 +144,7 @@ class ElectionModel(HealthModel):
             if self.runtime.blocking:  # after a loss, a callback that campaigns would keep its own elector from stopping
                 steps = tuple(step for step in steps if step.body is None and step.action != "acquire")
             await self.run_body(hold, steps, clean_up, then=partial(self._loop, hold, clean_up) if loops else None)
+            hold.polled = _compat.enabled() and self.is_live(hold)  # as in 0.3, the reads of `check` now count as its work
 
         async def stopped() -> None:
             self.note(candidate.task, "on_stopped_leading")

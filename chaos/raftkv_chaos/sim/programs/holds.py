@@ -42,6 +42,8 @@ class Hold:
     task: Task
     source: Any
     """The object that it was acquired through."""
+    through_wait_for: bool = False
+    """Before Python 3.12, another task has then acquired it."""
     in_block: bool = False
     body_runs: bool = False
     protected: bool = False

@@ -131,14 +131,17 @@ class LockModel(HoldModel):
 
     @action(3, blocking=(None, None, False), timeout=TIMEOUTS_S, wait_for=WAIT_FOR_S)
     async def acquire(self, task: Task, **options: Any) -> Hold:
-        return await self._attempt(task, partial(self.call, task, self.acquirable(task), "acquire", **options))
+        hold = await self._attempt(task, partial(self.call, task, self.acquirable(task), "acquire", **options))
+        hold.through_wait_for = options.get("wait_for") is not None
+        return hold
 
     @action(2)
     async def release(self, task: Task) -> None:
         """Ends the task's own hold. It means that of another if it has never tried to acquire, or if that was passed on."""
         source = self.acquirable(task)
         holds = [hold for hold in self.holds if hold.source is source and hold.ended_at == inf]
-        if not _compat.enabled() and not any(hold.task is task and self.is_live(hold) for hold in holds[-1:]):
+        own = [hold for hold in holds[-1:] if hold.task is task and not hold.through_wait_for]
+        if not _compat.enabled() and not any(map(self.is_live, own)):
             return  # outside of the contract
         deliberate = not any(each.task is task and each.source is source for each in self.attempts)
         for hold in holds:
