@@ -91,7 +91,7 @@ tools:
 	$(APT_INSTALL) $(TOOLS)
 
 test-all: tools  ## the gate with every test in its full length, then the other environments and every planted bug (hours)
-	RAFTKV_CAMPAIGNS=full PYTEST_ADDOPTS=--timeout=1800 .ci/run
+	RAFTKV_CAMPAIGNS=full PYTEST_TIMEOUT=1800 .ci/run
 	$(MAKE) test-versions test-oldest-torch interop applications mutants
 
 docs: $(VENV)/.dev  ## the tables of settings and of etcd's flags, then the site, in build/site; while writing: .venv/bin/mkdocs serve

@@ -48,7 +48,7 @@ jobs:
     timeout-minutes: 360
     env:
       RAFTKV_CAMPAIGNS: full
-      PYTEST_ADDOPTS: --timeout=1800
+      PYTEST_TIMEOUT: 1800
     steps:
       - uses: actions/checkout@v4
         with:
