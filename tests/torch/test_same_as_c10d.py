@@ -393,6 +393,16 @@ def test_workers_save_although_the_signal_has_ended_the_reader_of_the_log(on):
     assert (node.wait(), on.job.latest().shards[0].location) == (75, "/saved")
 
 
+def test_agent_notices_the_end_of_its_workers_after_a_delay_that_outlasts_its_pause(on):
+    (on.folder / "delayed.py").write_text(
+        "import pathlib, signal, time\nfrom torch.distributed.run import main\n"
+        "def delay(*_):\n    time.sleep(0.2)\n    pathlib.Path('delayed').touch()\n"
+        "signal.signal(signal.SIGUSR2, delay)\nmain()"
+    )
+    node = on.start(work="sleep 1; kill -USR2 $PPID; await delayed", python=("-m", "raftkv.preloaded", "delayed.py"))
+    assert node.wait() == 0
+
+
 def test_is_host_starts_the_member_behind_an_address_of_another_host(tmp_path):
     with Launches(EMBEDDED, tmp_path, "") as on:
         (on.folder / "pod.py").write_text(  # a Service needs privileges, and each loopback address is one of this host

@@ -19,7 +19,6 @@ tests/torch/test_job_life.py fails if torch renames what is used here; `make tes
 import asyncio
 import fcntl
 import os
-import queue
 import signal
 import socket
 import sys
@@ -168,8 +167,12 @@ class AgentHooks:
         spec = agent.get_worker_group().spec
         self._monitor_interval_s: float = spec.monitor_interval
         spec.monitor_interval = 0  # torch reads it once, after the first start. `_pause` sleeps instead
-        self._news: queue.SimpleQueue[None] = queue.SimpleQueue()
-        """Has an item after a change of the job's status. Unlike an Event, it survives the exception of a signal handler."""
+        self._news = threading.Lock()
+        """Released after a change of the job's status. Unlike an Event, it survives the exception of a signal handler.
+
+        A SimpleQueue of Python 3.11 would wait for ever if a signal handler or the scheduler delays `get` beyond its timeout.
+        """
+        self._news.acquire()
         self._node: NodeAgent | None = None
         """Set from the first round on."""
         self._finish_by: float | None = None
@@ -217,15 +220,14 @@ class AgentHooks:
         return CLOCK.now() < self._finish_by
 
     def _on_status(self, _status: pb.JobStatus) -> None:
-        if self._news.empty():
-            self._news.put(None)
+        with suppress(RuntimeError):  # it is released already
+            self._news.release()
 
     def _pause(self, seconds: float) -> None:
         """Waits between two polls, but not after news of the job."""
         if (status := self._round_status()) is not None and status.preemption.stopping:
             seconds = min(seconds, STOPPING_POLL_S)
-        with suppress(queue.Empty):
-            self._news.get(timeout=seconds)
+        self._news.acquire(timeout=seconds)
 
     def dismiss_workers(self) -> None:
         """This node takes part in no further round, so workers that wait for one exit."""
