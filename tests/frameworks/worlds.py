@@ -28,12 +28,13 @@ from raftkv.torch._adapters.accelerate_loops import forget_world
 from raftkv.torch._loop.program import log_once
 from raftkv.torch._loop.sampler import ELASTIC_SAMPLERS
 from raftkv.torch._survival.survivors import ROUND_END_WAIT_S
+from tests.campaigns import campaign
 from tests.frameworks import programs
 from tests.frameworks.faults import Fault
 
 FORKS = multiprocessing.get_context("fork")
 ONE_NODE = pb.JobSettings(min_nodes=1, max_nodes=1)
-PATIENCE_S = 120
+PATIENCE_S = campaign(120, 900)
 
 
 @dataclass
