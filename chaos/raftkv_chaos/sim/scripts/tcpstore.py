@@ -85,6 +85,8 @@ async def large_items(stage: Stage) -> None:
         return any(each.instance and each.state.requests.leader_drops for each in stage.program.cluster.reachable())
 
     await push_and_pop(0)
+    if not stage.program.cluster.setup.knobs.knows_job_rules:  # beside an older member, the room has no limit
+        return
     await eventually(is_room_limited, True)
     for number in range(0, 30, 2):
         await asyncio.gather(stage.start(push_and_pop(number)), stage.start(push_and_pop(number + 1)))
