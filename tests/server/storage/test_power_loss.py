@@ -108,9 +108,15 @@ def allowed_outcomes(steps):
     return outcomes
 
 
+class NothingWrittenBack(Random):
+    def choice(self, seq):
+        return min(seq)
+
+
+@pytest.mark.parametrize("dice", [Random, NothingWrittenBack])
 @pytest.mark.parametrize("steps", SCRIPTS, ids=" ".join)
-def test_a_prefix_survives_with_all_that_was_synced(after_power_loss, steps):
-    assert after_power_loss(steps, Random(len(steps))) in allowed_outcomes(steps)
+def test_a_prefix_survives_with_all_that_was_synced(after_power_loss, steps, dice):
+    assert after_power_loss(steps, dice(len(steps))) in allowed_outcomes(steps)
 
 
 UNTIL_A_NEW_LOG_FILE = """
