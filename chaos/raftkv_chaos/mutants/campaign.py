@@ -32,6 +32,10 @@ class SearchBudget:
     finder_s: float = 120.0
     """Processor time for all seeds of a finder."""
 
+    def time_for_seed(self, finder: str) -> float:
+        """A test has one seed, which runs all its cases."""
+        return max(self.seed_s, self.finder_s) if kind_of(finder) == TESTS else self.seed_s
+
 
 @dataclass(frozen=True, slots=True)
 class Find:
@@ -99,11 +103,11 @@ async def campaign(
 def _hunts(mutant: Mutant, budget: SearchBudget, recorded: Find | None) -> Iterator[Hunt]:
     """Returns the hunts in the order of their expected cost: the recorded seed, its finder, then the cheapest kind of finder."""
     if recorded is not None:
-        yield Hunt(mutant.edits, recorded.finder, recorded.seed, 1, budget.seed_s, budget.finder_s)
+        yield Hunt(mutant.edits, recorded.finder, recorded.seed, 1, budget.time_for_seed(recorded.finder), budget.finder_s)
     first = recorded.finder if recorded is not None else ""
     for name in sorted(mutant.finders if budget.seeds else (), key=lambda name: (name != first, KINDS.index(kind_of(name)))):
         first_seed, seeds = (0, 1) if kind_of(name) == TESTS else (budget.first_seed, budget.seeds)
-        yield Hunt(mutant.edits, name, first_seed, seeds, budget.seed_s, budget.finder_s)
+        yield Hunt(mutant.edits, name, first_seed, seeds, budget.time_for_seed(name), budget.finder_s)
 
 
 async def _search(worker: Process, hunt: Hunt, outcome: MutantOutcome, passes: dict[tuple[str, int], bool]) -> None:

@@ -188,8 +188,14 @@ MUTANTS = (
         if self._released:
             raise LostError(self.name, RELEASED)
         if self._session.inherited:
+            self._session.check(self.name)
+        if self._stopping:
         """,
-        "if self._session.inherited:",
+        """
+        if self._session.inherited:
+            self._session.check(self.name)
+        if self._stopping and not self._released:
+        """,
     ),
     _one(
         "E17",
