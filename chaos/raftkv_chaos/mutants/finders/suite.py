@@ -1,5 +1,7 @@
 """Runs the test suite as a finder, for bugs that need no random search. Its only seed is 0."""
 
+import re
+
 import pytest
 from hypothesis import Phase, settings
 
@@ -7,6 +9,8 @@ from raftkv_chaos.mutants.finders import FailedTestError
 
 TIMEOUT_S = 30
 """Shorter than that of the suite, because many bugs make a test wait for ever."""
+TEMPORARY_FOLDER = re.compile(r"/\S*/pytest-\d+/[^/\s]+/")
+"""It differs between machines, so the record omits it."""
 
 
 class _Failures:
@@ -17,7 +21,7 @@ class _Failures:
     def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
         if report.failed and self.first is None:
             crash = getattr(report.longrepr, "reprcrash", None)
-            self.first = FailedTestError(report.nodeid, crash.message if crash else "")
+            self.first = FailedTestError(report.nodeid, TEMPORARY_FOLDER.sub("", crash.message) if crash else "")
 
 
 def find(path: str, seed: int) -> None:  # noqa: ARG001 (a finder takes a seed)
