@@ -247,6 +247,8 @@ class RaftkvRendezvous(RendezvousHandler):
         raised = None if sys.exception() is self._outer_error else sys.exception()
         only_leaves = isinstance(raised, SignalException | KeyboardInterrupt | RendezvousTimeoutError)  # the others go on
         only_leaves |= self._members is not None and self._members.lost
+        if isinstance(raised, SignalException) and self._hooks is not None:  # torch 2.6 calls this before `_after_signal`
+            self._record_signal(raised.sigval)
         reported = True
         try:
             if self._resident is not None and not self._left and not only_leaves:
@@ -355,9 +357,12 @@ class RaftkvRendezvous(RendezvousHandler):
         self._leave(unknown=True)
         raise SystemExit(self._requeue_code or 1) if under_torchrun() else RendezvousConnectionError(text)
 
-    def _after_signal(self, received: signal.Signals) -> None:
+    def _record_signal(self, received: signal.Signals) -> None:
         if self._resident is not None:
             self._resident.value.participant.preempted = received in self._signals.all
+
+    def _after_signal(self, received: signal.Signals) -> None:
+        self._record_signal(received)
         self._leave()
         self._signals.pass_on(received)
         if self._requeue_code and under_torchrun():
