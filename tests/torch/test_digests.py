@@ -92,6 +92,7 @@ def test_checkpoint_without_digests_loads_and_says_so(tmp_path, capsys):
     assert "not verified" in capsys.readouterr().err
 
 
+@pytest.mark.filterwarnings("ignore:The epoch parameter")  # SequentialLR of torch 2.6 passes it
 def test_schedule_continues_if_its_rate_is_a_tensor(tmp_path):
     def build():
         model = torch.nn.Linear(2, 1)
