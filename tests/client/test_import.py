@@ -70,6 +70,7 @@ def test_every_module_can_be_the_first_that_a_program_imports() -> None:
     """Modules that are loaded on first use are imported in a thread, which must not wait for a module that waits for it."""
     program = """
         import os, signal
+        import asyncio, dataclasses, google.protobuf.descriptor_pb2  # once, instead of in each child
         from pathlib import Path
         import raftkv
 

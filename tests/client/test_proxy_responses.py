@@ -69,7 +69,8 @@ async def test_the_outcome_of_a_write_is_unknown_after_an_incomplete_response(re
             await client.put("key", "value")
         with pytest.raises(RequestError) as raised:
             await client.get("key")
-        assert type(raised.value) is RequestError
+        # grpcio 1.49 reports an error page as a broken stream, after which a read is retried.
+        assert type(raised.value) is RequestError or str(raised.value).endswith("Stream removed")
 
 
 @pytest.mark.parametrize("status", [b"200", b"500"])
