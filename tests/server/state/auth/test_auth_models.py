@@ -3,6 +3,7 @@
 import asyncio
 import hashlib
 import re
+import threading
 from itertools import product
 from random import Random
 
@@ -79,7 +80,11 @@ async def test_the_queue_of_passwords_has_the_same_room_after_each_burst(monkeyp
     hasher = passwords.PasswordHasher(4)
     try:
         for burst in (5, 1, 3, 4):
-            results = await asyncio.gather(*(hasher.matches("x", b"") for _ in range(burst)), return_exceptions=True)
+            all_arrived = threading.Event()
+            hasher._thread.submit(all_arrived.wait)  # a hash that ends during the burst would make room
+            calls = asyncio.gather(*(hasher.matches("x", b"") for _ in range(burst)), return_exceptions=True)
+            asyncio.get_running_loop().call_soon(all_arrived.set)
+            results = await calls
             assert sum(isinstance(each, TooManyRequestsError) for each in results) == max(0, burst - 3)
     finally:
         hasher.stop()
