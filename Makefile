@@ -147,7 +147,7 @@ $(OLDEST_TORCH)/.done: $(VENV)/.dev
 	$(CONDA_CREATE) "$(abspath $(OLDEST_TORCH))" 'pytorch=2.6.0=cpu_generic*' numpy \
 	  python=$$($(BIN)/python -c "import sysconfig; print(sysconfig.get_python_version())")
 	$(BIN)/python tests/torch/see.py $(OLDEST_TORCH)
-	$(OLDEST_TORCH)/bin/python -m pip install --quiet --disable-pip-version-check --no-compile transformers==4.57.6 accelerate==1.16.0 lightning==2.5.0.post0 torchdata==0.11.0
+	$(OLDEST_TORCH)/bin/python -m pip install --quiet --disable-pip-version-check --no-compile transformers==4.57.6 accelerate==1.16.0 lightning==2.5.0.post0 submitit==1.5.4 torchdata==0.11.0
 	touch $@
 
 # Debian's Chromium: playwright's own cannot be had everywhere.
