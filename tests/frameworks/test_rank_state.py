@@ -183,6 +183,8 @@ def test_state_may_differ_by_the_rounding_of_a_reduction_and_a_save_limits_the_s
 
 
 def by_hand(**options):
+    if os.environ["WORLD_SIZE"] != "1":
+        dist.init_process_group("gloo")
     torch.manual_seed(0)
     state = {"weight": torch.zeros(1)}
     step = checkpoint.load(state, folder="saved", **options)
