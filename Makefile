@@ -26,7 +26,7 @@ help:
 test: lint contracts  ## the linter, the types and the quick tests; needs only Python and PyPI
 	@$(MAKE) --no-print-directory --jobs=2 types unit
 
-gate:  ## what each change must pass: all suites, in their short forms (50 minutes, on Debian)
+gate:  ## what each change must pass: all suites, in their short forms (35 to 55 minutes, on Debian)
 	.ci/run
 
 FAST_TESTS = tests/test_*.py tests/errors tests/server/encoding tests/training
