@@ -8,13 +8,13 @@ from pathlib import Path
 
 import pytest
 
-from tests.suites import MARKED_PATHS, SUITES
+from tests.suites import MARKED_FOLDERS, SUITES
 
 ROOT = Path(__file__).parents[1]
 
 
-def test_each_marked_path_exists():
-    assert [each for paths in MARKED_PATHS.values() for each in paths.split() if not (ROOT / "tests" / each).exists()] == []
+def test_each_marked_folder_exists():
+    assert [each for paths in MARKED_FOLDERS.values() for each in paths.split() if not (ROOT / "tests" / each).is_dir()] == []
 
 
 def test_the_makefile_runs_each_suite():

@@ -9,6 +9,8 @@ import pytest
 from raftkv.testing.ports import Ports
 from tests.embed.leftovers import kill_all, processes_with
 
+pytestmark = pytest.mark.jax
+
 PROGRAM = "import jax, raftkv.jax; jax.distributed.initialize(cluster_detection_method='raftkv'); print(jax.process_index(), jax.process_count())"
 
 

@@ -17,6 +17,8 @@ from raftkv.pb.rendezvous import CLOSED, DONE, SUCCEEDED
 from tests.client.test_guide import DOCS, EXAMPLE
 from tests.harness.raftkv import RaftkvCluster
 
+pytestmark = pytest.mark.jax
+
 GUIDE = DOCS / "training/jax.md"
 SCRIPT = Path(__file__).with_name("training_process.py")
 AGAIN = 75

@@ -4,12 +4,15 @@ import os
 import subprocess
 import sys
 
+import pytest
+
 from raftkv.client import BlockingClient
 from raftkv.client.jobs.settings import job_settings
 from raftkv.pb.rendezvous import SUCCEEDED
 from tests.harness.raftkv import RaftkvCluster
 
 
+@pytest.mark.jax
 def test_the_variable_reopens_a_failed_job(tmp_path):
     with RaftkvCluster(tmp_path) as cluster, BlockingClient(cluster.endpoints, timeout=30) as client:
         job = client.rendezvous("train")

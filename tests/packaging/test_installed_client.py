@@ -10,12 +10,13 @@ import pytest
 
 from raftkv.testing import Cluster
 
-INSTALLED = Path(os.environ["RAFTKV_CLIENT_INSTALLED"])
+pytestmark = pytest.mark.client
+
 ROOT = Path(__file__).parents[2]
 
 
 def python(program, *arguments):
-    command = [INSTALLED / "bin/python", "-I", "-c", textwrap.dedent(program), *arguments]
+    command = [Path(os.environ["RAFTKV_CLIENT_INSTALLED"], "bin/python"), "-I", "-c", textwrap.dedent(program), *arguments]
     return subprocess.run(command, capture_output=True, text=True, check=False, timeout=100)
 
 

@@ -1,9 +1,13 @@
 """The recipe for accelerate in docs/training/schedulers.md."""
 
+import pytest
+
 from raftkv.client import BlockingClient
 from raftkv.pb import rendezvous as pb
 from tests.torch.agents import Agent, agents, wait_until
 from tests.torch.recipes import recipe, words, write_stoppable_program
+
+pytestmark = pytest.mark.frameworks
 
 ACCELERATE = ("-m", "accelerate.commands.launch")
 

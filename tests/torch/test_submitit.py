@@ -4,10 +4,14 @@ import os
 import re
 import signal
 
+import pytest
+
 from raftkv.client import BlockingClient
 from raftkv.pb import rendezvous as pb
 from tests.torch.agents import Agent, agents, descendants, wait_until
 from tests.torch.recipes import recipe, write_stoppable_program
+
+pytestmark = pytest.mark.frameworks
 
 HERE = {
     '"logs"': '"logs", cluster="local"',
