@@ -13,6 +13,8 @@ from pathlib import Path
 
 import pytest
 
+from raftkv.testing.processes import Process
+from raftkv_chaos.rigs.raftkv import RaftkvCluster
 from tests.surface.releases import ROOT, environment_of
 
 pytestmark = pytest.mark.timeout(300)
@@ -44,5 +46,11 @@ def test_a_released_program_passes_on_this_version(program, raftkv_node, tmp_pat
 
 @pytest.mark.exhaustive
 @pytest.mark.parametrize(("program", "release"), [case(each, each.parent.name) for each in PROGRAMS], indirect=["release"])
-def test_a_released_program_passes_on_its_release(program, release, raftkv_node, tmp_path):
-    assert exit_code(program, release, raftkv_node, tmp_path / "work") == 0
+@pytest.mark.parametrize("member", ["released", "upgraded"])
+def test_a_released_program_passes_on_its_release(program, release, member, tmp_path):
+    cluster = RaftkvCluster(tmp_path)
+    (node,) = cluster.nodes
+    if member == "released":
+        node.process = Process("release", node.process.command, log=node.log, environment=environment_of(release))
+    with cluster:
+        assert exit_code(program, release, cluster, tmp_path / "work") == 0
