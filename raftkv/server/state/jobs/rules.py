@@ -8,7 +8,7 @@
         fractions of hang_factor
     4   reports for several workers and nodes, common_shards, shards and jobs deleted or replaced in slices,
         `identical_workers`
-    5   runs, ranks by name in a world of new nodes, `cooling_down`, no exclusion when all nodes have failed
+    5   runs, ranks by name in a world of new agents, `cooling_down`, no exclusion when all nodes have failed
 
 All members must apply an entry alike, also during an upgrade. So a cluster follows a version only when its leader has seen that all
 members know it, and has written that to the log (JobRules). Until then

@@ -243,7 +243,8 @@ class JobStateMachine:
             return
         ready = [member.eligible() for member in job.ready.values()]
         chosen = choose(ready, job.last, job.size_with(len(ready)))
-        if job.rules >= 5 and not any(each.node in job.last.ranks for each in chosen):
+        has_agent = any(job.members[each.node].command for each in chosen)  # other launchers keep the order of arrival
+        if has_agent and not any(each.node in job.last.ranks for each in chosen):
             chosen = assign(chosen, job.last, RankOrder.NATURAL)  # rank 0 returns to the host that has its local files
         ranked = assign(chosen, job.last, job.settings.rank_order)
         world = world_of(job, ranked, self._writer.revision)

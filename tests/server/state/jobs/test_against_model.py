@@ -135,8 +135,6 @@ class Model:
         kept = {node: self.world.index(node) for node in chosen if node in self.world and self.world.index(node) < size}
         moved = [node for node in self.world if node in chosen and node not in kept]
         new = [node for node in self.ready if node in chosen and node not in self.world]
-        if len(new) == size:
-            new.sort()
         holes = [rank for rank in range(size) if rank not in kept.values()]
         kept.update(zip([*moved, *new], holes, strict=True))
         self.world = sorted(chosen, key=kept.__getitem__)

@@ -130,13 +130,14 @@ def test_job_of_earlier_agents_is_compared_by_its_program(program, phase):
     assert left(succeeded(jobs)).join("a", program=program, command=f"7 {program}").phase == phase
 
 
-def test_world_of_new_nodes_is_ordered_by_name():
+@pytest.mark.parametrize(("command", "order"), [("7 train", [1, 9, 10]), ("", [10, 1, 9])])
+def test_world_of_new_nodes_is_ordered_by_name_only_if_they_are_agents(command, order):
     jobs = Jobs(settings(3, 3))
-    jobs.join_all("n10", "n9", "n1")
-    assert jobs.world() == ["n1", "n9", "n10"]
-    jobs.die(*jobs.world())
-    jobs.join_all("m3", "m1", "m2")
-    assert jobs.world() == ["m1", "m2", "m3"]
+    for prefix in "nm":
+        for number in (10, 1, 9):
+            jobs.join(f"{prefix}{number}", command=command)
+        assert jobs.world() == [f"{prefix}{number}" for number in order]
+        jobs.die(*jobs.world())
 
 
 def fail_round(jobs, first):
