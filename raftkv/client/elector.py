@@ -172,7 +172,7 @@ class Elector:
             block.cancellable = False  # a second cancellation would interrupt the callback's clean-up
             term._work.excuse(lambda each: each.is_caller and not each.main)
             # In other programs, the term lasts during the callback's clean-up.
-            if term._stop_timeout_s is not None or term._work.declared:
+            if term._is_explicit:
                 term._stop(term._timeout_s(supervised=True))
         return self._campaign
 

@@ -342,6 +342,11 @@ class Held:
         self._has_waited = True
         return await self._session.finish(self._deleting)
 
+    @property
+    def _is_explicit(self) -> bool:
+        """Whether the program has used `stop_timeout` or `working()`, and so was not written for 0.3."""
+        return self._stop_timeout_s is not None or self._work.declared
+
     def _timeout_s(self, *, supervised: bool = False) -> float:
         """The `stop_timeout`. `supervised`: for `raftkv hand-over` and `Elector.stop`, whose callers have their own timeout."""
         if self._stop_timeout_s is not None:
@@ -354,6 +359,8 @@ class Held:
             return
         if not self._stopping:
             self._stopping = True
+            if reason and not self._is_explicit and _compat.enabled():
+                grace_s = 0  # programs for 0.3 rely on stopping as after a loss
             if reason:
                 self._announce_loss(reason)
             self.ended.set()

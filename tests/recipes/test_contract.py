@@ -16,7 +16,7 @@ from raftkv.recipes.lock import Lock
 from raftkv.recipes.party import Party
 from raftkv.recipes.requests import put, txn
 from tests.recipes.inference import inference  # noqa: F401 - a fixture
-from tests.recipes.memory_cluster import client, settle, simulate, spawn
+from tests.recipes.memory_cluster import cancelled, client, settle, simulate, spawn
 
 
 async def piece(held, seconds=1000, clean_up=0):
@@ -83,6 +83,30 @@ def test_a_planned_end_gives_a_grace_and_keeps_the_key_until_stop_timeout(cause,
 
     simulate(scenario)
     assert ("released although its work has not stopped" in caplog.text) == (stop_timeout != inf)
+
+
+@pytest.mark.parametrize("cause", ["request", "health"])
+@pytest.mark.parametrize("stop_timeout", [None, 20])
+def test_only_a_function_that_could_be_for_0_3_is_cancelled_as_after_a_loss(cause, stop_timeout):
+    async def scenario(cluster):
+        healthy = [True]
+        check = HealthCheck(lambda: healthy, interval=0.1, failures=1) if cause == "health" else None
+        finished = []
+
+        async def work(leadership):
+            healthy.clear()
+            if cause == "request":
+                cluster.txn(txn([], [put(leadership.key + HAND_OVER, b"")]))
+            await settle(1)
+            finished.append(leadership)
+
+        async with client(cluster) as sessions:
+            leading = spawn(Election(sessions, "x", stop_timeout=stop_timeout).run(work, healthy=check))
+            await settle(2)
+            await cancelled(leading)
+        return bool(finished)
+
+    assert simulate(scenario) == (stop_timeout is not None or not private_names.enabled())
 
 
 @pytest.mark.parametrize(("cause", "seconds"), [("resign", 10), ("request", 103)])

@@ -20,6 +20,7 @@ from typing import Any
 
 from raftkv.client import Put
 from raftkv.errors import LeaseNotFoundError, LostError
+from raftkv.recipes import _compat
 from raftkv_chaos.sim.programs.model import PATIENCE_S, Call, Model, Task, Work, action
 from raftkv_chaos.sim.programs.program import TTL_S, Steps
 
@@ -62,10 +63,19 @@ class Hold:
     released_itself: bool = False
     resigned: bool = False
     """Whether it was not lost when `ended` was set."""
+    stops_at_once: bool = False
+    """Whether it has ended by a hand-over or bad health in a program that 0.3 could run."""
     notified_at: float = inf
     """When `ended` was set. Known only in the simulator."""
     left_at: float = 0.0
     """When its last work has left."""
+
+    @property
+    def grace_s(self) -> float:
+        """How long its tasks may go on after a planned end."""
+        if self.stops_at_once:
+            return 0.0
+        return TTL_S / 2 if self.check else GRACE_S
 
     @property
     def keeps_place(self) -> bool:
@@ -114,6 +124,7 @@ class HoldModel(Model):
         def on_ended() -> None:
             hold.notified_at = self.runtime.now()
             hold.resigned = not held.lost.announced
+            hold.stops_at_once = not (hold.resigned or held._work.declared) and _compat.enabled()
 
         if not self.runtime.blocking:
             held.ended.add_callback(on_ended)
@@ -172,8 +183,7 @@ class HoldModel(Model):
         if self.program.recipe == "party":
             has_cause = not hold.resigned
         else:
-            grace_s = TTL_S / 2 if hold.check else GRACE_S
-            has_cause = not released_itself and self.runtime.now() >= hold.notified_at + grace_s - 0.001
+            has_cause = not released_itself and self.runtime.now() >= hold.notified_at + hold.grace_s - 0.001
         if not has_cause:
             self.report("needless error", f"work of {hold.held!r} is cancelled")
 
@@ -187,9 +197,8 @@ class HoldModel(Model):
     def on_worked(self, task: Task) -> None:
         for hold in self.holds if not self.runtime.blocking else ():
             relies = task in hold.pieces or (hold.task is task and hold.protected and not hold.task_knows)
-            has_grace = (
-                not self.calm or self.program.recipe == "party" or self.runtime.now() < hold.notified_at + GRACE_S + SLACK_S
-            )
+            limit = hold.notified_at + (0.0 if hold.stops_at_once else GRACE_S) + SLACK_S
+            has_grace = not self.calm or self.program.recipe == "party" or self.runtime.now() < limit
             if relies and (hold.held._key_lost or not has_grace):
                 self.report("work after loss", f"{task.name} goes on in the block of {hold.held!r}")
 
