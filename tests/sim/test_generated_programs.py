@@ -114,6 +114,20 @@ def test_what_the_contract_has_no_cause_for_is_found(monkeypatch, found_by, name
     assert simulate(program).violation.found_by == found_by
 
 
+def test_a_grace_for_a_program_of_0_3_after_a_hand_over_is_found(monkeypatch):
+    leader = [step("lead", (step("work", seconds=1), step("work", seconds=1)), form="run", clean_up=0)]
+    program = program_of("election", leader, [step("work", seconds=0.3), step("request_hand_over")])
+    assert simulate(program).violation is None
+    monkeypatch.setattr("raftkv.recipes.held.Held._is_explicit", True)
+    assert simulate(program).violation.found_by == "work after loss"
+
+
+def test_no_program_declares_work_of_a_term_whose_loop_only_polls():
+    poller = [step("poll_elector", piece=0.5, callback=False, check="")]
+    helper = [step("work", seconds=0.2), step("working", whose="any", seconds=1, clean_up=0, releases=True)]
+    assert simulate(program_of("election", poller, poller, helper)).violation is None
+
+
 def test_programs_pass_on_threads():
     drawn = (draw_program(seed) for seed in range(1000))
     short = (each for each in drawn if all(fault.for_s < 1 for fault in each.faults) and "3.5" not in str(each))

@@ -187,6 +187,8 @@ class LockModel(HoldModel):
     async def working(self, task: Task, whose: str, **options: Any) -> None:
         if (hold := self.find(task, whose)) is None:
             return
+        if hold.polled and hold.body_runs:  # after the first `working()`, the client waits for no loop that polls
+            return
         was_live = self.is_live(hold)
         try:
             with self.use(hold.held, "working")():
