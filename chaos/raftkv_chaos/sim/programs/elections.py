@@ -232,6 +232,7 @@ class ElectionModel(HealthModel):
         for candidate in self.candidates:
             if candidate.task.process == task.process:
                 await self.call(task, candidate.elector, "stop")
+        await super().let_go(task)  # a callback may have acquired something meanwhile
 
     async def check_end(self, _judge: Task) -> None:
         for each in self.candidates:

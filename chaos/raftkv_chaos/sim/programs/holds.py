@@ -79,8 +79,8 @@ class Hold:
 
     @property
     def keeps_place(self) -> bool:
-        """After a request for a hand-over, the key stays until the block has ended, and a thread cannot be stopped."""
-        return self.ended_at == inf or (self.body_runs and self.held.hand_over_requested.is_set())
+        """After a request for a hand-over, the key stays until the block has ended, and for a task that has polled."""
+        return self.ended_at == inf or ((self.body_runs or self.polled) and self.held.hand_over_requested.is_set())
 
 
 async def _together(form: str, *calls: Coroutine[Any, Any, None]) -> None:
