@@ -72,7 +72,7 @@ class Hold:
 
     @property
     def grace_s(self) -> float:
-        """How long its tasks may go on after a planned end."""
+        """Seconds from a planned end to the cancellation of its tasks."""
         if self.stops_at_once:
             return 0.0
         return TTL_S / 2 if self.check else GRACE_S
