@@ -5,7 +5,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-RELEASES = ("883f559", "6135a4e", "d2c8063", "892d42ce", "ff922b17")
+RELEASES = ("883f559", "6135a4e", "d2c8063", "892d42ce", "ff922b17", "b22519f9")
 ROOT = Path(__file__).parents[2]
 
 
