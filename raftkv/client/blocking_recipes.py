@@ -151,6 +151,7 @@ class BlockingJob(BlockingHeld):
 
     done = blocking(Job.done)
     failed = blocking(Job.failed)
+    _keep_for_work = direct(Job._keep_for_work)
 
 
 class BlockingReadWriteLock(BlockingRecipe[ReadWriteLock]):
@@ -219,6 +220,7 @@ class BlockingQueue(BlockingRecipe[Queue]):
         try:
             yield job
         except BaseException as error:
+            job._keep_for_work()
             job._end_block(block, type(error))
             (job.failed if isinstance(error, Exception) else job.release)()
             raise

@@ -158,7 +158,7 @@ class Elector:
         from_inside = any(block.running and block.encloses_caller and not block.main for block in work)
         if campaign is not None and not from_inside and asyncio.current_task() not in {campaign, self._ending}:
             async with within(seconds, lambda: f"the elector of {self.name} has not stopped"):
-                await asyncio.wait([campaign])
+                await (asyncio.wait([campaign]) if self._leadership is None else self._leadership._work.wait(campaign))
 
     async def _begin_stop(self, timeout_s: float = inf) -> "asyncio.Task[None] | None":
         self._stopping = True
@@ -173,7 +173,7 @@ class Elector:
             term._work.excuse(lambda each: each.is_caller and not each.main)
             # In other programs, the term lasts during the callback's clean-up.
             if term._is_explicit:
-                term._stop(term._timeout_s(supervised=True))
+                term._stop(term._timeout_s())
         return self._campaign
 
     async def __aenter__(self) -> Self:
@@ -242,7 +242,7 @@ class Elector:
             block.uncancel()
             self._pollers.remove_caller()
             if not term._stopping:
-                term._stop(term._timeout_s(supervised=self._stopping))
+                term._stop(term._timeout_s())
             self._disconnected.remove_callback(on_disconnected)
             self._ending = asyncio.get_running_loop().create_task(self._end_term())
             self._ending.add_done_callback(lambda _: term._work.remove(block))
@@ -339,6 +339,8 @@ class BlockingElector(BlockingTwin[Elector]):
 
     def stop(self, timeout: float | None = None) -> None:
         """Withdraws the candidate. A leader waits for its work, and then lets the next one lead. Idempotent.
+
+        It does not wait for tasks of the calling thread's event loop, which it blocks. The key stays until they have left.
 
         Raises:
             TimeoutError: The work has not left within `timeout` seconds. It resigns when it has.

@@ -26,6 +26,8 @@ REPORT_INTERVAL_S = 1.0
 FIND_ATTEMPTS = 8
 """Enough to outlast both."""
 BATCH_KEYS = 250
+MAX_WORK_CHARS = 255
+"""The cluster keeps no more."""
 
 
 class ReportedOwners(Owners):
@@ -37,6 +39,7 @@ class ReportedOwners(Owners):
         self._dispatcher: CallDispatcher | None = None
         self._keys: dict[bytes, tuple[bool, float]] = {}
         """Whether each is held, and since when."""
+        self._stopping_for: dict[bytes, str] = {}
         self._unreported: dict[bytes, None] = {}
         self._reporting: asyncio.Task[None] | None = None
         self._term = 0
@@ -47,6 +50,7 @@ class ReportedOwners(Owners):
         """Called with the Raft term of each grant and renewal of a lease. A new leader knows no owners."""
         if (dispatcher := self._get_dispatcher()) is not self._dispatcher:  # in a forked child, or on another event loop
             self._dispatcher, self._keys, self._unreported, self._reporting = dispatcher, {}, {}, None
+            self._stopping_for = {}
         if term != self._term:
             self._term, self._supported, self._unreported = term, True, dict.fromkeys(self._keys)
             self._report_soon()
@@ -60,7 +64,15 @@ class ReportedOwners(Owners):
 
     def remove(self, key: bytes) -> None:
         self._keys.pop(key, None)
+        self._stopping_for.pop(key, None)
         self._unreported.pop(key, None)
+
+    def set_stopping(self, key: bytes, work: str) -> None:
+        work = _text(work[:MAX_WORK_CHARS])
+        if key in self._keys and self._stopping_for.get(key) != work:
+            self._stopping_for[key] = work
+            self._unreported[key] = None
+            self._report_soon()
 
     def _report_soon(self) -> None:
         dispatcher, idle = self._dispatcher, self._reporting is None or self._reporting.done()
@@ -77,7 +89,8 @@ class ReportedOwners(Owners):
                 del self._unreported[key]
                 holds, since = self._keys[key]
                 age_ms = round(1000 * (dispatcher.loop.time() - since))
-                request.owners.add(key=key, host=host, pid=os.getpid(), program=program, holds=holds, age_ms=age_ms)
+                owner = request.owners.add(key=key, host=host, pid=os.getpid(), program=program, holds=holds, age_ms=age_ms)
+                owner.stopping_for = self._stopping_for.get(key, "")
             try:
                 if keys:
                     self._reported_at = dispatcher.loop.time()
@@ -97,6 +110,9 @@ class ReportedOwners(Owners):
                 break
             await asyncio.sleep(2 * REPORT_AFTER_S)
         return list(found.values())
+
+    async def find_stopping(self, keys: Sequence[bytes]) -> dict[bytes, str]:
+        return {owner.key: owner.stopping_for for owner in await self._find(keys) if owner.stopping_for}
 
     async def _find(self, keys: Sequence[bytes]) -> list[KeyOwner]:
         owners: list[KeyOwner] = []

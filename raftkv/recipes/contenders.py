@@ -33,6 +33,13 @@ class Owners:
     def remove(self, key: bytes) -> None:
         """Reverses `add`."""
 
+    def set_stopping(self, key: bytes, work: str) -> None:
+        """Called while a hold that has ended keeps its key for `work`."""
+
+    async def find_stopping(self, keys: Sequence[bytes]) -> dict[bytes, str]:  # noqa: ARG002   # for subclasses
+        """Returns the keys of holders that are stopping, with the work for which each waits."""
+        return {}
+
     async def describe(self, contenders: Sequence[Contender]) -> list[Contender]:
         """Returns the contenders with what is known about their processes."""
         return list(contenders)

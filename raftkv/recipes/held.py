@@ -9,6 +9,8 @@
 3. A planned end from outside sets `ended`, cancels tasks after the grace, and deletes the key as the diagram shows.
 4. Work that releases its own hold continues, and a function is never run again because its own program resigned.
 5. `held.release()` ends that hold and no other, from any task or thread.
+
+No rule can tell slow work from hung work, so in doubt the key stays: a delay is better than an overlap.
 """
 
 import asyncio
@@ -25,7 +27,7 @@ from raftkv.errors import CompactedError, ConnectError, LostError
 from raftkv.pb import kv, rpc
 from raftkv.recipes import _compat
 from raftkv.recipes.caller import ANY_THREAD, CALLING_THREAD, running_task
-from raftkv.recipes.key_names import HAND_OVER
+from raftkv.recipes.key_names import HAND_OVER, hand_over_timeout_s
 from raftkv.recipes.log import ClientLogger
 from raftkv.recipes.open_blocks import OpenBlocks
 from raftkv.recipes.protocol import KV, UnaryKV
@@ -44,6 +46,8 @@ GRACE_S = 3.0
 """After a planned end, a task has this time to leave without an error, but at most half of `stop_timeout`."""
 MIN_STOP_TIMEOUT_S = 10.0
 """The default `stop_timeout` of a release is the TTL, but at least this."""
+LONG_WAIT_S = 10.0
+"""A wait for the work that has no limit is logged after this time."""
 HELPER_WAIT_S = 0.25
 """How long a release from inside the work waits for the rest of that work, which may be waiting for the release."""
 WATCH_AFTER_S = 0.05
@@ -121,6 +125,8 @@ class Held:
         """Set when an operator requests a hand-over. Code without a block should then release it."""
         self._session = session
         self._stop_timeout_s: float | None = None
+        self._release_timeout_s = max(session.ttl, MIN_STOP_TIMEOUT_S)
+        """The default `stop_timeout` of a call of `release`."""
         self._stopping = False
         self._released = False
         self._key_lost = False
@@ -130,6 +136,7 @@ class Held:
         """Done when it is released or lost."""
         self._request_pending = False
         """Whether an operator still waits for a hand-over."""
+        self._request_timeout_s = inf
         self._watched_revision = place.revision
         self._work = Work()
         self._blocks: OpenBlocks[Block] = OpenBlocks()
@@ -178,7 +185,8 @@ class Held:
         """Declares a `with` block in any task or thread as work of this hold: a planned end keeps the key until it has left.
 
         Raises:
-            LostError: The hold had ended before the block, its end has cancelled the task, or its key was lost during the block.
+            LostError: The hold had ended before the block, its end has cancelled the task, or its key was lost during the block,
+                also to a hand-over or bad health after `stop_timeout`.
         """
         self._work.declared = True
         block = self._work.enter(running_task(), threading.get_ident(), main=False)
@@ -186,7 +194,7 @@ class Held:
             if self.ended.is_set():  # after entering, because the event loop sets `ended` and then reads the blocks
                 raise self._end_error()
             yield
-            if not self.inherited and (self._key_lost or self._is_lost_by_clock()):
+            if not self.inherited and (self._key_lost or self._is_lost_by_clock() or (block.overdue and self.lost.announced)):
                 raise self._end_error()
         except asyncio.CancelledError:
             if block.uncancel():
@@ -322,7 +330,7 @@ class Held:
         from_inside = CALLING_THREAD.get() == ANY_THREAD or any(block.encloses_caller for block in self._work)
         grace_s = GRACE_S + HELPER_WAIT_S if from_inside else GRACE_S
         from_inside = _compat.on_release(self, from_inside=from_inside)
-        self._stop(self._timeout_s(), grace_s=grace_s, attempt=attempt)
+        self._stop(self._timeout_s(self._release_timeout_s), grace_s=grace_s, attempt=attempt)
         return await self._deleted(HELPER_WAIT_S if from_inside else max(self._session.limit, grace_s + HELPER_WAIT_S))
 
     async def _release_after_work(self) -> None:
@@ -336,7 +344,7 @@ class Held:
 
     async def _deleted(self, work_wait_s: float) -> bool:
         if not self._over.done():
-            await asyncio.wait([self._over], timeout=None if isinf(work_wait_s) else work_wait_s)
+            await self._work.wait(self._over, None if isinf(work_wait_s) else work_wait_s)
         if self._deleting is None:
             return self._over.done()
         self._has_waited = True
@@ -347,11 +355,8 @@ class Held:
         """Whether the program has used `stop_timeout` or `working()`, and so was not written for 0.3."""
         return self._stop_timeout_s is not None or self._work.declared
 
-    def _timeout_s(self, *, supervised: bool = False) -> float:
-        """The `stop_timeout`. `supervised`: for `raftkv hand-over` and `Elector.stop`, whose callers have their own timeout."""
-        if self._stop_timeout_s is not None:
-            return self._stop_timeout_s
-        return inf if supervised else max(self._session.ttl, MIN_STOP_TIMEOUT_S)
+    def _timeout_s(self, default_s: float = inf) -> float:
+        return default_s if self._stop_timeout_s is None else self._stop_timeout_s
 
     def _stop(self, timeout_s: float, *, reason: str = "", grace_s: float = GRACE_S, attempt: Attempt | None = None) -> None:
         """Begins a planned end, or shortens its times. With a `reason`, the program has not chosen it, so `lost` is set, too."""
@@ -365,6 +370,10 @@ class Held:
                 self._announce_loss(reason)
             self.ended.set()
             self._work.when(lambda: not self._work.running, partial(self._delete, attempt or self._delete_key))
+            if self._work.running:
+                self._work.follow(self._over, partial(self._session.owners.set_stopping, self.key))
+                if isinf(timeout_s):
+                    self._over.get_loop().call_later(LONG_WAIT_S, self._log_long_wait)
         if self._work.running:
             self._work.cancel_after(min(grace_s, timeout_s / 2) if self._EXCLUSIVE else 0)
             self._work.give_up_after(timeout_s, lambda block: bool(block.task or block.thread), self._log_overlap)
@@ -383,6 +392,7 @@ class Held:
                 self._work.enter(None, ANY_THREAD)
             self._stop(stop_timeout_s, reason=reason)
 
+        self._release_timeout_s = max(self._release_timeout_s, stop_timeout_s)
         self._checking = self._session.start(check())
 
     @property
@@ -393,6 +403,15 @@ class Held:
     def _excuse_closer(self) -> None:
         self._work.excuse(lambda block: block.is_caller)
         _compat.on_close(self)
+
+    def _log_long_wait(self) -> None:
+        if not self._over.done():
+            _OVERLAP_LOG.warning(
+                "%s: still stopping after %g s, and keeps its key for %s. End that work when `ended` is set, or pass stop_timeout",
+                self.name,
+                LONG_WAIT_S,
+                self._work.describe(),
+            )
 
     def _log_overlap(self) -> None:
         if self._EXCLUSIVE and not self._key_lost:
@@ -440,23 +459,25 @@ class Held:
                 if any(event.type == kv.Event.DELETE and event.kv.key == self.key for event in response.events):
                     return
                 if requests := [event for event in response.events if event.kv.key == self.key + HAND_OVER]:
-                    self._on_request(requests[-1].kv.mod_revision, pending=requests[-1].type == kv.Event.PUT)
+                    last = requests[-1]
+                    self._on_request(last.kv.mod_revision, last.kv if last.type == kv.Event.PUT else None)
 
     async def _read_keys(self) -> int | None:
         """Replaces events that were compacted. Returns the current revision; None: the key was deleted."""
         response = await self._session.store.txn(txn([self.guard()], [get(one(self.key + HAND_OVER))]))
         if not response.succeeded:
             return None
-        self._on_request(response.header.revision, pending=found(response, 0) is not None)
+        self._on_request(response.header.revision, found(response, 0))
         return response.header.revision
 
-    def _on_request(self, revision: int, *, pending: bool) -> None:
-        self._watched_revision, self._request_pending = revision, pending
-        if not pending:
+    def _on_request(self, revision: int, request: kv.KeyValue | None) -> None:
+        self._watched_revision, self._request_pending = revision, request is not None
+        if request is None:
             return
+        self._request_timeout_s = hand_over_timeout_s(request.value)
         self.hand_over_requested.set()
         if self._work.running or self._work.declared:
-            self._stop(self._timeout_s(supervised=True), reason=REQUESTED)
+            self._stop(self._timeout_s(), reason=REQUESTED)
 
     def _session_lost(self) -> None:
         self._lose(self._session.lost_reason)

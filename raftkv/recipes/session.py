@@ -179,6 +179,7 @@ class Session:
         running = [held._work for held in self.holds if held._work.running]
         for work in running:
             work.give_up_after(CLOSE_TIMEOUT_S, lambda block: block.task is None and block.thread is not None)
+            work.give_up_after(0, lambda block: block.needs_calling_thread)
             work.give_up_after(self._keeper.remaining, lambda _: True)
         for work in running:
             await work.stopped()

@@ -1,6 +1,7 @@
 """The work of a hold: its open `with` blocks, in tasks and threads. `held` has the contract."""
 
 import asyncio
+import threading
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from contextvars import ContextVar
@@ -15,6 +16,7 @@ from raftkv.recipes.signal import PROCESS_ENDS
 _ENCLOSING: ContextVar[tuple[ref["Block"], ...]] = ContextVar("raftkv_enclosing_blocks", default=())
 REPORT_AFTER_S = 5.0
 """After a loss, the block of a task that is still open after this time is logged."""
+FOLLOW_INTERVAL_S = 0.2
 
 
 class Block:
@@ -55,6 +57,21 @@ class Block:
         if self.thread is None or self.thread != CALLING_THREAD.get():
             return False
         return self.main or self.task is None or self.task is asyncio.current_task(self.task.get_loop())
+
+    @property
+    def needs_calling_thread(self) -> bool:
+        """Whether it is in a task that cannot run during the current call, which blocks the thread of its event loop."""
+        return not self.main and self.task is not None and self.thread == CALLING_THREAD.get()
+
+    def __str__(self) -> str:
+        if self.main:
+            return "a call of release()" if self.thread == ANY_THREAD else "its block, function or callback"
+        if self.task is not None:
+            return f"working() in task {getattr(self.task.get_coro(), '__qualname__', self.task.get_name())}"
+        if self.thread is None:
+            return "code that polls is_leader, which may refuse a hand-over"
+        names = {each.ident: each.name for each in threading.enumerate()}
+        return f"working() in thread {names.get(self.thread, self.thread)}"
 
     def cancel(self) -> None:
         """Cancels the task, unless that is the caller, which gets an exception instead."""
@@ -178,6 +195,28 @@ class Work:
         reached = asyncio.Event()
         self.when(lambda: not (self.busy if also_overdue else self.running), reached.set)
         await reached.wait()
+
+    async def wait(self, end: asyncio.Future[None], timeout_s: float | None = None) -> None:
+        """Waits for `end`, which follows the work. Returns earlier if all remaining work needs the caller's thread."""
+        stalled = self._loop.create_future()
+        if blocked := {block for block in self if block.running and block.needs_calling_thread}:
+            self.when(lambda: {block for block in self if block.running} <= blocked, lambda: stalled.set_result(None))
+        await asyncio.wait([end, stalled], timeout=timeout_s, return_when=asyncio.FIRST_COMPLETED)
+
+    def describe(self) -> str:
+        """Names the running blocks, for people."""
+        return "; ".join(sorted({str(block) for block in self if block.running}))
+
+    def follow(self, end: asyncio.Future[None], report: Callable[[str], object]) -> None:
+        """Calls `report` periodically with the result of `describe`, until `end`."""
+
+        def check() -> None:
+            self._notify()  # no event reports a task of another loop that ends without leaving its block
+            if not end.done():
+                report(self.describe())
+                self.follow(end, report)
+
+        self._loop.call_later(FOLLOW_INTERVAL_S, check)
 
     def _notify(self, _: object = None) -> None:
         for callback, condition in self._waiters.copy().items():

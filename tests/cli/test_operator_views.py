@@ -105,6 +105,22 @@ def test_hand_over_does_not_guess_the_holder(raftkv):
     assert "it is a queue" in raftkv("hand-over", "app/mail", code=1)
 
 
+def test_a_holder_that_outlasts_a_hand_over_is_shown_with_its_work(client, raftkv):
+    waits = "is stopping, and waits for working() in thread MainThread"
+    leadership = client.election("slow").campaign("a").acquire()
+    assert "stopping" not in raftkv("describe", "slow")
+    with leadership.working():
+        errors = (raftkv("hand-over", "slow", "--without-successor", "--timeout=500ms", code=1) for _ in range(60))
+        assert any(waits in error for error in errors)
+        assert leadership._inner._request_timeout_s == 0.5
+        shown = raftkv("describe", "slow")
+        assert waits in shown
+        assert "leads" not in shown
+        (holder,) = raftkv("describe", "slow", "-wjson")[0]["clients"]
+        assert (holder["state"], holder["stopping_for"]) == ("leads", "working() in thread MainThread")
+    leadership.resign()
+
+
 def test_dead_letters_are_put_back_by_id_or_all(client, raftkv):
     queue = client.queue("letters", max_attempts=1)
     for value in "abc":

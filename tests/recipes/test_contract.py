@@ -11,9 +11,10 @@ from raftkv.errors import LostError
 from raftkv.recipes._compat import private_names
 from raftkv.recipes.election import Election
 from raftkv.recipes.health import HealthCheck
-from raftkv.recipes.key_names import HAND_OVER
+from raftkv.recipes.key_names import HAND_OVER, hand_over_timeout_s
 from raftkv.recipes.lock import Lock
 from raftkv.recipes.party import Party
+from raftkv.recipes.queue import Queue
 from raftkv.recipes.requests import put, txn
 from tests.recipes.inference import inference  # noqa: F401 - a fixture
 from tests.recipes.memory_cluster import cancelled, client, settle, simulate, spawn
@@ -110,7 +111,7 @@ def test_only_a_function_that_could_be_for_0_3_is_cancelled_as_after_a_loss(caus
 
 
 @pytest.mark.parametrize(("cause", "seconds"), [("resign", 10), ("request", 103)])
-def test_by_default_only_an_operator_waits_without_a_limit(cause, seconds):
+def test_by_default_a_resignation_has_a_limit_and_an_operator_has_none(cause, seconds):
     async def scenario(cluster):
         async with client(cluster) as sessions:
             began = asyncio.get_running_loop().time()
@@ -264,3 +265,97 @@ def test_a_failed_check_cancels_neither_declared_work_nor_tasks_outside_of_the_h
             await asyncio.gather(declared, outside)
 
     simulate(scenario)
+
+
+@pytest.mark.parametrize("recipe", ["election", "queue"])
+def test_the_end_of_a_block_keeps_the_key_for_slow_work_and_logs_the_remedy(recipe, caplog):
+    async def scenario(cluster):
+        async with client(cluster) as sessions:
+            queue = Queue(sessions, "jobs")
+            await queue.put("item")
+            holds = []
+
+            async def hold():
+                async with queue.take() if recipe == "queue" else Election(sessions, "x").campaign() as held:
+                    holds.append(held)
+                    await asyncio.shield(asyncio.gather(piece(held, clean_up=100), return_exceptions=True))
+
+            holder = spawn(hold())
+            await settle(1)
+            holder.cancel()
+            await settle(102)
+            assert await holds[0].token.verify(sessions.calls)
+            await settle(2)
+            assert not await holds[0].token.verify(sessions.calls)
+            assert holder.cancelled()
+
+    simulate(scenario)
+    assert caplog.text.count("keeps its key for working() in task piece. End that work") == 1
+
+
+@pytest.mark.parametrize(("cause", "stop_timeout", "seconds"), [("health", 5, 25), ("resign", 5, 30), ("resign", 40, 60)])
+def test_bad_health_and_a_resignation_end_the_wait_after_a_block(cause, stop_timeout, seconds, caplog):
+    async def scenario(cluster):
+        loop = asyncio.get_running_loop()
+        healthy = [True]
+        check = HealthCheck(lambda: healthy, interval=0.2, failures=1, stop_timeout=stop_timeout)
+        async with client(cluster) as sessions:
+            async with Election(sessions, "x").campaign(healthy=check) as held:
+                stubborn = spawn(piece(held, clean_up=100))
+                await settle()
+                began = loop.time()
+                loop.call_later(20, healthy.clear if cause == "health" else lambda: spawn(held.resign()))
+            assert loop.time() - began == pytest.approx(seconds, abs=0.5)
+            await asyncio.gather(stubborn, return_exceptions=True)
+
+    simulate(scenario)
+    assert "released although its work has not stopped" in caplog.text
+
+
+def test_a_release_by_a_handler_that_the_block_of_a_lock_has_registered_comes_from_outside():
+    async def scenario(cluster):
+        async with client(cluster) as sessions:
+            with suppress(LostError):
+                async with Lock(sessions, "x", stop_timeout=60) as held:
+                    asyncio.get_running_loop().call_soon(lambda: spawn(held.release()))  # as `add_signal_handler` calls it
+                    await settle(2)
+                    assert held.ended.is_set()
+                    assert cluster.keys() == [held.key]
+                    await settle(2)
+                    pytest.fail("it is not cancelled after the grace")
+            assert cluster.keys() == []
+
+    simulate(scenario)
+
+
+@pytest.mark.parametrize("through", [spawn, asyncio.shield, asyncio.gather, lambda call: asyncio.wait_for(call, 5)])
+def test_a_block_that_awaits_the_release_of_its_lock_continues(through):
+    async def release(held):
+        await held.release()
+
+    async def scenario(cluster):
+        async with client(cluster) as sessions, Lock(sessions, "x", stop_timeout=60) as held:
+            await through(release(held))
+            await settle(100 if private_names.enabled() else 2)
+
+    simulate(scenario)
+
+
+@pytest.mark.parametrize("declares", [False, True])
+def test_a_hold_without_a_block_outlasts_a_hand_over_only_before_its_first_working(declares):
+    async def scenario(cluster):
+        async with client(cluster) as sessions:
+            held = await Lock(sessions, "x").acquire()
+            if declares:
+                await piece(held, 1)
+            cluster.txn(txn([], [put(held.key + HAND_OVER, b"30.0")]))
+            await settle(60)
+            assert held.hand_over_requested.is_set()
+            assert (held.key in cluster.keys(b"x")) != declares
+
+    simulate(scenario)
+
+
+@pytest.mark.parametrize("value", [b"", b"soon", b"nan", b"-1", b"\xff"])
+def test_a_request_without_a_valid_timeout_shortens_no_wait(value):
+    assert hand_over_timeout_s(value) == inf

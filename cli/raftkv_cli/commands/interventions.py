@@ -1,7 +1,7 @@
 """`raftkv hand-over` and `raftkv requeue`: an operator steps in at a lock or a queue.
 
 A hand-over is a request: a key beside that of the holder, which the holder watches. Only the holder deletes its own key, after its
-work has stopped. The request has the lease of this command, so it does not outlast the command.
+work has stopped. The request has the lease of this command, so it does not outlast the command. Its value is the timeout.
 """
 
 import asyncio
@@ -14,7 +14,7 @@ import click
 
 from raftkv_cli.cli_context import CliContext, with_cli_context
 from raftkv_cli.command import Command
-from raftkv_cli.commands.locks import find_named, reader_of
+from raftkv_cli.commands.locks import find_named, find_stopping, reader_of
 from raftkv_cli.options.parameter_types import DURATION, Number
 
 if TYPE_CHECKING:
@@ -52,9 +52,12 @@ def hand_over(cli: CliContext, /, *, name: str, token: int | None, without_succe
         if not summary.waiting and not without_successor:
             raise click.ClickException(f"no client waits for {name}; to stop its holder anyway, add --without-successor")
         if not await _request(client, holder, timeout):
+            state = "Its work may still be stopping, or it ignores the request, as clients of etcd and of earlier versions do"
+            if work := (await find_stopping(client, [holder])).get(holder.key):
+                state = f"It is stopping, and waits for {work}"
             raise click.ClickException(
-                f"the holder of {name} has not released it within {timeout:g} s. Its work may still be stopping, or it ignores "
-                f"the request, as clients of etcd and of earlier versions do. `raftkv describe {shlex.quote(name)}` shows its process"
+                f"the holder of {name} has not released it within {timeout:g} s. {state}. "
+                f"`raftkv describe {shlex.quote(name)}` shows its process"
             )
         return holder.token
 
@@ -85,7 +88,7 @@ async def _request(client: "Client", holder: "Contender", timeout_s: float) -> b
 
     holds = [created_at(holder.key, holder.token)]
     async with client.lease(REQUEST_TTL_S) as lease:
-        response = await client.txn(holds, [put(holder.key + HAND_OVER, b"", lease.id)])
+        response = await client.txn(holds, [put(holder.key + HAND_OVER, str(timeout_s).encode(), lease.id)])
         with suppress(TimeoutError):
             async with asyncio.timeout(timeout_s):
                 while response.succeeded:

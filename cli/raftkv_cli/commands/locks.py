@@ -94,7 +94,7 @@ async def _describe(client: "Client", name: str, limit: int) -> "list[Descriptio
     for summary in await inventory.find_named(reader, name.encode()):
         items = await inventory.read_items(reader, summary.name, limit) if summary.items or summary.dead else []
         clients = await with_processes(client, await inventory.with_values(reader, summary, limit))
-        found.append(Description(summary, clients, items))
+        found.append(Description(summary, clients, items, await find_stopping(client, clients)))
     return found
 
 
@@ -126,3 +126,9 @@ async def summarize_all(reader: "Reader", recipes: "Sequence[Recipe]") -> "list[
 async def with_processes(client: "Client", contenders: "Sequence[Contender]") -> "list[Contender]":
     """Adds host and process, as far as the cluster knows them."""
     return await client._sessions.key_owners.describe(contenders)  # noqa: SLF001 - the Python API has this for each recipe
+
+
+async def find_stopping(client: "Client", contenders: "Sequence[Contender]") -> dict[bytes, str]:
+    """Returns the keys of holders that are stopping, with the work for which each waits."""
+    keys = [each.key for each in contenders if each.holds]
+    return await client._sessions.key_owners.find_stopping(keys)  # noqa: SLF001 - only the command line shows this

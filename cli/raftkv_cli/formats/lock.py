@@ -1,6 +1,6 @@
 """Formats the holder of a lock and the waiting clients, the list of all recipes, and the details of one."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
@@ -77,10 +77,19 @@ class Description(NamedTuple):
     summary: Summary
     clients: Sequence[Contender]
     items: Sequence[QueueItem]
+    stopping_for: Mapping[bytes, str]
+    """The work for which holders that are stopping wait, by key."""
 
     def client_records(self) -> list[dict[str, object]]:
         """The clients, for scripts."""
-        return [_record(NAMES, _row(one)) | {"state": self.summary.state_of(one)} for one in self.clients]
+        return [self._client_record(one) for one in self.clients]
+
+    def _client_record(self, one: Contender) -> dict[str, object]:
+        """A holder that is stopping keeps its `state`, by which scripts find the owner of the key."""
+        record = _record(NAMES, _row(one)) | {"state": self.summary.state_of(one)}
+        if one.key in self.stopping_for:
+            record["stopping_for"] = self.stopping_for[one.key]
+        return record
 
     def item_records(self) -> list[dict[str, object]]:
         """The items and dead letters, for scripts."""
@@ -122,16 +131,19 @@ def _tables(one: Description) -> Iterator[list[list[str]]]:
     yield [[f"{summary.kind} {preview(summary.name)} ({known})"]]
     if one.clients:
         names = ["STATE", "TOKEN", "PROCESS", "SINCE", VALUE_NAMES.get(summary.kind, "")]
-        yield [names, *(_client_cells(summary, client) for client in one.clients)]
+        yield [names, *(_client_cells(one, client) for client in one.clients)]
+    if stopping := [client for client in one.clients if client.key in one.stopping_for]:
+        yield [[f"token {client.token} is stopping, and waits for {one.stopping_for[client.key]}"] for client in stopping]
     if one.items:
         yield [ITEM_NAMES, *map(_item_cells, one.items)]
     if more := len(summary.clients) + (summary.items or 0) + (summary.dead or 0) - len(one.clients) - len(one.items):
         yield [[f"{more} more; raise --limit to see them"]]
 
 
-def _client_cells(summary: Summary, one: Contender) -> list[str]:
+def _client_cells(recipe: Description, one: Contender) -> list[str]:
     since = "-" if one.since is None else f"{one.since.astimezone():%Y-%m-%d %H:%M:%S}"
-    return [summary.state_of(one), str(one.token), process_of(one), since, preview(one.value)]
+    state = "stopping" if one.key in recipe.stopping_for else recipe.summary.state_of(one)
+    return [state, str(one.token), process_of(one), since, preview(one.value)]
 
 
 def _item_cells(one: QueueItem) -> list[str]:

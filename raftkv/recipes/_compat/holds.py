@@ -19,6 +19,8 @@ class Hold(SessionHold, Protocol):
 
     @property
     def inherited(self) -> bool: ...
+    @property
+    def _is_explicit(self) -> bool: ...
     def _log_overlap(self) -> None: ...
 
 
@@ -27,6 +29,7 @@ class Term(Hold, Protocol):
 
     _over: asyncio.Future[None]
     _request_pending: bool
+    _request_timeout_s: float
 
     @property
     def _on_request_only(self) -> bool: ...

@@ -25,7 +25,7 @@ T = TypeVar("T", bound=Term)
 POLL_INTERVAL_S = 0.05
 """No event reports the end of a thread."""
 MAX_WAIT_S = 10.0
-"""Without a health check, the end of a term waits at most this long for work that polls, which may be only a status page."""
+"""Limits the wait for work that polls, which may be only a status page: without a health check, and beside a running callback."""
 THREAD_TIMEOUT_S = 2.0
 """How long the release of a lock waits for the block of another thread, and `close` for work that polls."""
 _LOG = ClientLogger("elector", quiet=False)
@@ -56,7 +56,11 @@ class Pollers:
         self._stop_deadline: float | None = None
         self._was_read = False
         self._read_at = -inf
-        self._limit_s = min(ttl, MAX_WAIT_S)
+        self._ended_at = -inf
+        self._beside_callback = False
+        """Whether the last term has ended while `on_started_leading` ran."""
+        self._reader_limit_s = min(ttl, MAX_WAIT_S)
+        self._limit_s = self._reader_limit_s
         if health is not None:
             self._limit_s = health.stop_timeout_s
             health.counts_standby = self._counts_standby
@@ -99,7 +103,9 @@ class Pollers:
 
         def on_ended() -> None:
             self.active &= not term._work.declared
-            readers_work = self.callback_returned and (term._on_request_only or self._health is not None)
+            self._ended_at = term._over.get_loop().time()
+            self._beside_callback = self.has_callback and not self.callback_returned
+            readers_work = term._on_request_only or self._health is not None
             if self.has_callback and not readers_work:
                 self._callers -= self._callers.copy() - self._with_token.copy()
             if self._working():
@@ -112,7 +118,7 @@ class Pollers:
 
     async def next_term(self, term: T) -> T | None:
         """Called after the callbacks. If an operator gives up before the work ends, returns a new term with the same key."""
-        while self._working() and self._may_refuse(term):
+        while self._working() and not self._only_readers() and self._may_refuse(term):
             if not term._request_pending:
                 _LOG.warning("%s: hand-over refused, leading again: %s", term.name, self._describe())
                 successor = term._with_same_key()
@@ -129,13 +135,18 @@ class Pollers:
             limit_s = min(self._limit_s, THREAD_TIMEOUT_S if closed else inf)
             deadline = min(deadline, loop.time() + limit_s, self._stop_deadline or inf)
         if self._working() and (closed or not term._over.done()):
-            if loop.time() < deadline:
+            readers_deadline = self._ended_at + min(self._reader_limit_s, term._request_timeout_s / 2)
+            if loop.time() < min(deadline, readers_deadline if self._only_readers() else inf):
                 loop.call_later(POLL_INTERVAL_S, self._keep_key, term, block, deadline)
                 return
             _LOG.warning("%s: handing over although %s", term.name, self._describe())
             self._overdue.update(ref(each, self._overdue.discard) for each in self._working())
             self._callers.clear()
         term._work.remove(block)
+
+    def _only_readers(self) -> bool:
+        """Whether all callers have only read `is_leader` beside a running callback. They get a short wait, and cannot refuse."""
+        return self._beside_callback and not any(ref(each) in self._with_token for each in self._working())
 
     def _may_refuse(self, term: Term) -> bool:
         """Whether an operator's request is the only reason for the end of the term."""

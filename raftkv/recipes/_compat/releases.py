@@ -1,7 +1,7 @@
 """Finds the main block on whose behalf other code releases a hold, so that this block continues.
 
-A block's own code includes all that inherits its context. For a task that leads, it includes only the calls that the task makes, and a
-helper that it awaits. If it awaits other work together with a helper, that work ends first.
+A block's own code includes all that inherits its context. For a task that leads, or whose hold has used `stop_timeout` or `working()`, it
+includes only the calls that the task makes, and a helper that it awaits. If a leader awaits other work together with a helper, that work ends first.
 """
 
 import asyncio
@@ -29,7 +29,8 @@ def on_release(held: Hold, *, from_inside: bool) -> bool:
     if not enabled() or not work.running:
         return from_inside
     releaser = asyncio.current_task()
-    work.excuse(lambda block: block.main and block.encloses_caller and (block.task is None or not held._LEADS))
+    by_context = not held._LEADS and (not held._is_explicit or is_awaited_by_thread(releaser))
+    work.excuse(lambda block: block.main and block.encloses_caller and (block.task is None or by_context))
     if not held._LEADS and held._stop_timeout_s is None and not held.ended.announced:
         work.give_up_after(THREAD_TIMEOUT_S, lambda block: block.main and block.task is None, held._log_overlap)
 

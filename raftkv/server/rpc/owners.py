@@ -6,7 +6,7 @@ ages instead of times, so no clocks are compared.
 
 from collections import OrderedDict
 from collections.abc import Callable, Sized
-from typing import TypeVar
+from typing import NamedTuple, TypeVar
 
 from google.protobuf.message import DecodeError, Message
 
@@ -29,6 +29,12 @@ Value = TypeVar("Value")
 Request = TypeVar("Request", bound=Message)
 
 
+class _KeyState(NamedTuple):
+    holds: bool
+    since: float
+    stopping_for: str
+
+
 class OwnersService:
     """The gRPC service, and the leader's tables, whose size follows the number of keys with leases."""
 
@@ -38,8 +44,7 @@ class OwnersService:
         self._now = replica.clock.now
         self._processes: OrderedDict[int, tuple[str, int, str]] = OrderedDict()
         """Host, pid and program, by lease."""
-        self._states: OrderedDict[bytes, tuple[bool, float]] = OrderedDict()
-        """Whether the owner holds, and since when, by key."""
+        self._states: OrderedDict[bytes, _KeyState] = OrderedDict()
         replica.peer_rpc.register(PeerMethod.REPORT_OWNERS, self._record)
         replica.peer_rpc.register(PeerMethod.FIND_OWNERS, self._look_up)
 
@@ -72,7 +77,8 @@ class OwnersService:
         for owner in self._parsed(KeyOwners, body).owners:
             if lease := lessor.by_key.get(owner.key):
                 self._processes[lease] = (_printable(owner.host), owner.pid, _printable(owner.program))
-                self._states[owner.key] = (owner.holds, self._now() - min(owner.age_ms, MAX_AGE_MS) / 1000)
+                since = self._now() - min(owner.age_ms, MAX_AGE_MS) / 1000
+                self._states[owner.key] = _KeyState(owner.holds, since, _printable(owner.stopping_for))
                 _prune(self._processes, lessor.exists)
                 _prune(self._states, lessor.by_key.__contains__)
         return _done(ReportOwnersResponse())
@@ -84,7 +90,8 @@ class OwnersService:
                 owner = found.owners.add(key=key)
                 owner.host, owner.pid, owner.program = process
                 if state := self._states.get(key):
-                    owner.holds, owner.age_ms = state[0], max(0, round(1000 * (self._now() - state[1])))
+                    owner.holds, owner.age_ms = state.holds, max(0, round(1000 * (self._now() - state.since)))
+                    owner.stopping_for = state.stopping_for
         return _done(found)
 
     def _parsed(self, kind: type[Request], body: bytes) -> Request:

@@ -10,6 +10,7 @@ from queue import Queue
 import pytest
 
 from raftkv.client import Client, HealthCheck, Watchdog
+from raftkv.errors import LostError
 from raftkv.recipes.key_names import HAND_OVER
 from tests.client.programs import run
 from tests.recipes.inference import inference  # noqa: F401 - a fixture
@@ -54,11 +55,13 @@ def test_a_watchdog_resigns_for_a_thread_that_hangs(client, name, caplog):
     assert [each.levelname for each in caplog.records if "has not stopped" in each.message] == ["ERROR"]
 
 
-@pytest.mark.parametrize("declared_by", ["callback", "working"])
+@pytest.mark.parametrize("declared_by", ["stop_timeout", "working"])
 @pytest.mark.parametrize("end", ["request", "stop"])
 def test_reading_is_leader_changes_nothing_where_the_work_is_declared(cluster, client, name, *, declared_by, end, caplog):
-    callback = (lambda held: held.ended.wait()) if declared_by == "callback" else None
-    elector = client.elector(name, ttl=600, healthy=lambda: True, on_started_leading=callback)
+    options = (
+        {"stop_timeout": 600, "on_started_leading": lambda held: held.ended.wait()} if declared_by == "stop_timeout" else {}
+    )
+    elector = client.elector(name, ttl=600, healthy=lambda: True, **options)
     if declared_by == "working":
         with elector.working() as leadership:
             assert leadership is None
@@ -174,3 +177,57 @@ def test_a_program_ends_while_a_daemon_thread_works(cluster, name):
         threading.Thread(target=work, daemon=True).start()
         began.wait()
     """)
+
+
+async def serve(source):
+    with source.working():
+        await asyncio.Event().wait()
+
+
+async def test_stop_waits_for_other_threads_but_not_for_a_task_of_the_loop_that_it_blocks(cluster, client, name):
+    began = Queue()
+    finished = threading.Event()
+
+    def job():
+        with elector.working() as leadership:
+            began.put(leadership.token)
+            leadership.ended.wait(30)
+            time.sleep(0.2)
+            finished.set()
+
+    elector = client.elector(name)
+    elector.start()
+    cluster.wait_until(lambda: elector.is_leader)
+    serving = asyncio.get_running_loop().create_task(serve(elector))
+    with ThreadPoolExecutor(1) as pool:
+        pool.submit(job)
+        token = await asyncio.to_thread(began.get, timeout=30)
+        elector.stop(20)
+        assert finished.is_set()
+    assert client.verify(token)
+    serving.cancel()
+    await asyncio.gather(serving, return_exceptions=True)
+    cluster.wait_until(lambda: not client.verify(token))
+
+
+async def test_the_end_of_a_block_and_of_its_client_keep_the_key_for_a_task_of_the_blocked_loop(cluster, client, name):
+    with cluster.client(timeout=30) as own, own.lock(name, ttl=30) as held:
+        serving = asyncio.get_running_loop().create_task(serve(held))
+        await asyncio.sleep(0)
+    assert client.verify(held.token)
+    with pytest.raises(LostError):
+        await serving
+    cluster.wait_until(lambda: not client.verify(held.token))
+
+
+@pytest.mark.parametrize("block", ["main", "working"])
+@pytest.mark.parametrize("cause", ["request", "release"])
+def test_declared_work_that_outlasts_stop_timeout_ends_as_a_main_block_does(cluster, client, name, block, cause):
+    held = client.lock(name, stop_timeout=0.1).acquire()
+    outcome = pytest.raises(LostError, match="hand-over") if cause == "request" else nullcontext()
+    with ThreadPoolExecutor(1) as other, outcome, held if block == "main" else held.working():
+        if cause == "request":
+            client.put(held.key + HAND_OVER, "")
+        else:
+            other.submit(held.release)
+        cluster.wait_until(lambda: not client.verify(held.token))

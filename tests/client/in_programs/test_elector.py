@@ -4,6 +4,7 @@ import asyncio
 import queue
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -282,3 +283,27 @@ def test_hand_over_waits_for_a_loop_that_polls_beside_a_callback_that_has_return
         assert client.verify(leadership.token)
         assert not elector.is_leader
         cluster.wait_until(lambda: not client.verify(leadership.token))
+
+
+@pytest.mark.parametrize("limit", ["maximum", "withdrawn", "request", "stop"])
+def test_status_page_beside_a_running_callback_only_delays_a_hand_over(cluster, client, name, limit, *, monkeypatch, caplog):
+    monkeypatch.setattr("raftkv.recipes._compat.pollers.MAX_WAIT_S", 600 if limit in {"request", "stop"} else 0.3)
+    terms = queue.Queue()
+
+    def lead(leadership):
+        terms.put(leadership)
+        leadership.ended.wait()
+
+    with client.elector(name, ttl=600, healthy=lambda: True, on_started_leading=lead) as elector:
+        (leadership,) = take(terms, 1)
+        assert elector.is_leader
+        if limit == "stop":
+            with ThreadPoolExecutor(1) as other:
+                other.submit(elector.stop, 0.4)
+        else:
+            client.put(leadership.key + HAND_OVER, "0.4" if limit == "request" else "")
+        if limit == "withdrawn":
+            assert leadership.ended.wait(30)
+            client.delete(leadership.key + HAND_OVER)
+        cluster.wait_until(lambda: not client.verify(leadership.token))
+    assert "handing over although MainThread has not read is_leader again" in caplog.text
