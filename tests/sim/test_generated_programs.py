@@ -189,6 +189,22 @@ def test_a_hand_over_during_work_that_polls_is_found(monkeypatch, cause, callbac
     assert simulate(program).violation.found_by == "two holders"
 
 
+@pytest.mark.parametrize(("cause", "check"), [(step("request_hand_over"), ""), (step("set_health", health="false"), "quick")])
+def test_a_hand_over_during_work_that_polls_beside_a_callback_is_found(monkeypatch, cause, check):
+    leader = [step("poll_beside_callback", piece=0.5, check=check)]
+    program = program_of("election", leader, [step("work", seconds=0.3), cause, step("acquire")])
+    assert simulate(program).violation is None
+    monkeypatch.setattr("raftkv.recipes._compat.pollers.MAX_WAIT_S", 0)
+    assert simulate(program).violation.found_by == "two holders"
+
+
+def test_a_limit_for_the_clean_up_after_a_callback_is_found(monkeypatch):
+    program = program_of("election", [step("fail_as_leader", clean_up=12)], [step("work", seconds=0.3), step("acquire")])
+    assert simulate(program).violation is None
+    monkeypatch.setattr("raftkv.recipes.held.Held._timeout_s", lambda *_: 10)
+    assert simulate(program).violation.found_by == "two holders"
+
+
 def test_programs_run_in_several_processes():
     result = CliRunner().invoke(programs, ["--seeds", "100000..100040", "--jobs", "2"])
     assert result.exit_code == 0, result.output

@@ -6,12 +6,14 @@ needless run       a function runs again, although its last term was not lost
 
 from dataclasses import dataclass
 from functools import cached_property, partial
+from math import inf
 from typing import Any
 
 from raftkv.errors import HeldAlreadyError, LostError
 from raftkv.recipes import _compat
+from raftkv.recipes.held import REQUESTED
 from raftkv_chaos.sim.programs.health import CHECKS, HealthModel
-from raftkv_chaos.sim.programs.holds import CLEAN_UPS_S, WHOSE, Hold
+from raftkv_chaos.sim.programs.holds import CLEAN_UPS_S, SLOW_CLEAN_UP_S, WHOSE, Hold
 from raftkv_chaos.sim.programs.locks import Attempt
 from raftkv_chaos.sim.programs.model import POLL_INTERVAL_S, ProgramError, Task, action
 from raftkv_chaos.sim.programs.program import TTL_S, Steps
@@ -34,8 +36,8 @@ class Candidate:
     stopped_terms: int = 0
 
     def is_leader(self) -> bool:
-        """While its callback runs, this read must change nothing."""
-        return bool(self.elector.is_leader)
+        """As `Elector.is_leader`, which would count the task that runs the checks as work."""
+        return self.elector._current() is not None
 
 
 class ElectionModel(HealthModel):
@@ -144,7 +146,6 @@ class ElectionModel(HealthModel):
             if self.runtime.blocking:  # after a loss, a callback that campaigns would keep its own elector from stopping
                 steps = tuple(step for step in steps if step.body is None and step.action != "acquire")
             await self.run_body(hold, steps, clean_up, then=partial(self._loop, hold, clean_up) if loops else None)
-            hold.polled = _compat.enabled() and self.is_live(hold)  # as in 0.3, the reads of `check` now count as its work
 
         async def stopped() -> None:
             self.note(candidate.task, "on_stopped_leading")
@@ -167,6 +168,31 @@ class ElectionModel(HealthModel):
             await self.runtime.sleep(POLL_INTERVAL_S)
             self.on_worked(hold.task)
         await self.runtime.sleep(clean_up)
+
+    @action(clean_up=(0.2, SLOW_CLEAN_UP_S))
+    async def fail_as_leader(self, task: Task, clean_up: float) -> None:
+        """`on_started_leading` raises an error, and the first `on_stopped_leading` takes `clean_up` seconds."""
+        callbacks = Task(f"callbacks of {task.name}", task.process, task.recipe)
+        self.attempts.append(Attempt(callbacks, None, waits=False))
+        terms: list[Hold] = []
+
+        async def started(leadership: Any) -> None:
+            terms.append(self.begin(callbacks, leadership, None, may_end=True))
+            raise ProgramError
+
+        async def stopped() -> None:
+            if len(terms) == 1:
+                terms[0].ended_at = inf
+                await self.run_body(terms[0], (), 0.0, then=partial(self.runtime.sleep, clean_up))
+
+        elector = self.runtime.client(task.process).elector(
+            self.name,
+            ttl=TTL_S,
+            on_started_leading=self.runtime.callback(started),
+            on_stopped_leading=self.runtime.callback(stopped),
+        )
+        await self.enter(task, elector)
+        await self.leave_after(task, elector, self.work(task, 0.5))
 
     # --- work that polls
 
@@ -203,6 +229,38 @@ class ElectionModel(HealthModel):
                     hold_of(leadership).polled = True
                     await self.run_body(hold_of(leadership), (), 0.0, then=partial(self.work, task, piece))
 
+        await self.enter(task, elector)
+        await self.leave_after(task, elector, poll())
+
+    @action(2, piece=(0.1, 0.5), check=("", "quick"))
+    async def poll_beside_callback(self, task: Task, *, piece: float, check: str) -> None:
+        """Works whenever `is_leader` is true, while `on_started_leading` runs. Without a `check`, only a hand-over waits for that."""
+        if self.runtime.blocking or not _compat.enabled():
+            return
+        poller = Task(f"loop of {task.name}", task.process, task.recipe)
+        self.attempts.append(Attempt(poller, None, waits=False))
+        terms: list[Hold] = []
+
+        async def started(leadership: Any) -> None:
+            terms.append(hold := self.begin(poller, leadership, None, may_end=True, check=check))
+            hold.polled = True
+
+            def on_ended() -> None:
+                is_awaited = check or leadership.lost_reason == REQUESTED
+                hold.task_knows |= not is_awaited or leadership._work.declared
+
+            leadership.ended.add_callback(on_ended)
+            await leadership.ended.wait()
+
+        async def poll() -> None:
+            for _ in range(POLLS):
+                if elector.is_leader:
+                    await self.run_body(terms[-1], (), 0.0, then=partial(self.work, task, piece))
+                else:
+                    await self.work(task, POLL_INTERVAL_S)
+
+        options = self.health_options(task.process, check)
+        elector = self.runtime.client(task.process).elector(self.name, ttl=TTL_S, on_started_leading=started, **options)
         await self.enter(task, elector)
         await self.leave_after(task, elector, poll())
 

@@ -30,6 +30,10 @@ WHOSE = ("own", "any")
 """The task's last hold, or that of its process. Either may have ended long ago."""
 CLEAN_UPS_S = (0.0, 0.0, 0.2)
 """How long a cancelled body needs to stop."""
+RELEASE_TIMEOUT_S = 10.0
+SLOW_CLEAN_UP_S = 13.5
+"""Longer than every default limit."""
+RELEASES = frozenset({"release", "release_in_time", "resign", "failed"})
 GRACE_S = 3.0
 """Of a planned end, as the contract has it. With a health check, it is half of the TTL."""
 SLACK_S = 0.3
@@ -151,9 +155,19 @@ class HoldModel(Model):
             return False
         if self.is_live(hold):
             return True
-        is_overdue = self.runtime.now() >= hold.notified_at + (TTL_S if hold.check else 10)
+        is_overdue = self.runtime.now() >= hold.notified_at + self._limit_s(hold)
         is_awaited = self.program.recipe != "party" and bool(hold.protected or hold.pieces) and not is_overdue
         return is_awaited and (self.calm or not self.is_lost(hold))
+
+    def _limit_s(self, hold: Hold) -> float:
+        """For how long after its end a hold must at least keep the key for its work."""
+        process = hold.task.process
+        if process in self.closed:  # its lease is no longer renewed
+            return TTL_S / 2
+        if hold.check:
+            return TTL_S
+        is_released = any(call.method in RELEASES and call.task.process == process for call in self.calls)
+        return RELEASE_TIMEOUT_S if is_released else inf
 
     def check(self) -> None:
         for hold in self.holds:

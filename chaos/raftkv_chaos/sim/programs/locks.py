@@ -13,7 +13,7 @@ from typing import Any, ClassVar
 
 from raftkv.errors import HeldAlreadyError, LostError, NotAcquiredError
 from raftkv.recipes import _compat
-from raftkv_chaos.sim.programs.holds import CLEAN_UPS_S, WHOSE, Hold, HoldModel
+from raftkv_chaos.sim.programs.holds import CLEAN_UPS_S, SLOW_CLEAN_UP_S, WHOSE, Hold, HoldModel
 from raftkv_chaos.sim.programs.model import TIMEOUTS_S, Errors, Task, Work, action
 from raftkv_chaos.sim.programs.program import TTL_S, Steps
 
@@ -183,7 +183,9 @@ class LockModel(HoldModel):
                 self.report("needless error", f"the finished block of {hold.held!r} raises LostError")
             raise
 
-    @action(3, whose=(*WHOSE, "any"), seconds=(0.1, 1.0, 3.5), clean_up=CLEAN_UPS_S, releases=(False, False, True))
+    @action(
+        3, whose=(*WHOSE, "any"), seconds=(0.1, 1.0, 3.5), clean_up=(0.0, SLOW_CLEAN_UP_S, 0.2), releases=(False, False, True)
+    )
     async def working(self, task: Task, whose: str, **options: Any) -> None:
         if (hold := self.find(task, whose)) is None:
             return
