@@ -55,7 +55,7 @@ else
         state=$(job_field State) || return
         [[ $first_state-$state != paused-paused || $(job_field Round) != "$first_round" ]] || return
         # Nor is the success of another command, for which torchrun exits with 1.
-        [[ $state-$status != succeeded-1 || $first_state =~ ^(|paused|failed)$ ]] && echo "$state"
+        [[ $state-$status != succeeded-1 || $first_state =~ ^(|paused|abandoned|failed)$ ]] && echo "$state"
     }
 fi
 conf+=${TRAINING_RDZV_CONF:+,$TRAINING_RDZV_CONF}

@@ -48,6 +48,10 @@ LAST_NODE_S = 300.0
 """If the job ends, it waits this long for the other nodes, which may still be saving."""
 IS_HOST = frozenset({"1", "true", "t", "yes", "y"})
 """The values for which c10d's option is true."""
+TWO_PORTS = (
+    "Each member needs the port of its endpoint and the next one: "
+    "keep the ports of jobs two apart, or choose the second with the option embed_peer_port"
+)
 CLOCK = SystemClock()
 
 
@@ -256,6 +260,8 @@ class JobMembers:
             if endpoint in self._keepers and (self._keepers[endpoint].poll() or 0) > 0:
                 del self._keepers[endpoint]
                 why = folder.failure.read_text() if folder.failure.exists() else f"see {folder.path}/keeper.log"
+                if "in use" in why and len(self._hosts) > 1:
+                    why = f"{why.rstrip()}. {TWO_PORTS}"
                 raise ConfigError(f"the member of this host has failed: {why}")
             if (keeper := start_keeper(self._settings, endpoint)) is not None:
                 self._keepers[endpoint] = keeper
@@ -371,6 +377,8 @@ def is_this_host(host: str) -> bool:
         if ip_address(str(address[0]).partition("%")[0]).is_loopback:
             return True
         with suppress(OSError), socket.socket(family, kind, protocol) as probe:
+            if family == socket.AF_INET:  # a secondary address would be reached from the primary one
+                probe.bind((address[0], 0))  # with ip_nonlocal_bind this passes for any address, but then `connect` fails
             probe.connect(address)  # the kernel reaches an address of its own from that same address
             if probe.getsockname()[0] == address[0]:
                 return True

@@ -159,6 +159,9 @@ class Keeper:
         if settings.forwarded:
             own = parse_endpoint(endpoint, tls=bool(settings.secret or settings.certificate))
             options |= listening_everywhere(own, settings.peer_port)
+        if len(settings.endpoints) == 1 and settings.peer_port is None:  # it never gets a peer, so the URL only names it
+            scheme = "https" if settings.secret or settings.certificate else "http"
+            options["listen-peer-urls"] = f"{scheme}://127.0.0.1:0"
         self._member = _KeptMember(
             endpoint,
             settings.endpoints,

@@ -110,3 +110,15 @@ def test_a_paused_job_whose_launcher_cannot_start_fails_instead_of_being_requeue
         assert job.status().paused
         done = sbatch(tmp_path, "n1", torchrun="#!/bin/sh\nexit 2\n", TRAINING_ENDPOINTS=cluster.endpoints[0])
     assert done.returncode == 2, done.stderr
+
+
+def test_an_abandoned_job_that_succeeds_completes_although_an_excluded_agent_has_exited_with_1(tmp_path):
+    torchrun = (
+        f"#!{sys.executable}\nimport os\nfrom raftkv.client import BlockingClient\n"
+        "BlockingClient(os.environ['RAFTKV_ENDPOINTS']).rendezvous('42').close(outcome='SUCCEEDED')\nraise SystemExit(1)"
+    )
+    with RaftkvCluster(tmp_path / "cluster") as cluster, BlockingClient(cluster.endpoints, timeout=30) as client:
+        with client.rendezvous("42").participant("n1", JobSettings(min_nodes=1, max_nodes=1)) as node:
+            node.next_round()
+        done = sbatch(tmp_path, "n1", torchrun=torchrun, TRAINING_ENDPOINTS=cluster.endpoints[0])
+    assert done.returncode == 0, done.stderr
