@@ -120,7 +120,7 @@ class JobSettings(_message.Message):
     def __init__(self, min_nodes: _Optional[int] = ..., max_nodes: _Optional[int] = ..., last_call_ms: _Optional[int] = ..., gather_timeout_ms: _Optional[int] = ..., max_restarts: _Optional[int] = ..., max_rounds_without_progress: _Optional[int] = ..., max_node_failures: _Optional[int] = ..., cool_down_ms: _Optional[int] = ..., rank_order: _Optional[_Union[RankOrder, str]] = ..., keep_checkpoints: _Optional[int] = ..., hang_timeout_ms: _Optional[int] = ..., hang_factor: _Optional[int] = ..., restart_hung: _Optional[bool] = ..., startup_timeout_ms: _Optional[int] = ..., restore_timeout_ms: _Optional[int] = ..., save_timeout_ms: _Optional[int] = ..., stop_timeout_ms: _Optional[int] = ..., grow_interval_ms: _Optional[int] = ..., same_program: _Optional[bool] = ..., node_multiple: _Optional[int] = ..., hang_factor_thousandths: _Optional[int] = ..., common_shards: _Optional[bool] = ...) -> None: ...
 
 class JoinRequest(_message.Message):
-    __slots__ = ("job", "node", "incarnation", "lease", "after_token", "settings", "address", "data", "segments", "slot", "failure", "failed_at_ms", "more_settings", "machine", "temporary_name", "program", "keep_paused", "local_world_size", "role", "command", "reopen")
+    __slots__ = ("job", "node", "incarnation", "lease", "after_token", "settings", "address", "data", "segments", "slot", "failure", "failed_at_ms", "more_settings", "machine", "temporary_name", "program", "keep_paused", "local_world_size", "role", "command", "reopen", "attempt")
     JOB_FIELD_NUMBER: _ClassVar[int]
     NODE_FIELD_NUMBER: _ClassVar[int]
     INCARNATION_FIELD_NUMBER: _ClassVar[int]
@@ -142,6 +142,7 @@ class JoinRequest(_message.Message):
     ROLE_FIELD_NUMBER: _ClassVar[int]
     COMMAND_FIELD_NUMBER: _ClassVar[int]
     REOPEN_FIELD_NUMBER: _ClassVar[int]
+    ATTEMPT_FIELD_NUMBER: _ClassVar[int]
     job: str
     node: str
     incarnation: str
@@ -163,7 +164,20 @@ class JoinRequest(_message.Message):
     role: str
     command: str
     reopen: bool
-    def __init__(self, job: _Optional[str] = ..., node: _Optional[str] = ..., incarnation: _Optional[str] = ..., lease: _Optional[int] = ..., after_token: _Optional[int] = ..., settings: _Optional[_Union[JobSettings, _Mapping]] = ..., address: _Optional[str] = ..., data: _Optional[str] = ..., segments: _Optional[_Iterable[str]] = ..., slot: _Optional[int] = ..., failure: _Optional[str] = ..., failed_at_ms: _Optional[int] = ..., more_settings: _Optional[_Union[JobSettings, _Mapping]] = ..., machine: _Optional[str] = ..., temporary_name: _Optional[bool] = ..., program: _Optional[str] = ..., keep_paused: _Optional[bool] = ..., local_world_size: _Optional[int] = ..., role: _Optional[str] = ..., command: _Optional[str] = ..., reopen: _Optional[bool] = ...) -> None: ...
+    attempt: Attempt
+    def __init__(self, job: _Optional[str] = ..., node: _Optional[str] = ..., incarnation: _Optional[str] = ..., lease: _Optional[int] = ..., after_token: _Optional[int] = ..., settings: _Optional[_Union[JobSettings, _Mapping]] = ..., address: _Optional[str] = ..., data: _Optional[str] = ..., segments: _Optional[_Iterable[str]] = ..., slot: _Optional[int] = ..., failure: _Optional[str] = ..., failed_at_ms: _Optional[int] = ..., more_settings: _Optional[_Union[JobSettings, _Mapping]] = ..., machine: _Optional[str] = ..., temporary_name: _Optional[bool] = ..., program: _Optional[str] = ..., keep_paused: _Optional[bool] = ..., local_world_size: _Optional[int] = ..., role: _Optional[str] = ..., command: _Optional[str] = ..., reopen: _Optional[bool] = ..., attempt: _Optional[_Union[Attempt, _Mapping]] = ...) -> None: ...
+
+class Attempt(_message.Message):
+    __slots__ = ("requeues", "step", "nodes", "began_after_end")
+    REQUEUES_FIELD_NUMBER: _ClassVar[int]
+    STEP_FIELD_NUMBER: _ClassVar[int]
+    NODES_FIELD_NUMBER: _ClassVar[int]
+    BEGAN_AFTER_END_FIELD_NUMBER: _ClassVar[int]
+    requeues: int
+    step: int
+    nodes: int
+    began_after_end: bool
+    def __init__(self, requeues: _Optional[int] = ..., step: _Optional[int] = ..., nodes: _Optional[int] = ..., began_after_end: _Optional[bool] = ...) -> None: ...
 
 class LeaveRequest(_message.Message):
     __slots__ = ("job", "node", "incarnation", "reason", "preempted")
@@ -803,7 +817,7 @@ class LostTime(_message.Message):
     def __init__(self, gathering: _Optional[float] = ..., startup: _Optional[float] = ..., restoring: _Optional[float] = ..., repeating: _Optional[float] = ..., hanging: _Optional[float] = ..., paused: _Optional[float] = ...) -> None: ...
 
 class HistoryResponse(_message.Message):
-    __slots__ = ("header", "rounds", "missing", "excluded", "working_seconds", "lost_by_cause", "spans")
+    __slots__ = ("header", "rounds", "missing", "excluded", "working_seconds", "lost_by_cause", "spans", "closed_seconds")
     HEADER_FIELD_NUMBER: _ClassVar[int]
     ROUNDS_FIELD_NUMBER: _ClassVar[int]
     MISSING_FIELD_NUMBER: _ClassVar[int]
@@ -811,6 +825,7 @@ class HistoryResponse(_message.Message):
     WORKING_SECONDS_FIELD_NUMBER: _ClassVar[int]
     LOST_BY_CAUSE_FIELD_NUMBER: _ClassVar[int]
     SPANS_FIELD_NUMBER: _ClassVar[int]
+    CLOSED_SECONDS_FIELD_NUMBER: _ClassVar[int]
     header: _rpc_pb2.ResponseHeader
     rounds: _containers.RepeatedCompositeFieldContainer[RoundEnd]
     missing: _containers.RepeatedScalarFieldContainer[str]
@@ -818,7 +833,8 @@ class HistoryResponse(_message.Message):
     working_seconds: float
     lost_by_cause: LostTime
     spans: _containers.RepeatedCompositeFieldContainer[Goodput.Span]
-    def __init__(self, header: _Optional[_Union[_rpc_pb2.ResponseHeader, _Mapping]] = ..., rounds: _Optional[_Iterable[_Union[RoundEnd, _Mapping]]] = ..., missing: _Optional[_Iterable[str]] = ..., excluded: _Optional[_Iterable[str]] = ..., working_seconds: _Optional[float] = ..., lost_by_cause: _Optional[_Union[LostTime, _Mapping]] = ..., spans: _Optional[_Iterable[_Union[Goodput.Span, _Mapping]]] = ...) -> None: ...
+    closed_seconds: float
+    def __init__(self, header: _Optional[_Union[_rpc_pb2.ResponseHeader, _Mapping]] = ..., rounds: _Optional[_Iterable[_Union[RoundEnd, _Mapping]]] = ..., missing: _Optional[_Iterable[str]] = ..., excluded: _Optional[_Iterable[str]] = ..., working_seconds: _Optional[float] = ..., lost_by_cause: _Optional[_Union[LostTime, _Mapping]] = ..., spans: _Optional[_Iterable[_Union[Goodput.Span, _Mapping]]] = ..., closed_seconds: _Optional[float] = ...) -> None: ...
 
 class ListRequest(_message.Message):
     __slots__ = ()

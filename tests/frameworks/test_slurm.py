@@ -153,3 +153,18 @@ def test_allocation_after_the_success_completes_only_with_the_same_command(tmp_p
             return slurm.state(job)
 
         assert [outcome(rate) for rate in "112"] == ["COMPLETED", "COMPLETED", "FAILED"]
+
+
+def test_plain_batch_script_trains_in_each_step_and_after_a_requeue(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("slurm")
+    with RaftkvCluster(folder / "cluster") as cluster, running(folder) as slurm:
+        step = (
+            f"srun {sys.executable} -m torch.distributed.run --nnodes=2 --rdzv-backend=raftkv --rdzv-id=$SLURM_JOB_ID "
+            f"--rdzv-endpoint={cluster.endpoints[0]} --no-python sh -c 'echo $ATTEMPT >> ran; [ $ATTEMPT != 0a ]'"
+        )
+        script = f"for step in a b; do ATTEMPT=${{SLURM_RESTART_COUNT:-0}}$step {step}; done"
+        job = slurm.run("sbatch", "--parsable", "--nodes=2", "--requeue", f"--wrap={script}")
+        slurm.wait_until(lambda: slurm.state(job) in {"COMPLETED", "FAILED"})
+        slurm.run("scontrol", "requeue", job)
+        slurm.wait_until(lambda: slurm.state(job) in {"COMPLETED", "FAILED"})
+    assert (folder / "ran").read_text().split() == sorted(2 * ["0a", "0b", "1a", "1b"])

@@ -7,8 +7,9 @@ The situations follow torchrun's documentation, and what launch scripts for Slur
 import os
 import signal
 import socket
+import sys
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
+from contextlib import closing, suppress
 from unittest.mock import patch
 
 import pytest
@@ -248,6 +249,18 @@ def batch_script_is_submitted_again(on):
         on.run(work=work, SLURM_JOB_ID=str(number))
 
 
+@situation("0/1 exit 1; 0/1 exit 0; 0/1 exit 0")
+def slurm_requeues_the_job(on):
+    for number, work in enumerate(("exit 3", "", "")):
+        on.run(work=work, SLURM_JOB_ID="7", SLURM_RESTART_COUNT=str(number))
+
+
+@situation(f"{TWO}; {TWO}")
+def later_step_repeats_the_command(on):
+    for step in "01":
+        on.run("ab", "--nnodes=2", SLURM_JOB_ID="7", SLURM_STEP_ID=step, SLURM_STEP_NUM_NODES="2")
+
+
 @situation(TWICE, standing="0/1 exit 0; exit 0", row="the same command again")
 def same_command_after_a_success(on):
     on.run()
@@ -301,6 +314,33 @@ def test_late_element_of_an_array_does_not_train_again_if_the_elements_are_nodes
     for node, number in zip("ab", "12", strict=True):
         on.run(node, f"--nnodes={nodes}", conf="last_call_timeout=0", SLURM_ARRAY_JOB_ID=on.id, SLURM_JOB_ID=number)
     assert on.outcome() == f"0/1 exit 0; {late}"
+
+
+def test_requeue_with_an_explicit_scheduler_job_gets_the_outcome_and_the_remedy(on):
+    for number in "01":
+        on.run(ours="scheduler_job=run", SLURM_JOB_ID="7", SLURM_RESTART_COUNT=number)
+    assert on.outcome() == "0/1 exit 0; exit 0"
+    assert on.launchers[1].said("raftkv job reopen --succeeded")
+
+
+def test_step_that_began_before_the_success_does_not_train_again(on):
+    script = f'until [ -e ended ]; do sleep 0.05; done; {sys.executable} -m torch.distributed.run "$@"; exit'
+    wrapper = ("-c", f"import os, sys; os.execvp('sh', ['sh', '-c', {script!r}, *sys.argv])")
+    on.start("b", python=wrapper, SLURM_JOB_ID="7", SLURM_STEP_ID="1")
+    on.run(SLURM_JOB_ID="7", SLURM_STEP_ID="0")
+    on.touch("ended")
+    assert on.outcome() == "exit 0; 0/1 exit 0"
+
+
+def test_lone_embedded_member_runs_beside_a_job_on_the_next_port(tmp_path):
+    with Launches(EMBEDDED, tmp_path, "") as on:
+        while True:
+            port = on.enter_context(socket.create_server(("127.0.0.77", 0))).getsockname()[1] - 1
+            with suppress(OSError), socket.create_server(("127.0.0.77", port)):
+                break
+        conf = f"embed=true,embed_dir={on.folder}/raftkv-embed"
+        on.run(flags=on.flags("a") | {"rdzv-endpoint": f"127.0.0.77:{port}", "rdzv-conf": conf})
+        assert on.outcome() == "0/1 exit 0"
 
 
 def test_next_round_forms_if_one_of_unequal_nodes_freezes_after_it_has_joined(on):

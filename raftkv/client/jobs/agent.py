@@ -110,7 +110,8 @@ class NodeAgent:
                     limits = ((restarts, max_restarts), (status.restarts, status.settings.max_restarts))
                     if any(_lacks_restarts(status, used=used, limit=limit) for used, limit in limits):
                         raise
-                    _LOG.warning("raftkv: %s, and joins again within cool_down=%g s", error, cool_down_s)
+                    text = "raftkv: %s, and joins again within cool_down=%g s, or later if its last return has failed"
+                    _LOG.warning(text, error, cool_down_s)
             waiting = True
             await asyncio.sleep(min(EXCLUDED_POLL_S, cool_down_s))
 

@@ -16,6 +16,7 @@ from typing import Protocol, Self
 
 from google.protobuf.message import Message
 
+from raftkv.client.jobs.attempts import step_began_after_end
 from raftkv.client.jobs.calls import (
     NODE_REPORT,
     REPORTS,
@@ -135,6 +136,7 @@ class Participant:
         self._join.incarnation = os.urandom(8).hex()
         self._has_joined = False
         self._reopen = reopen
+        self._step_compared = False
         self._ttl = ttl
         self.make_lease: Callable[[], NodeLease] = lambda: self._observed(node_lease(calls, ttl, disconnect_grace))
         """Replace it before `open` to keep the node alive in another way, such as from another process."""
@@ -276,6 +278,8 @@ class Participant:
                 self._reopen = False
                 self._warn(f"job {self.job} is reopened. It had failed: {response.standing.reason}")
                 continue
+            if await self._may_be_later_step(request, response.standing):
+                continue
             self._reopen = False  # a failure of this run is final
             if request.more_settings.node_multiple > 1 and response.standing.rules < 2:
                 await self.leave("node_multiple is not known")  # worlds of other sizes could not train
@@ -287,6 +291,16 @@ class Participant:
             self._has_joined |= not has_to_resume
             self._opened_status_watch().take_change(response, sent_at)
             return
+
+    async def _may_be_later_step(self, request: pb.JoinRequest, status: pb.JobStatus) -> bool:
+        """Whether to repeat a first join that has found the job ended. Adds to the request what the cluster needs to decide."""
+        if not request.attempt.step or self._has_joined or self._step_compared:
+            return False
+        if status.rules < 6 or status.outcome not in {pb.SUCCEEDED, pb.FAILED}:
+            return False
+        self._step_compared = True
+        request.attempt.began_after_end = await step_began_after_end(self._calls, self.job)
+        return True  # also otherwise, because another node of this step may have reopened the job meanwhile
 
     async def round_over(self) -> str:
         """Returns when this node's last round has ended, with the reason.

@@ -292,6 +292,7 @@ class RendezvousService:
                 working_seconds=working_s,
                 lost_by_cause=lost_s,
                 spans=job.goodput.spans,
+                closed_seconds=_closed_seconds(job),
             )
 
         return self._replica.read(work)
@@ -359,6 +360,10 @@ class RendezvousService:
             if node:
                 status += node_status(job, node).SerializeToString()
         return self._replica.encoded_header(self._replica.store.revision) + bytes_field(_STANDING, status)
+
+
+def _closed_seconds(job: Job) -> float:
+    return max(0.001, unix_time() - job.closed_at_ms / 1000) if job.closed_at_ms else 0.0
 
 
 @lru_cache(maxsize=256)

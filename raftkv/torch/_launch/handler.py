@@ -41,6 +41,7 @@ from raftkv.client.environment import Access, access_from, split_user, tls_from
 from raftkv.client.jobs import settings
 from raftkv.client.jobs.address import address_towards, is_local_only
 from raftkv.client.jobs.agent import NodeAgent
+from raftkv.client.jobs.attempts import slurm_attempt
 from raftkv.client.jobs.options import Options
 from raftkv.client.jobs.outbox import FINISH_TIMEOUT
 from raftkv.client.jobs.participant import Participant
@@ -70,6 +71,7 @@ from raftkv.torch._launch.launcher import (
     WorkerFailure,
     calling_agent,
     command_of,
+    is_whole_slurm_job,
     program_of,
     scheduler_job_of,
     under_torchrun,
@@ -452,11 +454,12 @@ def _participation(
     checks, cool_down = options.text("health_check"), options["health_check_cool_down"]
     reopen = options["reopen"]
     scheduler_job = options.text("scheduler_job") or scheduler_job_of(parameters.run_id, parameters.max_nodes)
+    has_attempts = not options.text("scheduler_job") and is_whole_slurm_job(parameters.run_id, parameters.max_nodes)
 
     def take_part(launcher: Any, ranks: WorkerRanks, client: Client) -> Participant:
         nodes = f"{parameters.min_nodes}:{parameters.max_nodes}"
         job = client.rendezvous(parameters.run_id)
-        return job.participant(
+        participant = job.participant(
             node,
             of_job,
             machine=options.text("machine") or socket.gethostname(),
@@ -475,6 +478,9 @@ def _participation(
             workers=ranks.workers if len(ranks.role) <= MAX_ROLE else 0,
             role=ranks.role[:MAX_ROLE],
         )
+        if launcher is not None and has_attempts:
+            participant._join.attempt.CopyFrom(slurm_attempt())  # noqa: SLF001 (no part of the public interface)
+        return participant
 
     return take_part
 

@@ -63,12 +63,23 @@ def program_of(agent: SimpleElasticAgent) -> str:
 
 def scheduler_job_of(run_id: str, max_nodes: int) -> str:
     """Each element of an array is a job of its own, unless the run is named after the array and is larger than the element."""
-    array = os.environ.get("SLURM_ARRAY_JOB_ID") or os.environ.get("LSB_JOBID")
-    if array and array in run_id and int(os.environ.get("SLURM_JOB_NUM_NODES") or 1) < max_nodes:
+    if array := _array_that_trains_together(run_id, max_nodes):
         return array
     job = next(filter(None, map(os.environ.get, SCHEDULER_JOBS)), "")
     index = os.environ.get("LSB_JOBINDEX")  # only LSF gives all elements the same id
     return f"{job}[{index}]" if index else job
+
+
+def is_whole_slurm_job(run_id: str, max_nodes: int) -> bool:
+    """Whether the run is that of one job of Slurm, so that a requeue starts all of its nodes again."""
+    return bool(os.environ.get("SLURM_JOB_ID")) and not _array_that_trains_together(run_id, max_nodes)
+
+
+def _array_that_trains_together(run_id: str, max_nodes: int) -> str:
+    array = os.environ.get("SLURM_ARRAY_JOB_ID") or os.environ.get("LSB_JOBID")
+    if array and array in run_id and int(os.environ.get("SLURM_JOB_NUM_NODES") or 1) < max_nodes:
+        return array
+    return ""
 
 
 def command_of(agent: SimpleElasticAgent, scheduler_job: str, nodes: str) -> str:

@@ -22,6 +22,7 @@ from raftkv.server.state.command import (
     SET_JOB_RULES_3,
     SET_JOB_RULES_4,
     SET_JOB_RULES_5,
+    SET_JOB_RULES_6,
     body,
 )
 from raftkv.server.state.jobs import Timer, rules
@@ -31,7 +32,14 @@ POLL_INTERVAL_S = 0.05
 """How often the timers are checked."""
 MAX_EXPIRED: Threshold = 1000
 """Expired timers in one entry."""
-_SET_RULES = {1: SET_JOB_RULES, 2: SET_JOB_RULES_2, 3: SET_JOB_RULES_3, 4: SET_JOB_RULES_4, 5: SET_JOB_RULES_5}
+_SET_RULES = {
+    1: SET_JOB_RULES,
+    2: SET_JOB_RULES_2,
+    3: SET_JOB_RULES_3,
+    4: SET_JOB_RULES_4,
+    5: SET_JOB_RULES_5,
+    6: SET_JOB_RULES_6,
+}
 """By version. Each has a command of its own, because members report the commands that they know."""
 
 

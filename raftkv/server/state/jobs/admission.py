@@ -75,6 +75,21 @@ def replaces_job(job: Job, request: JoinRequest) -> bool:
     return has_ended and not has_joined and not job.checkpoints and _is_of_other_run(job, request)
 
 
+def is_later_attempt(job: Job, request: JoinRequest) -> bool:
+    """Whether the scheduler has started the command of a job again after its end. In doubt, the node is a late one of the last attempt."""
+    if job.outcome not in {SUCCEEDED, FAILED} or not request.HasField("attempt"):
+        return False
+    last = job.attempts.get(launcher_of(request).scheduler_job)
+    if last is None or request.keep_paused or request.after_token or _is_of_other_run(job, request):
+        return False
+    requeues, step = last
+    attempt = request.attempt
+    spans_world = attempt.nodes >= max(len(job.last.ranks), job.settings.min_nodes)
+    if attempt.requeues > requeues:
+        return spans_world or len(job.attempts) == 1  # several jobs of the scheduler may have trained together
+    return attempt.requeues == requeues and attempt.step > step and attempt.began_after_end and spans_world
+
+
 def check_success(job: Job, request: JoinRequest) -> None:
     """Raises InvalidArgumentError if a node would take the success of another run for its own."""
     if job.outcome == SUCCEEDED and _is_of_other_run(job, request):

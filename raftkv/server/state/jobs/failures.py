@@ -7,6 +7,8 @@ MAX_FAILURES = 256
 """Nodes whose failures are counted, for each job."""
 NEWCOMER_COOL_DOWN_MS = 60_000
 """For how long a newcomer that has failed is excluded, if the settings have no cool-down."""
+LONG_ROUND_MS = 3_600_000
+"""A world that has run for this long counts as progress, because an unchanged script reports no steps."""
 
 _SECTIONS = {STARTUP: "did not start up in", RESTORING: "did not finish restoring in", SAVING: "did not finish saving in"}
 
@@ -14,6 +16,8 @@ _SECTIONS = {STARTUP: "did not start up in", RESTORING: "did not finish restorin
 def count_round(job: Job, cause: Cause) -> str:
     """Counts a failed round; returns the limit that this exceeds, or an empty string."""
     settings = job.settings
+    if cause.after_ms >= LONG_ROUND_MS:
+        record_progress(job)
     job.restarts += 1
     job.idle_rounds = 0 if job.step > job.step_at_forming else job.idle_rounds + 1
     if failed_at_start(job, cause):
@@ -45,6 +49,14 @@ def count_node(job: Job, node: str) -> str:
     if len(job.failures) > MAX_FAILURES:
         del job.failures[next(iter(job.failures))]
     return ""
+
+
+def record_progress(job: Job) -> None:
+    """The running world works, so the returns of its nodes have succeeded."""
+    job.returned_early = False
+    if job.backoff:
+        for node in filter(job.works, job.members):
+            job.backoff.pop(job.lasting_name(node), None)
 
 
 def exclusion_reason(job: Job) -> str:

@@ -50,7 +50,7 @@ _SETTINGS = [each.name for each in JobSettings.DESCRIPTOR.fields if each.name !=
 _LEGACY_SETTINGS = [name for name in _SETTINGS if JobSettings.DESCRIPTOR.fields_by_name[name].number <= LAST_LEGACY_SETTING]
 _NEWER_FIELDS = (
     "has_all_settings", "program", "warning", "paused", "pausing", "planned_stop", "stoppable", "stop_timer", "grow_timer", "hangs", "proven_token",
-    "sizes", "identical_workers",
+    "sizes", "identical_workers", "attempts", "backoff", "returned_early",
 )  # fmt: skip
 """Of the head row, which has them unless they are empty. Under the legacy rules they always are."""
 
@@ -174,16 +174,25 @@ class World:
 class Exclusion:
     """The exclusion of a node from a job."""
 
-    __slots__ = ("cool_down_ms", "number", "reason")
+    __slots__ = ("cool_down_ms", "early", "failing", "number", "reason", "repeats")
 
     def __init__(self, row: Json) -> None:
         self.reason: str = row["reason"]
         self.cool_down_ms: int = row["cool_down_ms"]
         self.number: int = row["number"]
         """The revision at which it began; identifies its timer."""
+        self.failing: str = row.get("failing", "")
+        """The lasting name of the node whose failures have caused it; empty: it has another cause, or no cool-down of the job."""
+        self.repeats: int = row.get("repeats", 0)
+        """Further cool-downs that follow this one, unless the job lacks nodes."""
+        self.early: bool = row.get("early", False)
+        """Whether it ends before its cool-down."""
 
     def row(self) -> Json:
-        return {"reason": self.reason, "cool_down_ms": self.cool_down_ms, "number": self.number}
+        row = {"reason": self.reason, "cool_down_ms": self.cool_down_ms, "number": self.number}
+        if self.failing:
+            row |= {"failing": self.failing, "repeats": self.repeats, "early": self.early}
+        return row
 
 
 class WorldBarrier:
@@ -236,7 +245,13 @@ class Cause(NamedTuple):
     """WORKER_FAILED: as JoinRequest.failed_at_ms."""
     node: str = ""
 
+    @property
+    def after_ms(self) -> int:
+        """For how long the world had run; 0: unknown."""
+        return max(0, self.at_ms - ROUND_START_MS)
 
+
+ROUND_START_MS = 1 << 41
 DIED, REPORTED, WORKER_FAILED = range(3)
 """A member's lease ended; a node or the leader reported a failure of the round; a worker failed, as its node reported when it joined again."""
 
@@ -304,6 +319,12 @@ class Job:
         self.excluded: dict[str, Exclusion] = {}
         self.failures: dict[str, int] = {}
         """Failures by node."""
+        self.backoff: dict[str, int] = {}
+        """By node: its exclusions for failures since it last worked."""
+        self.returned_early = False
+        """Whether exclusions have ended early since the job last progressed."""
+        self.attempts: dict[str, list[int]] = {}
+        """By job of the scheduler: the requeues and the step of the latest attempt that has joined."""
         self.reason = ""
         """Why the last round or the job ended."""
         self.cause: Cause | None = None
@@ -405,6 +426,23 @@ class Job:
     def max_nodes(self) -> int:
         """The size of the largest world."""
         return self.sizes[-1] if self.sizes else self.settings.max_nodes
+
+    @property
+    def lacks_nodes(self) -> bool:
+        """Whether its nodes are too few for a world."""
+        return len(self.members) < self.min_nodes
+
+    @property
+    def closed_at_ms(self) -> int:
+        """Since 1970, by the leader's clock; 0: it is open, or the leader has not recorded its end."""
+        spans = self.goodput.spans
+        if self.phase == CLOSED and spans and (spans[-1].activity, spans[-1].round) == (Goodput.ENDED, self.round):
+            return spans[-1].start_ms
+        return 0
+
+    def lasting_name(self, node: str) -> str:
+        """As `JobNode.lasting_name`, also for a node that has left."""
+        return self.members[node].lasting_name if node in self.members else node
 
     def size_with(self, nodes: int) -> int:
         """The size of the largest world that this many nodes can form."""

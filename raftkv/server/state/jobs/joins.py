@@ -2,6 +2,7 @@
 
 from raftkv.errors import (
     InvalidArgumentError,
+    JobInUseError,
 )
 from raftkv.pb.rendezvous import (
     CLOSED,
@@ -9,9 +10,13 @@ from raftkv.pb.rendezvous import (
     JoinRequest,
 )
 from raftkv.server.state.jobs import admission
-from raftkv.server.state.jobs.job import WORKER_FAILED, Cause, Job, JobNode
+from raftkv.server.state.jobs.job import WORKER_FAILED, Cause, Job, JobNode, encode
+from raftkv.server.state.jobs.keys import head_key
 from raftkv.server.state.jobs.state_machine import JobStateMachine
 from raftkv.server.state.jobs.writer import JobWriter
+
+MAX_SCHEDULER_JOBS = 16
+"""Those whose attempts a job remembers."""
 
 
 class Joins:
@@ -27,6 +32,11 @@ class Joins:
             raise InvalidArgumentError(f"raftkv: job {request.job} was begun with other settings than {request.node} has")
         if admission.is_excluded(job, request):
             return False
+        if admission.is_later_attempt(job, request):
+            if job.members:  # they may not have seen their outcome yet
+                raise JobInUseError
+            admission.check_takeover(job, request)  # a request that is rejected must change nothing
+            self._machine.reopen(job, same_run=True)
         if job.phase == CLOSED:
             admission.check_success(job, request)
             return True
@@ -63,7 +73,19 @@ class Joins:
             self._machine.write(job)
         if (not request.keep_paused) if job.paused else takes_over:
             self._machine.gather_anew(job)
+        self._record_attempt(job, request)
         self._machine.enter(job, self._member(job, request, known))
+
+    def _record_attempt(self, job: Job, request: JoinRequest) -> None:
+        if not request.HasField("attempt"):
+            return
+        scheduler_job = admission.launcher_of(request).scheduler_job
+        attempt = [request.attempt.requeues, request.attempt.step]
+        if attempt > job.attempts.get(scheduler_job, []):
+            job.attempts[scheduler_job] = attempt
+            if len(job.attempts) > MAX_SCHEDULER_JOBS:
+                del job.attempts[next(iter(job.attempts))]
+            self._writer.put(head_key(job.name), encode(job.row()))
 
     def _match(self, job: Job, request: JoinRequest, settings: JobSettings) -> None:
         """Compares a node with a job that other nodes run."""

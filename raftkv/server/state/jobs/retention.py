@@ -22,16 +22,17 @@ class JobGroups:
         self.running: dict[str, Job] = {}
         """Jobs with a running world."""
         self.unfinished: dict[str, Job] = {}
-        """Jobs that are not closed, or whose goodput has an open span."""
+        """Jobs that are not closed, or whose goodput has an open span, or lacks the end that a later attempt needs."""
         self._expendable: dict[str, Job] = {}
         """Closed jobs that count for MAX_CLOSED_JOBS. Under the legacy rules, in the order in which they closed."""
 
     def update(self, job: Job) -> None:
         """Call it when the phase, the rules, the goodput or the checkpoints of a job may have changed."""
         is_closed, spans = job.phase == CLOSED, job.goodput.spans
+        needs_end = job.attempts and not job.closed_at_ms  # it may have run between two checks of the leader
         for group, belongs in (
             (self.running, job.token),
-            (self.unfinished, not is_closed or (spans and spans[-1].activity != Goodput.ENDED)),
+            (self.unfinished, not is_closed or needs_end or (spans and spans[-1].activity != Goodput.ENDED)),
             (self._expendable, is_closed and (job.legacy or not job.checkpoints)),
         ):
             if belongs:

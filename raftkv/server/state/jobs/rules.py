@@ -9,6 +9,7 @@
     4   reports for several workers and nodes, common_shards, shards and jobs deleted or replaced in slices,
         `identical_workers`
     5   runs, ranks by name in a world of new agents, `cooling_down`, no exclusion when all nodes have failed
+    6   later attempts, longer cool-downs after failed returns, early returns
 
 All members must apply an entry alike, also during an upgrade. So a cluster follows a version only when its leader has seen that all
 members know it, and has written that to the log (JobRules). Until then
@@ -23,7 +24,7 @@ from google.protobuf.message import Message
 
 from raftkv.pb.rendezvous import AnnounceRequest, JoinRequest, LeaveRequest, ReopenRequest
 
-VERSION = 5
+VERSION = 6
 MAX_JOBS = 10_000
 """Including closed ones. The limit of the legacy rules, and the default."""
 CHANGE_SINCE = {"discard": 1, "reopen": 2, "hand_over": 2}
@@ -60,6 +61,8 @@ def clear_newer_fields(message: Message, version: int = 0) -> None:
 
 
 def _clear_join(request: JoinRequest, version: int) -> None:
+    if version < 6:
+        request.ClearField("attempt")
     if version < 5:
         request.command, request.reopen = "", False
     if version < 4:

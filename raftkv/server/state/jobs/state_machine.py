@@ -228,6 +228,7 @@ class JobStateMachine:
             return
         count = len(job.ready)
         if count < job.min_nodes:
+            self.exclusions.return_early(job)
             if job.last_call:
                 self._round_timers.disarm_last_call(job)
                 self._save(job)
@@ -341,7 +342,8 @@ class JobStateMachine:
             failures.forgive_round(job)
         self.exclusions.count_failure(job, node)
         if node not in job.excluded:
-            self.exclusions.add(job, node, why, job.settings.cool_down_ms or failures.NEWCOMER_COOL_DOWN_MS)
+            cool_down_ms = job.settings.cool_down_ms or failures.NEWCOMER_COOL_DOWN_MS
+            self.exclusions.add(job, node, why, cool_down_ms, failing=job.lasting_name(node))
         self._save(job)
         self.drop(job, node, f"is excluded: {why}", failed=False)
 
@@ -412,6 +414,7 @@ class JobStateMachine:
         job.outcome, job.closed_at, job.cause, job.warning = Outcome.UNDECIDED, 0, None, ""
         job.restarts = job.idle_rounds = job.hangs = job.deaths = 0
         job.failures, job.sizes = {}, []
+        job.backoff, job.returned_early = {}, False
         if not same_run:
             self.set_run(job, None)
         job.reason = f"{job.reason}; reopened" if job.reason else "reopened"
@@ -458,20 +461,21 @@ class JobStateMachine:
         """Records a reported step."""
         if step > job.step:
             job.step, job.hangs = step, 0
+            failures.record_progress(job)
             if not job.legacy:
                 job.proven_token = job.token
             self._save(job)
 
-    def exclude(self, job: Job, name: str, nodes: Sequence[str], reason: str, cool_down_ms: int) -> None:
+    def exclude(self, job: Job, name: str, nodes: Sequence[str], reason: str, cool_down_ms: int, *, failing: str = "") -> None:
         """Excludes a node or a machine, and removes these nodes."""
-        self.exclusions.add(job, name, reason, cool_down_ms)
+        self.exclusions.add(job, name, reason, cool_down_ms, failing=failing)
         for node in sorted(nodes, key=lambda node: node not in job.ready):  # or a round could form with the ready ones
             if node in job.members:
                 self.drop(job, node, f"is excluded: {reason}", failed=False)
 
     def exclude_failing(self, job: Job, name: str, node: str) -> None:
         """Excludes a node that has reached max_node_failures under this name."""
-        self.exclude(job, name, [node, name], failures.exclusion_reason(job), job.settings.cool_down_ms)
+        self.exclude(job, name, [node, name], failures.exclusion_reason(job), job.settings.cool_down_ms, failing=name)
 
     def preempt(self, job: Job, request: PreemptRequest, nodes: Sequence[str]) -> None:
         """Records a notice of preemption for these nodes. The first one in a world starts the stop, and gives its reason."""

@@ -31,7 +31,7 @@ def expire(machine: JobStateMachine, job: Job, timer: Timer) -> None:
     if timer.kind == JobTimer.LAST_CALL:
         machine.form(job)
     elif timer.kind == JobTimer.COOL_DOWN:
-        machine.exclusions.readmit(job, timer.subject)
+        machine.exclusions.expire(job, timer.subject)
     elif timer.kind == JobTimer.SWEEP:
         machine.checkpoints.sweep(job, timer.subject)
     elif timer.kind == JobTimer.GROW:

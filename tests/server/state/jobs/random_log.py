@@ -78,6 +78,9 @@ class RandomLog:
         if self.version >= 5:
             request.command = self.rng.choice(("", "x", f"7 {request.program} 1", f"7 {request.program} {node}"))
             request.reopen = self.chance(0.2)
+        if self.version >= 6:
+            numbers = {name: self.rng.randrange(4) for name in ("requeues", "step", "nodes")}
+            request.attempt.CopyFrom(pb.Attempt(**numbers, began_after_end=self.chance()))
         request.settings.max_nodes += job is not None and self.chance(0.02)
         rank = self.log.machine.rendezvous.rank_if_unchanged(request)
         if rank is not None and self.chance():

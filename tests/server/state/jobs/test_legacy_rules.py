@@ -22,6 +22,8 @@ RELEASED_2 = "f317a06a3297bd9568ddf304fb9025cee29043c48741d2b0de22abb8ff4bf96b"
 """Likewise for 892d42ce, with version 2."""
 RELEASED_4 = "5363f7fac78377cea78c7babdbf6430ab8a8d4434382be38de8c278d769c32c9"
 """Likewise for ff922b17, with version 4."""
+RELEASED_5 = "d57e2bd698e311bf33c6313460f3fdb6248c05618b4f34e7b6f1fed57d5d8572"
+"""Likewise for b22519f9, with version 5."""
 
 
 def digest_of(machines):
@@ -59,22 +61,25 @@ def test_under_version_4_requests_of_version_5_have_the_effect_that_they_have_in
     assert digest_of(logs(drawn_for=5, followed=4)) == RELEASED_4
 
 
+def test_under_version_5_requests_of_version_6_have_the_effect_that_they_have_in_the_release():
+    assert digest_of(logs(drawn_for=6, followed=5)) == RELEASED_5
+
+
 def test_a_late_entry_with_version_1_does_not_undo_a_newer_one():
     jobs = Jobs()
     jobs.set_rules(version=1)
     assert jobs.restarted().join("a").rules == rules.VERSION
 
 
-@pytest.mark.parametrize("seed", campaign([0, 1, 163, 218], range(220)))
+@pytest.mark.parametrize("seed", campaign([0, 1, 3, 163, 218], range(220)))
 def test_a_replica_that_keeps_restarting_through_an_upgrade_has_the_same_rows(seed):
     drawn, restless = RandomLog(seed, rules.VERSION), Machine()
     for number in range(200):
         if number == seed % 3 * 15:
             drawn.log.apply(set_job_rules=pb.JobRules(version=1, max_jobs=5))
-        if number == seed % 3 * 30:
-            drawn.log.apply(set_job_rules_2=pb.JobRules(version=2, max_jobs=5))
-        if number == seed % 3 * 45:
-            drawn.log.apply(set_job_rules_3=pb.JobRules(version=3, max_jobs=5))
+        for version, delay in ((2, 30), (3, 45), (6, 60))[: 2 + seed % 2]:
+            if number == seed % 3 * delay:
+                drawn.log.apply(**{f"set_job_rules_{version}": pb.JobRules(version=version, max_jobs=5)})
         drawn.step()
         for entry in drawn.log.fed[restless.machine.applied_index :]:
             restless.apply_entry(entry)

@@ -169,3 +169,92 @@ def test_exclusion_by_an_operator_is_no_cool_down():
     jobs = Jobs(settings(cool_down_ms=9))
     jobs.join("a")
     assert not jobs.change(exclude=pb.ExcludeRequest(job=JOB, node="a")).cooling_down
+
+
+def ended_attempt(outcome, *, second="7 train"):
+    jobs = Jobs(settings(1, 2))
+    for node, command in (("a", "7 train"), ("b", second)):
+        jobs.join(node, command=command, attempt={"requeues": 1, "step": 2, "nodes": 2})
+    for node in "ab":
+        jobs.change(announce=pb.AnnounceRequest(job=JOB, node=node, token=jobs.look().token, step=5, location="/5"))
+    jobs.change(close=pb.CloseRequest(job=JOB, outcome=outcome))
+    return jobs
+
+
+@pytest.mark.parametrize("outcome", [pb.SUCCEEDED, pb.FAILED, pb.CANCELED])
+@pytest.mark.parametrize(
+    ("attempt", "is_later"),
+    [
+        ({"requeues": 2}, True),
+        ({"requeues": 1, "step": 3, "nodes": 2, "began_after_end": True}, True),
+        ({"requeues": 1, "step": 3, "nodes": 1, "began_after_end": True}, False),
+        ({"requeues": 1, "step": 3, "nodes": 2}, False),
+        ({"requeues": 1, "step": 2, "nodes": 2, "began_after_end": True}, False),
+        ({"requeues": 0, "step": 3, "nodes": 2, "began_after_end": True}, False),
+        (None, False),
+    ],
+)
+def test_only_a_later_attempt_reopens_the_job_and_it_keeps_the_checkpoints(outcome, attempt, is_later):
+    jobs = left(ended_attempt(outcome))
+    status = jobs.join("c", command="7 train", attempt=attempt)
+    assert (status.role == pb.READY) == (is_later and outcome != pb.CANCELED)
+    assert list(jobs.rendezvous.jobs[JOB].checkpoints) == [5]
+
+
+def test_later_attempt_waits_until_the_nodes_of_the_last_one_have_left():
+    with pytest.raises(JobInUseError):
+        ended_attempt(pb.SUCCEEDED).join("c", command="7 train", attempt={"requeues": 2})
+
+
+def test_requeue_of_one_of_several_jobs_that_trained_together_does_not_train_again():
+    jobs = left(ended_attempt(pb.SUCCEEDED, second="8 train"))
+    assert jobs.join("a", command="7 train", attempt={"requeues": 2, "nodes": 1}).outcome == pb.SUCCEEDED
+
+
+def cool_downs_until_return(jobs, node):
+    count = 0
+    while jobs.role(node) == "EXCLUDED":
+        jobs.ring("COOL_DOWN", subject=node)
+        count += 1
+    jobs.join(node)
+    if node not in jobs.world():
+        jobs.join_all(*jobs.world(), after=jobs.look().token)
+    return count
+
+
+@pytest.mark.parametrize(("min_nodes", "waits"), [(1, [1, 4, 16, 64, 64]), (2, [1, 1, 1])])
+def test_each_failed_return_makes_the_wait_longer_unless_the_job_lacks_nodes(min_nodes, waits):
+    jobs = Jobs(settings(min_nodes, 2, max_node_failures=1, cool_down_ms=9))
+    jobs.join_all(*"ab")
+    for step, wait in enumerate(waits, start=1):
+        fail_round(jobs, "b")
+        if jobs.world():
+            jobs.report("a", "PROGRESS", step=step)
+        jobs = jobs.restarted()
+        assert cool_downs_until_return(jobs, "b") == wait
+
+
+@pytest.mark.parametrize(("step", "minutes", "wait"), [(1, 0, 1), (0, 60, 1), (0, 59, 4)])
+def test_return_that_works_resets_the_wait(step, minutes, wait):
+    jobs = Jobs(settings(1, 2, max_node_failures=1, cool_down_ms=9))
+    jobs.join_all(*"ab")
+    fail_round(jobs, "b")
+    cool_downs_until_return(jobs, "b")
+    token = jobs.look().token
+    jobs.report("b", "FAILURE", step=step, failed_at_ms=2**41 + 60_000 * minutes)
+    jobs.join_all(*"ab", after=token)
+    assert cool_downs_until_return(jobs, "b") == wait
+
+
+def test_several_failed_nodes_return_early_to_a_job_that_lacks_them_once_until_it_progresses():
+    jobs = Jobs(settings(2, 3, max_node_failures=1, cool_down_ms=600_000))
+    jobs.join_all(*"abc")
+    jobs.change(exclude=pb.ExcludeRequest(job=JOB, node="x", cool_down_ms=600_000))
+    for step, wait_ms in ((0, 5000), (0, 600_000), (1, 5000)):
+        jobs.report("c", "PROGRESS", step=step)
+        fail_round(jobs, "a")
+        fail_round(jobs, "b")
+        jobs = jobs.restarted()
+        waits = {timer.subject: ms for timer, ms in jobs.rendezvous.timers.running.items()}
+        assert waits == {"a": wait_ms, "b": wait_ms, "x": 600_000}
+        assert [cool_downs_until_return(jobs, node) for node in "ab"] == [1, 1]
