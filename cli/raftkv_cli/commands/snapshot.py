@@ -146,6 +146,7 @@ def status(cli: CliContext, /, *, file: Path) -> None:
       --initial-cluster a=http://10.0.0.1:2380,b=http://10.0.0.2:2380 \\
       --initial-advertise-peer-urls http://10.0.0.1:2380
     raftkv snapshot restore /var/lib/etcd --data-dir /var/lib/raftkv
+    raftkv snapshot restore /var/lib/raftkv.damaged --salvage --data-dir /var/lib/raftkv
     """,
 )
 @click.argument("file", type=PathType())
@@ -165,6 +166,11 @@ def status(cli: CliContext, /, *, file: Path) -> None:
 )
 @click.option("--bump-revision", type=Number(0), default=0, help="Number to add to the revision.")
 @click.option("--mark-compacted", is_flag=True, help="Mark all history as compacted; needed with --bump-revision.")
+@click.option(
+    "--salvage",
+    is_flag=True,
+    help="FILE is a data directory of raftkv that has lost files: keep the keys that are left, without users, leases and history.",
+)
 def restore(
     *,
     file: Path,
@@ -176,6 +182,7 @@ def restore(
     skip_hash_check: bool,
     bump_revision: int,
     mark_compacted: bool,
+    salvage: bool = False,
 ) -> None:
     """Create the data directory of a new cluster's member from a snapshot.
 
@@ -197,7 +204,7 @@ def restore(
     hide_new_files()
     source = nullcontext(file) if file.is_dir() else as_regular_file(file)
     with keyboard_interrupts(), source as plain, _progress("restored") as report, redirect_stdout(sys.stderr):  # for warnings
-        identity = restore_file(plain, directory, new, report, check=not skip_hash_check)
+        identity = restore_file(plain, directory, new, report, check=not skip_hash_check, salvage=salvage)
     click.echo(f"Restored {file} to {directory}: member {identity.node_id:x} of cluster {identity.cluster_id:x}")
     if len(new.members) == 1:
         click.echo(

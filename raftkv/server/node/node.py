@@ -40,6 +40,7 @@ class Node:
     ) -> None:
         loop = asyncio.get_running_loop()
         self.engine = engine
+        self.storage = components.storage
         self.clock = clock = components.clock
         self.rng = components.rng
         self.replica = replica = Replica(replica_settings(config, identity), components, loop, tasks)

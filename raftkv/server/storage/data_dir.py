@@ -9,6 +9,7 @@ from pathlib import Path
 import structlog
 
 from raftkv.errors import StorageError
+from raftkv.server.storage.files import own_files
 
 log = structlog.get_logger(__name__)
 
@@ -74,10 +75,9 @@ def _use_existing(path: Path) -> None:
         raise PermissionError
     if not close_to_others(path):
         log.warning("cannot change the mode of the data directory: other users can list its files", path=str(path))
-    for pattern in ("[0-9]*.sst", "[0-9]*.log", "MANIFEST-*"):  # earlier versions left the files with data readable
-        for file in path.glob(pattern):
-            with suppress(OSError):
-                file.chmod(file.stat().st_mode & 0o770)
+    for file in own_files(path):  # earlier versions left them readable
+        with suppress(OSError):
+            file.chmod(file.stat().st_mode & 0o770)
 
 
 def _access_denied(path: Path) -> str:

@@ -21,6 +21,11 @@ from raftkv.errors import StorageError
 FULL_DISK_ADVICE = (
     "free space on the volume or enlarge it, then start the node again: it has kept everything that it acknowledged"
 )
+LOST_DATA_ADVICE = (
+    "This member must not run without all of its data. Move its data directory away and start it with "
+    "--initial-cluster-state auto, or replace it with `raftkv member remove` and `raftkv member add`. If it is the only member, "
+    "restore a backup, or keep what is left with `raftkv snapshot restore DIRECTORY --salvage`"
+)
 
 
 class Table(IntEnum):

@@ -20,28 +20,27 @@ Behaviour of rocksdict 0.3.29 that this code depends on (for reads, see `rocks_r
     That happens at a start and while a snapshot is received.
 """
 
-import fcntl
-import os
 import re
 import shutil
 import threading
 import weakref
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
 from functools import partial
 from itertools import islice
 from pathlib import Path
-from tempfile import TemporaryDirectory
 
 import structlog
-from rocksdict import AccessType, ColumnFamily, Options, Rdict, WriteBatch, WriteOptions
+from rocksdict import ColumnFamily, Options, Rdict, WriteBatch, WriteOptions
 
 from raftkv.errors import DataDirLockedError, StorageError
-from raftkv.server.storage import journal
+from raftkv.server.storage import files, journal, recovery
 from raftkv.server.storage.data_dir import create_data_dir
-from raftkv.server.storage.engine import Batch, Row, Rows, Table, storage_error
+from raftkv.server.storage.engine import LOST_DATA_ADVICE, Batch, Row, Rows, Table, storage_error
 from raftkv.server.storage.rocks_options import RocksOptions, Tuning
 from raftkv.server.storage.rocks_reads import SKIP_FEW, RocksView, first_row, get_many, scan
-from raftkv.server.storage.wal import MARK_KEY, cut_unfinished_end, mark_value
+from raftkv.server.storage.wal import MARK_KEY, mark_value
+from raftkv.server.storage.wal_end import WalEnd
 from raftkv.server.storage.write_stalls import WriteStalls, is_stall
 
 log = structlog.get_logger(__name__)
@@ -49,7 +48,7 @@ log = structlog.get_logger(__name__)
 _FORMAT = b"1"
 _FORMAT_WITH_JOURNAL = b"1 with an unfinished write, which only a later version can finish"
 _FORMAT_KEY = b"format"
-_GENERATION_KEY = b"generation"
+GENERATION_KEY = b"generation"
 _STAGING_ROWS_PER_WRITE = 1000
 CLOSE_S = 10.0
 """How long `close` waits for the disk."""
@@ -67,7 +66,7 @@ class _Families:
 
     def __init__(self, database: Rdict, generation: int) -> None:
         self.generation = generation
-        names = {table: _family_name(table, generation) for table in Table}
+        names = {table: family_name(table, generation) for table in Table}
         self.tables: dict[Table, Rdict] = {table: database.get_column_family(name) for table, name in names.items()}
         self.handles: dict[Table, ColumnFamily] = {
             table: database.get_column_family_handle(name) for table, name in names.items()
@@ -105,7 +104,9 @@ class RocksEngine:
         self._place = self._path.resolve()
         if self._place in _open_here:
             raise DataDirLockedError(str(self._path))
-        self._database = _open(self._path, self._tuning)
+        recovery.prepare(self._path)
+        self._database = _open_database(self._path, self._tuning)
+        self._wal_end = WalEnd(self._path)
         self._no_slowdown = WriteOptions()
         self._no_slowdown.no_slowdown = True
         self.stalls = WriteStalls(self._database.property_int_value)
@@ -228,15 +229,39 @@ class RocksEngine:
         return shutil.disk_usage(self._path).free
 
     def size(self) -> int:
-        """The size of all files in the data directory, including the write-ahead log."""
+        """The size of the database's files, including the write-ahead log."""
         total = 0
-        with os.scandir(self._path) as files:
-            for file in files:
-                try:
-                    total += file.stat().st_size
-                except FileNotFoundError:  # a compaction removed it since the listing
-                    continue
+        for file in files.own_files(self._path):
+            with suppress(FileNotFoundError):  # a compaction removed it since the listing
+                total += file.stat().st_size
         return total
+
+    def check_files(self) -> None:
+        """Raises StorageError if a file with data was deleted: writes to an open file succeed without its name. Blocks on the disk,
+        and may run beside everything else.
+        """
+        try:
+            needed = self._needed_files()
+            missing = {file for file in needed.difference(self._path.iterdir()) if not file.exists()}
+            missing |= needed & {self._wal_end.replaced_file()}
+            if missing:
+                missing &= self._needed_files()  # RocksDB itself may have deleted some meanwhile
+        except (FileNotFoundError, NotADirectoryError):
+            missing = {self._path / files.CURRENT if self._path.is_dir() else self._path}
+        except OSError as error:  # such as too many open files
+            log.warning("cannot check the data directory", reason=str(error))
+            return
+        if missing:
+            self._failure = StorageError(f"{min(missing)} was deleted, moved or replaced while in use. {LOST_DATA_ADVICE}")
+            raise self._failure
+        with suppress(OSError):  # an outdated record is valid, too
+            files.rename_foreign_logs(self._path)
+            self._wal_end.record()
+
+    def _needed_files(self) -> set[Path]:
+        tables = [self._path / file["name"].lstrip("/") for file in self._database.live_files()]
+        logs = self._wal_end.needed_files(self._database.property_int_value(recovery.FIRST_NEEDED_LOG) or 0)
+        return {files.manifest_file(self._path), *tables, *logs}
 
     def close(self) -> None:
         """Also releases all views. A suspended scan keeps the directory locked until it is garbage-collected.
@@ -266,6 +291,9 @@ class RocksEngine:
 
     def _close(self, errors: list[Exception]) -> None:
         """Adds errors to `errors`. Cancels a running compaction; then RocksDB does not flush either."""
+        with suppress(OSError):
+            files.rename_foreign_logs(self._path)
+        self._wal_end.close()
         cancelled = self._compacting.locked()
         if cancelled:
             self._database.cancel_all_background(False)
@@ -294,6 +322,7 @@ class RocksEngine:
         size = batch.size_in_bytes()
         try:
             self._database.write(batch, self._no_slowdown)
+            self._wal_end.appended()
         except Exception as error:
             if is_stall(error):
                 return False
@@ -306,6 +335,7 @@ class RocksEngine:
         """Returns when all writes are on disk."""
         try:
             self._database.flush_wal(True)
+            self._wal_end.synced()
         except Exception as error:
             self._failure = error
             raise storage_error("write", error) from error
@@ -337,7 +367,8 @@ class RocksEngine:
         """Checks the format, drops what a crash has left, and opens the tables."""
         try:
             self._check_format()
-            generation = int(self._database.get(_GENERATION_KEY) or 0)
+            generation = int(self._database.get(GENERATION_KEY) or 0)
+            _check_generation(self._path, generation)
             _drop_other_generations(self._database, self._path, generation)
             _create_missing(self._database, self._path, self._tuning, generation)
             families = _Families(self._database, generation)
@@ -367,7 +398,7 @@ class RocksEngine:
 
         def attempt() -> bool:
             encoded = self._encode(batch, old.handles)
-            encoded.put(_GENERATION_KEY, b"%d" % generation)
+            encoded.put(GENERATION_KEY, b"%d" % generation)
             with self._switch:  # not during a stall: the event loop creates views
                 if not self._append(encoded):
                     return False
@@ -380,7 +411,7 @@ class RocksEngine:
         try:
             for table in Table:
                 if table.replicated:
-                    self._database.drop_column_family(_family_name(table, old.generation))
+                    self._database.drop_column_family(family_name(table, old.generation))
         except Exception as error:
             self._failure = error
             raise storage_error("drop the replaced state", error) from error
@@ -398,7 +429,7 @@ class RocksStaging:
         try:
             for table in Table:
                 if table.replicated:
-                    name = _family_name(table, generation)
+                    name = family_name(table, generation)
                     database.create_column_family(name, tuning.family(table))
                     self._handles[table] = database.get_column_family_handle(name)
         except Exception as error:
@@ -428,7 +459,7 @@ class RocksStaging:
         try:
             for table in Table:
                 if table.replicated:
-                    self._database.drop_column_family(_family_name(table, self._generation))
+                    self._database.drop_column_family(family_name(table, self._generation))
         except Exception as error:
             raise storage_error("abandon a snapshot", error) from error
 
@@ -448,9 +479,9 @@ def _compact(table: Rdict, free_bytes: int) -> None:
     if free_bytes < needed:  # a full volume would also fail the write-ahead log
         raise OSError(f"needs {(needed >> 20) + 1} MiB of free space")
     table.flush()
-    before = {file for files in _files_by_level(table) for file in files}
+    before = {file for level in _files_by_level(table) for file in level}
     table.compact_range(None, None)
-    left = [level for level, files in enumerate(_files_by_level(table)) if files & before]
+    left = [level for level, found in enumerate(_files_by_level(table)) if found & before]
     if 0 in left or len(left) > 1:
         raise OSError("RocksDB could not write the new files; is the disk full?")
 
@@ -460,55 +491,25 @@ def _files_by_level(table: Rdict) -> list[set[str]]:
     return [set(re.findall(r"^ (\d+):", level, re.MULTILINE)) for level in levels]
 
 
-def _open(path: Path, tuning: Tuning) -> Rdict:
-    """Opens the database. After a power loss, writes in progress are lost, but no synced ones."""
-    try:
-        removed = _cut_unfinished_end(path)
-    except DataDirLockedError:
-        raise
-    except (OSError, StorageError) as error:
-        raise storage_error(f"open {path}", error) from error
-    if removed:
-        log.warning("unfinished writes removed from the write-ahead log", bytes=removed)
-    return _open_database(path, tuning)
-
-
-def _cut_unfinished_end(path: Path) -> int:
-    """Holds RocksDB's own lock meanwhile, because a log that is being written also has an incomplete end."""
-    if not (path / "CURRENT").exists():
-        return 0
-    with (path / "LOCK").open("ab") as file:
-        try:
-            fcntl.lockf(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except OSError as error:
-            raise DataDirLockedError(str(path)) from error
-        return cut_unfinished_end(path, partial(_last_flushed_sequence, path))
-
-
-def _last_flushed_sequence(path: Path) -> int:
-    """Opens the database for reading, without its write-ahead log."""
-    with TemporaryDirectory(dir=path) as empty:
-        options = Options(raw_mode=True)
-        options.set_wal_dir(empty)
-        try:
-            return Rdict(str(path), options, {}, AccessType.read_only()).latest_sequence_number()
-        except Exception as error:
-            raise storage_error("read the table files", error) from error
-
-
 def _open_database(path: Path, tuning: Tuning) -> Rdict:
     """Opens the database with all its column families. A new one gets them now, which takes a third of the time and syncs that
     creating each of them later would.
     """
     try:
         exists = (path / "CURRENT").exists()
-        names = Rdict.list_cf(str(path), Options(raw_mode=True)) if exists else [_family_name(table, 0) for table in Table]
+        names = Rdict.list_cf(str(path), Options(raw_mode=True)) if exists else [family_name(table, 0) for table in Table]
         families = {name: tuning.family(_table_of(name)) for name in names if name != "default"}
         return Rdict(str(path), options=tuning.database(), column_families=families)
     except Exception as error:
         if "lock hold by current process" in str(error) or "While lock file" in str(error):
             raise DataDirLockedError(str(path)) from error
-        raise storage_error(f"open {path}", error) from error
+        raise recovery.open_error(path, error) from error
+
+
+def _check_generation(path: Path, generation: int) -> None:
+    """RocksDB skips the log's writes to column families that its manifest lacks. A snapshot creates them in the order of Table."""
+    if generation and family_name(Table.AUTH, generation) not in Rdict.list_cf(str(path), Options(raw_mode=True)):
+        raise StorageError(f"cannot open {path}: its MANIFEST is older than its write-ahead log. {LOST_DATA_ADVICE}")
 
 
 def _drop_other_generations(database: Rdict, path: Path, generation: int) -> None:
@@ -522,17 +523,18 @@ def _create_missing(database: Rdict, path: Path, tuning: Tuning, generation: int
     """Creates the tables that the database lacks because an earlier version created it, or because its first start was cut off."""
     existing = set(Rdict.list_cf(str(path), Options(raw_mode=True)))
     for table in Table:
-        name = _family_name(table, generation)
+        name = family_name(table, generation)
         if name not in existing:
             database.create_column_family(name, tuning.family(table))
 
 
-def _family_name(table: Table, generation: int) -> str:
+def family_name(table: Table, generation: int) -> str:
+    """The name of a table's column family."""
     name = table.name.lower()
     return f"{name}.{generation}" if table.replicated else name
 
 
-def _table_of(family_name: str) -> Table | None:
+def _table_of(family: str) -> Table | None:
     """The table of a column family; None if a later version created it."""
-    name = family_name.partition(".")[0].upper()
+    name = family.partition(".")[0].upper()
     return Table[name] if name in Table.__members__ else None

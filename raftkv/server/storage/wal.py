@@ -17,8 +17,10 @@ distinguished from an unfinished write.
 The log has several files, and RocksDB begins a new one without syncing the last (its issue 12488). So an older file can lose whole
 batches while a newer one survives, which only their sequence numbers show:
 
-    7.log: 100 101 (102 is lost)    8.log: 103 104       8.log is removed
-    7.log: 100 101                  9.log: 105 106       kept if table files have 102: RocksDB deleted 8.log, but not yet 7.log
+    7.log: 100 101 (102 is lost)    8.log: 103 104          8.log is removed
+    7.log: 100 101 (102 is lost)    8.log: 103 |mark 104    an error: 102 was synced, so a file was deleted or shortened
+
+The manifest shows where the log must begin, and `wal_end` how far it must reach.
 
 Format (RocksDB wiki, "Write Ahead Log File Format"; db/log_format.h; db/write_batch.cc): blocks of 32 KiB contain records,
 which do not cross blocks: masked CRC-32C of type and payload (u32, little-endian), length of the payload (u16), type (u8),
@@ -29,11 +31,12 @@ preallocated space.
 
 import os
 import struct
-from collections.abc import Callable
 from pathlib import Path
 from typing import NamedTuple
 
 from raftkv.errors import StorageError
+from raftkv.server.storage.files import log_file, log_files, number_of
+from raftkv.server.storage.wal_end import WalPosition, read_wal_end
 
 MARK_KEY = b"synced"
 
@@ -48,60 +51,120 @@ class _Scan(NamedTuple):
 
     broken: tuple[int, int] | None
     """The offset of the first batch that is incomplete or does not continue the previous one, and that of the record that shows this."""
-    next_sequence: int | None = None
-    """Of the batch after a whole file; None if the file is empty."""
+    next_sequence: int | None
+    """Of the batch after the last whole one; None if there is none."""
+
+
+class Manifest(NamedTuple):
+    """What RocksDB's manifest states about the log."""
+
+    number: int
+    """That of the manifest's own file."""
+    first_log: int = 0
+    """Log files with lower numbers are obsolete."""
+    last_sequence: int = 0
+    """The highest one in the table files. RocksDB syncs the log before it writes them."""
 
 
 def mark_value(directory: Path) -> bytes:
     """The value of the database's marks: its random id, so that no value of a client can be taken for a mark."""
-    return (directory / "IDENTITY").read_bytes().strip()
+    try:
+        return (directory / "IDENTITY").read_bytes().strip()
+    except FileNotFoundError:  # RocksDB writes it again, from its manifest
+        return b""
 
 
-def cut_unfinished_end(directory: Path, last_flushed: Callable[[], int] = lambda: 0) -> int:
+def cut_unfinished_end(directory: Path, manifest: Manifest) -> int:
     """Truncates the log at the first incomplete batch after the last mark. Returns the number of removed bytes.
 
-    The database must be closed. `last_flushed` returns the highest sequence number in its table files.
+    The database must be closed.
 
     Raises:
-        StorageError: batches before the last mark are missing. RocksDB detects any other damage there, but takes zeros for the
-            unused end of a block and continues after them.
+        StorageError: synced batches are missing. RocksDB detects any other damage of them, but takes zeros for the unused end of a
+            block and continues after them.
     """
-    logs = sorted(directory.glob("*.log"), key=lambda log: int(log.stem))
-    if not logs:
-        return 0
-    marked, mark = _last_mark(logs, mark_value(directory))
+    logs = [log for log in log_files(directory) if number_of(log) >= manifest.first_log]
+    end = max(_checked_end(directory, manifest), _last_mark(logs, mark_value(directory)))
     expected: int | None = None
     for number, log in enumerate(logs):
         data = log.read_bytes()
-        if number > marked and _follows_lost_batches(data, expected, last_flushed):
+        previous = logs[number - 1] if number else None
+        if _has_batches(data) and not _continues(log, data, previous, expected, manifest):
+            if number_of(log) <= end.file:
+                raise StorageError(f"Corruption: {_describe_gap(previous, log, manifest)}")
+            _check_flushed(previous or log, expected, manifest)
             return _cut(logs[number:], 0)
-        synced = 0 if number > marked else mark if number == marked else len(data)
-        broken, expected = _scan(data, synced)
+        synced = _synced_bytes(log, data, end)
+        broken, next_sequence = _scan(data, synced, end.offset if number_of(log) == end.file else 0)
+        expected = next_sequence or expected
         if broken is None:
             continue
         start, record = broken
         if start < synced:
             raise StorageError(f"Corruption: synced writes are missing in {log} at offset {start}")
+        _check_flushed(log, expected, manifest)
         return 0 if _has_flipped_bit(data, record) else _cut(logs[number:], start)
+    if logs:
+        _check_flushed(logs[-1], expected, manifest)
     return 0
 
 
-def _follows_lost_batches(data: bytes, expected: int | None, last_flushed: Callable[[], int]) -> bool:
-    """Whether the previous file has lost its end. RocksDB leaves an empty file only when it opens, and then a mark follows."""
-    if (_size_of_record(data, 0, checked=True) or 0) < _RECORD.size + _BATCH.size:
-        return False  # empty, or broken by itself
-    return expected is None or (_sequence(data, 0) != expected and last_flushed() < expected)
+def _checked_end(directory: Path, manifest: Manifest) -> WalPosition:
+    """The recorded end of the synced writes. Raises StorageError unless the log reaches it."""
+    end = read_wal_end(directory)
+    log = log_file(directory, end.file)
+    if not end.offset or end.file < manifest.first_log:
+        return WalPosition()
+    if not log.exists():
+        raise StorageError(f"Corruption: {log} is missing, although MANIFEST-{manifest.number:06d} needs it")
+    if log.stat().st_size < end.offset:
+        raise StorageError(f"Corruption: {log} has {log.stat().st_size} bytes, but {end.offset} were synced")
+    return end
 
 
-def _last_mark(logs: list[Path], value: bytes) -> tuple[int, int]:
-    """The log file (its index in `logs`) and the offset of the last batch with a mark; the beginning if there is none."""
+def _synced_bytes(log: Path, data: bytes, end: WalPosition) -> int:
+    if number_of(log) == end.file:
+        return end.offset
+    return len(data) if number_of(log) < end.file else 0
+
+
+def _has_batches(data: bytes) -> bool:
+    """False for a file that is empty, or broken at its beginning."""
+    return (_size_of_record(data, 0, checked=True) or 0) >= _RECORD.size + _BATCH.size
+
+
+def _continues(log: Path, data: bytes, previous: Path | None, expected: int | None, manifest: Manifest) -> bool:
+    """Whether no batch is missing before this file.
+
+    A flush records the number of the first file. A start records only a lower bound, but creates that file before the manifest.
+    """
+    if previous is None:
+        return number_of(log) <= max(manifest.first_log, manifest.number)
+    return _sequence(data, 0) == expected
+
+
+def _describe_gap(previous: Path | None, log: Path, manifest: Manifest) -> str:
+    if previous is not None:
+        return f"synced writes are missing between {previous} and {log.name}: a file was deleted or shortened"
+    first = log_file(log.parent, max(manifest.first_log, manifest.number - 1))
+    return f"{first} is missing before {log.name}, although MANIFEST-{manifest.number:06d} needs it"
+
+
+def _check_flushed(log: Path, next_sequence: int | None, manifest: Manifest) -> None:
+    """Raises StorageError if some tables have writes from after the end of the log, which the others lack."""
+    if next_sequence is not None and next_sequence <= manifest.last_sequence:
+        raise StorageError(f"Corruption: the table files have writes that are missing in the log, which ends with {log}")
+
+
+def _last_mark(logs: list[Path], value: bytes) -> WalPosition:
+    """The position of the last batch with a mark; the beginning if there is none."""
     mark = b"\x01" + bytes([len(MARK_KEY)]) + MARK_KEY + bytes([len(value)]) + value  # a put to the default column family
-    for number in reversed(range(len(logs))):
-        data = logs[number].read_bytes()
+    for log in reversed(logs if value else []):
+        data = log.read_bytes()
         for offset in _batches_with(mark, data):
             if _size_of_record(data, offset, checked=True) is not None:
-                return number, offset
-    return 0, 0
+                return WalPosition(number_of(log), offset)
+    return WalPosition()
 
 
 def _batches_with(mark: bytes, data: bytes) -> list[int]:
@@ -125,8 +188,8 @@ def _sequence(data: bytes, offset: int) -> int:
     return sequence
 
 
-def _scan(data: bytes, synced: int) -> _Scan:
-    """Up to `synced`, RocksDB checks the checksums."""
+def _scan(data: bytes, synced: int, least: int) -> _Scan:
+    """Up to `synced`, RocksDB checks the checksums. Zeros before `least` are no unused space."""
     written = len(data.rstrip(b"\0"))
     offset = start = 0
     head = b""
@@ -135,22 +198,22 @@ def _scan(data: bytes, synced: int) -> _Scan:
     while True:
         if _BLOCK - offset % _BLOCK < _RECORD.size:
             offset += _BLOCK - offset % _BLOCK
-        if offset >= written:
-            return _Scan((start, offset)) if inside else _Scan(None, expected)
+        if offset >= max(written, least):
+            return _Scan((start, offset), expected) if inside else _Scan(None, expected)
         if not inside:
             start, head = offset, b""
         size = _size_of_record(data, offset, checked=offset >= synced)
         kind = data[offset + _RECORD.size - 1] if size else 0
         if not size or (kind in {_FULL, _FIRST}) == inside:
-            return _Scan((start, offset))
+            return _Scan((start, offset), expected)
         inside = kind in {_FIRST, _MIDDLE}
         head += data[offset + _RECORD.size : offset + size][: _BATCH.size - len(head)]
         if not inside:
             if len(head) < _BATCH.size:
-                return _Scan((start, offset))
+                return _Scan((start, offset), expected)
             sequence, count = _BATCH.unpack(head)
             if expected not in {None, sequence}:
-                return _Scan((start, offset))
+                return _Scan((start, offset), expected)
             expected = sequence + count
         offset += size
 

@@ -75,6 +75,7 @@ def after_power_losses(path, synced_bytes):
     for end in [*range(synced_bytes, size, campaign(29, 1)), size]:
         copy = image(path, "copy")
         os.truncate(copy / log.name, end)
+        (copy / "SYNCED").unlink()  # written after the sync that this power loss precedes
         yield rows_after_start(copy)
         shutil.rmtree(copy)
 

@@ -7,6 +7,7 @@ import os
 import signal
 import subprocess
 import sys
+from contextlib import closing
 from random import Random
 
 import pytest
@@ -179,3 +180,62 @@ os.kill(os.getpid(), signal.SIGKILL)
     (first,) = tmp_path.glob("*.log")
     first.rename(tmp_path / "data" / first.name)
     assert keys_of(RocksEngine(tmp_path / "data")) == [[1, 2, 3], []]
+
+
+LIVES = """
+import os, random, signal, sys, threading
+from pathlib import Path
+from raftkv.server.storage.engine import Batch, Table
+from raftkv.server.storage.rocks import RocksEngine
+from raftkv.server.storage.rocks_options import RocksOptions
+
+def live(data, rng):
+    "Reports the counter that it finds, and then each one that is synced."
+    engine = RocksEngine(data, RocksOptions(write_buffer_bytes=4 << 20))
+    (counter,) = {int(engine.get(table, b"counter") or 0) for table in (Table.META, Table.LOG, Table.AUTH)}
+    os.write(1, b"%d " % counter)
+    threading.Thread(target=lambda: [engine.check_files() for _ in range(50)]).start()
+    while rng.random() > 0.01:
+        counter += 1
+        row, step = {b"counter": b"%d" % counter}, rng.random()
+        if step < 0.02:
+            staging = engine.stage()
+            staging.add(Table.AUTH, row.items())
+            staging.commit(Batch({Table.META: row, Table.LOG: row}))
+        else:
+            ballast = {b"%d" % rng.randrange(5): bytes([1]) * rng.choice((10, 10, 3000, 100_000))}
+            engine.write(Batch({Table.META: row, Table.LOG: row, Table.AUTH: row, Table.LIVE: ballast}), sync=step < 0.5)
+        if step < 0.5:
+            os.write(1, b"%d " % counter)
+        if rng.random() < 0.15:
+            engine._families.tables[rng.choice((Table.LOG, Table.LIVE, Table.AUTH))].flush(False)
+    [each.join() for each in threading.enumerate()[1:]]
+    engine.close()
+
+threading.excepthook = lambda raised: print(raised, file=sys.stderr) or os._exit(1)
+for seed in sys.stdin:
+    if not (child := os.fork()):
+        rng, sys.stdout = random.Random(seed), sys.stderr
+        signal.setitimer(signal.ITIMER_PROF, rng.uniform(0.001, 0.15))
+        live(sys.argv[1], rng)
+        os._exit(0)
+    print(os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]), flush=True)
+"""
+
+
+@pytest.mark.parametrize("first", range(0, campaign(25, 1000), 25))
+def test_power_losses_during_starts_writes_flushes_and_stops_cause_no_refusal(first, library, tmp_path):
+    data = tmp_path / "data"
+    disk = Control(library, folder=tmp_path, data=data, clock=ManualClock())
+    command, environment = [sys.executable, "-c", LIVES, data], os.environ | disk.environment
+    synced = 0
+    with subprocess.Popen(command, env=environment, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as lives:
+        for seed in range(first, first + 25):
+            print(seed, file=lives.stdin, flush=True)
+            *counters, code = map(int, lives.stdout.readline().split())
+            assert code in {0, -signal.SIGPROF}
+            assert all(counter >= synced for counter in counters)
+            synced = max([synced, *counters])
+            power.fail(data, disk.journal, Random(seed))
+    with closing(RocksEngine(data)) as engine:
+        assert int(engine.get(Table.AUTH, b"counter")) >= synced > 0

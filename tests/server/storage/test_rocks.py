@@ -16,7 +16,7 @@ from raftkv.errors import ConfigError, DataDirLockedError, StorageError
 from raftkv.server.storage.engine import Batch, Table
 from raftkv.server.storage.rocks import RocksEngine
 from raftkv.server.storage.rocks_options import RocksOptions
-from raftkv.server.storage.wal import cut_unfinished_end
+from raftkv.server.storage.wal import Manifest, cut_unfinished_end
 from tests.server.storage.conftest import image
 
 
@@ -94,7 +94,7 @@ def test_parent_is_synced_after_the_directory_is_made(path: Path, monkeypatch: p
 
     monkeypatch.setattr(os, "fsync", recorded)
     RocksEngine(path).close()
-    assert synced == [path.parent]
+    assert synced[0] == path.parent
 
 
 def test_directory_that_cannot_be_made_is_a_storage_error(path: Path) -> None:
@@ -236,7 +236,7 @@ def test_unfinished_write_of_100_kb_leaves_what_was_acknowledged(path: Path, end
             log[:page] + log[4096:8192] + log[page + 4096 :],
         ):
             newest_wal(copy).write_bytes(damaged)
-            assert cut_unfinished_end(copy) > 0
+            assert cut_unfinished_end(copy, Manifest(5)) > 0
         if page in pages[::6]:
             assert keys_of_image(copy) == rows(30)
 

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from raftkv.errors import StorageError
-from raftkv.server.storage.wal import _crc32c, _masked, cut_unfinished_end
+from raftkv.server.storage.wal import Manifest, _crc32c, _masked, cut_unfinished_end
 
 BLOCK = 32 * 1024
 FULL, FIRST, MIDDLE, LAST = 1, 2, 3, 4
@@ -43,13 +43,13 @@ def noise() -> bytes:
     return random.Random(1).randbytes(100_000)
 
 
-def kept(tmp_path: Path, *logs: bytes) -> list[int]:
+def kept(tmp_path: Path, *logs: bytes, first_log: int = 0) -> list[int]:
     """How much of each log file is left."""
     (tmp_path / "IDENTITY").write_bytes(IDENTITY)
     files = [tmp_path / f"{number:06d}.log" for number in range(len(logs))]
     for file, data in zip(files, logs, strict=True):
         file.write_bytes(data)
-    removed = cut_unfinished_end(tmp_path)
+    removed = cut_unfinished_end(tmp_path, Manifest(1, first_log))
     left = [file.read_bytes() for file in files]
     assert all(data.startswith(part) for data, part in zip(logs, left, strict=True))
     assert removed == sum(map(len, logs)) - sum(map(len, left))
@@ -104,9 +104,9 @@ def test_missing_batches_in_front_of_a_mark_are_damage(tmp_path: Path, noise: by
     log, starts = log_of(*[noise[:1000]] * 100, MARK, noise[:1000])
     (tmp_path / "IDENTITY").write_bytes(IDENTITY)
     for first, end in ((0, BLOCK), (8192, 12288), (starts[5], starts[6]), (starts[40], BLOCK * 2)):
-        (tmp_path / "1.log").write_bytes(log[:first] + bytes(end - first) + log[end:])
+        (tmp_path / "000001.log").write_bytes(log[:first] + bytes(end - first) + log[end:])
         with pytest.raises(StorageError, match="synced writes are missing"):
-            cut_unfinished_end(tmp_path)
+            cut_unfinished_end(tmp_path, Manifest(2))
 
 
 def test_mark_in_a_clients_value_is_none(tmp_path: Path, noise: bytes) -> None:
@@ -136,7 +136,9 @@ def test_a_file_is_kept_only_if_it_continues_the_previous_one(tmp_path, whole_ba
     assert kept(tmp_path, older, newer) == [len(older), len(newer) if whole_batches == 3 else 0]
 
 
-def test_a_gap_before_a_mark_is_a_deleted_file(tmp_path):
+def test_a_gap_before_a_mark_is_damage_unless_the_older_file_is_obsolete(tmp_path):
     older, _ = log_of(MARK)
     newer, _ = log_of(b"synced", MARK, first=9)
-    assert kept(tmp_path, older, newer) == [len(older), len(newer)]
+    assert kept(tmp_path, older, newer, first_log=1) == [len(older), len(newer)]
+    with pytest.raises(StorageError, match="synced writes are missing between"):
+        kept(tmp_path, older, newer)

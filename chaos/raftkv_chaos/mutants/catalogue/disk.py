@@ -60,7 +60,7 @@ MUTANTS = (
         "a write that was cut off at a block boundary counts as complete",
         WAL,
         "_scan",
-        "return _Scan((start, offset)) if inside else _Scan(None, expected)",
+        "return _Scan((start, offset), expected) if inside else _Scan(None, expected)",
         "return _Scan(None, expected)",
         ("tests:tests/server/storage/test_wal.py",),
     ),

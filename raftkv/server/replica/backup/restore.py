@@ -7,6 +7,7 @@ While `.restoring` exists, no node starts there. So DIRECTORY may be the root of
     raftkv's own snapshots                          raftkv/server/storage/snapshot_file.py
     etcd's snapshots, or a copy of its database     raftkv/server/replica/backup/etcd_import.py
     etcd's data directories                         the database as above, then the end of the log: raftkv/server/replica/backup/etcd_wal.py
+    raftkv's damaged data directories               raftkv/server/replica/backup/salvage.py
 
 Each member of the new cluster is restored separately from the same source, so all begin with the same state at the same index. Members,
 alarms and removed ids of the old cluster are dropped, because the restored cluster is another one.
@@ -16,6 +17,7 @@ import os
 import shutil
 import zlib
 from collections.abc import Iterator, Mapping, Sequence
+from contextlib import closing
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -29,6 +31,7 @@ from raftkv.pb.rpc import CompactionRequest
 from raftkv.server.replica.backup.etcd_import import EtcdImport
 from raftkv.server.replica.backup.etcd_snapshot import REVISION, TOMBSTONE
 from raftkv.server.replica.backup.etcd_wal import read_wal
+from raftkv.server.replica.backup.salvage import salvage_keys
 from raftkv.server.replica.bootstrap import cluster_id, first_members, member_id
 from raftkv.server.state.machine import StateMachine, no_response
 from raftkv.server.state.member_changes import membership_of
@@ -36,6 +39,7 @@ from raftkv.server.state.mvcc.layout import METADATA_ROW, REVISION_BYTES, StoreM
 from raftkv.server.state.mvcc.sliced_work import finish
 from raftkv.server.storage.data_dir import UNFINISHED, create_data_dir
 from raftkv.server.storage.engine import Batch, Engine, Table
+from raftkv.server.storage.files import own_files
 from raftkv.server.storage.identity import Identity, save_identity
 from raftkv.server.storage.log import init_log
 from raftkv.server.storage.overlay import Overlay
@@ -142,9 +146,11 @@ class _LiveRows:
             self._row, self._value = row, value
 
 
-def restore_file(source: Path, directory: Path, new: RestoredMember, progress: Progress, *, check: bool = True) -> Identity:
+def restore_file(
+    source: Path, directory: Path, new: RestoredMember, progress: Progress, *, check: bool = True, salvage: bool = False
+) -> Identity:
     """Creates the data directory of a new member, completely or not at all. `source`: a snapshot file, or a data directory of etcd.
-    `check`: whether to compare a file with the checksum at its end first.
+    `check`: whether to compare a file with the checksum at its end first. `salvage`: the source is a damaged data directory of raftkv.
 
     Raises:
         ConfigError: the directory is not empty.
@@ -155,20 +161,20 @@ def restore_file(source: Path, directory: Path, new: RestoredMember, progress: P
     unfinished = directory / UNFINISHED
     if existed and not unfinished.exists() and (not directory.is_dir() or _contents(directory)):
         raise ConfigError(f"--data-dir: {directory} is not empty")
-    if check and not source.is_dir():
+    if check and not salvage and not source.is_dir():
         _check(source, progress)
     if not existed:
         create_data_dir(directory)
     try:
         _clear(directory)  # of an interrupted restore
-        identity = _fill(source, unfinished, new, progress)
+        identity = _salvage(source, unfinished, new) if salvage else _fill(source, unfinished, new, progress)
         _give_to_owner(unfinished, directory)
         for path in sorted(unfinished.iterdir()):
             path.rename(directory / path.name)
         _sync(directory)
     except BaseException:
         _clear(directory)
-        if not existed:
+        if not existed and not _contents(directory):
             directory.rmdir()
         raise
     unfinished.rmdir()
@@ -193,12 +199,11 @@ def _give_to_owner(new: Path, directory: Path) -> None:
 
 
 def _clear(directory: Path) -> None:
-    """Removes all contents, the mark of an unfinished restore last."""
-    for path in sorted(_contents(directory), key=lambda path: path.name == UNFINISHED):
-        if path.is_dir():
-            shutil.rmtree(path)
-        else:
-            path.unlink()
+    """Removes the files of a restore, the mark that it is unfinished last."""
+    for file in own_files(directory):
+        file.unlink()
+    if (directory / UNFINISHED).exists():
+        shutil.rmtree(directory / UNFINISHED)
 
 
 def _fill(source: Path, directory: Path, new: RestoredMember, progress: Progress) -> Identity:
@@ -219,6 +224,12 @@ def _fill(source: Path, directory: Path, new: RestoredMember, progress: Progress
         return _initialize(engine, new, wal)
     finally:
         engine.close()
+
+
+def _salvage(source: Path, directory: Path, new: RestoredMember) -> Identity:
+    with closing(RocksEngine(directory)) as engine:
+        salvage_keys(source, engine, directory)
+        return _initialize(engine, new, None)
 
 
 def _receive(archive: SnapshotFile, engine: Engine, progress: Progress) -> None:
