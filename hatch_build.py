@@ -49,6 +49,7 @@ NATIVE = (
     "raftkv/server/replica/leader_tracker.py",
     "raftkv/server/replica/metrics.py",
     "raftkv/server/replica/components.py",
+    "raftkv/server/replica/pending_views.py",
     "raftkv/server/replica/proposals.py",
     "raftkv/server/replica/read_index.py",
     "raftkv/server/replica/replica.py",

@@ -183,7 +183,9 @@ class ServerConfig:
         True, "Also compare the data of all members after each compaction.", "experimental-compact-hash-check-enabled"
     )
     compact_hash_check_time: str = _option(
-        "1m", "Interval between two comparisons of the data at the latest compaction.", "experimental-compact-hash-check-time"
+        "1m",
+        "Interval between two comparisons of the data at the latest compaction. The default is prolonged so that they take at most 2 % of a core.",
+        "experimental-compact-hash-check-time",
     )
     heartbeat_interval: int = _option(100, "Milliseconds between heartbeats of the leader.")
     election_timeout: int = _option(1000, "Milliseconds without a heartbeat after which a follower starts an election.")

@@ -116,7 +116,7 @@ class WithData:
     moved: bool = False
     """Its data has another peer URL for it than its settings."""
     failures: int = 0
-    """Of its process, since that last responded."""
+    """Of its process, since that last had a quorum."""
     restarts: int = 0
     """Since then. Each doubles SILENT_S and ATTEMPTS, because a start from a slow file system may take longer."""
     silent_s: Mapping[str, float] = field(default_factory=dict)

@@ -132,7 +132,7 @@ class DiskFault(Fault):
     """With `slow`: the duration of a sync."""
 
 
-DAMAGES = ("slow", "eio-write", "eio-sync", "enospc", "torn", "hung", "bit-flip", "misdirect")
+DAMAGES = ("slow", "eio-write", "eio-sync", "enospc", "torn", "hung", "bit-flip", "misdirect", "rollback")
 """In this order: slow syncs; a failing write; a failing sync; a full disk; power loss during a write; writes that hang until the
 machine restarts at the end of the fault; a flipped bit in stored data; a write that lands in the place of another one. The
 last two have no effect until the next start or until the row is read.

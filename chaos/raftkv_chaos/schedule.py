@@ -203,7 +203,7 @@ class FaultGenerator:
         return DiskFault(at_s=at_s, for_s=self._span(0.1, 4.0), node=self._node(), damage=damage, delay_s=delay_s)
 
     def _damage(self, at_s: float) -> Fault:
-        damage = self._rng.choice(("bit-flip", "misdirect"))
+        damage = self._rng.choice(("bit-flip", "misdirect", "rollback"))
         return DiskFault(at_s=at_s, for_s=self._span(0.1, 2.0), node=self._node(), damage=damage)
 
     def _silence(self, at_s: float) -> Fault:

@@ -208,13 +208,14 @@ class Keeper:
             await self._retry_refusal()
             await self._recover(None)
         else:
-            self._silent_s = self._refusals = self._failures = self._restarts = 0
+            self._silent_s = self._refusals = 0
             self._run_seen |= bool(local.run or local.nodes)
             if self._run_seen:
                 self._linger_s = LINGER_S
             if (decision := decide(self._observations(local))).action is Action.DELETE:
                 return await self._delete_data(decision.reason)
             if (state := await _state(self._own)) is not None:
+                self._failures = self._restarts = 0  # not earlier: one that has lost entries responds before each exit
                 await self._attend(state)
             else:
                 await self._recover(local)

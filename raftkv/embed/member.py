@@ -96,7 +96,7 @@ class Member:
         self.name = flags["name"]
         self.log = self.data_dir / "member.log"
         self.failure: ConfigError | None = None
-        """Set if the member rejects its settings, or finds its ports or its data in use. It is not restarted then."""
+        """Set if the member rejects its settings, finds its ports or its data in use, or loses `data_dir`. It is not restarted then."""
         self._process = self._new_process()
         self._peer_port = peer_port
         self._reconciler: Reconciler | None = None
@@ -266,6 +266,10 @@ class Member:
                 how = f"killed by {signal.Signals(-code).name}" if code < 0 else f"exit code {code}"
                 self.report(logging.WARNING, f"ended ({how}), restarting")
                 if self._stopping.wait(RESTART_S):
+                    return
+                if not self.data_dir.is_dir():
+                    self.failure = ConfigError(f"{self.name} cannot run: {self.data_dir} was deleted")
+                    self.report(logging.ERROR, str(self.failure))
                     return
                 self._process.start()
 

@@ -1,7 +1,10 @@
 """Checks that every kind of fault occurs, and that nodes crash at every crash point."""
 
+from dataclasses import replace
+
 import pytest
 
+from raftkv.server.raft.follower import Follower
 from raftkv_chaos.faults import (
     ACTIONS,
     CLIENTS,
@@ -68,7 +71,7 @@ def test_every_kind_of_fault_occurs() -> None:
         assert injected[what], f"{what} never took effect"
 
 
-@pytest.mark.parametrize("damage", DAMAGES[6:])
+@pytest.mark.parametrize("damage", DAMAGES[6:8])
 def test_disk_corruption_is_detected_at_the_next_start_and_the_node_is_replaced(damage: str) -> None:
     rot = [DiskFault(at_s=3.0, node=2, damage=damage), Crash(at_s=3.5, for_s=0.2, node=2)]
     replacing = MemberChange(at_s=5.0, action="replace", node=2)
@@ -115,3 +118,23 @@ def test_a_full_log_disk_changes_nothing() -> None:
     crash = Crash(at_s=1.0, for_s=0.2, node=LEADER)  # so that the node writes log lines
     nothing = Clog(at_s=0.0, for_s=3.0, links=())  # other timers would change the order of those that are due together
     assert outcome(nothing, crash) == outcome(FullLogDisk(at_s=0.0, for_s=3.0), crash)
+
+
+ROLLBACK = DiskFault(at_s=3.0, for_s=1.0, node=2, damage="rollback")
+
+
+@pytest.fixture
+def no_delayed_heartbeats(monkeypatch):
+    monkeypatch.setattr("raftkv_chaos.sim.rollbacks.MAX_BEHIND_S", 0)
+
+
+def test_a_member_whose_volume_is_rolled_back_exits(no_delayed_heartbeats):
+    injected = simulate(12, ROLLBACK, duration_s=6.0).injected
+    assert injected["volume rolled back"]
+    assert injected["disk failed"]
+
+
+def test_a_member_that_stays_behind_after_a_rollback_is_found(no_delayed_heartbeats, monkeypatch):
+    on_heartbeat = Follower._on_heartbeat
+    monkeypatch.setattr(Follower, "_on_heartbeat", lambda self, heartbeat: on_heartbeat(self, replace(heartbeat, commit=0)))
+    assert run_seed(12, nodes=3, schedule=Schedule((ROLLBACK,), 6.0)).found_by == "rollback"

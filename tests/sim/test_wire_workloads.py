@@ -64,7 +64,8 @@ def test_a_member_that_diverges_unnoticed_is_found(monkeypatch):
         return set()
 
     monkeypatch.setattr(CorruptionChecker, "_members_with_other_revisions", no_member)
-    monkeypatch.setattr("raftkv.server.replica.corruption.find_corrupt_members", lambda hashes: set())
+    monkeypatch.setattr("raftkv.server.replica.corruption._minority", lambda values: set())
+    monkeypatch.setattr(CorruptionChecker, "_raise_alarm", lambda self, member: no_member(self))
     assert run_seed(5, workload=API, nodes=3, kinds=(), duration_s=1.0).found_by == "divergence"
 
 

@@ -19,7 +19,7 @@ from raftkv_chaos.rigs.raftkv import RaftkvCluster
 from tests.surface.releases import RELEASES, environment_of, python
 
 ROOT_USER = {"user": "root", "password": "secret", "timeout": 120}
-OPTIONS = {"snapshot-count": "40", "snapshot-catchup-entries": "20", "bcrypt-cost": "4"}
+OPTIONS = {"snapshot-count": "40", "snapshot-catchup-entries": "20", "bcrypt-cost": "4", "corrupt-check-time": "1s"}
 """A member that restarts needs a snapshot, so snapshots pass between the versions."""
 PROGRESS = 20
 """Transactions between two steps of the upgrade."""
@@ -232,4 +232,5 @@ async def check(cluster, load):
     assert int(rows[b"/counter"].value) == load.added
     assert rows[b"/held"].lease
     assert load.expired
+    assert not any("differ" in node.log.read_text() for node in cluster.nodes)
     assert all("snapshot installed" in node.log.read_text() for node in cluster.nodes)

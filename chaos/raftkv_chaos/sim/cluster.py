@@ -103,6 +103,8 @@ class SimCluster:
         """The number of the machine whose state was changed on purpose, and is not checked any more."""
         self.failpoints: list[tuple[int, str, Callable[[int], None]]] = []
         """Failpoints that no node has reached yet: (number of the machine, or 0 for any; name; action)."""
+        self.message_checks: list[Callable[[Message, NodeInstance], None]] = []
+        """Further checks of each message that is sent. They raise ViolationError."""
         self.faulty_disks: set[int] = set()
         """Numbers of the machines with an injected disk fault, which may make them exit."""
         self.injected: Counter[str] = Counter()
@@ -172,6 +174,8 @@ class SimCluster:
             if self._reads is not None:
                 self._reads.sent(message)
             self.invariants.sent(message, self._members[instance.member_id])
+            for check in self.message_checks:
+                check(message, instance)
         except ViolationError as error:
             self.report(error)
 

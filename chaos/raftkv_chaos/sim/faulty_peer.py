@@ -89,7 +89,6 @@ def _to_follower(status: Status, last_term: int, rng: Random) -> Iterator[Messag
     invalid = rng.choice((*GARBAGE, *map(encode_change, changes)))
     yield raft.Append(*head, last, last_term, last + 1, (Entry(last + 1, status.term, EntryKind.MEMBERSHIP, invalid),))
     yield raft.Append(*head, last, last_term, last + 2, (Entry(last + 2, status.term, EntryKind.NORMAL, b""),))
-    yield raft.Heartbeat(*head, last + 1)
     yield raft.Heartbeat(STRANGER, status.node_id, status.term, last)
     yield raft.InstallSnapshot(*head, raft.SnapshotMetadata(last + 1, status.term, raft.Membership()))
     if status.node_id not in voters and not status.pending_membership:  # see NodeState.may_campaign

@@ -35,6 +35,7 @@ from raftkv_chaos.sim.knobs import STORE, Knobs
 from raftkv_chaos.sim.machine.logs import LogDisks
 from raftkv_chaos.sim.machine.node import NodeInstance, SimMachine
 from raftkv_chaos.sim.recorder import SimRecorder
+from raftkv_chaos.sim.rollbacks import Rollback
 
 DOWNTIME_S = 0.2
 """The time that a node is down in a rolling restart."""
@@ -246,6 +247,8 @@ class SimNemesis:
                 self._cluster.corrupt_disk(machine.number, lambda machine: machine.engine.flip_a_bit(self._rng))
             case "misdirect":
                 self._cluster.corrupt_disk(machine.number, lambda machine: machine.engine.misdirect(self._rng))
+            case "rollback" if machine.up:
+                return Rollback(self._cluster, machine).stop_member
         return None
 
     def _slow(self, machine: SimMachine, delay_s: float) -> Callable[[], None]:

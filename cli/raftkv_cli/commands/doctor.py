@@ -5,6 +5,7 @@ import shutil
 import sys
 import textwrap
 from collections.abc import Iterator
+from datetime import datetime
 
 import click
 
@@ -44,6 +45,8 @@ def doctor(cli: CliContext, /, *, hashes: bool) -> None:
         click.echo(json.dumps([_row(finding) for finding in findings]))
     else:
         _print(cluster, findings)
+        if comparison := last_comparison(cluster):
+            click.echo(comparison, err=True)
     if any(finding.severity != Severity.NOTE for finding in findings):
         raise click.exceptions.Exit(1)
 
@@ -53,6 +56,23 @@ def diagnose(cluster: ClusterFacts) -> list[Finding]:
     found = [finding for check in (*cluster_checks.CHECKS, *member_checks.CHECKS) for finding in check(cluster)]
     order = list(Severity)
     return sorted(found, key=lambda finding: order.index(finding.severity))
+
+
+def last_comparison(cluster: ClusterFacts) -> str:
+    """A line about the members' own corruption check; empty if none reports it."""
+    completed = [
+        (at, int(facts.metrics.value("raftkv_corruption_check_members")))
+        for facts in cluster.responding
+        if facts.metrics is not None
+        for _, at in facts.metrics.each("raftkv_corruption_check_timestamp_seconds")
+    ]
+    if not completed:
+        return ""
+    at, members = max(completed)
+    if not members:
+        return "no corruption check has completed since the members started"
+    when = datetime.fromtimestamp(at).astimezone().isoformat(" ", "seconds")
+    return f"the data of {members} {'member' if members == 1 else 'members'} was last compared at {when}"
 
 
 def _row(finding: Finding) -> dict[str, str]:

@@ -5,6 +5,7 @@ from math import inf
 
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 
+from raftkv.clock import unix_time
 from raftkv.pb.rpc import CORRUPT, NOSPACE, AlarmType
 from raftkv.server.metrics.samples import histogram_metric, in_milliseconds
 from raftkv.server.metrics.sources import Sources
@@ -17,6 +18,7 @@ def state_samples(sources: Sources) -> Iterator[Metric]:
     yield from _watches(sources)
     yield from _leases(sources)
     yield from _compactions(sources)
+    yield from _corruption_check(sources)
     yield from _alarms(sources)
     yield from _recorded_responses(sources)
     yield GaugeMetricFamily("etcd_debugging_auth_revision", "Auth revision.", sources.replica.machine.auth.revision)
@@ -88,6 +90,17 @@ def _compactions(sources: Sources) -> Iterator[Metric]:
     steps, all_of_it = in_milliseconds(metrics.gc_step_s), in_milliseconds(metrics.gc_s)
     yield histogram_metric(f"{name}_pause_duration_milliseconds", "Duration of one step of a compaction.", steps)
     yield histogram_metric(f"{name}_total_duration_milliseconds", "Duration of a compaction.", all_of_it)
+
+
+def _corruption_check(sources: Sources) -> Iterator[Metric]:
+    metrics = sources.replica.metrics
+    age_s = sources.replica.clock.now() - metrics.compared_at
+    yield GaugeMetricFamily(
+        "raftkv_corruption_check_timestamp_seconds",
+        "When this member last completed a comparison of the members' data; 0: not since its start.",
+        round(unix_time() - age_s) if metrics.compared_members else 0,
+    )
+    yield GaugeMetricFamily("raftkv_corruption_check_members", "Members in that comparison.", metrics.compared_members)
 
 
 def _alarms(sources: Sources) -> Iterator[Metric]:

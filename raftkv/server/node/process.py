@@ -21,7 +21,7 @@ import uvloop
 
 from raftkv.clock import BootClock, unix_time
 from raftkv.config import ServerConfig, parse_words
-from raftkv.errors import RaftKVError, RemovedMemberError
+from raftkv.errors import RaftKVError, RemovedMemberError, StorageError
 from raftkv.server.node import systemd
 from raftkv.server.node.addresses import listening_urls, with_reachable_urls
 from raftkv.server.node.client_server import ClientServer, listening_on
@@ -33,10 +33,11 @@ from raftkv.server.node.root_user import read_root_password, require_authenticat
 from raftkv.server.node.signals import handle_signals
 from raftkv.server.replica.auto_compaction import PeriodicCompactor, RevisionCompactor, run_auto_compaction
 from raftkv.server.replica.components import load_components
-from raftkv.server.replica.corruption import CorruptionChecker, disarm_removed_members
+from raftkv.server.replica.corruption import COMPACTION_CHECK_SHARE, CorruptionChecker, disarm_removed_members
 from raftkv.server.replica.leader.recorded_responses import limit_recorded_responses
 from raftkv.server.replica.publish import publish
 from raftkv.server.replica.replica import Replica
+from raftkv.server.replica.snapshots import on_storage
 from raftkv.server.storage.rocks import RocksEngine
 from raftkv.server.storage.thread import StorageThread
 from raftkv.telemetry import LogOutputs, configure_logs
@@ -47,6 +48,7 @@ log = structlog.get_logger(__name__)
 TRANSFER_TIMEOUT_S = 1.5
 DRAIN_TIMEOUT_S = 2.0
 """Together with TRANSFER_TIMEOUT_S well within the 5 s that a stop may take."""
+FILES_INTERVAL_S = 1.0
 GC_THRESHOLD = 10_000
 """New objects that start a collection: more than the requests in progress have, and few enough for a pause of about 10 ms if all of
 them are garbage. Requests leave no reference cycles, so collections are rare.
@@ -153,7 +155,7 @@ class _Process:
     ) -> None:
         node.start()
         await self._listen_to_peers(node)
-        background: list[asyncio.Task[None]] = []
+        background = [tasks.create_task(_watch_files(node))]
         if self._root_password:  # this waits for a quorum, and a signal must end that
             enabling = tasks.create_task(
                 require_authentication(node.replica, node.authentication.passwords, self._root_password)
@@ -200,6 +202,17 @@ class _Process:
         await clients.stop(DRAIN_TIMEOUT_S)
 
 
+async def _watch_files(node: Node) -> None:
+    """Stops the node if its files are deleted. Runs until it is cancelled."""
+    loop = asyncio.get_running_loop()
+    try:
+        while True:
+            await asyncio.sleep(FILES_INTERVAL_S)
+            await on_storage(node.storage, loop, node.engine.check_files, background=True)
+    except StorageError as error:
+        node.replica.fail(error)
+
+
 def background_tasks(node: Node, config: ServerConfig) -> Iterator[Coroutine[Any, Any, None]]:
     """Returns the tasks that run as long as the node."""
     replica = node.replica
@@ -214,7 +227,8 @@ def background_tasks(node: Node, config: ServerConfig) -> Iterator[Coroutine[Any
         yield check.initial_check()
     after_compactions = config.seconds("compact_hash_check_time") if config.compact_hash_check_enabled else 0.0
     if (periodic := config.seconds("corrupt_check_time")) or after_compactions:
-        yield check.periodic_check(periodic, after_compactions)
+        is_configured = config.compact_hash_check_time != ServerConfig().compact_hash_check_time
+        yield check.periodic_check(periodic, after_compactions, max_share=1.0 if is_configured else COMPACTION_CHECK_SHARE)
     retention = config.compaction_retention
     if retention and config.auto_compaction_mode == "periodic":
         yield run_auto_compaction(replica, PeriodicCompactor(retention, lambda: replica.store.revision, node.clock))

@@ -56,6 +56,7 @@ class PeerMethod(IntEnum):
     REPORT_OWNERS = 12
     FIND_OWNERS = 13
     RECEIVES_SNAPSHOT = 14
+    HASH_TABLES = 15
 
 
 @dataclass(frozen=True, slots=True)

@@ -29,6 +29,7 @@ class Follower:
         self._node = node
         self._transitions = transitions
         self._ticks = 0
+        self._acknowledged = 0  # the leader knows that the log matches its own up to here
         self._forwarded_reads: dict[bytes, int] = {}  # context -> tick when it was forwarded, in that order
         self.handlers: Handlers = {
             Append: self._on_append,
@@ -71,6 +72,8 @@ class Follower:
         elif not node.memberships.current.voters or not log.matches(prev_index, append.prev_term):
             # A node that was added later does not know the membership before entry 1, because no log has it. So it rejects even
             # entry 0, which every other node has, and gets a snapshot.
+            if prev_index <= self._acknowledged:
+                node.lost_index = prev_index
             hint_index, hint_term = log.find_conflict_by_term(prev_index, append.prev_term)
             node.send(AppendReply(node.node_id, append.source, node.term, prev_index, True, hint_index, hint_term))
         elif entries and log.applies_too_slowly(node.config.max_uncommitted_bytes):
@@ -115,12 +118,16 @@ class Follower:
         return True
 
     def _on_heartbeat(self, heartbeat: Heartbeat) -> None:
+        """Its commit index is at most what this node has acknowledged in this term, so it exposes a disk that was rolled back."""
         self._node.timer.on_leader_contact()
         node = self._node
-        if heartbeat.commit <= node.log.last_index:
+        if heartbeat.commit > node.log.last_index:
+            node.lost_index = heartbeat.commit
+            return
+        self._acknowledged = max(self._acknowledged, heartbeat.commit)
+        # An older copy may have other entries at these indexes. Until the log has an entry of this leader, only Appends commit.
+        if node.log.last_term == node.term:
             node.log.commit_to(heartbeat.commit)
-        else:
-            node.ignore("heartbeat commits entries that are missing here")
         node.send(HeartbeatReply(node.node_id, heartbeat.source, node.term, heartbeat.context))
 
     def _on_install_snapshot(self, install: InstallSnapshot) -> None:

@@ -84,6 +84,7 @@ class NodeState:
         "ignored",
         "leader_id",
         "log",
+        "lost_index",
         "memberships",
         "messages",
         "messages_after_persist",
@@ -105,6 +106,8 @@ class NodeState:
         self.leader_id = NO_NODE
         self.durable_term = 0
         """The term on disk. Messages of a later term wait until that is synced."""
+        self.lost_index = 0
+        """An entry that this node has acknowledged and does not have; 0: none is known."""
         self.messages: list[Message] = []
         self.messages_after_persist: list[Message] = []
         """Messages that wait until everything up to now is on disk."""

@@ -89,6 +89,8 @@ class Raft:
         node = self._node
         if message.target != node.node_id or message.source in {node.node_id, NO_NODE} or message.term < 1:
             node.ignore("message with an invalid source, target or term")
+        elif node.lost_index:
+            node.ignore("message to a node that has lost entries")
         elif type(message) is Vote:
             self._on_vote(message)
         elif message.term < node.term:
@@ -243,6 +245,11 @@ class Raft:
     def commit_term(self) -> int:
         """The term of that entry."""
         return self._log.term(self._log.commit)
+
+    @property
+    def lost_index(self) -> int:
+        """An entry that this node has acknowledged and does not have, or 0. With one it ignores all messages, and must stop."""
+        return self._node.lost_index
 
     @property
     def pending_snapshot(self) -> SnapshotMetadata | None:

@@ -12,6 +12,7 @@ import structlog
 from raftkv.server.raft.messages import Entry
 from raftkv.server.replica.components import ReplicaComponents, ReplicaSettings
 from raftkv.server.replica.metrics import ReplicaMetrics
+from raftkv.server.replica.pending_views import PendingViews
 from raftkv.server.replica.proposals import Proposals
 from raftkv.server.replica.request_tracer import RequestTracer
 from raftkv.server.state import ApplyResult
@@ -71,6 +72,7 @@ class Applier:
         self._long_since = 0.0
         self._unfreed: list[Event] = []
         """Keeps the events of a long entry, so that they are freed in slices."""
+        self.views = PendingViews(components.machine)
         self._left_at = 0.0
         """The end of the last turn, if it left entries over; otherwise 0."""
 
@@ -87,6 +89,11 @@ class Applier:
     def waits_for_disk(self) -> bool:
         """Whether too many rows of earlier entries are not written yet."""
         return self._overlay.pending_bytes >= MAX_PENDING_BYTES
+
+    def serve_views(self) -> None:
+        """Serves the views of the last applied entry, unless the next one is half applied."""
+        if self.views.requests and self._long is None:
+            self.views.serve()
 
     def clear(self) -> None:
         """Drops all entries, because a snapshot has replaced the state."""
@@ -162,3 +169,5 @@ class Applier:
             self._request_tracer.applied(outcome.trace, self._machine.applied_index)
         if outcome.proposer == self._node_id:
             self._answer(outcome, outcome.proposal)
+        if self.views.requests:
+            self.views.serve()

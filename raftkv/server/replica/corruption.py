@@ -8,6 +8,7 @@
 
 Members respond after a linearizable read, so none of them lags: its applied index lies between this node's before and after the request,
 and so must its revision. Only checksums of the same revision and the same compaction are compared. Members that differ are checked twice.
+If the keys agree, the other tables follow. A member whose keys contradict its own history needs no majority against it.
 """
 
 import asyncio
@@ -15,24 +16,29 @@ import struct
 from collections import Counter
 from collections.abc import Hashable, Mapping
 from contextlib import suppress
+from typing import NamedTuple
 
 import structlog
 
-from raftkv.errors import FutureRevisionError, MalformedRequestError, RequestError, StorageError, UnavailableError
+from raftkv.errors import RequestError, StorageError
 from raftkv.pb.rpc import CORRUPT, AlarmRequest, AlarmType
 from raftkv.reply import Reply
 from raftkv.server.peer.rpc import PeerMethod
+from raftkv.server.replica.checksums import Checksums, response_of
 from raftkv.server.replica.replica import Replica
 from raftkv.server.state.command import ALARM, body
 from raftkv.server.state.mvcc.hashing import KeyValueHash
+from raftkv.server.state.table_hashes import HASHED_TABLES
 
 log = structlog.get_logger(__name__)
 
-REQUEST_TIMEOUT_S = 30.0
-"""The timeout for the checksum of all data."""
 START_ATTEMPTS = 10
 START_PAUSE_S = 1.0
 """At the start other members may not run yet. The leader compares the data later."""
+MAX_REPEATED_S = 10.0
+"""The check at the start does not repeat a checksum that has taken longer."""
+COMPACTION_CHECK_SHARE = 0.02
+"""The share of a core for checks after compactions, unless their interval is configured. Each reads all data."""
 REVISIONS_TIMEOUT_S = 3.0
 DISARM_INTERVAL_S = 1.0
 UNKNOWN_MEMBER = 0
@@ -41,9 +47,15 @@ UNKNOWN_MEMBER = 0
 _NOT_COMPARED = -2
 """In place of a compaction revision: differs from all of them, and from -1, which means none."""
 
-_hash_request = struct.Struct(">q")
-_hash_response = struct.Struct(">Iqq")
 _revisions = struct.Struct(">qq")
+
+
+class _Comparison(NamedTuple):
+    suspects: set[int]
+    members: int
+    """The number of those with comparable checksums of their keys."""
+    place: str
+    """Where the suspects differ, for a message."""
 
 
 class CorruptionChecker:
@@ -53,11 +65,12 @@ class CorruptionChecker:
         self._replica = replica
         self._compared = -1
         """The compaction after which the members were last compared."""
-        replica.peer_rpc.register(PeerMethod.HASH, self._hash_response)
+        self._checksums = Checksums(replica)
         replica.peer_rpc.register(PeerMethod.REVISIONS, self._revisions_response)
 
     async def initial_check(self) -> None:
-        """Compares this node's data with that of the members that respond.
+        """Compares this node's data with that of the members that respond. Raises the alarm if its keys contradict its history,
+        and no majority can replace it.
 
         Raises:
             StorageError: the others agree, and this node differs; or its data contradicts itself.
@@ -65,15 +78,21 @@ class CorruptionChecker:
         store = self._replica.store
         if not self._replica.incoming_snapshots.installing and (stored := store.newest_stored_revision()) > store.revision:
             raise self._corrupt(f"is at revision {store.revision}, but has changes up to revision {stored}")
+        own = self._replica.settings.node_id
         for _ in range(START_ATTEMPTS):
             await self._check_own_revision()
-            revision = store.revision
-            hashes = await self._hashes(revision)
-            if self._replica.settings.node_id in find_corrupt_members(hashes):
-                raise self._corrupt(f"differs from the others' at revision {revision}")
-            if 2 * len(hashes) > len(self._replica.members) and UNKNOWN_MEMBER not in find_corrupt_members(hashes):
-                return
+            before_s = self._checksums.busy_s
+            comparison = await self._compare_checksums()
+            if own in comparison.suspects:
+                raise self._corrupt(f"differs from the others' {comparison.place}")
+            if self._is_majority(comparison.members) and UNKNOWN_MEMBER not in comparison.suspects:
+                break
+            if self._checksums.busy_s - before_s > MAX_REPEATED_S:
+                log.warning("corruption check incomplete", compared=comparison.members, failures=self._checksums.failures)
+                break
             await asyncio.sleep(START_PAUSE_S)
+        if not self._checksums.is_consistent:
+            await self._raise_alarm(own)
 
     async def _check_own_revision(self) -> None:
         for _ in range(2):
@@ -93,45 +112,86 @@ class CorruptionChecker:
             "and --initial-cluster-state existing, and run `raftkv alarm disarm`"
         )
 
-    async def periodic_check(self, interval_s: float, compaction_interval_s: float) -> None:
-        """Compares all members periodically while this node leads. An interval of 0 disables a check. Runs until it is
-        cancelled. Raises StorageError if this node's revision differs from the others'.
+    async def periodic_check(self, interval_s: float, compaction_interval_s: float, *, max_share: float = 1.0) -> None:
+        """Compares all members periodically while this node leads. An interval of 0 disables a check. Checks after compactions are
+        postponed so that they take at most `max_share` of the time. Runs until it is cancelled.
+
+        Raises:
+            StorageError: this node's revision differs from the others'.
         """
         step = min(interval for interval in (interval_s, compaction_interval_s) if interval)
-        since = 0.0
+        since = postponed_s = 0.0
         while True:
             await asyncio.sleep(step)
             await self._check_own_revision()
             since += step
+            postponed_s -= step
             compacted = self._replica.store.compact_revision
             due = bool(interval_s) and since >= interval_s
-            fresh = bool(compaction_interval_s) and compacted != self._compared
+            fresh = bool(compaction_interval_s) and compacted != self._compared and postponed_s <= 0
             if self._replica.is_leader and (due or fresh):
                 since = 0.0 if due else since
                 self._compared = compacted
+                before_s = self._checksums.busy_s
                 await self.compare()
+                postponed_s = (self._checksums.busy_s - before_s) * (1 / max_share - 1)
 
     async def compare(self) -> set[int]:
         """Compares all members at a recent revision, and raises the alarm. Returns the members that it names."""
-        revision = self._replica.store.revision
-        accused = await self._suspects(revision)
+        accused = await self._suspects()
         if accused:
-            accused &= await self._suspects(revision)
+            accused &= await self._suspects()
         for member in sorted(accused):
-            log.error("the members' data differs", culprit=f"{member:x}" if member else "unknown", revision=revision)
-            if (member, CORRUPT) not in self._replica.machine.alarms:
-                await self._raise_alarm(member)
+            culprit = f"{member:x}" if member else "unknown"
+            log.error("the members' data differs", culprit=culprit, revision=self._replica.store.revision)
+            await self._raise_alarm(member)
         return accused
 
-    async def _suspects(self, revision: int) -> set[int]:
-        return await self._members_with_other_revisions() or find_corrupt_members(await self._hashes(revision))
+    async def _suspects(self) -> set[int]:
+        if suspects := await self._members_with_other_revisions():
+            return suspects
+        comparison = await self._compare_checksums()
+        if comparison.members < len(self._replica.members):
+            log.warning("corruption check incomplete", compared=comparison.members, failures=self._checksums.failures)
+        if not comparison.suspects and not self._checksums.is_consistent:
+            return {self._replica.settings.node_id}
+        return comparison.suspects
+
+    async def _compare_checksums(self) -> _Comparison:
+        replica = self._replica
+        revision = replica.store.revision
+        hashes = await self._checksums.of_keys(revision)
+        members = max(Counter(found.compact_revision for found in hashes.values()).values(), default=0)
+        comparison = _Comparison(find_corrupt_members(hashes), members, f"at revision {revision}")
+        if not comparison.suspects and members > 1:
+            comparison = await self._compare_other_tables(members)
+        if self._is_majority(members):
+            replica.metrics.compared_at = replica.clock.now()
+            replica.metrics.compared_members = members
+        return comparison
+
+    async def _compare_other_tables(self, members: int) -> _Comparison:
+        """`members`: the number of those whose keys were compared."""
+        hashes = await self._checksums.of_other_tables()
+        names = [table.name for at, table in enumerate(HASHED_TABLES) if len({each[at] for each in hashes.values()}) > 1]
+        if not names:
+            return _Comparison(set(), members, "")
+        log.error("the members' tables differ", tables=names)
+        return _Comparison(_minority(hashes), members, f"in the tables {', '.join(names)}")
+
+    def _is_majority(self, members: int) -> bool:
+        return 2 * members > len(self._replica.members)
 
     async def _members_with_other_revisions(self) -> set[int]:
         """As `find_corrupt_members`, by revisions and compactions."""
         replica, own = self._replica, self._replica.settings.node_id
         try:
             before = await replica.read(self._own_revisions)
-            responses = await self._request_all(PeerMethod.REVISIONS, b"", REVISIONS_TIMEOUT_S)
+            members = sorted(replica.members)
+            replies = {
+                member: replica.peer_rpc.call(member, PeerMethod.REVISIONS, b"", REVISIONS_TIMEOUT_S) for member in members
+            }
+            responses = {member: await response_of(reply) for member, reply in replies.items()}
             after = await replica.read(self._own_revisions)
         except RequestError:
             return set()
@@ -160,66 +220,14 @@ class CorruptionChecker:
 
     async def _raise_alarm(self, member: int) -> None:
         """Without a quorum no alarm is raised, and the next check compares the members again."""
+        if (member, CORRUPT) in self._replica.machine.alarms:
+            return
         request = AlarmRequest(action=AlarmRequest.ACTIVATE, memberID=member, alarm=CORRUPT)
         try:
             await self._replica.propose_internal(body(ALARM, request.SerializeToString()))
         except RequestError as error:
             self._compared = _NOT_COMPARED
             log.warning("cannot raise the alarm CORRUPT", culprit=f"{member:x}", reason=str(error))
-
-    async def _hashes(self, revision: int) -> dict[int, KeyValueHash]:
-        """The checksums of all members that respond with one."""
-        responses = await self._request_all(PeerMethod.HASH, _hash_request.pack(revision), REQUEST_TIMEOUT_S)
-        found: dict[int, KeyValueHash] = {}
-        for member, response in responses.items():
-            if isinstance(response, FutureRevisionError):  # it lacks a committed revision: a checksum that no other member has
-                found[member] = KeyValueHash(-member, revision, self._replica.store.compact_revision)
-            elif isinstance(response, bytes) and len(response) == _hash_response.size:
-                found[member] = KeyValueHash(*_hash_response.unpack(response))
-            else:  # unavailable, compacted further, or a malformed response: compared another time
-                log.debug("cannot get a member's checksum", member=f"{member:x}", reason=str(response))
-        return found
-
-    async def _request_all(self, method: PeerMethod, request: bytes, timeout_s: float) -> dict[int, bytes | RequestError]:
-        replies = {
-            member: self._replica.peer_rpc.call(member, method, request, timeout_s) for member in sorted(self._replica.members)
-        }
-        responses: dict[int, bytes | RequestError] = {}
-        for member, reply in replies.items():
-            try:
-                responses[member] = await reply
-            except RequestError as error:
-                responses[member] = error
-        return responses
-
-    def _hash_response(self, request: bytes, source: int) -> Reply[bytes]:  # noqa: ARG002 (all members may request it)
-        if len(request) != _hash_request.size:
-            raise MalformedRequestError
-        (revision,) = _hash_request.unpack(request)
-        answered: Reply[bytes] = Reply()
-
-        def hashed(reply: Reply[KeyValueHash]) -> None:
-            if answered.done():
-                return
-            error = reply.exception()
-            if error is None:
-                answered.set_result(self._encode_hash(reply.result()))
-            elif isinstance(error, RequestError):
-                answered.set_exception(error)
-            else:
-                log.error("cannot compute the checksum of this member's data", reason=repr(error))
-                answered.set_exception(UnavailableError("raftkv: this member's data cannot be read"))
-
-        self._replica.read(lambda: self._replica.store.hash(revision)).add_done_callback(hashed)
-        return answered
-
-    def _encode_hash(self, found: KeyValueHash) -> bytes:
-        """A damaged member agrees with no other, because a snapshot may have copied its damage to a majority."""
-        checksum = found.checksum
-        if not found.is_consistent:
-            log.error("this member's keys contradict its history: its data is corrupt")
-            checksum ^= self._replica.settings.node_id & 0xFFFFFFFF
-        return _hash_response.pack(checksum, found.revision, found.compact_revision)
 
 
 async def disarm_removed_members(replica: Replica) -> None:

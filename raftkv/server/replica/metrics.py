@@ -38,6 +38,8 @@ class ReplicaMetrics:
         "archive_s",
         "batch_entries",
         "commit_s",
+        "compared_at",
+        "compared_members",
         "defragment_s",
         "gc_s",
         "gc_step_s",
@@ -72,6 +74,10 @@ class ReplicaMetrics:
         """Removals of compacted versions, from beginning to end, including pauses."""
         self.gc_step_s = Histogram(DISK_BOUNDS_S)
         """Steps of such removals, which block the event loop."""
+        self.compared_at = 0.0
+        """The end of the last corruption check of this node that has covered a majority, on the node's clock."""
+        self.compared_members = 0
+        """The members in that check; 0: there was none."""
         self.late_heartbeats = 0
         """Ticks of this node as the leader that were so late that followers may start an election."""
         self.leader_changes = 0

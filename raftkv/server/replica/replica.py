@@ -25,6 +25,7 @@ from raftkv.errors import (
     ReadDroppedError,
     RemovedMemberError,
     StoppedError,
+    StorageError,
     TooManyRequestsError,
     UnavailableError,
 )
@@ -56,7 +57,9 @@ from raftkv.server.replica.state_work import StateWork
 from raftkv.server.replica.storage_writer import StorageWriter
 from raftkv.server.state import ApplyResult
 from raftkv.server.state.auth.store import AuthInfo
+from raftkv.server.state.mvcc.read_view import ReadView
 from raftkv.server.state.mvcc.store import MvccStore
+from raftkv.server.storage.engine import LOST_DATA_ADVICE
 from raftkv.server.threshold import Threshold
 from raftkv.server.watch import Hub, HubDependencies
 from raftkv.tracing import TraceContext
@@ -264,6 +267,11 @@ class Replica:
         return self._raft.commit
 
     @property
+    def last_index(self) -> int:
+        """The index of the last entry in this node's log. Not for the hot path."""
+        return self._raft.status().last_index
+
+    @property
     def pending_proposals(self) -> int:
         """The number of writes without a response yet."""
         return len(self._proposals)
@@ -430,6 +438,14 @@ class Replica:
         if self._clock.now() - self._reads.fresh_at <= max_staleness_s:
             return self.read_local(work, rows)
         return self.read(work, rows)
+
+    def view_at(self, index: int) -> Reply[ReadView]:
+        """A frozen view of the state right after this entry, which the caller must release. Fails if later ones are applied."""
+        if self._stopped or self._incoming.installing or not self.has_state:
+            raise UnavailableError("raftkv: this member has no state now")
+        reply = self._work.applier.views.add(index, self._clock.now() + self.settings.timeout_s)
+        self._or_fail(self._work.applier.serve_views)
+        return reply
 
     def _serve_read(
         self, work: Callable[[], Any], reply: Reply[Any], rows: int, since: float, trace: TraceContext | None
@@ -710,9 +726,15 @@ class Replica:
         if now - self._ticked_at > 2 * self.settings.tick_s and self.is_leader:
             self.metrics.late_heartbeats += 1
         self._ticked_at = now
+        if self._raft.lost_index:
+            raise StorageError(
+                f"this member has acknowledged entry {self._raft.lost_index} to its leader, but its log lacks that entry: its data "
+                f"directory is an older copy, or its disk has lost synced writes. {LOST_DATA_ADVICE}"
+            )
         self._raft.tick()
         self.metrics.proposals_failed += self._proposals.expire(now)
         self._reads.expire(now)
+        self._work.applier.views.expire(now)
         self.peer_rpc.expire()
         self._leader_client.retry()
         self.known_commands.poll()

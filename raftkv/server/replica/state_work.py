@@ -10,6 +10,7 @@ that of the new one is not created yet. New background work on the state belongs
 
 from asyncio import AbstractEventLoop
 from collections.abc import Callable
+from math import inf
 
 from raftkv.errors import RequestError, StorageError
 from raftkv.server.replica.applier import Applier
@@ -43,6 +44,7 @@ class StateWork:
     def stop(self, rejection: Callable[[], RequestError]) -> None:
         """Drops all unfinished work. Requests that wait for it, and later ones, get that error."""
         self.applier.clear()
+        self.applier.views.expire(inf, rejection)
         self.version_gc.stop(rejection)
         self.reads.stop(rejection)
 

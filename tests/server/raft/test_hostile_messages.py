@@ -122,7 +122,6 @@ def test_invalid_messages_to_a_leader_are_counted_and_ignored(hostile: m.Message
         (m.Append(1, 2, 1, 1, 1, 0, (m.Entry(2, 9, m.EntryKind.NORMAL, b""),)), "malformed append"),
         (m.Append(1, 2, 1, 1, 1, 0, (m.Entry(2, 0, m.EntryKind.NORMAL, b""),)), "malformed append"),
         (m.Append(1, 2, 1, 1, 1, 0, (m.Entry(2, 1, m.EntryKind.MEMBERSHIP, b"?"),)), "malformed append"),
-        (m.Heartbeat(1, 2, 1, 99), "heartbeat commits entries that are missing here"),
         (m.InstallSnapshot(1, 2, 1, m.SnapshotMetadata(9, 1, m.Membership())), "malformed snapshot"),
         (m.InstallSnapshot(1, 2, 1, m.SnapshotMetadata(9, 5, m.Membership((1,)))), "malformed snapshot"),
         (m.ReadIndexReply(1, 2, 1, b"?", 5), "response without a pending read"),
@@ -135,3 +134,19 @@ def test_invalid_messages_to_a_follower_are_counted_and_ignored(hostile: m.Messa
     cluster[2].step(hostile)
     assert cluster[2].status().ignored == {reason: 1}
     assert (log_of(cluster[2]), cluster[2].commit) == (before, 1)
+
+
+def test_a_follower_without_an_entry_that_it_has_acknowledged_takes_no_further_part():
+    follower = leader()[2]
+    follower.step(m.Heartbeat(1, 2, 1, 99))
+    follower.step(m.Vote(3, 2, 2, 1, 1, False, True))
+    assert (follower.lost_index, follower.term, follower.ready().messages) == (99, 1, [])
+
+
+def test_an_older_copy_does_not_commit_entries_that_were_replaced_since():
+    follower = leader()[2]
+    follower.step(m.Append(1, 2, 1, 1, 1, 1, (m.Entry(2, 1, m.EntryKind.NORMAL, b"replaced"),)))
+    follower.step(m.Heartbeat(3, 2, 2, 2))
+    assert follower.commit == 1
+    follower.step(m.Append(3, 2, 2, 2, 2, 2))
+    assert follower.lost_index == 2

@@ -2,15 +2,18 @@
 
 import asyncio
 import random
+from contextlib import suppress
 
 import pytest
 
 from raftkv.errors import CorruptClusterError, StoppedError, StorageError
 from raftkv.pb import rpc
+from raftkv.reply import Reply
 from raftkv.server.peer.rpc import PeerMethod
 from raftkv.server.replica.corruption import UNKNOWN_MEMBER, CorruptionChecker, find_corrupt_members
-from raftkv.server.state.command import COMPACT, body
+from raftkv.server.state.command import COMPACT, LEASE_GRANT, body
 from raftkv.server.state.mvcc.hashing import KeyValueHash
+from raftkv.server.state.table_hashes import HASHED_TABLES
 from raftkv.server.storage.engine import Batch, Table
 from raftkv_chaos.rigs.replicas import ReplicaCluster, ReplicaNode, simulate, until
 
@@ -113,17 +116,17 @@ def test_alarm_that_finds_no_quorum_is_raised_later() -> None:
         bad = await cluster.follower()
         spoil(bad)
         check = checks[leader.node_id]
-        hashes = await check._hashes(leader.replica.store.revision)
+        hashes = await check._checksums.of_keys(leader.replica.store.revision)
 
         async def known(_revision: int) -> dict[int, KeyValueHash]:
             return hashes
 
-        check._hashes = known  # type: ignore[method-assign] # the quorum is lost just after the answers have come
+        check._checksums.of_keys = known  # type: ignore[method-assign] # the quorum is lost just after the answers have come
         cluster.network.isolate(leader.node_id)
         assert await check.compare() == {bad.node_id}
         assert not leader.replica.machine.alarms
         cluster.network.heal()
-        del check._hashes
+        del check._checksums.of_keys
         watching = [cluster.tasks.create_task(check.periodic_check(1.0, 0.0)) for check in checks.values()]
         await until(lambda: leader.replica.machine.alarms == {(bad.node_id, rpc.CORRUPT)})
         for task in watching:
@@ -192,5 +195,90 @@ def test_two_members_with_the_same_extra_key_do_not_outvote_the_sound_one():
             if node is not leader:
                 node.engine.write(Batch({Table.LIVE: {b"deleted": b"value"}}), sync=True)
         assert await checks[leader.node_id].compare() == {UNKNOWN_MEMBER}
+
+    simulate(scenario)
+
+
+@pytest.mark.parametrize("table", HASHED_TABLES, ids=lambda table: table.name)
+def test_a_member_with_another_row_beside_the_keys_is_named_under_load(table):
+    async def scenario(cluster):
+        checks, leader, bad = await filled(cluster), await cluster.leader(), await cluster.follower()
+
+        async def grant_leases(first):
+            for lease in range(first, first + 100):
+                with suppress(CorruptClusterError):
+                    await leader.replica.propose(body(LEASE_GRANT, rpc.LeaseGrantRequest(ID=lease, TTL=60).SerializeToString()))
+
+        load = [cluster.tasks.create_task(grant_leases(first)) for first in (1000, 2000, 3000)]
+        assert await checks[leader.node_id].compare() == set()
+        bad.engine.write(Batch({table: {bytes(8): b""}}), sync=True)
+        assert await checks[leader.node_id].compare() == {bad.node_id}
+        assert not any(task.done() for task in load)
+        await asyncio.wait(load)
+        with pytest.raises(StorageError, match=f"in the tables {table.name}"):
+            await checks[bad.node_id].initial_check()
+
+    simulate(scenario)
+
+
+def test_rows_that_versions_write_differently_raise_no_alarm():
+    async def scenario(cluster):
+        checks, leader = await filled(cluster), await cluster.leader()
+        for node in cluster.nodes.values():
+            node.engine.write(Batch({Table.REQUESTS: {b"request": bytes(8) + b"response %d" % node.node_id}}), sync=True)
+        assert await checks[leader.node_id].compare() == set()
+        del (await cluster.follower()).replica.peer_rpc._handlers[PeerMethod.HASH_TABLES]
+        assert await checks[leader.node_id].compare() == set()
+
+    simulate(scenario)
+
+
+def slow_down_checksums(node, seconds):
+    """Returns the list of the requests for them."""
+    handlers, requests = node.replica.peer_rpc._handlers, []
+    handler = handlers[PeerMethod.HASH]
+
+    def slowly(request, source):
+        late, reply = Reply(), handler(request, source)
+        requests.append(request)
+        asyncio.get_running_loop().call_later(seconds, lambda: late.done() or late.set_result(reply.result()))
+        return late
+
+    handlers[PeerMethod.HASH] = slowly
+    return requests
+
+
+def test_checksums_that_take_minutes_are_computed_once_and_compared():
+    async def scenario(cluster):
+        checks, leader = await filled(cluster), await cluster.leader()
+        requests = [slow_down_checksums(node, 40 if node is leader else 120) for node in cluster.nodes.values()]
+        await checks[leader.node_id].initial_check()
+        assert [len(each) for each in requests] == [1, 1, 1]
+        assert leader.replica.metrics.compared_members == 3
+
+    simulate(scenario)
+
+
+def test_a_member_that_never_sends_its_checksum_does_not_end_the_checks():
+    async def scenario(cluster):
+        checks, leader = await filled(cluster), await cluster.leader()
+        slow_down_checksums(await cluster.follower(), 1e6)
+        assert await checks[leader.node_id].compare() == set()
+        assert leader.replica.metrics.compared_members == 2
+
+    simulate(scenario)
+
+
+@pytest.mark.parametrize(("interval_s", "share", "least", "most"), [(0, 0.02, 2, 3), (0, 1.0, 18, 21), (3, 0.02, 6, 8)])
+def test_only_checks_after_compactions_are_postponed(interval_s, share, least, most):
+    async def scenario(cluster):
+        checks, leader = await filled(cluster), await cluster.leader()
+        requests = slow_down_checksums(leader, 0.2)
+        checking = cluster.tasks.create_task(checks[leader.node_id].periodic_check(interval_s, 1.0, max_share=share))
+        for revision in range(1, 26):
+            await leader.replica.propose(body(COMPACT, rpc.CompactionRequest(revision=revision).SerializeToString()))
+            await asyncio.sleep(1)
+        checking.cancel()
+        assert least <= len(requests) <= most
 
     simulate(scenario)

@@ -211,6 +211,12 @@ class SimEngine(MemoryEngine):
         """Returns the engine for the node's first start, after this one has initialized the disk."""
         return self._successor()
 
+    def copy(self) -> "SimEngine":
+        """Returns a snapshot of the volume."""
+        copy = SimEngine()
+        copy.write(Batch({table: dict(rows) for table, rows in self._tables.items()}), sync=True)
+        return copy.prepared()
+
     def _successor(self) -> "SimEngine":
         """Returns the engine after a restart. Unsynced writes that survived are durable from now on, because the node starts
         from them.

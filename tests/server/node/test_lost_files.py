@@ -1,0 +1,159 @@
+"""What operators and their scripts do to the files of real members."""
+
+import os
+import shutil
+import subprocess
+import sys
+import urllib.error
+import urllib.request
+from contextlib import closing
+
+import pytest
+
+from raftkv.client import BlockingClient
+from raftkv.errors import CorruptClusterError
+from raftkv.server.storage.engine import Batch, Table
+from raftkv.server.storage.rocks import RocksEngine
+from tests.harness.raftkv import RaftkvCluster
+
+
+def raftkv(*arguments):
+    done = subprocess.run([sys.executable, "-m", "raftkv_cli.main", *arguments], capture_output=True, text=True, check=False)
+    return done.stdout + done.stderr
+
+
+def restore(node, *source):
+    member = f"--name={node.name}", f"--initial-advertise-peer-urls={node.peer_url}"
+    return raftkv(
+        "snapshot", "restore", *source, "--data-dir", node.data, *member, f"--initial-cluster={node.name}={node.peer_url}"
+    )
+
+
+def put_keys(node, count, size=1):
+    with BlockingClient(node.endpoint, timeout=60) as client:
+        for number in range(count):
+            client.put(f"/{size}/{number}", os.urandom(size))
+
+
+def count_keys(node):
+    with BlockingClient(node.endpoint, timeout=60) as client:
+        return client.range("/", prefix=True, count_only=True).count
+
+
+def last_words(node):
+    assert node.process.wait_for_end(60) == 1
+    return node.log.read_text().splitlines()[-1]
+
+
+def change_rows(node, rows):
+    node.process.terminate()
+    with closing(RocksEngine(node.data)) as engine:
+        engine.write(Batch(rows), sync=True)
+    node.start()
+
+
+@pytest.mark.parametrize("which", [min, max])
+def test_a_member_without_a_log_file_names_it_and_the_remedy(which, raftkv_node):
+    (node,) = raftkv_node.nodes
+    put_keys(node, 12, 1_000_000)
+    put_keys(node, 100)
+    node.kill()
+    lost = which(file for file in node.data.glob("*.log") if file.stat().st_size)
+    lost.unlink()
+    node.start()
+    assert lost.name in last_words(node)
+    assert "--salvage" in last_words(node)
+
+
+@pytest.mark.parametrize("pattern", ["*.log", "*.sst", "CURRENT"])
+def test_the_only_member_salvages_its_keys(pattern, raftkv_node, tmp_path):
+    (node,) = raftkv_node.nodes
+    put_keys(node, 20)
+    with BlockingClient(node.endpoint, timeout=60) as client:
+        client.delete("/1/0")
+        client.put("/lock", "", lease=client.lease_grant(600).ID)
+    node.process.terminate()
+    node.start()
+    assert count_keys(node) == 20
+    node.kill()
+    max(node.data.glob(pattern), key=lambda file: file.stat().st_size).unlink()
+    damaged = node.data.rename(tmp_path / "damaged")
+    assert "authentication is off" in restore(node, damaged, "--salvage")
+    node.start()
+    put_keys(node, 1, 2)
+    assert count_keys(node) == 20
+    raftkv_node.wait_until(lambda: "1 member was last compared" in raftkv("doctor", "--endpoints", node.endpoint))
+    assert "corrupt" not in node.log.read_text()
+
+
+def test_a_member_restarts_with_its_log_in_its_data_directory(raftkv_node):
+    (node,) = raftkv_node.nodes
+    put_keys(node, 3)
+    (node.data / "server.log").write_text("a line\n")
+    node.process.terminate()
+    node.start()
+    assert count_keys(node) == 3
+    assert (node.data / "server.log").read_text() == "a line\n"
+
+
+def test_a_member_stops_when_its_directory_is_deleted(raftkv_node):
+    (node,) = raftkv_node.nodes
+    shutil.rmtree(node.data, ignore_errors=True)
+    assert "was deleted" in last_words(node)
+
+
+def test_a_follower_with_an_older_copy_exits_and_catches_up_after_an_election(start_cluster, tmp_path):
+    cluster = start_cluster(RaftkvCluster, size=3, options={"election-timeout": "3000"})
+    leader = cluster.leader()
+    follower = next(node for node in cluster.nodes if node is not leader)
+    follower.kill()
+    shutil.copytree(follower.data, tmp_path / "copy")
+    follower.start()
+    put_keys(follower, 20)
+    follower.kill()
+    shutil.rmtree(follower.data)
+    (tmp_path / "copy").rename(follower.data)
+    follower.start()
+    assert "is an older copy" in last_words(follower)
+    leader.process.terminate()
+    follower.start()
+    assert count_keys(follower) == 20
+
+
+def test_a_whole_cluster_starts_from_copies_of_one_moment(start_cluster, tmp_path):
+    cluster = start_cluster(RaftkvCluster, size=3)
+    put_keys(cluster.nodes[0], 5)
+    for node in cluster.nodes:
+        node.kill()
+    for node in cluster.nodes:
+        shutil.copytree(node.data, tmp_path / "copies" / node.name)
+        node.start()
+    put_keys(cluster.nodes[0], 20)
+    for node in cluster.nodes:
+        node.kill()
+    for node in cluster.nodes:
+        shutil.rmtree(node.data)
+        (tmp_path / "copies" / node.name).rename(node.data)
+        node.start()
+    assert [count_keys(node) for node in cluster.nodes] == [5, 5, 5]
+
+
+def test_a_corrupt_single_member_raises_the_alarm_and_is_rescued_by_a_snapshot(raftkv_node, tmp_path):
+    (node,) = raftkv_node.nodes
+    put_keys(node, 5)
+    change_rows(node, {Table.LIVE: {b"/1/0": None}})
+    with BlockingClient(node.endpoint, timeout=60) as client:
+        raftkv_node.wait_until(lambda: client.alarms().alarms)
+        with pytest.raises(CorruptClusterError):
+            client.put("/more", "")
+    with pytest.raises(urllib.error.HTTPError, match="503") as refused:
+        urllib.request.urlopen(f"{node.client_url}/readyz", timeout=30)
+    refused.value.close()
+    assert count_keys(node) == 4
+    raftkv("snapshot", "save", tmp_path / "backup", "--endpoints", node.endpoint)
+    node.kill()
+    shutil.rmtree(node.data)
+    assert "Restored" in restore(node, tmp_path / "backup")
+    node.start()
+    put_keys(node, 1, 2)
+    assert count_keys(node) == 6
