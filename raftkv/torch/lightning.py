@@ -7,11 +7,10 @@ resumed training enters its epoch as a new one, and then moves to the step that 
 """
 
 import os
-import posixpath
 import signal
-from contextlib import ExitStack, closing, nullcontext
+from contextlib import ExitStack, closing
 from dataclasses import replace
-from functools import wraps
+from functools import partial, wraps
 from typing import Any, NoReturn
 
 import lightning
@@ -21,8 +20,8 @@ from lightning.pytorch.strategies import ParallelStrategy
 
 from raftkv.errors import ConfigError
 from raftkv.torch._adapters import lightning_private as private
-from raftkv.torch._adapters.lightning_data import TrainingData, finished_steps
-from raftkv.torch._adapters.lightning_saves import AsyncPlugin, CheckpointHooks, LightningSurvivor
+from raftkv.torch._adapters.lightning_data import TrainingData, batch_settings, finished_steps
+from raftkv.torch._adapters.lightning_saves import STOP_PREFIX, CheckpointHooks, LightningSurvivor, Recorder
 from raftkv.torch._adapters.lightning_state import FrozenLayers, TrainerState
 from raftkv.torch._loop.generators import States, get_states, set_states
 from raftkv.torch._loop.patching import is_older, replaced, unattached
@@ -30,7 +29,6 @@ from raftkv.torch._loop.program import absolute, in_job, log
 from raftkv.torch._loop.training import TrainingRun, manifest_of, training_run
 from raftkv.torch._survival.finished_step import TrainedWeights
 from raftkv.torch._survival.survivors import write_timeout
-from raftkv.training import manifest
 from raftkv.training.manifest import Progress
 from raftkv.training.resume import free_location
 
@@ -138,7 +136,7 @@ class RaftkvCallback(Callback):
         """Set from the restart until the epoch has reached this place."""
         self._named: Any = None
         """The checkpoint to load."""
-        self._async: AsyncPlugin | None = None
+        self._recorder: Recorder
         self._survivor: LightningSurvivor | None = None
         self._loaded_in: int | None = None
         self._chosen = self._started = self._stepped = self._validation_due = self._plateau_due = False
@@ -146,8 +144,7 @@ class RaftkvCallback(Callback):
     def connect(self, changes: ExitStack, survivor_timeout_s: float | None = None) -> None:
         """Connects to the Trainer until `changes` ends. With `survivor_timeout_s`, survivors save."""
         trainer, self._changes = self._trainer, changes
-        settings = ("accumulate_grad_batches", "limit_train_batches", "val_check_interval")
-        changes.enter_context(replaced(trainer, **{name: getattr(trainer, name) for name in settings}))
+        changes.enter_context(replaced(trainer, **batch_settings(trainer)))
         changes.enter_context(
             replaced(trainer, save_checkpoint=self.save_checkpoint)
         )  # no hook runs after a checkpoint is written
@@ -159,10 +156,11 @@ class RaftkvCallback(Callback):
             "begin epoch": self._begin_epoch,
             "advance": self._advance,
             "validate": self._validate,
+            "end epoch": self._end_epoch,
         }
         for method, wrapper in wrappers.items():
             changes.enter_context(private.wrapped(trainer, method, wrapper))
-        self._async = AsyncPlugin.of(trainer, self._run, changes)
+        self._recorder = Recorder(trainer, self._run, changes)
         if survivor_timeout_s is not None:
             self._survivor = LightningSurvivor(trainer, self._run, self._state, self._progress, survivor_timeout_s)
         trainer.callbacks.insert(0, self)  # before ModelCheckpoint
@@ -238,11 +236,13 @@ class RaftkvCallback(Callback):
             closing(TrainedWeights(trainer.optimizers))
         ).are_replaced
         self._started = True
-        CheckpointHooks(trainer, self._run.saves, self._changes)
+        CheckpointHooks(trainer, self._changes)
+        self._recorder.start()
         if self._survivor is not None:
             self._survivor.start(self._own_folder(), self._changes)
-        if not (self._run.saves.checkpoints and self._run.saves.checkpoints[0].ended == "early"):
+        if not self._run.saves.has_ended_early:
             run_loop()
+            self._recorder.settle()
         else:
             trainer.should_stop = True
 
@@ -338,6 +338,7 @@ class RaftkvCallback(Callback):
     def _advance(self, advance: Any, fetcher: Any) -> None:
         """Before each batch: the validation and the hooks of the last step have finished."""
         stepped, self._stepped, self._validation_due = self._stepped, False, False
+        self._recorder.settle()
         if stepped:
             if self._survivor is not None:
                 self._survivor.before_next_step()
@@ -357,6 +358,7 @@ class RaftkvCallback(Callback):
             loss.register_hook(lambda gradient: gradient * weight)
 
     def on_train_batch_end(self, trainer: Trainer, *_: Any) -> None:
+        self._recorder.settle()
         if trainer.global_step != self._run.step:  # otherwise gradients accumulate, which no checkpoint holds
             self._run.step_done(trainer.global_step)
             self._stepped = self._validation_due = True
@@ -364,7 +366,9 @@ class RaftkvCallback(Callback):
     def _validate(self, validate: Any) -> Any:
         """After an exception the states are kept, because ModelCheckpoint may save then."""
         self._before_validation = get_states()
+        self._recorder.settle()
         result = validate()
+        self._recorder.settle()
         self._before_validation = {}
         return result
 
@@ -382,10 +386,18 @@ class RaftkvCallback(Callback):
     def on_validation_end(self, *_: Any) -> None:
         self._validation_due = False
 
+    def _end_epoch(self, end_epoch: Any) -> None:
+        self._recorder.settle()
+        end_epoch()
+        self._recorder.settle()
+
     def on_train_epoch_end(self, *_: Any) -> None:
         self._data.states.end_epoch()
         self._validation_due = False
         self._run.section(self._run.steps.paused())
+
+    def on_exception(self, *_: Any) -> None:
+        self._recorder.interrupt()
 
     def on_train_end(self, *_: Any) -> None:
         self._run.stops.close()
@@ -394,24 +406,21 @@ class RaftkvCallback(Callback):
 
     def save_checkpoint(self, filepath: Any, weights_only: bool | None = None, storage_options: Any = None) -> None:  # noqa: FBT001  # the Trainer's signature
         """As the Trainer's method; records checkpoints from which a training can resume."""
-        if self._async is not None and self._async.saves.step not in {None, self._trainer.global_step}:
-            self.collect_saves(wait=True)  # ModelCheckpoint may save one step under several names
+        trainer = self._trainer
+        self._recorder.collect_earlier_steps()
         if self._survivor is not None:
             self._survivor.outdated = True
+        write = partial(self._save, filepath, weights_only, storage_options)
+        resumable = self._started and not weights_only and self in trainer.callbacks and self._entering is None
+        if resumable and trainer.global_step != self._run.step:
+            self._run.step_done(trainer.global_step)
         with self._run.steps.saving():
             self._run.saves.claim_folder()
-            resumable = self._started and not weights_only and self in self._trainer.callbacks and self._entering is None
-            with private.wrapped(self._trainer, "dump checkpoint", self._dump) if resumable else nullcontext():
-                self._save(filepath, weights_only, storage_options)
             if resumable:
-                if self._trainer.global_step != self._run.step:
-                    self._run.step_done(self._trainer.global_step)
-                if self._async is not None:
-                    self._async.saved(absolute(filepath), self._progress())
-                    return
-                self._run.saved(filepath, self._progress())
-                if self._run.saves.writes:
-                    manifest.remove_orphans(posixpath.dirname(absolute(filepath)))
+                with private.wrapped(trainer, "dump checkpoint", self._dump):
+                    self._recorder.save(write, filepath, self._progress())
+            else:
+                write()
 
     def _dump(self, dump: Any, *args: Any, **options: Any) -> Any:
         drawn = self._before_validation if self._validation_due else {}
@@ -421,8 +430,7 @@ class RaftkvCallback(Callback):
 
     def collect_saves(self, *, wait: bool) -> None:
         """Takes note of the checkpoints that AsyncCheckpointIO has written. A collective call."""
-        if self._async is not None:
-            self._async.saves.collect(wait=wait)
+        self._recorder.collect(wait=wait)
 
     def _progress(self) -> Progress:
         return replace(self._data.progress(), evaluation_due=self._validation_due)
@@ -432,12 +440,14 @@ class RaftkvCallback(Callback):
         return absolute(getattr(self._trainer.checkpoint_callback, "dirpath", None) or self._trainer.default_root_dir)
 
     def _save_and_stop(self) -> NoReturn:
+        self._recorder.settle()
         self.collect_saves(wait=True)
         if not self._run.is_saved():
-            name = f"{self._own_folder()}/stop-step={self._run.step}-world={self._run.saves.world}"
+            name = f"{self._own_folder()}/{STOP_PREFIX}{self._run.step}-world={self._run.saves.world}"
             training = self._run.training
             self.save_checkpoint(free_location(name, training.job, training.name, ".ckpt"), weights_only=False)
             self.collect_saves(wait=True)
+            self._recorder.delete_old_stops()
         self._run.stop()
 
 

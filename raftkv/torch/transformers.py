@@ -65,9 +65,12 @@ def attach(
         with training_run(name, resume_from) as run, ExitStack() as changes:
             run.saves.writes = trainer.args.should_save
             callback = RaftkvCallback(trainer, run, global_batch, timeout_s)
+            given = dict(zip(("trial", "ignore_keys_for_eval"), args, strict=False)) | options
+            callback.ignore_keys_for_eval = given.get("ignore_keys_for_eval")
             location = callback.resume(resume_from_checkpoint, options.get("trial"), changes)
             result = train(location, *args, **options)
-            run.finish(early=trainer.state.global_step < trainer.state.max_steps)
+            loads_best = trainer.args.load_best_model_at_end and trainer.state.best_model_checkpoint is not None
+            run.finish(early=trainer.state.global_step < trainer.state.max_steps, loads_best=loads_best)
             return result
 
     vars(train_in_job)["raftkv_wraps"] = train
@@ -102,6 +105,8 @@ class RaftkvCallback(TrainerCallback):
         """The evaluation and save that are due after an epoch's last step. A Trainer that resumes there would skip them."""
         self._after_evaluation: States = {}
         """The global generators after a repeated evaluation. They replace those of the checkpoint, which are from before it."""
+        self.ignore_keys_for_eval: list[str] | None = None
+        """The argument of `train`, for a repeated evaluation."""
         self._in_epochs = False
         self._stepped = self._interruptible = self._evaluation_due = self._evaluated_since_save = False
 
@@ -191,8 +196,7 @@ class RaftkvCallback(TrainerCallback):
             self._save()
         if self._survivor_timeout_s is not None:
             self._survivor = start_survivor(self._trainer, self._run, self._folder, self._survivor_timeout_s)
-        ended_early = bool(self._run.saves.checkpoints) and self._run.saves.checkpoints[0].ended == "early"
-        control.should_training_stop |= ended_early or state.global_step >= state.max_steps
+        control.should_training_stop |= self._run.saves.has_ended_early or state.global_step >= state.max_steps
 
     def on_step_begin(self, *_args: Any, **_: Any) -> None:
         self._run.section(None)
@@ -289,7 +293,7 @@ class RaftkvCallback(TrainerCallback):
     def _repeat_evaluation(self) -> None:
         trainer, saved = self._trainer, self._run.saves.checkpoints[0]
         getattr(trainer, private.LOAD_GENERATORS)(saved.location)
-        is_best = private.evaluate(trainer)
+        is_best = private.evaluate(trainer, self.ignore_keys_for_eval)
         self._after_evaluation = get_states()
         if is_best:
             trainer.state.best_model_checkpoint = saved.location

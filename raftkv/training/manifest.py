@@ -81,7 +81,7 @@ class Manifest:
     announced: bool = False
     """Whether the cluster has recorded it."""
     ended: str = ""
-    """On a training's last checkpoint: "finished", or "early" if it has stopped at this step before its limit."""
+    """On a training's last checkpoint: "finished", or "early" if it has stopped before its limit, with this result."""
     progress: Progress = Progress()
     files: dict[str, str] = field(default_factory=dict)
     """The size and checksum of each file."""
@@ -99,12 +99,24 @@ class Manifest:
     """The numbers of workers that have finished a step of the training, the latest last."""
     failed_sizes: list[int] = field(default_factory=list)
     """Those to which it has grown, and whose first step has failed."""
+    ended_step: int = 0
+    """With "early": the last step that was trained. It is a later one if the framework has kept only its best checkpoint."""
 
     def write(self) -> None:
         """Writes the manifest atomically."""
+        write_file(_path_of(self.location), json.dumps(self._content(), indent=1).encode())
+
+    def write_before_overwriting(self) -> None:
+        """Adds this manifest to that of the file which it will replace, so that both versions of the file are checkpoints."""
+        with suppress(ValueError):
+            if (old := read(self.location)) is not None and not _is_folder(self.location):
+                content = old._content() | {"next": self._content()}  # noqa: SLF001  # the same class
+                write_file(_path_of(self.location), json.dumps(content, indent=1).encode())
+
+    def _content(self) -> dict[str, Any]:
         content = {"format": FORMAT, **asdict(self), "folder": posixpath.relpath(self.folder, posixpath.dirname(self.location))}
         del content["location"]
-        write_file(_path_of(self.location), json.dumps(content, indent=1).encode())
+        return content
 
     def write_ahead(self, *, is_folder: bool) -> None:
         """Writes the manifest before the files, which shows whose they are if the writer is killed."""
@@ -147,6 +159,8 @@ def read(location: str) -> Manifest | None:
     try:
         if content["format"] > FORMAT:
             raise ConfigError(f"a later version of raftkv has written {_path_of(location)}: upgrade raftkv")
+        if "next" in content and _is_whole_zip(location) and (files := summarize(location)) != content["files"]:
+            content = content["next"] | {"files": files}
         progress = _known(Progress, content["progress"])
         progress["batching"] = progress["batching"] and Batching(*progress["batching"])
         folder = _resolve(posixpath.dirname(location), content["folder"])
@@ -215,6 +229,14 @@ def _compare(found: str, saved: str) -> str:
         return ""
     size, saved_size = found.partition(" ")[0], saved.partition(" ")[0]
     return "has changed" if size == saved_size else f"has {size} of {saved_size} bytes"
+
+
+def _is_whole_zip(path: str) -> bool:
+    try:
+        with open_file(path) as file:
+            return file.read(len(_ZIP_START)) == _ZIP_START and not _truncation(path)
+    except FileNotFoundError:
+        return False
 
 
 def _truncation(path: str) -> str:

@@ -4,8 +4,8 @@ A training is identified by its job, its folder, and its name or its number in t
 
     1. the checkpoints whose manifests name it, except those that were discarded from the cluster's record, unfinished
        ones, and those of survivors that the cluster has not accepted
-    2. otherwise, those beside the record's latest checkpoint, if that is of an unfinished training at the same place in the
-       program: the name of a folder may contain the time of the start
+    2. otherwise, those beside the record's latest checkpoint, if that is of a training at the same place in the program. If
+       that one has finished, the folders may differ only in the time of the start, because a program may skip a finished fold
     3. for a program's first training, recorded checkpoints without a manifest, which earlier versions and `job.announce` leave
 
 The first candidate without damage is chosen. If there are candidates and all are damaged, the training does not start.
@@ -13,8 +13,10 @@ The first candidate without damage is chosen. If there are candidates and all ar
 
 import os
 import posixpath
+import re
 from collections.abc import Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
+from datetime import UTC, datetime
 from itertools import chain, count
 
 from raftkv.errors import ConfigError
@@ -23,6 +25,13 @@ from raftkv.training.manifest import OFFERED, Manifest
 
 RESUME_FROM = "RAFTKV_RESUME_FROM"
 """The variable that names a job whose checkpoints a new job continues."""
+_TIME = re.compile(
+    r"(?<!\d)(?P<date>20\d\d\D?\d\d\D?\d\d)\D{0,3}\d\d(?P<colon>\D?)\d\d((?P=colon)\d\d(\.\d+)?)?(?!\d)"
+    r"|(?<!\d)(?P<unix>\d{10})(\d{3})*(\.\d+)?(?!\d)"
+)
+"""Such as Hydra's 2026-01-31/09-30-00, 20260131_0930, or the seconds since 1970."""
+_START_TOLERANCE_S = 2 * 86_400
+"""A date counts as its midnight, and has an unknown time zone."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,6 +46,8 @@ class Training:
     """Its place in the program, from 0."""
     other_folders: Sequence[str] = ()
     """Further folders in which the program saves checkpoints."""
+    started_at: float = 0
+    """In seconds since 1970."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -113,6 +124,16 @@ def choose(training: Training, record: Record) -> Choice:
     return choice
 
 
+def choose_from_other_job(training: Training, record: Record) -> Choice:
+    """As `choose`. An early stop is a decision of that job's program, so it holds only if that job is within a later training."""
+    choice = choose(training, record)
+    latest = _read(record.latest) if record.latest else None
+    is_in_later_training = latest is not None and latest.number > training.number and not latest.ended
+    if choice.usable and choice.usable[0].ended == "early" and not is_in_later_training:
+        choice.usable[0] = replace(choice.usable[0], ended="")
+    return choice
+
+
 def warning_about(training: Training, others: Sequence[Manifest], unknown: Sequence[str]) -> str:
     """The warning for a training that starts from nothing beside checkpoints; `unknown`: those without a manifest."""
     start = f"WARNING: job {training.job} starts from nothing, although {training.folder} has"
@@ -180,8 +201,31 @@ def _own(training: Training, nearby: Sequence[Manifest], record: Record) -> list
     beside = [each for each in of_job if each.training == latest.training and each.is_in(latest.folder)]
     if not training.folder:
         return beside
-    moved = latest in named and latest.number == training.number and not any(each.ended for each in beside)
-    return beside if moved else []
+    if latest not in named or latest.number != training.number:
+        return []
+    if any(each.ended for each in beside) and not _differs_in_start_time(training, latest.folder):
+        return []
+    return beside
+
+
+def _differs_in_start_time(training: Training, earlier_folder: str) -> bool:
+    """Whether the folders are equal except where that of the training has the current time."""
+    pattern = ""
+    position = 0
+    for time in _TIME.finditer(training.folder):
+        if abs(_seconds_of(time) - training.started_at) < _START_TOLERANCE_S:
+            pattern += re.escape(training.folder[position : time.start()]) + re.sub(r"\d+", r"\\d+", re.escape(time[0]))
+            position = time.end()
+    return re.fullmatch(pattern + re.escape(training.folder[position:]), earlier_folder) is not None
+
+
+def _seconds_of(time: re.Match[str]) -> float:
+    if time["unix"]:
+        return float(time["unix"])
+    try:
+        return datetime.strptime(re.sub(r"\D", "", time["date"]), "%Y%m%d").replace(tzinfo=UTC).timestamp()
+    except ValueError:
+        return float("inf")
 
 
 def _may_be_own(training: Training, location: str, record: Record, *, alone: bool) -> bool:

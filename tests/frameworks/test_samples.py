@@ -158,6 +158,12 @@ def test_a_training_that_has_stopped_early_stays_stopped(job):
     assert (trained(again), again.weights) == ({}, first.weights)
 
 
+@each_framework
+def test_a_new_job_continues_a_training_that_has_stopped_early(job):
+    stopped = job(early_stop=4)
+    assert trained(stopped.run(), job().run(variables={"RAFTKV_RESUME_FROM": stopped.name})) == TWICE
+
+
 @pytest.mark.parametrize("program", ["transformers", "loop"])
 def test_a_raised_limit_continues_the_training(job):
     phased = job(phases=(4, 8), max_steps=12)

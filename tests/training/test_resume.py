@@ -14,7 +14,7 @@ from raftkv.training import manifest
 from raftkv.training.batches import Batching
 from raftkv.training.fence import Fence
 from raftkv.training.manifest import Manifest, Progress
-from raftkv.training.resume import Record, Training, choose, free_location, warning_about
+from raftkv.training.resume import Record, Training, choose, choose_from_other_job, free_location, warning_about
 
 
 def save(folder, step, job="run", training="1", **others):
@@ -187,3 +187,45 @@ def test_removal_includes_the_temporary_manifest_of_a_killed_writer(tmp_path):
         (tmp_path / name).touch()
     manifest.remove(str(tmp_path / "a[1].ckpt"))
     assert [each.name for each in tmp_path.iterdir()] == ["a1.ckpt.raftkv.json.0f.tmp"]
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "continues"),
+    [
+        ("2026-01-20/23-59-59/saved", "2026-01-31/09-30-00/saved", True),
+        ("run_20260131_0915", "run_20260131_0930", True),
+        ("1769850000.25", "1769851800.125", True),
+        ("20260131_091500_0", "20260131_093000_1", False),
+        ("fold-0", "fold-1", False),
+        ("seed-1608637542", "seed-1273642419", False),
+        ("data-2019-05-01-0000", "data-2019-05-02-0000", False),
+        ("209999990000", "209999990001", False),
+    ],
+)
+def test_a_finished_training_is_found_if_only_the_time_in_its_folder_is_new(tmp_path, old, new, continues):
+    record = record_of(save(tmp_path / old, 10, ended="finished"))
+    training = Training("run", str(tmp_path / new), "1", 0, started_at=1769851800)
+    assert bool(choose(training, record).usable) == continues
+
+
+def test_the_early_stop_of_another_job_holds_only_while_that_is_within_a_later_training(tmp_path):
+    training = Training("run", str(tmp_path), "1", 0)
+    stopped = save(tmp_path, 10, ended="early")
+    assert choose_from_other_job(training, record_of(stopped)).usable[0].ended == ""
+    later = save(tmp_path, 5, training="2", number=1, job_step=15)
+    assert choose_from_other_job(training, record_of(stopped, later)).usable[0].ended == "early"
+
+
+def test_a_file_that_is_overwritten_is_a_checkpoint_before_and_after_the_write_but_not_within(tmp_path):
+    path = tmp_path / "last.ckpt"
+    path.write_bytes(zipped().replace(b"weights", b"earlier"))
+    old = Manifest(str(path), 10, "run", str(tmp_path), "1", serial=1, files=manifest.summarize(str(path)))
+    old.write()
+    replace(old, step=20, serial=2, files={}).write_before_overwriting()
+    assert chosen(tmp_path) == 10
+    for size in (0, 2, -1):
+        path.write_bytes(zipped()[:size])
+        with pytest.raises(ConfigError, match="no intact checkpoint"):
+            chosen(tmp_path)
+    path.write_bytes(zipped())
+    assert chosen(tmp_path) == 20

@@ -42,6 +42,12 @@ class TrainingData:
         """As the program has set it, like the next two."""
         self._limit, self._val_interval = trainer.limit_train_batches, trainer.val_check_interval
         self._first: Batching | None = None
+        self._batch_size = 1
+        """Of the program's latest loader."""
+        self._has_saved_loader = False
+        """Whether the loader of the checkpoint's epoch has been requested."""
+        self._own_settings: dict[str, Any] = {}
+        """The program's `batch_settings`, while the Trainer has others."""
         self._workers = 1
         self.states = LoaderStates(trainer)
         self._indices = TrainedIndices()
@@ -74,9 +80,10 @@ class TrainingData:
         loop, period = self._trainer.fit_loop, self._trainer.reload_dataloaders_every_n_epochs
         if loaded_in is None or not period:
             loop.setup_data()
-            return
-        with replaced(loop.epoch_progress.current, completed=loaded_in):  # that is `current_epoch`
-            loop.setup_data()
+        else:
+            with replaced(loop.epoch_progress.current, completed=loaded_in):  # that is `current_epoch`
+                loop.setup_data()
+        self._has_saved_loader = True
 
     @contextmanager
     def returning_to_saved_size(self) -> Iterator[None]:
@@ -116,9 +123,13 @@ class TrainingData:
         current = Batching(self._workers, size or 1, self.accumulation)
         if self._first is None:
             self.resumed = in_replicas(self.resumed, self._workers)
-        first = self._first = self._first or first_batching(current, self.resumed, self._global_batch)
-        if self.resumed is None and self._global_batch is None:  # the program may change its batch size between epochs
-            first = self._first = current
+        first = self._first = self._in_first_world(current)
+        self._batch_size = current.batch_size
+        if first != current:
+            self._own_settings = self._own_settings or batch_settings(trainer)
+        else:
+            vars(trainer).update(self._own_settings)
+            self._own_settings = {}
         self._skipping = self._split = None
         if whole is not None:
             return self._cut(loader, whole, first, current, replicas.get("rank", 0))
@@ -135,6 +146,24 @@ class TrainingData:
             log(f"the global batch stays the same: workers={current.workers}, accumulation={accumulation}")
             warn_of_other_batches(current._replace(accumulation=accumulation), current)
         return loader
+
+    def _in_first_world(self, current: Batching) -> Batching:
+        """The batching that the first world would have with this loader. A program may change its batch size between epochs."""
+        first = first_batching(current, self.resumed, self._global_batch)
+        if self._global_batch is not None:
+            return self._first or first
+        if self.resumed is None:
+            return current
+        if self._has_saved_loader and self._first is not None:
+            if current.workers == first.workers:
+                return current
+            # The program's batch size may depend on the number of workers, so only its changes count.
+            return first._replace(batch_size=ceil_div(self._first.batch_size * current.batch_size, self._batch_size))
+        reloads = self._trainer.reload_dataloaders_every_n_epochs
+        continues_epoch = self.resumed.epoch_step and self.resumed.epoch - self._trainer.current_epoch < reloads
+        if reloads and current.workers == first.workers and not continues_epoch:
+            return current
+        return first
 
     def _cut(self, loader: DataLoader, whole: Any, first: Batching, current: Batching, rank: int) -> DataLoader:
         loop, drop_last = self._trainer.fit_loop, loader.batch_sampler.drop_last
@@ -294,6 +323,11 @@ class LoaderStates:
         """Another class may count the trained batches by itself."""
         loaders = [each for each in private.training_loaders(self._trainer) if hasattr(each, "load_state_dict")]
         return loaders if all(each.load_state_dict.__module__.startswith("torchdata.stateful_") for each in loaders) else []
+
+
+def batch_settings(trainer: Any) -> dict[str, Any]:
+    """The Trainer's settings that count batches."""
+    return {name: getattr(trainer, name) for name in ("accumulate_grad_batches", "limit_train_batches", "val_check_interval")}
 
 
 def _whole_order(loader: Any, workers: int, *, distributed: bool) -> Any:

@@ -26,6 +26,7 @@ METHODS = {
     "run": "fit_loop.run",
     "begin epoch": "fit_loop.epoch_loop.on_run_start",
     "advance": "fit_loop.epoch_loop.advance",
+    "end epoch": "fit_loop.on_advance_end",
     "validate": "fit_loop.epoch_loop.val_loop.run",
     "end batch": "_logger_connector.on_batch_end",
     "remove checkpoint": "strategy.remove_checkpoint",

@@ -2,7 +2,8 @@
 
 import posixpath
 from collections.abc import Callable
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
+from dataclasses import replace
 from functools import partial
 from typing import Any, Self
 
@@ -14,17 +15,136 @@ from lightning.pytorch.utilities.model_helpers import is_overridden
 
 from raftkv.torch._adapters import lightning_private as private
 from raftkv.torch._adapters.lightning_state import TrainerState, replicates
+from raftkv.torch._loop.agreement import any_worker
 from raftkv.torch._loop.async_saves import AsyncSaves, copied
 from raftkv.torch._loop.generators import get_states
 from raftkv.torch._loop.patching import is_older, replaced
-from raftkv.torch._loop.program import absolute, log
-from raftkv.torch._loop.saves import Saves
+from raftkv.torch._loop.program import absolute, log, log_once
+from raftkv.torch._loop.records import record_checkpoint
 from raftkv.torch._loop.training import TrainingRun
+from raftkv.torch._survival.finished_step import WeightSample, sampled_parameters
 from raftkv.torch._survival.survivors import Survivor
 from raftkv.training import manifest
-from raftkv.training.manifest import Progress
+from raftkv.training.manifest import Manifest, Progress
 
 _DELAYED_HOOKS = ("on_train_batch_end", "on_validation_end")
+STOP_PREFIX = "stop-step="
+"""Of the checkpoints of planned stops, which no ModelCheckpoint deletes."""
+KEPT_STOPS = 2
+"""The second one serves if the first is damaged."""
+
+
+class Recorder:
+    """Records the checkpoints that have the trained weights, and delays the removal of those that are still needed.
+
+    A hook may change the weights before it saves. Only what follows shows whether the training goes on with them:
+
+        prune -> save -> settle                                  recorded
+        swap the averages in -> save -> swap back -> settle      not recorded
+
+    The methods are collective calls, unless they say otherwise.
+    """
+
+    def __init__(self, trainer: Any, run: TrainingRun, changes: ExitStack) -> None:
+        self._trainer = trainer
+        self._run = run
+        self._changes = changes
+        self._async = AsyncPlugin.of(trainer, run, changes)
+        self._parameters: list[Any] = []
+        self._trained = WeightSample([])
+        """As of the last `settle`."""
+        self._unsettled: list[tuple[Manifest, WeightSample]] = []
+        self._remove_now = trainer.strategy.remove_checkpoint
+        self._replaced: set[str] = set()
+        """The checkpoints whose removal waits."""
+
+    def start(self) -> None:
+        """The Trainer has restored its state, and is about to run its loop."""
+        self._changes.enter_context(private.wrapped(self._trainer, "remove checkpoint", self._remove))
+        self._parameters = sampled_parameters(self._trainer.optimizers)
+        self.settle()
+
+    def save(self, write: Callable[[], None], filepath: Any, progress: Progress) -> None:
+        """Calls `write`, and records its checkpoint of the last step, now or in `settle`."""
+        run = self._run
+        weights = WeightSample(self._parameters)
+        has_changed = any_worker(weights.differs_from(self._trained) and not self._optimizer_swaps_back())[0]
+        saved = run.describe(filepath, progress)
+        self._replaced.discard(saved.location)
+        if run.saves.writes and not (has_changed and self._has_other_than(saved)):
+            saved.write_before_overwriting()
+        write()
+        saved = replace(saved, diverged=run.saves.has_diverged)
+        if has_changed:
+            self._unsettled.append((saved, weights))
+        else:
+            self._record(saved)
+
+    def settle(self) -> None:
+        """No hook of the program is running, so the training goes on with the current weights."""
+        self._trained = WeightSample(self._parameters)
+        while self._unsettled:
+            saved, weights = self._unsettled.pop(0)
+            is_moved = self._async is None and self._run.saves.writes and not manifest.exists(saved.location)
+            were_swapped, is_moved = any_worker(weights.differs_from(self._trained), is_moved)
+            if were_swapped:
+                log_once("the job does not resume from checkpoints for which a hook swaps other weights in, such as averages")
+            elif not is_moved:
+                self._record(saved)
+        self._remove_replaced()
+
+    def interrupt(self) -> None:
+        """An exception ends the training, and ModelCheckpoint may save the current weights. Not collective."""
+        with suppress(RuntimeError):  # the device may have failed
+            self._trained = WeightSample(self._parameters)
+
+    def collect(self, *, wait: bool) -> None:
+        """Takes note of the checkpoints that AsyncCheckpointIO has written."""
+        if self._async is not None:
+            self._async.saves.collect(wait=wait)
+
+    def collect_earlier_steps(self) -> None:
+        """Comes before a save. ModelCheckpoint may save one step under several names."""
+        if self._async is not None and self._async.saves.step not in {None, self._trainer.global_step}:
+            self.collect(wait=True)
+
+    def delete_old_stops(self) -> None:
+        """Comes after the checkpoint of a planned stop is recorded."""
+        saves = self._run.saves
+        stops = [each for each in saves.checkpoints if posixpath.basename(each.location).startswith(STOP_PREFIX)]
+        saves.delete([each for each in stops[KEPT_STOPS:] if not saves.is_protected(each)])
+
+    def _optimizer_swaps_back(self) -> bool:
+        """A schedule-free optimizer saves that the model has its averages, and computes the trained weights from them."""
+        return any(group.get("train_mode") is False for each in self._trainer.optimizers for group in each.param_groups)
+
+    def _has_other_than(self, saved: Manifest) -> bool:
+        return any(each.location != saved.location and manifest.exists(each.location) for each in self._run.saves.checkpoints)
+
+    def _record(self, saved: Manifest) -> None:
+        saves = self._run.saves
+        if self._async is not None:
+            self._async.saved(saved)
+            return
+        saves.add(record_checkpoint(self._run.client, saved, writes=saves.writes))
+        if saves.writes:
+            manifest.remove_orphans(posixpath.dirname(saved.location))
+
+    def _remove(self, remove: Callable[[Any], None], filepath: Any) -> None:
+        if self._is_needed(absolute(filepath)):
+            self._replaced.add(absolute(filepath))
+        else:
+            remove(filepath)
+
+    def _remove_replaced(self) -> None:
+        for location in sorted(self._replaced):
+            if not self._is_needed(location):
+                self._replaced.remove(location)
+                self._remove_now(location)
+
+    def _is_needed(self, location: str) -> bool:
+        saves = self._run.saves
+        return any(each.location == location and (self._unsettled or saves.is_protected(each)) for each in saves.checkpoints)
 
 
 class CheckpointHooks:
@@ -35,11 +155,8 @@ class CheckpointHooks:
     step, because a resume repeats the batches of an unfinished one.
     """
 
-    def __init__(self, trainer: Any, saves: Saves, changes: ExitStack) -> None:
+    def __init__(self, trainer: Any, changes: ExitStack) -> None:
         self._trainer = trainer
-        self._saves = saves
-        self._replaced: set[str] = set()
-        """The checkpoints whose removal waits."""
         self._delayed: list[tuple[str, Callable[[], None]]] = []
         self._step = trainer.global_step
         """Before the current batch."""
@@ -48,7 +165,6 @@ class CheckpointHooks:
             changes.enter_context(replaced(callback, **hooks))
         changes.enter_context(private.wrapped(trainer, "end batch", self._end_batch))
         changes.enter_context(private.wrapped(trainer, "end validation", self._run_delayed))
-        changes.enter_context(private.wrapped(trainer, "remove checkpoint", self._remove))
 
     def _delaying(self, name: str, hook: Any) -> Callable[..., None]:
         """Returns a plain function, because a deep copy of the callback would follow a method to the Trainer."""
@@ -64,15 +180,6 @@ class CheckpointHooks:
         self._step = self._trainer.global_step
         self._run_delayed(end)
 
-    def _remove(self, remove: Callable[[Any], None], filepath: Any) -> None:
-        """Keeps the checkpoints from before a divergence while that lasts."""
-        if any(each.location == absolute(filepath) and self._saves.is_protected(each) for each in self._saves.checkpoints):
-            self._replaced.add(filepath)
-            return
-        remove(filepath)
-        while self._replaced and not self._saves.has_diverged:
-            remove(self._replaced.pop())
-
     def _run_delayed(self, end: Callable[[], None]) -> None:
         delayed, self._delayed = self._delayed, []
         for name, hook in delayed:
@@ -86,7 +193,7 @@ class AsyncPlugin:
 
     def __init__(self, plugin: Any, run: TrainingRun, changes: ExitStack) -> None:
         self.saves = AsyncSaves(run)
-        self._plugin, self._run = plugin, run
+        self._plugin = plugin
         self._last_write: Any = None
         """A future that follows the plugin's latest write on its one thread."""
         methods: dict[str, Any] = {"save_checkpoint": self._save, "remove_checkpoint": self._remove}
@@ -101,9 +208,9 @@ class AsyncPlugin:
         plugin = _async_plugin(trainer)
         return None if plugin is None else cls(plugin, run, changes)
 
-    def saved(self, location: str, progress: Progress) -> None:
+    def saved(self, saved: Manifest) -> None:
         """The Trainer has passed a checkpoint of the last step to the plugin, on the workers that write."""
-        self.saves.add(self._run.describe(location, progress), partial(self._wait, self._last_write))
+        self.saves.add(saved, partial(self._wait, self._last_write))
 
     def _save(self, save: Any, checkpoint: dict[str, Any], *args: Any, **options: Any) -> None:
         """Lightning 2.5.0 copies nothing, and 2.6 only tensors."""

@@ -129,6 +129,8 @@ class TrainerState:
         """Puts this rank's values into a checkpoint that was just read. Raises ConfigError if it lacks an irreplaceable one."""
         if (entry := checkpoint.get(KEY)) is None:
             return
+        if self._trainer.precision == "64-true":  # Lightning converts the module after the load, which would round the weights
+            self._trainer.precision_plugin.convert_module(self._trainer.lightning_module)
         saved = Digests.from_json(entry["parts"])
         if not resumed.epoch_step:
             saved.irreplaceable = [name for name in saved.irreplaceable if not name.startswith(f"{_LOADERS}.")]

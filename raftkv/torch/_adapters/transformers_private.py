@@ -50,9 +50,9 @@ def can_repeat_evaluation(trainer: Trainer) -> bool:
     return hasattr(trainer, "_determine_best_metric")
 
 
-def evaluate(trainer: Trainer) -> bool:
+def evaluate(trainer: Trainer, ignore_keys: list[str] | None) -> bool:
     """Evaluates as the training loop does. Returns whether the result is the best so far."""
-    return bool(trainer._determine_best_metric(metrics=trainer._evaluate(None, None), trial=None))
+    return bool(trainer._determine_best_metric(metrics=trainer._evaluate(None, ignore_keys), trial=None))
 
 
 def rotate(trainer: Trainer, folder: str, *, by_time: bool) -> None:

@@ -12,7 +12,7 @@ from raftkv.torch._loop.digests import way_out
 from raftkv.torch._loop.program import log_once
 from raftkv.training import manifest
 from raftkv.training.manifest import HAS_MANIFEST, Manifest, Progress
-from raftkv.training.resume import RESUME_FROM, Choice, Record, Training, choose, warning_about
+from raftkv.training.resume import RESUME_FROM, Choice, Record, Training, choose, choose_from_other_job, warning_about
 
 ANNOUNCE_WAIT_S = 1.0
 
@@ -60,7 +60,7 @@ def find_checkpoint(
     def decide() -> tuple[Choice, bool]:
         choice = choose(training, record_of(training.job))
         if not choice.usable and earlier and earlier != training.job:
-            theirs = choose(replace(training, job=earlier), record_of(earlier))
+            theirs = choose_from_other_job(replace(training, job=earlier), record_of(earlier))
             if not theirs.usable and training.number == 0:
                 raise ConfigError(
                     f"cannot resume from job {earlier}: it has no checkpoint in {training.folder or 'the cluster'}"

@@ -32,6 +32,11 @@ class Saves:
         self.world = program.place.token
         """For the names of checkpoints. After `claim_folder`, no other world of any cluster has this number."""
 
+    @property
+    def has_ended_early(self) -> bool:
+        """Whether the latest checkpoint is the result of a training that has stopped before its limit."""
+        return bool(self.checkpoints) and self.checkpoints[0].ended == "early"
+
     def begin(self, choice: Choice) -> None:
         """Takes over the checkpoints of earlier worlds. A collective call."""
         if choice.usable or choice.refused:  # otherwise the folder stays empty until the first save, which some programs check

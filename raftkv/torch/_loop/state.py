@@ -10,7 +10,12 @@ from functools import partial
 from typing import Any
 
 import torch
-from torch.distributed.checkpoint.state_dict import get_state_dict, set_state_dict
+from torch.distributed.checkpoint.state_dict import (
+    get_state_dict,
+    set_model_state_dict,
+    set_optimizer_state_dict,
+    set_state_dict,
+)
 from torch.distributed.checkpoint.stateful import Stateful
 from torch.nn import Module
 from torch.optim import Optimizer
@@ -36,7 +41,14 @@ class ModelAndOptimizer:
 
     def load_state_dict(self, state: State) -> None:
         """Takes the result of `state_dict`."""
-        set_state_dict(*self.both, model_state_dict=state["model"], optim_state_dict=state["optimizer"])
+        model, optimizer = self.both
+        inside_fabric = dict(model.named_children()).get("_forward_module")
+        if inside_fabric is None:
+            set_state_dict(model, optimizer, model_state_dict=state["model"], optim_state_dict=state["optimizer"])
+            return
+        # Fabric's wrapper has that prefix in the names of its parameters, but not in the keys of its `state_dict`.
+        set_optimizer_state_dict(model, optimizer, state["optimizer"])
+        set_model_state_dict(inside_fabric, state["model"])
 
     def renamed(self, of_model: State, of_optimizer: State) -> State:
         """What `state_dict` would have returned when the model and the optimizer had these `state_dict`s of their own."""

@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Any, NoReturn
 
 from raftkv.client import BlockingClient
+from raftkv.clock import unix_time
 from raftkv.errors import ConfigError
 from raftkv.log_line import log_line
 from raftkv.torch._loop.agreement import any_worker, from_first_worker, prepare_votes, world_rank
@@ -112,7 +113,7 @@ class TrainingRun:
             if last is not None and not last.finished:  # after a `break` or an error; a restart must not take it for this one
                 last.finish()
             name, others = self.name or str(begun[folder] + 1), [absolute(each) for each in other_folders]
-            self.saves.training = Training(self.training.job, folder, name, begun.total(), others)
+            self.saves.training = Training(self.training.job, folder, name, begun.total(), others, unix_time())
             begun[folder] += 1
             self._lift_limit()
             choice, self.saves.shares_folder = find_checkpoint(
@@ -227,14 +228,26 @@ class TrainingRun:
             failed_sizes=self.growth.failed_sizes,
         )
 
-    def finish(self, *, early: bool = False) -> None:
-        """The training has ended by itself; `early`: before its limit, where a restart must not take it further."""
+    def finish(self, *, early: bool = False, loads_best: bool = False) -> None:
+        """The training has ended by itself.
+
+        Args:
+            early: Before its limit, where a restart must not take it further.
+            loads_best: Its result is its best checkpoint, so a restart needs none of the last step.
+        """
         self.finished = True
         self.growth.succeed()
+        if self.saves.has_ended_early:  # the steps of later trainings follow those that were trained
+            self._advance(max(self.step, self.saves.checkpoints[0].ended_step))
+            return
         if self.saves.writes:  # the Trainer may have kept its best checkpoint only
             self.saves.checkpoints = [each for each in self.saves.checkpoints if manifest.exists(each.location)]
-        if self.saves.checkpoints:
-            self.saves.amend(ended="early" if early and self.saves.checkpoints[0].step == self.step else "finished")
+        if not self.saves.checkpoints:
+            return
+        if early and (loads_best or self.saves.checkpoints[0].step == self.step):
+            self.saves.amend(ended="early", ended_step=self.step)
+        else:
+            self.saves.amend(ended="finished")
 
 
 def manifest_of(location: str | os.PathLike[str]) -> Manifest | None:

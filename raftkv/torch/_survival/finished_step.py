@@ -223,16 +223,13 @@ class TrainedWeights:
 
     def __init__(self, optimizers: Iterable[Optimizer]) -> None:
         optimizers = [each for each in optimizers if has_step_hooks(each)]
-        self._parameters: list[Any] = []
-        for optimizer in optimizers:
-            trained = [each for group in optimizer.param_groups for each in group["params"] if each.requires_grad]
-            self._parameters += trained[:: max(1, len(trained) // SAMPLED_PARAMETERS)]
+        self._parameters = sampled_parameters(optimizers)
         self._after_step()
         self._hooks = [each.register_step_post_hook(torch.compiler.disable(self._after_step)) for each in optimizers]
 
     def are_replaced(self) -> bool:
         """Whether a sample of the values has changed since the last `optimizer.step`."""
-        return any(each.tolist() != self._trained[key].tolist() for key, each in self._sample().items() if key in self._trained)
+        return WeightSample(self._parameters).differs_from(self._trained)
 
     def close(self) -> None:
         """Removes the hooks, and frees the parameters."""
@@ -241,13 +238,31 @@ class TrainedWeights:
             hook.remove()
 
     def _after_step(self, *_: object) -> None:
-        self._trained = self._sample()
+        self._trained = WeightSample(self._parameters)
 
-    def _sample(self) -> dict[object, Tensor]:
-        """The keys have the shapes, because FSDP may leave a parameter gathered after a forward pass."""
-        local = [each.detach().to_local() if hasattr(each, "to_local") else each for each in self._parameters]
+
+def sampled_parameters(optimizers: Iterable[Optimizer]) -> list[Any]:
+    """A few of the trained parameters of each optimizer."""
+    parameters = []
+    for optimizer in optimizers:
+        trained = [each for group in optimizer.param_groups for each in group["params"] if each.requires_grad]
+        parameters += trained[:: max(1, len(trained) // SAMPLED_PARAMETERS)]
+    return parameters
+
+
+class WeightSample:
+    """A copy of a few values of each parameter. Only a comparison waits for the device."""
+
+    def __init__(self, parameters: Iterable[Any]) -> None:
+        local = [each.detach().to_local() if hasattr(each, "to_local") else each for each in parameters]
         plain = [each for each in local if type(each) in {Tensor, Parameter} and each.layout == torch.strided]
-        return {(index, each.shape): _view(each).clone() for index, each in enumerate(plain) if each.numel()}
+        self.values = {(index, each.shape): _view(each).clone() for index, each in enumerate(plain) if each.numel()}
+        """The keys have the shapes, because FSDP may leave a parameter gathered after a forward pass."""
+
+    def differs_from(self, other: "WeightSample") -> bool:
+        """Compares texts, so that NaN equals itself."""
+        common = self.values.keys() & other.values.keys()
+        return any(repr(self.values[key].tolist()) != repr(other.values[key].tolist()) for key in common)
 
 
 def sharding_of(holders: list[object]) -> str:
