@@ -11,7 +11,7 @@ import signal
 from contextlib import ExitStack, closing
 from dataclasses import replace
 from functools import partial, wraps
-from typing import Any, NoReturn
+from typing import Any
 
 import lightning
 from lightning.pytorch import Callback, Trainer
@@ -21,11 +21,12 @@ from lightning.pytorch.strategies import ParallelStrategy
 from raftkv.errors import ConfigError
 from raftkv.torch._adapters import lightning_private as private
 from raftkv.torch._adapters.lightning_data import TrainingData, batch_settings, finished_steps
+from raftkv.torch._adapters.lightning_epoch_end import ResumedEpochEnd
 from raftkv.torch._adapters.lightning_saves import STOP_PREFIX, CheckpointHooks, LightningSurvivor, Recorder
 from raftkv.torch._adapters.lightning_state import FrozenLayers, TrainerState
 from raftkv.torch._loop.generators import States, get_states, set_states
 from raftkv.torch._loop.patching import is_older, replaced, unattached
-from raftkv.torch._loop.program import absolute, in_job, log
+from raftkv.torch._loop.program import absolute, in_job
 from raftkv.torch._loop.training import TrainingRun, manifest_of, training_run
 from raftkv.torch._survival.finished_step import TrainedWeights
 from raftkv.torch._survival.survivors import write_timeout
@@ -40,6 +41,8 @@ _PLATEAU_DUE = "raftkv_plateau_due"
 """Another key: saved at the end of a validation, before a ReduceLROnPlateau with the interval "step" has got its result."""
 _LOADED_IN = "raftkv_epoch_of_loader"
 """Another key, for `reload_dataloaders_every_n_epochs`."""
+_SHOULD_STOP = "raftkv_should_stop"
+"""Another key, only from a planned stop directly after an epoch: the job, if its `should_stop` was set, and otherwise empty."""
 
 
 def attach(  # keywords
@@ -122,6 +125,10 @@ class RaftkvCallback(Callback):
         self._data = TrainingData(trainer, global_batch, run.limit_sizes, skip_batches=skip_batches)
         self._state = TrainerState(trainer, run.limit_sizes, self._data.divides_samples)
         self._frozen = FrozenLayers(trainer)
+        self._epoch_end = ResumedEpochEnd(trainer, run)
+        self._stopped_job: str | None = None
+        """The loaded value of _SHOULD_STOP."""
+        self._stops_after_epoch = False
         self._repeats_epoch_start = False
         """Whether the checkpoint is from after `on_train_epoch_start` of the epoch that the training enters."""
         self._drawn: States = {}
@@ -208,12 +215,15 @@ class RaftkvCallback(Callback):
         checkpoint[_METRICS] = dict(private.metrics(trainer))
         checkpoint[_LOADED_IN] = private.epoch_of_loader(trainer)
         checkpoint[_PLATEAU_DUE] = trainer.validating and not (self._validation_due or private.is_accumulating(trainer))
+        if self._stops_after_epoch:
+            checkpoint[_SHOULD_STOP] = self._run.training.job if trainer.should_stop else ""
 
     def on_load_checkpoint(self, _trainer: Trainer, _module: Any, checkpoint: dict[str, Any]) -> None:
         self._data.states.read(checkpoint)
         self._frozen.read(checkpoint)
         self._metrics, self._plateau_due = checkpoint.get(_METRICS, {}), checkpoint.get(_PLATEAU_DUE, False)
         self._loaded_in = checkpoint.get(_LOADED_IN)
+        self._stopped_job = checkpoint.get(_SHOULD_STOP)
 
     def _run_loop(self, run_loop: Any) -> None:
         trainer = self._trainer
@@ -240,11 +250,22 @@ class RaftkvCallback(Callback):
         self._recorder.start()
         if self._survivor is not None:
             self._survivor.start(self._own_folder(), self._changes)
-        if not self._run.saves.has_ended_early:
-            run_loop()
-            self._recorder.settle()
-        else:
+        self._run_rest(run_loop)
+        self._recorder.finish()
+
+    def _run_rest(self, run_loop: Any) -> None:
+        trainer, saves = self._trainer, self._run.saves
+        if saves.has_ended_early:
             trainer.should_stop = True
+            return
+        if self._stopped_job is not None and saves.checkpoints:
+            trainer.should_stop |= self._stopped_job == self._run.training.job
+            if trainer.fit_loop.done and not self._has_ended():  # Lightning would leave out `on_train_end`
+                trainer.fit_loop.reset()
+                trainer.fit_loop.on_run_start()
+                trainer.fit_loop.on_run_end()
+                return
+        run_loop()
 
     def _leave_restart(self, resumed: Progress) -> None:
         """Sets Lightning's counters to the start of the checkpoint's epoch."""
@@ -300,28 +321,14 @@ class RaftkvCallback(Callback):
             on_run_start(fetcher)
         if trainer.lightning_module.automatic_optimization:
             private.set_step_of_loggers(trainer, trainer.global_step - resumed.evaluation_due)
+        self._epoch_end.is_due = loop.done
         if resumed.evaluation_due:
             self._validation_due = True
-            loop.on_advance_end(fetcher)
+            with self._epoch_end.guarded():
+                loop.on_advance_end(fetcher)
         elif self._plateau_due:
             loop.update_lr_schedulers("step", update_plateau_schedulers=True)
-        if loop.done:
-            self._excuse_epoch_end(trainer.lightning_module)
-
-    def _excuse_epoch_end(self, module: Any) -> None:
-        """The epoch ends without a batch in this process. A hook that averages what its batches have collected would fail each time."""
-        hook, once = module.on_train_epoch_end, self._changes.enter_context(ExitStack())
-
-        def excused() -> None:
-            once.close()
-            try:
-                hook()
-            except Exception as error:  # noqa: BLE001  # see above
-                log(
-                    f"WARNING: on_train_epoch_end has failed for the epoch whose batches were trained before the restart: {error!r}"
-                )
-
-        once.enter_context(replaced(module, on_train_epoch_end=excused))
+        self._epoch_end.is_due = loop.done  # that validation may have stopped the training
 
     # --- steps
 
@@ -344,7 +351,8 @@ class RaftkvCallback(Callback):
                 self._survivor.before_next_step()
             self.collect_saves(wait=False)
             if self._run.stops.should_stop():
-                self._save_and_stop()
+                self._save_for_stop()
+                self._run.stop()
         self._data.states.before_batch()
         advance(fetcher)
         if self._stepped and self._survivor is not None:
@@ -377,19 +385,34 @@ class RaftkvCallback(Callback):
 
     def on_validation_batch_start(self, *_: Any, **__: Any) -> None:
         if self._run.stops.should_interrupt():
-            self._save_and_stop()
+            self._interrupt_validation()
 
     def on_validation_epoch_end(self, *_: Any) -> None:
-        if self._run.stops.should_interrupt_at_end():
-            self._save_and_stop()
+        while self._run.stops.should_interrupt_at_end():
+            self._interrupt_validation()
+
+    def _interrupt_validation(self) -> None:
+        """Returns only if the stop is postponed."""
+        stops = self._run.stops
+        if not stops.is_postponed:
+            self._save_for_stop()
+            if self._progress().epoch_end_due and stops.postpone():
+                return
+        self._run.stop()
 
     def on_validation_end(self, *_: Any) -> None:
         self._validation_due = False
 
     def _end_epoch(self, end_epoch: Any) -> None:
         self._recorder.settle()
-        end_epoch()
+        with self._epoch_end.guarded():
+            end_epoch()
+        self._epoch_end.is_due = False
         self._recorder.settle()
+        if self._run.stops.is_postponed:
+            self._stops_after_epoch = True
+            self._save_for_stop()
+            self._run.stop()
 
     def on_train_epoch_end(self, *_: Any) -> None:
         self._data.states.end_epoch()
@@ -398,6 +421,8 @@ class RaftkvCallback(Callback):
 
     def on_exception(self, *_: Any) -> None:
         self._recorder.interrupt()
+        if self._epoch_end.has_gone_back:  # a checkpoint from now on would count the epoch as ended
+            self._started = False
 
     def on_train_end(self, *_: Any) -> None:
         self._run.stops.close()
@@ -414,7 +439,7 @@ class RaftkvCallback(Callback):
         resumable = self._started and not weights_only and self in trainer.callbacks and self._entering is None
         if resumable and trainer.global_step != self._run.step:
             self._run.step_done(trainer.global_step)
-        with self._run.steps.saving():
+        with self._run.steps.saving(), self._run.stops.timing_save():
             self._run.saves.claim_folder()
             if resumable:
                 with private.wrapped(trainer, "dump checkpoint", self._dump):
@@ -439,16 +464,24 @@ class RaftkvCallback(Callback):
         """For the checkpoints that no ModelCheckpoint saves."""
         return absolute(getattr(self._trainer.checkpoint_callback, "dirpath", None) or self._trainer.default_root_dir)
 
-    def _save_and_stop(self) -> NoReturn:
+    def _save_for_stop(self) -> None:
+        run, progress = self._run, self._progress()
         self._recorder.settle()
         self.collect_saves(wait=True)
-        if not self._run.is_saved():
-            name = f"{self._own_folder()}/{STOP_PREFIX}{self._run.step}-world={self._run.saves.world}"
-            training = self._run.training
-            self.save_checkpoint(free_location(name, training.job, training.name, ".ckpt"), weights_only=False)
+        ends_training = self._stops_after_epoch and (self._trainer.should_stop or self._trainer.fit_loop.done)
+        if (
+            run.is_saved()
+            and not ends_training
+            and (progress.epoch_end_due or not run.saves.checkpoints[0].progress.epoch_end_due)
+        ):
+            return
+        name = f"{self._own_folder()}/{STOP_PREFIX}{run.step}-world={run.saves.world}"
+        if self._stops_after_epoch:
+            name += "-epoch-end"
+        with run.stops.timing_save():
+            self.save_checkpoint(free_location(name, run.training.job, run.training.name, ".ckpt"), weights_only=False)
             self.collect_saves(wait=True)
-            self._recorder.delete_old_stops()
-        self._run.stop()
+        self._recorder.delete_old_stops()
 
 
 def _training_folder(trainer: Trainer, folders: list[str]) -> str:

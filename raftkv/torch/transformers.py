@@ -21,7 +21,7 @@ from raftkv.torch._adapters.transformers_state import load_and_verify, load_gene
 from raftkv.torch._adapters.transformers_survivor import start_survivor
 from raftkv.torch._adapters.transformers_weights import converting_weights
 from raftkv.torch._loop.agreement import any_worker
-from raftkv.torch._loop.generators import States, get_states, set_states
+from raftkv.torch._loop.generators import States, get_states, preserved, set_states
 from raftkv.torch._loop.patching import is_older, replaced, unattached
 from raftkv.torch._loop.program import in_job, log
 from raftkv.torch._loop.state import parts_of
@@ -107,6 +107,10 @@ class RaftkvCallback(TrainerCallback):
         """The global generators after a repeated evaluation. They replace those of the checkpoint, which are from before it."""
         self.ignore_keys_for_eval: list[str] | None = None
         """The argument of `train`, for a repeated evaluation."""
+        self._before_evaluation: States = {}
+        self._epoch_end_due = False
+        """Whether an epoch's last step is trained, and the program's `on_epoch_end` has not run. A resume would skip that hook."""
+        self._epoch_ended_since_save = False
         self._in_epochs = False
         self._stepped = self._interruptible = self._evaluation_due = self._evaluated_since_save = False
 
@@ -206,7 +210,9 @@ class RaftkvCallback(TrainerCallback):
         self._data.step_done()
         self._stepped = True
         steps = self._data.progress.epoch_steps
-        if control.should_training_stop or (steps and state.global_step % steps == 0 and not args.ignore_data_skip):
+        ends_epoch = bool(steps) and state.global_step % steps == 0 and not args.ignore_data_skip
+        self._epoch_end_due = ends_epoch and _has_epoch_end_hook(self._trainer)
+        if control.should_training_stop or ends_epoch:
             DefaultFlowCallback().on_epoch_end(args, state, self._epoch_end)
         self._keep_step(evaluation_due=control.should_evaluate, save_due=control.should_save)
         self._survivor_is_behind = control.should_evaluate or control.should_save
@@ -221,6 +227,8 @@ class RaftkvCallback(TrainerCallback):
 
     def on_epoch_end(self, _args: TrainingArguments, _state: TrainerState, control: TrainerControl, **_: Any) -> None:
         self._epoch_end = TrainerControl()
+        self._epoch_ended_since_save = self._epoch_end_due
+        self._epoch_end_due = False
         if self._stepped:
             self._keep_step(evaluation_due=control.should_evaluate, save_due=control.should_save)
             self._survivor_is_behind = True
@@ -232,10 +240,22 @@ class RaftkvCallback(TrainerCallback):
         self._evaluated_since_save = True
 
     def on_prediction_step(self, *_args: Any, **_: Any) -> None:
-        if (
-            self._interruptible and self._run.stops.should_interrupt()
-        ):  # all workers have equally many batches, which they gather
-            raise _InterruptedEvaluation
+        """All workers have equally many batches, which they gather."""
+        stops = self._run.stops
+        if not (self._interruptible and stops.should_interrupt()):
+            return
+        if self._epoch_end_due and not stops.is_postponed:
+            self._save_within_evaluation()
+            if stops.postpone():
+                return
+        raise _InterruptedEvaluation
+
+    def _save_within_evaluation(self) -> None:
+        """Leaves the Trainer as it is, so that the evaluation can go on."""
+        control = replace(self._trainer.control, should_evaluate=False)
+        with preserved(), replaced(self._trainer, control=control), replaced(self, _evaluation_due=True, _interruptible=False):
+            set_states(self._before_evaluation)
+            self._save()
 
     def on_epoch_begin(self, *_args: Any, **_: Any) -> None:
         if self._in_epochs:  # the rest of a stream's resumed pass may have had no step
@@ -271,6 +291,8 @@ class RaftkvCallback(TrainerCallback):
             self._interruptibly(log_save_evaluate, *args, **options)
         else:
             log_save_evaluate(*args, **options)
+        if self._run.stops.is_postponed and not self._epoch_end_due:
+            self._save_and_stop()
         if (
             not hasattr(trainer, "get_batch_samples")
             and not trainer.control.should_training_stop
@@ -279,7 +301,8 @@ class RaftkvCallback(TrainerCallback):
             self._save_and_stop()
 
     def _interruptibly(self, evaluate: Any, *args: Any, **options: Any) -> None:
-        self._interruptible, before = True, get_states()
+        self._interruptible = True
+        self._before_evaluation = get_states()
         try:
             evaluate(*args, **options)
         except _InterruptedEvaluation:
@@ -287,7 +310,7 @@ class RaftkvCallback(TrainerCallback):
         self._interruptible = False
         if self._evaluation_due:
             self._trainer.control.should_evaluate = False
-            set_states(before)
+            set_states(self._before_evaluation)
             self._save_and_stop()
 
     def _repeat_evaluation(self) -> None:
@@ -303,10 +326,13 @@ class RaftkvCallback(TrainerCallback):
 
     def _save_and_stop(self) -> NoReturn:
         run = self._run
-        if run.is_saved() and (self._evaluation_due or not self._evaluated_since_save):
+        if run.is_saved() and not self._epoch_ended_since_save and (self._evaluation_due or not self._evaluated_since_save):
             run.saves.amend(progress=replace(run.saves.checkpoints[0].progress, evaluation_due=self._evaluation_due))
         else:
             self._save()
+        trainer = self._trainer
+        if trainer.control.should_training_stop and not self._evaluation_due and run.step < trainer.state.max_steps:
+            run.finish(early=True)  # a callback has decided that while the stop was postponed
         run.stop()
 
     def _save(self) -> None:
@@ -320,19 +346,27 @@ class RaftkvCallback(TrainerCallback):
         self._run.section(self._run.steps.saving())
         self._run.saves.claim_folder()
         location = f"{self._folder}/{PREFIX_CHECKPOINT_DIR}-{step}"
-        with replaced(trainer.args, save_total_limit=None):
+        with replaced(trainer.args, save_total_limit=None), self._run.stops.timing_save():
             save(*args, **options)
         self._run.saves.has_diverged = write_digests(trainer, location)
         any_worker(False)  # waits until all have written
         before_evaluation = self._epoch_end.should_evaluate and not trainer.control.should_training_stop
         progress = replace(self._data.at(step), evaluation_due=self._evaluation_due or before_evaluation)
         self._run.saved(location, progress)
-        self._evaluated_since_save = False
+        self._evaluated_since_save = self._epoch_ended_since_save = False
+        if self._evaluation_due and self._epoch_end_due:  # a postponed stop overwrites it, so the one before must stay
+            return
         if self._run.saves.has_diverged and (trainer.args.save_total_limit or 0) > 0:
             old = self._run.saves.beyond(trainer.args.save_total_limit)
             self._run.saves.delete([each for each in old if each.location != trainer.state.best_model_checkpoint])
         elif trainer.args.should_save:
             private.rotate(trainer, self._folder, by_time=not is_older(transformers.__version__, OLDEST))
+
+
+def _has_epoch_end_hook(trainer: Trainer) -> bool:
+    """Whether a callback of the program has one."""
+    others = [each for each in trainer.callback_handler.callbacks if not isinstance(each, RaftkvCallback)]
+    return any(not getattr(each.on_epoch_end, "__module__", "").startswith("transformers.") for each in others)
 
 
 def _check_wrapped(trainer: Trainer, methods: Iterable[str]) -> None:

@@ -69,7 +69,7 @@ def in_each_world(function: Callable[Arguments, Result]) -> Callable[Arguments, 
         with ExitStack() as blocks:
             blocks.enter_context(closing(link))
             blocks.enter_context(meeting_before_gloo_connects())
-            kept = KeptState.current = KeptState()
+            kept = KeptState.current = KeptState(link.close)
             blocks.callback(setattr, KeptState, "current", None)
             blocks.callback(kept.unwatch)
             while True:

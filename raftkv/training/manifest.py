@@ -58,6 +58,8 @@ class Progress:
     """On the checkpoint of a survivor: whether the regular save of this step has not finished."""
     indices: str = ""
     """Digests of the indices that this epoch has trained; empty: unknown."""
+    epoch_end_due: bool = False
+    """Whether the epoch's last batch is trained, and the hooks of its end have not run."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -101,6 +103,14 @@ class Manifest:
     """Those to which it has grown, and whose first step has failed."""
     ended_step: int = 0
     """With "early": the last step that was trained. It is a later one if the framework has kept only its best checkpoint."""
+    fallback_step: int = 0
+    """With `epoch_end_due`: of the checkpoint before, to which the job goes back if the epoch cannot end. 0: there is none."""
+    removal_due: bool = False
+    """Whether the framework has replaced it, and raftkv keeps it only while a later checkpoint needs it."""
+    rejected: bool = False
+    """Whether the job has gone back from it. It counts only if no other checkpoint is intact."""
+    workers_may_stay: bool = True
+    """False once the replicas have diverged after workers had stayed."""
 
     def write(self) -> None:
         """Writes the manifest atomically."""

@@ -8,7 +8,8 @@ A training is identified by its job, its folder, and its name or its number in t
        that one has finished, the folders may differ only in the time of the start, because a program may skip a finished fold
     3. for a program's first training, recorded checkpoints without a manifest, which earlier versions and `job.announce` leave
 
-The first candidate without damage is chosen. If there are candidates and all are damaged, the training does not start.
+The first candidate without damage is chosen, but one from which the job has gone back comes last.
+If there are candidates and all are damaged, the training does not start.
 """
 
 import os
@@ -69,6 +70,8 @@ class Record:
 
     def has_discarded(self, saved: Manifest) -> bool:
         """A record also lacks the checkpoints from before it was created, and the oldest ones."""
+        if saved.rejected:
+            return False
         return saved.announced and saved.job_step not in self.steps and saved.job_step > min(self.steps, default=saved.job_step)
 
 
@@ -96,7 +99,7 @@ def choose(training: Training, record: Record) -> Choice:
     choice.others = [each for each in nearby if each not in own and each.is_in(training.folder)]
     choice.refused = [each for each in own if record.has_refused(each)]
     counting = (each for each in own if not record.has_discarded(each) and each not in choice.refused)
-    candidates = sorted(counting, key=lambda each: -each.serial)
+    candidates = sorted(counting, key=lambda each: (each.rejected, -each.serial))
     if training.number == 0 or not training.folder:
         newer = [] if record.latest else record.without_manifest
         candidates = sorted([*candidates, *newer], key=lambda each: -each.step) if newer else candidates

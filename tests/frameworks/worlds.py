@@ -35,6 +35,8 @@ from tests.frameworks.faults import Fault
 FORKS = multiprocessing.get_context("fork")
 ONE_NODE = pb.JobSettings(min_nodes=1, max_nodes=1)
 PATIENCE_S = campaign(120, 900)
+NO_TIME = {"RAFTKV_SHUTDOWN_TIMEOUT": "0"}
+"""Variables with which a planned stop never waits for the end of an epoch. Otherwise it always does, also on a loaded machine."""
 
 
 @dataclass
@@ -77,7 +79,7 @@ class Job:
         self.name = f"{getattr(program, '__name__', program)}-{uuid.uuid4().hex[:8]}"
 
     def run(self, workers=1, *, fails=False, variables=None, **options):
-        """One round. `options` go to programs.Script."""
+        """One round. `options` go to programs.Script. `fails`: None if it may."""
         with (
             BlockingClient(self.endpoints, timeout=60) as client,
             client.rendezvous(self.name).participant("a", ONE_NODE, ttl=600) as node,
@@ -88,7 +90,7 @@ class Job:
                     process.join(PATIENCE_S)
                     assert process.exitcode is not None, self.log()
         world = self._result()
-        assert any(world.codes) == (fails or "crash" in options), world.output
+        assert fails is None or any(world.codes) == (fails or "crash" in options), world.output
         return world
 
     @contextmanager
@@ -100,6 +102,7 @@ class Job:
         with Ports() as ports:
             shared = {"RAFTKV_ENDPOINTS": self.endpoints, "MASTER_ADDR": "127.0.0.1", "MASTER_PORT": ports.take()}
             shared |= {"WORLD_SIZE": size, "LOCAL_WORLD_SIZE": workers_of_node, "GROUP_WORLD_SIZE": len(nodes)}
+            variables = {"RAFTKV_SHUTDOWN_TIMEOUT": "1h"} | variables
             try:
                 for rank in range(size):
                     node, local_rank = divmod(rank, workers_of_node)

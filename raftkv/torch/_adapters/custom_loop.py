@@ -177,6 +177,7 @@ class CustomLoop:
                 saved.write_ahead(is_folder=True)
             values = self._verified.prepare_save(location, {})
             run.saves.has_diverged = self._verified.has_diverged
+            self.survivors.check_replicas(run, location)
             saved = replace(saved, diverged=run.saves.has_diverged)
             if self._async is None:
                 dcp.save(values, checkpoint_id=location)

@@ -244,7 +244,10 @@ class TrainingData:
         """Where the training stands. The gradients of an unfinished step are in no checkpoint, so its batches do not count."""
         trainer, epochs = self._trainer, self._trainer.fit_loop.epoch_progress.current
         step = finished_steps(trainer, trainer.accumulate_grad_batches) if epochs.started > epochs.processed else 0
-        return Progress(self._workers, self._first, epochs.processed, step, indices=self._indices.after(step))
+        end_due = bool(step and trainer.fit_loop.epoch_loop.done)
+        return Progress(
+            self._workers, self._first, epochs.processed, step, indices=self._indices.after(step), epoch_end_due=end_due
+        )
 
     def move_to(self, resumed: Progress, fetcher: Any) -> int:
         """Starts the loaders after the trained steps of the epoch, and returns the number of their batches."""

@@ -62,7 +62,15 @@ class Recorder:
         """The Trainer has restored its state, and is about to run its loop."""
         self._changes.enter_context(private.wrapped(self._trainer, "remove checkpoint", self._remove))
         self._parameters = sampled_parameters(self._trainer.optimizers)
+        saves = self._run.saves
+        self._replaced = {each.location for each in saves.checkpoints if each.removal_due and each.job == saves.training.job}
         self.settle()
+
+    def finish(self) -> None:
+        """The last epoch has ended, so no checkpoint needs a fallback."""
+        self._run.saves.fallback_step = 0
+        self.settle()
+        self._run.saves.delete_replaced()
 
     def save(self, write: Callable[[], None], filepath: Any, progress: Progress) -> None:
         """Calls `write`, and records its checkpoint of the last step, now or in `settle`."""
@@ -131,16 +139,22 @@ class Recorder:
             manifest.remove_orphans(posixpath.dirname(saved.location))
 
     def _remove(self, remove: Callable[[Any], None], filepath: Any) -> None:
-        if self._is_needed(absolute(filepath)):
-            self._replaced.add(absolute(filepath))
-        else:
+        location = absolute(filepath)
+        if not self._is_needed(location):
             remove(filepath)
+            return
+        self._replaced.add(location)
+        saves = self._run.saves
+        if not saves.has_diverged:  # a later world does not know of the divergence until its first save
+            saves.amend([each.location for each in saves.checkpoints].index(location), removal_due=True)
 
     def _remove_replaced(self) -> None:
         for location in sorted(self._replaced):
             if not self._is_needed(location):
                 self._replaced.remove(location)
                 self._remove_now(location)
+                if self._run.saves.writes:
+                    manifest.remove_orphans(posixpath.dirname(location))
 
     def _is_needed(self, location: str) -> bool:
         saves = self._run.saves

@@ -7,7 +7,7 @@ the vote could interleave with the collectives of another thread, such as those 
 import os
 import re
 import weakref
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from datetime import timedelta
 from typing import Any, TypeVar
 
@@ -115,14 +115,20 @@ def from_first_worker(decide: Callable[[], Result], group: Any = None) -> Result
 
 def is_peer_failure(error: BaseException | None) -> bool:
     """Whether an exception, or its cause, is that of a collective whose peer has failed, and not one of the program's own."""
+    for each in causes_of(error):
+        if isinstance(each, CheckpointException):
+            return all(is_peer_failure(failure) for failure, _ in each.failures.values())
+        if isinstance(each, dist.DistError | RoundOverError):
+            return True
+        if isinstance(each, RuntimeError) and _GLOO_TRANSPORT.search(str(each)):
+            return True
+    return False
+
+
+def causes_of(error: BaseException | None) -> Iterator[BaseException]:
+    """Yields an exception, and then each that has led to it."""
     seen = set()
     while error is not None and id(error) not in seen:
         seen.add(id(error))
-        if isinstance(error, CheckpointException):
-            return all(is_peer_failure(failure) for failure, _ in error.failures.values())
-        if isinstance(error, dist.DistError | RoundOverError):
-            return True
-        if isinstance(error, RuntimeError) and _GLOO_TRANSPORT.search(str(error)):
-            return True
+        yield error
         error = error.__cause__ or error.__context__
-    return False

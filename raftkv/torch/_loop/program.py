@@ -11,9 +11,11 @@ from functools import cache
 from typing import Any
 
 from raftkv.client import BlockingClient
+from raftkv.client.jobs.calls import change
 from raftkv.client.jobs.worker import JOB, TOKEN, Place, place_from
 from raftkv.errors import RaftKVError
 from raftkv.log_line import log_line
+from raftkv.pb import rendezvous as pb
 from raftkv.torch._loop.agreement import world_rank
 from raftkv.training import manifest
 from raftkv.training.fence import Claim, Fence, ManifestFence
@@ -82,6 +84,15 @@ class Program:
         log(f"this training needs {sizes} workers, so further nodes stay spares: {reason}")
         self.client.job().limit_sizes(counts)
         self.sizes = counts
+
+    def end_round(self, reason: str) -> None:
+        """Unlike the exit of a worker, this uses up none of torchrun's restarts. If the cluster is away, that exit ends the round."""
+        place = self.place
+        request = pb.ReportRequest(
+            job=place.job, node=place.node, token=place.token, kind=pb.ReportRequest.FAILURE, reason=reason
+        )
+        with suppress(RaftKVError):
+            self.client.call(change("Report"), request, timeout=EXIT_WAIT_S)
 
     def add_fence(self, folder: str) -> None:
         """Only the first one may wait for the cluster. A world that has lost any folder has lost all."""

@@ -9,8 +9,9 @@ from typing import Any
 from raftkv.errors import RoundOverError
 from raftkv.torch._loop.agreement import any_worker, from_all_workers, world_rank
 from raftkv.torch._loop.program import Program
+from raftkv.torch._loop.records import ANNOUNCE_WAIT_S
 from raftkv.training import manifest
-from raftkv.training.manifest import ACCEPTED, OFFERED, Manifest
+from raftkv.training.manifest import ACCEPTED, OFFERED, Manifest, Progress
 from raftkv.training.resume import Choice, Training
 
 
@@ -29,6 +30,9 @@ class Saves:
         """Whether the training starts from nothing beside the checkpoints of others."""
         self.has_diverged = False
         """Whether DDP's replicas differed at the latest save."""
+        self.fallback_step = 0
+        """That of the latest checkpoint, which may still be in flight."""
+        self.workers_may_stay = True
         self.world = program.place.token
         """For the names of checkpoints. After `claim_folder`, no other world of any cluster has this number."""
 
@@ -43,6 +47,10 @@ class Saves:
             self.claim_folder()
         self.serial = self.serial_at_start = choice.serial
         self.checkpoints = choice.usable
+        if self.checkpoints:
+            self.fallback_step = self.checkpoints[0].fallback_step
+            self.workers_may_stay = self.checkpoints[0].workers_may_stay
+            self.amend(removal_due=False)  # the framework's state in it lists it again
         if self.checkpoints and self.checkpoints[0].survivor == OFFERED:
             self.amend(survivor=ACCEPTED, announced=True)
         self.delete(choice.refused)
@@ -77,12 +85,39 @@ class Saves:
         return [each for each in self.checkpoints if not each.survivor and not self.is_protected(each)][limit:]
 
     def is_protected(self, saved: Manifest) -> bool:
-        """The checkpoints of diverged replicas replace only each other."""
-        return self.has_diverged and not saved.diverged
+        """A fallback stays, and the checkpoints of diverged replicas replace only each other."""
+        return self._is_fallback(saved) or (self.has_diverged and not saved.diverged)
+
+    def _is_fallback(self, saved: Manifest) -> bool:
+        return saved.step == self.fallback_step > 0 and not saved.progress.epoch_end_due
+
+    def fallback_step_for(self, step: int, progress: Progress) -> int:
+        """For a new checkpoint. Going back further than the one before could cost any number of epochs at each restart."""
+        if not progress.epoch_end_due or not self.checkpoints:
+            return 0
+        before = self.checkpoints[0]
+        if before.step == step:
+            return before.fallback_step
+        return 0 if before.progress.epoch_end_due else before.step
+
+    def fallback(self) -> Manifest | None:
+        """The intact checkpoint to which the job can go back from its latest step. Not collective."""
+        if not self.checkpoints or self.checkpoints[0].ended or self.checkpoints[0].job != self.training.job:
+            return None
+        on_disk = (manifest.read(each.location) for each in self.checkpoints if self._is_fallback(each))
+        return next((each for each in on_disk if each is not None and self._is_fallback(each) and not each.damage()), None)
+
+    def reject_after(self, fallback: Manifest) -> None:
+        """Makes the next world resume from that checkpoint. Any worker may call this alone."""
+        for each in self.checkpoints:
+            if each.step > fallback.step and (on_disk := manifest.read(each.location)) is not None:
+                replace(on_disk, rejected=True).write()
+                self._job.discard(each.job_step, wait=ANNOUNCE_WAIT_S)
 
     def delete_replaced(self) -> None:
         """Deletes the checkpoints of survivors that a later one has replaced. Limits on the number of checkpoints do not count them."""
-        self.delete([each for each in self.checkpoints[1:] if each.survivor and each.step <= self.checkpoints[0].step])
+        old = [each for each in self.checkpoints[1:] if each.survivor and each.step <= self.checkpoints[0].step]
+        self.delete([each for each in old if not self._is_fallback(each)])
 
     def delete(self, old: Sequence[Manifest]) -> None:
         """Forgets checkpoints, and deletes those that this job has written, unless a later world uses the folder."""
@@ -100,10 +135,10 @@ class Saves:
         inside = saved.location.startswith(f"{self.training.folder}/")
         return bool(saved.survivor) or (inside and not manifest.is_url(saved.location))
 
-    def amend(self, **changes: Any) -> None:
-        """Changes the manifest of the latest checkpoint, if this job has written it."""
-        saved = self.checkpoints[0]
-        self.checkpoints[0] = changed = replace(saved, **changes)
+    def amend(self, index: int = 0, /, **changes: Any) -> None:
+        """Changes the manifest of one of the `checkpoints`, if this job has written it."""
+        saved = self.checkpoints[index]
+        self.checkpoints[index] = changed = replace(saved, **changes)
         if (
             self.writes
             and changed != saved

@@ -1,14 +1,34 @@
-"""Decides with the other workers when a training stops for a notice: after a step, or within an evaluation."""
+"""Decides with the other workers when a training stops for a notice: after a step, or within an evaluation.
 
-from collections.abc import Callable
-from contextlib import ExitStack
+The hooks of an epoch's end often need what its batches have collected, which no checkpoint has. So a stop before them is postponed:
+
+    notice -> save -> the rest of the evaluation -> the end of the epoch -> save -> stop
+                          `-> too little time is left -> stop
+"""
+
+import os
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
 from typing import Any, Self
 
 import torch.distributed as dist
 
 from raftkv.client.jobs.blocking import BlockingPreemption
+from raftkv.clock import SystemClock
+from raftkv.errors import ConfigError
+from raftkv.setting_text import duration_s
 from raftkv.torch._loop.agreement import any_worker, world_size
 from raftkv.torch._loop.program import Program, log
+
+SHUTDOWN_TIMEOUT = "RAFTKV_SHUTDOWN_TIMEOUT"
+"""The variable with the time that the workers have after a notice."""
+DEFAULT_SHUTDOWN_TIMEOUT = "30s"
+"""torchrun's."""
+USABLE_SHARE = 2 / 3
+"""Of that time. The rest is for the delivery of the notice, the epoch's hooks and the exit."""
+RESERVED_SAVES = 2
+"""The program's own at the end of the epoch, and raftkv's."""
+CLOCK = SystemClock()
 
 
 class PlannedStop(SystemExit):
@@ -25,6 +45,14 @@ class PlannedStops:
         self._evaluating = self._any_evaluating = self._stop_is_deferred = False
         self.has_replaced_weights: Callable[[], bool] = lambda: False
         """Whether the model has other weights than those to train on, such as their averages."""
+        self.is_postponed = False
+        """Whether the last step is saved for a notice, and the training goes on to the end of its epoch."""
+        self._timeout_s = _shutdown_timeout_s()
+        self._no_notice_at = CLOCK.now()
+        """The start of the last vote without a notice, so the time for saving has begun later."""
+        self._checked_at = CLOCK.now()
+        self._save_s = 0.0
+        """The duration of the longest save."""
 
     def __enter__(self) -> Self:
         return self
@@ -34,6 +62,7 @@ class PlannedStops:
 
     def open(self) -> None:
         """From now on signals are notices."""
+        self._no_notice_at = CLOCK.now()
         self._notice = self._handlers.enter_context(
             self._program.client.job().preemption(vote=self._vote if self._can_vote else None)
         )
@@ -64,7 +93,31 @@ class PlannedStops:
                 return True
         return False
 
+    @contextmanager
+    def timing_save(self) -> Iterator[None]:
+        """For each save, so that a postponed stop leaves enough time for another."""
+        start = CLOCK.now()
+        yield
+        self._save_s = max(self._save_s, CLOCK.now() - start)
+
+    def postpone(self) -> bool:
+        """The last step is saved. Returns whether there is time to go on, until `should_interrupt` returns True again."""
+        self._checked_at = CLOCK.now()
+        self.is_postponed = not any_worker(self._is_late())[0]
+        if self.is_postponed:
+            log(f"step {self._last_step()} is saved, and the planned stop waits for the end of its epoch while there is time")
+        return self.is_postponed
+
+    def _is_late(self) -> bool:
+        now = CLOCK.now()
+        batch_s = now - self._checked_at
+        self._checked_at = now
+        return now + batch_s + RESERVED_SAVES * self._save_s >= self._no_notice_at + USABLE_SHARE * self._timeout_s
+
     def _stops_in_evaluation(self) -> bool:
+        if self.is_postponed:
+            is_late, self._any_evaluating = any_worker(self._is_late(), self._evaluating)
+            return is_late
         if self._stop_is_deferred or not self.should_stop():
             return False
         self._stop_is_deferred = any_worker(self.has_replaced_weights())[0]
@@ -77,5 +130,16 @@ class PlannedStops:
         return dist.is_initialized() or world_size() == 1
 
     def _vote(self, mine: bool) -> bool:  # noqa: FBT001  # the signature of a vote
+        start = CLOCK.now()
         stop, self._any_evaluating = any_worker(mine, self._evaluating)
+        if not stop:
+            self._no_notice_at = start
         return stop
+
+
+def _shutdown_timeout_s() -> float:
+    text = os.environ.get(SHUTDOWN_TIMEOUT) or DEFAULT_SHUTDOWN_TIMEOUT
+    seconds = duration_s(text, bare="s")
+    if seconds is None:
+        raise ConfigError(f"{SHUTDOWN_TIMEOUT}={text}: write seconds, such as 30, or a time with a unit, such as 5m")
+    return seconds

@@ -18,7 +18,7 @@ from raftkv.client import BlockingClient
 from raftkv.clock import unix_time
 from raftkv.errors import ConfigError
 from raftkv.log_line import log_line
-from raftkv.torch._loop.agreement import any_worker, from_first_worker, prepare_votes, world_rank
+from raftkv.torch._loop.agreement import any_worker, from_first_worker, is_peer_failure, prepare_votes, world_rank
 from raftkv.torch._loop.growth import Growth
 from raftkv.torch._loop.program import EXIT_WAIT_S, absolute, log, this_program
 from raftkv.torch._loop.records import find_checkpoint, read_record, record_checkpoint
@@ -199,6 +199,12 @@ class TrainingRun:
         self._job.flush(EXIT_WAIT_S)
         raise PlannedStop(0)
 
+    def go_back(self, saved: Manifest, reason: str) -> None:
+        """Ends the world, so that the next one resumes from this checkpoint. The caller then raises. Any worker may call it alone."""
+        log(f"WARNING: the job goes back to step {saved.step}, because {reason}", on_any_worker=True)
+        self.saves.reject_after(saved)
+        self._program.end_round(f"going back to step {saved.step}")
+
     def is_saved(self) -> bool:
         """Whether the last step has a checkpoint. A collective call."""
         if not self.saves.checkpoints or self.saves.checkpoints[0].step != self.step:
@@ -212,6 +218,7 @@ class TrainingRun:
     def describe(self, location: str | os.PathLike[str], progress: Progress) -> Manifest:
         """The manifest of a new checkpoint of the last step."""
         self.saves.serial += 1
+        self.saves.fallback_step = self.saves.fallback_step_for(self.step, progress)
         training = self.training
         return Manifest(
             absolute(location),
@@ -224,6 +231,8 @@ class TrainingRun:
             self._program.steps,
             progress=progress,
             diverged=self.saves.has_diverged,
+            fallback_step=self.saves.fallback_step,
+            workers_may_stay=self.saves.workers_may_stay,
             trained_sizes=self.growth.trained_sizes,
             failed_sizes=self.growth.failed_sizes,
         )
@@ -264,4 +273,10 @@ def manifest_of(location: str | os.PathLike[str]) -> Manifest | None:
 def training_run(name: str | None = None, resume_from: str | None = None) -> Iterator[TrainingRun]:
     """Connects this worker to its job."""
     with ExitStack() as blocks:
-        yield TrainingRun(this_program().client, blocks, name, resume_from)
+        run = TrainingRun(this_program().client, blocks, name, resume_from)
+        try:
+            yield run
+        except Exception as error:
+            if run.stops.is_postponed and is_peer_failure(error):  # the preempted node had less time, but the step is saved
+                run.stop()
+            raise

@@ -52,7 +52,11 @@ class KeptState:
     current: ClassVar["KeptState | None"] = None
     """Set while a function of `in_each_world` runs under an agent."""
 
-    def __init__(self) -> None:
+    def __init__(self, stop_staying: Callable[[], None] = lambda: None) -> None:
+        self.stop_staying = stop_staying
+        """Makes this process end with its world."""
+        self.worlds = 0
+        """That this process has begun."""
         self.loops: weakref.WeakSet[Generator[int, None, None]] = weakref.WeakSet()
         """Those of `checkpoint.steps`."""
         self._handover: BlockingHandover
@@ -84,6 +88,7 @@ class KeptState:
 
     def begin_world(self, handover: BlockingHandover) -> None:
         """Before the program's function is called."""
+        self.worlds += 1
         self._handover, self._sealed, self._restored, self._has_loaded = handover, False, False, False
 
     def restore(self, run: TrainingRun, state: State, saved: Manifest | None) -> Label | None:

@@ -1,13 +1,14 @@
 """One interface for what the survivors of `checkpoint.steps` do after a failure: nothing, save (survivors.py), or stay (handover.py).
 
-adopt -> restore -> start -> step_done* -> finish
+adopt -> restore -> start -> (step_done, check_replicas)* -> finish
 """
 
 from collections.abc import Callable, Generator
 from typing import Any, NamedTuple
 
+from raftkv.errors import RaftKVError
 from raftkv.torch._loop.agreement import any_worker, from_first_worker, world_rank, world_size
-from raftkv.torch._loop.digests import Digests
+from raftkv.torch._loop.digests import Digests, way_out
 from raftkv.torch._loop.generators import States
 from raftkv.torch._loop.program import log
 from raftkv.torch._loop.state import State, as_checkpoint, holders_of, keys_of, state_dicts
@@ -16,6 +17,7 @@ from raftkv.torch._loop.verified_state import VerifiedState, save_as_survivor
 from raftkv.torch._survival.finished_step import sharding_of
 from raftkv.torch._survival.handover import KeptState
 from raftkv.torch._survival.survivors import Survivor
+from raftkv.training import manifest
 from raftkv.training.manifest import Manifest, Progress
 
 
@@ -48,6 +50,9 @@ class Survivors:
 
     def step_done(self, step: int, progress: Progress, /) -> None:
         """The body of the loop has ended."""
+
+    def check_replicas(self, run: TrainingRun, location: str, /) -> None:
+        """A save to this location has compared the replicas, and has not written the state yet."""
 
     def refuse(self, obstacle: str) -> None:
         """From now on the last regular checkpoint counts, for this reason."""
@@ -108,6 +113,8 @@ class _Saving(Survivors):
 class _Staying(Survivors):
     def __init__(self, kept: KeptState) -> None:
         self._kept = kept
+        self._stayed_at: int | None = None
+        """The step after which this world has begun, if a worker has stayed and no later step has been compared."""
 
     @property
     def keep_state(self) -> bool:
@@ -127,7 +134,37 @@ class _Staying(Survivors):
 
     def start(self, run: TrainingRun, verified: VerifiedState, _close_loop: Callable[[BaseException], None], /) -> None:
         self._whole = self._kept.watch(run, verified.state, verified.drawn)
+        if any_worker(self._kept.worlds > 1)[0]:
+            self._stayed_at = run.step
+        if not run.saves.workers_may_stay:
+            self._kept.stop_staying()
+            self.refuse("workers stay no more, because that has made the replicas diverge")
         verified.survey(with_new_optimizers=self.keep_state)
+
+    def check_replicas(self, run: TrainingRun, location: str, /) -> None:
+        """A survivor keeps what no `state_dict` has, such as a counter of its optimizer, and a new worker lacks that."""
+        if self._stayed_at in {None, run.step}:
+            return
+        self._stayed_at = None
+        saves = run.saves
+        if not saves.has_diverged or not saves.checkpoints:
+            return
+        good = saves.checkpoints[0]
+        if good.diverged or any_worker(saves.writes and bool(good.damage()))[0]:
+            return
+        saves.amend(workers_may_stay=False)
+        if saves.writes:
+            manifest.remove(location)
+        self._kept.stop_staying()
+        any_worker(False)  # no worker can stay when the round ends
+        reason = (
+            "the replicas have diverged after workers stayed. New processes replace all workers, which stay no more. Put all that"
+            f" changes the weights into a state_dict. If the difference is intended, {way_out(['replicas'])}"
+        )
+        if saves.writes:
+            run.go_back(good, reason)
+        any_worker(False)  # an earlier exit would use up a restart
+        raise RaftKVError(reason)
 
     def step_done(self, step: int, _progress: Progress, /) -> None:
         if self._whole.has_applied(step):

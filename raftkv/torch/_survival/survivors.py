@@ -220,6 +220,7 @@ class Survivor:
             run.first_job_step + last.step,
             progress=last.state[1],
             survivor=OFFERED,
+            fallback_step=run.saves.fallback_step_for(last.step, last.state[1]),
             trained_sizes=run.growth.trained_sizes,
             failed_sizes=run.growth.failed_sizes,
         )

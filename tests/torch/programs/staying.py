@@ -182,5 +182,48 @@ def calls_twice():
     phase(20, is_last=True)
 
 
+class Counting(torch.optim.SGD):
+    """Its `state_dict` lacks the counter."""
+
+    count = 0
+
+    def step(self, closure=None):
+        self.count += 1
+        self.param_groups[0]["lr"] = 0.1 / self.count
+        super().step(closure)
+
+
+@in_each_world
+def train_with(optimizer, every):
+    dist.init_process_group("gloo")
+    wrapper = DistributedDataParallel(MODEL)
+    for step in steps(checkpoint.state_of(MODEL, optimizer), every):
+        kill_once(step)
+        if (step, os.environ["RANK"], os.environ["RAFTKV_ROUND"]) == (5, "1", "3"):
+            os.kill(os.getpid(), signal.SIGKILL)
+        backward(wrapper, 2 * step + dist.get_rank())
+        optimizer.step()
+        optimizer.zero_grad()
+    report(MODEL)
+
+
+def counts():
+    """Rank 1 also dies in the third round."""
+    train_with(Counting(MODEL.parameters()), 2)
+
+
+def counts_without_a_checkpoint():
+    train_with(Counting(MODEL.parameters()), 100)
+
+
+def counts_unverified():
+    os.environ["RAFTKV_UNVERIFIED"] = "replicas"
+    counts()
+
+
+def differs_by_rank():
+    train_with(torch.optim.SGD(MODEL.parameters(), 0.1 + int(os.environ["RANK"]) / 10), 2)
+
+
 MODEL, OPTIMIZER = build()
 globals()[HABIT]()
