@@ -156,6 +156,7 @@ def steps(  # keywords
     survivors_save: float = False,
     async_save: bool = False,
     generators: bool | None = None,
+    keep_batch_size: bool = False,
 ) -> "Loop":
     """Loads the latest checkpoint, and yields the rest of `range(total)`. Outside a job it is just that range.
 
@@ -172,6 +173,7 @@ def steps(  # keywords
         async_save: Copies the state to the CPU's memory, and writes it while the training goes on.
         generators: Whether each rank's global random generators continue where they were. None: they do with `loader`;
             without it, raftkv guesses from the draws of the first steps, with a warning.
+        keep_batch_size: Allows only sizes at which each worker gets batches of the sampler's `batch_size`; further nodes stay spares.
 
     Raises:
         ConfigError: The load has not restored a trained parameter or a moment, or the state does not fit this world.
@@ -181,9 +183,13 @@ def steps(  # keywords
         raise ConfigError(f"every={every}, keep={keep}: write at least 1")
     if loader is not None and not isinstance(loader.batch_sampler, ElasticSampler):
         raise ConfigError("loader: write DataLoader(data, batch_sampler=ElasticSampler(data, global_batch=...))")
+    if keep_batch_size and (loader is None or not loader.batch_sampler.has_batch_size):
+        raise ConfigError("keep_batch_size=True needs loader=, with an ElasticSampler that has a batch_size")
     if generators is None and loader is not None:
         generators = True
-    training = CustomLoop(state, Options(folder, keep, write_timeout(survivors_save), async_save, generators), loader)
+    training = CustomLoop(
+        state, Options(folder, keep, write_timeout(survivors_save), async_save, generators, keep_batch_size), loader
+    )
     if not in_job():
         log_once(
             "checkpoint.steps neither loads nor saves, because this is no job. Start it with torchrun --rdzv-backend raftkv"

@@ -53,6 +53,7 @@ def attach(  # keywords
     name: str | None = None,
     resume_from: str | None = None,
     survivors_save: float = False,
+    keep_batch_size: bool = False,
 ) -> Trainer:
     """Makes `trainer.fit()` use the nodes of this world, resume from its latest checkpoint, and run with a `RaftkvCallback`.
 
@@ -65,6 +66,7 @@ def attach(  # keywords
         name: Distinguishes trainings that share a folder; None: their order in the program does.
         resume_from: A job whose checkpoints count while this one has none; None: the variable RAFTKV_RESUME_FROM.
         survivors_save: After a failure, a surviving worker saves its last finished step. True, or the seconds that this may take.
+        keep_batch_size: Allows only sizes at which each worker gets the program's own batches; further nodes stay spares.
     """
     timeout_s = write_timeout(survivors_save)
     if not in_job():
@@ -83,7 +85,7 @@ def attach(  # keywords
             return
         with training_run(name, resume_from) as run, ExitStack() as changes:
             callback = RaftkvCallback(trainer, run, skip_batches=skip_batches, global_batch=global_batch)
-            callback.connect(changes, timeout_s)
+            callback.connect(changes, timeout_s, keep_batch_size=keep_batch_size)
             fit(*args, **options)
             callback.collect_saves(wait=True)
             run.finish(early=trainer.should_stop)
@@ -122,7 +124,7 @@ class RaftkvCallback(Callback):
         self._trainer: Any = trainer
         self._save = trainer.save_checkpoint
         self._run = run
-        self._data = TrainingData(trainer, global_batch, run.limit_sizes, skip_batches=skip_batches)
+        self._data = TrainingData(trainer, global_batch, run, skip_batches=skip_batches)
         self._state = TrainerState(trainer, run.limit_sizes, self._data.divides_samples)
         self._frozen = FrozenLayers(trainer)
         self._epoch_end = ResumedEpochEnd(trainer, run)
@@ -148,9 +150,10 @@ class RaftkvCallback(Callback):
         self._loaded_in: int | None = None
         self._chosen = self._started = self._stepped = self._validation_due = self._plateau_due = False
 
-    def connect(self, changes: ExitStack, survivor_timeout_s: float | None = None) -> None:
+    def connect(self, changes: ExitStack, survivor_timeout_s: float | None = None, *, keep_batch_size: bool = False) -> None:
         """Connects to the Trainer until `changes` ends. With `survivor_timeout_s`, survivors save."""
         trainer, self._changes = self._trainer, changes
+        self._data.keep_batch_size = keep_batch_size
         changes.enter_context(replaced(trainer, **batch_settings(trainer)))
         changes.enter_context(
             replaced(trainer, save_checkpoint=self.save_checkpoint)

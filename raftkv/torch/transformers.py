@@ -41,6 +41,7 @@ def attach(
     name: str | None = None,
     resume_from: str | None = None,
     survivors_save: float = False,
+    keep_batch_size: bool = False,
 ) -> Trainer:
     """Makes `trainer.train()` resume from its latest checkpoint and run with a `RaftkvCallback`. Does nothing outside a job.
 
@@ -52,6 +53,7 @@ def attach(
         name: Distinguishes trainings that share an `output_dir`; None: their order in the program does.
         resume_from: A job whose checkpoints count while this one has none; None: the variable RAFTKV_RESUME_FROM.
         survivors_save: After a failure, a surviving worker saves its last finished step. True, or the seconds that this may take.
+        keep_batch_size: Allows only sizes at which each worker gets the program's own batches; further nodes stay spares.
     """
     timeout_s = write_timeout(survivors_save)
     if not in_job():
@@ -65,6 +67,7 @@ def attach(
         with training_run(name, resume_from) as run, ExitStack() as changes:
             run.saves.writes = trainer.args.should_save
             callback = RaftkvCallback(trainer, run, global_batch, timeout_s)
+            callback.keep_batch_size = keep_batch_size
             given = dict(zip(("trial", "ignore_keys_for_eval"), args, strict=False)) | options
             callback.ignore_keys_for_eval = given.get("ignore_keys_for_eval")
             location = callback.resume(resume_from_checkpoint, options.get("trial"), changes)
@@ -105,6 +108,7 @@ class RaftkvCallback(TrainerCallback):
         """The evaluation and save that are due after an epoch's last step. A Trainer that resumes there would skip them."""
         self._after_evaluation: States = {}
         """The global generators after a repeated evaluation. They replace those of the checkpoint, which are from before it."""
+        self.keep_batch_size = False
         self.ignore_keys_for_eval: list[str] | None = None
         """The argument of `train`, for a repeated evaluation."""
         self._before_evaluation: States = {}
@@ -131,7 +135,7 @@ class RaftkvCallback(TrainerCallback):
         elif run.saves.shares_folder:
             self._folder = run.saves.own_subfolder()
             log(f"the checkpoints of this training go to {self._folder}")
-        self._data = TrainerData(trainer, run, self._resumed, self._global_batch)
+        self._data = TrainerData(trainer, run, self._resumed, self._global_batch, keep_batch_size=self.keep_batch_size)
         self._connect()
         return named
 

@@ -12,7 +12,7 @@ its meaning: the learning rate's schedule, the last step, the intervals of check
 """
 
 from collections.abc import Iterable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from itertools import islice
 from typing import NamedTuple, TypeVar
 
@@ -22,6 +22,11 @@ Index = TypeVar("Index")
 def ceil_div(dividend: int, divisor: int) -> int:
     """The quotient, rounded up."""
     return -(-dividend // divisor)
+
+
+def divisors(number: int) -> list[int]:
+    """In ascending order."""
+    return [each for each in range(1, number + 1) if number % each == 0]
 
 
 class Batching(NamedTuple):
@@ -83,6 +88,13 @@ class Split:
         """The batches of a worker in the epoch."""
         full, rest = divmod(self.samples, self.global_batch)
         return full * self.accumulation + self._batches_for(rest)
+
+    def padded(self) -> "Split":
+        """With so many further samples that the batches of a short last step are equal, as DistributedSampler pads."""
+        rest = self.samples % self.global_batch
+        if not rest:
+            return self
+        return replace(self, samples=self.samples + -rest % (self._batches_for(rest) * self.workers))
 
     def samples_of(self, step: int) -> int:
         """The samples of a step, which is counted from 0 in its epoch."""

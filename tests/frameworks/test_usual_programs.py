@@ -1,6 +1,7 @@
 """Programs with the habits of public ones resume from the right checkpoint, and train what an undisturbed run does."""
 
 import os
+import re
 import signal
 import time
 from contextlib import contextmanager
@@ -9,6 +10,7 @@ import lightning
 import lightning.pytorch as pl
 import pytest
 import torch
+import torch.distributed as dist
 import transformers
 from torch.utils.data import DataLoader
 
@@ -18,7 +20,7 @@ from raftkv.torch import checkpoint
 from tests.frameworks import programs, tiny
 from tests.frameworks.programs import note
 from tests.frameworks.test_callbacks import note_weights, rows
-from tests.frameworks.worlds import Job, trained
+from tests.frameworks.worlds import Job, learning_rates, trained
 
 pytestmark = pytest.mark.filterwarnings("ignore")
 QUIET = {"logger": False, "enable_progress_bar": False, "enable_model_summary": False}
@@ -262,3 +264,29 @@ def test_an_early_stop_holds_although_only_the_best_checkpoint_is_left(endpoints
     first = job.run()
     for again in (job.run(), job.run()):
         assert (trained(again), again.weights) == ({}, first.weights)
+
+
+# --- keep_batch_size
+
+
+class Gathering(programs.Network):
+    def forward(self, ids, inputs, labels=None):
+        if dist.is_initialized():
+            dist.all_gather([torch.empty_like(ids) for _ in range(dist.get_world_size())], ids)
+        return super().forward(ids, inputs, labels)
+
+
+def gathering(framework, **faults):
+    """The last step of the epoch has five samples."""
+    programs.Network = Gathering
+    programs.Script(samples=37, epochs=1, global_batch=16, options={"keep_batch_size": True}, **faults).run(framework)
+
+
+@pytest.mark.parametrize("framework", ["loop", "transformers", "lightning"])
+def test_keep_batch_size_allows_only_sizes_with_equal_batches(endpoints, tmp_path, framework):
+    job = Job(endpoints, tmp_path, gathering, framework=framework)
+    first, refused, last = job.run(1, notice=1), job.run(3, fails=True), job.run(2)
+    for world in (first, refused):
+        assert re.findall("this training needs (.*) workers", world.output) == ["1 or 2 or 4"]
+    assert "3 workers cannot share 4 x 4 samples equally" in refused.output
+    assert (len(learning_rates(first, refused, last)), set(trained(first, last))) == (3, set(range(37)))

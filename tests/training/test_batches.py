@@ -51,3 +51,12 @@ def test_placeholders_are_needed_only_for_batches_of_one_or_more_workers_than_sa
         split = Split(samples, global_batch, batch_size, workers, 0)
         assert not split.placeholders or batch_size == 1 or workers > global_batch
         assert ("placeholder" in split.describe()) == bool(split.placeholders)
+
+
+@pytest.mark.parametrize("workers", [1, 2, 3, 6])
+def test_a_padded_split_gives_all_workers_equal_batches_in_as_many_steps(workers):
+    for samples in range(1, 50):
+        splits = [Split(samples, 24, 4, workers, rank) for rank in range(workers)]
+        (sizes,) = {tuple(map(len, each.padded().batches(range(99)))) for each in splits}
+        assert (len(sizes), splits[0].padded().steps) == (len(splits[0]), splits[0].steps)
+        assert sum(sizes) * workers >= samples

@@ -48,6 +48,7 @@ class Options:
     survivor_timeout_s: float | None
     is_async: bool
     restores_generators: bool | None
+    keep_batch_size: bool
 
 
 class CustomLoop:
@@ -117,6 +118,10 @@ class CustomLoop:
     def _resume(self, run: TrainingRun, total: int) -> int:
         """Returns the step of the latest regular checkpoint. Survivors may be further."""
         saved = run.resume(self._options.folder, trained=holders_of(self._state), limit=total, patterns=PATTERNS)
+        if self._options.keep_batch_size and self.sampler is not None:
+            split = self.sampler.split
+            run.keep_batch_size(split.global_batch, split.batch_size, split.workers)
+            self.sampler.split = split.padded()
         step, workers, drawn = self._load(run, saved)
         check_schedulers(self._state, workers, total, run.limit_sizes)
         if self._draws is not None:

@@ -15,7 +15,6 @@ from raftkv.torch._adapters import lightning_private as private
 from raftkv.torch._loop.generators import preserved
 from raftkv.torch._loop.patching import replaced
 from raftkv.torch._loop.program import log
-from raftkv.torch._loop.rank_values import LimitSizes
 from raftkv.torch._loop.sampler import (
     EpochOrder,
     Skipping,
@@ -26,6 +25,7 @@ from raftkv.torch._loop.sampler import (
     with_batches,
 )
 from raftkv.torch._loop.trained_indices import TrainedIndices
+from raftkv.torch._loop.training import TrainingRun, UnequalBatchesError
 from raftkv.training.batches import Batching, Split, ceil_div
 from raftkv.training.manifest import Progress
 
@@ -33,9 +33,11 @@ from raftkv.training.manifest import Progress
 class TrainingData:
     """Gives each step the samples that it has in the training's first world."""
 
-    def __init__(self, trainer: Any, global_batch: int | None, limit_sizes: LimitSizes, *, skip_batches: bool) -> None:
+    def __init__(self, trainer: Any, global_batch: int | None, run: TrainingRun, *, skip_batches: bool) -> None:
         self._trainer = trainer
-        self._global_batch, self._limit_sizes = global_batch, limit_sizes
+        self._global_batch, self._limit_sizes = global_batch, run.limit_sizes
+        self._run = run
+        self.keep_batch_size = False
         self._skip_batches = skip_batches
         self.resumed: Progress | None = None
         self.accumulation = trainer.accumulate_grad_batches
@@ -90,6 +92,8 @@ class TrainingData:
         """If the block refuses a world of another size, the next world has the size of the checkpoint, and the job does not fail."""
         try:
             yield
+        except UnequalBatchesError:
+            raise
         except ConfigError:
             if self.resumed is not None and self.resumed.workers not in {0, self._workers}:
                 self._limit_sizes(
@@ -131,6 +135,8 @@ class TrainingData:
             vars(trainer).update(self._own_settings)
             self._own_settings = {}
         self._skipping = self._split = None
+        if self.keep_batch_size:
+            self._run.keep_batch_size(first.global_batch, current.batch_size, current.workers)
         if whole is not None:
             return self._cut(loader, whole, first, current, replicas.get("rank", 0))
         if first != current:
@@ -176,6 +182,8 @@ class TrainingData:
         else:
             samples = self._samples(len(order), first, even=even, drop_last=drop_last)
             self._split = split = Split(samples, first.global_batch, current.batch_size, current.workers, rank)
+            if self.keep_batch_size:
+                self._split = split = split.padded()
             batches, self._trainer.limit_train_batches = SplitBatches(order, split), 1.0
             self._accumulate(split.accumulation)
             log(split.describe())

@@ -36,7 +36,7 @@ from raftkv.torch._loop.sampler import (
 )
 from raftkv.torch._loop.trained_indices import TrainedIndices
 from raftkv.torch._loop.training import TrainingRun
-from raftkv.training.batches import Batching, Split, ceil_div
+from raftkv.training.batches import Batching, Split, ceil_div, divisors
 from raftkv.training.manifest import Manifest, Progress
 
 OLDEST = "4.57"
@@ -47,7 +47,16 @@ _OPT_OUT = "Resume with the earlier size and data, or set ignore_data_skip=True 
 class TrainerData:
     """Gives each step the samples that it has in the training's first world."""
 
-    def __init__(self, trainer: Trainer, run: TrainingRun, resumed: Manifest | None, global_batch: int | None) -> None:
+    def __init__(
+        self,
+        trainer: Trainer,
+        run: TrainingRun,
+        resumed: Manifest | None,
+        global_batch: int | None,
+        *,
+        keep_batch_size: bool = False,
+    ) -> None:
+        self._keep_batch_size = keep_batch_size
         self._run = run
         self._trainer = trainer
         self._resumed = resumed
@@ -132,6 +141,8 @@ class TrainerData:
         self._order = batches.sampler = EpochOrder(
             batches.sampler, seed, lambda: self.progress.epoch, self._indices, first.global_batch
         )
+        if self._keep_batch_size:
+            self._run.keep_batch_size(first.global_batch, current.batch_size, current.workers)
         if first == current:
             return
         samples, dealt = length, first.workers * first.batch_size
@@ -141,6 +152,8 @@ class TrainerData:
             samples += -length % dealt
         rank = getattr(loader.batch_sampler, "process_index", 0)
         self._split = split = Split(samples, first.global_batch, current.batch_size, current.workers, rank)
+        if self._keep_batch_size:
+            self._split = split = split.padded()
         loader.base_dataloader = with_batches(loader.base_dataloader, SplitBatches(self._order, split))
         args.gradient_accumulation_steps = split.accumulation
         log(split.describe())
@@ -151,9 +164,9 @@ class TrainerData:
         args = self._trainer.args
         replica = args.world_size // current.workers  # more than one worker with tensor parallelism
         if self._trainer.accelerator.split_batches:
-            self._run.limit_sizes(_divisors(current.batch_size), "split_batches divides each batch among the workers")
+            self._run.limit_sizes(divisors(current.batch_size), "split_batches divides each batch among the workers")
         elif _is_one_stream(loader) or args.ignore_data_skip:
-            sizes = [each * replica for each in _divisors(first.global_batch // current.batch_size)]
+            sizes = [each * replica for each in divisors(first.global_batch // current.batch_size)]
             self._run.limit_sizes(sizes, f"the batches of {_kind(loader)} cannot be cut anew")
         else:
             workers = current.workers
@@ -275,10 +288,6 @@ def _obstacle_to_batching(trainer: Trainer, loader: Any) -> str:
     if private.overrides(trainer, "get_train_dataloader") and private.overrides(trainer, private.PREPARE_BATCH):
         return f"{name} loads and prepares its batches itself"
     return ""
-
-
-def _divisors(number: int) -> list[int]:
-    return [each for each in range(1, number + 1) if number % each == 0]
 
 
 def _plain_batches(loader: Any, workers: int) -> BatchSampler | None:

@@ -171,6 +171,7 @@ class ElasticSampler:
         if not 0 <= rank < workers:
             raise ConfigError(f"rank={rank}, num_replicas={workers}: the rank must be at least 0, and below num_replicas")
         self.split = Split(samples, global_batch, batch_size or global_batch, workers, rank)
+        self.has_batch_size = batch_size is not None
         self.fingerprint = f"{len(dataset)} samples, shuffle={shuffle}, seed={seed}, drop_last={drop_last}"
         """Everything that decides about the order."""
         self._length, self._seed = len(dataset), seed if shuffle else None
@@ -218,6 +219,7 @@ class ElasticSampler:
         if self._seed is not None:
             generator = torch.Generator().manual_seed(self._seed + self.position(self._step).epoch)
             order = torch.randperm(self._length, generator=generator, device="cpu").tolist()
+        order = chain(order, cycle(order))  # for a padded split
         return islice(self.split.batches(order), self._skipped(), None)
 
     def _skipped(self) -> int:
@@ -253,7 +255,7 @@ def warn_of_other_batches(now: Split | Batching, before: Split | Batching) -> No
             f"WARNING: to keep the global batch, each worker trains {_batches_of(now)} in a step, instead of {_batches_of(before)}."
             " That changes all that happens once for each batch or across a batch, such as an average of the weights in a hook,"
             " batch statistics, and the weighting of an epoch's short last step. To forbid it, give torchrun a fixed --nnodes at"
-            " which the program's own settings make the global batch"
+            " which the program's own settings make the global batch. keep_batch_size=True lets only the accumulation change"
         )
 
 

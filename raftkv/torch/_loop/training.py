@@ -18,15 +18,20 @@ from raftkv.client import BlockingClient
 from raftkv.clock import unix_time
 from raftkv.errors import ConfigError
 from raftkv.log_line import log_line
-from raftkv.torch._loop.agreement import any_worker, from_first_worker, is_peer_failure, prepare_votes, world_rank
+from raftkv.torch._loop.agreement import any_worker, from_first_worker, is_peer_failure, prepare_votes, world_rank, world_size
 from raftkv.torch._loop.growth import Growth
 from raftkv.torch._loop.program import EXIT_WAIT_S, absolute, log, this_program
 from raftkv.torch._loop.records import find_checkpoint, read_record, record_checkpoint
 from raftkv.torch._loop.saves import Saves
 from raftkv.torch._loop.stops import PlannedStop, PlannedStops
 from raftkv.training import manifest
+from raftkv.training.batches import divisors
 from raftkv.training.manifest import HAS_MANIFEST, Manifest, Progress
 from raftkv.training.resume import Choice, Record, Training
+
+
+class UnequalBatchesError(ConfigError):
+    """Refuses a world, after the job was limited to the sizes that fit."""
 
 
 def log_choice(choice: Choice, job: str) -> None:
@@ -70,6 +75,8 @@ class TrainingRun:
         """With `limit`, as `resume` got them. They show whether the program's next call continues this training."""
         self.limit = 0.0
         self.finished = False
+        self._whole_batch_sizes: list[int] = []
+        """The numbers of workers that `keep_batch_size` allows; empty: any."""
 
     @property
     def training(self) -> Training:
@@ -169,8 +176,28 @@ class TrainingRun:
 
     def limit_sizes(self, worker_counts: Sequence[int], reason: str) -> None:
         """Keeps the job at these numbers of workers until the next training. All workers call it, also before they refuse a size."""
+        if self._whole_batch_sizes:
+            worker_counts = [each for each in worker_counts if each in self._whole_batch_sizes] or worker_counts
         working = [each for each in worker_counts if each not in self.growth.failed_sizes]
         self._program.limit_sizes(working or worker_counts, reason)
+
+    def keep_batch_size(self, global_batch: int, batch_size: int, replicas: int) -> None:
+        """Limits the job to sizes at which each worker gets whole batches. Raises ConfigError if this world has another."""
+        batches, rest = divmod(global_batch, batch_size)
+        if rest:
+            raise ConfigError(
+                f"keep_batch_size=True needs a global batch that is a multiple of {batch_size}, not {global_batch}"
+            )
+        sizes = [each * world_size() // replicas for each in divisors(batches)]
+        if sizes != self._whole_batch_sizes:
+            self._whole_batch_sizes = sizes
+            allowed = [each for each in sizes if each in self._program.sizes] or sizes
+            self.limit_sizes(allowed, f"keep_batch_size=True, and a step has {batches} x {batch_size} samples")
+        if batches % replicas:
+            raise UnequalBatchesError(
+                f"keep_batch_size=True: {replicas} workers cannot share {batches} x {batch_size} samples equally."
+                f" If --nnodes admits it, the job goes on with {' or '.join(map(str, sizes))} workers"
+            )
 
     def _lift_limit(self) -> None:
         if self._program.sizes:
