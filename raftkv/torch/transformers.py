@@ -115,6 +115,7 @@ class RaftkvCallback(TrainerCallback):
         self._epoch_end_due = False
         """Whether an epoch's last step is trained, and the program's `on_epoch_end` has not run. A resume would skip that hook."""
         self._epoch_ended_since_save = False
+        self._rotation_due = False
         self._in_epochs = False
         self._stepped = self._interruptible = self._evaluation_due = self._evaluated_since_save = False
 
@@ -207,7 +208,13 @@ class RaftkvCallback(TrainerCallback):
         control.should_training_stop |= self._run.saves.has_ended_early or state.global_step >= state.max_steps
 
     def on_step_begin(self, *_args: Any, **_: Any) -> None:
+        if self._rotation_due:
+            self._rotate()
         self._run.section(None)
+
+    def on_train_end(self, *_args: Any, **_: Any) -> None:
+        if self._rotation_due:
+            self._rotate()
 
     def on_step_end(self, args: TrainingArguments, state: TrainerState, control: TrainerControl, **_: Any) -> None:
         self._run.step_done(state.global_step)
@@ -358,8 +365,13 @@ class RaftkvCallback(TrainerCallback):
         progress = replace(self._data.at(step), evaluation_due=self._evaluation_due or before_evaluation)
         self._run.saved(location, progress)
         self._evaluated_since_save = self._epoch_ended_since_save = False
-        if self._evaluation_due and self._epoch_end_due:  # a postponed stop overwrites it, so the one before must stay
-            return
+        self._rotation_due = True
+        if not self._epoch_end_due:  # otherwise a planned stop may overwrite this checkpoint, so the one before must stay
+            self._rotate()
+
+    def _rotate(self) -> None:
+        trainer = self._trainer
+        self._rotation_due = False
         if self._run.saves.has_diverged and (trainer.args.save_total_limit or 0) > 0:
             old = self._run.saves.beyond(trainer.args.save_total_limit)
             self._run.saves.delete([each for each in old if each.location != trainer.state.best_model_checkpoint])

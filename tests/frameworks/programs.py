@@ -82,21 +82,16 @@ class Network(torch.nn.Module):
 class Module(pl.LightningModule):
     def __init__(self, script):
         super().__init__()
-        self.network, self.script, self.lr, self.losses = Network(script), script, 0.1, []
+        self.network, self.script, self.lr = Network(script), script, 0.1
 
     def training_step(self, batch):
-        self.losses.append((loss := self.network(**batch)["loss"]).detach())
-        return loss
+        return self.network(**batch)["loss"]
 
     def validation_step(self, batch):
         self.log("loss", self.network(**batch)["loss"], batch_size=1)
 
     def on_validation_end(self):
         note("evaluated", self.global_step)
-
-    def on_train_epoch_end(self):
-        torch.stack(self.losses)
-        self.losses.clear()
 
     def on_before_optimizer_step(self, optimizer):
         self.trainer.should_stop |= self.script.steps(self.global_step + 1, optimizer)

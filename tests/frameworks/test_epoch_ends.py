@@ -205,3 +205,4 @@ def test_a_planned_stop_of_the_trainer_has_the_end_of_the_epoch(endpoints, tmp_p
     stopped, resumed, expected = job.run(notice=3, variables=variables), job.run(), calm.run()
     assert stopped.of("evaluated") + resumed.of("evaluated") == expected.of("evaluated")
     assert (stopped.weights, resumed.weights) == ([], expected.weights)
+    assert [each.name for each in job.folder.glob("saved/check*")] == [f"checkpoint-{len(expected.of('rate'))}"]

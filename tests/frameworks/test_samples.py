@@ -232,7 +232,7 @@ def test_a_world_that_was_replaced_neither_saves_nor_deletes(job):
 @each_program
 @pytest.mark.parametrize("options", [{"notice_in_evaluation": 2}, {"notice": 6}], ids=["during", "before"])
 def test_a_notice_interrupts_an_evaluation_and_saves(job, program, options):
-    evaluating = job(evaluate=True, accumulation=1, global_batch=8, save_every=12)
+    evaluating = job(evaluate=True, accumulation=1, global_batch=8)
     stopped = evaluating.run(2, variables=NO_TIME, **options)
     assert len(stopped.of("evaluation batch")) < 6
     assert "stopped after step 6, which is saved" in stopped.output
@@ -244,7 +244,7 @@ def test_a_notice_interrupts_an_evaluation_and_saves(job, program, options):
 
 @each_framework
 def test_the_last_evaluation_is_repeated_too(job):
-    evaluating = job(evaluate=True, max_steps=6, save_every=12)
+    evaluating = job(evaluate=True, max_steps=6)
     assert evaluating.run(notice_in_evaluation=2, variables=NO_TIME).weights == []
     resumed = evaluating.run()
     assert (resumed.of("evaluated"), trained(resumed), len(resumed.of("weights"))) == ([6], {}, 1)
