@@ -140,6 +140,7 @@ class SimulatedNode:
         )
         self._agent = NodeAgent(self._participant)
         self._store = AsyncExitStack()
+        self._diagnosis = AsyncExitStack()
         self._workers: list[SimulatedWorker] = []
         self._relay = ""
         self._world: Round
@@ -154,7 +155,18 @@ class SimulatedNode:
         await self._participant.open()
         if not self._plan.direct:
             self._relay = await _open_relay(self._participant, self._plan.nodes)
+            await self._open_diagnosis()
         return await self.next_round()
+
+    async def _open_diagnosis(self) -> None:
+        from raftkv.client.jobs import links, live_stacks  # noqa: PLC0415 (as in `_open_relay`)
+
+        links.CONNECT_S = LIMIT_S
+        await self._diagnosis.enter_async_context(
+            links.LinkTester(self._participant).serving(links.WorkersAddress("127.0.0.1"))
+        )
+        answering = live_stacks.answer_requests(self._client, self._participant, dict)
+        self._diagnosis.callback(asyncio.get_running_loop().create_task(answering).cancel)
 
     async def next_round(self) -> Round | None:
         """Returns None if this node has left after its notice."""
@@ -165,6 +177,7 @@ class SimulatedNode:
             self._world = await self._agent.next_round()
         except PreemptedError:
             await self._participant.close()
+            await self._diagnosis.aclose()
             await self._client.close()
             return None
         return self._world

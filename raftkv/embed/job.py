@@ -22,6 +22,7 @@ from typing import Any
 from raftkv.client import Client, Round
 from raftkv.client.environment import Access, access_from
 from raftkv.client.jobs.participant import node_lease
+from raftkv.client.jobs.waiting import FIRST_S, endpoint_problems
 from raftkv.client.lease import HeldLease
 from raftkv.client.transport.endpoint import parse_endpoints
 from raftkv.clock import SystemClock
@@ -41,7 +42,6 @@ DISCONNECT_GRACE_S = 3.0
 ATTEMPT_S = 3.0
 BEGIN_S = 60.0
 TEND_S = 2.0
-HINT_S = 30.0
 LEAVE_S = 5.0
 """A node that leaves waits this long to detect whether the whole job ends."""
 LAST_NODE_S = 300.0
@@ -93,6 +93,7 @@ class JobMembers:
         if self._settings.start_timeout_s is not None:
             timeout_s = self._settings.start_timeout_s
         began, reason = CLOCK.now(), ""
+        hint_s = FIRST_S
         while not self._run:
             await self._adopt_members(self._settings.endpoints)
             await asyncio.to_thread(self._start_keepers)
@@ -102,11 +103,13 @@ class JobMembers:
                 if not (error.retryable or isinstance(error, DeadlineExceededError)):
                     raise
                 reason = f"{error}. {self._without_quorum()}"
-            if reason and CLOCK.now() - began > timeout_s:
-                raise DeadlineExceededError(f"no raftkv cluster at {self.access.endpoints} after {timeout_s:g} s: {reason}")
-            if reason and CLOCK.now() - began > HINT_S and "waiting" not in self._printed:
-                self._printed.add("waiting")
-                self._print(f"still waiting: {reason}")
+            waited_s = CLOCK.now() - began
+            if reason and waited_s > min(hint_s, timeout_s):
+                reason = ". ".join(filter(None, [reason, await endpoint_problems(self._runs.client)]))
+                if waited_s > timeout_s:
+                    raise DeadlineExceededError(f"no raftkv cluster at {self.access.endpoints} after {timeout_s:g} s: {reason}")
+                log_line(f"still waiting: {reason}")
+                hint_s = 2 * hint_s + FIRST_S
             await asyncio.sleep(POLL_S if reason else 0)
         self._locks += filter(None, (lock(each.entered, fcntl.LOCK_SH) for each in self._folders.values()))
         await self._wait_for_own_members()

@@ -120,7 +120,7 @@ class JobSettings(_message.Message):
     def __init__(self, min_nodes: _Optional[int] = ..., max_nodes: _Optional[int] = ..., last_call_ms: _Optional[int] = ..., gather_timeout_ms: _Optional[int] = ..., max_restarts: _Optional[int] = ..., max_rounds_without_progress: _Optional[int] = ..., max_node_failures: _Optional[int] = ..., cool_down_ms: _Optional[int] = ..., rank_order: _Optional[_Union[RankOrder, str]] = ..., keep_checkpoints: _Optional[int] = ..., hang_timeout_ms: _Optional[int] = ..., hang_factor: _Optional[int] = ..., restart_hung: _Optional[bool] = ..., startup_timeout_ms: _Optional[int] = ..., restore_timeout_ms: _Optional[int] = ..., save_timeout_ms: _Optional[int] = ..., stop_timeout_ms: _Optional[int] = ..., grow_interval_ms: _Optional[int] = ..., same_program: _Optional[bool] = ..., node_multiple: _Optional[int] = ..., hang_factor_thousandths: _Optional[int] = ..., common_shards: _Optional[bool] = ...) -> None: ...
 
 class JoinRequest(_message.Message):
-    __slots__ = ("job", "node", "incarnation", "lease", "after_token", "settings", "address", "data", "segments", "slot", "failure", "failed_at_ms", "more_settings", "machine", "temporary_name", "program", "keep_paused", "local_world_size", "role", "command", "reopen", "attempt")
+    __slots__ = ("job", "node", "incarnation", "lease", "after_token", "settings", "address", "data", "segments", "slot", "failure", "failed_at_ms", "more_settings", "machine", "temporary_name", "program", "keep_paused", "local_world_size", "role", "command", "reopen", "attempt", "error", "error_on_all_workers", "link", "loopback")
     JOB_FIELD_NUMBER: _ClassVar[int]
     NODE_FIELD_NUMBER: _ClassVar[int]
     INCARNATION_FIELD_NUMBER: _ClassVar[int]
@@ -143,6 +143,10 @@ class JoinRequest(_message.Message):
     COMMAND_FIELD_NUMBER: _ClassVar[int]
     REOPEN_FIELD_NUMBER: _ClassVar[int]
     ATTEMPT_FIELD_NUMBER: _ClassVar[int]
+    ERROR_FIELD_NUMBER: _ClassVar[int]
+    ERROR_ON_ALL_WORKERS_FIELD_NUMBER: _ClassVar[int]
+    LINK_FIELD_NUMBER: _ClassVar[int]
+    LOOPBACK_FIELD_NUMBER: _ClassVar[int]
     job: str
     node: str
     incarnation: str
@@ -165,7 +169,21 @@ class JoinRequest(_message.Message):
     command: str
     reopen: bool
     attempt: Attempt
-    def __init__(self, job: _Optional[str] = ..., node: _Optional[str] = ..., incarnation: _Optional[str] = ..., lease: _Optional[int] = ..., after_token: _Optional[int] = ..., settings: _Optional[_Union[JobSettings, _Mapping]] = ..., address: _Optional[str] = ..., data: _Optional[str] = ..., segments: _Optional[_Iterable[str]] = ..., slot: _Optional[int] = ..., failure: _Optional[str] = ..., failed_at_ms: _Optional[int] = ..., more_settings: _Optional[_Union[JobSettings, _Mapping]] = ..., machine: _Optional[str] = ..., temporary_name: _Optional[bool] = ..., program: _Optional[str] = ..., keep_paused: _Optional[bool] = ..., local_world_size: _Optional[int] = ..., role: _Optional[str] = ..., command: _Optional[str] = ..., reopen: _Optional[bool] = ..., attempt: _Optional[_Union[Attempt, _Mapping]] = ...) -> None: ...
+    error: str
+    error_on_all_workers: bool
+    link: str
+    loopback: str
+    def __init__(self, job: _Optional[str] = ..., node: _Optional[str] = ..., incarnation: _Optional[str] = ..., lease: _Optional[int] = ..., after_token: _Optional[int] = ..., settings: _Optional[_Union[JobSettings, _Mapping]] = ..., address: _Optional[str] = ..., data: _Optional[str] = ..., segments: _Optional[_Iterable[str]] = ..., slot: _Optional[int] = ..., failure: _Optional[str] = ..., failed_at_ms: _Optional[int] = ..., more_settings: _Optional[_Union[JobSettings, _Mapping]] = ..., machine: _Optional[str] = ..., temporary_name: _Optional[bool] = ..., program: _Optional[str] = ..., keep_paused: _Optional[bool] = ..., local_world_size: _Optional[int] = ..., role: _Optional[str] = ..., command: _Optional[str] = ..., reopen: _Optional[bool] = ..., attempt: _Optional[_Union[Attempt, _Mapping]] = ..., error: _Optional[str] = ..., error_on_all_workers: _Optional[bool] = ..., link: _Optional[str] = ..., loopback: _Optional[str] = ...) -> None: ...
+
+class LinkTest(_message.Message):
+    __slots__ = ("node", "link", "error")
+    NODE_FIELD_NUMBER: _ClassVar[int]
+    LINK_FIELD_NUMBER: _ClassVar[int]
+    ERROR_FIELD_NUMBER: _ClassVar[int]
+    node: str
+    link: str
+    error: str
+    def __init__(self, node: _Optional[str] = ..., link: _Optional[str] = ..., error: _Optional[str] = ...) -> None: ...
 
 class Attempt(_message.Message):
     __slots__ = ("requeues", "step", "nodes", "began_after_end")
@@ -194,7 +212,7 @@ class LeaveRequest(_message.Message):
     def __init__(self, job: _Optional[str] = ..., node: _Optional[str] = ..., incarnation: _Optional[str] = ..., reason: _Optional[str] = ..., preempted: _Optional[bool] = ...) -> None: ...
 
 class ReportRequest(_message.Message):
-    __slots__ = ("job", "node", "token", "kind", "step", "reason", "failed_at_ms", "incarnation", "sizes")
+    __slots__ = ("job", "node", "token", "kind", "step", "reason", "failed_at_ms", "incarnation", "sizes", "error", "error_on_all_workers", "link_tests")
     class Kind(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
         __slots__ = ()
         PROGRESS: _ClassVar[ReportRequest.Kind]
@@ -203,12 +221,14 @@ class ReportRequest(_message.Message):
         FATAL: _ClassVar[ReportRequest.Kind]
         STOPPABLE: _ClassVar[ReportRequest.Kind]
         SIZES: _ClassVar[ReportRequest.Kind]
+        LINKS: _ClassVar[ReportRequest.Kind]
     PROGRESS: ReportRequest.Kind
     SUCCESS: ReportRequest.Kind
     FAILURE: ReportRequest.Kind
     FATAL: ReportRequest.Kind
     STOPPABLE: ReportRequest.Kind
     SIZES: ReportRequest.Kind
+    LINKS: ReportRequest.Kind
     JOB_FIELD_NUMBER: _ClassVar[int]
     NODE_FIELD_NUMBER: _ClassVar[int]
     TOKEN_FIELD_NUMBER: _ClassVar[int]
@@ -218,6 +238,9 @@ class ReportRequest(_message.Message):
     FAILED_AT_MS_FIELD_NUMBER: _ClassVar[int]
     INCARNATION_FIELD_NUMBER: _ClassVar[int]
     SIZES_FIELD_NUMBER: _ClassVar[int]
+    ERROR_FIELD_NUMBER: _ClassVar[int]
+    ERROR_ON_ALL_WORKERS_FIELD_NUMBER: _ClassVar[int]
+    LINK_TESTS_FIELD_NUMBER: _ClassVar[int]
     job: str
     node: str
     token: int
@@ -227,7 +250,10 @@ class ReportRequest(_message.Message):
     failed_at_ms: int
     incarnation: str
     sizes: _containers.RepeatedScalarFieldContainer[int]
-    def __init__(self, job: _Optional[str] = ..., node: _Optional[str] = ..., token: _Optional[int] = ..., kind: _Optional[_Union[ReportRequest.Kind, str]] = ..., step: _Optional[int] = ..., reason: _Optional[str] = ..., failed_at_ms: _Optional[int] = ..., incarnation: _Optional[str] = ..., sizes: _Optional[_Iterable[int]] = ...) -> None: ...
+    error: str
+    error_on_all_workers: bool
+    link_tests: _containers.RepeatedCompositeFieldContainer[LinkTest]
+    def __init__(self, job: _Optional[str] = ..., node: _Optional[str] = ..., token: _Optional[int] = ..., kind: _Optional[_Union[ReportRequest.Kind, str]] = ..., step: _Optional[int] = ..., reason: _Optional[str] = ..., failed_at_ms: _Optional[int] = ..., incarnation: _Optional[str] = ..., sizes: _Optional[_Iterable[int]] = ..., error: _Optional[str] = ..., error_on_all_workers: _Optional[bool] = ..., link_tests: _Optional[_Iterable[_Union[LinkTest, _Mapping]]] = ...) -> None: ...
 
 class CloseRequest(_message.Message):
     __slots__ = ("job", "outcome", "reason")
@@ -626,7 +652,7 @@ class Hang(_message.Message):
     def __init__(self, nodes: _Optional[_Iterable[str]] = ..., workers: _Optional[int] = ..., whole_job: _Optional[bool] = ..., step: _Optional[int] = ..., still_ms: _Optional[int] = ..., section: _Optional[_Union[Section, str]] = ..., suspects: _Optional[int] = ...) -> None: ...
 
 class JobStatus(_message.Message):
-    __slots__ = ("job", "phase", "round", "token", "role", "rank", "world_size", "master_node", "master_address", "master_data", "ready", "waiting", "spares", "reason", "outcome", "restarts", "step", "preemption", "settings", "awaited", "hang", "incarnation", "rules", "paused", "planned_stop", "preempted", "stoppable", "growth_delayed", "hangs", "warning", "answered", "handover", "handover_answers", "sizes", "identical_workers", "other_run", "cooling_down")
+    __slots__ = ("job", "phase", "round", "token", "role", "rank", "world_size", "master_node", "master_address", "master_data", "ready", "waiting", "spares", "reason", "outcome", "restarts", "step", "preemption", "settings", "awaited", "hang", "incarnation", "rules", "paused", "planned_stop", "preempted", "stoppable", "growth_delayed", "hangs", "warning", "answered", "handover", "handover_answers", "sizes", "identical_workers", "other_run", "cooling_down", "link_tests", "on_link_panel", "link_problem", "unreachable_node", "loopback")
     JOB_FIELD_NUMBER: _ClassVar[int]
     PHASE_FIELD_NUMBER: _ClassVar[int]
     ROUND_FIELD_NUMBER: _ClassVar[int]
@@ -664,6 +690,11 @@ class JobStatus(_message.Message):
     IDENTICAL_WORKERS_FIELD_NUMBER: _ClassVar[int]
     OTHER_RUN_FIELD_NUMBER: _ClassVar[int]
     COOLING_DOWN_FIELD_NUMBER: _ClassVar[int]
+    LINK_TESTS_FIELD_NUMBER: _ClassVar[int]
+    ON_LINK_PANEL_FIELD_NUMBER: _ClassVar[int]
+    LINK_PROBLEM_FIELD_NUMBER: _ClassVar[int]
+    UNREACHABLE_NODE_FIELD_NUMBER: _ClassVar[int]
+    LOOPBACK_FIELD_NUMBER: _ClassVar[int]
     job: str
     phase: Phase
     round: int
@@ -701,7 +732,12 @@ class JobStatus(_message.Message):
     identical_workers: bool
     other_run: bool
     cooling_down: bool
-    def __init__(self, job: _Optional[str] = ..., phase: _Optional[_Union[Phase, str]] = ..., round: _Optional[int] = ..., token: _Optional[int] = ..., role: _Optional[_Union[Role, str]] = ..., rank: _Optional[int] = ..., world_size: _Optional[int] = ..., master_node: _Optional[str] = ..., master_address: _Optional[str] = ..., master_data: _Optional[str] = ..., ready: _Optional[int] = ..., waiting: _Optional[int] = ..., spares: _Optional[int] = ..., reason: _Optional[str] = ..., outcome: _Optional[_Union[Outcome, str]] = ..., restarts: _Optional[int] = ..., step: _Optional[int] = ..., preemption: _Optional[_Union[Preemption, _Mapping]] = ..., settings: _Optional[_Union[JobSettings, _Mapping]] = ..., awaited: _Optional[int] = ..., hang: _Optional[_Union[Hang, _Mapping]] = ..., incarnation: _Optional[str] = ..., rules: _Optional[int] = ..., paused: _Optional[bool] = ..., planned_stop: _Optional[bool] = ..., preempted: _Optional[bool] = ..., stoppable: _Optional[bool] = ..., growth_delayed: _Optional[bool] = ..., hangs: _Optional[int] = ..., warning: _Optional[str] = ..., answered: _Optional[bool] = ..., handover: _Optional[_Union[HandoverStatus, _Mapping]] = ..., handover_answers: _Optional[_Union[HandoverAnswers, _Mapping]] = ..., sizes: _Optional[_Iterable[int]] = ..., identical_workers: _Optional[bool] = ..., other_run: _Optional[bool] = ..., cooling_down: _Optional[bool] = ...) -> None: ...
+    link_tests: _containers.RepeatedCompositeFieldContainer[LinkTest]
+    on_link_panel: bool
+    link_problem: str
+    unreachable_node: str
+    loopback: str
+    def __init__(self, job: _Optional[str] = ..., phase: _Optional[_Union[Phase, str]] = ..., round: _Optional[int] = ..., token: _Optional[int] = ..., role: _Optional[_Union[Role, str]] = ..., rank: _Optional[int] = ..., world_size: _Optional[int] = ..., master_node: _Optional[str] = ..., master_address: _Optional[str] = ..., master_data: _Optional[str] = ..., ready: _Optional[int] = ..., waiting: _Optional[int] = ..., spares: _Optional[int] = ..., reason: _Optional[str] = ..., outcome: _Optional[_Union[Outcome, str]] = ..., restarts: _Optional[int] = ..., step: _Optional[int] = ..., preemption: _Optional[_Union[Preemption, _Mapping]] = ..., settings: _Optional[_Union[JobSettings, _Mapping]] = ..., awaited: _Optional[int] = ..., hang: _Optional[_Union[Hang, _Mapping]] = ..., incarnation: _Optional[str] = ..., rules: _Optional[int] = ..., paused: _Optional[bool] = ..., planned_stop: _Optional[bool] = ..., preempted: _Optional[bool] = ..., stoppable: _Optional[bool] = ..., growth_delayed: _Optional[bool] = ..., hangs: _Optional[int] = ..., warning: _Optional[str] = ..., answered: _Optional[bool] = ..., handover: _Optional[_Union[HandoverStatus, _Mapping]] = ..., handover_answers: _Optional[_Union[HandoverAnswers, _Mapping]] = ..., sizes: _Optional[_Iterable[int]] = ..., identical_workers: _Optional[bool] = ..., other_run: _Optional[bool] = ..., cooling_down: _Optional[bool] = ..., link_tests: _Optional[_Iterable[_Union[LinkTest, _Mapping]]] = ..., on_link_panel: _Optional[bool] = ..., link_problem: _Optional[str] = ..., unreachable_node: _Optional[str] = ..., loopback: _Optional[str] = ...) -> None: ...
 
 class RendezvousResponse(_message.Message):
     __slots__ = ("header", "standing")
@@ -744,10 +780,12 @@ class WorldResponse(_message.Message):
     def __init__(self, header: _Optional[_Union[_rpc_pb2.ResponseHeader, _Mapping]] = ..., round: _Optional[int] = ..., token: _Optional[int] = ..., nodes: _Optional[_Iterable[_Union[WorldNode, _Mapping]]] = ...) -> None: ...
 
 class HistoryRequest(_message.Message):
-    __slots__ = ("job",)
+    __slots__ = ("job", "brief")
     JOB_FIELD_NUMBER: _ClassVar[int]
+    BRIEF_FIELD_NUMBER: _ClassVar[int]
     job: str
-    def __init__(self, job: _Optional[str] = ...) -> None: ...
+    brief: bool
+    def __init__(self, job: _Optional[str] = ..., brief: _Optional[bool] = ...) -> None: ...
 
 class RoundEnd(_message.Message):
     __slots__ = ("round", "reason", "stacks", "handover")
@@ -817,7 +855,7 @@ class LostTime(_message.Message):
     def __init__(self, gathering: _Optional[float] = ..., startup: _Optional[float] = ..., restoring: _Optional[float] = ..., repeating: _Optional[float] = ..., hanging: _Optional[float] = ..., paused: _Optional[float] = ...) -> None: ...
 
 class HistoryResponse(_message.Message):
-    __slots__ = ("header", "rounds", "missing", "excluded", "working_seconds", "lost_by_cause", "spans", "closed_seconds")
+    __slots__ = ("header", "rounds", "missing", "excluded", "working_seconds", "lost_by_cause", "spans", "closed_seconds", "joined", "similar_jobs", "without_steps")
     HEADER_FIELD_NUMBER: _ClassVar[int]
     ROUNDS_FIELD_NUMBER: _ClassVar[int]
     MISSING_FIELD_NUMBER: _ClassVar[int]
@@ -826,6 +864,9 @@ class HistoryResponse(_message.Message):
     LOST_BY_CAUSE_FIELD_NUMBER: _ClassVar[int]
     SPANS_FIELD_NUMBER: _ClassVar[int]
     CLOSED_SECONDS_FIELD_NUMBER: _ClassVar[int]
+    JOINED_FIELD_NUMBER: _ClassVar[int]
+    SIMILAR_JOBS_FIELD_NUMBER: _ClassVar[int]
+    WITHOUT_STEPS_FIELD_NUMBER: _ClassVar[int]
     header: _rpc_pb2.ResponseHeader
     rounds: _containers.RepeatedCompositeFieldContainer[RoundEnd]
     missing: _containers.RepeatedScalarFieldContainer[str]
@@ -834,7 +875,10 @@ class HistoryResponse(_message.Message):
     lost_by_cause: LostTime
     spans: _containers.RepeatedCompositeFieldContainer[Goodput.Span]
     closed_seconds: float
-    def __init__(self, header: _Optional[_Union[_rpc_pb2.ResponseHeader, _Mapping]] = ..., rounds: _Optional[_Iterable[_Union[RoundEnd, _Mapping]]] = ..., missing: _Optional[_Iterable[str]] = ..., excluded: _Optional[_Iterable[str]] = ..., working_seconds: _Optional[float] = ..., lost_by_cause: _Optional[_Union[LostTime, _Mapping]] = ..., spans: _Optional[_Iterable[_Union[Goodput.Span, _Mapping]]] = ..., closed_seconds: _Optional[float] = ...) -> None: ...
+    joined: _containers.RepeatedScalarFieldContainer[str]
+    similar_jobs: _containers.RepeatedScalarFieldContainer[str]
+    without_steps: bool
+    def __init__(self, header: _Optional[_Union[_rpc_pb2.ResponseHeader, _Mapping]] = ..., rounds: _Optional[_Iterable[_Union[RoundEnd, _Mapping]]] = ..., missing: _Optional[_Iterable[str]] = ..., excluded: _Optional[_Iterable[str]] = ..., working_seconds: _Optional[float] = ..., lost_by_cause: _Optional[_Union[LostTime, _Mapping]] = ..., spans: _Optional[_Iterable[_Union[Goodput.Span, _Mapping]]] = ..., closed_seconds: _Optional[float] = ..., joined: _Optional[_Iterable[str]] = ..., similar_jobs: _Optional[_Iterable[str]] = ..., without_steps: _Optional[bool] = ...) -> None: ...
 
 class ListRequest(_message.Message):
     __slots__ = ()

@@ -20,6 +20,7 @@ from typing import NamedTuple
 from raftkv.log_line import log_line
 from raftkv.preloaded import ADDRESS, passed_signals
 from raftkv.preloaded.imports import Imports
+from raftkv.preloaded.observer import sitecustomize as observer
 
 REQUEST_TIMEOUT_S = 10.0
 MAX_FOLDER_BYTES = 84
@@ -87,13 +88,15 @@ class Program(NamedTuple):
         """Runs it as `python` would. `path_entry`: what Python has put first in sys.path for the server."""
         os.chdir(self.directory)
         os.sched_setaffinity(0, self.cpus)
-        if obstacle := imports.obstacle(self.environment):
+        environment = observer.restored(self.environment)
+        if obstacle := imports.obstacle(environment):
             log_line(
                 f"this worker starts without preloaded modules, because they {obstacle} when they are imported."
                 " Leave the module that does so out of --rdzv-conf preload"
             )
             os.execve(sys.executable, [sys.executable, "-u", *self.arguments], self.environment)  # noqa: S606  # as the proxy would
-        imports.renew(self.environment)
+        imports.renew(environment)
+        observer.observe(self.environment.get(observer.ADDRESS, ""))
         is_module = self.arguments[0] == "-m"
         sys.argv = self.arguments[is_module:]
         if not sys.flags.safe_path:

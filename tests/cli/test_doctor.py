@@ -12,6 +12,7 @@ from raftkv.pb import kv, rpc
 from raftkv.server.state.mvcc.layout import version_prefix
 from raftkv.server.storage.engine import Batch, Table
 from raftkv.server.storage.rocks import RocksEngine
+from raftkv.testing.ports import Ports
 from raftkv_chaos.rigs.etcd import EtcdCluster
 from raftkv_chaos.rigs.server_cluster import ServerCluster, ServerNode
 from tests.conftest import StartCluster
@@ -155,3 +156,9 @@ class SecureCluster(RaftkvCluster):
     def wait_ready(self, nodes: Any = None, *, timeout_s: float = 30.0) -> None:
         node = self.nodes[0]
         self.wait_until(lambda: "serving" in node.process.log_tail(), "it serves", timeout_s=timeout_s)
+
+
+def test_dead_address_is_named_once():
+    with Ports() as ports:
+        address = f"127.0.0.1:{ports.take()}"
+        assert run_raftkv(f"--endpoints={address}", "doctor").stdout.decode().count(address) == 1

@@ -5,6 +5,7 @@ import socket
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from urllib.request import urlopen
 
 import pytest
 
@@ -12,6 +13,7 @@ from raftkv.client import BlockingClient, BlockingParticipant
 from raftkv.pb.rendezvous import JobSettings
 from raftkv_chaos.rigs.server_cluster import ServerCluster
 from tests.cli.interactive_process import RAFTKV, CommandLine
+from tests.embed.leftovers import until
 from tests.harness.preloaded import run_raftkv
 from tests.harness.raftkv import RaftkvCluster
 
@@ -257,3 +259,35 @@ def test_barriers_are_listed_with_missing_nodes(cluster: ServerCluster, pair: Pa
         assert raftkv(cluster, "barrier", "cancel", "mnist", "save", "--reason", "no space") == (0, "")
         code, _, error_text = waiting.end()
         assert (code, b"no space; missing: b (rank" in error_text) == (1, True)
+
+
+def test_job_without_steps_shows_its_goodput_only_to_scripts(cluster, pair):
+    until(lambda: "Goodput" in raftkv(cluster, "job", "show", "mnist", "-w", "fields")[1])
+    assert "Goodput" not in raftkv(cluster, "job", "show", "mnist")[1]
+    pair[0].progress(1)
+    assert "Goodput" in raftkv(cluster, "job", "show", "mnist")[1]
+
+
+def test_show_doctor_and_dashboard_give_the_same_account(cluster, pair):
+    pair[1].leave()
+    with urlopen(f"http://{cluster.endpoints[0]}/ui/api/job?name=mnist") as page:
+        (line,) = json.load(page)["job"]["account"]
+    assert "0 of 2 needed are there; missing since the last world" in line
+    assert line in raftkv(cluster, "job", "show", "mnist")[1]
+    assert f"NOTE job-waits: job mnist: {line.partition('. ')[0]}" in raftkv(cluster, "doctor")[1]
+
+
+def test_stacks_names_the_nodes_that_do_not_answer(cluster, pair):
+    code, output = raftkv(cluster, "job", "stacks", "mnist", "--wait=10ms")
+    assert code == 1
+    assert "no stacks from a, b" in output or "no stacks from b, a" in output
+
+
+def test_remove_goes_on_after_a_job_that_is_in_use(cluster, pair):
+    with BlockingClient(cluster.endpoints, timeout=30.0) as client:
+        for name in ("one", "two"):
+            with client.rendezvous(name).participant("a", JobSettings(min_nodes=1, max_nodes=1)) as node:
+                node.next_round()
+    code, output = raftkv(cluster, "job", "remove", "one", "mnist", "two")
+    assert code == 1
+    assert output.startswith("Job one removed\nJob two removed\nError: mnist: ")

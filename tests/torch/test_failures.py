@@ -25,7 +25,7 @@ def test_first_failed_worker_is_the_reason_with_the_end_of_its_traceback(endpoin
     made = [agent(node, endpoints, name, tmp_path, restarts) for node in ("a", "b")]
     with agents(*made), BlockingClient(endpoints.split(","), timeout=20) as client:
         job = client.rendezvous(name)
-        failure = "rank 1 on 127.0.0.1, exit code 1: ValueError: no data"
+        failure = "rank 1 on 127.0.0.1, exit code 1: ValueError: no data (failing.py:15 in main)"
         if restarts:
             wait_until(lambda: made[1].begun(2), made[1])
             standing = job.look()

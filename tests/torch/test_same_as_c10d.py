@@ -5,6 +5,7 @@ The situations follow torchrun's documentation, and what launch scripts for Slur
 """
 
 import os
+import re
 import signal
 import socket
 import sys
@@ -25,6 +26,7 @@ TWICE = "0/1 exit 0; 0/1 exit 0"
 SHORT_CALL = "last_call_timeout=4"
 """c10d polls once a second, so a waiting node can miss a shorter one."""
 C10D_TTL = "keep_alive_interval=1,keep_alive_max_attempt=5"
+WARNINGS = "raftkv: .*(cannot connect|resolves to|on this node)|Error in sitecustomize|never retrieved"
 OWN_STORE = {"TORCH_DISABLE_SHARE_RDZV_TCP_STORE": "1"}
 """Without it, c10d of torch 2.13 hangs when a new node joins a later round."""
 NOTE = "import os\ndef note(text): open(os.environ['LAUNCHER'] + '.ran', 'a').write(f'{text}\\n')\n"
@@ -294,6 +296,8 @@ def test_outcome_is_that_of_c10d_or_the_guide_has_the_difference(play, expected,
         with Launches(backend, tmp_path, endpoints) as on:
             play(on)
             assert on.outcome() == expected[backend], backend
+            if not re.search("exit [^0]", expected[backend]):
+                assert not any(each.said(WARNINGS) for each in on.launchers)
 
     with ThreadPoolExecutor() as threads:
         list(threads.map(check, BACKENDS))
@@ -371,6 +375,13 @@ def test_excluded_agent_exits_so_that_a_scheduler_can_replace_it(on, conf):
     on.run("b", work="await 0a.once; exit 3", **options)
     on.start("c", **options)
     assert on.outcome() == "0/2 0/2 exit 0; 1/2 exit 1; 1/2 exit 0"
+
+
+def test_nodes_return_early_if_failures_of_rank_0_have_excluded_too_many(on):
+    work = "[ $RAFTKV_RESTARTS -ge 2 ] || { [ $RANK = 0 ] || await never; exit 3; }; " + until_size(3)
+    on.run("abc", "--nnodes=2:3 --max-restarts=10", work, ours="max_node_failures=1,cool_down=10m,join_timeout=15m")
+    assert on.outcome().count("exit 0") == 3
+    assert sum(bool(each.said("joins again within")) for each in on.launchers) == 2
 
 
 def test_agent_that_was_excluded_from_its_start_ends_when_the_job_pauses(on):

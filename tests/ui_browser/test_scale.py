@@ -76,7 +76,7 @@ def test_the_page_stays_small_and_quick(open_page: OpenPage, crowded: RaftkvClus
     expect(page.get_by_text("11 of 1,000 leases")).to_be_visible()
     sizes.append((elements(page), cpu_s()))
     page.goto(f"http://{endpoint}/ui/#/job?name=large")
-    expect(page.get_by_text("1,000 ranks at work")).to_be_visible()
+    expect(page.get_by_text("1,000 ranks running")).to_be_visible()
     expect(page.get_by_text("1\N{EN DASH}50 of 1,000 ranks")).to_be_visible()
     page.get_by_role("button", name="Next").click()
     expect(page.get_by_role("rowheader", name="99", exact=True)).to_be_visible()

@@ -108,10 +108,16 @@ def test_a_job_shows_rounds_ranks_barriers_and_checkpoints(open_page: OpenPage, 
     page = open_page(furnished.endpoints[0], "job?name=mnist")
     expect(page.locator(".timeline rect.work")).to_have_count(1)
     assert row(page, "Rounds of the job, the newest first", "1")[7] == "gpu-3 failed: CUDA error"
-    assert row(page, "Ranks of the job and the nodes that have them", "7")[1:3] == ["gpu-7", "at work"]
+    assert row(page, "Ranks of the job and the nodes that have them", "7")[1:3] == ["gpu-7", "running"]
     assert row(page, "Barriers of the world", "weights-are-there")[1:] == ["open", "5 of 8", "5 (gpu-5), 6 (gpu-6), 7 (gpu-7)"]
-    assert row(page, "Checkpoints of the job, the newest first", "2,000")[1:] == ["being written", "5 of 8", "2", "5, 6, 7"]
-    assert row(page, "Checkpoints of the job, the newest first", "1,000")[1] == "whole"
+    assert row(page, "Checkpoints of the job, the newest first", "2,000")[1:] == [
+        "being written",
+        "5 of 8",
+        "2",
+        "\N{EN DASH}",
+        "5, 6, 7",
+    ]
+    assert row(page, "Checkpoints of the job, the newest first", "1,000")[1::3] == ["complete", "s3://runs/1000"]
 
 
 def test_a_quorum_shows_its_groups_and_the_job_leads_to_it(open_page: OpenPage, furnished: RaftkvCluster) -> None:

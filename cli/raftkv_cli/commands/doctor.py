@@ -16,6 +16,7 @@ from raftkv_cli.formats.terminal import visible
 from raftkv_cli.inspection import cluster_checks, member_checks
 from raftkv_cli.inspection.facts import ClusterFacts
 from raftkv_cli.inspection.gather import inspect_cluster
+from raftkv_cli.inspection.jobs import inspect_jobs
 from raftkv_cli.processes.signals import run_interruptible
 
 COLOURS = {Severity.CRITICAL: "red", Severity.WARNING: "yellow", Severity.NOTE: "cyan"}
@@ -40,7 +41,8 @@ def doctor(cli: CliContext, /, *, hashes: bool) -> None:
         raise click.UsageError("doctor supports the formats simple and json")
     with cli.working_on("inspecting"):
         cluster = run_interruptible(inspect_cluster(cli, hashes=hashes))
-    findings = diagnose(cluster)
+        of_jobs = [] if cluster.leader is None else run_interruptible(inspect_jobs(cli))
+    findings = diagnose(cluster) + of_jobs
     if cli.settings.write_out == "json":
         click.echo(json.dumps([_row(finding) for finding in findings]))
     else:
@@ -117,4 +119,5 @@ def _print(cluster: ClusterFacts, findings: list[Finding]) -> None:
             )
     responses = f"{len(cluster.responding)} of {len(cluster.members)} members responded"
     checks = len(cluster_checks.CHECKS) + len(member_checks.CHECKS)
-    click.echo(f"{responses}; {checks} groups of checks; " + (f"{len(findings)} findings" if findings else "nothing found"))
+    found = {0: "nothing found", 1: "1 finding"}.get(len(findings), f"{len(findings)} findings")
+    click.echo(f"{responses}; {checks} groups of checks; {found}")

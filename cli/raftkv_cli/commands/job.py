@@ -8,14 +8,15 @@ from typing import TYPE_CHECKING
 
 import click
 
-from raftkv.errors import JobNotFoundError, RaftKVError, RoundOverError, UnimplementedError
+from raftkv.errors import JobInUseError, JobNotFoundError, RaftKVError, RoundOverError, UnimplementedError
+from raftkv.job_account import listed
 from raftkv.membership import loss_warning
 from raftkv.pb import rendezvous as pb
 from raftkv_cli.cli_context import CliContext, with_cli_context
 from raftkv_cli.command import Group
 from raftkv_cli.commands.job_check import check
 from raftkv_cli.commands.job_config import config
-from raftkv_cli.formats.job import JobDetails, JobHistory, JobList, WorkerSteps
+from raftkv_cli.formats.job import JobDetails, JobHistory, JobList, JobStacks, WorkerSteps
 from raftkv_cli.formats.terminal import echo
 from raftkv_cli.options.parameter_types import DURATION, Number
 
@@ -28,6 +29,7 @@ NO_HEARTBEATS = (
     "no worker of {} has reported a step. Workers report steps with `with client.job().steps() as steps: steps.done(step)` "
     "in the training loop"
 )
+NO_STACKS = "no stacks from {}: a node answers while its torchrun runs, with raftkv 0.5 or later and diagnosis=cluster"
 NO_WORLD = "job {0} has no running world, so it got no notice. `raftkv job show {0}` shows its state"
 SUCCEEDED = (
     "job {} has succeeded, so it stays closed. Another run needs another name. If it has ended too early, add --succeeded"
@@ -128,6 +130,32 @@ def job_history(cli: CliContext, /, *, name: str) -> None:
     cli.show(cli.call(fetch))
 
 
+@job.command("stacks", tabular=True, examples="raftkv job stacks mnist")
+@click.argument("name", metavar="JOB")
+@click.option("--wait", type=DURATION, default="5s", show_default=True, help="How long the nodes have to answer.")
+@with_cli_context
+def stacks(cli: CliContext, /, *, name: str, wait: float) -> None:
+    """Show where the workers of torchrun are now, the rarest stack first.
+
+    The script needs no change. The user needs permission to write the job.
+    """
+    from raftkv.client.jobs.live_stacks import collect_stacks
+
+    async def fetch(client: "Client") -> JobStacks:
+        await _existing(client, name)
+        world = await client.rendezvous(name).world()
+        if not world.nodes:
+            raise click.ClickException(f"job {name} has no workers yet. `raftkv job show {name}` shows what it waits for")
+        found, silent = await collect_stacks(client, name, [each.node for each in world.nodes], wait)
+        if not found:
+            raise click.ClickException(NO_STACKS.format(listed(silent) or "any node"))
+        if silent:
+            echo(f"Warning: {NO_STACKS.format(listed(silent))}", err=True)
+        return JobStacks(pb.RoundEnd(round=world.round, stacks=found))
+
+    cli.show(cli.call(fetch))
+
+
 @job.command(
     "steps",
     tabular=True,
@@ -208,13 +236,31 @@ def reopen(cli: CliContext, /, *, name: str, succeeded: bool) -> None:
     _show(cli, JobDetails(status))
 
 
-@job.command("remove", examples="raftkv job remove mnist")
+@job.command("remove", examples="raftkv job remove mnist resnet")
 @click.argument("name", metavar="JOB")
+@click.argument("others", metavar="[JOB]...", nargs=-1)
 @with_cli_context
-def remove(cli: CliContext, /, *, name: str) -> None:
-    """Remove a job that is closed or has no nodes, with its checkpoints and keys."""
-    cli.call(lambda client: client.rendezvous(name).remove())
-    cli.write(b"Job %s removed\n" % name.encode())
+def remove(cli: CliContext, /, *, name: str, others: tuple[str, ...]) -> None:
+    """Remove jobs that are closed or have no nodes, with their checkpoints and keys.
+
+    If one is missing or in use, the others are still removed, and the exit code is 1.
+    """
+
+    async def remove_each(client: "Client") -> list[str]:
+        problems = []
+        for each in dict.fromkeys((name, *others)):
+            try:
+                await client.rendezvous(each).remove()
+            except (JobNotFoundError, JobInUseError) as error:
+                if not others:
+                    raise
+                problems.append(f"{each}: {error}")
+            else:
+                cli.write(b"Job %s removed\n" % each.encode())
+        return problems
+
+    if problems := cli.call(remove_each):
+        raise click.ClickException("; ".join(problems))
 
 
 @job.command(

@@ -194,7 +194,10 @@ def _headline(cluster: ClusterFacts) -> "Text":
             jobs = newest.metrics.value("raftkv_jobs", phase="GATHERING") + newest.metrics.value("raftkv_jobs", phase="FORMED")
     known = _text(f"leader {leader.name}") if leader is not None else _text("no leader", "bold red")
     members = f"{len(cluster.responding)}/{len(cluster.members)} members"
-    return known + f"   {members}   revision {revision}   {keys} keys   {jobs:.0f} jobs"
+    return (
+        known
+        + f"   {members}   revision {revision}   {keys} {'key' if keys == 1 else 'keys'}   {jobs:.0f} {'job' if jobs == 1 else 'jobs'}"
+    )
 
 
 def _table(rates: CounterRates, width: int) -> "Table":

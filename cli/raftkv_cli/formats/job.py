@@ -6,6 +6,7 @@ from datetime import datetime, timedelta
 from typing import Any
 
 from raftkv.client.jobs.stacks import format_stacks
+from raftkv.job_account import account, line_of
 from raftkv.pb import rendezvous as pb
 from raftkv_cli.formats.printable import Field, OutputStyle, Tabular, columns, message_value
 
@@ -128,10 +129,10 @@ class JobDetails(Tabular):
     history: pb.HistoryResponse | None = None
 
     def table(self) -> tuple[list[str], Rows]:
-        return ["FIELD", "VALUE"], [[name, str(value)] for name, value in self.fields()]
+        return ["FIELD", "VALUE"], [[name, str(value)] for name, value in self._for_people()]
 
     def lines(self, style: OutputStyle) -> Iterator[bytes]:
-        yield from columns([[f"{name}:", str(value)] for name, value in self.fields()])
+        yield from columns([[f"{name}:", str(value)] for name, value in self._for_people()])
         if self.world is not None and self.message.world_size:
             yield b""
             if self.steps is not None and self.steps.workers:
@@ -141,6 +142,16 @@ class JobDetails(Tabular):
             else:
                 ranks = [[str(rank), node.node, node.address, _done(node)] for rank, node in enumerate(self.world.nodes)]
                 yield from columns(style.cells([["RANK", "NODE", "ADDRESS", "NOTE"], *ranks]))
+
+    def _for_people(self) -> Iterator[Field]:
+        """Adds the account. Without steps, a job that hangs would seem to work all the time, so it gets no goodput."""
+        without_steps = self.history is not None and self.history.without_steps
+        for name, value in self.fields():
+            if not (without_steps and name in {"Goodput", "TimeLost", "BetweenFailures"}):
+                yield name, value
+        if self.history is not None:
+            for finding in account(self.message, self.history):
+                yield "Diagnosis", line_of(finding)
 
     def _workers(self, world: pb.WorldResponse, steps: pb.JobSteps) -> Iterator[list[str]]:
         """Yields rows by rank. If the list of workers is complete, nodes without heartbeats get a row, too."""
@@ -221,6 +232,30 @@ class JobHistory(Tabular):
             yield from (("Round", ended.round), ("Reason", ended.reason))
             if ended.handover:
                 yield "Handover", ended.handover
+
+    def value(self) -> object:
+        return message_value(self.message)
+
+
+@dataclass(frozen=True, slots=True)
+class JobStacks(Tabular):
+    """Where the workers are."""
+
+    message: pb.RoundEnd
+
+    def table(self) -> tuple[list[str], Rows]:
+        rows = [
+            [str(each.workers), ", ".join(map(str, each.ranks)), each.text.rpartition("\n")[2]] for each in self.message.stacks
+        ]
+        return ["WORKERS", "RANKS", "INNERMOST CALL"], rows
+
+    def lines(self, style: OutputStyle) -> Iterator[bytes]:
+        for line in format_stacks(self.message.stacks).splitlines():
+            yield from columns([[line]])
+
+    def fields(self) -> Iterator[Field]:
+        for each in self.message.stacks:
+            yield from (("Workers", each.workers), ("Ranks", ", ".join(map(str, each.ranks))), ("Stack", each.text))
 
     def value(self) -> object:
         return message_value(self.message)

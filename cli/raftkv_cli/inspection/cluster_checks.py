@@ -50,13 +50,19 @@ def check_responding(cluster: ClusterFacts) -> Iterator[Finding]:
             )
         elif "TLS" in member.error or "certificate" in member.error:
             yield replace(
-                health_rules.unreachable(member.name, f"TLS fails at {member.endpoint}: {member.error}"),
+                health_rules.unreachable(member.name, _failure("TLS fails", member)),
                 advice=next(advice for cause, advice in TLS_ADVICE if cause in member.error),
             )
         elif member.never_started:
             yield health_rules.not_started(member.name, member.id)
         else:
-            yield health_rules.unreachable(member.name, f"it does not respond at {member.endpoint}: {member.error}")
+            yield health_rules.unreachable(member.name, _failure("it does not respond", member))
+
+
+def _failure(what: str, member: MemberFacts) -> str:
+    """Names the address once, although the error has it too, and so has the name of an unknown member."""
+    reason = member.error.rpartition(f"{member.endpoint.rpartition('://')[2]}: ")[2]
+    return f"{what}: {reason}" if member.name == member.endpoint else f"{what} at {member.endpoint}: {reason}"
 
 
 def check_unread(cluster: ClusterFacts) -> Iterator[Finding]:

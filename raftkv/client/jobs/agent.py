@@ -22,6 +22,7 @@ from raftkv.client.jobs.calls import HISTORY, LOOK, STEPS, change
 from raftkv.client.jobs.participant import Participant, Round
 from raftkv.client.jobs.stacks import format_stacks
 from raftkv.errors import DeadlineExceededError, JobNotFoundError, NodeExcludedError, RaftKVError, RoundOverError
+from raftkv.job_account import lacks_nodes
 from raftkv.pb import rendezvous as pb
 from raftkv.recipes.arguments import optional_seconds, seconds
 
@@ -105,7 +106,7 @@ class NodeAgent:
                     raise
                 cool_down_s = status.settings.cool_down_ms / 1000
                 if not waiting:
-                    if timeout is not None and cool_down_s >= timeout and _lacks_nodes(status):
+                    if timeout is not None and cool_down_s >= timeout and lacks_nodes(status):
                         raise  # the others would give up first, so only a replacement can help
                     limits = ((restarts, max_restarts), (status.restarts, status.settings.max_restarts))
                     if any(_lacks_restarts(status, used=used, limit=limit) for used, limit in limits):
@@ -322,11 +323,6 @@ class NodeAgent:
             request = pb.PreemptRequest(job=self.participant.job, reason="to let nodes in", token=token, grow=True)
             await self._calls.call(change("Preempt"), request)
         self._making_room = False
-
-
-def _lacks_nodes(status: pb.JobStatus) -> bool:
-    needed = min(status.sizes, default=status.settings.min_nodes)
-    return status.phase == pb.GATHERING and status.ready + status.awaited < needed
 
 
 def _lacks_restarts(status: pb.JobStatus, *, used: int, limit: int) -> bool:

@@ -30,7 +30,7 @@ def slurm_attempt() -> pb.Attempt:
 async def step_began_after_end(calls: JobClient, job: str) -> bool:
     """Whether a job was closed before this step began. It compares two ages, so this node's clock may be wrong."""
     for _ in range(RECORD_POLLS):  # the leader records the time shortly after the end
-        history = await calls.call(HISTORY, pb.HistoryRequest(job=job))
+        history = await calls.call(HISTORY, pb.HistoryRequest(job=job, brief=True))
         if history.closed_seconds:
             return history.closed_seconds > _step_age_s()
         if (await calls.call(LOOK, pb.LookRequest(job=job))).standing.phase != pb.CLOSED:

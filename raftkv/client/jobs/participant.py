@@ -43,6 +43,7 @@ from raftkv.errors import (
     RoundOverError,
     UnimplementedError,
 )
+from raftkv.job_account import ROUND_START_MS
 from raftkv.pb import rendezvous as pb
 from raftkv.recipes.arguments import optional_seconds
 from raftkv.recipes.lease_term import LeaseState
@@ -52,8 +53,6 @@ DEFAULT_TTL_S = 10
 """Seconds without a keepalive after which a node counts as dead."""
 DISCONNECT_GRACE_S = 0.5
 """Seconds for which a node counts as alive after its connection has closed: enough to reconnect to another member."""
-ROUND_START_MS = 1 << 41
-"""Times of failures count from the moment at which the node got its rank, so that no clocks are compared. This is that moment."""
 
 _LOG = logging.getLogger(__name__)
 
@@ -458,6 +457,11 @@ class Participant:
         if self.replaced:
             raise NodeReplacedError
 
+    def _set_error(self, error: str, *, on_all_workers: bool) -> None:
+        """Sets the exception that goes with the next failure, so that the cluster can compare those of all nodes."""
+        self._join.error = error
+        self._join.error_on_all_workers = on_all_workers
+
     def _warn(self, text: str) -> None:
         if text and text not in self._warnings:
             self._warnings.append(text)
@@ -504,6 +508,8 @@ class Participant:
             failed_at_ms=failed_at_ms,
             incarnation=self._join.incarnation,
         )
+        if kind == pb.ReportRequest.FATAL:
+            request.error, request.error_on_all_workers = self._join.error, self._join.error_on_all_workers
         if together and self.status is not None and self.status.rules >= 4 and not self._reporting.locked():
             return (await self._report_together("Report", request, None)).standing
         return await self._request("Report", request)

@@ -8,6 +8,7 @@ from collections.abc import Iterable
 from raftkv.pb.rendezvous import Stack
 
 MAX_FRAMES = 24
+MAX_NAMED = 16
 MAX_BYTES = 4000
 _WAITS_FOR_OTHERS = re.compile(r"torch/(distributed/(?!elastic/|checkpoint/)|autograd/|nn/parallel/)|jax/_src/|multihost_utils")
 """Files whose functions, as the innermost call, mostly wait for other workers. DDP waits in the backward pass."""
@@ -22,6 +23,24 @@ def stack_of(thread: int) -> tuple[str, bool]:
     text = "\n".join(f'File "{code.co_filename}", line {line}, in {code.co_name}' for code, line in reversed(calls))
     waits = _WAITS_FOR_OTHERS.search(innermost.f_code.co_filename) or any(code.co_name == "stop_at" for code, _ in calls)
     return text.encode(errors="replace")[-MAX_BYTES:].decode(errors="ignore"), bool(waits)
+
+
+def merge_stacks(stacks: Iterable[Stack]) -> list[Stack]:
+    """Merges equal stacks. The rarest comes first, and of equally rare ones that which does not wait for other workers."""
+    groups: dict[str, list[tuple[int, str]]] = {}
+    for stack in stacks:
+        groups.setdefault(stack.text, []).extend(zip(stack.ranks, stack.nodes, strict=False))
+    merged = []
+    for text, group in groups.items():
+        named = sorted(group)[:MAX_NAMED]
+        merged.append(
+            Stack(text=text, workers=len(group), ranks=[rank for rank, _ in named], nodes=[node for _, node in named])
+        )
+
+    def order(stack: Stack) -> tuple[int, bool, list[int]]:
+        return stack.workers, bool(_WAITS_FOR_OTHERS.search(stack.text.rpartition("\n")[2])), list(stack.ranks)
+
+    return sorted(merged, key=order)
 
 
 def format_stacks(stacks: Iterable[Stack]) -> str:

@@ -5,8 +5,9 @@ its subscribers.
 """
 
 from asyncio import Future, get_running_loop
-from collections.abc import AsyncGenerator, Callable, Iterable
+from collections.abc import AsyncGenerator, Callable, Iterable, Sequence
 from functools import lru_cache
+from itertools import islice
 from typing import Any
 
 from raftkv.clock import unix_time
@@ -40,7 +41,7 @@ from raftkv.server.state.jobs.barriers import barrier_topic
 from raftkv.server.state.jobs.checkpoints import saves_again
 from raftkv.server.state.jobs.handovers import changes_nothing
 from raftkv.server.state.jobs.keys import check_name, job_prefix
-from raftkv.server.state.jobs.status import job_status, node_status
+from raftkv.server.state.jobs.status import MAX_SIMILAR_JOBS, attendance, job_status, node_status, similar_jobs
 from raftkv.server.state.jobs.validation import check_report
 from raftkv.server.state.mvcc.sliced_work import SlicedWork, begin
 from raftkv.server.stragglers import goodput
@@ -51,8 +52,6 @@ MAX_REQUEST_BYTES = 64 * 1024
 """Limit for all requests of this service."""
 COST_BYTES = 1024
 """Bytes that each request of _TAKE_ROOM counts for the space quota in addition to its size."""
-MAX_NAMED = 100
-"""Missing nodes in a response, and excluded ones."""
 _TAKE_ROOM = {"join", "barrier", "announce", "hand_over"}
 
 _STANDING = tag(pb.RendezvousResponse, "standing")
@@ -75,6 +74,7 @@ class RendezvousService:
         self._rejoins = Rejoins(replica, self._response)
         self._reports = NodeReportBatcher(replica, self._response)
         self._new_rules: Reply[Any] | None = None
+        self._attendance: dict[tuple[str, int], tuple[pb.HistoryResponse, Sequence[str]]] = {}
         self._join = self._change("join")
         self._arrive = self._change("barrier")
         self._leader_monitor = LeaderMonitor(lambda: replica.leader, replica.watches.loop, election_timeout_s)
@@ -283,19 +283,26 @@ class RendezvousService:
             job = self._rendezvous.jobs.get(request.job)
             if job is None:
                 return pb.HistoryResponse(header=self._header())
-            working_s, lost_s = goodput.totals(job.goodput, round(1000 * unix_time()))
-            return pb.HistoryResponse(
-                header=self._header(),
-                rounds=self._rendezvous.history(job),
-                missing=job.missing()[:MAX_NAMED],
-                excluded=sorted(job.excluded)[:MAX_NAMED],
-                working_seconds=working_s,
-                lost_by_cause=lost_s,
-                spans=job.goodput.spans,
-                closed_seconds=_closed_seconds(job),
-            )
+            response = pb.HistoryResponse(header=self._header(), closed_seconds=_closed_seconds(job))
+            nodes, similar = self._attendance_of(job)
+            response.MergeFrom(nodes)
+            response.without_steps = not job.has_steps
+            response.similar_jobs.extend(islice((name for name in similar if self._may_read(call, name)), MAX_SIMILAR_JOBS))
+            if not request.brief:
+                response.working_seconds, lost_s = goodput.totals(job.goodput, round(1000 * unix_time()))
+                response.lost_by_cause.CopyFrom(pb.LostTime(**lost_s))
+                response.rounds.extend(self._rendezvous.history(job))
+                response.spans.extend(job.goodput.spans)
+            return response
 
         return self._replica.read(work)
+
+    def _attendance_of(self, job: Job) -> tuple[pb.HistoryResponse, Sequence[str]]:
+        """Also returns the similar jobs. Each waiting node requests both, and computing them visits all nodes and jobs."""
+        key = (job.name, self._replica.store.revision)
+        if key not in self._attendance:
+            self._attendance = {key: (attendance(job), similar_jobs(job, self._rendezvous.jobs.values()))}
+        return self._attendance[key]
 
     def _checkpoints(self, request: pb.CheckpointsRequest) -> pb.CheckpointsResponse:
         response = pb.CheckpointsResponse(header=self._header())
@@ -312,11 +319,8 @@ class RendezvousService:
     def _list(self, call: Call) -> pb.ListResponse:
         response = pb.ListResponse(header=self._header())
         for name, job in sorted(self._rendezvous.jobs.items()):
-            try:
-                self._check(call, name)
-            except NotAllowedError:
-                continue
-            response.jobs.append(job_status(job))
+            if self._may_read(call, name):
+                response.jobs.append(job_status(job))
         return response
 
     def _world(self, request: pb.WorldRequest) -> pb.WorldResponse:
@@ -335,6 +339,13 @@ class RendezvousService:
     def _check(self, call: Call, job: str) -> None:
         """Raises an error if the caller may not read the keys of the job."""
         self._authorizer.check_stream(call, _all_keys(job))
+
+    def _may_read(self, call: Call, job: str) -> bool:
+        try:
+            self._check(call, job)
+        except NotAllowedError:
+            return False
+        return True
 
     def _header(self) -> ResponseHeader:
         header = ResponseHeader(revision=self._replica.store.revision)

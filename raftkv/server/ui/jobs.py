@@ -11,12 +11,14 @@ from typing import Any, Final, cast
 
 from raftkv.clock import unix_time
 from raftkv.errors import RequestError
+from raftkv.job_account import account, line_of
 from raftkv.pb.rendezvous import BarrierResponse, Goodput, JobSettings, Outcome, Phase, RankOrder
 from raftkv.server.gateway.routes import GatewayRoute
 from raftkv.server.replica.replica import Replica
 from raftkv.server.rpc.method import Call, RpcMethod
 from raftkv.server.state.jobs import Job
 from raftkv.server.state.jobs.job import World, WorldBarrier
+from raftkv.server.state.jobs.status import MAX_SIMILAR_JOBS, attendance, job_status, similar_jobs
 from raftkv.server.state.mvcc.sliced_work import SLICE_ROWS, SlicedWork
 from raftkv.server.stragglers.goodput import totals
 from raftkv.server.ui.api import Json, QueryAuthorizer, QueryParameters
@@ -89,6 +91,8 @@ class JobsView:
                 **summary(job),
                 "settings": settings_of(job.settings),
                 "rounds": rounds,
+                "account": self._account(call, job),
+                "has_steps": job.has_steps,
                 "goodput": goodput(job, round(1000 * unix_time())),
                 "states": states(job),
                 "offset": offset,
@@ -96,12 +100,22 @@ class JobsView:
                 "without_rank": without_rank(job),
                 "excluded": excluded(job),
                 "barriers": barriers(job),
-                "checkpoints": checkpoints(job),
+                "checkpoints": [{**each, "path": self._path(job, each["step"])} for each in checkpoints(job)],
                 "writing": being_written(job),
                 "steps": steps,
                 "quorum": self._quorums.id_of(call, name),
             }
         }
+
+    def _account(self, call: Call, job: Job) -> list[str]:
+        history = attendance(job)
+        readable = (name for name in similar_jobs(job, self._jobs.values()) if self._authorizer.may_read_job(call, name))
+        history.similar_jobs.extend(islice(readable, MAX_SIMILAR_JOBS))
+        return [line_of(each) for each in account(job_status(job), history)]
+
+    def _path(self, job: Job, step: int) -> str:
+        """The location of a checkpoint's first shard."""
+        return next((shard.location for shard in self._replica.machine.rendezvous.shards(job, step, 0)), "")
 
     async def _step_state(self, call: Call, name: str) -> Json | None:
         """Returns the progress of the workers, or None if it is unknown."""

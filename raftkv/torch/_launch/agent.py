@@ -37,11 +37,13 @@ from raftkv.client.jobs.agent import NodeAgent
 from raftkv.client.loop_thread import run_on_loop
 from raftkv.clock import SystemClock, unix_time
 from raftkv.errors import RaftKVError
+from raftkv.job_account import printable
 from raftkv.log_line import log_line
 from raftkv.pb import rendezvous as pb
 from raftkv.preloaded.server import worker_behind
+from raftkv.torch._launch.diagnosis import Diagnosis
+from raftkv.torch._launch.failures import POLL_S, WorkerFailure
 from raftkv.torch._launch.kept_workers import KeptWorkers
-from raftkv.torch._launch.launcher import POLL_S, WorkerFailure, first_failure
 from raftkv.torch._launch.signals import NoticeSignals
 
 REPORT_S = 30
@@ -138,7 +140,7 @@ class AgentHooks:
     def __init__(
         self,
         agent: Any,
-        host: str,
+        diagnosis: Diagnosis,
         signals: NoticeSignals,
         after_signal: Callable[[signal.Signals], None],
         shutdown_timeout_s: float | None,
@@ -159,7 +161,7 @@ class AgentHooks:
         self._stay_timeout_s = stay_timeout_s
         self.state = State.STOPPED
         self._agent = agent
-        self._host = host
+        self._diagnosis = diagnosis
         self._signals = signals
         self._after_signal = after_signal
         self._finish = finish
@@ -177,7 +179,7 @@ class AgentHooks:
         """Set from the first round on."""
         self._finish_by: float | None = None
         """After another node has failed the job: when the workers are stopped."""
-        self._kept = KeptWorkers() if sys.platform == "linux" else None
+        self._kept = KeptWorkers(diagnosis.workers.observers) if sys.platform == "linux" else None
         self._lifelines: dict[int, Lifeline] = {}
         """By process id."""
         self.failure: WorkerFailure | None = None
@@ -212,12 +214,19 @@ class AgentHooks:
         status, world = self._node.participant.status, self._node.participant.round
         if status is None or world is None or status.outcome != pb.FAILED:
             return False
-        if status.round != world.number or " failed: " not in status.reason:
-            return False
-        if self._finish_by is None:
+        if self._finish_by is None:  # a corrected reason does not shorten their time
+            if status.round != world.number or " failed: " not in status.reason:
+                return False
             self._finish_by = CLOCK.now() + self._shutdown_timeout_s
-            log_line(f"{status.reason}. The workers of this node have shutdown_timeout={self._shutdown_timeout_s:g} s to end")
+            limit = f"shutdown_timeout={self._shutdown_timeout_s:g} s"
+            log_line(f"{printable(status.reason)}. The workers of this node have {limit} to end")
+            self._examine_workers()
         return CLOCK.now() < self._finish_by
+
+    def _examine_workers(self) -> None:
+        """After a failure on another node, whose cause may be here."""
+        if self._node is not None and self.failure is None and self.state in {State.RUNNING, State.EXITED}:
+            self._diagnosis.examine(self._node.participant)
 
     def _on_status(self, _status: pb.JobStatus) -> None:
         with suppress(RuntimeError):  # it is released already
@@ -236,12 +245,14 @@ class AgentHooks:
 
     @_signals_deferred()
     def _start_workers(self, group: Any) -> dict[int, int]:
+        self._diagnosis.begin_round([each.global_rank for each in group.workers])
         with nullcontext() if self._kept is None else self._kept.starting():
             pids: dict[int, int] = self._start(group)
         workers = getattr(self._agent, "_pcontext", None)  # only LocalElasticAgent has it
         if workers is None:
             return pids
         self.state = State.RUNNING
+        self._diagnosis.running = lambda: _running(workers)
         are_programs = hasattr(workers, "subprocess_handlers")  # not functions: each has a process group
         if are_programs and sys.platform == "linux":
             self._release_lifelines(self._lifelines.keys() - pids.values())  # of kept workers that have died since
@@ -250,8 +261,7 @@ class AgentHooks:
 
         def report_and_close(death_sig: signal.Signals | None = None, timeout: float = SHUTDOWN_TIMEOUT_S) -> None:
             if are_programs and workers._failures:
-                failures = {group.workers[local].global_rank: each for local, each in workers._failures.items()}
-                self._report_failure(first_failure(failures, self._host))
+                self._report_exits(workers._failures)
                 self._hand_over()
             if isinstance(sys.exception(), SignalException) or self.state in {State.NOTIFIED, State.SIGNALLED}:
                 timeout = self._shutdown_timeout_s
@@ -259,6 +269,11 @@ class AgentHooks:
 
         workers.close = report_and_close
         return pids
+
+    def _report_exits(self, failed: dict[int, Any]) -> None:
+        """`failed`: torch's ProcessFailures, by local rank."""
+        if self.failure is None and (failure := self._diagnosis.workers.first_failure(failed, self._diagnosis.running())):
+            self._report_failure(failure)
 
     def _report_failure(self, failure: WorkerFailure) -> None:
         if self.failure is not None or self._node is None or self.state in {*_ENDED, State.SIGNALLED}:
@@ -270,7 +285,7 @@ class AgentHooks:
             # Without a restart, the handler's `shutdown` fails the job instead.
             others_save = status is None or status.stoppable or status.HasField("handover")
             if others_save or self._agent._remaining_restarts > 0:
-                _report(participant.fail(self.failure.text, failed_at=self.failure.at_ms / 1000))
+                _report(self._diagnosis.report(participant, failure))
         elif status.phase != pb.CLOSED and not status.reason.startswith("worker failed"):
             self._agent._remaining_restarts += 1  # the end of the round made them fail, and would have cost no restart
 
@@ -280,10 +295,13 @@ class AgentHooks:
         with _signal_unmasked():
             result = self._monitor(group)
         if result.failures:
-            self._report_failure(first_failure(result.failures, self._host))
+            failed = result.failures
+            self._report_exits(
+                {each.local_rank: failed[each.global_rank] for each in group.workers if each.global_rank in failed}
+            )
         elif result.state in {WorkerState.FAILED, WorkerState.UNHEALTHY}:  # such as a worker in uninterruptible sleep
-            text = f"torch reports the workers on {self._host} as {result.state.name.lower()}"
-            self._report_failure(WorkerFailure(text, round(1000 * unix_time())))
+            text = f"torch reports the workers on {self._diagnosis.workers.host} as {result.state.name.lower()}"
+            self._report_failure(WorkerFailure(text, unix_time()))
         elif result.state == WorkerState.HEALTHY and self._have_stopped():
             result = RunResult(WorkerState.SUCCEEDED, return_values={each.global_rank: None for each in group.workers})
         if result.state != WorkerState.SUCCEEDED or self._node is None or self.state in _ENDED:
@@ -329,6 +347,7 @@ class AgentHooks:
 
     def _stop_workers(self, *args: Any, **options: Any) -> None:
         """Called between two worlds. When the agent ends, torch calls `_shutdown` alone."""
+        self._examine_workers()
         self._hand_over()
         self.state = State.RESTARTING
         self._stop_group(*args, **options)
@@ -410,7 +429,8 @@ class AgentHooks:
 def _running(workers: Any) -> dict[int, int]:
     """The ids of the processes of torch's PContext that have not ended, by local rank."""
     if hasattr(workers, "subprocess_handlers"):
-        return {local: each.proc.pid for local, each in workers.subprocess_handlers.items() if each.proc.poll() is None}
+        handlers = dict(workers.subprocess_handlers)  # a request for stacks calls this on another thread
+        return {local: each.proc.pid for local, each in handlers.items() if each.proc.poll() is None}
     return {local: each.pid for local, each in enumerate(workers._pc.processes) if each.is_alive()}
 
 

@@ -18,7 +18,7 @@ import signal
 import socket
 import sys
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
-from contextlib import asynccontextmanager, contextmanager
+from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
 from functools import partial
 from typing import Any, NamedTuple
 
@@ -27,6 +27,7 @@ from torch.distributed.elastic.multiprocessing.errors import ChildFailedError
 from torch.distributed.elastic.rendezvous import (
     RendezvousClosedError,
     RendezvousConnectionError,
+    RendezvousError,
     RendezvousHandler,
     RendezvousInfo,
     RendezvousParameters,
@@ -47,6 +48,7 @@ from raftkv.client.jobs.outbox import FINISH_TIMEOUT
 from raftkv.client.jobs.participant import Participant
 from raftkv.client.jobs.relay import Relay
 from raftkv.client.jobs.rendezvous import unique_node_name
+from raftkv.client.jobs.waiting import explained, loopback_hint
 from raftkv.client.jobs.worker import RELAY
 from raftkv.client.loop_thread import run_on_loop
 from raftkv.client.transport.endpoint import parse_endpoints
@@ -67,8 +69,9 @@ from raftkv.pb import rendezvous as pb
 from raftkv.preloaded.server import PreloadedServer
 from raftkv.tcpstore import Namespace
 from raftkv.torch._launch.agent import REPORT_S, AgentHooks, State
+from raftkv.torch._launch.diagnosis import Diagnosis
+from raftkv.torch._launch.failures import WorkerFailure
 from raftkv.torch._launch.launcher import (
-    WorkerFailure,
     calling_agent,
     command_of,
     is_whole_slurm_job,
@@ -145,6 +148,8 @@ class RaftkvRendezvous(RendezvousHandler):
         self._access = access if self._members is None else self._members.access
         self._host: str = parameters.local_addr or socket.getfqdn()
         options = Options(parameters.config, label)
+        self._diagnosis = Diagnosis(self._host, options, max_nodes=parameters.max_nodes)
+        self._min_nodes: int = parameters.min_nodes
         serves_all = options["master_addr"] == "rank0"
         address = self._host
         if serves_all and not parameters.local_addr and is_local_only(address):
@@ -202,6 +207,7 @@ class RaftkvRendezvous(RendezvousHandler):
                 self._close_store()
                 world = self._next_round()
                 client, participant, node, relay = self._joined().value
+                self._diagnosis.explain_cause(participant.status)
                 namespace = Namespace(self._job, f"{world.number}.{world.token}", self._store_ttl_s)
                 bound = self._bound if world.rank == 0 else None
                 lazy = world.identical_workers and world.rank > 0
@@ -259,6 +265,8 @@ class RaftkvRendezvous(RendezvousHandler):
             reported = False  # the lease will expire
         finally:
             self._leave()
+        if self._hooks is not None and isinstance(raised, ChildFailedError | RendezvousError):
+            self._diagnosis.print_last_lines(self._standing(), self._own_failure())
         if raised is None and self._hooks is not None and self._hooks.failure is not None and under_torchrun():
             raise SystemExit(f"raftkv: {self._hooks.failure.text}")  # torch raises nothing for unhealthy workers
         return reported
@@ -267,9 +275,10 @@ class RaftkvRendezvous(RendezvousHandler):
 
     def _hook_agent(self) -> None:
         if self._hooks is None and (agent := calling_agent()) is not None:
+            self._diagnosis.observe_workers()
             self._hooks = AgentHooks(
                 agent,
-                self._host,
+                self._diagnosis,
                 self._signals,
                 self._after_signal,
                 self._shutdown_timeout_s,
@@ -288,18 +297,19 @@ class RaftkvRendezvous(RendezvousHandler):
         began, hooks = CLOCK.now(), self._hooks
         agent = self._joined()
         left_s = max(0.0, round(self._join_timeout_s - (CLOCK.now() - began), 1))  # the error message has this number
-        text, at_ms = ("", 0) if hooks is None or hooks.failure is None else hooks.failure
+        failure = self._diagnosis.shared(agent.value.participant, self._own_failure())
         self._explain_restart(agent.value.participant)
         try:
             return self._wait_for(
                 agent.value.node.next_round(
                     timeout=left_s,
-                    failure=text,
-                    failed_at=at_ms / 1000,
+                    failure=failure.text,
+                    failed_at=failure.failed_at,
                     max_hangs=self._max_restarts,
                     restarts=0 if hooks is None else self._max_restarts - hooks.remaining_restarts,
                     max_restarts=self._max_restarts,
-                )
+                ),
+                left_s,
             )
         except errors.InvalidArgumentError:
             self._outcome_file = None  # the job has rejected this node
@@ -310,7 +320,7 @@ class RaftkvRendezvous(RendezvousHandler):
             raise
         except PreemptedError as error:
             if hooks is not None and hooks.state is State.INTERRUPTED:
-                return self._wait_for(agent.value.participant.next_round(timeout=left_s))
+                return self._wait_for(agent.value.participant.next_round(timeout=left_s), left_s)
             if not self._requeue_code:
                 self._check_own_run("is paused")
             self._leave()
@@ -334,15 +344,16 @@ class RaftkvRendezvous(RendezvousHandler):
         status, world = participant.status, participant.round
         if status is None or world is None or status.phase == pb.CLOSED or status.paused or status.token == world.token:
             return
-        log_line(f"round {world.number} has ended: {status.reason}")
-        if " died" in status.reason:
+        self._diagnosis.explain_end(world.number, status)
+        if " died" in status.reason and not status.reason.startswith("worker failed"):
             log_line(
                 f"a node also counts as dead if it stands still for {self._ttl_s} s, as in a suspended job. "
                 f"To outlast that without a restart, raise {label('ttl')}"
             )
 
-    def _wait_for(self, joining: Coroutine[Any, Any, Round]) -> Round:
+    def _wait_for(self, joining: Coroutine[Any, Any, Round], timeout_s: float) -> Round:
         agent = self._joined()
+        joining = explained(joining, agent.value.client, agent.value.participant, timeout_s)
         if self._finish_timeout_s:  # a spare has no other limit
             joining = agent.value.node.unless_unreachable(joining, self._join_timeout_s)
         return agent.run(joining if self._members is None else self._members.next_round(agent.value.participant.node, joining))
@@ -380,6 +391,7 @@ class RaftkvRendezvous(RendezvousHandler):
             self._outcome_file.record(status, unknown=unknown)
         if self._hooks is not None:
             self._hooks.dismiss_workers()
+        self._diagnosis.workers.close()
         if self._preloaded is not None:
             self._preloaded.close()
             self._preloaded = None
@@ -393,24 +405,41 @@ class RaftkvRendezvous(RendezvousHandler):
             return
         async with asyncio.timeout(REPORT_S):
             if (failure := self._final_failure(raised)) is not None:
-                await participant.fail(failure.text, fatal=True, failed_at=failure.at_ms / 1000)
+                await self._diagnosis.report(participant, failure, fatal=True)
             elif self._hooks is None and not self.is_closed():
                 await participant.succeed()
+        if self._hooks is not None:
+            await self._diagnosis.wait_for_cause(participant, failure)
+
+    def _own_failure(self) -> WorkerFailure | None:
+        return None if self._hooks is None else self._hooks.failure or self._diagnosis.suspicion
 
     def _final_failure(self, raised: BaseException | None) -> WorkerFailure | None:
         of_workers = None if self._hooks is None else self._hooks.failure
         if raised is None or (of_workers is not None and isinstance(raised, ChildFailedError)):
             return of_workers
-        return WorkerFailure(f"{type(raised).__name__}: {raised}".strip().splitlines()[0], round(1000 * unix_time()))
+        if self._hooks is not None and self.is_closed():  # the agent's own error only follows from that
+            return self._own_failure()
+        return WorkerFailure(f"{type(raised).__name__}: {raised}".strip().splitlines()[0], unix_time())
 
     def _joined(self) -> Resident[Agent]:
         if self._resident is None:
             if self._members is not None:
                 run_on_loop(self._members.enter(self._join_timeout_s))
-            take_part = partial(self._take_part, self._launcher, self._ranks)
-            agent = partial(_agent, self._access, take_part, self._node_agent, self._join_timeout_s)
-            self._resident = Resident(agent, f"agent of {self._job}")
+            self._resident = Resident(self._agent, f"agent of {self._job}")
         return self._resident
+
+    @asynccontextmanager
+    async def _agent(self) -> AsyncIterator[Agent]:
+        async with AsyncExitStack() as stack:
+            with loopback_hint(self._access.endpoints, self._min_nodes):
+                client = await stack.enter_async_context(connected(self._access, timeout=self._join_timeout_s))
+            diagnosing = await stack.enter_async_context(AsyncExitStack())  # its port stays open until the node has left
+            participant = await stack.enter_async_context(self._take_part(self._launcher, self._ranks, client))
+            if self._launcher is not None:
+                await diagnosing.enter_async_context(self._diagnosis.serving(client, participant))
+            relay = await stack.enter_async_context(Relay(participant))
+            yield Agent(client, participant, self._node_agent(participant), relay)
 
     def _standing(self) -> pb.Standing | None:
         return None if self._resident is None else self._resident.value.participant.standing
@@ -419,14 +448,6 @@ class RaftkvRendezvous(RendezvousHandler):
         if self._server is not None:
             self._server.close()
             self._server = None
-
-
-@asynccontextmanager
-async def _agent(
-    access: Access, take_part: Callable[[Client], Participant], node_agent: Callable[[Participant], NodeAgent], timeout_s: float
-) -> AsyncIterator[Agent]:
-    async with connected(access, timeout=timeout_s) as client, take_part(client) as participant, Relay(participant) as relay:
-        yield Agent(client, participant, node_agent(participant), relay)
 
 
 def _bound(host: str) -> socket.socket:

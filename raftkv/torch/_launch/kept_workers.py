@@ -16,6 +16,7 @@ from torch.distributed.elastic.multiprocessing import api as processes
 
 from raftkv.clock import SystemClock
 from raftkv.torch._launch.agent_link import END, WORLD, WorkerLinks
+from raftkv.torch._launch.observers import Observers
 
 CLOCK = SystemClock()
 
@@ -23,7 +24,8 @@ CLOCK = SystemClock()
 class KeptWorkers:
     """The workers of one agent that can stay. `workers` is always torch's SubprocessContext, and workers are local ranks."""
 
-    def __init__(self) -> None:
+    def __init__(self, observers: Observers | None) -> None:
+        self._observers = observers
         self._links = WorkerLinks()
         self._kept: dict[int, Any] = {}
         """torch's SubprocessHandlers, between two worlds."""
@@ -45,6 +47,8 @@ class KeptWorkers:
                     handler.close(signal.SIGKILL)
                     handler.proc.wait()
                 self._links.drop(local_rank_id)
+                if self._observers is not None:
+                    env |= self._observers.expect(local_rank_id, others["entrypoint"], now)
                 return start(env=env, local_rank_id=local_rank_id, **others)
             changes = {name: value for name, value in now.items() if before.get(name) != value}
             self._links.links[local_rank_id].send(WORLD, environment=changes, stdout=others["stdout"], stderr=others["stderr"])

@@ -82,7 +82,7 @@ MUTANTS = (
         "J7",
         "reports for an ended world are accepted",
         "raftkv.server.state.jobs.changes",
-        "JobChanges._report",
+        "JobChanges._report_in_world",
         "if job.token != request.token or not job.works(node):",
         "if not job.works(node):",
     ),

@@ -34,7 +34,7 @@ from raftkv.pb.rendezvous import (
     ReportRequest,
     Standing,
 )
-from raftkv.server.state.jobs import admission
+from raftkv.server.state.jobs import admission, links
 from raftkv.server.state.jobs.job import REPORTED, WORKER_FAILED, Cause, Job
 from raftkv.server.state.jobs.joins import Joins
 from raftkv.server.state.jobs.state_machine import JobStateMachine
@@ -133,9 +133,19 @@ class JobChanges:
         in_last_world = member is not None and job.last_token == request.token and node not in job.ready
         if request.kind == ReportRequest.FATAL and in_last_world and node not in job.succeeded:
             self._machine.fail(job, why, Cause(WORKER_FAILED, request.failed_at_ms, node))
+            if job.phase == CLOSED and node in job.members:
+                self._machine.count_error(job, node, request.error, on_all_workers=request.error_on_all_workers)
+            return job
+        if request.kind == ReportRequest.LINKS and job.rules >= 6:
+            if links.record(job, node, request.link_tests):
+                self._machine.write(job)
             return job
         if request.kind == ReportRequest.SIZES and job.rules >= 3:
             return self._limit_sizes(job, request)
+        return self._report_in_world(job, request, why)
+
+    def _report_in_world(self, job: Job, request: ReportRequest, why: str) -> Job:
+        node = request.node
         if job.token != request.token or not job.works(node):
             raise RoundOverError
         self._machine.progress(job, request.step)

@@ -1,7 +1,8 @@
 """Counts failed rounds and failing nodes against the limits of a job, and words the reasons of hangs."""
 
+from raftkv.job_account import SAME_ERROR, Evidence
 from raftkv.pb.rendezvous import RESTORING, SAVING, STARTUP, Hang
-from raftkv.server.state.jobs.job import WORKER_FAILED, Cause, Job
+from raftkv.server.state.jobs.job import DIED, REPORTED, WORKER_FAILED, Cause, Job, JobNode
 
 MAX_FAILURES = 256
 """Nodes whose failures are counted, for each job."""
@@ -49,6 +50,47 @@ def count_node(job: Job, node: str) -> str:
     if len(job.failures) > MAX_FAILURES:
         del job.failures[next(iter(job.failures))]
     return ""
+
+
+def count_error(job: Job, member: JobNode, error: str, *, on_all_workers: bool) -> bool:
+    """Compares the exception of a node of the last world with those of the others, once. Returns whether it was counted.
+
+    If all of several nodes have raised the same one, that is the reason, and the round counts for none of them.
+    """
+    if job.cause is None or job.cause.kind != WORKER_FAILED or member.error_token == job.last_token:
+        return False
+    same = job.same_error or {"text": error, "nodes": 0, "all_workers": True}
+    if not error or error != same["text"] or member.node not in job.last.ranks:
+        return False
+    member.error_token = job.last_token
+    same["nodes"] += 1
+    same["all_workers"] &= on_all_workers
+    job.same_error = same
+    if same["nodes"] == len(job.last.ranks) > 1:
+        who = "all ranks" if same["all_workers"] else "ranks on all nodes"
+        job.reason = with_limit(job, f"{who}{SAME_ERROR}{error}")
+        job.cause = Cause(REPORTED)
+    return True
+
+
+def explain_by_death(job: Job, node: str, why: str) -> bool:
+    """A lost connection can fail a job before the lease of the lost node ends. Returns whether the reason has changed.
+
+    That holds only while the node with the error is there, because after its exit a scheduler may kill the others.
+    """
+    cause = job.cause
+    if job.rules < 6 or cause is None or cause.evidence != Evidence.LOST_PEER:
+        return False
+    if node not in job.last.ranks or cause.node not in job.members:
+        return False
+    job.cause = Cause(DIED)
+    job.reason = f"{node} {why}; {job.reason}"
+    return True
+
+
+def with_limit(job: Job, reason: str) -> str:
+    """A corrected reason still begins with the limit that has failed the job."""
+    return f"{job.exceeded}: {reason}" if job.exceeded else reason
 
 
 def record_progress(job: Job) -> None:

@@ -25,6 +25,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple, Self, cast
 
+from raftkv.job_account import EVIDENCE_STEP_MS, ROUND_START_MS
 from raftkv.pb.rendezvous import (
     CLOSED,
     FORMED,
@@ -50,7 +51,7 @@ _SETTINGS = [each.name for each in JobSettings.DESCRIPTOR.fields if each.name !=
 _LEGACY_SETTINGS = [name for name in _SETTINGS if JobSettings.DESCRIPTOR.fields_by_name[name].number <= LAST_LEGACY_SETTING]
 _NEWER_FIELDS = (
     "has_all_settings", "program", "warning", "paused", "pausing", "planned_stop", "stoppable", "stop_timer", "grow_timer", "hangs", "proven_token",
-    "sizes", "identical_workers", "attempts", "backoff", "returned_early",
+    "sizes", "identical_workers", "attempts", "backoff", "returned_early", "same_error", "exceeded", "links", "loopback",
 )  # fmt: skip
 """Of the head row, which has them unless they are empty. Under the legacy rules they always are."""
 
@@ -68,8 +69,11 @@ class JobNode:
         "address",
         "command",
         "data",
+        "error_token",
         "incarnation",
         "lease",
+        "link",
+        "loopback",
         "machine",
         "node",
         "reported",
@@ -105,6 +109,10 @@ class JobNode:
         self.workers: int = row.get("workers", 0)
         self.role: str = row.get("role", "")
         self.command: str = row.get("command", "")
+        self.link: str = row.get("link", "")
+        self.loopback: str = row.get("loopback", "")
+        self.error_token: int = row.get("error_token", 0)
+        """Of the last world in which its error was counted."""
         self.reported: int = row.get("reported", 0)
         """The sequence number of its last NodeReport that has succeeded."""
 
@@ -127,6 +135,10 @@ class JobNode:
             newer += f',"workers":{self.workers},"role":{quote(self.role)}'
         if self.command:
             newer += f',"command":{quote(self.command)}'
+        if self.link or self.loopback:
+            newer += f',"link":{quote(self.link)},"loopback":{quote(self.loopback)}'
+        if self.error_token:
+            newer += f',"error_token":{self.error_token}'
         if self.reported:
             newer += f',"reported":{self.reported}'
         return (
@@ -248,10 +260,14 @@ class Cause(NamedTuple):
     @property
     def after_ms(self) -> int:
         """For how long the world had run; 0: unknown."""
-        return max(0, self.at_ms - ROUND_START_MS)
+        return max(0, self.at_ms - ROUND_START_MS - self.evidence * EVIDENCE_STEP_MS)
+
+    @property
+    def evidence(self) -> int:
+        """As raftkv.job_account.Evidence."""
+        return max(0, (self.at_ms - ROUND_START_MS + EVIDENCE_STEP_MS // 2) // EVIDENCE_STEP_MS)
 
 
-ROUND_START_MS = 1 << 41
 DIED, REPORTED, WORKER_FAILED = range(3)
 """A member's lease ended; a node or the leader reported a failure of the round; a worker failed, as its node reported when it joined again."""
 
@@ -329,6 +345,13 @@ class Job:
         """Why the last round or the job ended."""
         self.cause: Cause | None = None
         """The failure that `reason` describes, until the next world forms; None: the last world ended without a failure."""
+        self.same_error: Json = {}
+        """The first exception that was reported in the last world, with the number of nodes that have raised it."""
+        self.exceeded = ""
+        """The limit that has failed the job."""
+        self.links: dict[str, dict[str, str]] = {}
+        """The panel of raftkv.server.state.jobs.links: for each of its nodes, the errors by partner."""
+        self.loopback = ""
         self.deaths = 0
         """Members of the last world that died before the next one formed."""
         self.outcome: Outcome = Outcome.UNDECIDED
@@ -439,6 +462,11 @@ class Job:
         if self.phase == CLOSED and spans and (spans[-1].activity, spans[-1].round) == (Goodput.ENDED, self.round):
             return spans[-1].start_ms
         return 0
+
+    @property
+    def has_steps(self) -> bool:
+        """Whether its workers have ever reported a step or a checkpoint."""
+        return bool(self.step or self.goodput.started_token)
 
     def lasting_name(self, node: str) -> str:
         """As `JobNode.lasting_name`, also for a node that has left."""

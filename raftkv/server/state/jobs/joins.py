@@ -111,6 +111,8 @@ class Joins:
             self._machine.restart(job, reason, failure)
         elif failure is not None and job.cause is not None and node in job.awaited and job.last_token == request.after_token:
             self._machine.blame(job, reason, failure)
+        if request.error and node in job.awaited and job.last_token == request.after_token:
+            self._machine.count_error(job, node, request.error, on_all_workers=request.error_on_all_workers)
         return node in job.awaited
 
     def _member(self, job: Job, request: JoinRequest, known: JobNode | None) -> JobNode:
@@ -132,6 +134,9 @@ class Joins:
                 "workers": request.local_world_size,
                 "role": request.role,
                 "command": request.command,
+                "link": request.link,
+                "loopback": request.loopback,
+                "error_token": 0 if known is None else known.error_token,
                 "reported": 0 if known is None else known.reported,
             }
         )

@@ -8,7 +8,7 @@ open, with nodes or checkpoints   never: new jobs are rejected instead
 from collections.abc import Iterable
 from itertools import islice
 
-from raftkv.pb.rendezvous import CLOSED, Goodput
+from raftkv.pb.rendezvous import CLOSED, FAILED, Goodput
 from raftkv.server.state.jobs.job import Job
 from raftkv.server.state.mvcc.sliced_work import SLICE_ROWS, SlicedWork
 
@@ -22,14 +22,15 @@ class JobGroups:
         self.running: dict[str, Job] = {}
         """Jobs with a running world."""
         self.unfinished: dict[str, Job] = {}
-        """Jobs that are not closed, or whose goodput has an open span, or lacks the end that a later attempt needs."""
+        """Jobs that are not closed, or whose goodput has an open span, or lacks the end that later attempts and `doctor` need."""
         self._expendable: dict[str, Job] = {}
         """Closed jobs that count for MAX_CLOSED_JOBS. Under the legacy rules, in the order in which they closed."""
 
     def update(self, job: Job) -> None:
         """Call it when the phase, the rules, the goodput or the checkpoints of a job may have changed."""
         is_closed, spans = job.phase == CLOSED, job.goodput.spans
-        needs_end = job.attempts and not job.closed_at_ms  # it may have run between two checks of the leader
+        # A job may have run between two checks of the leader.
+        needs_end = job.rules >= 6 and (job.attempts or job.outcome == FAILED) and not job.closed_at_ms
         for group, belongs in (
             (self.running, job.token),
             (self.unfinished, not is_closed or needs_end or (spans and spans[-1].activity != Goodput.ENDED)),

@@ -9,7 +9,7 @@
     4   reports for several workers and nodes, common_shards, shards and jobs deleted or replaced in slices,
         `identical_workers`
     5   runs, ranks by name in a world of new agents, `cooling_down`, no exclusion when all nodes have failed
-    6   later attempts, longer cool-downs after failed returns, early returns
+    6   later attempts, longer cool-downs after failed returns, early returns, the same error on all nodes, tests of links
 
 All members must apply an entry alike, also during an upgrade. So a cluster follows a version only when its leader has seen that all
 members know it, and has written that to the log (JobRules). Until then
@@ -22,7 +22,7 @@ tests/server/state/jobs/test_legacy_rules.py compares the results with those of 
 
 from google.protobuf.message import Message
 
-from raftkv.pb.rendezvous import AnnounceRequest, JoinRequest, LeaveRequest, ReopenRequest
+from raftkv.pb.rendezvous import AnnounceRequest, JoinRequest, LeaveRequest, ReopenRequest, ReportRequest
 
 VERSION = 6
 MAX_JOBS = 10_000
@@ -46,6 +46,8 @@ def clear_newer_fields(message: Message, version: int = 0) -> None:
     """Leaves what a member reads that has only this version of the rules."""
     if isinstance(message, JoinRequest):
         _clear_join(message, version)
+    if version < 6 and isinstance(message, ReportRequest):
+        message.error = ""
     if version < 4 and "others" in message.DESCRIPTOR.fields_by_name:
         message.ClearField("others")
     if version < 3 and isinstance(message, LeaveRequest):
@@ -63,6 +65,7 @@ def clear_newer_fields(message: Message, version: int = 0) -> None:
 def _clear_join(request: JoinRequest, version: int) -> None:
     if version < 6:
         request.ClearField("attempt")
+        request.error = request.link = request.loopback = ""
     if version < 5:
         request.command, request.reopen = "", False
     if version < 4:

@@ -25,7 +25,7 @@ from raftkv.pb.rendezvous import (
     RankOrder,
     Stack,
 )
-from raftkv.server.state.jobs import admission, failures, history, stops
+from raftkv.server.state.jobs import admission, failures, history, links, stops
 from raftkv.server.state.jobs.barriers import Barriers
 from raftkv.server.state.jobs.checkpoints import Checkpoints
 from raftkv.server.state.jobs.exclusions import Exclusions
@@ -73,6 +73,8 @@ class JobStateMachine:
         self.handovers.stop_awaiting(job, node)
         job.members[node] = job.ready[node] = member
         job.returned += member.survivor
+        if member.link != ("" if before is None else before.link):
+            self._notify_testers(job, node)
         self._attach(job, member)
         self._touch(job, node)
         if job.phase == GATHERING:
@@ -107,6 +109,8 @@ class JobStateMachine:
         if worked:
             self.open_round(job, f"{node} {why}", Cause(DIED) if failed else None)
             return
+        if job.phase == CLOSED and failed and failures.explain_by_death(job, node, why):
+            self._correct_reason(job)
         if job.phase == GATHERING and survived:
             self._lose(job, node, why, failed=failed)
         if job.phase == GATHERING:
@@ -150,6 +154,20 @@ class JobStateMachine:
             job.cause, job.reason, job.deaths = cause, reason, int(cause.kind == DIED)
             self._save(job)
 
+    def count_error(self, job: Job, node: str, error: str, *, on_all_workers: bool) -> None:
+        """As `failures.count_error`."""
+        member, reason = job.members[node], job.reason
+        if failures.count_error(job, member, error, on_all_workers=on_all_workers):
+            self._attach(job, member)
+            self._save(job)
+        if job.reason != reason:
+            self._correct_reason(job)
+
+    def _correct_reason(self, job: Job) -> None:
+        if job.rules >= 6:
+            history.record(self._writer, job, job.reason)
+        self.write(job)
+
     def _forget(self, job: Job, node: str) -> None:
         member = job.members.pop(node)
         if job.ready.pop(node, None) is not None:
@@ -158,6 +176,15 @@ class JobStateMachine:
         self._detach(job, member)
         self._writer.delete(member_key(job.name, node))
         self.handovers.forget(job, node)
+        if member.link:
+            self._notify_testers(job, node)
+        if node in job.links and job.phase != CLOSED:
+            job.links = {}
+            self.write(job)
+
+    def _notify_testers(self, job: Job, node: str) -> None:
+        for tester in links.testers(job, node):
+            self.affected[job.name, tester] = None
 
     def move(self, job: Job, member: JobNode, lease: int) -> None:
         """Attaches a member to another lease."""
@@ -267,6 +294,8 @@ class JobStateMachine:
         job.identical_workers = len(kinds) == 1 and job.members[world.nodes[0]].workers > 0
         job.step_at_forming = job.step
         job.cause, job.deaths = None, 0
+        job.same_error = {}
+        job.loopback = links.loopback_of([job.members[node] for node in world.nodes])
         for node in world.nodes:
             member = job.ready.pop(node)
             job.returned -= member.survivor
@@ -397,7 +426,9 @@ class JobStateMachine:
         """Fails a job whose failed rounds have exceeded a limit."""
         if cause.node:
             job.warning = failures.advice(job) or job.warning
-        self.close(job, Outcome.FAILED, reason)
+        if job.rules >= 6 and cause.kind == WORKER_FAILED:  # a likelier cause may still be reported
+            job.exceeded = reason.partition(": ")[0]
+        self.close(job, Outcome.FAILED, reason, cause if job.exceeded else None)
 
     def reopen(self, job: Job, *, same_run: bool) -> None:
         """Pauses a closed job, so that the next node resumes it. Checkpoints, configuration and history stay; the limits count
@@ -415,6 +446,7 @@ class JobStateMachine:
         job.restarts = job.idle_rounds = job.hangs = job.deaths = 0
         job.failures, job.sizes = {}, []
         job.backoff, job.returned_early = {}, False
+        job.exceeded, job.links = "", {}
         if not same_run:
             self.set_run(job, None)
         job.reason = f"{job.reason}; reopened" if job.reason else "reopened"
@@ -435,8 +467,8 @@ class JobStateMachine:
             job.warning = failures.advice(job) or job.warning
             self.close(job, Outcome.FAILED, reason, Cause(DIED) if died else cause)
         elif job.cause is not None and cause < job.cause:
-            job.cause, job.reason = cause, reason
-            self.write(job)
+            job.cause, job.reason = cause, failures.with_limit(job, reason)
+            self._correct_reason(job)
 
     # --- in a world ------------------------------------------------------------------------------------------------
 
@@ -462,6 +494,8 @@ class JobStateMachine:
         if step > job.step:
             job.step, job.hangs = step, 0
             failures.record_progress(job)
+            if job.links:  # progress withdraws their verdict
+                self.moved[job.name] = job
             if not job.legacy:
                 job.proven_token = job.token
             self._save(job)

@@ -2,7 +2,9 @@
 
 from collections.abc import Iterable
 from heapq import nsmallest
+from itertools import islice
 
+from raftkv.job_account import CONNECTION_ERROR
 from raftkv.pb.rendezvous import (
     CLOSED,
     DONE,
@@ -15,16 +17,21 @@ from raftkv.pb.rendezvous import (
     SURVIVOR,
     WAITING,
     HandoverStatus,
+    HistoryResponse,
     Preemption,
     Role,
     Standing,
     Survivor,
 )
+from raftkv.server.state.jobs import links
 from raftkv.server.state.jobs.admission import is_cooling_down
 from raftkv.server.state.jobs.job import Job
 from raftkv.server.state.jobs.offers import Handover
 
 MAX_JOBS_SHOWN = 100
+MAX_NAMED = 100
+"""Nodes in each list of a HistoryResponse."""
+MAX_SIMILAR_JOBS = 3
 
 
 def most_active(jobs: Iterable[Job]) -> list[Job]:
@@ -85,6 +92,32 @@ def fill_job_status(status: Standing, job: Job) -> None:
         status.stoppable, status.growth_delayed = job.stoppable, bool(job.grow_timer)
     if job.handover is not None:
         _fill_handover(status.handover, job.handover)
+    _fill_network(status, job)
+
+
+def _fill_network(status: Standing, job: Job) -> None:
+    if job.links:
+        status.link_problem, status.unreachable_node = links.verdict(job)
+    if job.loopback and CONNECTION_ERROR in job.reason:
+        status.loopback = job.loopback
+
+
+def attendance(job: Job) -> HistoryResponse:
+    """The nodes that are there, missing and excluded."""
+    return HistoryResponse(
+        joined=islice(job.ready, MAX_NAMED if job.phase == GATHERING else 0),
+        missing=job.missing()[:MAX_NAMED],
+        excluded=sorted(job.excluded)[:MAX_NAMED],
+    )
+
+
+def similar_jobs(job: Job, jobs: Iterable[Job]) -> list[str]:
+    """For a job that lacks nodes: the jobs that those may have joined by mistake."""
+    if job.phase != GATHERING or not job.program or not job.lacks_nodes:
+        return []
+    return [
+        each.name for each in jobs if each.phase == GATHERING and each.ready and each.program == job.program and each is not job
+    ]
 
 
 def _fill_handover(status: HandoverStatus, handover: Handover) -> None:
@@ -113,6 +146,9 @@ def fill_node_status(status: Standing, job: Job, node: str) -> None:
         status.rank = job.world.ranks[node]
     if (member := job.members.get(node)) is not None:
         status.incarnation = member.incarnation
+        for partner in links.partners(job, node) if member.link else ():
+            status.link_tests.add(node=partner.node, link=partner.link)
+            status.on_link_panel = node in job.links
         if (job.phase == CLOSED or job.paused) and job.run is not None and member.command:
             status.other_run = not job.run.includes(member.launcher)
     if role == EXCLUDED:

@@ -41,7 +41,7 @@ from raftkv.pb.rendezvous import (
 )
 from raftkv.server.state.jobs import admission, handovers, history, retention, rules, timeouts
 from raftkv.server.state.jobs.changes import JobChanges
-from raftkv.server.state.jobs.job import WORKER_FAILED, Cause, Job, World, encode, read_settings
+from raftkv.server.state.jobs.job import WORKER_FAILED, Cause, Job, JobNode, World, encode, read_settings
 from raftkv.server.state.jobs.keys import goodput_key, head_key, member_key, world_key
 from raftkv.server.state.jobs.reader import read_jobs
 from raftkv.server.state.jobs.state_machine import JobStateMachine
@@ -77,6 +77,11 @@ class _NoObserver:
 
     def reloaded(self) -> None:
         """No-op."""
+
+
+def _has_news(job: Job, member: JobNode, request: JoinRequest) -> bool:
+    """Whether a join has something that version 6 of the rules records."""
+    return job.rules >= 6 and (bool(request.error) or (member.link, member.loopback) != (request.link, request.loopback))
 
 
 class JobStore:
@@ -133,7 +138,7 @@ class JobStore:
         if job is None or job.phase != GATHERING or job.world is None or job.last_token != request.after_token:
             return None
         member = job.awaited.get(node)
-        if member is None or not member.repeats(request) or job.paused:
+        if member is None or not member.repeats(request) or job.paused or _has_news(job, member, request):
             return None
         if job.settings != (request.settings if job.legacy else admission.settings_of(request)):
             return None
@@ -363,6 +368,8 @@ class JobStore:
                 self._jobs[measured.job].goodput = Goodput.FromString(encoded := measured.goodput.SerializeToString())
                 self._writer.put_row(goodput_key(measured.job), encode(encoded.hex()))
                 self.groups.update(self._jobs[measured.job])
+                if self._jobs[measured.job].links:  # the first step withdraws their verdict
+                    self.observer.changed([measured.job], ())
         for message in request.timers:
             timer = Timer(message.job, message.kind, message.subject, message.number)
             if timer in self.timers.running:

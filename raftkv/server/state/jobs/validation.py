@@ -17,7 +17,10 @@ MAX_CHECKPOINTS = 1000
 MAX_WORKERS_OF_NODE = 64
 MAX_STEP = 1 << 62
 """Upper limit of steps and of times in milliseconds."""
-_TEXTS = ("reason", "address", "data", "incarnation", "location", "failure", "program", "stack", "role", "command")
+_TEXTS = (
+    "reason", "address", "data", "incarnation", "location", "failure", "program", "stack", "role", "command",
+    "error", "link", "loopback",
+)  # fmt: skip
 _NUMBERS = ("step", "cool_down_ms", "timeout_ms", "failed_at_ms")
 _OF_NODE_REPORTS = {"report", "preempt", "acknowledge_preemption", "announce", "hand_over"}
 _NODE_IS_OPTIONAL = {"PreemptRequest", "LookRequest"}

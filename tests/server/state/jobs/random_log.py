@@ -81,6 +81,8 @@ class RandomLog:
         if self.version >= 6:
             numbers = {name: self.rng.randrange(4) for name in ("requeues", "step", "nodes")}
             request.attempt.CopyFrom(pb.Attempt(**numbers, began_after_end=self.chance()))
+            request.link, request.loopback = f"{node}:{lease}", "loopback" if node == "b" else ""
+            self.add_error(request)
         request.settings.max_nodes += job is not None and self.chance(0.02)
         rank = self.log.machine.rendezvous.rank_if_unchanged(request)
         if rank is not None and self.chance():
@@ -99,7 +101,22 @@ class RandomLog:
     def report(self, job, node):
         kind = self.rng.choice(("PROGRESS", "SUCCESS", "SUCCESS", "SUCCESS", "FAILURE", "FATAL", "STOPPABLE"))
         numbers = {"step": self.rng.randrange(5), "failed_at_ms": self.rng.randrange(3)}
-        self.change(report=pb.ReportRequest(job=self.name, node=node, token=job.last_token, kind=kind, **numbers))
+        request = pb.ReportRequest(job=self.name, node=node, token=job.last_token, kind=kind, **numbers)
+        if self.version >= 6:
+            self.add_error(request)
+            self.report_links(job)
+        self.change(report=request)
+
+    def add_error(self, request):
+        request.error, request.error_on_all_workers = self.rng.choice(("", "A", "A", "A", "B")), self.chance()
+        request.failed_at_ms += self.rng.choice((0, 2**41, 2**41 + 4_000_000, 2**41 + 2**40))
+
+    def report_links(self, job):
+        for node in sorted(job.members):
+            tests = self.log.machine.rendezvous.standing(self.name, node).link_tests
+            for test in tests:
+                test.error = self.rng.choice(("", "refused"))
+            self.change(report=pb.ReportRequest(job=self.name, node=node, token=job.token, kind="LINKS", link_tests=tests))
 
     def most_workers(self, job):
         for node in self.rng.sample(sorted(job.last.ranks), job.world_size):

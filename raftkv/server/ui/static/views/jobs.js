@@ -11,7 +11,7 @@ const RANKS = 50;
 
 function phase(job) {
   if (job.paused) return tag("paused", "accent");
-  if (job.phase === "formed") return job.preemption ? tag("stopping", "warn") : tag("at work", "good");
+  if (job.phase === "formed") return job.preemption ? tag("stopping", "warn") : tag("formed", "good");
   if (job.phase === "gathering") return job.ready || job.awaited ? tag("gathering", "warn") : tag("abandoned", "bad");
   if (job.outcome === "succeeded") return tag("succeeded", "good");
   return tag(job.outcome === "undecided" ? "closed" : job.outcome, job.outcome === "failed" ? "bad" : "");
@@ -53,7 +53,7 @@ export const jobs = list({
 
 // --- one job ------------------------------------------------------------------------------------------------------------
 
-const STATES = { w: ["at work", "accent"], d: ["done", "good"], g: ["lost", ""] };
+const STATES = { w: ["running", "accent"], d: ["done", "good"], g: ["lost", ""] };
 
 export const job = {
   title: "Job",
@@ -104,7 +104,9 @@ function summaryOf(found) {
       found.quorum !== null && ["Quorum", quorumLink(found.name, count(found.quorum)), "Of torchft's lighthouse"],
     ],
   );
-  return [shown, preemption(found), why(found)].filter(Boolean);
+  const kind = found.outcome === "failed" ? "bad" : "warn";
+  const account = found.account.map((line) => h("p", { class: `notice ${kind}` }, icon(kind), h("span", {}, name(line))));
+  return [shown, preemption(found), why(found), ...account].filter(Boolean);
 }
 
 function preemption({ preemption: notice }) {
@@ -115,8 +117,8 @@ function preemption({ preemption: notice }) {
 }
 
 function why(found) {
-  if (!found.reason) return null;
-  const kind = found.phase !== "closed" ? "warn" : found.outcome === "succeeded" ? "good" : found.outcome === "failed" ? "bad" : "info";
+  if (!found.reason || found.outcome === "failed") return null; // the account has that reason
+  const kind = found.phase !== "closed" ? "warn" : found.outcome === "succeeded" ? "good" : "info";
   const words = found.phase === "closed" ? "The job ended" : "The last round ended";
   return h("p", { class: `notice ${kind}` }, icon(kind), h("span", {}, `${words}: `, name(found.reason)));
 }
@@ -144,8 +146,8 @@ function goodputCard() {
 
   return {
     element,
-    update({ goodput: { seconds, spans } }) {
-      element.hidden = !spans.length;
+    update({ goodput: { seconds, spans }, has_steps: hasSteps }) {
+      element.hidden = !spans.length || !hasSteps;
       if (element.hidden) return;
       const running = Object.values(seconds).reduce((sum, one) => sum + one) - seconds.paused;
       setText(note, running > 0 ? `${((100 * seconds.working) / running).toFixed(1)} % of the time on new steps` : "");
@@ -168,7 +170,7 @@ function roundsCard() {
       { title: "Round", head: true, kind: "number", cell: (round) => count(round.round) },
       { title: "Opened", cell: (round) => moment(round.opened_at) },
       { title: "Gathered for", kind: "number", cell: (round) => gathered(round) },
-      { title: "At work for", kind: "number", cell: (round) => worked(round) },
+      { title: "Ran for", kind: "number", cell: (round) => worked(round) },
       { title: "Nodes", kind: "number", cell: (round) => (round.world_size ? count(round.world_size) : NOTHING) },
       { title: "Token", kind: "number", cell: (round) => (round.token ? count(round.token) : NOTHING) },
       { title: "Last step", kind: "number", cell: (round) => count(round.step) },
@@ -176,7 +178,7 @@ function roundsCard() {
     ],
   });
   let now = 0;
-  const legend = h("div", { class: "legend" }, [["open", "gathering"], ["work", "at work"], ["over", "ended"], ["good", "succeeded"]].map(([kind, words]) => h("span", {}, h("i", { class: kind }), words)));
+  const legend = h("div", { class: "legend" }, [["open", "gathering"], ["work", "formed"], ["over", "ended"], ["good", "succeeded"]].map(([kind, words]) => h("span", {}, h("i", { class: kind }), words)));
   const element = card("Rounds", { right: legend }, picture, rows.element);
 
   function gathered(round) {
@@ -223,7 +225,7 @@ function ranksCard(job, turn) {
     ],
   });
   const pages = pager("ranks", RANKS, turn);
-  const legend = h("div", { class: "legend" }, [["work", "at work"], ["good", "done"], ["over", "lost"], ["open", "slow"], ["bad", "hangs"]].map(([kind, text]) => h("span", {}, h("i", { class: kind }), text)));
+  const legend = h("div", { class: "legend" }, [["work", "running"], ["good", "done"], ["over", "lost"], ["open", "slow"], ["bad", "hangs"]].map(([kind, text]) => h("span", {}, h("i", { class: kind }), text)));
   const element = card("Ranks on nodes", { right: legend }, h("div", { class: "card-body" }, grid, words), rows.element, pages.element);
 
   return {
@@ -318,12 +320,13 @@ function checkpointsCard() {
   const rows = table({
     caption: "Checkpoints of the job, the newest first",
     key: (checkpoint) => `${checkpoint.step}${checkpoint.whole}`,
-    empty: empty("leases", "No checkpoints", "A checkpoint appears here when the first rank has announced its part."),
+    empty: empty("leases", "No checkpoints", "A checkpoint appears here when the first rank has announced its shard."),
     columns: [
       { title: "Step", head: true, kind: "number", cell: (checkpoint) => count(checkpoint.step) },
-      { title: "State", sign: (checkpoint) => String(checkpoint.whole), cell: (checkpoint) => (checkpoint.whole ? tag("whole", "good") : tag("being written", "accent")) },
-      { title: "Parts", kind: "number", cell: (checkpoint) => `${count(checkpoint.parts)} of ${count(checkpoint.world_size)}` },
+      { title: "State", sign: (checkpoint) => String(checkpoint.whole), cell: (checkpoint) => (checkpoint.whole ? tag("complete", "good") : tag("being written", "accent")) },
+      { title: "Shards", kind: "number", cell: (checkpoint) => `${count(checkpoint.parts)} of ${count(checkpoint.world_size)}` },
       { title: "Round", kind: "number", cell: (checkpoint) => count(checkpoint.round) },
+      { title: "Path", kind: "wrap", hint: "Location of the first shard", cell: (checkpoint) => checkpoint.path || NOTHING },
       { title: "Missing ranks", kind: "wrap", cell: (checkpoint) => (checkpoint.whole ? NOTHING : missing(checkpoint.missing, checkpoint.world_size - checkpoint.parts)) },
     ],
   });
@@ -346,7 +349,7 @@ function withoutRank(found) {
   const rows = table({
     caption: "Nodes without a rank",
     key: ([node]) => node,
-    empty: empty("jobs", "No other nodes", "Standby, waiting and excluded nodes appear here."),
+    empty: empty("jobs", "No other nodes", "Spare, waiting and excluded nodes appear here."),
     columns: [
       { title: "Node", head: true, sign: ([node]) => node, cell: ([node]) => name(node) },
       { title: "Role", sign: ([, role]) => role.textContent, cell: ([, role]) => role },

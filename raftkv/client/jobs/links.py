@@ -1,0 +1,162 @@
+"""Tests the connections to other nodes in the background. The cluster names the partners, and judges the results."""
+
+import asyncio
+import fcntl
+import os
+import socket
+import struct
+from collections.abc import AsyncIterator, Iterable
+from contextlib import asynccontextmanager, closing, suppress
+from typing import NamedTuple
+
+from raftkv.client.jobs.address import address_towards, is_local_only
+from raftkv.client.jobs.participant import Participant
+from raftkv.client.transport.endpoint import parse_endpoints
+from raftkv.errors import RaftKVError
+from raftkv.job_account import broken_links, line_of, printable
+from raftkv.log_line import log_line
+from raftkv.pb import rendezvous as pb
+
+CONNECT_S = 3.0
+ATTEMPTS = 2
+"""The first may time out only because this process was suspended."""
+_SIOCGIFADDR = 0x8915
+
+
+class WorkersAddress(NamedTuple):
+    """Where the workers of this node will probably listen."""
+
+    host: str
+    """Empty: unknown, or a loopback address."""
+    loopback: str = ""
+    """As JoinRequest.loopback."""
+
+
+def workers_address(endpoints: Iterable[str]) -> WorkersAddress:
+    """Blocks. gloo takes the interface in its variable, or else the address of the host's name; NCCL needs no such name."""
+    interfaces, name = _interfaces(), socket.gethostname()
+    if chosen := os.environ.get("GLOO_SOCKET_IFNAME", "").partition(",")[0]:
+        host = interfaces.get(chosen, "")
+        if host.startswith("127."):
+            return WorkersAddress("", printable(f"GLOO_SOCKET_IFNAME={chosen} on {name} is the loopback interface"))
+        return WorkersAddress(host)
+    is_local = is_local_only(name)
+    if chosen := os.environ.get("NCCL_SOCKET_IFNAME", ""):
+        host = next((address for each, address in interfaces.items() if _nccl_takes(each, chosen)), "")
+    elif is_local:
+        host = address_towards(parse_endpoints(endpoints)) or ""
+    else:
+        host = str(socket.getaddrinfo(name, 0, type=socket.SOCK_STREAM)[0][4][0])
+    if host and is_local_only(host):
+        host = ""
+    if not is_local:
+        return WorkersAddress(host)
+    remedy = "".join(f" (its address {host} is on {each})" for each, address in interfaces.items() if address == host)
+    return WorkersAddress(host, printable(f"the host name {name} resolves to a loopback address there, or to none{remedy}"))
+
+
+def _interfaces() -> dict[str, str]:
+    """Their IPv4 addresses, by name."""
+    found = {}
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
+        for _, name in socket.if_nameindex():
+            with suppress(OSError):
+                found[name] = socket.inet_ntoa(fcntl.ioctl(probe, _SIOCGIFADDR, struct.pack("256s", os.fsencode(name)))[20:24])
+    return found
+
+
+def _nccl_takes(interface: str, chosen: str) -> bool:
+    """NCCL_SOCKET_IFNAME lists prefixes, or whole names after `=`. `^` inverts the list."""
+    names = tuple(chosen.lstrip("^=").split(","))
+    is_listed = interface in names if "=" in chosen else interface.startswith(names)
+    return is_listed != chosen.startswith("^")
+
+
+class _Closing(asyncio.Protocol):
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        transport.close()
+
+
+class LinkTester:
+    """For one node."""
+
+    def __init__(self, participant: Participant, exclusion_s: float | None = None) -> None:
+        """`exclusion_s`: for how long the node excludes itself if it is the unreachable one; 0: without a limit; None: it does not."""
+        self._node = participant
+        self._exclusion_s = exclusion_s
+        self._errors: dict[str, str] = {}
+        """By link, for the last partners."""
+        self._printed = ""
+
+    @asynccontextmanager
+    async def serving(self, address: WorkersAddress) -> AsyncIterator[None]:
+        """Enter it before the node joins. Its port accepts connections, and reads nothing. Raises OSError."""
+        self._node._join.loopback = address.loopback
+        if not address.host:
+            yield
+            return
+        loop = asyncio.get_running_loop()
+        with closing(await loop.create_server(_Closing, address.host, 0)) as server:
+            self._node._join.link = f"{address.host}:{server.sockets[0].getsockname()[1]}"
+            task = loop.create_task(self._follow(), name="tests of links")
+            try:
+                yield
+            finally:
+                task.cancel()
+
+    async def _follow(self) -> None:
+        last = pb.JobStatus()
+        with suppress(RaftKVError):
+            while True:
+                status = await self._node.until(lambda newer: newer is not last)  # noqa: B023 (called only until then)
+                is_new_world = status.token not in {0, last.token}
+                with suppress(RaftKVError):
+                    await self._act_on_verdict(status)
+                    if is_new_world or status.link_tests != last.link_tests or status.on_link_panel != last.on_link_panel:
+                        await self._test(status, again=is_new_world)
+                last = status
+
+    async def _test(self, status: pb.JobStatus, *, again: bool) -> None:
+        """`again`: also repeats the tests that have failed."""
+        known = {link: error for link, error in self._errors.items() if not (again and error)}
+        if status.on_link_panel:  # the node has reached its neighbour once, but that may be long ago
+            known = {link: error for link, error in known.items() if error}
+        due = [each.link for each in status.link_tests if each.link not in known]
+        known.update(zip(due, await asyncio.gather(*map(_connect, due)), strict=True))
+        self._errors = {each.link: known[each.link] for each in status.link_tests}
+        if status.on_link_panel or any(self._errors.values()):
+            node = self._node
+            report = pb.ReportRequest(
+                job=node.job, node=node.node, kind=pb.ReportRequest.LINKS, incarnation=node._join.incarnation
+            )
+            for each in status.link_tests:
+                report.link_tests.add(node=each.node, link=each.link, error=known[each.link])
+            await node._request("Report", report)
+
+    async def _act_on_verdict(self, status: pb.JobStatus) -> None:
+        if status.link_problem == self._printed:
+            return
+        self._printed = status.link_problem
+        for finding in broken_links(status):
+            log_line(line_of(finding))
+        node = self._node
+        if self._exclusion_s is not None and status.unreachable_node == node.node:
+            request = pb.ExcludeRequest(job=node.job, node=node.node, reason=f"network: {status.link_problem}"[:1000])
+            request.cool_down_ms = round(1000 * self._exclusion_s)
+            await node._request("Exclude", request)
+
+
+async def _connect(link: str) -> str:
+    """Returns the error, or an empty string."""
+    host, _, port = link.rpartition(":")
+    for _ in range(ATTEMPTS):
+        try:
+            await asyncio.wait_for(asyncio.get_running_loop().create_connection(_Closing, host, int(port)), CONNECT_S)
+        except TimeoutError:
+            continue
+        except OSError as error:
+            return os.strerror(error.errno) if error.errno else str(error)
+        except (ValueError, OverflowError):
+            return "not an address"
+        return ""
+    return f"no response within {ATTEMPTS * CONNECT_S:g} s"

@@ -1,0 +1,119 @@
+"""Why a job waits or has failed, in the words that agents, `raftkv job show`, `raftkv doctor` and the dashboard share."""
+
+from collections.abc import Iterator, Sequence
+from enum import IntEnum
+
+from raftkv.health_rules import Finding, Severity
+from raftkv.pb import rendezvous as pb
+
+ROUND_START_MS = 1 << 41
+"""Times of failures count from the moment at which the node got its rank, so that no clocks are compared. This is that moment."""
+EVIDENCE_STEP_MS = 1 << 38
+"""The earliest failure is the cause of a round. So each level of weaker evidence is reported as this much later, about nine years."""
+CONNECTION_ERROR = " after a connection error"
+SAME_ERROR = " raised the same error: "
+"""Parts of reasons."""
+MAX_NAMED = 8
+
+
+class Evidence(IntEnum):
+    """What is known of a worker at the end of its world, the likeliest cause first."""
+
+    ERROR = 0
+    """An uncaught exception, an exit code or a signal."""
+    HANDLED_ERROR = 1
+    """It was in an `except` or `finally` block."""
+    ABORT = 2
+    """SIGABRT, which NCCL's watchdog also raises after the loss of a peer."""
+    EARLY_END = 3
+    """Its program has ended without a known error."""
+    LOST_PEER = 4
+
+
+def account(status: pb.JobStatus, history: pb.HistoryResponse) -> list[Finding]:
+    """All findings about a job. They are notes, because the cluster itself works."""
+    return [*why_waiting(status, history), *why_failed(status)]
+
+
+def why_waiting(status: pb.JobStatus, history: pb.HistoryResponse) -> Iterator[Finding]:
+    """Yields nothing unless a round gathers."""
+    if status.phase != pb.GATHERING or status.paused or not (status.ready or status.awaited or history.excluded):
+        return
+    if status.ready < nodes_needed(status):
+        problem = f"waiting for nodes: {status.ready} of {nodes_needed(status)} needed are there"
+    else:
+        problem = f"waiting for further nodes: {status.ready} of at most {status.settings.max_nodes} are there"
+    if history.joined:
+        problem += f" ({listed(history.joined)})"
+    if history.missing:
+        problem += f"; missing since the last world: {listed(history.missing)}"
+    if history.excluded:
+        problem += f"; excluded: {listed(history.excluded)}"
+    yield _note(status, "job-waits", problem, _end_of_wait(status))
+    if history.similar_jobs:
+        problem = f"the same script also waits for nodes in job {listed(history.similar_jobs)}"
+        yield _note(status, "job-split", problem, "If that is the same run, give all nodes the same id (--rdzv-id).")
+
+
+def _end_of_wait(status: pb.JobStatus) -> str:
+    if lacks_nodes(status):
+        return "Start the others with the same id and endpoints, or read their logs."
+    if status.handover.phase != pb.HandoverStatus.IDLE:
+        return "The round forms when the survivors have handed over their state."
+    if status.awaited:
+        return "Nodes of the last world are still stopping their workers."
+    return f"The round forms within last_call_timeout={status.settings.last_call_ms / 1000:g} s."
+
+
+def why_failed(status: pb.JobStatus) -> Iterator[Finding]:
+    """Yields the problems of the network, and last the cause of a failed job."""
+    yield from broken_links(status)
+    yield from loopback_names(status)
+    if status.outcome == pb.FAILED and status.reason:
+        advice = f"`raftkv job history {status.job}` shows all rounds." if status.round > 1 else ""
+        if CONNECTION_ERROR in status.reason and not status.link_problem and " died; " not in status.reason:
+            advice = "No node has reported another error" + ("." if status.loopback else ", so its cause is unknown.")
+        yield _note(status, "job-failed", f"first cause: {status.reason}", advice)
+
+
+def broken_links(status: pb.JobStatus) -> Iterator[Finding]:
+    """Yields what the agents' tests of their links have found."""
+    if status.link_problem:
+        advice = "Allow all TCP ports between the nodes, or name another interface in GLOO_SOCKET_IFNAME or NCCL_SOCKET_IFNAME."
+        yield _note(status, "job-links", status.link_problem, advice)
+
+
+def loopback_names(status: pb.JobStatus) -> Iterator[Finding]:
+    """Yields nothing before a connection error, because NCCL works with such a name."""
+    if status.loopback:
+        advice = "If the workers use gloo, name the interface between the nodes in GLOO_SOCKET_IFNAME on each node."
+        yield _note(status, "job-loopback", status.loopback, advice)
+
+
+def nodes_needed(status: pb.JobStatus) -> int:
+    """The size of the smallest world."""
+    return min(status.sizes, default=status.settings.min_nodes)
+
+
+def lacks_nodes(status: pb.JobStatus) -> bool:
+    """Whether the open round cannot form without further nodes."""
+    return status.phase == pb.GATHERING and status.ready + status.awaited < nodes_needed(status)
+
+
+def line_of(finding: Finding) -> str:
+    """For a log or a terminal."""
+    return printable(f"{finding.problem}. {finding.advice}" if finding.advice else finding.problem)
+
+
+def printable(text: str) -> str:
+    """Escapes line breaks, and whatever a terminal would execute."""
+    return "".join(each if each.isprintable() else ascii(each)[1:-1] for each in text)
+
+
+def listed(names: Sequence[str]) -> str:
+    """The first few names."""
+    return ", ".join(names[:MAX_NAMED]) + (", and others" if len(names) > MAX_NAMED else "")
+
+
+def _note(status: pb.JobStatus, check: str, problem: str, advice: str) -> Finding:
+    return Finding(severity=Severity.NOTE, check=check, subject=f"job {status.job}", problem=problem, advice=advice)

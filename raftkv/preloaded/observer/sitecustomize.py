@@ -1,0 +1,164 @@
+"""Runs inside each Python worker, and sends its stack and its exception to the agent: on request, and when it exits.
+
+The program must not notice it. So it restores the environment, runs the `sitecustomize` that it hides, and installs no hook for
+exceptions or signals. It imports only built-in modules, because the program may have a `json.py` or an older Python.
+
+The first packet is the local rank. Each further one has texts with NUL between them: the time, EXITING or RUNNING, the stack, UNCAUGHT or
+HANDLED, and then type, message and place of each exception, from the last to the one that began the chain.
+"""
+# ruff: noqa: BLE001, PTH120, S110, SLF001 (no error may reach the program, and pathlib and contextlib would be imports)
+
+from __future__ import annotations
+
+import _signal  # type: ignore[import-not-found]
+import _socket
+import _thread
+import atexit
+import os
+import sys
+from os import read, write  # before gevent replaces them
+from time import time  # noqa: TID251 (raftkv.clock would be an import)
+
+ADDRESS = "RAFTKV_OBSERVER"
+"""The variable with the agent's address and the worker's local rank."""
+FOLDER = os.path.dirname(__file__)
+EXITING, RUNNING, UNCAUGHT, HANDLED = "exiting", "running", "uncaught", "handled"
+MAX_FRAMES = 24
+MAX_STACK = 4000
+MAX_CHAIN = 4
+MAX_TEXT = 1000
+
+
+def additions(environment: dict[str, str], address: str) -> dict[str, str]:
+    """For the agent: the variables that make a worker with this environment run this module."""
+    folders = [FOLDER]
+    if "PYTHONPATH" in environment:
+        folders.append(environment["PYTHONPATH"] or FOLDER)  # an empty entry would add the working directory
+    return {ADDRESS: address, "PYTHONPATH": os.pathsep.join(folders)}
+
+
+def restored(environment: dict[str, str]) -> dict[str, str]:
+    """The environment without the agent's additions."""
+    original = {name: value for name, value in environment.items() if name != ADDRESS}
+    first, separator, others = original.get("PYTHONPATH", "").partition(os.pathsep)
+    if first == FOLDER and separator:
+        original["PYTHONPATH"] = "" if others == FOLDER else others
+    elif first == FOLDER:
+        del original["PYTHONPATH"]
+    return original
+
+
+def observe(address: str) -> None:
+    """Call it on the main thread. Does nothing if there is no such agent."""
+    try:
+        if address:
+            _Observer(address).start()
+    except Exception:
+        pass
+
+
+class _Observer:
+    def __init__(self, address: str) -> None:
+        name, _, local_rank = address.partition("/")
+        connection = _socket.socket(_socket.AF_UNIX, _socket.SOCK_SEQPACKET)
+        try:
+            connection.connect(f"\0{name}")
+            connection.send(local_rank.encode())
+            self._descriptor = connection.detach()
+        finally:
+            connection.close()
+        self._socket = os.fstat(self._descriptor)
+        self._pid = os.getpid()
+        self._main = _thread.get_ident()
+
+    def start(self) -> None:
+        atexit.register(self._send, EXITING)
+        mask = _signal.pthread_sigmask(_signal.SIG_BLOCK, _signal.valid_signals())  # the thread inherits it
+        try:
+            _thread.start_new_thread(self._serve, ())
+        finally:
+            _signal.pthread_sigmask(_signal.SIG_SETMASK, mask)
+
+    def _is_connected(self) -> bool:
+        """The program may have forked, or have closed all descriptors and opened a file under this number."""
+        return os.getpid() == self._pid and os.path.samestat(self._socket, os.fstat(self._descriptor))
+
+    def _serve(self) -> None:
+        try:
+            while self._is_connected() and read(self._descriptor, 1):
+                self._send(RUNNING)
+        except Exception:
+            pass
+
+    def _send(self, state: str) -> None:
+        try:
+            if self._is_connected():
+                texts = [str(time()), state, self._stack(), *self._exceptions()]
+                write(self._descriptor, "\0".join(each.replace("\0", " ") for each in texts).encode(errors="replace"))
+        except Exception:
+            pass
+
+    def _stack(self) -> str:
+        lines: list[str] = []
+        frame = sys._current_frames().get(self._main)
+        while frame is not None and len(lines) < MAX_FRAMES:
+            lines.append(f'File "{frame.f_code.co_filename}", line {frame.f_lineno}, in {frame.f_code.co_name}')
+            frame = frame.f_back
+        return "\n".join(reversed(lines))[-MAX_STACK:]
+
+    def _exceptions(self) -> list[str]:
+        error = getattr(sys, "last_value", None)
+        texts = [HANDLED if error is None else UNCAUGHT]
+        if error is None and hasattr(sys, "_current_exceptions"):
+            error = sys._current_exceptions().get(self._main)
+        if isinstance(error, tuple):  # before Python 3.12
+            error = error[1]
+        for _ in range(MAX_CHAIN):
+            if error is None:
+                break
+            texts += [shortened(each, MAX_TEXT) for each in (type(error).__name__, _message(error), _place(error))]
+            error = error.__context__ if error.__cause__ is None else error.__cause__
+        return texts
+
+
+def shortened(text: str, limit: int) -> str:
+    """Keeps both ends, because an error from a DataLoader has its own message last."""
+    return text if len(text) <= limit else f"{text[: limit // 2]} ... {text[-(limit // 2) :]}"
+
+
+def _message(error: BaseException) -> str:
+    try:
+        return str(error)
+    except Exception:
+        return ""
+
+
+def _place(error: BaseException) -> str:
+    """The innermost call outside of libraries, or else the innermost one."""
+    libraries = (os.path.dirname(os.__file__), os.path.dirname(os.path.dirname(FOLDER)) + os.sep, "<frozen")
+    own = innermost = ""
+    trace = error.__traceback__
+    while trace is not None:
+        code = trace.tb_frame.f_code
+        innermost = f"{code.co_filename.rpartition(os.sep)[2]}:{trace.tb_lineno} in {code.co_name}"
+        if "-packages/" not in code.co_filename and not code.co_filename.startswith(libraries):
+            own = innermost
+        trace = trace.tb_next
+    return own or innermost
+
+
+def _at_startup() -> None:
+    sys.path[:] = [each for each in sys.path if each != FOLDER]
+    if "raftkv.preloaded" not in getattr(sys, "orig_argv", ())[:4]:  # a proxy passes the variables on to its worker
+        observe(os.environ.pop(ADDRESS, ""))
+        path = restored(dict(os.environ)).get("PYTHONPATH")
+        if path is None:
+            os.environ.pop("PYTHONPATH", None)
+        else:
+            os.environ["PYTHONPATH"] = path
+    del sys.modules[__name__]
+    __import__(__name__)  # if there is no other, `site` ignores the error
+
+
+if __name__ == "sitecustomize":
+    _at_startup()

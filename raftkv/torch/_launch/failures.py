@@ -1,0 +1,224 @@
+"""Finds the likeliest cause of a failed round among the workers of one node. The cluster compares those of all nodes.
+
+The worker that exits first is often not the cause. With `finally: dist.destroy_process_group()`, the one with the exception closes
+its connections, and its peers fail and exit while it still runs. So running workers count too, and evidence ranks before time.
+"""
+
+import re
+import signal
+import sys
+from collections.abc import Collection, Mapping, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import NamedTuple
+
+from torch.distributed.elastic.multiprocessing.errors import ProcessFailure
+
+from raftkv.clock import unix_time
+from raftkv.job_account import CONNECTION_ERROR, EVIDENCE_STEP_MS, Evidence, printable
+from raftkv.preloaded.observer.sitecustomize import shortened
+from raftkv.torch._launch.observers import Observation, Observers, Raised
+
+POLL_S = 0.1
+"""A process that leaves no record has ended up to so much earlier than its agent noticed."""
+SIGNAL_LEAD_S = 1.0
+"""A worker that a signal killed counts as earlier by this: the exceptions of the others, which lost their connections to it, are
+written down before the agent notices its death.
+"""
+ANSWER_S = 0.05
+SEARCH_S = 1.0
+"""How long running workers have to respond: if a cause is known, and if it is not. They need that only if C code holds the GIL."""
+MAX_MESSAGE = 400
+MAX_NAME = 120
+_TRANSPORTS = re.compile(
+    r"gloo|nccl|tensorpipe|monitoredBarrier|^Connection \w+ by peer|^Dist(Network|Store)Error", re.IGNORECASE
+)
+_LOSSES = re.compile(
+    r"Connection (was |was likely )?(closed|reset|refused)|connectFullMesh|timed out|timeout|Broken pipe|Read error|Socket closed|No route"
+    r"|unreachable|monitoredBarrier|ncclRemoteError|remote process exited|communicator was aborted|failed to (recv|connect)",
+    re.IGNORECASE,
+)
+
+
+class WorkerFailure(NamedTuple):
+    """The first failure of a node's workers."""
+
+    summary: str
+    """`rank 3 on gpu-7, exit code 1`."""
+    at: float
+    """Seconds since 1970."""
+    error: str = ""
+    """`ValueError: no data (train.py:12 in load)`."""
+    evidence: Evidence = Evidence.ERROR
+    on_all_workers: bool = False
+
+    @property
+    def text(self) -> str:
+        return f"{self.summary}: {self.error}" if self.error else self.summary
+
+    @property
+    def failed_at(self) -> float:
+        """Orders the failures of all nodes."""
+        return self.at + self.evidence * EVIDENCE_STEP_MS / 1000
+
+
+class WorkerDiagnosis:
+    """Examines the workers of one agent, by their local ranks."""
+
+    def __init__(self, host: str) -> None:
+        self.host = host
+        self.observers: Observers | None = None
+        self._ranks: Sequence[int] = ()
+        self._oom_kills = 0
+
+    def open(self) -> None:
+        """Without this, only exit codes and the files of @record are known."""
+        if sys.platform == "linux":
+            with suppress(OSError):
+                self.observers = Observers()
+
+    def close(self) -> None:
+        """Idempotent."""
+        if self.observers is not None:
+            self.observers.close()
+
+    def begin_round(self, ranks: Sequence[int]) -> None:
+        """`ranks`: the global ones."""
+        self._ranks = ranks
+        self._oom_kills = oom_kills()
+
+    def first_failure(
+        self, failed: Mapping[int, ProcessFailure], running: Collection[int], *, search: bool = False
+    ) -> WorkerFailure | None:
+        """None: no worker shows a sign of one. `search`: other nodes have found no clear cause."""
+        if failed:
+            search = all(each.evidence > Evidence.ERROR for each in self._failures(failed, self._observe((), 0)))
+        found = self._failures(failed, self._observe(running, SEARCH_S if search else ANSWER_S))
+        if not found:
+            return None
+        first = min(found, key=lambda each: each.failed_at)
+        on_all_workers = bool(first.error) and sum(each.error == first.error for each in found) == len(self._ranks)
+        if on_all_workers and len(found) > 1:
+            first = first._replace(summary=f"{first.summary}, like all {len(found)} ranks there")
+        return first._replace(on_all_workers=on_all_workers)
+
+    def stacks(self, running: Collection[int]) -> dict[int, str]:
+        """By global rank. Blocks."""
+        seen = self._observe(running, 2 * SEARCH_S)
+        stacks = {}
+        for worker, rank in enumerate(self._ranks):
+            if worker not in running or (worker in seen and seen[worker].exiting):
+                stacks[rank] = "no stack: its program has ended"
+            elif worker not in seen:
+                stacks[rank] = (
+                    "no stack: it stands still, a call holds the interpreter's lock, or torchrun has not started Python itself"
+                )
+            elif seen[worker].chain:
+                stacks[rank] = f"{seen[worker].stack}\nwhile handling {_described(seen[worker].chain[0])}"
+            else:
+                stacks[rank] = seen[worker].stack
+        return stacks
+
+    def _observe(self, running: Collection[int], timeout_s: float) -> dict[int, Observation]:
+        return {} if self.observers is None else self.observers.observe(running, timeout_s)
+
+    def _failures(self, failed: Mapping[int, ProcessFailure], seen: Mapping[int, Observation]) -> list[WorkerFailure]:
+        found = []
+        for worker, rank in enumerate(self._ranks):
+            name, observation = f"rank {rank} on {self.host}", seen.get(worker)
+            if worker in failed:
+                found.append(self._of_exit(name, failed[worker], observation))
+            elif observation is not None and observation.chain:
+                found.append(_of_exception(name, observation))
+            elif observation is not None and observation.exiting:
+                summary = f"{name} has ended its program before the others"
+                found.append(WorkerFailure(summary, observation.at, evidence=Evidence.EARLY_END))
+        return found
+
+    def _of_exit(self, name: str, failure: ProcessFailure, seen: Observation | None) -> WorkerFailure:
+        summary = f"{name}, {_ending(failure.exitcode)}"
+        recorded = _recorded(failure)
+        if recorded is not None:
+            seen = seen._replace(at=recorded.at) if seen is not None and seen.chain else recorded
+        killed = failure.exitcode in {-signal.SIGKILL, 128 + signal.SIGKILL}
+        lost_loader = seen is not None and any("DataLoader worker" in each.message for each in seen.chain)
+        if (killed or lost_loader) and oom_kills() > self._oom_kills:
+            summary += " after the kernel's out-of-memory kill in its cgroup"
+        if seen is not None and seen.chain:
+            return _of_exception(summary, seen)
+        if failure.exitcode == -signal.SIGABRT:
+            return WorkerFailure(summary, unix_time(), evidence=Evidence.ABORT)
+        if failure.exitcode < 0:
+            return WorkerFailure(summary, unix_time() - POLL_S - SIGNAL_LEAD_S)
+        if seen is not None:
+            return WorkerFailure(f"{summary} without an uncaught exception, so only its output can show why", seen.at)
+        return WorkerFailure(summary, unix_time() - POLL_S)
+
+
+def _of_exception(summary: str, seen: Observation) -> WorkerFailure:
+    """What was raised after the loss of a peer follows from that, and what was being handled before may have caused it."""
+    chain = seen.chain
+    if chain[-1].kind == "RoundOverError":
+        return WorkerFailure(summary, seen.at, _described(chain[-1]), Evidence.LOST_PEER)
+    if is_connection_error(chain[-1]):
+        return WorkerFailure(summary + CONNECTION_ERROR, seen.at, _described(chain[-1]), Evidence.LOST_PEER)
+    losses = [position for position, each in enumerate(chain) if is_connection_error(each)]
+    if seen.uncaught and not losses:
+        return WorkerFailure(summary, seen.at, _described(chain[0]))
+    handled = chain[max(losses, default=-1) + 1]
+    return WorkerFailure(f"{summary}, while handling", seen.at, _described(handled), Evidence.HANDLED_ERROR)
+
+
+def is_connection_error(raised: Raised) -> bool:
+    """Whether it concerns the connections between workers. The loss of a file server is an error like any other."""
+    if raised.kind != "RuntimeError" and not raised.kind.startswith("Dist"):
+        return False
+    of_transport = _TRANSPORTS.search(raised.kind) or _TRANSPORTS.search(raised.message)
+    return bool(of_transport and _LOSSES.search(raised.message))
+
+
+def _described(raised: Raised) -> str:
+    text = shortened(printable(raised.kind), MAX_NAME)
+    if raised.message:
+        text += f": {shortened(printable(' '.join(raised.message.split())), MAX_MESSAGE)}"
+    if raised.place:
+        text += f" ({shortened(printable(raised.place), MAX_NAME)})"
+    return text
+
+
+def _ending(code: int) -> str:
+    if code >= 0:
+        return f"exit code {code}"
+    try:
+        return signal.Signals(-code).name
+    except ValueError:
+        return f"signal {-code}"
+
+
+def _recorded(failure: ProcessFailure) -> Observation | None:
+    """From the file that torch's @record writes, which torch also does for workers that are functions."""
+    try:
+        at = Path(failure.error_file).stat().st_mtime
+    except OSError:
+        return None
+    message, trace = failure.error_file_data.get("message", ""), ""
+    if isinstance(message, dict):
+        trace = str(message.get("extraInfo", {}).get("py_callstack"))
+        message = message.get("message", "")
+    kind, _, text = str(message).partition(": ")
+    places = [f"{file}:{line} in {name}" for file, line, name in re.findall(r'([^/"\n]{1,255})", line (\d+), in (.+)', trace)]
+    return Observation(at, exiting=True, stack="", uncaught=True, chain=[Raised(kind, text, places[-1] if places else "")])
+
+
+def oom_kills(root: Path = Path("/")) -> int:
+    """The processes of this one's cgroup that the kernel has killed for lack of memory; 0 if that cannot be read."""
+    with suppress(OSError, ValueError):
+        for line in (root / "proc/self/cgroup").read_text().splitlines():
+            _, controllers, group = line.split(":", 2)
+            name = {"": "memory.events", "memory": "memory.oom_control"}.get(controllers)
+            # A container has its own group at the root of the mount, and a leaf may lack the controller.
+            for folder in (Path(group), *Path(group).parents) if name else ():
+                file = root / f"sys/fs/cgroup/{controllers}/{folder}/{name}"
+                if file.exists():
+                    return sum(map(int, re.findall(r"^oom_kill (\d+)", file.read_text(), re.MULTILINE)))
+    return 0

@@ -1,0 +1,138 @@
+"""The agent's connections to the observers inside its workers (raftkv.preloaded.observer). Needs Linux."""
+
+import os
+import re
+import select
+import socket
+import sys
+import threading
+from collections.abc import Collection
+from contextlib import suppress
+from pathlib import Path
+from typing import NamedTuple
+
+from raftkv.client.jobs.relay_frames import user_of
+from raftkv.clock import SystemClock
+from raftkv.preloaded.observer import sitecustomize as observer
+
+MAX_PACKET_BYTES = 1 << 17
+CLOCK = SystemClock()
+
+
+class Raised(NamedTuple):
+    """An exception of a worker."""
+
+    kind: str
+    message: str
+    place: str
+
+
+class Observation(NamedTuple):
+    """The main thread of a worker at one moment."""
+
+    at: float
+    """Seconds since 1970."""
+    exiting: bool
+    stack: str
+    uncaught: bool
+    chain: list[Raised]
+    """The last exception first."""
+
+
+class Observers:
+    """Workers are local ranks. Any thread may call the methods."""
+
+    def __init__(self) -> None:
+        self._listener = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+        self._listener.setblocking(False)
+        self._listener.bind("")  # the kernel chooses a name
+        self._listener.listen(socket.SOMAXCONN)
+        self._name = self._listener.getsockname()[1:].decode()
+        self._lock = threading.Lock()
+        self._connections: dict[socket.socket, int | None] = {}
+        """With their workers, once those have sent their numbers."""
+        self._seen: dict[int, Observation] = {}
+
+    def expect(self, worker: int, program: str, environment: dict[str, str]) -> dict[str, str]:
+        """Forgets the last process of a worker, and returns the further variables of the next.
+
+        Other programs than Python get none, because a shell script may build its own PYTHONPATH from the one that it finds.
+        """
+        with self._lock:
+            self._receive()
+            self._seen.pop(worker, None)
+            for connection in self._connections_of([worker]):
+                self._drop(connection)
+        if program != sys.executable and not re.fullmatch(r"python(3[\d.]*)?", Path(program).name):
+            return {}
+        return observer.additions(environment, f"{self._name}/{worker}")
+
+    def observe(self, running: Collection[int], timeout_s: float) -> dict[int, Observation]:
+        """Returns the last words of the workers that have exited, and the state of those that respond in time."""
+        deadline = CLOCK.now() + timeout_s
+        with self._lock:
+            self._receive()
+            self._seen = {worker: each for worker, each in self._seen.items() if each.exiting}
+            for connection in self._connections_of(set(running) - self._seen.keys()):
+                with suppress(OSError):
+                    connection.send(b"?")
+        while True:
+            poller = select.poll()
+            with self._lock:
+                self._receive()
+                silent = self._connections_of(set(running) - self._seen.keys())
+                left_s = deadline - CLOCK.now()
+                if not silent or left_s <= 0:
+                    return dict(self._seen)
+                for connection in silent:
+                    poller.register(connection, select.POLLIN)
+            poller.poll(1000 * left_s)
+
+    def close(self) -> None:
+        """Idempotent."""
+        with self._lock:
+            self._listener.close()
+            for connection in list(self._connections):
+                self._drop(connection)
+
+    def _connections_of(self, workers: Collection[int]) -> list[socket.socket]:
+        return [connection for connection, worker in self._connections.items() if worker in workers]
+
+    def _receive(self) -> None:
+        with suppress(OSError):
+            while True:
+                connection = self._listener.accept()[0]
+                connection.setblocking(False)
+                self._connections[connection] = None
+                if user_of(connection) != os.geteuid():
+                    self._drop(connection)
+        for connection in list(self._connections):
+            if not self._read(connection):
+                self._drop(connection)
+
+    def _read(self, connection: socket.socket) -> bool:
+        """Returns whether the connection is still open."""
+        while True:
+            try:
+                packet = connection.recv(MAX_PACKET_BYTES).decode()
+                worker = self._connections[connection]
+                if worker is None:
+                    self._connections[connection] = int(packet)
+                else:
+                    self._take(worker, packet)
+            except BlockingIOError:
+                return True
+            except ConnectionResetError:  # it has exited before it read a request, and its packets follow
+                continue
+            except (OSError, ValueError):  # also for the empty packet at the end
+                return False
+
+    def _take(self, worker: int, packet: str) -> None:
+        at, state, stack, caught, *texts = packet.split("\0")
+        chain = [Raised(*each) for each in zip(texts[::3], texts[1::3], texts[2::3], strict=True)]
+        if worker not in self._seen or not self._seen[worker].exiting:
+            self._seen[worker] = Observation(float(at), state == observer.EXITING, stack, caught == observer.UNCAUGHT, chain)
+
+    def _drop(self, connection: socket.socket) -> None:
+        del self._connections[connection]
+        connection.close()
