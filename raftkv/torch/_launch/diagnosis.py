@@ -42,6 +42,7 @@ class Diagnosis:
         """What the workers showed when another node ended their round. It uses up no restart."""
         self._printed = ""
         self._hinted = False
+        self._concluded = False
 
     def observe_workers(self) -> None:
         """Call it once, before the first ones start."""
@@ -129,8 +130,9 @@ class Diagnosis:
 
     def print_last_lines(self, status: pb.JobStatus | None, own: WorkerFailure | None) -> None:
         """For an agent that ends with an error. Under torchrun they follow torch's traceback."""
-        if status is None or not self._enabled:
+        if status is None or not self._enabled or self._concluded:
             return
+        self._concluded = True
         lines = [line_of(each) for each in why_failed(status)]
         is_known = own is None or own.evidence is Evidence.LOST_PEER or (own.error or own.summary) in status.reason
         if own is not None and own.evidence is not Evidence.EARLY_END and (status.outcome != pb.FAILED or not is_known):

@@ -265,7 +265,9 @@ class RaftkvRendezvous(RendezvousHandler):
             reported = False  # the lease will expire
         finally:
             self._leave()
-        if self._hooks is not None and isinstance(raised, ChildFailedError | RendezvousError):
+        # torch 2.6 calls this before it raises the failure of its workers, too
+        has_failed = raised is None and self._hooks is not None and self._hooks.failure is not None
+        if self._hooks is not None and (has_failed or isinstance(raised, ChildFailedError | RendezvousError)):
             self._diagnosis.print_last_lines(self._standing(), self._own_failure())
         if raised is None and self._hooks is not None and self._hooks.failure is not None and under_torchrun():
             raise SystemExit(f"raftkv: {self._hooks.failure.text}")  # torch raises nothing for unhealthy workers
