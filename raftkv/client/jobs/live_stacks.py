@@ -1,7 +1,7 @@
 """The stacks of a running job, on request. They travel in keys on the lease of the requester, so they end with the request.
 
-/raftkv/rendezvous/JOB/stacks/request       each agent watches it
-/raftkv/rendezvous/JOB/stacks/LEASE/NODE    an answer: a RoundEnd as JSON
+The request is part of the job's status, which the agents follow anyway. Each answers with a RoundEnd as JSON, in
+/raftkv/rendezvous/JOB/stacks/LEASE/NODE.
 """
 
 import asyncio
@@ -11,9 +11,10 @@ from contextlib import suppress
 from google.protobuf import json_format
 
 from raftkv.client import Client, Participant
+from raftkv.client.jobs.calls import change
 from raftkv.client.jobs.config import PREFIX
 from raftkv.client.jobs.stacks import merge_stacks
-from raftkv.errors import RaftKVError, WatchCompactedError
+from raftkv.errors import RaftKVError, RoundOverError, UnimplementedError
 from raftkv.pb import rendezvous as pb
 
 TTL_S = 10
@@ -26,7 +27,11 @@ async def collect_stacks(
     silent = dict.fromkeys(nodes)
     stacks: list[pb.Stack] = []
     async with client.lease(TTL_S) as lease, client.watch(_answers(job, lease.id), prefix=True) as watch:
-        await client.put(_request(job), "", lease=lease.id)
+        request = pb.ReportRequest(job=job, node=min(nodes), kind=pb.ReportRequest.STACKS, stacks_lease=lease.id)
+        try:
+            await client.call(change("Report"), request)
+        except RoundOverError:  # earlier rules take it for the report of a world
+            raise UnimplementedError("raftkv: stacks need all members of the cluster to be upgraded") from None
         with suppress(TimeoutError):
             async with asyncio.timeout(timeout_s):
                 async for batch in watch:
@@ -41,14 +46,13 @@ async def collect_stacks(
 
 
 async def answer_requests(client: Client, node: Participant, stacks: Callable[[], Mapping[int, str]]) -> None:
-    """Runs until it is cancelled, or the cluster refuses the watch. `stacks` returns them by rank, and may block."""
+    """Runs until it is cancelled. `stacks` returns them by rank, and may block."""
     with suppress(RaftKVError, RuntimeError):  # an interpreter that exits starts no threads
+        lease = 0
         while True:
-            with suppress(WatchCompactedError):
-                async with client.watch(_request(node.job)) as watch:
-                    async for batch in watch:
-                        for lease in {event.kv.lease for event in batch.events} - {0}:
-                            await _answer(client, node, lease, await asyncio.to_thread(stacks))
+            lease = (await node.until(lambda status: status.stacks_lease != lease)).stacks_lease  # noqa: B023 (called only until then)
+            if lease and node.round is not None:
+                await _answer(client, node, lease, await asyncio.to_thread(stacks))
 
 
 async def _answer(client: Client, node: Participant, lease: int, stacks: Mapping[int, str]) -> None:
@@ -60,10 +64,6 @@ async def _answer(client: Client, node: Participant, lease: int, stacks: Mapping
         await client.put(
             _answers(node.job, lease) + node.node, json_format.MessageToJson(answer, indent=None), lease=lease, timeout=TTL_S
         )
-
-
-def _request(job: str) -> str:
-    return f"{PREFIX}{job}/stacks/request"
 
 
 def _answers(job: str, lease: int) -> str:

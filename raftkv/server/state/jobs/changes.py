@@ -140,6 +140,10 @@ class JobChanges:
             if links.record(job, node, request.link_tests):
                 self._machine.write(job)
             return job
+        if request.kind == ReportRequest.STACKS and job.rules >= 6:
+            job.stacks_lease = request.stacks_lease
+            self._machine.write(job)
+            return job
         if request.kind == ReportRequest.SIZES and job.rules >= 3:
             return self._limit_sizes(job, request)
         return self._report_in_world(job, request, why)

@@ -52,6 +52,7 @@ _LEGACY_SETTINGS = [name for name in _SETTINGS if JobSettings.DESCRIPTOR.fields_
 _NEWER_FIELDS = (
     "has_all_settings", "program", "warning", "paused", "pausing", "planned_stop", "stoppable", "stop_timer", "grow_timer", "hangs", "proven_token",
     "sizes", "identical_workers", "attempts", "backoff", "returned_early", "same_error", "exceeded", "links", "loopback",
+    "stacks_lease",
 )  # fmt: skip
 """Of the head row, which has them unless they are empty. Under the legacy rules they always are."""
 
@@ -352,6 +353,7 @@ class Job:
         self.links: dict[str, dict[str, str]] = {}
         """The panel of raftkv.server.state.jobs.links: for each of its nodes, the errors by partner."""
         self.loopback = ""
+        self.stacks_lease = 0
         self.deaths = 0
         """Members of the last world that died before the next one formed."""
         self.outcome: Outcome = Outcome.UNDECIDED

@@ -25,12 +25,13 @@ class Verdict(NamedTuple):
 
 def partners(job: Job, node: str) -> list[JobNode]:
     """The nodes that one should test. Those that have left or have no link stay untested."""
-    names: list[str] = []
     if node in job.links:
-        names = list(job.links)
-    elif job.world is not None and node in job.world.ranks:
-        names = [job.world.nodes[(job.world.ranks[node] + 1) % len(job.world.nodes)]]
-    return [job.members[name] for name in names if name != node and _has_link(job, name)]
+        return [job.members[name] for name in job.links if name != node and _has_link(job, name)]
+    world = job.world
+    if world is None or node not in world.ranks:
+        return []
+    neighbour = job.members.get(world.nodes[(world.ranks[node] + 1) % len(world.nodes)])
+    return [neighbour] if neighbour is not None and neighbour.link and neighbour.node != node else []
 
 
 def testers(job: Job, node: str) -> list[str]:

@@ -9,7 +9,8 @@
     4   reports for several workers and nodes, common_shards, shards and jobs deleted or replaced in slices,
         `identical_workers`
     5   runs, ranks by name in a world of new agents, `cooling_down`, no exclusion when all nodes have failed
-    6   later attempts, longer cool-downs after failed returns, early returns, the same error on all nodes, tests of links
+    6   later attempts, longer cool-downs after failed returns, early returns, the same error on all nodes, tests of links,
+        requests for stacks
 
 All members must apply an entry alike, also during an upgrade. So a cluster follows a version only when its leader has seen that all
 members know it, and has written that to the log (JobRules). Until then

@@ -295,6 +295,7 @@ class JobStateMachine:
         job.step_at_forming = job.step
         job.cause, job.deaths = None, 0
         job.same_error = {}
+        job.stacks_lease = 0
         job.loopback = links.loopback_of([job.members[node] for node in world.nodes])
         for node in world.nodes:
             member = job.ready.pop(node)

@@ -92,10 +92,12 @@ def fill_job_status(status: Standing, job: Job) -> None:
         status.stoppable, status.growth_delayed = job.stoppable, bool(job.grow_timer)
     if job.handover is not None:
         _fill_handover(status.handover, job.handover)
-    _fill_network(status, job)
+    _fill_diagnosis(status, job)
 
 
-def _fill_network(status: Standing, job: Job) -> None:
+def _fill_diagnosis(status: Standing, job: Job) -> None:
+    if job.stacks_lease:
+        status.stacks_lease = job.stacks_lease
     if job.links:
         status.link_problem, status.unreachable_node = links.verdict(job)
     if job.loopback and CONNECTION_ERROR in job.reason:

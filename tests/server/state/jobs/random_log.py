@@ -105,6 +105,7 @@ class RandomLog:
         if self.version >= 6:
             self.add_error(request)
             self.report_links(job)
+            self.change(report=pb.ReportRequest(job=self.name, node=node, kind="STACKS", stacks_lease=len(self.log.fed)))
         self.change(report=request)
 
     def add_error(self, request):
