@@ -14,6 +14,7 @@ import sys
 import tempfile
 import threading
 from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, ExitStack, contextmanager
 from datetime import timedelta
 from functools import partial
@@ -22,13 +23,16 @@ from typing import Any, NamedTuple
 
 import torch.distributed as dist
 
+from benchmarks.machine import cpu_seconds
 from benchmarks.section import write_section
 from raftkv.clock import SystemClock
 from raftkv_chaos.rigs.raftkv import RaftkvCluster
-from raftkv_chaos.rigs.store_endpoint import endpoint
+from raftkv_chaos.rigs.store_endpoint import endpoint, endpoint_process
 
 PROCESSES = 4
 GROUPS = 20
+RANKS_PER_NODE = 8
+ADDRESSES = "default_pg/0//1//cpu//0/"
 TIMEOUT = timedelta(seconds=60)
 CLOCK = SystemClock()
 DOCUMENT = Path(__file__).parent.parent / "docs" / "reference/training-benchmarks.md"
@@ -125,6 +129,23 @@ def _rank(port: int, rank: int, ranks: int, start: Callable[[], None]) -> list[f
     return []
 
 
+def _exchange_addresses(ports: Sequence[int], own: Sequence[int], ranks: int, start: Callable[[], None]) -> list[float]:
+    """Makes gloo's requests for these ranks of one group, without its connections between the ranks."""
+
+    def exchange(store: Any, rank: int) -> None:
+        store.set(f"{ADDRESSES}{rank}", str(rank).ljust(200 + 8 * ranks))
+        for other in range(ranks):
+            store.wait([f"{ADDRESSES}{other}"])
+            if int(store.get(f"{ADDRESSES}{other}")[:16]) != other:
+                raise RuntimeError(f"rank {rank} has got a wrong address of rank {other}")
+
+    stores = [_connect(ports[rank // RANKS_PER_NODE % len(ports)]) for rank in own]
+    start()
+    with ThreadPoolExecutor(len(own)) as threads:
+        list(threads.map(exchange, stores, own))
+    return []
+
+
 Work = Callable[[Callable[[], None]], list[float]]
 """The work of a process. It calls its argument when it is ready to start, and returns latencies."""
 
@@ -166,13 +187,27 @@ def measure_groups(port: int, ranks: int) -> float:
     return _run([partial(_rank, port, rank, ranks) for rank in range(ranks)])[0]
 
 
+def measure_addresses(ports: Sequence[int], ranks: int, pids: Sequence[int]) -> list[float]:
+    """Returns the CPU time of each of these processes for one large group."""
+    before = [cpu_seconds(pid) for pid in pids]
+    _run([partial(_exchange_addresses, ports, range(first, ranks, PROCESSES), ranks) for first in range(PROCESSES)])
+    return [cpu_seconds(pid) - used for pid, used in zip(pids, before, strict=True)]
+
+
 @contextmanager
 def own_server(_name: str) -> Iterator[int]:
     """Runs torch's own server in a separate process."""
+    with _server_process() as (port, _):
+        yield port
+
+
+@contextmanager
+def _server_process() -> Iterator[tuple[int, int]]:
     port, end = CONTEXT.SimpleQueue(), CONTEXT.Event()
     process = CONTEXT.Process(target=_serve, args=(port, end), daemon=True)
     process.start()
-    yield port.get()
+    assert process.pid is not None
+    yield port.get(), process.pid
     end.set()
     process.join()
 
@@ -211,7 +246,7 @@ def _operations_table(servers: Sequence[Serve], clients: int, count: int, rounds
 
 
 def _groups_table(servers: Sequence[Serve], worlds: Sequence[int], rounds: int) -> Iterator[str]:
-    yield f"| `init_process_group` and {GROUPS} `new_group` | torch, seconds | raftkv, seconds | ratio |"
+    yield f"| `init_process_group` and {GROUPS} `new_group` | torch, seconds | raftkv, seconds | times slower |"
     yield "|---|---|---|---|"
     for ranks in worlds:
         samples: list[list[float]] = [[] for _ in servers]
@@ -224,6 +259,26 @@ def _groups_table(servers: Sequence[Serve], worlds: Sequence[int], rounds: int) 
         yield f"| {ranks} ranks | {theirs:.2f} | {ours:.2f} | {ours / theirs:.2f} |"
 
 
+def _addresses_table(cluster: RaftkvCluster, worlds: Sequence[int], rounds: int) -> Iterator[str]:
+    yield "| the addresses of one group, CPU seconds | torch's server | three members | one endpoint | their share of torch's |"
+    yield "|---|---|---|---|---|"
+    members = [node.process.pid for node in cluster.nodes]
+    for ranks in worlds:
+        samples = []
+        for number in range(rounds):
+            print(f"addresses of {ranks} ranks: round {number + 1} of {rounds}", file=sys.stderr)
+            with _server_process() as (port, pid):
+                (theirs,) = measure_addresses([port], ranks, [pid])
+            with ExitStack() as stack:
+                start = partial(endpoint_process, ",".join(cluster.endpoints), f"addresses-{ranks}-{number}")
+                ports, pids = zip(*(stack.enter_context(start()) for _ in range(0, ranks, RANKS_PER_NODE)), strict=True)
+                used = measure_addresses(ports, ranks, [*members, *pids])
+            of_members = sum(used[: len(members)])
+            of_endpoint = statistics.median(used[len(members) :])
+            samples.append((theirs, of_members, of_endpoint, (of_members + of_endpoint) / theirs))
+        yield f"| {ranks} ranks | {' | '.join(f'{statistics.median(column):.2f}' for column in zip(*samples, strict=True))} |"
+
+
 def main() -> None:
     """Prints the tables, and with --write inserts them into docs/reference/training-benchmarks.md."""
     parser = argparse.ArgumentParser(
@@ -234,7 +289,14 @@ def main() -> None:
     parser.add_argument("--clients", type=int, default=64, help="number of clients (default 64)")
     parser.add_argument("--count", type=int, default=100, help="operations of each client (default 100)")
     parser.add_argument(
-        "--ranks", type=int, nargs="*", default=[8], help="sizes of the groups; 64 overload two CPUs (default 8)"
+        "--ranks", type=int, nargs="*", default=[8, 16], help="sizes of the groups; 64 overload two CPUs (default 8 16)"
+    )
+    parser.add_argument(
+        "--large",
+        type=int,
+        nargs="*",
+        default=[256, 512],
+        help="sizes of groups that only exchange addresses (default 256 512)",
     )
     parser.add_argument("--rounds", type=int, default=3, help="measurements for each median (default 3)")
     parser.add_argument("--write", action="store_true", help="insert the tables into docs/reference/training-benchmarks.md")
@@ -247,6 +309,8 @@ def main() -> None:
         lines += _operations_table(servers, options.clients, options.count, options.rounds)
         if options.ranks:
             lines += ["", *_groups_table(servers, options.ranks, options.rounds)]
+        if options.large:
+            lines += ["", *_addresses_table(cluster, options.large, options.rounds)]
     print("\n".join(lines))
     if options.write:
         write_section(DOCUMENT, "stores", "\n".join(lines))

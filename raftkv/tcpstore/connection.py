@@ -14,7 +14,7 @@ repeated after the set.
 Each `get` of torch is a WAIT and a GET. The value that the WAIT has found is the response to the GET that follows: for the
 caller both are one operation, and the value was read during it. Keys that may never have had their values together are read again.
 Nothing is kept from one call to the next, not even from a `wait` to the `get` after it: in between, the client may have learned in
-a collective that the key was overwritten or deleted.
+a collective that the key was overwritten or deleted. The addresses of gloo's groups are the exception (`gloo_addresses`).
 
 In torch, a push wakes one waiting client. Here the waiting clients are on many machines, and all of them see the push. So an
 endpoint pops the item before it wakes its client, and keeps it for the QUEUE_POP that follows. If another request follows, or
@@ -32,6 +32,7 @@ from raftkv.errors import RaftKVError
 from raftkv.pb.update import Change, ChangeResult, UpdateResponse
 from raftkv.tcpstore import protocol
 from raftkv.tcpstore.batcher import RequestBatch
+from raftkv.tcpstore.gloo_addresses import FolderCopy
 from raftkv.tcpstore.keyspace import Found, PoppedItem, Space, Written, changed_during
 from raftkv.tcpstore.protocol import ProtocolError, Query, Request, RequestDecoder
 
@@ -44,6 +45,7 @@ RESERVATION_S = 0.2
 """How long an item is kept for a client that has waited for its queue."""
 
 _GETS = (Query.GET, Query.MULTI_GET)
+_READS = (*_GETS, Query.WAIT, Query.CANCEL_WAIT, Query.CHECK, Query.PING)
 
 T = TypeVar("T")
 
@@ -83,6 +85,12 @@ class ClientConnection(asyncio.BufferedProtocol):
         """A queue, and the item that was popped from it for the next QUEUE_POP."""
         self._reservation_timer: asyncio.TimerHandle | None = None
         """Puts the reserved item back."""
+        self._copy: FolderCopy | None = None
+        """Of the folder in which this client has set its address, until its next write."""
+        self._written_at = 0
+        """The revision of this client's last committed write without a response."""
+        self._responses: dict[bytes, bytes] | None = None
+        """Those of the copy, while it is recent enough and no request is in progress."""
         self._handlers: dict[Query, Callable[[Request], Awaitable[None]]] = {
             Query.VALIDATE: self._validate,
             Query.SET: self._set,
@@ -115,6 +123,10 @@ class ClientConnection(asyncio.BufferedProtocol):
         return self._buffer
 
     def buffer_updated(self, nbytes: int) -> None:
+        if self._responses and (response := self._responses.get(self._buffer[:nbytes].tobytes())) is not None:
+            self._transport.write(response)
+            return
+        self._responses = None
         self._decoder.feed(self._buffer[:nbytes])
         try:
             while (request := self._decoder.next()) is not None:
@@ -132,6 +144,7 @@ class ClientConnection(asyncio.BufferedProtocol):
 
     def pause_writing(self) -> None:
         self._room.clear()
+        self._responses = None
 
     def resume_writing(self) -> None:
         self._room.set()
@@ -167,6 +180,9 @@ class ClientConnection(asyncio.BufferedProtocol):
         while not self._inbox:
             if self._disconnected or self._transport.is_closing():
                 return False
+            is_idle = self._decoder.is_empty and not (self._unconfirmed or self._found or self._reserved)
+            if self._copy is not None and is_idle and self._copy.has((), self._written_at):
+                self._responses = self._copy.responses
             self._received.clear()
             await self._received.wait()
         return True
@@ -180,6 +196,8 @@ class ClientConnection(asyncio.BufferedProtocol):
             self._transport.resume_reading()
         if not self._validated and request.query is not Query.VALIDATE:
             raise ProtocolError("the first request has to be VALIDATE")
+        if request.query not in _READS:
+            self._copy = None
         if self._reserved is not None and (request.query, *request.keys) != (Query.QUEUE_POP, self._reserved[0]):
             self._put_back()
         return request
@@ -193,6 +211,7 @@ class ClientConnection(asyncio.BufferedProtocol):
     def _put_back(self) -> None:
         item = self._take_reserved()
         if item is not None:
+            self._copy = None
             self._note(self._space.put_back(item))
 
     def _take_reserved(self) -> PoppedItem | None:
@@ -207,6 +226,7 @@ class ClientConnection(asyncio.BufferedProtocol):
 
     async def _set(self, request: Request) -> None:
         await self._write(Change.SET, request)
+        self._copy = self._space.gloo_addresses.copy_for(request.keys[0])
 
     async def _multi_set(self, request: Request) -> None:
         if self._unsettled + len(request.keys) > MAX_UNSETTLED:
@@ -236,7 +256,7 @@ class ClientConnection(asyncio.BufferedProtocol):
         """Waits until all writes of this client are committed, and returns their revision. Raises the error of the first failure."""
         revision = 0
         for batch in self._unconfirmed:
-            revision = (await batch.wait()).header.revision
+            revision = self._written_at = (await batch.wait()).header.revision
         self._unconfirmed.clear()
         self._own.clear()
         self._unsettled = 0
@@ -283,7 +303,10 @@ class ClientConnection(asyncio.BufferedProtocol):
 
     async def _get(self, request: Request) -> None:
         await self._settle()
-        self._send_values(await self._space.read(request.keys))
+        if self._copy is not None and self._copy.has(request.keys, self._written_at):
+            self._send(b"".join([self._copy.values[name] for name in request.keys]))
+        else:
+            self._send_values(await self._space.read(request.keys))
 
     def _get_found(self, request: Request) -> bool:
         """Takes the request after a WAIT, and responds if it gets the keys that the WAIT has found. Needs no turn of the task."""
@@ -328,7 +351,7 @@ class ClientConnection(asyncio.BufferedProtocol):
         if len(found) == 1 and found[0].value is None and not await self._reserve(request):
             await self._wait(request)
             return
-        if self._reserved is None and not changed_during(found):
+        if found and self._reserved is None and not changed_during(found):
             self._found = dict(zip(request.keys, found, strict=True))
         self._send(protocol.STOP_WAITING)
 
@@ -366,7 +389,13 @@ class ClientConnection(asyncio.BufferedProtocol):
         return None
 
     async def _present(self, names: tuple[bytes, ...]) -> list[Found]:
-        """Waits for the keys; the result is as of a revision at which all earlier writes of the client are committed."""
+        """Waits for the keys; the result is as of a revision at which all earlier writes of the client are committed. It is
+        empty if the keys are in the copy, from which the GET then takes them.
+        """
+        if (copy := self._copy) is not None and copy.covers(names):
+            await self._settle()
+            if await copy.wait(names, self._written_at):
+                return []
         if self._unconfirmed and self._own.isdisjoint(names):
             for batch in self._unconfirmed:
                 batch.response.add_done_callback(self._written)

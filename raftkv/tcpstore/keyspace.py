@@ -13,6 +13,7 @@ a third of the TTL, and grant it only if it does not exist then.
 
 Everything is linearizable but `check` of the keys in POLLED, which NCCL's monitor calls every second on every rank. While such a key
 does not exist, a watch stands in for the reads: an idle job sends no request, and learns of the key when the watch reports it.
+The other exception is a client that reads the addresses of a gloo group after it has set its own (`gloo_addresses`).
 """
 
 import asyncio
@@ -30,6 +31,7 @@ from raftkv.pb.kv import KeyValue
 from raftkv.pb.rpc import RangeResponse, TxnRequest, TxnResponse
 from raftkv.pb.update import Change, ChangeResult, UpdateResponse
 from raftkv.tcpstore.batcher import ExpectedClients, RequestBatch, RequestBatcher
+from raftkv.tcpstore.gloo_addresses import GlooAddresses
 from raftkv.tcpstore.key_watches import KeyWatches
 
 ROOT = "/raftkv/store"
@@ -143,6 +145,7 @@ class Space:
             self._read, max_items=READS, max_bytes=BATCH_BYTES, max_in_flight=MAX_READ_BATCHES, expected=self.expected
         )
         self._key_watches = KeyWatches(client, self._read_first, tasks, self._prefix)
+        self.gloo_addresses = GlooAddresses(client, self._key, tasks)
         self._absent: dict[bytes, asyncio.Future[KeyValue]] = {}
         """The polled keys that do not exist as far as their watches know, with the wait for their first put."""
         self._used = asyncio.Event()
@@ -331,6 +334,7 @@ class Space:
         half = appends[len(appends) // 2]
         first = await self._update(changes[:half])
         first.MergeFrom(await self._update(changes[half:]))
+        self.gloo_addresses.drop_all()  # no copy may reach this revision, which is later than that of the first half
         return first
 
     async def _read(self, keys: list[bytes], revision: int = 0) -> TxnResponse:
@@ -360,6 +364,7 @@ class Space:
                 tasks.create_task(self._writes.run())
                 tasks.create_task(self._reads.run())
         finally:
+            self.gloo_addresses.close()
             for put in self._absent.values():
                 put.cancel()
 

@@ -50,6 +50,8 @@ class Query(IntEnum):
 
 
 _QUERIES = tuple(Query)
+_WAIT_FOR_ONE = bytes((Query.WAIT,)) + _u64.pack(1)
+_GET = bytes((Query.GET,))
 
 STOP_WAITING = b"\0"
 WAIT_CANCELED = b"\1"
@@ -81,6 +83,11 @@ class RequestDecoder:
     def __init__(self) -> None:
         self._buffer = bytearray()
         self._at = 0
+
+    @property
+    def is_empty(self) -> bool:
+        """Whether the next byte begins a request."""
+        return self._at == len(self._buffer)
 
     def feed(self, data: bytes | memoryview) -> None:
         """Appends received bytes."""
@@ -217,6 +224,12 @@ def encode(request: Request) -> bytes:
         if shape is _key_number:
             parts.append(_i64.pack(request.number))
     return b"".join(parts)
+
+
+def encode_wait_and_get(key: bytes) -> tuple[bytes, bytes]:
+    """Encodes the two requests of a client's `get`."""
+    encoded = encode_bytes(key)
+    return _WAIT_FOR_ONE + encoded, _GET + encoded
 
 
 def encode_bytes(value: bytes) -> bytes:

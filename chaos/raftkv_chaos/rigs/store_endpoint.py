@@ -12,11 +12,18 @@ COMMAND = (sys.executable, "-m", "raftkv_cli.main")
 @contextmanager
 def endpoint(endpoints: str, job: str, round_name: str = "1") -> Iterator[int]:
     """Starts an endpoint and yields its port."""
+    with endpoint_process(endpoints, job, round_name) as (port, _):
+        yield port
+
+
+@contextmanager
+def endpoint_process(endpoints: str, job: str, round_name: str = "1") -> Iterator[tuple[int, int]]:
+    """Starts an endpoint and yields its port and its process id."""
     arguments = [*COMMAND, "--endpoints", endpoints, "store", "serve", job, "--round", round_name]
     with subprocess.Popen(arguments, stdout=subprocess.PIPE, text=True) as process:
         try:
             assert process.stdout is not None
-            yield int(process.stdout.readline().rpartition(":")[2])
+            yield int(process.stdout.readline().rpartition(":")[2]), process.pid
         finally:
             process.send_signal(signal.SIGTERM)
             process.wait(20)

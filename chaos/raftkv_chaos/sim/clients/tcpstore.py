@@ -2,6 +2,7 @@
 
 tcpstore        all operations are linearizable across the endpoints, also those on several keys
 tcpstore wait   a wait returns only after its keys were set, and returns in the end
+tcpstore gloo   a client that has set its address reads no address that was overwritten before that
 """
 
 import asyncio
@@ -173,7 +174,27 @@ class StoreUser(Program):
             if not await one.number() or await one.value() != "first":
                 raise ViolationError("tcpstore wait", f"the queue {key}q has lost its first item after a wait")
             await self._race(one, other, f"{key}r")
+            await self._connect_group(one, other, f"{key}//cpu//0/")
             await asyncio.sleep(self.rng.expovariate(1 / 3.0))
+
+    async def _connect_group(self, one: StoreConnection, other: StoreConnection, folder: str) -> None:
+        """Both set and read addresses as gloo does. A third rank comes from any endpoint. Then `other` changes its address."""
+        shared, late = self.handovers, f"{folder}2"
+        shared.unset.append(late)
+        for setter in shared.setters.values():
+            setter.set()
+        for attempt, own in enumerate(("0", self.rng.choice("03"))):
+            expected = {folder + own: f"one {attempt}", f"{folder}1": f"other {attempt}", late: late}
+            other.send(Query.SET, [f"{folder}1"], [f"other {attempt}"])
+            if attempt:
+                await other.settle()
+            one.send(Query.SET, [folder + own], [f"one {attempt}"])
+            for key, value in expected.items():
+                if not await one.wait([key], GET_TIMEOUT_S if key == late else None):
+                    continue
+                one.send(Query.GET, [key])
+                if (found := await one.value()) != value:
+                    raise ViolationError("tcpstore gloo", f"{key} is {value}, but a rank reads {found}")
 
     async def _race(self, one: StoreConnection, other: StoreConnection, key: str) -> None:
         """Both add to a number at once, also beside a write. Then one reads keys while the other sets them together."""
