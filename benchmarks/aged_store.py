@@ -119,9 +119,14 @@ class AgedStore:
         found = self._range(revision=self._old_revision).kvs
         return _expect(sum(kv.version == self._shape.versions // 2 for kv in found), len(self._keys))
 
-    def catch_up(self) -> int:
+    def catch_up(self, *, prev_kv: bool = False) -> int:
         """Watches from the first revision until all versions have arrived."""
-        return self._watch(self._first_revision, len(self._keys) * self._shape.versions)
+        return self._watch(self._first_revision, len(self._keys) * self._shape.versions, prev_kv=prev_kv)
+
+    def checksum(self) -> int:
+        """Hashes all versions, as each member does for the check after a compaction. Returns their number."""
+        self._ask(rpc.HashKVRequest())
+        return len(self._keys) * self._shape.versions
 
     def backup(self, file_format: str) -> int:
         """Reads a backup. etcd ignores the format."""
@@ -187,9 +192,9 @@ class AgedStore:
         for batch in _batches(operations, min(BATCH_OPERATIONS, BATCH_BYTES // self._shape.value_bytes)):
             self._ask(rpc.TxnRequest(success=batch))
 
-    def _watch(self, start_revision: int, events: int) -> int:
+    def _watch(self, start_revision: int, events: int, *, prev_kv: bool = False) -> int:
         seen = 0
-        with self._watch_stream(start_revision) as responses:
+        with self._watch_stream(start_revision, prev_kv=prev_kv) as responses:
             for response in responses:
                 seen += len(response.events)
                 if seen >= events or response.canceled:
@@ -197,8 +202,8 @@ class AgedStore:
         return _expect(seen, events)
 
     @contextmanager
-    def _watch_stream(self, start_revision: int) -> Iterator[Iterable[rpc.WatchResponse]]:
-        create = rpc.WatchCreateRequest(key=PREFIX, range_end=PREFIX_END, start_revision=start_revision)
+    def _watch_stream(self, start_revision: int, *, prev_kv: bool) -> Iterator[Iterable[rpc.WatchResponse]]:
+        create = rpc.WatchCreateRequest(key=PREFIX, range_end=PREFIX_END, start_revision=start_revision, prev_kv=prev_kv)
         call: Any = self._channel.stream_stream("/etcdserverpb.Watch/Watch", None, rpc.WatchResponse.FromString)
         responses = call(iter([rpc.WatchRequest(create_request=create).SerializeToString()]), timeout=TIMEOUT_S)
         try:

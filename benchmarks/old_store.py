@@ -59,6 +59,8 @@ REQUESTS = {
     "count": Request("count", AgedStore.count),
     "revision": Request("old revision", AgedStore.list_old_revision),
     "watch": Request("watch catch-up", AgedStore.catch_up),
+    "prev": Request("catch-up with prev_kv", partial(AgedStore.catch_up, prev_kv=True)),
+    "checksum": Request("checksum", AgedStore.checksum),
     "backup": Request("backup", partial(AgedStore.backup, file_format="raftkv")),
     "etcdctl": Request("backup for etcdctl", partial(AgedStore.backup, file_format="etcd")),
     "txn": Request("transaction", AgedStore.transactions, writes=TRANSACTIONS, average=fmean),

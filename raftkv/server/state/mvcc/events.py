@@ -31,6 +31,8 @@ LARGE_VERSION_BYTES: Threshold = 4096
 """Versions of this average size are not read ahead: a block of RocksDB has so few of them that a step saves nothing."""
 MIN_RUN: Threshold = 3
 """Versions of one key that are read ahead. For fewer, lookups cost less than a seek."""
+REMEMBERED_BYTES: Threshold = 8 * 1024 * 1024
+"""The last versions of keys that one scan keeps, because each is the previous version of its key's next event."""
 MIN_VERSION_BYTES = 200
 """The least that a version counts in a window, because its objects need as much memory."""
 
@@ -53,20 +55,24 @@ def read_events(
     `wanted_bytes`: as for `read_versions`.
     """
     with_previous: set[bytes] = set()
+    remembered = _LastVersions()
     changes = read_batches(read_view, Table.REVISIONS, first.to_bytes(8, "big"), (last + 1).to_bytes(8, "big"))
-    for versions in read_versions(read_view.reader(), _selected(changes, selector, with_previous), wanted_bytes):
+    for versions in read_versions(read_view.reader(), _selected(changes, selector, with_previous, remembered), wanted_bytes):
         events: list[Event] = []
         lookups = size = 0
         for row, change, encoded in versions:
             key, main = change[1:], _unpack_main(row)[0]
+            known = remembered.exchange(key, main, encoded) if remembered.size else None
             before = None
             if with_previous and row in with_previous:
                 with_previous.remove(row)
-                before = _before(read_view, key, main)
-                lookups += 1
+                before = known
+                if before is None:
+                    before = _before(read_view, key, main)
+                    lookups += 1
                 size += len(before or b"")
             events.append(_new_tuple(Event, (key, main, encoded, before)))
-            if lookups and (lookups == LOOKUPS or size >= SLICE_EVENT_BYTES):
+            if (lookups or size) and (lookups == LOOKUPS or size >= SLICE_EVENT_BYTES):
                 yield events
                 events, lookups, size = [], 0, 0
         yield events
@@ -202,16 +208,63 @@ class _Window:
         return encoded
 
 
-def _selected(changes: Iterator[list[Row]], selector: EventSelector, with_previous: set[bytes]) -> Iterator[list[Row]]:
+class _LastVersion:
+    __slots__ = ("encoded", "is_skipped", "revision")
+
+    def __init__(self, revision: int) -> None:
+        self.revision = revision
+        self.encoded: bytes | None = None
+        self.is_skipped = False
+
+
+class _LastVersions:
+    """The last event of the first keys that need previous versions. `track` and `skip` run a window ahead of `exchange`."""
+
+    def __init__(self) -> None:
+        self.size = 0
+        self._by_key: dict[bytes, _LastVersion] = {}
+
+    def track(self, key: bytes, revision: int) -> None:
+        """Remembers the key's events from this revision on, if there is room."""
+        if key not in self._by_key and self.size < REMEMBERED_BYTES:
+            self._by_key[key] = _LastVersion(revision)
+            self.size += len(key) + MIN_VERSION_BYTES
+
+    def skip(self, key: bytes) -> None:
+        """An event of the key is not read, so its last one here may not be the previous version."""
+        if key in self._by_key:
+            self._by_key[key].is_skipped = True
+
+    def exchange(self, key: bytes, revision: int, encoded: bytes | None) -> bytes | None:
+        """Takes the next event. Returns the KeyValue before its revision, if that is known."""
+        last = self._by_key.get(key)
+        if last is None or last.is_skipped or revision < last.revision:
+            return None
+        known = last.encoded if last.revision < revision else None
+        self.size -= len(last.encoded or b"")
+        last.revision = revision
+        last.encoded = encoded if self.size < REMEMBERED_BYTES else None
+        self.size += len(last.encoded or b"")
+        return known
+
+
+def _selected(
+    changes: Iterator[list[Row]], selector: EventSelector, with_previous: set[bytes], remembered: _LastVersions
+) -> Iterator[list[Row]]:
     """The changes that are needed. Adds the revisions of those that need a previous KeyValue to `with_previous`."""
     for batch in changes:
         selected: list[Row] = []
         for row in batch:
             revision, change = row
             previous = selector(change[1:], _unpack_main(revision)[0])
-            if previous is not None:
-                selected.append(row)
-                if previous and change[:1] != CREATE:
+            if previous is None:
+                if remembered.size:
+                    remembered.skip(change[1:])
+                continue
+            selected.append(row)
+            if previous:
+                remembered.track(change[1:], _unpack_main(revision)[0])
+                if change[:1] != CREATE:
                     with_previous.add(revision)
         yield selected
 
