@@ -93,6 +93,9 @@ class UnstartedNode:
     def peer_disconnected(self, node_id: int) -> None:
         """No-op."""
 
+    def peer_down(self, node_id: int) -> None:
+        """No-op."""
+
     def peer_unreachable(self, node_id: int) -> None:
         """No-op."""
 

@@ -36,7 +36,8 @@ not notice a proxy or a process that reads the data and drops it.
 """
 MAX_SILENCE_STEP_S = 2.0
 """No more of the time between two requests counts as silence, because this process may have been paused."""
-FIRST_RETRY_S = 0.02
+FIRST_RETRY_S = 0.005
+"""The successor of a dead leader campaigns when this retry fails. By then the other followers have lost their connections, too."""
 LAST_RETRY_S = 1.0
 TLS_ALERT = b"\x15\x03"
 """The first bytes of a TLS server's response to plain text (RFC 8446, 5.1)."""
@@ -131,7 +132,7 @@ class Link:
             try:
                 await self._connect(self._connection)
             except PeerNotListeningError:  # it may be starting
-                pass
+                self._owner.receiver.peer_down(self._node_id)
             except PeerError as error:
                 self._warn(str(error))
             except Exception as unexpected:  # noqa: BLE001 (no error that a member causes may stop this node)

@@ -32,6 +32,10 @@ class TransportHandler(Protocol):
         """That node closed a connection, so its process may have died."""
         ...
 
+    def peer_down(self, node_id: int) -> None:
+        """That node's port has refused a connection."""
+        ...
+
     def peer_unreachable(self, node_id: int) -> None:
         """Messages to that node are being dropped."""
         ...

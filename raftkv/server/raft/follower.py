@@ -44,10 +44,10 @@ class Follower:
     def tick(self) -> None:
         self._ticks += 1
         self._expire_reads()
-        if self._node.timer.tick(first=self._is_successor()) and self._node.may_campaign():
+        if self._node.timer.tick(first=self.is_successor()) and self._node.may_campaign():
             self._transitions.become_candidate(pre_vote=self._node.config.pre_vote)
 
-    def _is_successor(self) -> bool:
+    def is_successor(self) -> bool:
         """Returns whether this node is the voter after the leader, in the order of ids."""
         node = self._node
         voters = node.memberships.current.voters

@@ -168,6 +168,12 @@ class Raft:
         """The connection to that node closed, so its process has probably died. If it was the leader, this node campaigns soon."""
         self._role.peer_disconnected(node_id)
 
+    def leader_down(self) -> None:
+        """The leader's port refuses connections. Its successor campaigns now, unless it still hears from the leader."""
+        role = self._role
+        if isinstance(role, Follower) and role.is_successor() and not role.in_leader_lease():
+            self.campaign()
+
     # --- output ----------------------------------------------------------------------------------------------------
 
     def has_ready(self) -> bool:

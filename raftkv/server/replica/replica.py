@@ -505,6 +505,11 @@ class Replica:
             self._raft.peer_disconnected(node_id)
             self.wake()
 
+    def peer_down(self, node_id: int) -> None:
+        if not self._stopped and node_id == self.leader:
+            self._raft.leader_down()
+            self.wake()
+
     def peer_unreachable(self, node_id: int) -> None:
         if not self._stopped:
             self._connection_lost(node_id)

@@ -80,6 +80,9 @@ class Hearer:
     def peer_disconnected(self, node_id: int) -> None:
         assert node_id
 
+    def peer_down(self, node_id: int) -> None:
+        """No-op."""
+
     def peer_unreachable(self, node_id: int) -> None:
         raise AssertionError("nothing is sent")
 

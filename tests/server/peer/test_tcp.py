@@ -46,6 +46,9 @@ class Inbox:
     def peer_disconnected(self, node_id: int) -> None:
         self.lost.put_nowait(node_id)
 
+    def peer_down(self, node_id: int) -> None:
+        """No-op."""
+
     def peer_unreachable(self, node_id: int) -> None:
         self.unreachable.append(node_id)
 

@@ -409,3 +409,14 @@ def test_node_without_a_membership_never_campaigns() -> None:
     cluster[2].campaign()
     cluster.tick(2, 5 * ELECTION_TICKS)
     assert (cluster[2].status().role, cluster[2].term) == (RaftRole.FOLLOWER, 0)
+
+
+@pytest.mark.parametrize(("node", "closed", "campaigns"), [(2, True, True), (2, False, False), (3, True, False)])
+def test_only_the_successor_of_a_dead_leader_campaigns_without_a_tick(node, closed, campaigns):
+    cluster = RaftCluster([1, 2, 3])
+    cluster.elect(1)
+    if closed:
+        cluster[node].peer_disconnected(1)
+    assert cluster[node].leader == 1, "a leader that lives connects again"
+    cluster[node].leader_down()
+    assert (cluster[node].status().role == RaftRole.PRE_CANDIDATE) == campaigns
