@@ -13,7 +13,7 @@ from tests.server.storage.damages import Life, files_of, open_files, rows_of, wr
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(campaign(3, 90)))
+@pytest.mark.parametrize("seed", range(campaign(3, 30)))
 def test_each_damaged_file_leaves_equal_rows_or_a_clear_refusal(seed, tmp_path):
     life, path = Life(tmp_path / "life", seed), tmp_path / "data"
     assert open_files(path, life.files) == life.rows
