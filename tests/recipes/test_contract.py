@@ -328,7 +328,19 @@ def test_a_release_by_a_handler_that_the_block_of_a_lock_has_registered_comes_fr
     simulate(scenario)
 
 
-@pytest.mark.parametrize("through", [spawn, asyncio.shield, asyncio.gather, lambda call: asyncio.wait_for(call, 5)])
+async def as_completed(call):
+    await next(asyncio.as_completed([call]))
+
+
+async def a_little_later(call):
+    task = spawn(call)
+    await settle(0.1)
+    await task
+
+
+@pytest.mark.parametrize(
+    "through", [spawn, asyncio.shield, asyncio.gather, lambda call: asyncio.wait_for(call, 5), as_completed, a_little_later]
+)
 def test_a_block_that_awaits_the_release_of_its_lock_continues(through):
     async def release(held):
         await held.release()

@@ -12,12 +12,13 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import partial, wraps
 from typing import Any, TypeVar, cast
-from weakref import WeakKeyDictionary, ref
+from weakref import WeakKeyDictionary, WeakSet, ref
 
 from raftkv.recipes.caller import running_task
 
 Method = TypeVar("Method", bound=Callable[..., Any])
 _CREATORS: WeakKeyDictionary[object, ref[asyncio.Task[Any]]] = WeakKeyDictionary()
+_WITHOUT_CREATOR: WeakSet[object] = WeakSet()
 
 
 def records_caller(method: Method) -> Method:
@@ -30,6 +31,8 @@ def records_caller(method: Method) -> Method:
         coroutine = method(*args, **options)
         if (task := running_task()) is not None:
             _CREATORS[coroutine] = ref(task)
+        else:
+            _WITHOUT_CREATOR.add(coroutine)
         return coroutine
 
     if sys.version_info >= (3, 12):
@@ -49,6 +52,11 @@ def calling_tasks(
     creator = _CREATORS[call.get_coro()]() if isinstance(call, asyncio.Task) and call.get_coro() in _CREATORS else None
     futures = awaiting([call] if creator is None else [call, creator], only_idle=only_idle)
     return [future for future in futures if isinstance(future, asyncio.Task)]
+
+
+def is_called_by_handler(task: asyncio.Task[Any] | None) -> bool:
+    """Whether a callback of the event loop, such as a signal handler, has called `create_task(method())`."""
+    return task is not None and task.get_coro() in _WITHOUT_CREATOR and not is_awaited_by_thread(task)
 
 
 def is_awaited_by_thread(task: asyncio.Task[Any] | None) -> bool:

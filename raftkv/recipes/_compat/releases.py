@@ -1,14 +1,15 @@
 """Finds the main block on whose behalf other code releases a hold, so that this block continues.
 
-A block's own code includes all that inherits its context. For a task that leads, or whose hold has used `stop_timeout` or `working()`, it
-includes only the calls that the task makes, and a helper that it awaits. If a leader awaits other work together with a helper, that work ends first.
+A block's own code includes all that inherits its context. After `stop_timeout` or `working()`, a callback of the event loop is
+excepted, because no block can await it. For a task that leads, its own code includes only the calls that the task makes, and a helper that it
+awaits. If it awaits other work together with a helper, that work ends first.
 """
 
 import asyncio
 import sys
 from typing import Any
 
-from raftkv.recipes._compat.calling_tasks import awaiting, calling_tasks, is_awaited_by_thread
+from raftkv.recipes._compat.calling_tasks import awaiting, calling_tasks, is_awaited_by_thread, is_called_by_handler
 from raftkv.recipes._compat.holds import Hold
 from raftkv.recipes._compat.pollers import POLL_INTERVAL_S, THREAD_TIMEOUT_S
 from raftkv.recipes._compat.private_names import enabled
@@ -29,7 +30,7 @@ def on_release(held: Hold, *, from_inside: bool) -> bool:
     if not enabled() or not work.running:
         return from_inside
     releaser = asyncio.current_task()
-    by_context = not held._LEADS and (not held._is_explicit or is_awaited_by_thread(releaser))
+    by_context = not held._LEADS and not (held._is_explicit and is_called_by_handler(releaser))
     work.excuse(lambda block: block.main and block.encloses_caller and (block.task is None or by_context))
     if not held._LEADS and held._stop_timeout_s is None and not held.ended.announced:
         work.give_up_after(THREAD_TIMEOUT_S, lambda block: block.main and block.task is None, held._log_overlap)
