@@ -4,8 +4,8 @@ A training is identified by its job, its folder, and its name or its number in t
 
     1. the checkpoints whose manifests name it, except those that were discarded from the cluster's record, unfinished
        ones, and those of survivors that the cluster has not accepted
-    2. otherwise, those beside the record's latest checkpoint, if that is of a training at the same place in the program. If
-       that one has finished, the folders may differ only in the time of the start, because a program may skip a finished fold
+    2. otherwise, those beside the record's latest checkpoint, if that is of an unfinished training at the same place in the
+       program: the name of a folder may contain the time of the start
     3. for a program's first training, recorded checkpoints without a manifest, which earlier versions and `job.announce` leave
 
 The first candidate without damage is chosen, but one from which the job has gone back comes last.
@@ -14,10 +14,8 @@ If there are candidates and all are damaged, the training does not start.
 
 import os
 import posixpath
-import re
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
-from datetime import UTC, datetime
 from itertools import chain, count
 
 from raftkv.errors import ConfigError
@@ -26,13 +24,6 @@ from raftkv.training.manifest import OFFERED, Manifest
 
 RESUME_FROM = "RAFTKV_RESUME_FROM"
 """The variable that names a job whose checkpoints a new job continues."""
-_TIME = re.compile(
-    r"(?<!\d)(?P<date>20\d\d\D?\d\d\D?\d\d)\D{0,3}\d\d(?P<colon>\D?)\d\d((?P=colon)\d\d(\.\d+)?)?(?!\d)"
-    r"|(?<!\d)(?P<unix>\d{10})(\d{3})*(\.\d+)?(?!\d)"
-)
-"""Such as Hydra's 2026-01-31/09-30-00, 20260131_0930, or the seconds since 1970."""
-_START_TOLERANCE_S = 2 * 86_400
-"""A date counts as its midnight, and has an unknown time zone."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,8 +38,6 @@ class Training:
     """Its place in the program, from 0."""
     other_folders: Sequence[str] = ()
     """Further folders in which the program saves checkpoints."""
-    started_at: float = 0
-    """In seconds since 1970."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -204,31 +193,8 @@ def _own(training: Training, nearby: Sequence[Manifest], record: Record) -> list
     beside = [each for each in of_job if each.training == latest.training and each.is_in(latest.folder)]
     if not training.folder:
         return beside
-    if latest not in named or latest.number != training.number:
-        return []
-    if any(each.ended for each in beside) and not _differs_in_start_time(training, latest.folder):
-        return []
-    return beside
-
-
-def _differs_in_start_time(training: Training, earlier_folder: str) -> bool:
-    """Whether the folders are equal except where that of the training has the current time."""
-    pattern = ""
-    position = 0
-    for time in _TIME.finditer(training.folder):
-        if abs(_seconds_of(time) - training.started_at) < _START_TOLERANCE_S:
-            pattern += re.escape(training.folder[position : time.start()]) + re.sub(r"\d+", r"\\d+", re.escape(time[0]))
-            position = time.end()
-    return re.fullmatch(pattern + re.escape(training.folder[position:]), earlier_folder) is not None
-
-
-def _seconds_of(time: re.Match[str]) -> float:
-    if time["unix"]:
-        return float(time["unix"])
-    try:
-        return datetime.strptime(re.sub(r"\D", "", time["date"]), "%Y%m%d").replace(tzinfo=UTC).timestamp()
-    except ValueError:
-        return float("inf")
+    moved = latest in named and latest.number == training.number and not any(each.ended for each in beside)
+    return beside if moved else []
 
 
 def _may_be_own(training: Training, location: str, record: Record, *, alone: bool) -> bool:

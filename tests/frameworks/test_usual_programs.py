@@ -2,8 +2,6 @@
 
 import os
 import re
-import signal
-import time
 from contextlib import contextmanager
 
 import lightning
@@ -45,10 +43,6 @@ class Module(pl.LightningModule):
 
     def training_step(self, batch):
         return self.network(**batch)["loss"]
-
-    def test_step(self, batch):
-        if "notice in its test" in self.habit:
-            signal.raise_signal(signal.SIGTERM)
 
     def configure_optimizers(self):
         if "estimates" in self.habit:
@@ -105,7 +99,6 @@ class Saving(pl.callbacks.ModelCheckpoint):
 
 def fit(habit="", precision=32, **faults):
     """One worker trains three epochs of four steps, and saves after each epoch."""
-    folder = f"saved/{time.time_ns()}" if "new folders" in habit else "saved"
     trainer = pl.Trainer(
         accelerator="cpu",
         strategy="ddp",
@@ -113,15 +106,13 @@ def fit(habit="", precision=32, **faults):
         max_epochs=3,
         precision=precision,
         reload_dataloaders_every_n_epochs=int("batch size" in habit),
-        callbacks=[Saving(folder, "last" if "one file" in habit else None)],
+        callbacks=[Saving("saved", "last" if "one file" in habit else None)],
         plugins=pl.plugins.AsyncCheckpointIO() if "background" in habit else None,
         **QUIET,
     )
     module = Module(habit, programs.Script(**faults))
     raftkv.torch.lightning.attach(trainer).fit(module)
     note_weights(module)
-    if "new folders" in habit:
-        trainer.test(module, DataLoader(range(2)), ckpt_path="best")
 
 
 @pytest.mark.parametrize(
@@ -179,13 +170,6 @@ def test_a_whole_file_resumes_if_the_workers_die_at_the_end_of_its_write(endpoin
     resumed = job.run(2)
     assert "resuming after step 4 " in resumed.output
     assert resumed.weights == calm.run(2).weights
-
-
-def test_a_notice_in_the_test_repeats_no_training_although_each_start_has_its_own_folder(endpoints, tmp_path):
-    job = Job(endpoints, tmp_path, fit)
-    first = job.run(habit="new folders, notice in its test")
-    again = job.run(habit="new folders")
-    assert (trained(again), again.weights) == ({}, first.weights)
 
 
 def test_only_the_checkpoints_of_the_last_two_planned_stops_stay(endpoints, tmp_path):

@@ -189,23 +189,9 @@ def test_removal_includes_the_temporary_manifest_of_a_killed_writer(tmp_path):
     assert [each.name for each in tmp_path.iterdir()] == ["a1.ckpt.raftkv.json.0f.tmp"]
 
 
-@pytest.mark.parametrize(
-    ("old", "new", "continues"),
-    [
-        ("2026-01-20/23-59-59/saved", "2026-01-31/09-30-00/saved", True),
-        ("run_20260131_0915", "run_20260131_0930", True),
-        ("1769850000.25", "1769851800.125", True),
-        ("20260131_091500_0", "20260131_093000_1", False),
-        ("fold-0", "fold-1", False),
-        ("seed-1608637542", "seed-1273642419", False),
-        ("data-2019-05-01-0000", "data-2019-05-02-0000", False),
-        ("209999990000", "209999990001", False),
-    ],
-)
-def test_a_finished_training_is_found_if_only_the_time_in_its_folder_is_new(tmp_path, old, new, continues):
-    record = record_of(save(tmp_path / old, 10, ended="finished"))
-    training = Training("run", str(tmp_path / new), "1", 0, started_at=1769851800)
-    assert bool(choose(training, record).usable) == continues
+def test_a_new_folder_after_a_finished_training_may_be_that_of_the_next_fold(tmp_path):
+    record = record_of(save(tmp_path / "run_20260131_0915", 10, ended="finished"))
+    assert not choose(Training("run", str(tmp_path / "run_20260131_0930"), "1", 0), record).usable
 
 
 def test_the_early_stop_of_another_job_holds_only_while_that_is_within_a_later_training(tmp_path):

@@ -15,7 +15,6 @@ from pathlib import Path
 from typing import Any, NoReturn
 
 from raftkv.client import BlockingClient
-from raftkv.clock import unix_time
 from raftkv.errors import ConfigError
 from raftkv.log_line import log_line
 from raftkv.torch._loop.agreement import any_worker, from_first_worker, is_peer_failure, prepare_votes, world_rank, world_size
@@ -120,7 +119,7 @@ class TrainingRun:
             if last is not None and not last.finished:  # after a `break` or an error; a restart must not take it for this one
                 last.finish()
             name, others = self.name or str(begun[folder] + 1), [absolute(each) for each in other_folders]
-            self.saves.training = Training(self.training.job, folder, name, begun.total(), others, unix_time())
+            self.saves.training = Training(self.training.job, folder, name, begun.total(), others)
             begun[folder] += 1
             self._lift_limit()
             choice, self.saves.shares_folder = find_checkpoint(
