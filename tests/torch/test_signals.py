@@ -77,13 +77,14 @@ def test_chosen_signal_to_the_agent_and_a_preloaded_worker_is_a_notice(endpoints
 
 
 def test_plain_script_has_the_time_for_saving_and_no_more(endpoints, tmp_path):
-    script = "trap '' TERM; echo trains; sleep 600"
+    script = "trap '' TERM; echo trains with $RAFTKV_SHUTDOWN_TIMEOUT; sleep 600"
     agent = torchrun(endpoints, "deaf", tmp_path, "shutdown_timeout=500ms", "--no-python", "sh", "-c", script)
     with agents(agent):
         wait_until(lambda: agent.said("trains"), agent)
         agent.process.terminate()
         assert agent.process.wait(25) == 1, "torch alone waits for 30 s"
         assert agent.said("forcefully exiting")
+        assert agent.said(r"trains with 0\.5")
 
 
 def test_sigterm_while_the_cluster_is_away_reaches_the_worker_but_not_its_loader(tmp_path):

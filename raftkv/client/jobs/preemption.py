@@ -36,6 +36,8 @@ from raftkv.client.transport.dispatcher import CallDispatcher
 from raftkv.errors import DeadlineExceededError, JobNotFoundError, RaftKVError, RoundOverError
 from raftkv.pb import rendezvous as pb
 
+SHUTDOWN_TIMEOUT = "RAFTKV_SHUTDOWN_TIMEOUT"
+"""The variable in which an agent tells its workers how many seconds they have after a notice."""
 RETRY_INTERVAL_S = 1.0
 LEAVE_TIMEOUT_S = 5.0
 SIGNAL_GRACE_S = 0.25

@@ -34,6 +34,7 @@ from torch.distributed.elastic.multiprocessing import api as processes
 from torch.distributed.elastic.multiprocessing.api import SignalException, _terminate_process_handler
 
 from raftkv.client.jobs.agent import NodeAgent
+from raftkv.client.jobs.preemption import SHUTDOWN_TIMEOUT
 from raftkv.client.loop_thread import run_on_loop
 from raftkv.clock import SystemClock, unix_time
 from raftkv.errors import RaftKVError
@@ -158,6 +159,7 @@ class AgentHooks:
         if shutdown_timeout_s is None:
             shutdown_timeout_s = getattr(agent, "_shutdown_timeout", SHUTDOWN_TIMEOUT_S)
         self._shutdown_timeout_s: float = shutdown_timeout_s
+        os.environ[SHUTDOWN_TIMEOUT] = f"{shutdown_timeout_s:f}"
         self._stay_timeout_s = stay_timeout_s
         self.state = State.STOPPED
         self._agent = agent

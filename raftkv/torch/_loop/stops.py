@@ -6,6 +6,7 @@ The hooks of an epoch's end often need what its batches have collected, which no
                           `-> too little time is left -> stop
 """
 
+import math
 import os
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
@@ -14,14 +15,13 @@ from typing import Any, Self
 import torch.distributed as dist
 
 from raftkv.client.jobs.blocking import BlockingPreemption
+from raftkv.client.jobs.preemption import SHUTDOWN_TIMEOUT
 from raftkv.clock import SystemClock
 from raftkv.errors import ConfigError
 from raftkv.setting_text import duration_s
 from raftkv.torch._loop.agreement import any_worker, world_size
 from raftkv.torch._loop.program import Program, log
 
-SHUTDOWN_TIMEOUT = "RAFTKV_SHUTDOWN_TIMEOUT"
-"""The variable with the time that the workers have after a notice."""
 DEFAULT_SHUTDOWN_TIMEOUT = "30s"
 """torchrun's."""
 USABLE_SHARE = 2 / 3
@@ -139,7 +139,7 @@ class PlannedStops:
 
 def _shutdown_timeout_s() -> float:
     text = os.environ.get(SHUTDOWN_TIMEOUT) or DEFAULT_SHUTDOWN_TIMEOUT
-    seconds = duration_s(text, bare="s")
+    seconds = math.inf if text == "inf" else duration_s(text, bare="s")
     if seconds is None:
         raise ConfigError(f"{SHUTDOWN_TIMEOUT}={text}: write seconds, such as 30, or a time with a unit, such as 5m")
     return seconds
