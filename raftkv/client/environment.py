@@ -120,7 +120,7 @@ def tls_from(ca_file: str, cert_file: str, key_file: str) -> TLSConfig | None:
 ATTEMPT_TIMEOUT_S = 3.0
 """Seconds for one attempt. After that the reason of the failure is printed."""
 MESSAGE_INTERVAL_S = 30.0
-"""Seconds between two messages about the same problem."""
+"""Seconds between the first two messages about the same problem. Each later interval is twice as long."""
 
 
 async def wait_until_reached(client: KeyMethods, *, timeout: float) -> None:
@@ -137,7 +137,7 @@ async def wait_until_reached(client: KeyMethods, *, timeout: float) -> None:
         RaftKVError: The cluster rejects this client, so waiting is useless.
     """
     loop = asyncio.get_running_loop()
-    deadline, quiet_until = loop.time() + timeout, 0.0
+    deadline, quiet_until, interval_s = loop.time() + timeout, 0.0, MESSAGE_INTERVAL_S
     while True:
         attempt_s = min(ATTEMPT_TIMEOUT_S, deadline - loop.time())
         try:
@@ -149,7 +149,8 @@ async def wait_until_reached(client: KeyMethods, *, timeout: float) -> None:
                 raise
             if loop.time() >= quiet_until:
                 log_line(f"{error}; trying again{_time_left(deadline - loop.time())}")
-                quiet_until = loop.time() + MESSAGE_INTERVAL_S
+                quiet_until = loop.time() + interval_s
+                interval_s *= 2
         else:
             return
 

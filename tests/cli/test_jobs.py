@@ -262,10 +262,10 @@ def test_barriers_are_listed_with_missing_nodes(cluster: ServerCluster, pair: Pa
 
 
 def test_job_without_steps_shows_its_goodput_only_to_scripts(cluster, pair):
-    until(lambda: "Goodput" in raftkv(cluster, "job", "show", "mnist", "-w", "fields")[1])
-    assert "Goodput" not in raftkv(cluster, "job", "show", "mnist")[1]
+    until(lambda: "Goodput" in raftkv(cluster, "job", "show", "mnist")[1])
+    assert "Goodput" not in raftkv(cluster, "job", "show", "mnist", "-w", "table")[1]
     pair[0].progress(1)
-    assert "Goodput" in raftkv(cluster, "job", "show", "mnist")[1]
+    assert "Goodput" in raftkv(cluster, "job", "show", "mnist", "-w", "table")[1]
 
 
 def test_show_doctor_and_dashboard_give_the_same_account(cluster, pair):

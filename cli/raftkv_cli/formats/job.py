@@ -129,10 +129,10 @@ class JobDetails(Tabular):
     history: pb.HistoryResponse | None = None
 
     def table(self) -> tuple[list[str], Rows]:
-        return ["FIELD", "VALUE"], [[name, str(value)] for name, value in self._for_people()]
+        return ["FIELD", "VALUE"], [[name, str(value)] for name, value in self._with_account(for_people=True)]
 
     def lines(self, style: OutputStyle) -> Iterator[bytes]:
-        yield from columns([[f"{name}:", str(value)] for name, value in self._for_people()])
+        yield from columns([[f"{name}:", str(value)] for name, value in self._with_account(for_people=style.at_terminal)])
         if self.world is not None and self.message.world_size:
             yield b""
             if self.steps is not None and self.steps.workers:
@@ -143,9 +143,9 @@ class JobDetails(Tabular):
                 ranks = [[str(rank), node.node, node.address, _done(node)] for rank, node in enumerate(self.world.nodes)]
                 yield from columns(style.cells([["RANK", "NODE", "ADDRESS", "NOTE"], *ranks]))
 
-    def _for_people(self) -> Iterator[Field]:
-        """Adds the account. Without steps, a job that hangs would seem to work all the time, so it gets no goodput."""
-        without_steps = self.history is not None and self.history.without_steps
+    def _with_account(self, *, for_people: bool) -> Iterator[Field]:
+        """Without steps, a job that hangs would seem to work all the time, so people get no goodput."""
+        without_steps = for_people and self.history is not None and self.history.without_steps
         for name, value in self.fields():
             if not (without_steps and name in {"Goodput", "TimeLost", "BetweenFailures"}):
                 yield name, value
