@@ -125,6 +125,7 @@ class GlooAddresses:
     async def _follow(self, folder: bytes, copy: FolderCopy) -> None:
         """The linearizable path reports a lasting error by itself."""
         loop = asyncio.get_running_loop()
+        timer: asyncio.TimerHandle
 
         def expire(size: int) -> None:
             nonlocal timer
