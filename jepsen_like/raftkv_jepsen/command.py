@@ -18,6 +18,7 @@ from raftkv_cli.options.parameter_types import Seconds
 from raftkv_jepsen import formats, page
 from raftkv_jepsen.benchmark import HEADING, measure
 from raftkv_jepsen.checkers import CHECKERS, CheckRequest
+from raftkv_jepsen.checking import check_history
 from raftkv_jepsen.errors import HistoryError, JepsenError
 from raftkv_jepsen.history import History
 from raftkv_jepsen.linearizability.budget import Budget
@@ -63,6 +64,11 @@ def cli() -> None:
     "--jobs", type=click.IntRange(min=1), help="Number of processes for histories with many keys.  [default: one per CPU]"
 )
 @click.option("--html", type=click.Path(path_type=Path, dir_okay=False), help="Write a report with a time line.")
+@click.option(
+    "--independent/--no-independent",
+    default=None,
+    help="Whether each value is [key value], as with Jepsen's independent keys.  [default: detected]",
+)
 def check(  # noqa: PLR0917  (click passes them by name)
     file: Path,
     model: str,
@@ -71,8 +77,10 @@ def check(  # noqa: PLR0917  (click passes them by name)
     max_steps: int | None,
     jobs: int | None,
     html: Path | None,
+    *,
+    independent: bool | None,
 ) -> None:
-    """Check the history in FILE: JSON lines, EDN, or a console log of Jepsen."""
+    """Check the history in FILE: JSON lines, a JSON array, EDN, or a console log of Jepsen."""
     clock = SystemClock()
     begun = clock.now()
     history = formats.read(file)
@@ -82,7 +90,7 @@ def check(  # noqa: PLR0917  (click passes them by name)
     parallel = processes > 1 and len(history.operations) >= MIN_PARALLEL_OPERATIONS
     with worker_pool(processes) if parallel else nullcontext() as executor:
         request = CheckRequest(history, log_file, Budget(max_steps, timeout, clock), executor)
-        verdict = CHECKERS[model](request)
+        history, verdict = check_history(model, request, by_key=independent)
     if html is not None:
         html.write_text(page.render(file.name, history, verdict), encoding="utf-8")
     _show(verdict, history, clock.now() - begun)

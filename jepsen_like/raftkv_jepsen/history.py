@@ -102,6 +102,11 @@ class History:
     format: str = "raftkv"
     skipped: list[str] = field(default_factory=list)
     """The parts of the files that were not checked, each with the reason."""
+    places: list[str] = field(default_factory=list)
+    """Of each event in its file, such as "line 3"."""
+
+    def place_of(self, position: int) -> str:
+        return self.places[position] if self.places else f"event {position + 1}"
 
 
 def freeze(value: Any) -> Any:
@@ -172,7 +177,7 @@ def read_text(path: Path) -> str:
 
 def read_events(text: str, skipped: list[str] | None = None) -> list[Event]:
     """Returns the events of a file in raftkv's format. Raises HistoryError. `skipped`: see `read_json_lines`."""
-    return read_json_lines(text, _event, [] if skipped is None else skipped)
+    return read_json_lines(text, event_from_json, [] if skipped is None else skipped)
 
 
 def read_json_lines(text: str, convert: Callable[[Any, int], T], skipped: list[str]) -> list[T]:
@@ -203,6 +208,19 @@ def read_json_lines(text: str, convert: Callable[[Any, int], T], skipped: list[s
     return converted
 
 
+def read_json_array(text: str) -> list[Any]:
+    """Returns the elements. Raises HistoryError."""
+    try:
+        elements: list[Any] = json.loads(text)
+    except RecursionError:
+        raise HistoryError(f"the array {TOO_DEEP}") from None
+    except ValueError as error:
+        raise HistoryError(f"not a JSON array: {error}") from error
+    if any(map(_is_too_deep, elements)):
+        raise HistoryError(f"the array {TOO_DEEP}")
+    return elements
+
+
 def _is_too_deep(value: Any) -> bool:
     level = [value] if isinstance(value, dict | list) else []
     for _ in range(MAX_DEPTH):
@@ -211,16 +229,17 @@ def _is_too_deep(value: Any) -> bool:
     return bool(level)
 
 
-def _event(fields: Any, number: int) -> Event:
+def event_from_json(fields: Any, number: int, unit: str = "line") -> Event:
+    """Raises HistoryError, which names the unit and its number."""
     if not isinstance(fields, dict) or not fields.keys() >= {"type", "process", "f"}:
-        raise HistoryError(f"line {number} is not an event with type, process and f")
+        raise HistoryError(f"{unit} {number} is not an event with type, process and f")
     if str(fields["type"]) not in EVENT_TYPES:
-        raise HistoryError(f"line {number} is not an event: its type must be one of {', '.join(sorted(EVENT_TYPES))}")
+        raise HistoryError(f"{unit} {number} is not an event: its type must be one of {', '.join(sorted(EVENT_TYPES))}")
     if not isinstance(fields["process"], (int, str)) or not isinstance(fields["f"], str):
-        raise HistoryError(f"line {number}: process must be a number without a decimal point or a string, f a string")
+        raise HistoryError(f"{unit} {number}: process must be a number without a decimal point or a string, f a string")
     time = fields.get("time")
     if time is not None and not isinstance(time, (int, float)):
-        raise HistoryError(f"line {number}: time must be a number")
+        raise HistoryError(f"{unit} {number}: time must be a number")
     return Event(
         type=fields["type"],
         process=fields["process"],

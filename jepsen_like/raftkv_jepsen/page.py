@@ -20,6 +20,7 @@ MAX_DRAWN = 2_000
 ROW = 26
 LEFT = 150
 EVENT_WIDTH = 14
+LETTER_WIDTH = 6
 EVENTS_PER_TICK = 12
 MAX_LISTED = 25
 MAX_FINDING_LETTERS = 600
@@ -37,7 +38,9 @@ h1 span.violation { background: var(--bad); } h1 span.unknown { background: #b58
 table { border-collapse: collapse; } td, th { padding: .15rem .9rem .15rem 0; text-align: left; vertical-align: top; }
 .line { overflow: auto; max-height: 62vh; border: 1px solid var(--line); border-radius: .4rem; font-size: 11px; }
 .lanes { position: sticky; top: 0; z-index: 2; background: var(--paper); border-bottom: 1px solid var(--soft); }
-.lane { position: relative; height: 20px; line-height: 20px; white-space: nowrap; } .rows { display: flex; }
+.lane { position: relative; height: 20px; line-height: 20px; white-space: nowrap; } .rows { display: flex; position: relative; }
+.guilty { position: absolute; max-width: 270px; padding: 0 4px; border: 1px solid var(--bad); border-radius: 3px;
+  background: var(--paper); overflow-wrap: anywhere; }
 .lane div { position: absolute; top: 1px; bottom: 1px; border-left: 1px solid var(--soft); overflow: clip; }
 .lane span { position: sticky; left: 150px; padding: 0 4px; } .leader { background: #2da44e44; } div.fault { background: var(--fault); }
 .name { position: sticky; left: 0; z-index: 1; display: block; flex: none; box-sizing: border-box; width: 150px; padding-left: 6px;
@@ -192,7 +195,11 @@ def _time_line(operations: list[Operation], history: History, verdict: Verdict, 
         yield _bar(operation, scale, rows[operation.process], number, css_class, focus=[operation] == failure.operations[-1:])
     if failure.place is not None:
         yield f'<line id="failure" x1="{scale.x(failure.place)}" x2="{scale.x(failure.place)}" y1="0" y2="{height}"/>'
-    yield "</svg></div></div>" + ("" if failure.place is None else OPEN_AT_FAILURE)
+    yield "</svg>"
+    for guilty in failure.operations[-1:]:  # its bar may be too short for its label
+        position = f"left:{scale.x(failure.place) + 6}px;top:{ROW * rows[guilty.process] + 3}px"
+        yield f'<div class="guilty" style="{position}">{escape(_label(guilty))}</div>'
+    yield "</div></div>" + ("" if failure.place is None else OPEN_AT_FAILURE)
 
 
 def _ticks(history: History, scale: TimeScale) -> Iterator[FaultPeriod]:
@@ -233,7 +240,10 @@ def _lanes(kind: str, periods: Iterable[FaultPeriod], scale: TimeScale, width: i
 def _bar(operation: Operation, scale: TimeScale, row: int, number: int | None, css_class: str, *, focus: bool) -> str:
     begin, end = scale.x(operation.call), scale.x(operation.end)
     y = ROW * row + 4
-    label = _label(operation, (end - begin) // 6)
+    label = _label(operation)
+    letters = (end - begin) // LETTER_WIDTH
+    if len(label) > letters:
+        label = label[: max(letters - 1, 0)]
     place = "" if number is None else f"\nnumber {number} in the order"
     return (
         f'<g{FOCUS if focus else ""}><title>{escape(str(operation))}{place}</title><rect class="{css_class}{" open" if operation.end is None else ""}" '
@@ -242,11 +252,10 @@ def _bar(operation: Operation, scale: TimeScale, row: int, number: int | None, c
     )
 
 
-def _label(operation: Operation, letters: int) -> str:
+def _label(operation: Operation) -> str:
     argument = "" if operation.argument is None else f" {operation.argument!r}"
     seen = "" if operation.end is None or operation.outcome in {None, operation.argument} else f" {operation.outcome!r}"
-    label = f"{operation.f}{argument}{seen}"
-    return label if len(label) <= letters else label[: max(letters - 1, 0)]
+    return f"{operation.f}{argument}{seen}"
 
 
 def _omission_note(drawn: int, operations: int) -> str:

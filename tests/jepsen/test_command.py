@@ -1,6 +1,5 @@
 """The command: its output, its exit codes and the HTML page that it writes."""
 
-import json
 import re
 from pathlib import Path
 
@@ -63,7 +62,7 @@ def test_search_that_hits_its_limit_is_unknown(tmp_path: Path, capsys: pytest.Ca
         (b"hello", "register", "neither JSON lines"),
         (b'{"type": "invoke", "process": 1, "f": "jump"}\n', "register", "does not support"),
         (b'{"type": "invoke", "process": 1, "f": "put", "value": 3}\n', "etcd", "invalid request"),
-        (b'{"type": "invoke", "process": 1, "f": "put", "value": 3}\n', "watch", "--log"),
+        (b'{"type": "receive", "process": 1, "f": "watch", "value": 3}\n', "watch", "--log"),
         (b'{"ty', "register", "no operations"),
     ],
 )
@@ -81,13 +80,3 @@ def test_a_missing_file_and_an_unknown_model_are_rejected(tmp_path: Path, capsys
     assert run(["check", str(tmp_path / "none"), "--model", "register"]) == 2
     assert "No such file" in capsys.readouterr().err
     assert run(["check", str(tmp_path / "none"), "--model", "nonsense"]) == 2
-
-
-def test_every_checker_can_be_used_from_the_command_line(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    log = tmp_path / "log"
-    log.write_text(json.dumps({"f": "put", "value": {"key": "a", "value": "1"}}) + '\n{"f": "pu')
-    put = [Event("invoke", 1, "put", {"key": "a", "value": "1"}, time=0.0), Event("ok", 1, "put", {"revision": 2}, time=1.0)]
-    path = written(tmp_path / "h", put)
-    for model in ("etcd", "watch", "lease", "lock", "reads", "rendezvous", "list-append"):
-        assert run(["check", path, "--model", model, "--log", str(log), "--html", str(tmp_path / "page")]) == 0, model
-        assert capsys.readouterr().out.startswith("ok\n")

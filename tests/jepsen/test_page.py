@@ -39,3 +39,9 @@ def test_the_page_of_a_watch_opens_at_the_wrong_message():
     history = pair(Event("receive", "stream", "watch", freeze(message)) for message in messages)
     text = page.render("", history, check_watches(history.events, Replay([])))
     assert re.search(r'class="focus"><title>[^<]*invented', text)
+
+
+def test_the_guilty_operation_has_its_whole_label_although_its_bar_is_short():
+    history = writes(3)
+    text = page.render("", history, judged([Finding("lost", "", (history.operations[1],))], {}))
+    assert re.findall(r'class="guilty"[^>]*>([^<]*)', text) == ["write 1"]

@@ -53,7 +53,9 @@ def test_skipped_line_is_named(check, text, place):
 
 def test_cut_line_of_the_committed_log_is_named(check, tmp_path):
     (tmp_path / "log").write_text('{"f":"put","val')
-    _, lines = check('{"type":"fault","process":"nemesis","f":"kill"}', "--model", "etcd", "--log", str(tmp_path / "log"))
+    _, lines = check(
+        '{"type":"invoke","process":1,"f":"put","value":{"key":"a"}}', "--model", "etcd", "--log", str(tmp_path / "log")
+    )
     assert f"skipped: {tmp_path}/log, line 1: the last line is incomplete, or not JSON" in lines
 
 

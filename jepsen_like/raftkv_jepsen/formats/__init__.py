@@ -1,11 +1,12 @@
 """Reads histories. The format is detected from the content."""
 
+import re
 from dataclasses import replace
 from pathlib import Path
 
 from raftkv_jepsen.errors import HistoryError
 from raftkv_jepsen.formats import jepsen
-from raftkv_jepsen.history import History, pair, read_events, read_text
+from raftkv_jepsen.history import History, event_from_json, pair, read_events, read_json_array, read_text
 
 __all__ = ["parse", "read"]
 
@@ -33,7 +34,13 @@ def parse(text: str) -> History:
         raise HistoryError("the file is empty")
     if _is_json_lines(text):
         skipped: list[str] = []
-        return replace(pair(read_events(text, skipped)), skipped=skipped)
+        places = [f"line {number}" for number, line in enumerate(text.split("\n"), 1) if line.strip()]
+        return replace(pair(read_events(text, skipped)), skipped=skipped, places=places)
+    if re.match(r'\s*\[\s*\{\s*"', text):
+        elements = read_json_array(text)
+        if any(map(jepsen.is_json_event, elements)):
+            return jepsen.read_json(elements)
+        return pair(event_from_json(each, number, "element") for number, each in enumerate(elements, 1))
     if jepsen.is_console_log(text):
         return jepsen.read_console_log(text)
     if jepsen.is_edn(text):

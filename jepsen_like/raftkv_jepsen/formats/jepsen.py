@@ -4,17 +4,18 @@ the source.
 | source | completed read of nil | :fail | :info |
 |---|---|---|---|
 | console log of Jepsen | no value was set | cas: the comparison failed; otherwise did not take place | stays open |
-| EDN vector, as in Knossos | matches any value: ignored | did not take place: ignored | stays open |
+| EDN vector or JSON array, as in Knossos and elle-cli | matches any value: skipped | did not take place: ignored | stays open |
 | EDN lines with keys | get: the empty string | did not take place: ignored | stays open |
 """
 
 import re
 from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import replace
 from typing import Any
 
 from raftkv_jepsen.errors import HistoryError
 from raftkv_jepsen.formats import edn
-from raftkv_jepsen.history import Event, EventType, History, Operation, Process, pair
+from raftkv_jepsen.history import Event, EventType, History, Process, pair
 
 LOG_LINE = re.compile(r"\bjepsen\.\S+.*?[-:]\s+(\S+)\s+:(invoke|ok|fail|info)\s+:(\S+)(?:[ \t]+(.*))?$")
 """`INFO  jepsen.util - 3<TAB>:invoke<TAB>:cas<TAB>[0 3]`. Later releases have a time before the level and a thread after it."""
@@ -22,6 +23,8 @@ LIKE_LOG_LINE = re.compile(r"\bjepsen\.\S+.*?[-:]\s+\d+\s+:|\s:(?:invoke|ok|fail
 """Matches such a line even if it has a typing error."""
 EDN_EVENT = re.compile(r"[\[(]?\s*(?:#\S*\s*)?\{[^{}]*:(?:type|process)\b")
 NANOSECONDS = 1e9
+CONSOLE_LOG, EDN_VECTOR, EDN_LINES, JSON_ARRAY = "console log of Jepsen", "EDN vector", "EDN lines", "JSON array of Jepsen"
+FORMATS = frozenset({CONSOLE_LOG, EDN_VECTOR, EDN_LINES, JSON_ARRAY})
 TYPES: dict[str, EventType] = {"invoke": "invoke", "ok": "ok", "fail": "fail", "info": "info"}
 
 
@@ -33,7 +36,7 @@ def is_console_log(text: str) -> bool:
 def read_console_log(text: str) -> History:
     """Reads a console log. Of the other lines, only those about faults are kept."""
     skipped: list[str] = []
-    return _history("console log of Jepsen", _log_events(text, skipped), skipped)
+    return _history(CONSOLE_LOG, _log_events(text, skipped), skipped)
 
 
 def _log_events(text: str, skipped: list[str]) -> Iterator[tuple[str, Event]]:
@@ -51,10 +54,11 @@ def _log_events(text: str, skipped: list[str]) -> Iterator[tuple[str, Event]]:
         except HistoryError as error:
             raise HistoryError(str(error).replace("line 1", f"line {number}", 1)) from error
         value = forms[0] if forms else None
-        if process.isdigit():
-            yield f"line {number}", _console_event(Event(TYPES[kind], int(process), f, _plain(value)))
-        else:
+        if _is_nemesis(process):
             yield f"line {number}", _fault(f, value, None)
+        else:
+            client = int(process) if process.isdecimal() else process.lstrip(":")
+            yield f"line {number}", _console_event(Event(TYPES[kind], client, f, _plain(value)))
 
 
 def _console_event(event: Event) -> Event:
@@ -84,24 +88,45 @@ def read_edn(text: str) -> History:
     forms = list(edn.read_all(text))
     whole = len(forms) == 1 and isinstance(forms[0], tuple)
     maps: Iterable[Any] = forms[0] if whole else forms
-    name = "EDN vector" if whole else "EDN lines"
-    return _history(name, ((f"form {number}", event) for number, event in enumerate(_edn_events(maps), 1)), [])
+    return _history(EDN_VECTOR if whole else EDN_LINES, _events(maps, "form"), [])
 
 
-def _edn_events(maps: Iterable[Any]) -> Iterator[Event]:
+def is_json_event(element: Any) -> bool:
+    """Returns whether an element of a JSON array has something that events in raftkv's format lack."""
+    return isinstance(element, dict) and (
+        "index" in element
+        or "f" not in element
+        or (element.get("type") == "info" and _is_nemesis(element.get("process")))
+        or (element.get("type") == "ok" and element["f"] == "cas" and isinstance(element.get("value"), list))
+    )
+
+
+def read_json(elements: list[Any]) -> History:
+    """Reads events that were converted from EDN. Raises HistoryError."""
+    return _history(JSON_ARRAY, _events(elements, "element"), [])
+
+
+def _events(maps: Iterable[Any], unit: str) -> Iterator[tuple[str, Event]]:
     for number, form in enumerate(maps, 1):
+        place = f"{unit} {number}"
         if not isinstance(form, Mapping):
-            raise HistoryError(f"form {number} is not an event: {form!r:.60}")
-        fields = {str(name.name): value for name, value in form.items() if isinstance(name, edn.Keyword)}
-        kind, process, f = (_plain(fields.get(name)) for name in ("type", "process", "f"))
+            raise HistoryError(f"{place} is not an event: {form!r:.60}")
+        fields = {_plain(name): value for name, value in form.items()}
+        kind, process, f, value, key = (_plain(fields.get(name)) for name in ("type", "process", "f", "value", "key"))
+        if f is None and isinstance(value, tuple):
+            f = "txn"  # Elle needs no name
         if kind not in TYPES or not isinstance(process, (int, str)) or not isinstance(f, str):
-            raise HistoryError(f"form {number} is not an event with :type, :process and :f")
+            raise HistoryError(f"{place} is not an event with :type, :process and :f")
         time = fields.get("time")
         seconds = time / NANOSECONDS if isinstance(time, (int, float)) else None
-        if isinstance(process, str):
-            yield _fault(f, fields.get("value"), seconds)
+        if _is_nemesis(process):
+            yield place, _fault(f, fields.get("value"), seconds)
         else:
-            yield Event(TYPES[kind], process, f, _plain(fields.get("value")), _plain(fields.get("key")), seconds)
+            yield place, Event(TYPES[kind], process, f, value, key, seconds)
+
+
+def _is_nemesis(process: object) -> bool:
+    return isinstance(process, str) and "nemesis" in process
 
 
 def _fault(f: str, value: Any, time: float | None) -> Event:
@@ -117,7 +142,7 @@ def _plain(value: Any) -> Any:
     """Keywords as their names, and collections as hashable values."""
     if isinstance(value, edn.Keyword):
         return str(value.name)
-    if isinstance(value, tuple):
+    if isinstance(value, tuple | list):
         return tuple(_plain(item) for item in value)
     if isinstance(value, frozenset):
         return frozenset(_plain(item) for item in value)
@@ -127,14 +152,17 @@ def _plain(value: Any) -> Any:
 
 
 def _history(name: str, events: Iterable[tuple[str, Event]], skipped: list[str]) -> History:
-    console = name.startswith("console")
-    history = pair(_with_invocations(events, skipped))
-    history.format, history.skipped = name, skipped
-    history.operations = [kept for operation in history.operations for kept in _normalize(operation, console=console)]
-    return history
+    kept = list(_with_invocations(events, skipped))
+    history = pair(event for _, event in kept)
+    history.format, history.skipped, history.places = name, skipped, [place for place, _ in kept]
+    if name != CONSOLE_LOG:
+        history.operations = [
+            replace(each, outcome=True) if each.f == "cas" and each.end is not None else each for each in history.operations
+        ]
+    return without_nil_reads(history)
 
 
-def _with_invocations(events: Iterable[tuple[str, Event]], skipped: list[str]) -> Iterator[Event]:
+def _with_invocations(events: Iterable[tuple[str, Event]], skipped: list[str]) -> Iterator[tuple[str, Event]]:
     """Drops completions without an invocation, because excerpts may begin in the middle."""
     running: set[Process] = set()
     for place, event in events:
@@ -145,30 +173,14 @@ def _with_invocations(events: Iterable[tuple[str, Event]], skipped: list[str]) -
             continue
         elif event.type in TYPES:
             running.discard(event.process)
-        yield event
+        yield place, event
 
 
-def _normalize(operation: Operation, *, console: bool) -> Iterator[Operation]:
-    """Converts the operation to the meaning that the models expect."""
-    if operation.end is None:
-        yield operation
-    elif operation.f == "read" and operation.outcome is None and not console:
-        return
-    elif operation.f == "cas" and not console:
-        yield _with_outcome(operation, outcome=True)
-    else:
-        yield operation
-
-
-def _with_outcome(operation: Operation, *, outcome: Any) -> Operation:
-    return Operation(
-        operation.process,
-        operation.f,
-        operation.argument,
-        outcome,
-        operation.call,
-        operation.end,
-        operation.key,
-        operation.call_time,
-        operation.end_time,
-    )
+def without_nil_reads(history: History) -> History:
+    """Skips completed reads of nil, in the formats in which they match any value."""
+    kept = [each for each in history.operations if each.f != "read" or each.end is None or each.outcome is not None]
+    count = len(history.operations) - len(kept)
+    if not count or history.format not in FORMATS - {CONSOLE_LOG}:
+        return history
+    reason = f"{count} of read: nil matches any value, as in Knossos"
+    return replace(history, operations=kept, skipped=[*history.skipped, reason])

@@ -21,6 +21,7 @@ from raftkv_jepsen.linearizability.preparation import prepare
 from raftkv_jepsen.linearizability.search import Search, SearchResult
 from raftkv_jepsen.models.model import WHOLE, Model
 from raftkv_jepsen.models.register import CasRegister
+from raftkv_jepsen.models.set import SetModel
 from raftkv_jepsen.verdict import Finding, Validity, Verdict, worst
 
 EXPLANATION_STEPS = 100_000
@@ -72,11 +73,13 @@ def check_linearizable(
 
 def partition(operations: Sequence[Operation], model: Model) -> list[Part]:
     """Returns the parts in the order of their first operations; a single part if they cannot be separated."""
-    if not model.partitionable(operations):
+    partitionable = model.partitionable(operations)
+    has_several_sets = isinstance(model, SetModel) and all(each.key is not None for each in operations)
+    if not partitionable and not has_several_sets:
         return [Part(WHOLE, list(operations))]
     by_name: dict[Hashable, list[Operation]] = {}
     for operation in operations:
-        by_name.setdefault(model.part(operation), []).append(operation)
+        by_name.setdefault(model.part(operation) if partitionable else operation.key, []).append(operation)
     return [Part(name, members) for name, members in by_name.items()]
 
 

@@ -1,7 +1,7 @@
 """A set: add, remove, contains, and read of the whole set.
 
-Without reads of the whole set, each element is an independent object. Such a read involves all elements, so then there is a
-single object.
+Without reads of the whole set, each element is an independent object. Such a read involves all elements, so then each key
+is one object.
 """
 
 from collections.abc import Hashable, Sequence

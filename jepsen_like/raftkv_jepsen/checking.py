@@ -1,0 +1,69 @@
+"""Checks a history from a file, which may be meant for another model, be malformed, or have two readings."""
+
+from bisect import bisect_left
+from dataclasses import replace
+
+from raftkv_jepsen.checkers import CHECKERS, CheckRequest
+from raftkv_jepsen.coverage import skipped_by
+from raftkv_jepsen.errors import HistoryError, JepsenError
+from raftkv_jepsen.formats import independent
+from raftkv_jepsen.history import History
+from raftkv_jepsen.verdict import Validity, Verdict
+
+_MALFORMED = (TypeError, ValueError, LookupError, AttributeError)
+"""What a checker raises for a nested value of the wrong shape."""
+
+
+def check_history(model: str, request: CheckRequest, *, by_key: bool | None) -> tuple[History, Verdict]:
+    """Returns the history as it was checked, and its verdict. `by_key`: whether it has independent keys; None: detect that.
+
+    Raises:
+        JepsenError: the history is invalid or ambiguous, or not one for this model.
+    """
+    history = request.history
+    is_possible = by_key is None and independent.is_possible(history)
+    if by_key or (is_possible and independent.is_certain(history)):
+        return _check(model, replace(request, history=independent.split(history)))
+    checked, verdict = _check(model, request)
+    if is_possible and verdict.validity is Validity.VIOLATION and not _is_wrong_by_key(model, request):
+        raise HistoryError(
+            "the verdict depends on whether the values are [key value]: pass --independent if so, or else --no-independent"
+        )
+    return checked, verdict
+
+
+def _is_wrong_by_key(model: str, request: CheckRequest) -> bool:
+    try:
+        return check_history(model, request, by_key=True)[1].validity is Validity.VIOLATION
+    except JepsenError:
+        return True
+
+
+def _check(model: str, request: CheckRequest) -> tuple[History, Verdict]:
+    history = request.history
+    skipped = skipped_by(model, history)
+    try:
+        verdict = CHECKERS[model](request)
+    except _MALFORMED as error:
+        raise HistoryError(f"{_first_malformed(model, request)} has a value of the wrong shape ({error!r:.200})") from error
+    return replace(history, skipped=[*history.skipped, *skipped]), verdict
+
+
+def _first_malformed(model: str, request: CheckRequest) -> str:
+    """Names the event that ends the shortest prefix on which the checker raises."""
+    history = request.history
+
+    def raises(length: int) -> bool:
+        operations = [
+            each if (each.end or 0) < length else replace(each, end=None, outcome=None)
+            for each in history.operations
+            if each.call < length
+        ]
+        try:
+            CHECKERS[model](replace(request, history=History(operations, events=history.events[:length])))
+        except _MALFORMED:
+            return True
+        return False
+
+    length = bisect_left(range(len(history.events)), 1, key=raises)
+    return history.place_of(length - 1) if length else str(request.log_file)

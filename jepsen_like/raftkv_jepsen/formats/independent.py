@@ -1,0 +1,46 @@
+"""Jepsen's independent keys, in which each value is `[key value]`. A register that stores pairs can look the same."""
+
+from dataclasses import replace
+from typing import Any
+
+from raftkv_jepsen.errors import HistoryError
+from raftkv_jepsen.formats import jepsen
+from raftkv_jepsen.history import History, Operation
+
+
+def is_possible(history: History) -> bool:
+    """Never in raftkv's format, which has a field for the key."""
+    return history.format in jepsen.FORMATS and all(map(_has_key, history.operations))
+
+
+def is_certain(history: History) -> bool:
+    """For a history in which they are possible. Only with them is a read invoked with `[key nil]`."""
+    return any(each.f == "read" and _is_pair(each.argument) and each.argument[1] is None for each in history.operations)
+
+
+def split(history: History) -> History:
+    """Moves the keys out of the values. Raises HistoryError if an operation has none."""
+    for each in history.operations:
+        if not _has_key(each):
+            raise HistoryError(f"{history.place_of(each.call)}: the value is not [key value]: {each!s:.200}")
+    return jepsen.without_nil_reads(replace(history, operations=list(map(_with_key, history.operations))))
+
+
+def _has_key(operation: Operation) -> bool:
+    if operation.key is not None:
+        return False
+    if operation.f == "read":
+        return operation.end is None or _is_pair(operation.outcome)
+    if operation.f == "cas":
+        return _is_pair(operation.argument) and _is_pair(operation.argument[1])
+    return operation.f in {"write", "add", "remove", "acquire", "release"} and _is_pair(operation.argument)
+
+
+def _with_key(operation: Operation) -> Operation:
+    key, argument = operation.argument if _is_pair(operation.argument) else (None, None)
+    answered_key, outcome = operation.outcome if _is_pair(operation.outcome) else (None, operation.outcome)
+    return replace(operation, key=answered_key if key is None else key, argument=argument, outcome=outcome)
+
+
+def _is_pair(value: Any) -> bool:
+    return isinstance(value, tuple) and len(value) == 2
