@@ -204,3 +204,13 @@ def test_unavailability_is_attributed_to_the_fault_at_that_time(tmp_path: Path) 
     for picture in (charts.latency(figures), charts.throughput(figures)):
         assert picture.count('class="fault"') == 1
         assert picture.endswith("</svg>\n")
+
+
+@pytest.mark.parametrize(
+    ("silent", "expected"), [((3, 5.5), [0.5, 2.5]), ((1, 4), [2, 1]), ((2, 3), [1, 0.5])], ids=["second", "both", "aftermath"]
+)
+def test_an_outage_is_charged_to_the_fault_before_it(silent, expected):
+    times = [n / 2 for n in range(21) if not silent[0] < n / 2 < silent[1]]
+    history = pair(Event(kind, 1, "put", time=time) for time in times for kind in ("invoke", "ok"))
+    figures = measure(history, [FaultSpan("crash", 1, 2), FaultSpan("partition", 3, 5)], 0, 10)
+    assert [gap.seconds for gap in figures.gaps[1:]] == expected

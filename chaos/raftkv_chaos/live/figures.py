@@ -1,5 +1,6 @@
 """Statistics of a run: latency, throughput, and the longest time without an acknowledged write, in total and for each fault."""
 
+import math
 from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -73,7 +74,7 @@ def measure(store: History, faults: Sequence[FaultSpan], begin: float, end: floa
     failed = [event.time for event in store.events if event.type in {"fail", "info"} and event.time is not None]
     acknowledged = sorted(point.time for point in points if point.writes)
     gaps = [_gap("whole run", acknowledged, begin, end)]
-    gaps.extend(_gap(fault.name, acknowledged, fault.begin, min(fault.end + AFTERMATH_S, end)) for fault in faults)
+    gaps.extend(_gap_of(fault, faults, acknowledged, end) for fault in faults)
     return RunStatistics(begin, end, points, failed, list(faults), gaps)
 
 
@@ -84,6 +85,15 @@ def _point(operation: Operation) -> LatencyPoint:
 
 def _writes(operation: Operation) -> bool:
     return operation.f == "put" or any(f == "put" for f, _ in dict(operation.argument).get("success", ()))
+
+
+def _gap_of(fault: FaultSpan, faults: Sequence[FaultSpan], acknowledged: Sequence[float], end: float) -> Gap:
+    """An outage that spans the start of the next fault is split there. Faults that overlap share their outages."""
+    others = [each for each in faults if each is not fault]
+    following = min((each.begin for each in others if each.begin >= fault.end), default=math.inf)
+    since = fault.begin if any(each.end <= fault.begin for each in others) else -math.inf
+    marks = [min(max(time, since), following) for time in acknowledged]
+    return _gap(fault.name, marks, fault.begin, min(fault.end + AFTERMATH_S, following, end))
 
 
 def _gap(name: str, acknowledged: Sequence[float], begin: float, end: float) -> Gap:
