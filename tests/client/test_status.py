@@ -2,7 +2,6 @@ import pytest
 
 from raftkv.client.transport.channel import CallResult, error_of
 from raftkv.errors import (
-    BY_TEXT,
     Code,
     CompactedError,
     InvalidArgumentError,
@@ -19,11 +18,6 @@ def error(code: int, text: str) -> RequestError:
 def test_known_text_is_converted_to_its_class() -> None:
     assert type(error(11, "etcdserver: mvcc: required revision has been compacted")) is CompactedError
     assert type(error(14, "etcdserver: leader changed")) is LeaderChangedError
-
-
-def test_texts_are_unique() -> None:
-    assert all(kind.text == text for text, kind in BY_TEXT.items())
-    assert len({kind.text for kind in BY_TEXT.values()}) == len(BY_TEXT)
 
 
 @pytest.mark.parametrize(

@@ -122,6 +122,14 @@ def test_the_readme(tmp_path: Path, reader: dict[str, str]) -> None:
     environment = reader | {"PATH": f"{sys.prefix}/bin{os.pathsep}{reader['PATH']}"}
     with dev(Path(sys.prefix, "bin", "raftkv"), tmp_path, reader) as leader_and_ports, Shell(tmp_path, environment) as shell:
         (tmp_path / "scheduler.py").write_text(adapt(program, *leader_and_ports))
-        shell.type("python scheduler.py", "leading with token ...\n")
+        command = [sys.executable, "-u", tmp_path / "scheduler.py"]
+        with subprocess.Popen(command, env=reader, stdout=subprocess.PIPE) as first:
+            led = [first.stdout.readline(), first.stdout.readline()]
+            with subprocess.Popen(command, env=reader, stdout=subprocess.PIPE) as second:
+                first.terminate()
+                led.append(second.stdout.readline())
+                second.terminate()
+        assert all(line.startswith(b"leading with token") for line in led)
+        assert led[0] == led[1] != led[2]
         for example in commands:
             shell.type(adapt(example.command, *leader_and_ports), adapt(example.output, *leader_and_ports))

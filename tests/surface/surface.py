@@ -24,6 +24,7 @@ MODULES = {
     "raftkv": None,
     "raftkv.client": None,
     "raftkv.client.blocking_recipes": ["BlockingLeadership"],
+    "raftkv.client.jobs.relay": ["Relay"],
     "raftkv.embed": None,
     "raftkv.errors": None,
     "raftkv.preflight": None,
@@ -50,7 +51,7 @@ INTEGRATIONS = {
 
 
 def public_items():
-    modules = [importlib.import_module(name) for name in MODULES if find_spec(name)]
+    modules = [importlib.import_module(name) for name in MODULES if find_spec(name.rpartition(".")[0]) and find_spec(name)]
     return {
         f"{each.__name__}.{name}": getattr(each, name) for each in modules for name in MODULES[each.__name__] or each.__all__
     }
