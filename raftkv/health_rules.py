@@ -198,7 +198,10 @@ def alarm(subject: str, name: str) -> Finding:
         advice = "Delete keys, raftkv compact REVISION, raftkv defrag, or raise --quota-backend-bytes; then raftkv alarm disarm"
     else:
         problem = f"{name}: its data differs from the others', and the cluster rejects writes"
-        advice = "Remove the member and add it again with an empty data directory; then raftkv alarm disarm"
+        advice = (
+            "Remove the member and add it again with an empty data directory; then raftkv alarm disarm. "
+            "If it is the only member, keep its directory, and restore a snapshot"
+        )
     return Finding(severity=Severity.CRITICAL, check="alarm", subject=subject, problem=problem, advice=advice)
 
 

@@ -20,7 +20,9 @@ log = structlog.get_logger(__name__)
 
 CURRENT = "CURRENT"
 SYNCED = "SYNCED"
+RECORD_HEADER_BYTES = 7
 
+_BINARY = re.compile(rb"[\0-\x08]")
 _NUMBER = r"(?:[0-9]{6}|[1-9][0-9]{6,})"
 _OWN = re.compile(
     rf"{_NUMBER}\.(log|sst|dbtmp)|(MANIFEST|OPTIONS)-{_NUMBER}(\.dbtmp)?|CURRENT|IDENTITY|LOCK|LOG(\.old\.[0-9]+)?"
@@ -37,7 +39,22 @@ def own_files(directory: Path) -> list[Path]:
 
 def log_files(directory: Path) -> list[Path]:
     """The files of the write-ahead log, the oldest first."""
-    return sorted((file for file in own_files(directory) if file.suffix == ".log"), key=number_of)
+    return sorted((file for file in own_files(directory) if file.suffix == ".log" and not _is_text_log(file)), key=number_of)
+
+
+def _is_text_log(file: Path) -> bool:
+    """Such as 010127.log. Each record of the write-ahead log has bytes below a tab, so a damaged beginning makes no text of it."""
+    head = head_of(file)
+    return len(head) >= RECORD_HEADER_BYTES and not _BINARY.search(head) and not _BINARY.search(head_of(file, 1 << 20))
+
+
+def head_of(file: Path, size: int = 32) -> bytes:
+    """The first bytes of a file; none if it is missing."""
+    try:
+        with file.open("rb", buffering=0) as opened:
+            return opened.read(size)
+    except FileNotFoundError:
+        return b""
 
 
 def log_file(directory: Path, number: int) -> Path:
@@ -61,7 +78,9 @@ def rename_foreign_logs(directory: Path) -> None:
     numbers = [number_of(file) for file in own if file.suffix == ".sst" or re.fullmatch("MANIFEST-[0-9]+", file.name)]
     highest = max(numbers, default=0) + _MAX_NUMBER_GAP
     for file in directory.glob("*.log"):
-        if re.fullmatch("[0-9]+", file.stem) and (not _OWN.fullmatch(file.name) or number_of(file) > highest):
+        if not re.fullmatch("[0-9]+", file.stem):
+            continue
+        if not _OWN.fullmatch(file.name) or number_of(file) > highest or _is_text_log(file):
             with suppress(FileNotFoundError):
                 kept = file.rename(f"{file}.{os.urandom(4).hex()}")
                 log.warning("file renamed, because the database would delete it", file=str(file), new_name=kept.name)

@@ -52,7 +52,8 @@ def _cut_unfinished_end(path: Path) -> int:
             raise DataDirLockedError(str(path)) from error
         if (path / CURRENT).exists():
             return cut_unfinished_end(path, _read_manifest(path))
-        if any(file.suffix in {".sst", ".log"} for file in own_files(path)):  # RocksDB would begin anew, and delete them
+        has_synced = (path / SYNCED).exists() and any(path.glob("MANIFEST-*"))
+        if has_synced or any(file.suffix in {".sst", ".log"} for file in own_files(path)):  # RocksDB would begin anew
             raise StorageError(f"Corruption: {path / CURRENT} is missing")
         (path / SYNCED).unlink(missing_ok=True)
         return 0

@@ -49,6 +49,7 @@ _FORMAT = b"1"
 _FORMAT_WITH_JOURNAL = b"1 with an unfinished write, which only a later version can finish"
 _FORMAT_KEY = b"format"
 GENERATION_KEY = b"generation"
+_RESTART_ADVICE = "Exclude the data directory from cleaners of logs, and start the member again: it saves its data as it stops"
 _STAGING_ROWS_PER_WRITE = 1000
 CLOSE_S = 10.0
 """How long `close` waits for the disk."""
@@ -244,6 +245,8 @@ class RocksEngine:
             needed = self._needed_files()
             missing = {file for file in needed.difference(self._path.iterdir()) if not file.exists()}
             missing |= needed & {self._wal_end.replaced_file()}
+            # After a truncation RocksDB writes on at its old offset, so the file begins with zeros. `echo >` leaves one byte.
+            missing |= {file for file in needed if file.suffix == ".log" and not any(files.head_of(file)[1:])}
             if missing:
                 missing &= self._needed_files()  # RocksDB itself may have deleted some meanwhile
         except (FileNotFoundError, NotADirectoryError):
@@ -252,7 +255,10 @@ class RocksEngine:
             log.warning("cannot check the data directory", reason=str(error))
             return
         if missing:
-            self._failure = StorageError(f"{min(missing)} was deleted, moved or replaced while in use. {LOST_DATA_ADVICE}")
+            self._failure = StorageError(
+                f"{min(missing)} was deleted, emptied, moved or replaced while in use. "
+                + (_RESTART_ADVICE if all(file.suffix == ".log" for file in missing) else LOST_DATA_ADVICE)
+            )
             raise self._failure
         with suppress(OSError):  # an outdated record is valid, too
             files.rename_foreign_logs(self._path)

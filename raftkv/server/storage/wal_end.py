@@ -11,7 +11,7 @@ import threading
 from pathlib import Path
 from typing import NamedTuple
 
-from raftkv.server.storage.files import SYNCED, log_file, log_files, number_of
+from raftkv.server.storage.files import RECORD_HEADER_BYTES, SYNCED, log_file, log_files, number_of
 
 # os.lseek releases the interpreter's lock, and a busy event loop would then keep it for up to 5 ms before each sync.
 _lseek = ctypes.PYFUNCTYPE(ctypes.c_long, ctypes.c_int, ctypes.c_long, ctypes.c_int)(("lseek", ctypes.PyDLL(None)))
@@ -57,12 +57,15 @@ class WalEnd:
 
     def _find_newest_file(self) -> None:
         """A defragmentation may have begun a further file since the write, and even deleted the one that has it."""
-        for file in reversed(log_files(self._directory)):
+        files = log_files(self._directory)
+        if not files or (self._files and number_of(files[-1]) <= self._files[-1]):
+            raise OSError(f"the newest *.log in {self._directory} was deleted while in use. Start the member again")
+        for file in reversed(files):
             try:
                 descriptor = os.open(file, os.O_RDONLY)
             except FileNotFoundError:
                 continue
-            if not (size := os.fstat(descriptor).st_size):
+            if (size := os.fstat(descriptor).st_size) < RECORD_HEADER_BYTES:
                 os.close(descriptor)
                 continue
             with self._lock:

@@ -83,7 +83,7 @@ def test_a_directory_that_was_moved_opens_behind_a_link(engine, tmp_path):
         moved.check_files()
 
 
-@pytest.mark.parametrize("name", ["server.log", "2026-12-29.log", "000004.log.gz", "1.log", "20261229.log"])
+@pytest.mark.parametrize("name", ["server.log", "2026-12-29.log", "000004.log.gz", "1.log", "20261229.log", "010127.log"])
 def test_a_file_of_the_operator_is_kept(name, engine, tmp_path):
     rows = rows_of(engine)
     (tmp_path / "data" / name).write_text("a line\n")
@@ -120,3 +120,41 @@ def test_a_stop_saves_the_rows_of_log_files_that_were_deleted_while_open(engine,
         engine.check_files()
     engine.close()
     assert open_files(tmp_path / "copy", files_of(tmp_path / "data")) == rows
+
+
+@pytest.mark.parametrize("left", ["", "\n"])
+def test_an_open_database_notices_a_truncated_log_that_it_has_written_to_since(left, engine, tmp_path):
+    max((tmp_path / "data").glob("*.log")).write_text(left)
+    engine.write(Batch({Table.AUTH: {b"4": b""}}), sync=True)
+    rows = rows_of(engine)
+    with pytest.raises(StorageError, match=r"emptied.*start the member again"):
+        engine.check_files()
+    engine.close()
+    assert open_files(tmp_path / "copy", files_of(tmp_path / "data")) == rows
+
+
+def test_no_write_succeeds_in_a_log_that_was_deleted_while_it_was_empty(engine, tmp_path):
+    engine.compact()
+    max((tmp_path / "data").glob("*.log")).unlink()
+    with pytest.raises(StorageError, match="was deleted"):
+        engine.write(Batch({Table.AUTH: {b"4": b""}}), sync=True)
+
+
+def test_a_dated_log_of_the_operator_is_not_taken_for_the_newest(engine, tmp_path):
+    (tmp_path / "data/010127.log").write_text("backup done\n")
+    engine.compact()
+    engine.write(Batch({Table.AUTH: {b"4": b""}}), sync=True)
+    engine.check_files()
+    assert open_files(tmp_path / "copy", files_of(tmp_path / "data")) == rows_of(engine)
+
+
+def test_a_log_whose_beginning_is_overwritten_with_text_is_not_taken_for_the_operators(engine, tmp_path):
+    files = files_of(tmp_path / "data")
+    name = min(each for each in files if each.endswith(".log"))
+    assert "Corruption" in open_files(tmp_path / "copy", files | {name: b"x" * 32 + files[name][32:]})
+    assert (tmp_path / "copy" / name).exists()
+
+
+def test_a_directory_of_which_only_the_manifest_and_the_record_are_left_is_no_new_one(engine, tmp_path):
+    files = {name: data for name, data in files_of(tmp_path / "data").items() if name.startswith(("MANIFEST", "SYNCED"))}
+    assert "CURRENT is missing" in open_files(tmp_path / "copy", files)
