@@ -1,10 +1,10 @@
 """Tests the connections to other nodes in the background. The cluster names the partners, and judges the results."""
 
 import asyncio
-import fcntl
 import os
 import socket
 import struct
+import sys
 from collections.abc import AsyncIterator, Iterable
 from contextlib import asynccontextmanager, closing, suppress
 from typing import NamedTuple
@@ -57,6 +57,10 @@ def workers_address(endpoints: Iterable[str]) -> WorkersAddress:
 
 def _interfaces() -> dict[str, str]:
     """Their IPv4 addresses, by name."""
+    if sys.platform != "linux":
+        return {}
+    import fcntl  # noqa: PLC0415  # Windows lacks it
+
     found = {}
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
         for _, name in socket.if_nameindex():
