@@ -103,6 +103,7 @@ from raftkv.errors.root import (
     TransferDroppedError,
     UnavailableError,
     UnavailableLogError,
+    UnequalBatchesError,
     WaitCancelledError,
 )
 from raftkv.errors.services import (
@@ -271,6 +272,7 @@ __all__ = [
     "TransferDroppedError",
     "UnavailableError",
     "UnavailableLogError",
+    "UnequalBatchesError",
     "UnhealthyClusterError",
     "UnimplementedError",
     "UserAlreadyExistsError",

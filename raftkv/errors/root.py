@@ -92,6 +92,10 @@ class ArgumentError(ConfigError, ValueError, TypeError):
     """
 
 
+class UnequalBatchesError(ConfigError):
+    """With `keep_batch_size=True`, the workers of this world cannot share the batches. The job is limited to the sizes that can."""
+
+
 class RemovedMemberError(RaftKVError):
     """This node was removed from its cluster, so it exits."""
 

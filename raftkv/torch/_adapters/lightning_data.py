@@ -10,7 +10,7 @@ from lightning.fabric.utilities.distributed import DistributedSamplerWrapper
 from lightning.pytorch.callbacks import GradientAccumulationScheduler
 from torch.utils.data import BatchSampler, DataLoader, DistributedSampler, IterableDataset
 
-from raftkv.errors import ConfigError
+from raftkv.errors import ConfigError, UnequalBatchesError
 from raftkv.torch._adapters import lightning_private as private
 from raftkv.torch._loop.generators import preserved
 from raftkv.torch._loop.patching import replaced
@@ -25,7 +25,7 @@ from raftkv.torch._loop.sampler import (
     with_batches,
 )
 from raftkv.torch._loop.trained_indices import TrainedIndices
-from raftkv.torch._loop.training import TrainingRun, UnequalBatchesError
+from raftkv.torch._loop.training import TrainingRun
 from raftkv.training.batches import Batching, Split, ceil_div
 from raftkv.training.manifest import Progress
 

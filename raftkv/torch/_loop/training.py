@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any, NoReturn
 
 from raftkv.client import BlockingClient
-from raftkv.errors import ConfigError
+from raftkv.errors import ConfigError, UnequalBatchesError
 from raftkv.log_line import log_line
 from raftkv.torch._loop.agreement import any_worker, from_first_worker, is_peer_failure, prepare_votes, world_rank, world_size
 from raftkv.torch._loop.growth import Growth
@@ -27,10 +27,6 @@ from raftkv.training import manifest
 from raftkv.training.batches import divisors
 from raftkv.training.manifest import HAS_MANIFEST, Manifest, Progress
 from raftkv.training.resume import Choice, Record, Training
-
-
-class UnequalBatchesError(ConfigError):
-    """Refuses a world, after the job was limited to the sizes that fit."""
 
 
 def log_choice(choice: Choice, job: str) -> None:
