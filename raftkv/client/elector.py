@@ -174,6 +174,8 @@ class Elector:
             # In other programs, the term lasts during the callback's clean-up.
             if term._is_explicit:
                 term._stop(term._timeout_s())
+            else:
+                term._begin_unlimited_wait()
         return self._campaign
 
     async def __aenter__(self) -> Self:

@@ -144,6 +144,7 @@ class Held:
         self._has_waited = False
         """Whether a call has waited for the deletion. In an outage, the end of the block does not wait again."""
         self._checking: asyncio.Task[None] | None = None
+        self._long_wait: asyncio.TimerHandle | None = None
         session.holds[self] = None
         self._watching: asyncio.TimerHandle | asyncio.Task[None]
         self._watching = asyncio.get_running_loop().call_later(WATCH_AFTER_S, self._start_watching)
@@ -373,7 +374,7 @@ class Held:
             if self._work.running:
                 self._work.follow(self._over, partial(self._session.owners.set_stopping, self.key))
                 if isinf(timeout_s):
-                    self._over.get_loop().call_later(LONG_WAIT_S, self._log_long_wait)
+                    self._begin_unlimited_wait()
         if self._work.running:
             self._work.cancel_after(min(grace_s, timeout_s / 2) if self._EXCLUSIVE else 0)
             self._work.give_up_after(timeout_s, lambda block: bool(block.task or block.thread), self._log_overlap)
@@ -403,6 +404,10 @@ class Held:
     def _excuse_closer(self) -> None:
         self._work.excuse(lambda block: block.is_caller)
         _compat.on_close(self)
+
+    def _begin_unlimited_wait(self) -> None:
+        if self._long_wait is None:
+            self._long_wait = self._over.get_loop().call_later(LONG_WAIT_S, self._log_long_wait)
 
     def _log_long_wait(self) -> None:
         if not self._over.done():

@@ -37,7 +37,7 @@ class Block:
     @property
     def busy(self) -> bool:
         """Whether it relies on the hold. The task of a fixture or a generator may end before its block does."""
-        return not self.excused and (self.task is None or not self.task.done())
+        return not self.excused and (self.task is None or not (self.task.done() or self.task.get_loop().is_closed()))
 
     @property
     def running(self) -> bool:
@@ -69,7 +69,7 @@ class Block:
         if self.task is not None:
             return f"working() in task {getattr(self.task.get_coro(), '__qualname__', self.task.get_name())}"
         if self.thread is None:
-            return "code that polls is_leader, which may refuse a hand-over"
+            return "code that polls is_leader"
         names = {each.ident: each.name for each in threading.enumerate()}
         return f"working() in thread {names.get(self.thread, self.thread)}"
 

@@ -231,3 +231,15 @@ def test_declared_work_that_outlasts_stop_timeout_ends_as_a_main_block_does(clus
         else:
             other.submit(held.release)
         cluster.wait_until(lambda: not client.verify(held.token))
+
+
+def test_the_key_does_not_stay_for_a_task_whose_loop_is_closed(cluster, client, name):
+    loop = asyncio.new_event_loop()
+    with client.lock(name) as held:
+        serving = loop.create_task(serve(held))
+        loop.run_until_complete(asyncio.sleep(0))
+    assert client.verify(held.token)
+    loop.close()
+    cluster.wait_until(lambda: not client.verify(held.token))
+    serving.get_coro().close()
+    serving._log_destroy_pending = False  # it would appear in the log of a later test

@@ -307,3 +307,20 @@ def test_status_page_beside_a_running_callback_only_delays_a_hand_over(cluster, 
             client.delete(leadership.key + HAND_OVER)
         cluster.wait_until(lambda: not client.verify(leadership.token))
     assert "handing over although MainThread has not read is_leader again" in caplog.text
+
+
+@pytest.mark.parametrize("stop_timeout", [None, float("inf")])
+async def test_stop_logs_a_long_wait_for_the_clean_up_of_a_callback(cluster, name, stop_timeout, monkeypatch, caplog):
+    monkeypatch.setattr("raftkv.recipes.held.LONG_WAIT_S", 0.05)
+    began = asyncio.Event()
+
+    async def lead(_):
+        began.set()
+        try:
+            await asyncio.Event().wait()
+        finally:
+            await asyncio.sleep(0.3)
+
+    async with Client(cluster.endpoints) as own, own.elector(name, on_started_leading=lead, stop_timeout=stop_timeout):
+        await began.wait()
+    assert caplog.text.count(f"{name}: still stopping") == 1
