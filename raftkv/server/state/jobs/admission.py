@@ -84,9 +84,11 @@ def is_later_attempt(job: Job, request: JoinRequest) -> bool:
         return False
     requeues, step = last
     attempt = request.attempt
-    spans_world = attempt.nodes >= max(len(job.last.ranks), job.settings.min_nodes)
+    if len(job.attempts) > 1 and attempt.nodes < job.settings.max_nodes:
+        return False  # several jobs of the scheduler may have trained together, and the others have finished without this one
     if attempt.requeues > requeues:
-        return spans_world or len(job.attempts) == 1  # several jobs of the scheduler may have trained together
+        return True
+    spans_world = attempt.nodes >= max(len(job.last.ranks), job.settings.min_nodes)
     return attempt.requeues == requeues and attempt.step > step and attempt.began_after_end and spans_world
 
 

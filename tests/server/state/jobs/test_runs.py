@@ -211,6 +211,21 @@ def test_requeue_of_one_of_several_jobs_that_trained_together_does_not_train_aga
     assert jobs.join("a", command="7 train", attempt={"requeues": 2, "nodes": 1}).outcome == pb.SUCCEEDED
 
 
+@pytest.mark.parametrize(("nodes", "is_later"), [(1, False), (2, True)])
+def test_requeue_after_another_job_has_finished_alone_trains_only_with_the_largest_size(nodes, is_later):
+    jobs = Jobs(settings(1, 2))
+    for node, command in (("a", "7 train"), ("b", "8 train")):
+        jobs.join(node, command=command, attempt={"nodes": 1})
+    token = jobs.look().token
+    jobs.change(leave=pb.LeaveRequest(job=JOB, node="b"))
+    jobs.join("a", command="7 train", after=token)
+    jobs.ring("LAST_CALL")
+    assert list(jobs.world()) == ["a"]
+    jobs.change(close=pb.CloseRequest(job=JOB, outcome=pb.SUCCEEDED))
+    status = left(jobs).join("b", command="8 train", attempt={"requeues": 1, "nodes": nodes})
+    assert (status.role == pb.READY) == is_later
+
+
 def cool_downs_until_return(jobs, node):
     count = 0
     while jobs.role(node) == "EXCLUDED":
