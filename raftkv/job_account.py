@@ -22,12 +22,14 @@ class Evidence(IntEnum):
     ERROR = 0
     """An uncaught exception, an exit code or a signal."""
     HANDLED_ERROR = 1
-    """It was in an `except` or `finally` block."""
+    """It used its process group in an `except` or `finally` block."""
     ABORT = 2
     """SIGABRT, which NCCL's watchdog also raises after the loss of a peer."""
-    EARLY_END = 3
+    OTHER_HANDLER = 3
+    """It did other work in such a block, as healthy workers do, too."""
+    EARLY_END = 4
     """Its program has ended without a known error."""
-    LOST_PEER = 4
+    LOST_PEER = 5
 
 
 def account(status: pb.JobStatus, history: pb.HistoryResponse) -> list[Finding]:

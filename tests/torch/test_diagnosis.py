@@ -110,8 +110,28 @@ def test_worker_that_has_finished_is_not_blamed_for_the_abort_of_another(on):
     assert last_line(launcher).endswith("rank 1 on 127.0.0.1, SIGABRT")
 
 
+def test_worker_that_is_busy_in_an_except_block_is_not_blamed_for_the_abort_of_another(on):
+    script = """import resource, torch; resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
+while rank and not os.path.exists("building"): time.sleep(0.02)
+rank and os.abort()
+try: open("cache")
+except OSError: os.mkdir("building"); signal.pause()
+"""
+    (launcher,) = start(on, script, "--nproc-per-node=2", "a")
+    assert last_line(launcher).endswith("rank 1 on 127.0.0.1, SIGABRT")
+
+
+def test_worker_responds_once_it_has_imported_torch(tmp_path):
+    (tmp_path / "torch.py").write_text("print(flush=True); open(0).read()")
+    with closing(Observers()) as observers:
+        command, variables = [sys.executable, "-c", "import torch"], observers.expect(0, sys.executable, {})
+        with subprocess.Popen(command, env=variables, cwd=tmp_path, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as worker:
+            worker.stdout.readline()
+            assert "torch.py" in observers.observe([0], 60)[0].stack
+
+
 def test_worker_that_saves_after_the_same_error_keeps_its_time(on):
-    script = """
+    script = """import torch
 def wait(name):
     while not os.path.exists(name): time.sleep(0.02)
 rank or wait("saving")
@@ -146,10 +166,12 @@ def test_waiting_agent_names_the_nodes_the_other_job_and_the_loopback_endpoint(o
 
 def test_stacks_are_merged_with_the_odd_rank_first(on):
     wait = "os.mkdir(f'ready{rank}'); signal.pause()"
-    first, _ = start(on, f"def load(): {wait}\nif rank == 2: load()\n{wait}", "--nnodes=2 --nproc-per-node=2")
+    first, _ = start(on, f"def load(): {wait}\nimport torch\nif rank == 2: load()\n{wait}", "--nnodes=2 --nproc-per-node=2")
     wait_until(lambda: len(list(on.folder.glob("ready*"))) == 4, first)
     command = [sys.executable, "-m", "raftkv_cli", "--endpoints", on.endpoint, "job", "stacks", on.id, "--wait=60s"]
-    odd, _, innermost, others, _ = subprocess.check_output(command, text=True).splitlines()
+    lines = subprocess.check_output(command, text=True).splitlines()
+    odd, others = (each for each in lines if each.startswith("rank "))
+    innermost = lines[lines.index(others) - 1]
     assert odd.startswith("rank 2 on 127.0.0.2")
     assert innermost.endswith('script.py", line 2, in load')
     assert others.count("rank ") == 3
@@ -165,6 +187,8 @@ def test_observed_program_has_the_same_surroundings_output_and_exit_code(tmp_pat
         "import os, signal, sys, threading\n"
         "print(sorted(os.environ.items()), sys.path, sys.excepthook, threading.active_count(), sys.modules.get('sitecustomize'))\n"
         "print(signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM]))\n"
+        "print(len(os.listdir('/proc/self/task')))\n"
+        "import importlib.util; importlib.util.find_spec('torch')\n"
         "os.kill(os.getpid(), signal.SIGTERM)\n"
         "1 / 0"
     )
@@ -177,6 +201,7 @@ def test_observed_program_has_the_same_surroundings_output_and_exit_code(tmp_pat
     environment = {} if path is None else {"PYTHONPATH": path}
     with closing(Observers()) as observers:
         assert not observers.expect(0, "./train.sh", environment)
+        assert not observers.expect(0, sys.executable, environment, ["-u", "-I", "train.py"])
         observed = environment | observers.expect(0, sys.executable, environment)
         assert run(observed) == run(environment)
         assert observers.observe((), 0)[0].chain[0].kind == "ZeroDivisionError"

@@ -2,6 +2,7 @@
 
 The program must not notice it. So it restores the environment, runs the `sitecustomize` that it hides, and installs no hook for
 exceptions or signals. It imports only built-in modules, because the program may have a `json.py` or an older Python.
+Its thread starts only with the import of torch, which may start threads too. Before that, a program can rely on having one, as `unshare` does.
 
 The first packet is the local rank. Each further one has texts with NUL between them: the time, EXITING or RUNNING, the stack, UNCAUGHT or
 HANDLED, and then type, message and place of each exception, from the last to the one that began the chain.
@@ -70,12 +71,27 @@ class _Observer:
         self._socket = os.fstat(self._descriptor)
         self._pid = os.getpid()
         self._main = _thread.get_ident()
+        self._has_thread = False
 
     def start(self) -> None:
         atexit.register(self._send, EXITING)
+        if "torch" in sys.modules:
+            self._start_thread()
+        else:
+            sys.meta_path.insert(0, self)
+
+    def find_spec(self, name: str, path: object = None, target: object = None) -> None:  # noqa: ARG002 (a finder's)
+        """Finds nothing. It stays in `sys.meta_path`, because its caller iterates over that list."""
+        if name == "torch" and not self._has_thread:
+            self._start_thread()
+
+    def _start_thread(self) -> None:
+        self._has_thread = True
         mask = _signal.pthread_sigmask(_signal.SIG_BLOCK, _signal.valid_signals())  # the thread inherits it
         try:
             _thread.start_new_thread(self._serve, ())
+        except RuntimeError:  # at the limit of threads
+            pass
         finally:
             _signal.pthread_sigmask(_signal.SIG_SETMASK, mask)
 

@@ -111,7 +111,8 @@ class WorkerDiagnosis:
                 stacks[rank] = "no stack: its program has ended"
             elif worker not in seen:
                 stacks[rank] = (
-                    "no stack: it stands still, a call holds the interpreter's lock, or torchrun has not started Python itself"
+                    "no stack: it stands still, a call holds the interpreter's lock, it has not imported torch, "
+                    "or torchrun has not started Python itself"
                 )
             elif seen[worker].chain:
                 stacks[rank] = f"{seen[worker].stack}\nwhile handling {_described(seen[worker].chain[0])}"
@@ -166,7 +167,9 @@ def _of_exception(summary: str, seen: Observation) -> WorkerFailure:
     if seen.uncaught and not losses:
         return WorkerFailure(summary, seen.at, _described(chain[0]))
     handled = chain[max(losses, default=-1) + 1]
-    return WorkerFailure(f"{summary}, while handling", seen.at, _described(handled), Evidence.HANDLED_ERROR)
+    uses_group = losses or "distributed_c10d.py" in seen.stack
+    evidence = Evidence.HANDLED_ERROR if uses_group else Evidence.OTHER_HANDLER
+    return WorkerFailure(f"{summary}, while handling", seen.at, _described(handled), evidence)
 
 
 def is_connection_error(raised: Raised) -> bool:

@@ -48,7 +48,7 @@ class KeptWorkers:
                     handler.proc.wait()
                 self._links.drop(local_rank_id)
                 if self._observers is not None:
-                    env |= self._observers.expect(local_rank_id, others["entrypoint"], now)
+                    env |= self._observers.expect(local_rank_id, others["entrypoint"], now, others["args"])
                 return start(env=env, local_rank_id=local_rank_id, **others)
             changes = {name: value for name, value in now.items() if before.get(name) != value}
             self._links.links[local_rank_id].send(WORLD, environment=changes, stdout=others["stdout"], stderr=others["stderr"])

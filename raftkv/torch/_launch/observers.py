@@ -8,6 +8,7 @@ import sys
 import threading
 from collections.abc import Collection
 from contextlib import suppress
+from itertools import takewhile
 from pathlib import Path
 from typing import NamedTuple
 
@@ -53,7 +54,9 @@ class Observers:
         """With their workers, once those have sent their numbers."""
         self._seen: dict[int, Observation] = {}
 
-    def expect(self, worker: int, program: str, environment: dict[str, str]) -> dict[str, str]:
+    def expect(
+        self, worker: int, program: str, environment: dict[str, str], arguments: Collection[object] = ()
+    ) -> dict[str, str]:
         """Forgets the last process of a worker, and returns the further variables of the next.
 
         Other programs than Python get none, because a shell script may build its own PYTHONPATH from the one that it finds.
@@ -65,6 +68,9 @@ class Observers:
                 self._drop(connection)
         if program != sys.executable and not re.fullmatch(r"python(3[\d.]*)?", Path(program).name):
             return {}
+        flags = takewhile(lambda each: each.startswith("-"), map(str, arguments))
+        if any(re.fullmatch(r"-[bBOPqsuEIS]*[EIS]\w*", each) for each in flags):
+            return {}  # the observer would not run, so its variables would stay
         return observer.additions(environment, f"{self._name}/{worker}")
 
     def observe(self, running: Collection[int], timeout_s: float) -> dict[int, Observation]:
