@@ -1,6 +1,7 @@
 """Unit files, compose files and static pods for etcd start raftkv if only the program's name is changed."""
 
 import configparser
+import re
 import shlex
 import subprocess
 import sysconfig
@@ -81,9 +82,8 @@ def pod(tmp_path: Path) -> Any:
     authority.cert.rename(tmp_path / "ca.crt")
     text = (FILES / "static-pod.yaml").read_text().replace("https://127.0.0.1:2379,", "")
     changes = {"10.0.0.1": "127.0.0.1", PKI: str(tmp_path), "/var/lib/etcd": str(tmp_path / "data")}
-    for old, new in (changes | {port: str(ports.take()) for port in ("2379", "2380", "2381")}).items():
-        text = text.replace(old, new)
-    yield yaml.safe_load(text)
+    changes |= {port: str(ports.take()) for port in ("2379", "2380", "2381")}
+    yield yaml.safe_load(re.sub("|".join(map(re.escape, changes)), lambda old: changes[old[0]], text))
     ports.release()
 
 
