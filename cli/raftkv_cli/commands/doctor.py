@@ -47,8 +47,8 @@ def doctor(cli: CliContext, /, *, hashes: bool) -> None:
         click.echo(json.dumps([_row(finding) for finding in findings]))
     else:
         _print(cluster, findings)
-        if comparison := last_comparison(cluster):
-            click.echo(comparison, err=True)
+        if sys.stdout.isatty() and (comparison := last_comparison(cluster)):
+            click.echo(comparison)
     if any(finding.severity != Severity.NOTE for finding in findings):
         raise click.exceptions.Exit(1)
 

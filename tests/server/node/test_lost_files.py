@@ -1,12 +1,13 @@
 """What operators and their scripts do to the files of real members."""
 
 import os
+import pty
 import shutil
 import subprocess
 import sys
 import urllib.error
 import urllib.request
-from contextlib import closing
+from contextlib import closing, suppress
 
 import pytest
 
@@ -20,6 +21,20 @@ from tests.harness.raftkv import RaftkvCluster
 def raftkv(*arguments):
     done = subprocess.run([sys.executable, "-m", "raftkv_cli.main", *arguments], capture_output=True, text=True, check=False)
     return done.stdout + done.stderr
+
+
+def doctor_at_terminal(node):
+    screen, device = pty.openpty()
+    subprocess.run(
+        [sys.executable, "-m", "raftkv_cli.main", "doctor", "--endpoints", node.endpoint], stdout=device, check=False
+    )
+    os.close(device)
+    shown = b""
+    with suppress(OSError):  # at the end
+        while part := os.read(screen, 4096):
+            shown += part
+    os.close(screen)
+    return shown.decode()
 
 
 def restore(node, *source):
@@ -82,7 +97,7 @@ def test_the_only_member_salvages_its_keys(pattern, raftkv_node, tmp_path):
     node.start()
     put_keys(node, 1, 2)
     assert count_keys(node) == 20
-    raftkv_node.wait_until(lambda: "1 member was last compared" in raftkv("doctor", "--endpoints", node.endpoint))
+    raftkv_node.wait_until(lambda: "1 member was last compared" in doctor_at_terminal(node))
     assert "corrupt" not in node.log.read_text()
 
 
