@@ -199,6 +199,7 @@ async def test_stop_waits_for_other_threads_but_not_for_a_task_of_the_loop_that_
     elector.start()
     cluster.wait_until(lambda: elector.is_leader)
     serving = asyncio.get_running_loop().create_task(serve(elector))
+    await asyncio.sleep(0)  # it enters its block: on Python 3.14, `to_thread` may return without a turn of the loop
     with ThreadPoolExecutor(1) as pool:
         pool.submit(job)
         token = await asyncio.to_thread(began.get, timeout=30)
