@@ -151,6 +151,7 @@ def test_program_of_the_guide_works(tmp_path: Path) -> None:
     assert said == [f"process {number} of 3\n" for number in range(3)]
 
 
+@pytest.mark.timeout(300)
 def test_job_outlives_a_long_c_call_a_notice_and_a_hang(tmp_path):
     def run():
         variables = {"MIN_NODES": "2", "TTL": "3", "HANG_TIMEOUT": "8s", "RESTART_HUNG": "yes", "REQUEUE_EXIT_CODE": "75"}
