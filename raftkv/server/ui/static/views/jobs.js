@@ -326,8 +326,7 @@ function checkpointsCard() {
       { title: "State", sign: (checkpoint) => String(checkpoint.whole), cell: (checkpoint) => (checkpoint.whole ? tag("complete", "good") : tag("being written", "accent")) },
       { title: "Shards", kind: "number", cell: (checkpoint) => `${count(checkpoint.parts)} of ${count(checkpoint.world_size)}` },
       { title: "Round", kind: "number", cell: (checkpoint) => count(checkpoint.round) },
-      { title: "Path", kind: "wrap", hint: "Location of the first shard", cell: (checkpoint) => checkpoint.path || NOTHING },
-      { title: "Missing ranks", kind: "wrap", cell: (checkpoint) => (checkpoint.whole ? NOTHING : missing(checkpoint.missing, checkpoint.world_size - checkpoint.parts)) },
+      { title: "Path or missing ranks", kind: "wrap", hint: "The path is that of the first shard", cell: (checkpoint) => (checkpoint.whole ? checkpoint.path || NOTHING : missing(checkpoint.missing, checkpoint.world_size - checkpoint.parts)) },
     ],
   });
   return {
