@@ -110,13 +110,7 @@ def test_a_job_shows_rounds_ranks_barriers_and_checkpoints(open_page: OpenPage, 
     assert row(page, "Rounds of the job, the newest first", "1")[7] == "gpu-3 failed: CUDA error"
     assert row(page, "Ranks of the job and the nodes that have them", "7")[1:3] == ["gpu-7", "running"]
     assert row(page, "Barriers of the world", "weights-are-there")[1:] == ["open", "5 of 8", "5 (gpu-5), 6 (gpu-6), 7 (gpu-7)"]
-    assert row(page, "Checkpoints of the job, the newest first", "2,000")[1:] == [
-        "being written",
-        "5 of 8",
-        "2",
-        "\N{EN DASH}",
-        "5, 6, 7",
-    ]
+    assert row(page, "Checkpoints of the job, the newest first", "2,000")[1:] == ["being written", "5 of 8", "2", "5, 6, 7"]
     assert row(page, "Checkpoints of the job, the newest first", "1,000")[1::3] == ["complete", "s3://runs/1000"]
 
 
