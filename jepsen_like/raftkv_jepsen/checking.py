@@ -11,7 +11,7 @@ from raftkv_jepsen.history import History
 from raftkv_jepsen.verdict import Validity, Verdict
 
 _MALFORMED = (TypeError, ValueError, LookupError, AttributeError)
-"""What a checker raises for a nested value of the wrong shape."""
+"""The exceptions of a checker for a nested value of the wrong shape."""
 
 
 def check_history(model: str, request: CheckRequest, *, by_key: bool | None) -> tuple[History, Verdict]:

@@ -239,7 +239,7 @@ class JobHistory(Tabular):
 
 @dataclass(frozen=True, slots=True)
 class JobStacks(Tabular):
-    """Where the workers are."""
+    """The stacks of the workers of one job."""
 
     message: pb.RoundEnd
 

@@ -24,7 +24,7 @@ _SIOCGIFADDR = 0x8915
 
 
 class WorkersAddress(NamedTuple):
-    """Where the workers of this node will probably listen."""
+    """The address at which the workers of this node will probably listen."""
 
     host: str
     """Empty: unknown, or a loopback address."""
