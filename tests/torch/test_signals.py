@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from raftkv.client import BlockingClient
+from raftkv.client.jobs.calls import change
 from raftkv.errors import ConfigError
 from raftkv.pb import rendezvous as pb
 from raftkv.torch._launch.signals import NoticeSignals
@@ -33,6 +34,13 @@ with client.job().preemption() as notice:
         time.sleep(0.01)
 print(f"pid {os.getpid()} evaluates")
 time.sleep(600)
+"""
+DELAYED_WATCH = """
+from raftkv.client.jobs.calls import JobStatusWatch, RendezvousResponse
+from torch.distributed.run import main
+received = JobStatusWatch.received
+JobStatusWatch.received = lambda self, data: RendezvousResponse.FromString(data).standing.stoppable or received(self, data)
+main()
 """
 
 
@@ -74,6 +82,19 @@ def test_chosen_signal_to_the_agent_and_a_preloaded_worker_is_a_notice(endpoints
         assert agent.wait() == 75
         assert agent.said(r"saved (\d+)\.") == [str(job.latest().step)]
         assert job.status().phase != pb.CLOSED
+
+
+def test_signal_is_a_notice_although_the_agent_has_not_heard_yet_that_its_workers_answer_notices(endpoints, tmp_path):
+    flags = ["--rdzv-backend=raftkv", f"--rdzv-endpoint={endpoints}", "--rdzv-id=behind"]
+    flags += ["--rdzv-conf=node=a,shutdown_timeout=1", "--no-python", "sh", "-c", "echo trains; sleep 600"]
+    agent = Agent("behind", flags, folder=tmp_path, environment={}, launcher=("-c", DELAYED_WATCH))
+    with agents(agent), BlockingClient(endpoints, timeout=20) as client:
+        wait_until(lambda: agent.said("trains"), agent)
+        token = client.rendezvous("behind").status().token
+        client.call(change("Report"), pb.ReportRequest(job="behind", node="a", token=token, kind=pb.ReportRequest.STOPPABLE))
+        agent.process.terminate()
+        agent.wait()
+        assert agent.said("to finish their step and save")
 
 
 def test_plain_script_has_the_time_for_saving_and_no_more(endpoints, tmp_path):

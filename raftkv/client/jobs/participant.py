@@ -18,6 +18,7 @@ from google.protobuf.message import Message
 
 from raftkv.client.jobs.attempts import step_began_after_end
 from raftkv.client.jobs.calls import (
+    LOOK,
     NODE_REPORT,
     REPORTS,
     JobClient,
@@ -456,6 +457,11 @@ class Participant:
     def _check_replaced(self) -> None:
         if self.replaced:
             raise NodeReplacedError
+
+    async def _refresh_status(self) -> None:
+        """Reads `status` linearizably. The watch may be behind what the workers have reported."""
+        response = await self._calls.call(LOOK, pb.LookRequest(job=self.job, node=self.node))
+        self._opened_status_watch().take(response)
 
     def _set_error(self, error: str, *, on_all_workers: bool) -> None:
         """Sets the exception that goes with the next failure, so that the cluster can compare those of all nodes."""

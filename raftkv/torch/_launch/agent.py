@@ -358,7 +358,7 @@ class AgentHooks:
         signalled = isinstance(sys.exception(), SignalException)
         status, received = self._round_status(), death_sig
         running = self.state in {State.RUNNING, State.HANDED_OVER}
-        if signalled and received in self._signals.all and status is not None and status.stoppable and running:
+        if signalled and received in self._signals.all and running and self._workers_answer_notices():
             death_sig = self._stop_with_notice(received)
         elif self._node is not None and self._node.cut_off and self.state not in _ENDED:
             death_sig = signal.SIGKILL  # SIGTERM would be a notice, after which they save
@@ -371,6 +371,15 @@ class AgentHooks:
             self._release_lifelines(self._lifelines.keys() & self._agent._pcontext.pids().values())
         if signalled:
             self._after_signal(received)
+
+    def _workers_answer_notices(self) -> bool:
+        """Asks the cluster before it denies that, because they may have begun to just now."""
+        status = self._round_status()
+        if self._node is not None and status is not None and not status.stoppable:
+            with suppress(SignalException):  # the workers must still be stopped
+                _report(self._node.participant._refresh_status(), CONFIRM_S)
+            status = self._round_status()
+        return status is not None and status.stoppable
 
     def _release_lifelines(self, pids: set[int]) -> None:
         for pid in pids:
