@@ -97,7 +97,12 @@ async def test_requests_leave_no_garbage(cluster, requests):
     follower = next(endpoint for endpoint in cluster.endpoints if endpoint != leader)
     async with Client(leader, timeout=20.0) as first, Client(follower, timeout=20.0) as second:
         await asyncio.gather(requests(first), requests(second))
-        cluster.collect()
-        for _ in range(REQUESTS // 2):
-            await asyncio.gather(requests(first), requests(second))
-        assert cluster.collect() < REQUESTS
+        while True:
+            term = (await first.put("term", "")).header.raft_term
+            cluster.collect()
+            for _ in range(REQUESTS // 2):
+                await asyncio.gather(requests(first), requests(second))
+            found = cluster.collect()
+            if (await first.put("term", "")).header.raft_term == term:  # an election leaves about 50 objects of the old roles
+                break
+        assert found < REQUESTS
