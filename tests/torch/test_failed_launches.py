@@ -28,7 +28,7 @@ rank = dist.get_rank()
 {}
 dist.barrier()
 """
-IDLE = "import signal; signal.pause()"
+IDLE = "import signal, socket; listener = socket.create_server((socket.gethostname(), 0)); signal.pause()"
 
 
 class Site(Hosts):
@@ -159,3 +159,16 @@ def test_healthy_job_on_hosts_whose_names_resolve_to_loopback_gets_no_warning(si
     site.until(lambda: not any(each.running for each in agents))
     assert "succeeded" in site.raftkv("job", "show", "job")
     assert not any(re.search("raftkv: (?!job job: waiting)", each.log.read_text()) for each in agents)
+
+
+def test_healthy_job_whose_script_chooses_the_open_network_gets_no_warning(site):
+    wait = f"while not os.path.exists('{site.folder}/seen'): time.sleep(0.05)\n"
+    script = f"import os, time\n{wait}os.environ['GLOO_SOCKET_IFNAME'] = 'eth0'\n" + SCRIPT.format("signal.pause()")
+    agents = []
+    for host in (1, 2):
+        _shell(site._pids[host], f"ip address add 10.9.0.{host}/32 dev lo")
+        agents += site.launch([host], script=script, own_address=f"10.9.0.{host}")
+    site.until(lambda: "cannot connect to" in site.raftkv("job", "show", "job"))
+    (site.folder / "seen").touch()
+    site.until(lambda: "cannot connect to" not in site.raftkv("job", "show", "job"))
+    assert not any("cannot connect" in each.log.read_text() for each in agents)

@@ -5,7 +5,7 @@ import os
 import socket
 import struct
 import sys
-from collections.abc import AsyncIterator, Iterable
+from collections.abc import AsyncIterator, Callable, Collection, Iterable
 from contextlib import asynccontextmanager, closing, suppress
 from typing import NamedTuple
 
@@ -20,6 +20,7 @@ from raftkv.pb import rendezvous as pb
 CONNECT_S = 3.0
 ATTEMPTS = 2
 """The first may time out only because this process was suspended."""
+LISTENERS_POLL_S = 2.0
 _SIOCGIFADDR = 0x8915
 
 
@@ -82,10 +83,22 @@ class _Closing(asyncio.Protocol):
 
 
 class LinkTester:
-    """For one node."""
+    """For one node.
 
-    def __init__(self, participant: Participant, exclusion_s: float | None = None) -> None:
-        """`exclusion_s`: for how long the node excludes itself if it is the unreachable one; 0: without a limit; None: it does not."""
+    The script or NCCL may choose another network than the tested one. So a failure is printed only when the workers listen at
+    the tested address, and is withdrawn when they listen elsewhere. A health check does not wait for them.
+    """
+
+    def __init__(
+        self, participant: Participant, exclusion_s: float | None = None, listening: Callable[[], Collection[str]] = tuple
+    ) -> None:
+        """`exclusion_s`: for how long the node excludes itself if it is the unreachable one; 0: without a limit; None: it does not.
+
+        `listening` returns the addresses at which the workers listen, and may block.
+        """
+        self._listening = listening
+        self._is_used: bool | None = None if exclusion_s is None else True
+        """Whether the workers use the tested network; None: unknown."""
         self._node = participant
         self._exclusion_s = exclusion_s
         self._errors: dict[str, str] = {}
@@ -102,29 +115,44 @@ class LinkTester:
         loop = asyncio.get_running_loop()
         with closing(await loop.create_server(_Closing, address.host, 0)) as server:
             self._node._join.link = f"{address.host}:{server.sockets[0].getsockname()[1]}"
-            task = loop.create_task(self._follow(), name="tests of links")
+            task = loop.create_task(self._follow(address.host), name="tests of links")
             try:
                 yield
             finally:
                 task.cancel()
 
-    async def _follow(self) -> None:
+    async def _follow(self, host: str) -> None:
         last = pb.JobStatus()
         with suppress(RaftKVError):
             while True:
-                status = await self._node.until(lambda newer: newer is not last)  # noqa: B023 (called only until then)
-                is_new_world = status.token not in {0, last.token}
+                status = await self._next_status(last)
+                again = status.token not in {0, last.token}
+                if self._awaits_workers(status) and (hosts := await asyncio.to_thread(self._listening)):
+                    self._is_used = host in hosts
+                    again |= not self._is_used
                 with suppress(RaftKVError):
                     await self._act_on_verdict(status)
-                    if is_new_world or status.link_tests != last.link_tests or status.on_link_panel != last.on_link_panel:
-                        await self._test(status, again=is_new_world)
+                    if again or status.link_tests != last.link_tests or status.on_link_panel != last.on_link_panel:
+                        await self._test(status, again=again)
                 last = status
+
+    def _awaits_workers(self, status: pb.JobStatus) -> bool:
+        return bool(status.link_problem) and self._is_used is None
+
+    async def _next_status(self, last: pb.JobStatus) -> pb.JobStatus:
+        """Returns `last` when it is time to poll the workers' listeners."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(LISTENERS_POLL_S if self._awaits_workers(last) else None):
+                return await self._node.until(lambda newer: newer is not last)
+        return last
 
     async def _test(self, status: pb.JobStatus, *, again: bool) -> None:
         """`again`: also repeats the tests that have failed."""
         known = {link: error for link, error in self._errors.items() if not (again and error)}
         if status.on_link_panel:  # the node has reached its neighbour once, but that may be long ago
             known = {link: error for link, error in known.items() if error}
+        if self._is_used is False:
+            known = {each.link: "" for each in status.link_tests}
         due = [each.link for each in status.link_tests if each.link not in known]
         known.update(zip(due, await asyncio.gather(*map(_connect, due)), strict=True))
         self._errors = {each.link: known[each.link] for each in status.link_tests}
@@ -138,7 +166,7 @@ class LinkTester:
             await node._request("Report", report)
 
     async def _act_on_verdict(self, status: pb.JobStatus) -> None:
-        if status.link_problem == self._printed:
+        if status.link_problem == self._printed or not self._is_used:
             return
         self._printed = status.link_problem
         for finding in broken_links(status):

@@ -3,7 +3,7 @@
 import asyncio
 import atexit
 import socket
-from collections.abc import AsyncIterator, Callable, Collection, Sequence
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 
 from raftkv.client import Client
@@ -16,8 +16,10 @@ from raftkv.errors import RaftKVError
 from raftkv.job_account import CONNECTION_ERROR, SAME_ERROR, Evidence, line_of, loopback_names, printable, why_failed
 from raftkv.log_line import log_line
 from raftkv.pb import rendezvous as pb
+from raftkv.preloaded.server import worker_behind
 from raftkv.torch._launch.failures import WorkerDiagnosis, WorkerFailure
 from raftkv.torch._launch.launcher import under_torchrun
+from raftkv.torch._launch.listeners import listening_hosts
 
 RESOLVE_S = 1.0
 CAUSE_S = 5.0
@@ -36,8 +38,8 @@ class Diagnosis:
         checks = [each.partition("?")[0].strip() for each in options.text("health_check").split(";")]
         self._exclusion_s: float | None = options["health_check_cool_down"] if "network" in checks else None
         self.workers = WorkerDiagnosis(socket.gethostname() if host == "localhost" else host)
-        self.running: Callable[[], Collection[int]] = tuple
-        """Returns the local ranks that have not ended."""
+        self.running: Callable[[], Mapping[int, int]] = dict
+        """Returns the ids of the workers' processes that have not ended, by local rank."""
         self.suspicion: WorkerFailure | None = None
         """What the workers showed when another node ended their round. It uses up no restart."""
         self._printed = ""
@@ -56,16 +58,20 @@ class Diagnosis:
             if self._tests_links:
                 with suppress(OSError, ValueError):  # the node stays untested
                     address = await asyncio.wait_for(asyncio.to_thread(workers_address, client.endpoints), RESOLVE_S)
-                    await stack.enter_async_context(LinkTester(participant, self._exclusion_s).serving(address))
+                    tester = LinkTester(participant, self._exclusion_s, self._listening)
+                    await stack.enter_async_context(tester.serving(address))
             if self._shares_texts:
                 answering = answer_requests(client, participant, lambda: self.workers.stacks(self.running()))
                 stack.callback(asyncio.get_running_loop().create_task(answering, name="requests for stacks").cancel)
             yield
 
+    def _listening(self) -> set[str]:
+        return listening_hosts([worker_behind(pid) for pid in self.running().values()])
+
     def begin_round(self, ranks: Sequence[int]) -> None:
         """`ranks`: the global ones of the workers that are about to start."""
         self.suspicion = None
-        self.running = tuple
+        self.running = dict
         self.workers.begin_round(ranks)
 
     def examine(self, participant: Participant) -> None:
