@@ -9,8 +9,6 @@ HANDLED, and then type, message and place of each exception, from the last to th
 """
 # ruff: noqa: BLE001, PTH120, S110, SLF001 (no error may reach the program, and pathlib and contextlib would be imports)
 
-from __future__ import annotations
-
 import _signal  # type: ignore[import-not-found]
 import _socket
 import _thread
@@ -30,7 +28,7 @@ MAX_CHAIN = 4
 MAX_TEXT = 1000
 
 
-def additions(environment: dict[str, str], address: str) -> dict[str, str]:
+def additions(environment: "dict[str, str]", address: str) -> "dict[str, str]":
     """For the agent: the variables that make a worker with this environment run this module."""
     folders = [FOLDER]
     if "PYTHONPATH" in environment:
@@ -38,7 +36,7 @@ def additions(environment: dict[str, str], address: str) -> dict[str, str]:
     return {ADDRESS: address, "PYTHONPATH": os.pathsep.join(folders)}
 
 
-def restored(environment: dict[str, str]) -> dict[str, str]:
+def restored(environment: "dict[str, str]") -> "dict[str, str]":
     """The environment without the agent's additions."""
     original = {name: value for name, value in environment.items() if name != ADDRESS}
     first, separator, others = original.get("PYTHONPATH", "").partition(os.pathsep)
@@ -52,7 +50,7 @@ def restored(environment: dict[str, str]) -> dict[str, str]:
 def observe(address: str) -> None:
     """Call it on the main thread. Does nothing if there is no such agent."""
     try:
-        if address:
+        if address and hasattr(_signal, "valid_signals"):  # from Python 3.8 on
             _Observer(address).start()
     except Exception:
         pass
@@ -91,9 +89,24 @@ class _Observer:
         try:
             _thread.start_new_thread(self._serve, ())
         except RuntimeError:  # at the limit of threads
-            pass
+            return
         finally:
             _signal.pthread_sigmask(_signal.SIG_SETMASK, mask)
+        if sys.version_info >= (3, 12):
+            os.register_at_fork(before=self._hide_from_fork)
+
+    def _hide_from_fork(self) -> None:
+        """Python warns of a fork beside threads. This one holds no lock that a child needs, so only the program's own count."""
+        try:
+            filters = sys.modules["warnings"].filters  # `filterwarnings` would make earlier warnings appear again
+            message = sys.modules["re"].compile(rf"This process \(pid={self._pid}\) is multi-threaded")
+            ignored = ("ignore", message, DeprecationWarning, None, 0)
+            if ignored in filters:
+                filters.remove(ignored)
+            if len(sys._current_frames()) <= 2:
+                filters.insert(0, ignored)
+        except Exception:
+            pass
 
     def _is_connected(self) -> bool:
         """The program may have forked, or have closed all descriptors and opened a file under this number."""
@@ -122,7 +135,7 @@ class _Observer:
             frame = frame.f_back
         return "\n".join(reversed(lines))[-MAX_STACK:]
 
-    def _exceptions(self) -> list[str]:
+    def _exceptions(self) -> "list[str]":
         error = getattr(sys, "last_value", None)
         texts = [HANDLED if error is None else UNCAUGHT]
         if error is None and hasattr(sys, "_current_exceptions"):
