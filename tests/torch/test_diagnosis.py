@@ -96,6 +96,24 @@ def test_peer_on_the_same_node_is_not_blamed_either(on):
     assert "rank 1 on 127.0.0.1, while handling: ValueError" in last_line(launcher)
 
 
+def test_peer_that_catches_its_lost_connection_and_exits_first_is_not_blamed(on):
+    script = WITH_GROUP.format(fault=RAISES, afterwards=LINGERS).replace("finally:", "except Exception: exit(1)\nfinally:")
+    (launcher,) = start(on, script, "--nproc-per-node=2", "a")
+    assert "rank 1 on 127.0.0.1, while handling: ValueError" in last_line(launcher)
+
+
+def test_worker_that_ends_regularly_after_a_caught_error_is_not_blamed_for_the_exit_of_another(on):
+    script = """import torch
+while rank and not os.path.exists("ending"): time.sleep(0.02)
+rank and exit(3)
+try: next(iter([]))
+except StopIteration: exit(0)
+finally: os.mkdir("ending"); signal.pause()
+"""
+    (launcher,) = start(on, script, "--nproc-per-node=2", "a")
+    assert "rank 1 on 127.0.0.1, exit code 3" in last_line(launcher)
+
+
 def test_same_error_on_all_ranks_names_no_machine_and_is_bounded_text(on):
     lines = [last_line(each) for each in start(on, r"raise OSError('\x1b[2J\n\0\udc80' + 100_000 * 'x')")]
     reason = on.job.status().reason
@@ -184,11 +202,12 @@ def test_observed_program_has_the_same_surroundings_output_and_exit_code(tmp_pat
     (tmp_path / "own").mkdir()
     (tmp_path / "own" / "sitecustomize.py").write_text("print('customized')")
     program = (
-        "import os, signal, sys, threading\n"
+        "import os, re, signal, sys, threading\n"
         "print(sorted(os.environ.items()), sys.path, sys.excepthook, threading.active_count(), sys.modules.get('sitecustomize'))\n"
         "print(signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM]))\n"
         "print(len(os.listdir('/proc/self/task')))\n"
         "import importlib.util; importlib.util.find_spec('torch')\n"
+        "os.fork() or os._exit(0)\n"
         "os.kill(os.getpid(), signal.SIGTERM)\n"
         "1 / 0"
     )

@@ -25,11 +25,14 @@ SIGNAL_LEAD_S = 1.0
 """A worker that a signal killed counts as earlier by this: the exceptions of the others, which lost their connections to it, are
 written down before the agent notices its death.
 """
+EXIT_LEAD_S = 10.0
+"""So does one that is seen between `sys.exit` and its end, with the error that it has caught. Peers that catch theirs too may end first."""
 ANSWER_S = 0.05
 SEARCH_S = 1.0
 """How long running workers have to respond: if a cause is known, and if it is not. They need that only if C code holds the GIL."""
 MAX_MESSAGE = 400
 MAX_NAME = 120
+UNEXPLAINED = " without an uncaught exception, so only its output can show why"
 _TRANSPORTS = re.compile(
     r"gloo|nccl|tensorpipe|monitoredBarrier|^Connection \w+ by peer|^Dist(Network|Store)Error", re.IGNORECASE
 )
@@ -92,7 +95,8 @@ class WorkerDiagnosis:
     ) -> WorkerFailure | None:
         """None: no worker shows a sign of one. `search`: other nodes have found no clear cause."""
         if failed:
-            search = all(each.evidence > Evidence.ERROR for each in self._failures(failed, self._observe((), 0)))
+            known = self._failures(failed, self._observe((), 0))
+            search = all(each.evidence > Evidence.ERROR or each.summary.endswith(UNEXPLAINED) for each in known)
         found = self._failures(failed, self._observe(running, SEARCH_S if search else ANSWER_S))
         if not found:
             return None
@@ -152,7 +156,7 @@ class WorkerDiagnosis:
         if failure.exitcode < 0:
             return WorkerFailure(summary, unix_time() - POLL_S - SIGNAL_LEAD_S)
         if seen is not None:
-            return WorkerFailure(f"{summary} without an uncaught exception, so only its output can show why", seen.at)
+            return WorkerFailure(summary + UNEXPLAINED, seen.at)
         return WorkerFailure(summary, unix_time() - POLL_S)
 
 
@@ -166,6 +170,8 @@ def _of_exception(summary: str, seen: Observation) -> WorkerFailure:
     losses = [position for position, each in enumerate(chain) if is_connection_error(each)]
     if seen.uncaught and not losses:
         return WorkerFailure(summary, seen.at, _described(chain[0]))
+    if len(chain) > 1 and not losses and chain[0].kind == "SystemExit" and chain[0].message not in {"", "0"}:
+        return WorkerFailure(f"{summary}, while handling", seen.at - EXIT_LEAD_S, _described(chain[1]))
     handled = chain[max(losses, default=-1) + 1]
     uses_group = losses or "distributed_c10d.py" in seen.stack
     evidence = Evidence.HANDLED_ERROR if uses_group else Evidence.OTHER_HANDLER
