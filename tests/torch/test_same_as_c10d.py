@@ -10,12 +10,13 @@ import signal
 import socket
 import sys
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, suppress
+from contextlib import closing
 from unittest.mock import patch
 
 import pytest
 
 from raftkv.preloaded.server import PreloadedServer
+from raftkv.testing.ports import Ports
 from tests.torch.agents import EXAMPLES, wait_until
 from tests.torch.launches import AT_IMPORT, BACKENDS, C10D, EMBEDDED, MODULES, STANDING, Launches
 
@@ -32,10 +33,10 @@ OWN_STORE = {"TORCH_DISABLE_SHARE_RDZV_TCP_STORE": "1"}
 NOTE = "import os\ndef note(text): open(os.environ['LAUNCHER'] + '.ran', 'a').write(f'{text}\\n')\n"
 
 
-def situation(c10d, *, ours=None, standing=None, row=""):
+def situation(c10d, *, ours=None, standing=None, row="", marks=()):
     def add(play):
         expected = {C10D: c10d, STANDING: standing or ours or c10d, EMBEDDED: ours or c10d}
-        SITUATIONS.append(pytest.param(play, expected, row, id=play.__name__))
+        SITUATIONS.append(pytest.param(play, expected, row, id=play.__name__, marks=marks))
 
     return add
 
@@ -110,6 +111,18 @@ def two_jobs_on_one_host_at_port_0(on):
     on.run("aa", flags=flags)
 
 
+@situation("0/1 exit 0")
+def another_job_has_the_next_port_at_a_secondary_address(on):
+    flags = on.flags("a")
+    if on.backend != STANDING:
+        port = on.enter_context(Ports()).take_row(2)
+        on.enter_context(socket.create_server(("127.0.0.77", port + 1)))
+        flags["rdzv-endpoint"] = f"127.0.0.77:{port}"
+    if on.backend == EMBEDDED:
+        flags["rdzv-conf"] = f"embed=true,embed_dir={on.folder}/raftkv-embed"
+    on.run(flags=flags)
+
+
 @situation("0/1 exit 0", ours="exit 1", row="a misspelt option")
 def misspelt_option(on):
     on.run(conf="join_timout=5")
@@ -139,6 +152,31 @@ def script_is_missing(on):
 def failure_restarts_all_nodes(on):
     on.start("a", "--nnodes=2 --max-restarts=1", "if once; then await never; fi")
     on.start("b", "--nnodes=2 --max-restarts=1", "await 0a.once; ! once")
+
+
+def fails_twice(rank, size):
+    """Only a full world after both failures leaves notes."""
+    fails = f"[ $RANK = {rank} ] || await never; mkdir first || mkdir second; exit 3"
+    return f": > $LAUNCHER.ran; [ -e second ] || {{ sleep 1; {fails}; }}; {until_size(size)}; note done"
+
+
+@situation("done exit 0; done exit 0", marks=pytest.mark.exhaustive)
+def node_fails_again_after_its_return(on):
+    on.run("ab", "--nnodes=1:2 --max-restarts=9", fails_twice(1, 2), ours="max_node_failures=1,cool_down=1", **OWN_STORE)
+
+
+@situation("done exit 0; done exit 0; done exit 0", marks=pytest.mark.exhaustive)
+def rank_0_fails_twice(on):
+    limits = "max_node_failures=1,cool_down=10m,join_timeout=15m"
+    on.run("abc", "--nnodes=2:3 --max-restarts=9", fails_twice(0, 3), ours=limits, **OWN_STORE)
+
+
+@situation("exit 1; exit 1", marks=pytest.mark.exhaustive)
+def node_raises_and_destroys_its_group(on):
+    program = "import torch.distributed as d\nd.init_process_group('gloo')\ntry: 1 / (1 - d.get_rank()); d.barrier()\n"
+    (on.folder / "raises.py").write_text(program + "finally: d.destroy_process_group()")
+    on.run("ab", "--nnodes=2", program="-m raftkv.preloaded raises.py")
+    assert bool(on.launchers[0].said("ZeroDivisionError")) == (on.backend != C10D)
 
 
 @situation("exit 1")
@@ -334,17 +372,6 @@ def test_step_that_began_before_the_success_does_not_train_again(on):
     on.run(SLURM_JOB_ID="7", SLURM_STEP_ID="0")
     on.touch("ended")
     assert on.outcome() == "exit 0; 0/1 exit 0"
-
-
-def test_lone_embedded_member_runs_beside_a_job_on_the_next_port(tmp_path):
-    with Launches(EMBEDDED, tmp_path, "") as on:
-        while True:
-            port = on.enter_context(socket.create_server(("127.0.0.77", 0))).getsockname()[1] - 1
-            with suppress(OSError), socket.create_server(("127.0.0.77", port)):
-                break
-        conf = f"embed=true,embed_dir={on.folder}/raftkv-embed"
-        on.run(flags=on.flags("a") | {"rdzv-endpoint": f"127.0.0.77:{port}", "rdzv-conf": conf})
-        assert on.outcome() == "0/1 exit 0"
 
 
 def test_next_round_forms_if_one_of_unequal_nodes_freezes_after_it_has_joined(on):
