@@ -8,6 +8,9 @@ their submission.
 A client that has just got a response usually sends its next request at once. If a batch left without it, the clients would stay
 split into groups with a round trip each. So the open batch waits for such clients (`ExpectedClients`), but no longer than the
 previous round trip took. A single client never waits.
+
+The ranks of a group cannot go on before all have set their addresses, so a `collective` batch waits longer. The expected clients
+may be outside that group, so each such wait that times out halves the limit.
 """
 
 import asyncio
@@ -21,6 +24,7 @@ Response = TypeVar("Response")
 
 MAX_DELAY_S = 0.005
 """Limits the wait for expected clients after a slow round trip, such as one during an election."""
+COLLECTIVE_DELAY_S = 0.1
 
 
 class ExpectedClients:
@@ -41,8 +45,8 @@ class ExpectedClients:
         if self._since.pop(client, None) is not None:
             self._changed.set()
 
-    async def wait(self, limit_s: float) -> None:
-        """Waits for the clients whose response is less than `limit_s` old, for at most `limit_s`."""
+    async def wait(self, limit_s: float) -> bool:
+        """Waits for the clients whose response is less than `limit_s` old, for at most `limit_s`. Returns whether all have come."""
         oldest = self._now() - limit_s
         if self._any_after(oldest):
             with suppress(TimeoutError):
@@ -50,6 +54,7 @@ class ExpectedClients:
                     while self._any_after(oldest):
                         self._changed.clear()
                         await self._changed.wait()
+        return not self._any_after(oldest)
 
     def _any_after(self, time: float) -> bool:
         return next(reversed(self._since.values()), time) > time
@@ -58,13 +63,14 @@ class ExpectedClients:
 class RequestBatch(Generic[Item, Response]):
     """Requests that are sent together."""
 
-    __slots__ = ("_waiters", "items", "last", "response", "size")
+    __slots__ = ("_waiters", "collective", "items", "last", "response", "size")
 
     def __init__(self) -> None:
         self.items: list[Item] = []
         self.last: dict[bytes, int | None] = {}
         """For each key, the index of its last item; None: callers may not share that item."""
         self.size = 0
+        self.collective = False
         self.response: asyncio.Future[Response] = asyncio.get_running_loop().create_future()
         self._waiters: list[asyncio.Future[None]] = []
 
@@ -156,9 +162,14 @@ class RequestBatcher(Generic[Item, Response]):
     async def _send_batches(self) -> None:
         now = asyncio.get_running_loop().time
         round_trip_s = 0.0
+        collective_s = COLLECTIVE_DELAY_S
         while True:
             await self._until_more_than(0)
-            if len(self._filling) == 1:
+            is_open = len(self._filling) == 1
+            if is_open and self._filling[0].collective and collective_s > MAX_DELAY_S:
+                if not await self._expected.wait(collective_s):
+                    collective_s /= 2
+            elif is_open:
                 await self._expected.wait(min(round_trip_s, MAX_DELAY_S))
             sent = now()
             await self._send_first()

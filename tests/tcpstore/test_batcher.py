@@ -2,7 +2,7 @@ import asyncio
 
 import pytest
 
-from raftkv.tcpstore.batcher import MAX_DELAY_S, ExpectedClients, RequestBatcher
+from raftkv.tcpstore.batcher import COLLECTIVE_DELAY_S, MAX_DELAY_S, ExpectedClients, RequestBatcher
 from raftkv_chaos.sim.machine.loop import VirtualLoop
 
 
@@ -81,7 +81,7 @@ async def test_several_full_batches_can_be_in_flight() -> None:
         running.cancel()
 
 
-def round_trips(turnarounds_s: list[float], round_trip_s: float) -> list[tuple[float, list[int]]]:
+def round_trips(turnarounds_s: list[float], round_trip_s: float, *, collective=False) -> list[tuple[float, list[int]]]:
     """Returns the start in ms and the clients of each batch. Client 1 starts a little later; each one sends three requests."""
     sent: list[tuple[float, list[int]]] = []
 
@@ -93,7 +93,9 @@ def round_trips(turnarounds_s: list[float], round_trip_s: float) -> list[tuple[f
         await asyncio.sleep(number * round_trip_s / 2)
         for _ in range(3):
             expected.discard(number)
-            await batches.submit(number, 1)[0].wait()
+            batch, _ = batches.submit(number, 1)
+            batch.collective = collective
+            await batch.wait()
             expected.add(number)
             await asyncio.sleep(turnarounds_s[number])
 
@@ -122,3 +124,24 @@ def test_a_batch_waits_for_the_clients_that_have_just_got_a_response() -> None:
 def test_a_client_that_sends_nothing_more_delays_only_one_batch(round_trip_s: float, delay_s: float) -> None:
     (_, _), (second, _), (third, _) = round_trips([100, 0], round_trip_s)[:3]
     assert (second, third) == pytest.approx((1000 * (round_trip_s + delay_s), 1000 * (2 * round_trip_s + delay_s)))
+
+
+def test_a_collective_batch_waits_for_clients_that_need_longer_than_a_round_trip():
+    assert round_trips([0.02, 0.03], 0.002, collective=True)[:3] == [(0, [0]), (22, [1, 0]), (54, [0, 1])]
+
+
+def test_clients_outside_the_groups_delay_all_collective_batches_together_by_a_bounded_time():
+    async def run():
+        expected = ExpectedClients()
+        batches = RequestBatcher(lambda _: asyncio.sleep(0), max_items=9, max_bytes=9, max_in_flight=1, expected=expected)
+        running = asyncio.create_task(batches.run())
+        for number in range(100):
+            expected.add(number)
+            batch, _ = batches.submit(number, 1)
+            batch.collective = True
+            await batch.wait()
+        running.cancel()
+        return asyncio.get_running_loop().time()
+
+    with asyncio.Runner(loop_factory=VirtualLoop) as runner:
+        assert COLLECTIVE_DELAY_S < runner.run(run()) < 2 * COLLECTIVE_DELAY_S
