@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from benchmarks.job_nodes import JOB, LEAVING, LIMIT_S, NodeProcess, PhaseFailedError, Plan, location_of, node_name
+from benchmarks.large_group import GroupCost, group_rows, measure_group
 from benchmarks.machine import cpu_seconds, facts, resident_bytes
 from benchmarks.section import write_section
 from raftkv.client import Client, Round
@@ -273,14 +274,15 @@ def extrapolate(small: Result, large: Result, nodes: int) -> dict[str, Cost]:
     }
 
 
-def sizes_table(results: Sequence[Result], extrapolated: int | None = None) -> str:
+def sizes_table(results: Sequence[Result], extrapolated: int | None = None, groups: Sequence[GroupCost] = ()) -> str:
     """Returns what an operator plans with, for ascending sizes. The figures of the extrapolated size begin with `~`."""
     columns = {f"{each.plan.nodes:,} nodes": _needs(each.plan.nodes, each.phases, "") for each in results}
     if extrapolated:
         phases = extrapolate(results[0], results[-1], extrapolated)
         columns[f"{extrapolated:,} nodes, extrapolated"] = _needs(extrapolated, phases, "~")
     names = next(iter(columns.values()))
-    return _table("", list(columns), {name: [column[name] for column in columns.values()] for name in names})
+    rows = {name: [column[name] for column in columns.values()] for name in names}
+    return _table("", list(columns), rows | group_rows(groups, extrapolated))
 
 
 def _needs(nodes: int, phases: Mapping[str, Cost], mark: str) -> dict[str, str]:
@@ -324,7 +326,8 @@ def main() -> None:
     plans = [Plan(size, options.workers, options.ttl, direct=options.direct) for size in sizes]
     results = [measure(plan, flags, lambda row: print(row, flush=True)) for plan in plans]
     parts = [f"{machine}. Workers on each node: {options.workers}. Settings: {setup}.", *map(measured_table, results)]
-    needs = sizes_table(results, options.extrapolate)
+    groups = [measure_group(size, options.workers, flags) for size in sizes]
+    needs = sizes_table(results, options.extrapolate, groups)
     print("", *parts, needs, sep="\n\n")
     if options.write:
         write_section(DOCUMENT, "job life", f"{parts[0]}\n\n{parts[-1]}")

@@ -23,6 +23,7 @@ from typing import Any, NamedTuple
 
 import torch.distributed as dist
 
+from benchmarks.large_group import ADDRESSES, address_bytes
 from benchmarks.machine import cpu_seconds
 from benchmarks.section import write_section
 from raftkv.clock import SystemClock
@@ -32,7 +33,6 @@ from raftkv_chaos.rigs.store_endpoint import endpoint, endpoint_process
 PROCESSES = 4
 GROUPS = 20
 RANKS_PER_NODE = 8
-ADDRESSES = "default_pg/0//1//cpu//0/"
 TIMEOUT = timedelta(seconds=60)
 CLOCK = SystemClock()
 DOCUMENT = Path(__file__).parent.parent / "docs" / "reference/training-benchmarks.md"
@@ -133,7 +133,7 @@ def _exchange_addresses(ports: Sequence[int], own: Sequence[int], ranks: int, st
     """Makes gloo's requests for these ranks of one group, without its connections between the ranks."""
 
     def exchange(store: Any, rank: int) -> None:
-        store.set(f"{ADDRESSES}{rank}", str(rank).ljust(200 + 8 * ranks))
+        store.set(f"{ADDRESSES}{rank}", str(rank).ljust(address_bytes(ranks)))
         for other in range(ranks):
             store.wait([f"{ADDRESSES}{other}"])
             if int(store.get(f"{ADDRESSES}{other}")[:16]) != other:

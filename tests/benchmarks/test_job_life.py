@@ -2,6 +2,7 @@
 
 from benchmarks.job_life import CHECKPOINT, FAILURE, HEARTBEAT, STOP, Cost, Result, measure, sizes_table
 from benchmarks.job_nodes import Plan
+from benchmarks.large_group import group_rows, measure_group
 
 
 def test_each_phase_has_its_outcome_and_is_counted() -> None:
@@ -20,3 +21,10 @@ def test_extrapolated_figures_are_marked_and_never_fall() -> None:
     assert "| 0.20 | 0.30 | ~3.10 |" in table
     assert "| 2.00 | 1.00 | ~1.00 |" in table
     assert "| the defaults | the defaults | `--max-connections=27000` |" in table
+
+
+def test_a_group_is_measured_unless_no_endpoint_would_copy_it():
+    small, large = measure_group(5, 8), measure_group(2000, 8)
+    stored, cpu = group_rows([small, large], 10_000).values()
+    assert small.member_cpu_s > 0
+    assert (stored, cpu[1:]) == (["0", "2,051", "51,216"], ["-", "-"])
