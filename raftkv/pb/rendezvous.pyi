@@ -212,7 +212,7 @@ class LeaveRequest(_message.Message):
     def __init__(self, job: _Optional[str] = ..., node: _Optional[str] = ..., incarnation: _Optional[str] = ..., reason: _Optional[str] = ..., preempted: _Optional[bool] = ...) -> None: ...
 
 class ReportRequest(_message.Message):
-    __slots__ = ("job", "node", "token", "kind", "step", "reason", "failed_at_ms", "incarnation", "sizes", "error", "error_on_all_workers", "link_tests", "stacks_lease")
+    __slots__ = ("job", "node", "token", "kind", "step", "reason", "failed_at_ms", "incarnation", "sizes", "error", "error_on_all_workers", "link_tests", "stacks_lease", "trained_sizes")
     class Kind(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
         __slots__ = ()
         PROGRESS: _ClassVar[ReportRequest.Kind]
@@ -223,6 +223,7 @@ class ReportRequest(_message.Message):
         SIZES: _ClassVar[ReportRequest.Kind]
         LINKS: _ClassVar[ReportRequest.Kind]
         STACKS: _ClassVar[ReportRequest.Kind]
+        TRAINING: _ClassVar[ReportRequest.Kind]
     PROGRESS: ReportRequest.Kind
     SUCCESS: ReportRequest.Kind
     FAILURE: ReportRequest.Kind
@@ -231,6 +232,7 @@ class ReportRequest(_message.Message):
     SIZES: ReportRequest.Kind
     LINKS: ReportRequest.Kind
     STACKS: ReportRequest.Kind
+    TRAINING: ReportRequest.Kind
     JOB_FIELD_NUMBER: _ClassVar[int]
     NODE_FIELD_NUMBER: _ClassVar[int]
     TOKEN_FIELD_NUMBER: _ClassVar[int]
@@ -244,6 +246,7 @@ class ReportRequest(_message.Message):
     ERROR_ON_ALL_WORKERS_FIELD_NUMBER: _ClassVar[int]
     LINK_TESTS_FIELD_NUMBER: _ClassVar[int]
     STACKS_LEASE_FIELD_NUMBER: _ClassVar[int]
+    TRAINED_SIZES_FIELD_NUMBER: _ClassVar[int]
     job: str
     node: str
     token: int
@@ -257,7 +260,8 @@ class ReportRequest(_message.Message):
     error_on_all_workers: bool
     link_tests: _containers.RepeatedCompositeFieldContainer[LinkTest]
     stacks_lease: int
-    def __init__(self, job: _Optional[str] = ..., node: _Optional[str] = ..., token: _Optional[int] = ..., kind: _Optional[_Union[ReportRequest.Kind, str]] = ..., step: _Optional[int] = ..., reason: _Optional[str] = ..., failed_at_ms: _Optional[int] = ..., incarnation: _Optional[str] = ..., sizes: _Optional[_Iterable[int]] = ..., error: _Optional[str] = ..., error_on_all_workers: _Optional[bool] = ..., link_tests: _Optional[_Iterable[_Union[LinkTest, _Mapping]]] = ..., stacks_lease: _Optional[int] = ...) -> None: ...
+    trained_sizes: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, job: _Optional[str] = ..., node: _Optional[str] = ..., token: _Optional[int] = ..., kind: _Optional[_Union[ReportRequest.Kind, str]] = ..., step: _Optional[int] = ..., reason: _Optional[str] = ..., failed_at_ms: _Optional[int] = ..., incarnation: _Optional[str] = ..., sizes: _Optional[_Iterable[int]] = ..., error: _Optional[str] = ..., error_on_all_workers: _Optional[bool] = ..., link_tests: _Optional[_Iterable[_Union[LinkTest, _Mapping]]] = ..., stacks_lease: _Optional[int] = ..., trained_sizes: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class CloseRequest(_message.Message):
     __slots__ = ("job", "outcome", "reason")
@@ -656,7 +660,7 @@ class Hang(_message.Message):
     def __init__(self, nodes: _Optional[_Iterable[str]] = ..., workers: _Optional[int] = ..., whole_job: _Optional[bool] = ..., step: _Optional[int] = ..., still_ms: _Optional[int] = ..., section: _Optional[_Union[Section, str]] = ..., suspects: _Optional[int] = ...) -> None: ...
 
 class JobStatus(_message.Message):
-    __slots__ = ("job", "phase", "round", "token", "role", "rank", "world_size", "master_node", "master_address", "master_data", "ready", "waiting", "spares", "reason", "outcome", "restarts", "step", "preemption", "settings", "awaited", "hang", "incarnation", "rules", "paused", "planned_stop", "preempted", "stoppable", "growth_delayed", "hangs", "warning", "answered", "handover", "handover_answers", "sizes", "identical_workers", "other_run", "cooling_down", "link_tests", "on_link_panel", "link_problem", "unreachable_node", "loopback", "stacks_lease")
+    __slots__ = ("job", "phase", "round", "token", "role", "rank", "world_size", "master_node", "master_address", "master_data", "ready", "waiting", "spares", "reason", "outcome", "restarts", "step", "preemption", "settings", "awaited", "hang", "incarnation", "rules", "paused", "planned_stop", "preempted", "stoppable", "growth_delayed", "hangs", "warning", "answered", "handover", "handover_answers", "sizes", "identical_workers", "other_run", "cooling_down", "link_tests", "on_link_panel", "link_problem", "unreachable_node", "loopback", "stacks_lease", "trial")
     JOB_FIELD_NUMBER: _ClassVar[int]
     PHASE_FIELD_NUMBER: _ClassVar[int]
     ROUND_FIELD_NUMBER: _ClassVar[int]
@@ -700,6 +704,7 @@ class JobStatus(_message.Message):
     UNREACHABLE_NODE_FIELD_NUMBER: _ClassVar[int]
     LOOPBACK_FIELD_NUMBER: _ClassVar[int]
     STACKS_LEASE_FIELD_NUMBER: _ClassVar[int]
+    TRIAL_FIELD_NUMBER: _ClassVar[int]
     job: str
     phase: Phase
     round: int
@@ -743,7 +748,8 @@ class JobStatus(_message.Message):
     unreachable_node: str
     loopback: str
     stacks_lease: int
-    def __init__(self, job: _Optional[str] = ..., phase: _Optional[_Union[Phase, str]] = ..., round: _Optional[int] = ..., token: _Optional[int] = ..., role: _Optional[_Union[Role, str]] = ..., rank: _Optional[int] = ..., world_size: _Optional[int] = ..., master_node: _Optional[str] = ..., master_address: _Optional[str] = ..., master_data: _Optional[str] = ..., ready: _Optional[int] = ..., waiting: _Optional[int] = ..., spares: _Optional[int] = ..., reason: _Optional[str] = ..., outcome: _Optional[_Union[Outcome, str]] = ..., restarts: _Optional[int] = ..., step: _Optional[int] = ..., preemption: _Optional[_Union[Preemption, _Mapping]] = ..., settings: _Optional[_Union[JobSettings, _Mapping]] = ..., awaited: _Optional[int] = ..., hang: _Optional[_Union[Hang, _Mapping]] = ..., incarnation: _Optional[str] = ..., rules: _Optional[int] = ..., paused: _Optional[bool] = ..., planned_stop: _Optional[bool] = ..., preempted: _Optional[bool] = ..., stoppable: _Optional[bool] = ..., growth_delayed: _Optional[bool] = ..., hangs: _Optional[int] = ..., warning: _Optional[str] = ..., answered: _Optional[bool] = ..., handover: _Optional[_Union[HandoverStatus, _Mapping]] = ..., handover_answers: _Optional[_Union[HandoverAnswers, _Mapping]] = ..., sizes: _Optional[_Iterable[int]] = ..., identical_workers: _Optional[bool] = ..., other_run: _Optional[bool] = ..., cooling_down: _Optional[bool] = ..., link_tests: _Optional[_Iterable[_Union[LinkTest, _Mapping]]] = ..., on_link_panel: _Optional[bool] = ..., link_problem: _Optional[str] = ..., unreachable_node: _Optional[str] = ..., loopback: _Optional[str] = ..., stacks_lease: _Optional[int] = ...) -> None: ...
+    trial: bool
+    def __init__(self, job: _Optional[str] = ..., phase: _Optional[_Union[Phase, str]] = ..., round: _Optional[int] = ..., token: _Optional[int] = ..., role: _Optional[_Union[Role, str]] = ..., rank: _Optional[int] = ..., world_size: _Optional[int] = ..., master_node: _Optional[str] = ..., master_address: _Optional[str] = ..., master_data: _Optional[str] = ..., ready: _Optional[int] = ..., waiting: _Optional[int] = ..., spares: _Optional[int] = ..., reason: _Optional[str] = ..., outcome: _Optional[_Union[Outcome, str]] = ..., restarts: _Optional[int] = ..., step: _Optional[int] = ..., preemption: _Optional[_Union[Preemption, _Mapping]] = ..., settings: _Optional[_Union[JobSettings, _Mapping]] = ..., awaited: _Optional[int] = ..., hang: _Optional[_Union[Hang, _Mapping]] = ..., incarnation: _Optional[str] = ..., rules: _Optional[int] = ..., paused: _Optional[bool] = ..., planned_stop: _Optional[bool] = ..., preempted: _Optional[bool] = ..., stoppable: _Optional[bool] = ..., growth_delayed: _Optional[bool] = ..., hangs: _Optional[int] = ..., warning: _Optional[str] = ..., answered: _Optional[bool] = ..., handover: _Optional[_Union[HandoverStatus, _Mapping]] = ..., handover_answers: _Optional[_Union[HandoverAnswers, _Mapping]] = ..., sizes: _Optional[_Iterable[int]] = ..., identical_workers: _Optional[bool] = ..., other_run: _Optional[bool] = ..., cooling_down: _Optional[bool] = ..., link_tests: _Optional[_Iterable[_Union[LinkTest, _Mapping]]] = ..., on_link_panel: _Optional[bool] = ..., link_problem: _Optional[str] = ..., unreachable_node: _Optional[str] = ..., loopback: _Optional[str] = ..., stacks_lease: _Optional[int] = ..., trial: _Optional[bool] = ...) -> None: ...
 
 class RendezvousResponse(_message.Message):
     __slots__ = ("header", "standing")
@@ -1204,6 +1210,7 @@ class JobTimer(_message.Message):
         DISCONNECTED: _ClassVar[JobTimer.Kind]
         SWEEP: _ClassVar[JobTimer.Kind]
         DROP: _ClassVar[JobTimer.Kind]
+        RETRY_SIZE: _ClassVar[JobTimer.Kind]
     LAST_CALL: JobTimer.Kind
     GATHER: JobTimer.Kind
     COOL_DOWN: JobTimer.Kind
@@ -1214,6 +1221,7 @@ class JobTimer(_message.Message):
     DISCONNECTED: JobTimer.Kind
     SWEEP: JobTimer.Kind
     DROP: JobTimer.Kind
+    RETRY_SIZE: JobTimer.Kind
     JOB_FIELD_NUMBER: _ClassVar[int]
     KIND_FIELD_NUMBER: _ClassVar[int]
     SUBJECT_FIELD_NUMBER: _ClassVar[int]

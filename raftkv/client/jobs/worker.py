@@ -189,6 +189,15 @@ class Worker:
         with suppress(RoundOverError, JobNotFoundError):
             await self._send(lambda timeout: call_change(self._calls, "Report", request, timeout), WAIT_S)
 
+    async def _report_sizes(self, trained: Sequence[int], whole_batch: Sequence[int]) -> None:
+        """Sends ReportRequest.TRAINING for these numbers of workers. Waits at most a second."""
+        place = self.place
+        request = pb.ReportRequest(job=place.job, node=place.node, token=place.token, kind=pb.ReportRequest.TRAINING)
+        request.trained_sizes.extend(_node_counts(trained, place.workers))
+        request.sizes.extend(_node_counts(whole_batch, place.workers))
+        with suppress(RoundOverError, JobNotFoundError):
+            await self._send(lambda timeout: call_change(self._calls, "Report", request, timeout), WAIT_S)
+
     async def barrier(self, name: str, *, nodes: Sequence[str] = (), timeout: float | None = None) -> None:
         """As `Participant.barrier`. A node has entered when the first of its workers has."""
         place = self.place

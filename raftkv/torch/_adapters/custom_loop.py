@@ -118,6 +118,10 @@ class CustomLoop:
     def _resume(self, run: TrainingRun, total: int) -> int:
         """Returns the step of the latest regular checkpoint. Survivors may be further."""
         saved = run.resume(self._options.folder, trained=holders_of(self._state), limit=total, patterns=PATTERNS)
+        if self.sampler is not None:
+            split = self.sampler.split
+            batch_size = split.batch_size if self.sampler.has_batch_size else 1  # without one, any equal batches are its own
+            run.sizes.set_batches(split.global_batch, batch_size, split.workers)
         if self._options.keep_batch_size and self.sampler is not None:
             split = self.sampler.split
             run.keep_batch_size(split.global_batch, split.batch_size, split.workers)

@@ -135,6 +135,7 @@ class TrainingData:
             vars(trainer).update(self._own_settings)
             self._own_settings = {}
         self._skipping = self._split = None
+        self._run.sizes.set_batches(first.global_batch, current.batch_size, current.workers)
         if self.keep_batch_size:
             self._run.keep_batch_size(first.global_batch, current.batch_size, current.workers)
         if whole is not None:

@@ -95,6 +95,7 @@ class TrainerData:
         if obstacle := _obstacle_to_batching(trainer, loader):
             self._keep_batching(obstacle, first, current)
             first = current
+        self._run.sizes.set_batches(first.global_batch, current.batch_size, current.workers)
         self._order = self._split = None
         if (batches := _plain_batches(loader, current.workers)) is not None:
             self._cut(loader, batches, first, current)

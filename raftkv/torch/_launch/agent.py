@@ -282,13 +282,17 @@ class AgentHooks:
             return
         self.failure = failure
         participant = self._node.participant
-        if (status := participant.status) is None or self._round_status() is not None:
+        status = participant.status
+        is_trial = status is not None and status.trial
+        if is_trial:
+            self._agent._remaining_restarts += 1  # the cluster limits these rounds
+        if status is None or self._round_status() is not None:
             # The end of a round makes the other agents stop their workers at once, which only helps those that then save.
             # Without a restart, the handler's `shutdown` fails the job instead.
             others_save = status is None or status.stoppable or status.HasField("handover")
             if others_save or self._agent._remaining_restarts > 0:
                 _report(self._diagnosis.report(participant, failure))
-        elif status.phase != pb.CLOSED and not status.reason.startswith("worker failed"):
+        elif not is_trial and status.phase != pb.CLOSED and not status.reason.startswith("worker failed"):
             self._agent._remaining_restarts += 1  # the end of the round made them fail, and would have cost no restart
 
     def _monitor_workers(self, group: Any) -> RunResult:

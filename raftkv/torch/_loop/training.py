@@ -17,14 +17,14 @@ from typing import Any, NoReturn
 from raftkv.client import BlockingClient
 from raftkv.errors import ConfigError, UnequalBatchesError
 from raftkv.log_line import log_line
-from raftkv.torch._loop.agreement import any_worker, from_first_worker, is_peer_failure, prepare_votes, world_rank, world_size
+from raftkv.torch._loop.agreement import any_worker, from_first_worker, is_peer_failure, prepare_votes, world_rank
 from raftkv.torch._loop.growth import Growth
 from raftkv.torch._loop.program import EXIT_WAIT_S, absolute, log, this_program
 from raftkv.torch._loop.records import find_checkpoint, read_record, record_checkpoint
 from raftkv.torch._loop.saves import Saves
+from raftkv.torch._loop.sizes import SizeReports, whole_batch_sizes
 from raftkv.torch._loop.stops import PlannedStop, PlannedStops
 from raftkv.training import manifest
-from raftkv.training.batches import divisors
 from raftkv.training.manifest import HAS_MANIFEST, Manifest, Progress
 from raftkv.training.resume import Choice, Record, Training
 
@@ -55,6 +55,7 @@ class TrainingRun:
         self.name, self._resume_from = name, resume_from
         self.first_job_step = self._program.steps
         self.growth = Growth(self._program, None)
+        self.sizes = SizeReports(self._program)
         self.on_end: Callable[[BaseException | None], None] = lambda _: None
         """Gets the exception that has ended the training, after the heartbeats and the notices have ended."""
         blocks.push(lambda _kind, error, _trace: self._end(error))
@@ -130,6 +131,7 @@ class TrainingRun:
         self.growth = Growth(self._program, saved)
         if self.has_trained:
             self.growth.succeed()
+        self.sizes.set_trained(self.growth.trained_sizes)
         return saved
 
     def _continues(self, last: "TrainingRun", folder: str) -> bool:
@@ -183,7 +185,7 @@ class TrainingRun:
             raise ConfigError(
                 f"keep_batch_size=True needs a global batch that is a multiple of {batch_size}, not {global_batch}"
             )
-        sizes = [each * world_size() // replicas for each in divisors(batches)]
+        sizes = whole_batch_sizes(global_batch, batch_size, replicas)
         if sizes != self._whole_batch_sizes:
             self._whole_batch_sizes = sizes
             allowed = [each for each in sizes if each in self._program.sizes] or sizes
@@ -201,6 +203,7 @@ class TrainingRun:
 
     def step_done(self, step: int) -> None:
         """Reports a step."""
+        self.sizes.set_trained(self.growth.trained_sizes)  # only the second step shows that all have finished the first
         self.has_trained = True
         self.growth.succeed()
         self._advance(step)
@@ -211,6 +214,7 @@ class TrainingRun:
 
     def stop(self) -> NoReturn:
         """Ends the process, so that the code after the training does not take the model for finished."""
+        self.sizes.set_trained(self.growth.trained_sizes)
         saved = self.saves.checkpoints[0]
         if saved.serial <= self.saves.serial_at_start:  # the cluster expects a checkpoint of this world
             data = HAS_MANIFEST + saved.training if saved.serial else ""
@@ -268,6 +272,7 @@ class TrainingRun:
         """
         self.finished = True
         self.growth.succeed()
+        self.sizes.set_trained(self.growth.trained_sizes)
         if self.saves.has_ended_early:  # the steps of later trainings follow those that were trained
             self._advance(max(self.step, self.saves.checkpoints[0].ended_step))
             return

@@ -146,6 +146,8 @@ class JobChanges:
             return job
         if request.kind == ReportRequest.SIZES and job.rules >= 3:
             return self._limit_sizes(job, request)
+        if request.kind == ReportRequest.TRAINING and job.rules >= 6:
+            return self._record_sizes(job, request)
         return self._report_in_world(job, request, why)
 
     def _report_in_world(self, job: Job, request: ReportRequest, why: str) -> Job:
@@ -174,6 +176,19 @@ class JobChanges:
         if len(sizes) > MAX_SIZES:
             raise InvalidArgumentError(f"raftkv: a job can be limited to at most {MAX_SIZES} sizes")
         self._machine.limit_sizes(job, sizes)
+        return job
+
+    def _record_sizes(self, job: Job, request: ReportRequest) -> Job:
+        """Accepted until the next world forms, which is when a trial is judged."""
+        if job.phase == CLOSED or job.last_token != request.token:
+            raise RoundOverError
+        trained = request.trained_sizes[-MAX_SIZES:]
+        whole_batch = request.sizes[:MAX_SIZES] or job.whole_batch_sizes
+        is_elastic = job.settings.min_nodes < job.settings.max_nodes
+        if is_elastic and (trained, whole_batch) != (job.trained_sizes, job.whole_batch_sizes):
+            job.trained_sizes = trained
+            job.whole_batch_sizes = whole_batch
+            self._machine.write(job)
         return job
 
     def _fail(self, job: Job, node: str, why: str) -> None:

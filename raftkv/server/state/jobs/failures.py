@@ -2,6 +2,7 @@
 
 from raftkv.job_account import SAME_ERROR, Evidence
 from raftkv.pb.rendezvous import RESTORING, SAVING, STARTUP, Hang
+from raftkv.server.state.jobs import trials
 from raftkv.server.state.jobs.job import DIED, REPORTED, WORKER_FAILED, Cause, Job, JobNode
 
 MAX_FAILURES = 256
@@ -21,7 +22,7 @@ def count_round(job: Job, cause: Cause) -> str:
         record_progress(job)
     job.restarts += 1
     job.idle_rounds = 0 if job.step > job.step_at_forming else job.idle_rounds + 1
-    if failed_at_start(job, cause):
+    if failed_at_start(job, cause) or trials.may_explain(job, cause):
         return ""
     if settings.max_restarts and job.restarts > settings.max_restarts:
         return f"more than {settings.max_restarts} restarts"

@@ -22,7 +22,7 @@ docs/training/jobs.md has the table of all states and events.
 import json
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import asdict, dataclass, field
 from typing import Any, NamedTuple, Self, cast
 
 from raftkv.job_account import EVIDENCE_STEP_MS, ROUND_START_MS
@@ -52,7 +52,7 @@ _LEGACY_SETTINGS = [name for name in _SETTINGS if JobSettings.DESCRIPTOR.fields_
 _NEWER_FIELDS = (
     "has_all_settings", "program", "warning", "paused", "pausing", "planned_stop", "stoppable", "stop_timer", "grow_timer", "hangs", "proven_token",
     "sizes", "identical_workers", "attempts", "backoff", "returned_early", "same_error", "exceeded", "links", "loopback",
-    "stacks_lease",
+    "stacks_lease", "trained_sizes", "whole_batch_sizes", "trial_warning",
 )  # fmt: skip
 """Of the head row, which has them unless they are empty. Under the legacy rules they always are."""
 
@@ -302,6 +302,19 @@ class PartialCheckpoint:
             self.ranks.add(rank)
 
 
+@dataclass(slots=True)
+class FailedSize:
+    """A number of nodes whose trial has failed (raftkv.server.state.jobs.trials)."""
+
+    size: int
+    failures: int = 0
+    suspect: str = ""
+    """The node that has failed alone in the last trial."""
+    fallback: int = 0
+    """Replaces this size and those between them; 0: the size is allowed."""
+    timer: int = 0
+
+
 class Job:
     """One job. Its methods only read; raftkv.server.state.jobs.state_machine changes it."""
 
@@ -314,6 +327,12 @@ class Job:
         """False if it began under the legacy rules, which drop the newer settings."""
         self.sizes: list[int] = []
         """The numbers of nodes that the workers can train with and the settings admit, ascending; empty: any."""
+        self.trained_sizes: list[int] = []
+        """Those that have finished a step of the current training, the latest last."""
+        self.whole_batch_sizes: list[int] = []
+        """Those at which each worker gets the program's own batches."""
+        self.failed_sizes: dict[int, FailedSize] = {}
+        self.trial_warning = ""
         self.program = ""
         self.run: Run | None = None
         """None: no node with a command has had a rank since the job began or was reopened."""
@@ -475,7 +494,14 @@ class Job:
         return self.members[node].lasting_name if node in self.members else node
 
     def size_with(self, nodes: int) -> int:
-        """The size of the largest world that this many nodes can form."""
+        """The size of the largest world that this many nodes can form, without the sizes that the job avoids."""
+        size = self._admitted_size(nodes)
+        for failed in self.failed_sizes.values():
+            if self.min_nodes <= failed.fallback < size <= failed.size:
+                return self.size_with(failed.fallback)
+        return size
+
+    def _admitted_size(self, nodes: int) -> int:
         if self.sizes:
             return max([size for size in self.sizes if size <= nodes], default=0)
         settings = self.settings
@@ -520,7 +546,7 @@ class Job:
 
     def row(self) -> Json:
         """The head row. It is small because every change of the phase writes it."""
-        return {
+        row = {
             "settings": settings_row(self.settings, _SETTINGS if self.has_all_settings else _LEGACY_SETTINGS),
             "phase": Phase.Name(self.phase),
             "round": self.round,
@@ -545,6 +571,9 @@ class Job:
             "stop_step": self.stop_step if self.agreed else None,
             **{name: value for name in _NEWER_FIELDS if (value := getattr(self, name))},
         }
+        if self.failed_sizes:
+            row["failed_sizes"] = [asdict(each) for each in self.failed_sizes.values()]
+        return row
 
     @classmethod
     def read(cls, name: str, row: Json) -> "Job":
@@ -562,6 +591,7 @@ class Job:
             kind, at_ms, node = row["cause"]
             job.cause = Cause(kind, at_ms, node)
         job.deaths = row.get("deaths", 0)
+        job.failed_sizes = {each["size"]: FailedSize(**each) for each in row.get("failed_sizes", ())}
         if row["preemption"] is not None:
             node, reason = row["preemption"]
             job.preemption = (node, reason)

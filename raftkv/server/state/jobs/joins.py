@@ -66,6 +66,7 @@ class Joins:
             resized = admission.sizes_of(admission.settings_of(request)) != admission.sizes_of(job.settings)
             if resized or request.program != job.program:
                 job.sizes = []
+                self._machine.trials.clear(job)
             job.settings, job.has_all_settings = admission.settings_of(request), True
             job.program, job.warning = request.program, ""
             if admission.has_foreign_checkpoints(job, admission.launcher_of(request)):  # it has `reopen`

@@ -10,7 +10,7 @@
         `identical_workers`
     5   runs, ranks by name in a world of new agents, `cooling_down`, no exclusion when all nodes have failed
     6   later attempts, longer cool-downs after failed returns, early returns, the same error on all nodes, tests of links,
-        requests for stacks
+        requests for stacks, trials of sizes
 
 All members must apply an entry alike, also during an upgrade. So a cluster follows a version only when its leader has seen that all
 members know it, and has written that to the log (JobRules). Until then

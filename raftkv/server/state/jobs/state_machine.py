@@ -25,7 +25,7 @@ from raftkv.pb.rendezvous import (
     RankOrder,
     Stack,
 )
-from raftkv.server.state.jobs import admission, failures, history, links, stops
+from raftkv.server.state.jobs import admission, failures, history, links, stops, trials
 from raftkv.server.state.jobs.barriers import Barriers
 from raftkv.server.state.jobs.checkpoints import Checkpoints
 from raftkv.server.state.jobs.exclusions import Exclusions
@@ -53,6 +53,7 @@ class JobStateMachine:
         self._by_lease = by_lease
         self.checkpoints = Checkpoints(writer, timers)
         self.stops = stops.Stops(writer, timers)
+        self.trials = trials.Trials(writer, timers)
         self.moved: dict[str, Job] = {}
         """Jobs whose status has changed for all of their nodes."""
         self.affected: dict[tuple[str, str], None] = {}
@@ -202,6 +203,7 @@ class JobStateMachine:
         self.stops.allow_growth(job)
         self.barriers.clear(job)
         self.exclusions.disarm(job)
+        self.trials.clear(job)
         self.checkpoints.disarm(job)
 
     def _attach(self, job: Job, member: JobNode) -> None:
@@ -216,7 +218,8 @@ class JobStateMachine:
 
     def _touch(self, job: Job, node: str) -> None:
         self.affected[job.name, node] = None
-        if job.phase == FORMED and len(job.ready) <= (job.max_nodes if job.sizes else job.settings.node_multiple or 1):
+        skips_sizes = job.sizes or job.failed_sizes
+        if job.phase == FORMED and len(job.ready) <= (job.max_nodes if skips_sizes else job.settings.node_multiple or 1):
             self.moved[job.name] = job  # all agents watch whether nodes are waiting
 
     # --- rounds ----------------------------------------------------------------------------------------------------
@@ -300,7 +303,7 @@ class JobStateMachine:
         for node in world.nodes:
             member = job.ready.pop(node)
             job.returned -= member.survivor
-        if job.returned and (job.settings.node_multiple or job.sizes):
+        if job.returned and (job.settings.node_multiple or job.sizes or job.failed_sizes):
             self._make_spares(job)
         self._clear(job)
         self._round_timers.disarm(job)
@@ -353,9 +356,11 @@ class JobStateMachine:
         round cannot form without it, or has formed already.
         """
         cause = job.cause
-        if cause is None or cause.kind != WORKER_FAILED:
+        if cause is not None and trials.has_failed(job, cause):
+            self._end_trial(job, cause)
+        elif cause is None or cause.kind != WORKER_FAILED:
             return True
-        if failures.failed_at_start(job, cause):
+        elif failures.failed_at_start(job, cause):
             self._dismiss(job, cause.node, "failed before its first step")
         elif name := self.exclusions.count(job, cause.node):
             if not job.legacy:
@@ -365,6 +370,18 @@ class JobStateMachine:
         else:
             return True
         return job.phase == GATHERING and len(job.ready) >= job.min_nodes
+
+    def _end_trial(self, job: Job, cause: Cause) -> None:
+        """Counts a failed trial for its size, unless it excludes a node."""
+        failures.forgive_round(job)
+        suspect = trials.suspect_of(job, cause)
+        if trials.follows_node(job, suspect) and failures.is_dispensable(job, suspect):
+            self._dismiss(job, suspect, "failed before its first step")
+        elif suspect and (name := self.exclusions.count(job, suspect)):
+            self.exclude_failing(job, name, suspect)
+        else:
+            self.trials.count_failure(job, suspect)
+        self.write(job)
 
     def _dismiss(self, job: Job, node: str, why: str) -> None:
         """Excludes a newcomer that has failed. That counts for its machine, and for no limit of the job."""
@@ -414,6 +431,7 @@ class JobStateMachine:
         history.record(self._writer, job, reason if job.phase == FORMED else job.reason)
         self._end_world(job)
         self.handovers.clear(job)
+        self.trials.clear(job)
         job.paused = False
         job.phase, job.outcome, job.reason, job.cause = CLOSED, outcome, reason, cause
         job.ready, job.awaited, job.returned = {}, {}, 0
@@ -563,7 +581,7 @@ class JobStateMachine:
         if hang.workers and not job.legacy:
             history.record(self._writer, job, failures.reason_of(job, hang), stacks)
         if hang.workers and job.settings.restart_hung:
-            job.hangs += not job.legacy
+            job.hangs += not job.legacy and not trials.fallback_size(job)
             self.open_round(job, failures.reason_of(job, hang), Cause(REPORTED))
         elif hang.workers:
             job.hang = hang
@@ -606,4 +624,5 @@ class JobStateMachine:
         for name, barrier in job.barriers.items():
             self.barriers.resume(job, name, barrier)
         self.exclusions.resume(job)
+        self.trials.resume(job)
         self.checkpoints.resume(job)

@@ -23,7 +23,7 @@ from raftkv.pb.rendezvous import (
     Standing,
     Survivor,
 )
-from raftkv.server.state.jobs import links
+from raftkv.server.state.jobs import links, trials
 from raftkv.server.state.jobs.admission import is_cooling_down
 from raftkv.server.state.jobs.job import Job
 from raftkv.server.state.jobs.offers import Handover
@@ -96,6 +96,10 @@ def fill_job_status(status: Standing, job: Job) -> None:
 
 
 def _fill_diagnosis(status: Standing, job: Job) -> None:
+    if trials.fallback_size(job):
+        status.trial = True
+    if job.trial_warning:
+        status.warning = ". ".join(filter(None, [job.warning, job.trial_warning]))
     if job.stacks_lease:
         status.stacks_lease = job.stacks_lease
     if job.links:

@@ -37,6 +37,9 @@ def expire(machine: JobStateMachine, job: Job, timer: Timer) -> None:
     elif timer.kind == JobTimer.GROW:
         machine.stops.allow_growth(job)
         machine.write(job)
+    elif timer.kind == JobTimer.RETRY_SIZE:
+        machine.trials.retry(job, int(timer.subject))
+        machine.write(job)
     elif timer.kind == JobTimer.STOP:
         late = f"not all nodes had stopped within {stops.timeout_ms(job) / 1000:g} s"
         machine.open_round(job, f"{stops.reason(job)}; {late}", None)

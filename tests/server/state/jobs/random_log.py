@@ -105,6 +105,8 @@ class RandomLog:
         if self.version >= 6:
             self.add_error(request)
             self.report_links(job)
+            sizes = {name: self.rng.sample(range(4), self.rng.randrange(3)) for name in ("sizes", "trained_sizes")}
+            self.change(report=pb.ReportRequest(job=self.name, node=node, token=job.last_token, kind="TRAINING", **sizes))
             self.change(report=pb.ReportRequest(job=self.name, node=node, kind="STACKS", stacks_lease=len(self.log.fed)))
         self.change(report=request)
 

@@ -22,7 +22,7 @@ RELEASED_2 = "f317a06a3297bd9568ddf304fb9025cee29043c48741d2b0de22abb8ff4bf96b"
 """Likewise for 892d42ce, with version 2."""
 RELEASED_4 = "5363f7fac78377cea78c7babdbf6430ab8a8d4434382be38de8c278d769c32c9"
 """Likewise for ff922b17, with version 4."""
-RELEASED_5 = "50187d2e2006d7805cd02f0773037e13abf473f93ec4f0a2919bf83bda7864eb"
+RELEASED_5 = "1fe3c614ca5148fea1f164b800e3741f16fa6a822f23c86f290bb99b58ca991c"
 """Likewise for b22519f9, with version 5."""
 
 

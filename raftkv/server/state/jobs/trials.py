@@ -1,0 +1,130 @@
+"""A world of a size at which the training has finished no step is a trial, if the job has a smaller size to fall back to.
+
+    untried --fails--> tried again at once --fails--> avoided --its timer--> tried again --fails--> avoided for longer ...
+
+Such failures count for no limit of the job. After MAX_FAILURES the size stays avoided, so retries never fail a healthy job.
+Only workers report which sizes have trained, so a job whose workers do not has no trials.
+A failed round is judged when the next one forms, because all nodes have then reported, and lost ones are known.
+"""
+
+from raftkv.job_account import Evidence, printable
+from raftkv.pb.rendezvous import JobTimer
+from raftkv.server.state.jobs.admission import sizes_of
+from raftkv.server.state.jobs.job import REPORTED, WORKER_FAILED, Cause, FailedSize, Job
+from raftkv.server.state.jobs.timers import Timer, Timers
+from raftkv.server.state.jobs.writer import JobWriter
+
+FIRST_TRIES = 2
+RETRY_MINUTES = (5, 20, 80, 320, 1280, 5120)
+MAX_FAILURES = FIRST_TRIES + len(RETRY_MINUTES)
+MAX_FAILED_SIZES = 64
+"""Further sizes get no trial. The job's head has them all."""
+MAX_REASON = 1000
+
+
+def fallback_size(job: Job) -> int:
+    """The size to which the job goes if its last world fails as a trial; 0: that world is no trial."""
+    size = len(job.last.ranks)
+    expected_to_work = job.trained_sizes or job.whole_batch_sizes
+    if not expected_to_work or size in expected_to_work or not _has_tries_left(job, size):
+        return 0
+    admitted = set(job.sizes) or sizes_of(job.settings)
+    smaller = [each for each in job.trained_sizes if each < size and each in admitted]
+    if not smaller or job.trained_sizes[-1] > size:
+        smaller += [each for each in job.whole_batch_sizes if each < size and each in admitted]
+    return max(smaller, default=0)
+
+
+def _has_tries_left(job: Job, size: int) -> bool:
+    if size in job.failed_sizes:
+        return job.failed_sizes[size].failures < MAX_FAILURES
+    return len(job.failed_sizes) < MAX_FAILED_SIZES
+
+
+def may_explain(job: Job, cause: Cause) -> bool:
+    """Whether a trial has ended by failed workers or a hang. A node that ends the round on purpose, as when the training goes
+    back to an earlier checkpoint, has another reason.
+    """
+    return (cause.kind == WORKER_FAILED or cause == Cause(REPORTED)) and bool(fallback_size(job))
+
+
+def has_failed(job: Job, cause: Cause) -> bool:
+    """As `may_explain`, if the world has lost no node. One that is not back after a lost connection may be dead."""
+    if not may_explain(job, cause) or (job.awaited and cause.evidence == Evidence.LOST_PEER):
+        return False
+    return all(node in job.members and job.members[node].since <= job.last_token for node in job.last.ranks)
+
+
+def suspect_of(job: Job, cause: Cause) -> str:
+    """The node that has failed alone, if there is one. Aborts and lost connections also hit healthy nodes."""
+    if cause.evidence in {Evidence.ABORT, Evidence.LOST_PEER} or job.same_error.get("nodes", 0) > 1:
+        return ""
+    return cause.node
+
+
+def follows_node(job: Job, suspect: str) -> bool:
+    """Whether the trial before, of the same size, had this suspect too."""
+    earlier = job.failed_sizes.get(len(job.last.ranks))
+    return earlier is not None and earlier.suspect == suspect
+
+
+class Trials:
+    """Changes the failed sizes of jobs. The caller writes the job's head afterwards."""
+
+    def __init__(self, writer: JobWriter, timers: Timers) -> None:
+        self._writer = writer
+        self._timers = timers
+
+    def count_failure(self, job: Job, suspect: str) -> None:
+        """Counts a failed trial for the size of the last world."""
+        size = len(job.last.ranks)
+        fallback = fallback_size(job)
+        assert fallback, "the last world was a trial"
+        failed = job.failed_sizes.setdefault(size, FailedSize(size))
+        failed.failures += 1
+        failed.suspect = suspect
+        if failed.failures < FIRST_TRIES:
+            return
+        self.retry(job, size)  # it may have been avoided for a fallback that the workers have ruled out since
+        failed.fallback = fallback
+        outlook = f"does not try {size} again"
+        if failed.failures < MAX_FAILURES:
+            failed.timer = self._writer.revision
+            self._arm(job, failed)
+            outlook = f"tries {size} again after {_retry_minutes(failed)} minutes"
+        job.trial_warning = (
+            f"no step has succeeded on {size} nodes in {failed.failures} rounds, so job {job.name} goes on with {fallback}"
+            f" and {outlook}. The last failure: {printable(job.reason)[:MAX_REASON]}"
+        )
+
+    def retry(self, job: Job, size: int) -> None:
+        """Allows worlds of a failed size again."""
+        failed = job.failed_sizes[size]
+        self._timers.disarm(_timer(job, failed))
+        failed.timer = failed.fallback = 0
+        job.trial_warning = ""
+
+    def clear(self, job: Job) -> None:
+        """Forgets all sizes, because the job ends or gets another program."""
+        for size in job.failed_sizes:
+            self.retry(job, size)
+        job.failed_sizes = {}
+        job.trained_sizes = []
+        job.whole_batch_sizes = []
+
+    def resume(self, job: Job) -> None:
+        """Starts the timers of a job that was read from the storage."""
+        for failed in job.failed_sizes.values():
+            if failed.timer:
+                self._arm(job, failed)
+
+    def _arm(self, job: Job, failed: FailedSize) -> None:
+        self._timers.arm(_timer(job, failed), 60_000 * _retry_minutes(failed))
+
+
+def _retry_minutes(failed: FailedSize) -> int:
+    return RETRY_MINUTES[failed.failures - FIRST_TRIES]
+
+
+def _timer(job: Job, failed: FailedSize) -> Timer:
+    return Timer(job.name, JobTimer.RETRY_SIZE, str(failed.size), failed.timer)

@@ -1,0 +1,169 @@
+"""A size at which the training has finished no step is a trial."""
+
+import pytest
+
+from raftkv.job_account import EVIDENCE_STEP_MS, ROUND_START_MS, Evidence
+from raftkv.pb import rendezvous as pb
+from tests.server.state.jobs.jobs import JOB, Jobs, settings
+
+
+def world_of(nodes, trained, whole_batch=(), *, low=1, **options):
+    jobs = Jobs(settings(low, 6, **{"max_rounds_without_progress": 1} | options))
+    jobs.join_all(*nodes)
+    jobs.ring("LAST_CALL")
+    jobs.report("a", "TRAINING", trained_sizes=trained, sizes=whole_batch)
+    return jobs.restarted()
+
+
+def grow(jobs, newcomers=""):
+    for node in newcomers:
+        jobs.join(node)
+    assert jobs.look().waiting
+    jobs.join_all(*jobs.world(), after=jobs.look().token)
+    return jobs
+
+
+def grown(**options):
+    return grow(world_of("ab", [2], **options), "c")
+
+
+def fail(jobs, failing="abcdef", evidence=Evidence.ERROR, absent=""):
+    token = jobs.look().token
+    failure = {"failure": "odd batch", "error": "odd batch", "failed_at_ms": ROUND_START_MS + evidence * EVIDENCE_STEP_MS}
+    for node in sorted(jobs.world(), key=lambda node: node not in failing):
+        if node not in absent:
+            jobs.join(node, after=token, **(failure if node in failing else {}))
+    return jobs.look().world_size
+
+
+def timers_in_minutes(jobs):
+    return [each // 60_000 for each in jobs.rendezvous.timers.running.values()]
+
+
+@pytest.mark.parametrize(
+    ("failing", "evidence"), [("abc", Evidence.ERROR), ("a", Evidence.ERROR), ("bc", Evidence.ERROR), ("c", Evidence.ABORT)]
+)
+def test_after_two_failures_the_job_returns_to_the_size_that_worked(failing, evidence):
+    jobs = grown()
+    assert jobs.look().trial
+    assert [fail(jobs, failing, evidence), fail(jobs, failing, evidence)] == [3, 2]
+    status = jobs.restarted().look("c")
+    assert (status.role, status.restarts, status.trial) == (pb.SPARE, 0, False)
+    assert "goes on with 2 and tries 3 again after 5 minutes" in status.warning
+    assert status.warning.endswith("odd batch")
+
+
+@pytest.mark.parametrize(
+    ("trained", "whole_batch", "fallback"),
+    [([2], [1, 2, 4], 2), ([4, 2], [], 4), ([6], [1, 2, 3, 6], 3), ([1, 6], [1, 2, 3, 6], 3), ([], [1, 2, 4], 4)],
+)
+def test_a_size_with_whole_batches_replaces_one_that_is_gone(trained, whole_batch, fallback):
+    jobs = world_of("abcde", trained, whole_batch)
+    assert [fail(jobs), fail(jobs)] == [5, fallback]
+
+
+@pytest.mark.parametrize(
+    ("trained", "whole_batch", "low"),
+    [([], [], 1), ([3, 2], [1, 2], 1), ([4], [1, 2, 4], 3), ([], [1, 3], 1)],
+    ids=["no reports", "has trained", "no fallback", "the program's own first world"],
+)
+def test_other_worlds_are_no_trials(trained, whole_batch, low):
+    jobs = world_of("abc", trained, whole_batch, low=low)
+    assert not jobs.look().trial
+    fail(jobs)
+    assert jobs.look().outcome == pb.FAILED
+
+
+def test_a_program_that_fails_at_each_size_fails_its_job():
+    jobs = world_of("abc", [4], [1, 2, 4])
+    assert [fail(jobs) for _ in range(5)] == [3, 2, 2, 1, 0]
+    assert (jobs.look().outcome, timers_in_minutes(jobs)) == (pb.FAILED, [])
+
+
+def test_retries_come_at_growing_intervals_and_end_without_failing_the_job():
+    jobs, intervals = grown(), []
+    fail(jobs)
+    for _ in range(6):
+        assert fail(jobs) == 2
+        jobs = jobs.restarted()
+        intervals += timers_in_minutes(jobs)
+        jobs.ring("RETRY_SIZE", subject="3")
+        assert not grow(jobs).look().warning
+    assert intervals == [5, 20, 80, 320, 1280, 5120]
+    assert (fail(jobs), timers_in_minutes(jobs), jobs.look().restarts) == (2, [], 0)
+    assert "does not try 3 again" in jobs.look().warning
+
+
+def test_a_step_ends_the_trial_after_a_passing_error_of_the_newcomer():
+    jobs = grown()
+    assert fail(jobs, "c") == 3
+    assert not jobs.report("a", "TRAINING", trained_sizes=[2, 3]).trial
+
+
+def test_a_further_node_gets_a_trial_of_its_own():
+    jobs = grown()
+    assert [fail(jobs), fail(jobs)] == [3, 2]
+    grow(jobs, "d")
+    assert [fail(jobs), fail(jobs)] == [4, 2]
+
+
+@pytest.mark.parametrize(("node", "options"), [("c", {}), ("b", {"max_node_failures": 2})])
+def test_failures_that_follow_one_node_exclude_it_and_leave_the_size_allowed(node, options):
+    jobs = grown(**options)
+    assert [fail(jobs, node), fail(jobs, node)] == [3, 2]
+    assert (jobs.role(node), jobs.join("d").waiting) == ("EXCLUDED", 1)
+
+
+@pytest.mark.parametrize("loss", [Jobs.die, Jobs.leave, lambda jobs, _: jobs.ring("LAST_CALL")])
+def test_a_lost_node_does_not_count_for_the_size(loss):
+    jobs = grown(max_rounds_without_progress=0)
+    fail(jobs)
+    fail(jobs, "a", Evidence.LOST_PEER, absent="c")
+    loss(jobs, "c")
+    assert (jobs.world(), jobs.join("d").waiting) == (["a", "b"], 1)
+
+
+def test_going_back_to_an_earlier_checkpoint_does_not_count_for_the_size():
+    jobs = grown(max_rounds_without_progress=0)
+    fail(jobs)
+    token = jobs.look().token
+    jobs.report("a", "FAILURE", reason="going back to step 4")
+    for node in "abc":
+        jobs.join(node, after=token, failure="exit code 1", error="no outputs")
+    assert jobs.look().world_size == 3
+
+
+def test_hangs_count_for_the_size():
+    jobs = grown(restart_hung=True)
+    for _ in range(2):
+        token = jobs.look().token
+        jobs.hang("a")
+        status = jobs.join_all(*"abc", after=token)
+    assert (status.world_size, status.hangs, status.restarts) == (2, 0, 0)
+
+
+def test_a_limit_of_the_workers_outranks_the_fallback():
+    jobs = grown()
+    assert [fail(jobs), fail(jobs)] == [3, 2]
+    token = jobs.look().token
+    jobs.report("a", "SIZES", sizes=[3])
+    status = jobs.join_all(*"ab", after=token)
+    assert (status.world_size, status.trial) == (3, False)
+
+
+def test_a_removed_job_leaves_no_timer():
+    jobs = grown()
+    assert [fail(jobs), fail(jobs)] == [3, 2]
+    for node in "cba":
+        jobs.leave(node)
+    jobs.change(remove=pb.RemoveRequest(job=JOB))
+    assert timers_in_minutes(jobs) == []
+
+
+def test_the_report_has_no_effect_until_all_members_are_upgraded():
+    jobs = Jobs(settings(1, 2), legacy=True)
+    jobs.set_rules(version=5)
+    jobs.join_all(*"ab")
+    before = jobs.keys()
+    assert not jobs.report("a", "TRAINING", trained_sizes=[1]).trial
+    assert jobs.keys() == before
