@@ -113,7 +113,22 @@ def choose(training: Training, record: Record) -> Choice:
             " Restore the files, or start from nothing with another job name and another folder"
             + "".join(f". {message}" for message in choice.messages)
         )
+    choice.messages += _finished_elsewhere(training, nearby)
     return choice
+
+
+def _finished_elsewhere(training: Training, nearby: Sequence[Manifest]) -> list[str]:
+    """Only a warning, because a program that skips its finished folds makes the same calls as one with a new folder at each start."""
+    for each in nearby:
+        has_same_place = (each.job, each.training, each.number) == (training.job, training.name, training.number)
+        if has_same_place and each.ended and training.folder and not each.is_in(training.folder):
+            warning = (
+                f"WARNING: job {training.job} has finished a training in {each.folder}. This one has the folder"
+                f" {training.folder}, so it counts as another and starts from nothing. If it is the same training, stop the job and"
+                " let the program use the earlier folder at each start"
+            )
+            return [warning]
+    return []
 
 
 def choose_from_other_job(training: Training, record: Record) -> Choice:

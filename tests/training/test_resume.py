@@ -191,7 +191,13 @@ def test_removal_includes_the_temporary_manifest_of_a_killed_writer(tmp_path):
 
 def test_a_new_folder_after_a_finished_training_may_be_that_of_the_next_fold(tmp_path):
     record = record_of(save(tmp_path / "run_20260131_0915", 10, ended="finished"))
-    assert not choose(Training("run", str(tmp_path / "run_20260131_0930"), "1", 0), record).usable
+    training = Training("run", str(tmp_path / "run_20260131_0930"), "1", 0)
+    choice = choose(training, record)
+    assert not choice.usable
+    assert f"has finished a training in {tmp_path / 'run_20260131_0915'}" in choice.messages[0]
+    assert "use the earlier folder at each start" in choice.messages[0]
+    assert choose(replace(training, folder=str(tmp_path / "run_20260131_0915")), record).usable[0].ended
+    assert not choose(replace(training, number=1), record).messages
 
 
 def test_the_early_stop_of_another_job_holds_only_while_that_is_within_a_later_training(tmp_path):
