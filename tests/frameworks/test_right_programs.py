@@ -17,13 +17,10 @@ from torch.utils.data import DataLoader
 from raftkv.torch import checkpoint
 from raftkv.torch._loop.digests import Digests
 from raftkv.training.resume import manifests_in
-from raftkv_chaos.rigs.torchrun import PRELOADED, TORCHRUN, rendezvous_flags
 from tests.frameworks import programs, tiny
-from tests.frameworks.conftest import CALLER, ROOT
 from tests.frameworks.faults import Fault
 from tests.frameworks.programs import note
 from tests.frameworks.worlds import Job, Nodes, learning_rates, trained
-from tests.torch.agents import AgentsOfJob, wait_until
 
 pytestmark = pytest.mark.filterwarnings("ignore")
 each_program = pytest.mark.parametrize("program", ["loop", "transformers", "lightning"])
@@ -234,19 +231,6 @@ def test_other_batches_come_with_one_warning_that_names_the_way_to_forbid_them(e
     assert "a fixed --nnodes" in outputs[2]
 
 
-class Mixing(programs.Network):
-    def forward(self, ids, inputs, labels=None):
-        assert len(ids) % 2 == 0, "Batch size should be even"
-        return super().forward(ids, inputs, labels)
-
-
-def mixing(framework):
-    if framework == "plain for":
-        mixing_in_a_plain_for()
-    else:
-        with_class(framework, Mixing, save_every=100, batch=8, accumulation=1, global_batch=16, epochs=100)
-
-
 def mixing_in_a_plain_for():
     dist.init_process_group("gloo")
     model = DistributedDataParallel(tiny.network())
@@ -258,25 +242,6 @@ def mixing_in_a_plain_for():
         optimizer.zero_grad()
         model(loop.batches[0][0][0].view(2, -1, 8)).sum().backward()
         optimizer.step()
-
-
-@pytest.mark.parametrize("framework", ["plain for", "loop", "transformers", "lightning"])
-def test_a_job_that_cannot_train_at_a_larger_size_returns_to_the_size_that_worked(testbed, tmp_path, framework):
-    (tmp_path / "train.py").write_text(
-        CALLER.format(root=str(ROOT), module=__name__, name="mixing", args=[framework], options={})
-    )
-    (tmp_path / "brake").touch()
-    rendezvous = testbed.client.rendezvous(tmp_path.name)
-    torchrun = [*PRELOADED, *TORCHRUN, "--nnodes=2:3", "--max-restarts=0", "--local-addr=127.0.0.1"]
-    torchrun += rendezvous_flags(rendezvous.job, testbed.environment["RAFTKV_ENDPOINTS"])
-    with AgentsOfJob(tmp_path, torchrun, [*PRELOADED, "train.py"], testbed.environment, "last_call_timeout=1,ttl=600") as job:
-        first, _ = job.add(), job.add()
-        wait_until(lambda: first.said(r"trained \d") and rendezvous.look().stoppable, first)
-        job.add()
-        wait_until(lambda: job.said("no step has succeeded on 3 workers"), first)
-        steps = len(job.said(r"trained \d"))
-        wait_until(lambda: len(job.said(r"trained \d")) > steps + 6 and rendezvous.look().spares == 1, first)
-        assert (rendezvous.look().restarts, len(job.running())) == (0, 3)
 
 
 def test_a_rehearsal_remarks_that_the_larger_world_has_failed(rehearse):

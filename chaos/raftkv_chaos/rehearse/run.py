@@ -198,9 +198,9 @@ class Run:
         if refused := self._trace.of(Kind.REAL_PATH):
             raise RealPathError(**refused[0].value)
         if errors := [event for event in self._trace.of(Kind.ERROR) if event.round not in self._disturbed_rounds]:
-            if errors[0].workers <= self._plan.workers or self._trace.error_of_growth:
+            if errors[0].workers <= self._plan.workers:
                 raise _FailedError(errors[0].value)
-            self._trace.error_of_growth = errors[0].value  # the job may return to its size
+            self._trace.error_of_growth = self._trace.error_of_growth or errors[0].value  # the job may return to its size
             self._disturbed_rounds.add(errors[0].round)
             (self.folder / RELEASE).touch()
         if steps := self._trace.of(Kind.STEP):

@@ -41,6 +41,8 @@ for its round's.
 """
 ROUND, RESTARTS = "RAFTKV_ROUND", "RAFTKV_RESTARTS"
 RELAY = "RAFTKV_RELAY"
+SIZE_TRIALS = "RAFTKV_SIZE_TRIALS"
+"""Not empty if both the agent and the cluster treat an untried size as a trial."""
 _LOCAL_RANK, _LOCAL_WORLD_SIZE = "LOCAL_RANK", "LOCAL_WORLD_SIZE"
 """Set by torchrun."""
 _LONGEST_SAVE_S = 1e9

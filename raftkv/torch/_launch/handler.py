@@ -49,7 +49,7 @@ from raftkv.client.jobs.participant import Participant
 from raftkv.client.jobs.relay import Relay
 from raftkv.client.jobs.rendezvous import unique_node_name
 from raftkv.client.jobs.waiting import explained, loopback_hint
-from raftkv.client.jobs.worker import RELAY
+from raftkv.client.jobs.worker import RELAY, SIZE_TRIALS
 from raftkv.client.loop_thread import run_on_loop
 from raftkv.client.transport.endpoint import parse_endpoints
 from raftkv.clock import SystemClock, unix_time
@@ -222,6 +222,8 @@ class RaftkvRendezvous(RendezvousHandler):
         os.environ.update(
             self._access.environment() | place.environment() | {RELAY: relay.address}
         )  # the workers inherit these
+        has_trials = self._hooks is not None and participant.status is not None and participant.status.rules >= 6
+        os.environ[SIZE_TRIALS] = "1" if has_trials else ""
         address = RendezvousStoreInfo(self._server.host, self._server.port)
         if self._bound is not None:
             if not world.master_data:

@@ -1,4 +1,5 @@
-"""Returns a job to the size that worked if its first step on more workers fails.
+"""The sizes at which a training has worked, and the return to them where there are no trials (sizes.py): under an agent or
+a cluster of 0.4, and under other launchers than torchrun.
 
 A program may need even batches, which raftkv cannot know: 8 and 8 samples become 5, 5 and 6 on a third worker. The worker that
 gets the exception limits the job's sizes before it exits. That ends the world without a failure, so it uses up no restart.
@@ -6,11 +7,13 @@ gets the exception limits the job's sizes before it exits. That ends the world w
 A size that has trained before is never blamed, because there the cause is more likely a broken node, which the cluster excludes.
 """
 
+import os
 import sys
 from contextlib import suppress
 from dataclasses import replace
 from types import TracebackType
 
+from raftkv.client.jobs.worker import SIZE_TRIALS
 from raftkv.log_line import log_line
 from raftkv.torch._loop.agreement import is_peer_failure, world_size
 from raftkv.torch._loop.program import Program
@@ -25,9 +28,12 @@ class Growth:
         self._program = program
         self._size = world_size()
         self.trained_sizes = [] if resumed is None else resumed.trained_sizes
-        self.failed_sizes = [] if resumed is None else [each for each in resumed.failed_sizes if each != self._size]
+        self.failed_sizes: list[int] = []
         self._grown_from: Manifest | None = None
         """Set until a step has succeeded at a new and larger size."""
+        if resumed is None or os.environ.get(SIZE_TRIALS):
+            return
+        self.failed_sizes = [each for each in resumed.failed_sizes if each != self._size]
         if self.trained_sizes and self._size > self.trained_sizes[-1] and self._size not in self.trained_sizes:
             self._grown_from = resumed
             self._excepthook = sys.excepthook
