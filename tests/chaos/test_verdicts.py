@@ -214,3 +214,24 @@ def test_an_outage_is_charged_to_the_fault_before_it(silent, expected):
     history = pair(Event(kind, 1, "put", time=time) for time in times for kind in ("invoke", "ok"))
     figures = measure(history, [FaultSpan("crash", 1, 2), FaultSpan("partition", 3, 5)], 0, 10)
     assert [gap.seconds for gap in figures.gaps[1:]] == expected
+
+
+UNREAD = {
+    "register": lambda number: ("write", number, None),
+    "append": lambda number: ("txn", [["append", "a", number]], [["append", "a", number]]),
+    "compaction": lambda number: ("compact", {"revision": number}, {"revision": 20}),
+    "lease": lambda number: ("lease_grant", {"id": number, "ttl": 5}, {"id": number, "ttl": 5}),
+    "lock": lambda _: ("lock", {"name": "a"}, {"error": "lease not found"}),
+    "election": lambda _: ("campaign", {"name": "a"}, {"error": "lease not found"}),
+}
+
+
+@pytest.mark.parametrize("workload", UNREAD)
+def test_a_workload_whose_responses_prove_nothing_is_void(tmp_path, workload):
+    recorder = HistoryRecorder(tmp_path / "history", SystemClock())
+    for f, argument, response in map(UNREAD[workload], range(1, 20)):
+        recorder.note(workload, "invoke", "p", f, argument)
+        recorder.note(workload, "ok", "p", f, response)
+    recorder.close()
+    verdict = judge(evidence(tmp_path, {}, ""))[workload]
+    assert (verdict.validity, [each.name for each in verdict.findings]) == (Validity.UNKNOWN, ["void"])

@@ -31,10 +31,10 @@ def run(tmp_path):
     """Runs a program of the environment in an empty folder, and returns its output."""
     clean = {name: value for name, value in os.environ.items() if not name.startswith("PYTHON")}
 
-    def run(program, *arguments, code=0, env=clean):
+    def run(program, *arguments, code=0, other_code=None, env=clean):
         command = [INSTALLED / "bin" / program, *map(textwrap.dedent, arguments)]
         done = subprocess.run(command, cwd=tmp_path, env=env, capture_output=True, text=True, check=False)
-        assert done.returncode == code, done.stdout + done.stderr
+        assert done.returncode in {code, other_code}, done.stdout + done.stderr
         return done.stdout + done.stderr if code else done.stdout
 
     return run
@@ -102,7 +102,8 @@ def test_a_seed_gives_the_same_trace_as_with_the_source(run, first):
     """For the compiled build, this tests mypyc and the rewriting in hatch_build.py."""
     arguments = ("sim", f"--seeds={first}..{first + 4}", "--workload=all", "--time=10", "--traces", "--no-shrink")
     assert "Build: interpreted," in run("raftkv", "version", env=environment_of(ROOT))
-    outputs = run("raftkv-chaos", *arguments), run("raftkv-chaos", *arguments, env=environment_of(ROOT))
+    # The only seed of a workload may be void, and still has a trace.
+    outputs = [run("raftkv-chaos", *arguments, other_code=2, **options) for options in ({}, {"env": environment_of(ROOT)})]
     installed, source = (sorted(line for line in output.splitlines() if line.startswith("trace ")) for output in outputs)
     assert len(installed) == 4
     assert installed == source

@@ -21,6 +21,16 @@ from raftkv_jepsen.verdict import Finding, Validity, Verdict, judged
 
 MIN_RESPONSES = 10
 """Workloads with fewer responses are void."""
+OBSERVATIONS = {
+    "register": ("reads",),
+    "append": ("keys",),
+    "watch": ("events",),
+    "lease": ("seen alive", "seen ended"),
+    "lock": ("ownerships",),
+    "election": ("ownerships",),
+    "compaction": ("past reads",),
+}
+"""The counts of what could show a violation. A workload without any is void, too: writes that no client reads prove nothing."""
 BROKEN_TIMEOUT_S = 5.0
 """The timeout of the search if the history is already known to be wrong."""
 LEASE_GRACE_S = 6.0
@@ -63,7 +73,7 @@ def judge(evidence: Evidence) -> dict[str, Verdict]:
     for name, check in (CHECKS if has_log else CHECKS_WITHOUT_LOG).items():
         history = read(evidence.folder / f"{name}.jsonl")
         if history is not None:
-            verdicts[name] = _run_check(check, history, evidence)
+            verdicts[name] = _run_check(check, history, evidence, OBSERVATIONS.get(name, ()))
     return verdicts
 
 
@@ -72,7 +82,7 @@ def read(path: Path) -> History | None:
     return pair(read_events(path.read_text(encoding="utf-8"))) if path.exists() else None
 
 
-def _run_check(check: "Check", history: History, evidence: Evidence) -> Verdict:
+def _run_check(check: "Check", history: History, evidence: Evidence, observations: Sequence[str]) -> Verdict:
     try:
         verdict = check(history, evidence)
     except JepsenError as error:
@@ -83,6 +93,9 @@ def _run_check(check: "Check", history: History, evidence: Evidence) -> Verdict:
     if responses < MIN_RESPONSES and verdict.validity is Validity.OK:
         verdict.validity = Validity.UNKNOWN
         verdict.findings.append(Finding("void", f"only {responses} responses"))
+    if observations and verdict.validity is Validity.OK and not any(verdict.counts[each] for each in observations):
+        verdict.validity = Validity.UNKNOWN
+        verdict.findings.append(Finding("void", f"only responses that prove nothing, with 0 {' or '.join(observations)}"))
     return verdict
 
 
@@ -165,6 +178,12 @@ def _store(history: History, evidence: Evidence) -> Verdict:
     return verdict
 
 
+def _register(history: History, evidence: Evidence) -> Verdict:
+    verdict = check_linearizable(history.operations, MODELS["cas-register"](), _budget(evidence))
+    verdict.counts["reads"] = sum(each.f in {"read", "cas"} and each.end is not None for each in history.operations)
+    return verdict
+
+
 def _lock(history: History, evidence: Evidence) -> Verdict:
     return check_locks(history.operations, history.events, evidence.committed.replay)
 
@@ -180,7 +199,7 @@ def _compaction(history: History, evidence: Evidence) -> Verdict:
 Check = Callable[[History, Evidence], Verdict]
 CHECKS: dict[str, Check] = {
     "store": _store,
-    "register": lambda history, evidence: check_linearizable(history.operations, MODELS["cas-register"](), _budget(evidence)),
+    "register": _register,
     "append": lambda history, _: check_list_append(history.operations, history.events),
     "watch": lambda history, evidence: check_watches(history.events, evidence.committed.replay),
     "lease": lambda history, evidence: check_leases(history.operations, history.events, LEASE_GRACE_S + evidence.longest_gap_s),

@@ -1,7 +1,7 @@
 """`raftkv-chaos sim`: runs seeds in the simulator.
 
-Exit codes: 0 all seeds passed; 1 a seed failed; 2 no result, because all runs were void or a checker reached its limit, or
-invalid options.
+Exit codes: 0 all seeds passed; 1 a seed failed; 2 no result, because all runs of a workload were void or a checker reached
+its limit, or invalid options.
 """
 
 import sys
@@ -19,7 +19,7 @@ from raftkv_chaos.sim.case import Case
 from raftkv_chaos.sim.coverage import Reached, obstacle, run_measured
 from raftkv_chaos.sim.knobs import DURATION_S, STORE, WORKLOADS, workload_in_turn
 from raftkv_chaos.sim.report import CASE, write_report
-from raftkv_chaos.sim.run import OK, UNKNOWN, VIOLATION, VOID, SeedResult
+from raftkv_chaos.sim.run import UNKNOWN, VIOLATION, VOID, SeedResult
 from raftkv_chaos.sim.shrinking import Shrinker
 from raftkv_cli.options.parameter_types import Seconds
 
@@ -142,7 +142,7 @@ def sim(  # noqa: PLR0917  (click passes them by name)
     results = ((case, run(case)) for case in cases) if pool is None else run_cases(cases, pool, jobs, run)
     with closing(results), nullcontext() if pool is None else pool:
         for case, result in results:
-            progress.count(result)
+            progress.count(case.workload, result)
             reached.add(result)
             if traces:
                 click.echo(f"trace {case.seed} {result.trace}")
@@ -194,13 +194,16 @@ class SeedProgress:
         self._total = total
         self._began = self._printed_at = self._clock.now()
         self._verdicts: Counter[str] = Counter()
+        self._checked: Counter[str] = Counter()
+        """By workload: its seeds that were not void."""
         self._virtual_s = 0.0
         self._acknowledged = 0
         self._injected: Counter[str] = Counter()
 
-    def count(self, result: SeedResult) -> None:
+    def count(self, workload: str, result: SeedResult) -> None:
         """Adds the result of a seed."""
         self._verdicts[result.verdict] += 1
+        self._checked[workload] += result.verdict != VOID
         self._injected.update(result.injected)
         self._virtual_s += result.figures.get("virtual_s", 0.0)
         self._acknowledged += result.counts.get("acknowledged", 0)
@@ -217,6 +220,9 @@ class SeedProgress:
             )
         if self._verdicts[VOID]:
             click.echo(f"{self._verdicts[VOID]} void: too few operations were acknowledged")
+        for workload, checked in sorted(self._checked.items()):
+            if not checked:
+                click.echo(f"no result for the workload {workload}: run more seeds, or raise --time")
         if self._verdicts[UNKNOWN]:
             click.echo(f"{self._verdicts[UNKNOWN]} unknown: a checker reached its limit")
 
@@ -225,7 +231,7 @@ class SeedProgress:
         """See the head of the module."""
         if self._verdicts[VIOLATION]:
             return 1
-        return 0 if self._verdicts[OK] and not self._verdicts[UNKNOWN] else NO_RESULT
+        return 0 if all(self._checked.values()) and not self._verdicts[UNKNOWN] else NO_RESULT
 
     def _line(self) -> str:
         elapsed_s = max(self._clock.now() - self._began, 1e-6)

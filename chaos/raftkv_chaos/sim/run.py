@@ -79,7 +79,7 @@ from raftkv_chaos.sim.training import TenantRows, drill, end_load, judge_trainin
 from raftkv_jepsen.history import Event, Operation
 
 MIN_ACKNOWLEDGED = 25
-"""A run with fewer acknowledged operations is void. In a swarm and for scripts, which record few, committed entries count, too."""
+"""A run with fewer acknowledged operations is void. A swarm and scripts record few, so they need one, and this many entries."""
 WIND_DOWN_S = 3.0
 """The time for clients to finish, and for the last watch responses."""
 FINISH_S = 40.0
@@ -222,6 +222,7 @@ class _Run:
         self._lists: SimRecorder
         self._fenced: SimRecorder
         self._nemesis: SimNemesis
+        self._access: AccessChecker
         self._clients: list[SimClient] = []
         self._tenant_rows: TenantRows = {}
         self._api = ApiTraffic(seed, RequestMaker(random.Random(f"raftkv-chaos requests {seed}")))
@@ -323,7 +324,8 @@ class _Run:
         return make_clients(training_traffic, self._cluster, self._recorder, self._setup.traffic, self._client_rng)
 
     def _user_clients(self) -> Iterator[SimClient]:
-        shared, traffic = SharedKnowledge(AccessChecker(self._cluster.invariants)), self._setup.traffic
+        self._access = AccessChecker(self._cluster.invariants)
+        shared, traffic = SharedKnowledge(self._access), self._setup.traffic
         kinds: list[type[ClientWithUser]] = [Administrator, *[User] * traffic.key_clients, Operator, Successor, RealUser]
         for number, kind in enumerate(kinds, 1):
             client = kind(number, self._cluster, self._recorder, traffic, self._fork())
@@ -429,9 +431,10 @@ class _Run:
         result.overlaps = dict(self._cluster.activities.overlaps) if self._cluster.activities else {}
         verdicts, violations = None, []
         if checkers and self._violation is None and self._setup.training_traffic is not None:
-            violations = judge_training(
+            verdicts = judge_training(
                 self._recorder.events, self._cluster.invariants, self._tenant_rows, self._setup.training_traffic
             )
+            violations = verdicts.violations
         elif checkers and self._violation is None and self._setup.workload == API:
             violations = list(judge_api(self._cluster, self._api.exchanges))
         elif checkers and self._violation is None and self._setup.workload not in {USERS, CLIENT}:  # checked during the run
@@ -442,11 +445,7 @@ class _Run:
             result.verdict, result.found_by, result.at_s = VIOLATION, first.found_by, first.at_s
             result.operations = first.operations
             result.text = with_node_numbers(first.text, self._cluster.network.numbers)
-        elif (
-            max(self._recorder.acknowledged, self._cluster.invariants.last_committed)
-            if self._setup.biased or self._setup.workload == CLIENT
-            else self._recorder.acknowledged
-        ) < MIN_ACKNOWLEDGED:
+        elif self._is_void():
             result.verdict = VOID
         elif verdicts is not None and verdicts.unknown:
             result.verdict, result.text = UNKNOWN, ", ".join(verdicts.unknown)
@@ -460,6 +459,12 @@ class _Run:
             )
             result.log = [] if self._setup.workload in {API, CLIENT} else self._log()  # the checkers' format lacks options
         return result
+
+    def _is_void(self) -> bool:
+        checked = self._access.decisions if self._setup.workload == USERS else self._recorder.acknowledged
+        if checked and (self._setup.biased or self._setup.workload == CLIENT):
+            checked = max(checked, self._cluster.invariants.last_committed)
+        return checked < MIN_ACKNOWLEDGED
 
     def _judge(self) -> Verdicts:
         drift = max((abs(f.drift) for f in self._setup.schedule.faults if isinstance(f, ClockFault)), default=0.0)

@@ -15,9 +15,9 @@ from raftkv.pb.quota import Quota
 from raftkv.server.raft.messages import Entry, EntryKind
 from raftkv.server.state.mvcc.sliced_work import finish
 from raftkv_chaos.sim.checks.invariants import SimInvariants
-from raftkv_chaos.sim.checks.judge import MAX_STEPS
+from raftkv_chaos.sim.checks.judge import MAX_STEPS, Verdicts
 from raftkv_chaos.sim.checks.translation import CommittedLogReader, to_row, to_text
-from raftkv_chaos.sim.checks.violation import Violation, ViolationError
+from raftkv_chaos.sim.checks.violation import ViolationError
 from raftkv_chaos.sim.clients.client import SimClient
 from raftkv_chaos.sim.clients.groups import ReplicaGroup
 from raftkv_chaos.sim.clients.tcpstore import Handovers, StoreUser, TcpStoreModel
@@ -34,7 +34,7 @@ from raftkv_jepsen.history import Event, Operation, freeze, pair
 from raftkv_jepsen.linearizability import check_linearizable
 from raftkv_jepsen.linearizability.budget import Budget
 from raftkv_jepsen.store import Row
-from raftkv_jepsen.verdict import Validity
+from raftkv_jepsen.verdict import Finding, judged
 
 DRILL_S = 60.0
 POLL_INTERVAL_S = 0.1
@@ -161,36 +161,31 @@ def tenant_rows(cluster: SimCluster) -> TenantRows:
 
 def judge_training(
     events: Sequence[Event], invariants: SimInvariants, rows: TenantRows, training_traffic: TrainingTraffic
-) -> list[Violation]:
-    """Returns the violations that the checkers find."""
+) -> Verdicts:
+    """Runs all checkers."""
     kept = [replace(event, value=freeze(event.value)) for event in events]
     operations = pair(kept).operations
     replay = QuotaReplay(list(_committed(invariants)))
+    queries = [each for each in operations if each.f == "tcpstore"]
+    rendezvous = check_rendezvous(operations)
     verdicts = {
-        "rendezvous": check_rendezvous(operations),
+        "rendezvous": judged([*_repeated_rounds(operations), *rendezvous.findings], rendezvous.counts),
         "training": check_training(operations, kept),
         "lighthouse": check_lighthouse(operations, min_replicas=training_traffic.min_replicas),
-        "tcpstore": check_linearizable(
-            [each for each in operations if each.f == "tcpstore"], TcpStoreModel(), Budget(max_steps=MAX_STEPS)
-        ),
+        "tcpstore": check_linearizable(queries, TcpStoreModel(queries), Budget(max_steps=MAX_STEPS)),
         "quotas": check_quotas(operations, replay, rows, below=ROOT_PREFIX),
     }
-    return [*_repeated_rounds(operations)] + [
-        Violation(f"{name}: {finding.name}", finding.text, operations=finding.operations)
-        for name, verdict in verdicts.items()
-        if verdict.validity is Validity.VIOLATION
-        for finding in verdict.findings
-    ]
+    return Verdicts(verdicts)
 
 
-def _repeated_rounds(operations: Sequence[Operation]) -> Iterator[Violation]:
+def _repeated_rounds(operations: Sequence[Operation]) -> Iterator[Finding]:
     """A join of the real participant returns a new round. The checker of histories also accepts clients that repeat a join."""
     joins: dict[object, Operation] = {}
     for join in operations:
         if join.f == "join" and isinstance(join.outcome, tuple):
             number = dict(join.outcome)["round"]
             if (first := joins.setdefault((join.key, join.process, number), join)) is not join:
-                yield Violation("rendezvous: same round", f"{join.process} gets round {number} twice", operations=(first, join))
+                yield Finding("same round", f"{join.process} gets round {number} twice", operations=(first, join))
 
 
 def _committed(invariants: SimInvariants) -> Iterator[CommittedEntry]:

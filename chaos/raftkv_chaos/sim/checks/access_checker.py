@@ -18,6 +18,8 @@ class AccessChecker:
 
     def __init__(self, invariants: SimInvariants) -> None:
         self._invariants = invariants
+        self.decisions = 0
+        """The number of those that were checked."""
         self._models = [AccessModel()]
         self._put_at: dict[bytes, int] = {}
         self._expired_at_s: dict[int, float] = {}
@@ -51,6 +53,7 @@ class AccessChecker:
     def expect(self, holds: Callable[[AccessModel], bool], since: int, text: str) -> None:
         """Checks that something holds at an index from `since` on."""
         self._read_log()
+        self.decisions += 1
         if not any(map(holds, self._models[min(since, self.committed) :])):
             raise ViolationError("access", f"{text}, but at no index from {since} to {self.committed} in the model")
 

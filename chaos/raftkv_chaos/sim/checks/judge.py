@@ -34,7 +34,6 @@ class Verdicts:
     """The verdict of each checker."""
 
     verdicts: dict[str, Verdict]
-    replay: Replay
 
     @property
     def violations(self) -> list[Violation]:
@@ -88,8 +87,7 @@ def judge(
             "lease": check_leases(leased, ends, grace_s=UNLIMITED_S),
             "lock": check_locks(locks, recorded, replay),
             "list-append": check_list_append(listed.operations, listed.events),
-        },
-        replay,
+        }
     )
 
 

@@ -7,7 +7,7 @@ tcpstore gloo   a client that has set its address reads no address that was over
 
 import asyncio
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Hashable, Sequence
 from dataclasses import dataclass, field
 
 from raftkv.tcpstore import protocol
@@ -237,9 +237,23 @@ class StoreUser(Program):
 
 
 class TcpStoreModel(Model):
-    """torch's own server, for the operations of StoreUser. The state is the sorted pairs of keys and values."""
+    """torch's own server, for the operations of StoreUser. The state is the sorted pairs of keys and values.
+
+    Each pair of concurrent pushes would double the states until its items are popped. So the model looks ahead at the pops.
+    """
 
     name = "tcpstore"
+
+    def __init__(self, operations: Sequence[Operation]) -> None:
+        self._pops = {each.outcome: each for each in operations if each.argument[0] == "QUEUE_POP"}
+
+    def part(self, operation: Operation) -> Hashable:
+        return OWN_KEYS.get(Query[operation.argument[0]], "keys")
+
+    def _is_popped_before(self, item: str, other: str) -> bool:
+        if item not in self._pops or other not in self._pops:
+            return False
+        return (self._pops[item].end or 0) < self._pops[other].call
 
     def initial(self) -> State:
         return ()
@@ -268,7 +282,10 @@ class TcpStoreModel(Model):
             case "DELETE_KEY":
                 result = int(store.pop(key, None) is not None)
             case "QUEUE_PUSH":
-                store[key] = store.get(key, ()) + values
+                items = store.get(key, ())
+                if any(self._is_popped_before(values[0], each) for each in items):
+                    return []
+                store[key] = (*items, values[0] if values[0] in self._pops else "never seen")
             case "QUEUE_POP":
                 items = store.get(key, ())
                 result, store[key] = items[0] if items else "", items[1:]
