@@ -15,6 +15,7 @@ from raftkv_chaos.schedule import KINDS, Schedule, draw_schedule
 from raftkv_chaos.sim.swarm import SCRIPTS_KIND, SCRIPTS_SHARE, STORE_KINDS, TRAINING_KINDS, draw_clients
 from raftkv_chaos.sim.thresholds import (
     draw_client_thresholds,
+    draw_kept_worlds,
     draw_large_state,
     draw_limits,
     draw_script_thresholds,
@@ -240,6 +241,7 @@ def draw_setup(
     ):  # a leader proposes one expiry at a time, so a right one can hide a wrong one
         traffic = replace(traffic, lockers=0, campaigners=0, queue_workers=0, sharers=0, bound_leaseholders=0)
     training_traffic = _draw_training_traffic(Random(f"raftkv-chaos training {seed}")) if workload == TRAINING else None
+    kept_worlds = draw_kept_worlds(Random(f"raftkv-chaos worlds {seed}")) if workload in {API, TRAINING} else {}
     return Setup(
         workload=workload,
         nodes=count,
@@ -251,7 +253,7 @@ def draw_setup(
         connected=connected,
         window_bytes=rng.choice((1024, 8192, 256 * 1024)),
         thresholds=thresholds,
-        limits=draw_limits(rng) if workload == API else draw_client_thresholds(rng),
+        limits=kept_worlds | (draw_limits(rng) if workload == API else draw_client_thresholds(rng)),
     )
 
 

@@ -30,10 +30,9 @@ LIMITS = {
     "state.jobs.barriers": ("MAX_OPEN", "MAX_DECIDED"),
     "state.jobs.checkpoints": ("MAX_BEING_WRITTEN",),
     "state.jobs.failures": ("MAX_FAILURES",),
-    "state.jobs.history": ("MAX_WORLDS",),
     "state.jobs.retention": ("MAX_CLOSED_JOBS",),
     "state.jobs.rules": ("MAX_JOBS",),
-    "state.jobs.state_machine": ("MAX_NAMED", "MAX_WORLDS"),
+    "state.jobs.state_machine": ("MAX_NAMED",),
     "state.lighthouse.quorums": ("MAX_JOBS",),
     "state.quotas.tenant_quotas": ("MAX_QUOTAS",),
 }
@@ -127,6 +126,12 @@ def draw_limits(rng: Random) -> dict[str, int]:
         f"{RECORDED_RESPONSES}.MAX_BYTES": 300,
     }
     return limits | recorded if len(limits) % 2 else limits
+
+
+def draw_kept_worlds(rng: Random) -> dict[str, int]:
+    """Lets some jobs forget their rounds early, because a run has few. Both modules need the same value."""
+    names = ("state.jobs.history.MAX_WORLDS", "state.jobs.state_machine.MAX_WORLDS")
+    return dict.fromkeys(names, rng.choice((1, 1, 2))) if rng.random() < 0.4 else {}
 
 
 def draw_client_thresholds(rng: Random) -> dict[str, int]:

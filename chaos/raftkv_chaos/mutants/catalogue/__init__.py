@@ -17,6 +17,7 @@ A row names the module, the function or class, the code that is replaced, and it
 
 from raftkv_chaos.mutants.catalogue import (
     authorization,
+    boundaries,
     busy_nodes,
     clients,
     costs,
@@ -56,6 +57,8 @@ GROUPS = {
     "B": "busy node",
     "C": "client",
     "T": "cost",
+    "N": "neighbouring key",
+    "G": "row without owner",
     "U": "miscellaneous",
 }
 """The group of each first letter of an id."""
@@ -75,6 +78,7 @@ _PARTS = (
     lighthouses,
     peers,
     machines,
+    boundaries,
     busy_nodes,
     clients,
     costs,

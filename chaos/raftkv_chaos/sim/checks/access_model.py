@@ -15,7 +15,7 @@ READ, WRITE = "read", "write"
 _RIGHTS = {Permission.READ: {READ}, Permission.WRITE: {WRITE}, Permission.READWRITE: {READ, WRITE}}
 
 Need = tuple[str, bytes]
-"""A right, and the folder for which a request needs it. Permissions are granted for whole folders only."""
+"""A right, and a key for which a request needs it. A folder stands for all its keys, because no permission has only some of them."""
 
 
 class Login(NamedTuple):
@@ -44,7 +44,8 @@ class AccessModel:
 
     enabled: bool = False
     users: dict[str, _User] = field(default_factory=dict)
-    roles: dict[str, dict[bytes, set[str]]] = field(default_factory=dict)
+    roles: dict[str, dict[tuple[bytes, bytes], set[str]]] = field(default_factory=dict)
+    """The rights of each role, by key and range_end."""
 
     def allows(self, login: Login, needs: Iterable[Need]) -> bool:
         """Whether a request with these needs must be accepted."""
@@ -53,8 +54,13 @@ class AccessModel:
         user = self.users.get(login.user)
         if user is None or user.since > login.issued_at:
             return False
-        return ROOT in user.roles or all(
-            any(right in self.roles[role].get(folder, ()) for role in user.roles) for right, folder in needs
+        return ROOT in user.roles or all(self._has_right(user, right, key) for right, key in needs)
+
+    def _has_right(self, user: _User, right: str, key: bytes) -> bool:
+        return any(
+            right in rights and (key == first or first < key < range_end)
+            for role in user.roles
+            for (first, range_end), rights in self.roles[role].items()
         )
 
     def has_password(self, name: str, password: str) -> bool:
@@ -94,9 +100,9 @@ class AccessModel:
         if kind == "role_add":
             self.roles.setdefault(request.name, {})
         elif kind == "role_grant_permission" and request.name in self.roles:
-            self.roles[request.name][request.perm.key] = _RIGHTS[request.perm.permType]
+            self.roles[request.name][request.perm.key, request.perm.range_end] = _RIGHTS[request.perm.permType]
         elif kind == "role_revoke_permission":
-            self.roles.get(request.role, {}).pop(request.key, None)
+            self.roles.get(request.role, {}).pop((request.key, request.range_end), None)
         elif kind == "role_delete":
             self.roles.pop(request.role, None)
             for user in self.users.values():

@@ -1,7 +1,7 @@
 """Memory against disk: what a node holds in memory equals what a fresh load of its rows gives.
 
 The comparison follows every attribute of the state machine, so new state is checked without a change here. Caches are empty after a
-load; each of their entries is computed again instead. The loaded jobs must also satisfy their invariants.
+load; each of their entries is computed again instead. The loaded jobs must also satisfy their invariants, and each row needs an owner.
 """
 
 import asyncio
@@ -25,6 +25,7 @@ from raftkv.server.storage.engine import Table
 from raftkv.server.storage.overlay import Overlay
 from raftkv_chaos.sim.checks.costs import check_read_cost
 from raftkv_chaos.sim.checks.job_invariants import check_jobs
+from raftkv_chaos.sim.checks.owners import check_owners
 from raftkv_chaos.sim.checks.violation import ViolationError
 from raftkv_chaos.sim.clients.requests import RequestMaker
 from raftkv_chaos.sim.cluster import SimCluster
@@ -58,7 +59,7 @@ async def check_memory_at_random(cluster: SimCluster, rng: Random) -> None:
             check_memory(instance)
             for _ in range(RANGES_PER_CHECK if _is_between_entries(instance) else 0):
                 request = maker.make(RangeRequest)
-                request.key = rng.choice((request.key or b"\0", b"\0", b"k", b"k3"))
+                request.key = rng.choice((request.key or b"\0", b"\0", b"k", b"k1"))
                 request.range_end = rng.choice((request.range_end, b"\0", b"l"))
                 check_read_cost(instance, request, rng)
 
@@ -84,6 +85,7 @@ def check_memory(instance: NodeInstance) -> None:
             for difference in differences(name, held, loaded, set()):
                 raise ViolationError("memory", f"node {instance.number} differs from its rows in {difference}")
         check_jobs(fresh.rendezvous)  # of the copy, because it reads rows
+        check_owners(fresh)
     finally:
         rows.release()
 

@@ -13,7 +13,9 @@ from google.protobuf.message import Message
 
 from raftkv.pb import rpc
 
-KEYS = (b"a", b"a/1", b"a/2", b"a/3", b"a/4", b"a/b/1", b"a/b/2", b"a/\0", b"b", b"b/1", b"b/2", b"c", b"c\xff", b"d" * 130)
+_NEIGHBOURS = (b"a/2", b"a/2\0", b"a/2\0\0")
+"""As keys and as ends, they give ranges that touch or leave a gap of one key."""
+KEYS = (b"a", b"a/1", *_NEIGHBOURS, b"a/b/1", b"a/b/2", b"a/\0", b"b", b"b/1", b"a0", b"c", b"c\xff", b"d" * 130)
 _LEASES = (1, 2, 3, 4)
 _NAMES = ("x", "y", "z")
 _MILLISECONDS = (0, 0, 100, 1000)
@@ -23,7 +25,7 @@ USUAL: dict[str, Sequence[Any]] = {
     "Change.key": KEYS[:2],
     "UpdateRequest.prefix": (b"a/",),
     "limit": (0, 0, 1, 1, 3),
-    "range_end": (b"", b"", b"", b"\0", b"a0", b"c"),
+    "range_end": (b"", b"", b"", b"\0", b"a0", b"c") * 2 + _NEIGHBOURS,
     "prefix": (b"", b"a/", b"a/", b"a/b/", b"b"),
     "value": _VALUES,
     "expected": _VALUES,

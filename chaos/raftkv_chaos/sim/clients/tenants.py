@@ -48,7 +48,9 @@ class Tenant(Program):
     def key(self) -> str:
         """Returns a random key, usually below a prefix with a quota."""
         prefix = self.rng.choice((*TENANT_PREFIXES, *TENANT_PREFIXES, ROOT_PREFIX, "free/"))
-        return f"{prefix}{self.rng.randrange(KEYS)}"
+        edges = (prefix, prefix.removesuffix("/") + "0")  # the first key with the prefix, and the first one behind all those
+        keys = [*(f"{prefix}{number}" for number in range(KEYS - len(edges))), *edges]
+        return keys[self.rng.randrange(KEYS)]
 
     def value(self) -> str:
         """Returns a unique value of random length."""

@@ -25,12 +25,17 @@ from raftkv_chaos.sim.checks.access_checker import AccessChecker
 from raftkv_chaos.sim.checks.access_model import READ, ROOT, WRITE, Login, Need
 from raftkv_chaos.sim.checks.violation import ViolationError
 from raftkv_chaos.sim.clients.client import SimClient
+from raftkv_chaos.sim.clients.neighbours import RUN_LENGTH, draw_range, is_in_range, numbered_key
 from raftkv_chaos.sim.clients.program import Program
 from raftkv_chaos.sim.machine.calls import RefusedError, SimStream, UnknownOutcomeError
 
 USERS = ("u1", "u2")
 ROLES = ("r1", "r2")
 FOLDERS = (b"a/", b"b/")
+NEIGHBOURS = "c"
+"""The prefix of a run of keys for which roles have short ranges."""
+RANGES_PER_ROLE = 2
+"""More would hardly ever leave a gap."""
 ONLY_ROOT: Sequence[Need] = [(WRITE, b"")]
 NO_MEMBER = 2**63
 LEASE_TTL_S = 4
@@ -140,10 +145,22 @@ class Administrator(ClientWithUser):
                 await asyncio.sleep(0.05)
         self._password_weight = self.rng.choice((3, 20))
         self.timeout_s = min(self.timeout_s, 0.3)  # so that changes go on while a node is away
+        self._ranges: dict[str, list[Permission]] = {role: [] for role in ROLES}
         await super().run()
+
+    async def _replace_range(self, role: str) -> None:
+        granted = self._ranges[role]
+        if len(granted) == RANGES_PER_ROLE:
+            oldest = granted.pop(0)
+            await self._change(rpc.AuthRoleRevokePermissionRequest(role=role, key=oldest.key, range_end=oldest.range_end))
+        key, range_end = draw_range(self.rng, NEIGHBOURS, RUN_LENGTH)
+        granted.append(Permission(permType=Permission.READWRITE, key=key.encode(), range_end=range_end.encode()))
+        await self._change(rpc.AuthRoleGrantPermissionRequest(name=role, perm=granted[-1]))
 
     async def act(self) -> None:
         user, role, folder = self.rng.choice(USERS), self.rng.choice(ROLES), self.rng.choice(FOLDERS)
+        if self.rng.random() < 0.2:
+            await self._replace_range(role)
         password = self.unique()
         weighted: list[tuple[int, Message]] = [
             (6, rpc.AuthUserAddRequest(name=user, password=password)),
@@ -289,6 +306,7 @@ class User(ClientWithUser):
             self._renew,
             self._renew,
             self._list,
+            self._use_neighbours,
         )
         await self.rng.choice(actions)(self.rng.choice(FOLDERS))
         self._check_promises()
@@ -309,6 +327,20 @@ class User(ClientWithUser):
         local = self.rng.random() < 0.5
         request = rpc.RangeRequest(key=folder, range_end=prefix_end(folder), serializable=local)
         await self.request("KV/Range", request, [(READ, folder)], local=local)
+
+    async def _use_neighbours(self, _folder: bytes) -> None:
+        """Reads or deletes some ranges, each of which needs the right for all its keys."""
+        neighbours = [numbered_key(NEIGHBOURS, number) for number in range(RUN_LENGTH)]
+        for _ in range(3):
+            first, range_end = draw_range(self.rng, NEIGHBOURS, RUN_LENGTH)
+            behind = neighbours[-1] + "\0"  # it stands for all keys between this run and the next
+            keys = [key.encode() for key in (*neighbours, behind) if is_in_range(key, first, range_end)]
+            if self.rng.random() < 0.7:
+                read = rpc.RangeRequest(key=first.encode(), range_end=range_end.encode())
+                await self.request("KV/Range", read, [(READ, key) for key in keys])
+            else:
+                delete = rpc.DeleteRangeRequest(key=first.encode(), range_end=range_end.encode())
+                await self.request("KV/DeleteRange", delete, [(WRITE, key) for key in keys])
 
     async def _write(self, folder: bytes) -> None:
         key, other, previous = folder + b"key", self.rng.choice(FOLDERS), self.rng.random() < 0.3

@@ -15,6 +15,7 @@ from raftkv_chaos.sim.checks.translation import Fields, to_bytes, to_row, to_tex
 from raftkv_chaos.sim.checks.violation import ViolationError
 from raftkv_chaos.sim.clients.client import SimClient
 from raftkv_chaos.sim.clients.keys import PREFIX, PREFIX_END
+from raftkv_chaos.sim.clients.neighbours import RUN_LENGTH, draw_range
 from raftkv_chaos.sim.clients.program import Program
 from raftkv_chaos.sim.machine.calls import SimStream
 from raftkv_chaos.sim.machine.node import NodeInstance
@@ -62,8 +63,9 @@ class WatchClient(SimClient):
         self._name = f"stream {self.number}.{self.streams}"
         self._stall_share = self.rng.choice((0.0, 0.0, 0.3))
         stream = self._stream = SimStream(self.caller, instance, WATCH, self._on_response)
+        whole_share = self.rng.choice((0.0, 0.7))  # short ranges touch each other only if there are several
         for number in range(self.rng.choice((1, 2, 3, 7))):  # those that catch up share a scan
-            self._create(stream, number)
+            self._create(stream, number, whole_share)
         try:
             await self._use_stream(stream)
         finally:
@@ -105,10 +107,10 @@ class WatchClient(SimClient):
         if not stream.open:
             self.switch_node()
 
-    def _create(self, stream: SimStream, number: int) -> None:
+    def _create(self, stream: SimStream, number: int, whole_share: float) -> None:
         rng = self.rng
-        whole = number == 0 or rng.random() < 0.5
-        key, range_end = (PREFIX, PREFIX_END) if whole else (f"{PREFIX}{rng.randrange(self.traffic.keys)}", "")
+        whole = number == 0 or rng.random() < whole_share
+        key, range_end = (PREFIX, PREFIX_END) if whole else draw_range(rng, PREFIX, min(self.traffic.keys, RUN_LENGTH))
         store = self._instance.machine.store
         kept = rng.randint(max(1, store.compact_revision, store.revision - 100), store.revision + 1)
         near = max(1, self.seen + rng.randint(-30, 8))

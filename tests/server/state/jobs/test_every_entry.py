@@ -6,6 +6,7 @@ from raftkv.server.state.jobs import reader, rules
 from raftkv.server.state.mvcc import finish
 from raftkv_chaos.sim.checks.job_invariants import check_jobs
 from raftkv_chaos.sim.checks.memory import differences
+from raftkv_chaos.sim.checks.owners import check_owners
 from raftkv_chaos.sim.thresholds import lowered
 from tests.campaigns import campaign
 from tests.server.state.commands import Machine
@@ -79,6 +80,7 @@ def test_invariants_hold_and_observers_and_a_replica_that_loads_the_rows_are_up_
         steady.write()
         finish(other.load())  # over its earlier state, as after a snapshot
         check_jobs(store)
+        check_owners(steady.machine)
         for observer in observers:
             observer.check()
         if store.rules.version:  # the legacy rules do not store everything
