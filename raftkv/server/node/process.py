@@ -19,6 +19,7 @@ from typing import Any
 import structlog
 import uvloop
 
+from raftkv import __version__, build
 from raftkv.clock import BootClock, unix_time
 from raftkv.config import ServerConfig, parse_words
 from raftkv.errors import RaftKVError, RemovedMemberError, StorageError
@@ -71,6 +72,7 @@ def run(config: ServerConfig) -> None:
     # Since Python 3.12, cancelling a coroutine that mypyc has compiled warns. With PYTHONWARNINGS=error it would fail instead.
     warnings.filterwarnings("ignore", r"the \(type, exc, tb\) signature of throw", DeprecationWarning)
     logs = configure_logs(config.log_level, config.log_format, parse_words(config.log_outputs) or ("stderr",))
+    log.info("starting", version=__version__, build=build())
     config = with_reachable_urls(config)
     try:
         uvloop.run(_Process(config, logs).run())

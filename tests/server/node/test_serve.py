@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from raftkv import __version__, build
 from raftkv.pb import health, rpc
 from raftkv.testing.ports import Ports
 from raftkv.testing.processes import Process
@@ -197,6 +198,11 @@ def test_every_node_serves_every_request(start_cluster: StartCluster) -> None:
             assert reader.caller.ask(rpc.RangeRequest(key=key)).kvs[0].mod_revision == revision
             stale = {"raftkv-max-staleness-ms": "60000"}
             assert reader.caller.ask(rpc.RangeRequest(key=key), metadata=stale).kvs[0].mod_revision == revision
+
+
+def test_the_first_line_of_the_log_names_the_version_and_the_build(raftkv_node: ServerCluster) -> None:
+    first = raftkv_node.nodes[0].log.read_text().splitlines()[0]
+    assert {"starting", f"version={__version__}", f"build={build()}"} <= set(first.split())
 
 
 def test_malformed_metadata_is_rejected(raftkv_node: ServerCluster) -> None:
