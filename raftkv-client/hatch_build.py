@@ -12,8 +12,14 @@ SOURCE = HERE if (HERE / "raftkv").exists() else HERE.parent
 
 
 class IncludePackage(BuildHookInterface):
-    """Adds the package and the licence to the sdist and to the wheel."""
+    """Adds the package and the licence to the sdist and to the wheel.
+
+    Of the server it adds only `__init__.py`, whose error names the full package.
+    """
 
     def initialize(self, _version: str, build_data: dict[str, Any]) -> None:
         licence = "LICENSE" if self.target_name == "sdist" else "raftkv/LICENSE"
-        build_data["force_include"] |= {str(SOURCE / "raftkv"): "raftkv", str(SOURCE / "LICENSE"): licence}
+        names = [each.name for each in sorted((SOURCE / "raftkv").iterdir()) if each.name not in {"server", "__pycache__"}]
+        for name in (*names, "server/__init__.py"):
+            build_data["force_include"][str(SOURCE / "raftkv" / name)] = f"raftkv/{name}"
+        build_data["force_include"][str(SOURCE / "LICENSE")] = licence

@@ -3,3 +3,4 @@
 from raftkv import require
 
 require("rocksdict", "the server")
+require("raftkv.server.threshold", "the server")  # raftkv-client has no other file of this package

@@ -2,6 +2,7 @@
 
 import subprocess
 import sys
+import sysconfig
 from pathlib import Path
 from zipfile import ZipFile
 
@@ -43,3 +44,12 @@ def test_the_wheel_of_the_client_builds_from_its_sdist(tmp_path):
     subprocess.run([*build, "wheel"], cwd=tmp_path / name, check=True)
     with ZipFile(tmp_path / f"{name}-py3-none-any.whl") as archive:
         assert {"raftkv/client/client.py", "raftkv/LICENSE"} < set(archive.namelist())
+        packed = {each for each in archive.namelist() if each.endswith((".py", ".pyc", ".js"))}
+        archive.extractall(tmp_path / "installed")
+    sources = {str(path.relative_to(ROOT)) for path in ROOT.glob("raftkv/**/*.py")}
+    assert packed == {each for each in sources if not each.startswith("raftkv/server/")} | {"raftkv/server/__init__.py"}
+    # Also beside the server's dependencies, the error names the remedy.
+    command = [sys.executable, "-S", "-c", "import raftkv.server.node"]
+    variables = {"PYTHONPATH": sysconfig.get_path("purelib")}
+    done = subprocess.run(command, cwd=tmp_path / "installed", env=variables, capture_output=True, text=True, check=False)
+    assert "install the full package" in done.stderr
