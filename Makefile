@@ -26,7 +26,7 @@ help:
 test: lint contracts  ## the linter, the types and the quick tests; needs only Python and PyPI
 	@$(MAKE) --no-print-directory --jobs=2 types unit
 
-gate:  ## what each change must pass: all suites, in their short forms (35 to 55 minutes, on Debian)
+gate:  ## what each change must pass: all suites, in their short forms (about an hour, on Debian)
 	.ci/run
 
 FAST_TESTS = tests/test_*.py tests/errors tests/server/encoding tests/training
@@ -228,10 +228,16 @@ test-installed: $(VENV)/.dev $(VENV)/clients/.done  # installs PACKAGE outside t
 test-wheel: dist  # the compiled wheel as users get it, and the server's tests on it; equal traces of more seeds: TRACE_SEEDS=200
 	$(MAKE) test-installed PACKAGE="$$(echo $(DIST)/*manylinux*.whl)" BUILD=compiled TESTS=tests/server
 
+CLIENT_PACKAGE ?= git+file://$(CURDIR)\#subdirectory=raftkv-client
 test-client: $(VENV)/.dev  # raftkv-client of the last commit, from its git URL, in an empty environment
 	empty=$$(mktemp -d) && trap 'rm -rf $$empty' EXIT && $(BIN)/python -m venv --without-pip $$empty \
-	  && $(call install,$$empty,"git+file://$(CURDIR)#subdirectory=raftkv-client") \
+	  && $(call install,$$empty,"$(CLIENT_PACKAGE)") \
 	  && RAFTKV_CLIENT_INSTALLED=$$empty $(BIN)/pytest $(OPTIONS) --suite client
+
+test-client-wheel: $(VENV)/.dev  # builds the wheel of raftkv-client in dist/, and runs the same tests on it
+	rm -f $(DIST)/raftkv_client-*
+	$(BIN)/python -m pip wheel --quiet --disable-pip-version-check --no-deps --no-build-isolation --wheel-dir $(DIST) ./raftkv-client
+	$(MAKE) test-client CLIENT_PACKAGE="$$(echo $(DIST)/raftkv_client-*.whl)"
 
 test-versions: test-lowest test-newest  # both ends of the version ranges: make test-versions NEWEST_PYTHON=/path/to/python3.14
 

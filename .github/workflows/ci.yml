@@ -9,6 +9,10 @@ permissions:
 jobs:
   gate:
     runs-on: ubuntu-latest
+    strategy:
+      fail-fast: false
+      matrix:
+        part: [store, client, training]
     container:
       image: python:3.11-bookworm
       options: --init --shm-size=6g
@@ -18,7 +22,8 @@ jobs:
         with:
           fetch-depth: 0 # the releases are tested from the history
           path: raftkv # in a folder that belongs to the container's user, as git requires
-      - run: bash raftkv/.ci/run
+      - uses: mamba-org/setup-micromamba@v2 # with which the gate installs helm and the newest Python
+      - run: bash raftkv/.ci/run ${{ matrix.part }}
   pythons:
     runs-on: ubuntu-latest
     strategy:
