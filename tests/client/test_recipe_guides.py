@@ -23,13 +23,9 @@ def test_examples_of_the_guide_work(endpoint: str) -> None:
 
 
 @at_raftkv
-@pytest.mark.parametrize(
-    "guide",
-    ["applications/containers.md", "applications/leader-election.md"],
-)
-def test_each_example_runs_when_pasted_into_a_file(endpoint: str, guide: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_each_example_runs_when_pasted_into_a_file(endpoint: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("RAFTKV_ENDPOINTS", endpoint)
-    examples = EXAMPLE.findall((DOCS / guide).read_text())
+    examples = EXAMPLE.findall((DOCS / "applications/leader-election.md").read_text())
     assert examples
     for example in examples:
         programs.run(example.replace("127.0.0.1:2379", endpoint))

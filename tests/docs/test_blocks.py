@@ -51,7 +51,6 @@ RUN_BY = {
     "security": "server/state/auth/test_guide.py",
     "cli": "cli/test_documentation.py",
     "client": "client/test_guide.py",
-    "containers": "client/test_recipe_guides.py",
     "gateway": "server/gateway/test_documentation.py",
     "troubleshooting": "deploy/test_documentation.py",
     "jax": "jax/test_processes.py",

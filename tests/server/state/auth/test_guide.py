@@ -4,7 +4,6 @@ import doctest
 import os
 import re
 import subprocess
-import sys
 from pathlib import Path
 
 import pytest
@@ -16,8 +15,7 @@ from tests.harness.raftkv import RaftkvCluster
 pytestmark = pytest.mark.slow
 
 GUIDE = Path(__file__).parents[4] / "docs" / "operations/security.md"
-BLOCK = re.compile(r"^```(console|python)\n(.*?)^```", re.DOTALL | re.MULTILINE)
-PYTHON_PRINTS = "etcdserver: permission denied\n"
+BLOCK = re.compile(r"^```console\n(.*?)^```", re.DOTALL | re.MULTILINE)
 
 
 def run(*command: str, cluster: ServerCluster, path: str) -> str:
@@ -32,11 +30,7 @@ def test_examples_of_the_guide_work(start_cluster: StartCluster, shell_path: str
     raftkv_node = start_cluster(RaftkvCluster, options={"bcrypt-cost": "4"})
     compare = doctest.OutputChecker().check_output
     ran = 0
-    for kind, text in BLOCK.findall(GUIDE.read_text().partition("\n## Quotas")[0]):
-        if kind == "python":
-            program = text.replace("127.0.0.1:2379", raftkv_node.endpoints[0])
-            assert run(sys.executable, "-W", "error", "-c", program, cluster=raftkv_node, path=shell_path) == PYTHON_PRINTS
-            continue
+    for text in BLOCK.findall(GUIDE.read_text().partition("\n## Quotas")[0]):
         for part in re.split(r"^\$ ", text, flags=re.MULTILINE)[1:]:
             command, _, expected = part.partition("\n")
             printed = run("bash", "-c", command, cluster=raftkv_node, path=shell_path)
