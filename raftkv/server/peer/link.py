@@ -132,7 +132,8 @@ class Link:
             try:
                 await self._connect(self._connection)
             except PeerNotListeningError:  # it may be starting
-                self._owner.receiver.peer_down(self._node_id)
+                if not self._owner.receives_from(self._node_id):  # otherwise only a proxy before its port has failed
+                    self._owner.receiver.peer_down(self._node_id)
             except PeerError as error:
                 self._warn(str(error))
             except Exception as unexpected:  # noqa: BLE001 (no error that a member causes may stop this node)
