@@ -104,3 +104,13 @@ def test_an_empty_path_counts_as_not_set(settings: Any, tmp_path: Path) -> None:
     for flags in (["--data-dir=", "--cert-file="], [f"--config-file={tmp_path / 'raftkv.toml'}"]):
         config = settings("--name=a", *flags)
         assert (str(config.directory), config.cert_file) == ("a.raftkv", None)
+
+
+@pytest.mark.parametrize("flags", [[], ["--compact-hash-check-time=1m"]])
+def test_a_given_interval_of_checks_differs_from_the_default_that_is_prolonged(monkeypatch, flags):
+    started = []
+    monkeypatch.setattr("raftkv.server.node.run", started.append)
+    monkeypatch.setattr("raftkv.server.storage.data_dir.hide_new_files", lambda: None)
+    serve.main(flags, standalone_mode=False)
+    assert started[0].seconds("compact_hash_check_time") == 60
+    assert (started[0].compact_hash_check_time != ServerConfig().compact_hash_check_time) == bool(flags)

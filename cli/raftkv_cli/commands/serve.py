@@ -206,6 +206,9 @@ def serve(context: click.Context, /, **settings: Any) -> None:
         click.echo(f"Warning: {line}", err=True)
     if ignored := context.meta.get(IGNORED):
         click.echo(f"Warning: these flags of etcd have no effect in raftkv: {', '.join(ignored)}", err=True)
+    interval = "compact_hash_check_time"
+    if context.get_parameter_source(interval) is not ParameterSource.DEFAULT and settings[interval] == "1m":
+        settings[interval] = "60s"  # the server prolongs only the default, which it knows by its text
     try:
         config = ServerConfig(**settings)
         for line in config.unlikely_values():
