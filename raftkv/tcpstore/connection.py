@@ -227,7 +227,7 @@ class ClientConnection(asyncio.BufferedProtocol):
     async def _set(self, request: Request) -> None:
         await self._write(Change.SET, request)
         self._copy = self._space.gloo_addresses.copy_for(request.keys[0])
-        if self._copy is not None and self._unconfirmed:
+        if self._copy is not None and self._space.gloo_addresses.may_delay(request.keys[0]) and self._unconfirmed:
             self._unconfirmed[-1].collective = True
 
     async def _multi_set(self, request: Request) -> None:

@@ -25,8 +25,10 @@ ADDRESS = re.compile(rb"(.*//(?:cpu|cuda)//[0-9]+/)[0-9]+")
 MAX_AGE_S = 30.0
 """A copy is dropped after one or two such periods without a new address, unless a client waits for one."""
 MAX_COPIES = 32
-MAX_BYTES = 512 * 1024 * 1024
-"""Of all copies: one group of 8,000 ranks. Each rank of it holds as much while it connects."""
+MAX_BYTES = 544 * 1024 * 1024
+"""Of all copies: one group of 8,192 ranks. Each rank of it holds as much while it connects."""
+MAX_SEEN = 65536
+"""After so many addresses, no set is delayed."""
 KEY_OVERHEAD = 400
 FIRST_PAGE_KEYS = 16
 PAGE_BYTES = 1024 * 1024
@@ -101,6 +103,8 @@ class GlooAddresses:
         self._copies: dict[bytes, FolderCopy] = {}
         """By folder, the oldest first."""
         self._followers: dict[bytes, asyncio.Task[None]] = {}
+        self._seen: set[int] | None = set()
+        """Hashes of the names that were set here. They outlive the copies. None: one was set twice, or there are too many."""
         self._is_closed = False
 
     def copy_for(self, name: bytes) -> FolderCopy | None:
@@ -113,6 +117,16 @@ class GlooAddresses:
             self._followers[folder] = self._tasks.create_task(self._follow(folder, self._copies[folder]))
             self._keep_limits()
         return self._copies[folder]
+
+    def may_delay(self, name: bytes) -> bool:
+        """Call it for each set of an address. A program that creates its groups again gets no further delay, because during it
+        other ranks would read the old addresses.
+        """
+        if self._seen is None or hash(name) in self._seen or len(self._seen) >= MAX_SEEN:
+            self._seen = None
+            return False
+        self._seen.add(hash(name))
+        return True
 
     def close(self) -> None:
         self._is_closed = True

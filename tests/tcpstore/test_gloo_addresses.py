@@ -7,7 +7,7 @@ import pytest
 
 from raftkv.errors import WatchCompactedError, WriteTooCostlyError
 from raftkv.pb.update import Change
-from raftkv.tcpstore import gloo_addresses, protocol
+from raftkv.tcpstore import batcher, gloo_addresses, protocol
 from raftkv.tcpstore.protocol import Query, Request
 from tests.tcpstore.test_shared_requests import Recorded, endpoint  # noqa: F401
 from tests.tcpstore.wire_client import connected
@@ -68,6 +68,25 @@ async def test_a_rank_reads_early_and_late_ranks_without_a_request_for_each(one,
     one.send(Query.MULTI_GET, address(3), address(40))
     assert [await one.data(), await one.data()] == [b"3", b"late"]
     assert (recorded.reads, len(recorded.watches)) == ([], 1)
+
+
+@pytest.fixture
+def _patient(monkeypatch):
+    monkeypatch.setattr(batcher, "COLLECTIVE_DELAY_S", 3600)
+
+
+@pytest.mark.usefixtures("_patient")
+async def test_new_addresses_of_a_node_are_one_request_but_those_of_recreated_groups_wait_for_no_client(
+    one, recorded, endpoint
+):  # noqa: F811
+    async with connected(endpoint.port) as second:
+        await second.ping(0)
+        one.set(address(0), b"old")
+        await recorded.until(watches=1)
+        await put(second, address(1), b"old")
+        assert recorded.updates == [2]
+        await put(one, address(0), b"new")
+        await put(one, address(0, group=2), b"new")
 
 
 async def test_a_client_that_has_set_no_address_reads_linearizably(copied, other, recorded, endpoint):  # noqa: F811
