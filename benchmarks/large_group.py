@@ -80,6 +80,6 @@ def group_rows(groups: Sequence[GroupCost], extrapolated: int | None) -> dict[st
             f"{ranks * address_bytes(ranks) / 1e6:,.0f}" for ranks in sizes
         ],
         "that group: CPU of a member, s": [
-            "-" if each.member_cpu_s is None else f"~{each.member_cpu_s:.1f}" for each in groups
+            "-" if each.member_cpu_s is None else f"~{each.member_cpu_s:,.0f}" for each in groups
         ],
     }
