@@ -134,7 +134,7 @@ def test_clients_outside_the_groups_delay_all_collective_batches_together_by_a_b
     async def run():
         expected = ExpectedClients()
         batches = RequestBatcher(lambda _: asyncio.sleep(0), max_items=9, max_bytes=9, max_in_flight=1, expected=expected)
-        running = asyncio.create_task(batches.run())
+        running = asyncio.get_running_loop().create_task(batches.run())
         for number in range(100):
             expected.add(number)
             batch, _ = batches.submit(number, 1)

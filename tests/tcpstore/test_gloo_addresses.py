@@ -76,9 +76,7 @@ def _patient(monkeypatch):
 
 
 @pytest.mark.usefixtures("_patient")
-async def test_new_addresses_of_a_node_are_one_request_but_those_of_recreated_groups_wait_for_no_client(
-    one, recorded, endpoint
-):  # noqa: F811
+async def test_only_new_addresses_wait_for_those_of_the_other_ranks(one, recorded, endpoint):  # noqa: F811
     async with connected(endpoint.port) as second:
         await second.ping(0)
         one.set(address(0), b"old")
