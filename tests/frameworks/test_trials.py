@@ -6,8 +6,10 @@ from pathlib import Path
 
 import lightning.pytorch as pl
 import pytest
+import torch
 from torch.utils.data import DataLoader
 
+from raftkv.torch import checkpoint
 from raftkv.torch.lightning import attach
 from raftkv_chaos.rigs.torchrun import PRELOADED, TORCHRUN, rendezvous_flags
 from tests.frameworks import programs, tiny
@@ -80,8 +82,16 @@ def dividing():
     attach(trainer).fit(programs.Module(programs.Script()), Dividing())
 
 
-def test_a_job_whose_setup_refuses_a_larger_size_returns_to_its_size(testbed, tmp_path):
-    with resized_to_three(testbed, tmp_path, 2, dividing) as (job, wait_for_steps):
+def dividing_after_another_training():
+    torch.distributed.init_process_group("gloo")
+    for _ in checkpoint.steps({"sum": torch.zeros(1)}, "first", total=2, every=2, generators=True):
+        pass
+    dividing()
+
+
+@pytest.mark.parametrize("program", [dividing, dividing_after_another_training])
+def test_a_job_whose_setup_refuses_a_larger_size_returns_to_its_size(testbed, tmp_path, program):
+    with resized_to_three(testbed, tmp_path, 2, program) as (job, wait_for_steps):
         wait_until(lambda: job.said(f"{FALLBACK}.*the batch does not divide"), job.agents["a"])
         wait_for_steps(2)
 

@@ -272,7 +272,8 @@ class TrainingRun:
         """
         self.finished = True
         self.growth.succeed()
-        self.sizes.set_trained(self.growth.trained_sizes)
+        if self.has_trained:  # one that had finished before shows nothing about this size
+            self.sizes.set_trained(self.growth.trained_sizes)
         if self.saves.has_ended_early:  # the steps of later trainings follow those that were trained
             self._advance(max(self.step, self.saves.checkpoints[0].ended_step))
             return

@@ -17,13 +17,25 @@ _SECTIONS = {STARTUP: "did not start up in", RESTORING: "did not finish restorin
 
 def count_round(job: Job, cause: Cause) -> str:
     """Counts a failed round; returns the limit that this exceeds, or an empty string."""
-    settings = job.settings
     if cause.after_ms >= LONG_ROUND_MS:
         record_progress(job)
     job.restarts += 1
     job.idle_rounds = 0 if job.step > job.step_at_forming else job.idle_rounds + 1
     if failed_at_start(job, cause) or trials.may_explain(job, cause):
         return ""
+    return _exceeded_limit(job)
+
+
+def deferred_limit(job: Job) -> str:
+    """The limit that the last world exceeds if its failure turns out not to be that of a trial."""
+    cause = job.cause
+    if cause is None or failed_at_start(job, cause) or not trials.may_explain(job, cause):
+        return ""
+    return _exceeded_limit(job)
+
+
+def _exceeded_limit(job: Job) -> str:
+    settings = job.settings
     if settings.max_restarts and job.restarts > settings.max_restarts:
         return f"more than {settings.max_restarts} restarts"
     if settings.max_rounds_without_progress and job.idle_rounds >= settings.max_rounds_without_progress:

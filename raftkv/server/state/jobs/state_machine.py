@@ -100,6 +100,7 @@ class JobStateMachine:
         survived = node in job.awaited or job.members[node].survivor
         stopped = node in job.stopped or (worked and job.stopping and not failed)
         failed = failed and node not in job.preempted and not job.paused
+        limit = failures.deferred_limit(job) if failed and survived and job.phase == GATHERING else ""
         if not job.legacy and job.phase == GATHERING and job.cause is not None and job.cause.kind == WORKER_FAILED:
             self._count_before_leaving(job, node, job.cause)
         self._forget(job, node)
@@ -112,6 +113,8 @@ class JobStateMachine:
             return
         if job.phase == CLOSED and failed and failures.explain_by_death(job, node, why):
             self._correct_reason(job)
+        if limit:
+            self._exceed(job, f"{limit}: {node} {why}", Cause(DIED))
         if job.phase == GATHERING and survived:
             self._lose(job, node, why, failed=failed)
         if job.phase == GATHERING:
@@ -358,6 +361,8 @@ class JobStateMachine:
         cause = job.cause
         if cause is not None and trials.has_failed(job, cause):
             self._end_trial(job, cause)
+        elif cause is not None and job.awaited and (limit := failures.deferred_limit(job)):
+            self._exceed(job, f"{limit}: {job.reason}", cause)
         elif cause is None or cause.kind != WORKER_FAILED:
             return True
         elif failures.failed_at_start(job, cause):
@@ -374,8 +379,9 @@ class JobStateMachine:
     def _end_trial(self, job: Job, cause: Cause) -> None:
         """Counts a failed trial for its size, unless it excludes a node."""
         failures.forgive_round(job)
-        suspect = trials.suspect_of(job, cause)
-        if trials.follows_node(job, suspect) and failures.is_dispensable(job, suspect):
+        is_newcomer = failures.is_dispensable(job, cause.node)
+        suspect = trials.suspect_of(job, cause, is_newcomer=is_newcomer)
+        if suspect and is_newcomer and trials.follows_node(job, suspect):
             self._dismiss(job, suspect, "failed before its first step")
         elif suspect and (name := self.exclusions.count(job, suspect)):
             self.exclude_failing(job, name, suspect)

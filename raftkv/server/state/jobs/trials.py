@@ -55,11 +55,18 @@ def has_failed(job: Job, cause: Cause) -> bool:
     return all(node in job.members and job.members[node].since <= job.last_token for node in job.last.ranks)
 
 
-def suspect_of(job: Job, cause: Cause) -> str:
-    """The node that has failed alone, if there is one. Aborts and lost connections also hit healthy nodes."""
-    if cause.evidence in {Evidence.ABORT, Evidence.LOST_PEER} or job.same_error.get("nodes", 0) > 1:
+def suspect_of(job: Job, cause: Cause, *, is_newcomer: bool) -> str:
+    """The node that has failed alone, if there is one. Lost connections also hit healthy nodes.
+
+    So do aborts, which count only for a newcomer without which the job can still grow. After growth an earlier node is no
+    suspect: its rank may get the one odd batch, and if it is broken, it fails at the size that worked, too.
+    """
+    if cause.evidence == Evidence.LOST_PEER or job.same_error.get("nodes", 0) > 1:
         return ""
-    return cause.node
+    if cause.evidence == Evidence.ABORT:
+        return cause.node if is_newcomer and job.size_with(len(job.members) - 1) > fallback_size(job) else ""
+    has_grown = bool(job.trained_sizes) and job.trained_sizes[-1] < len(job.last.ranks)
+    return "" if has_grown and not is_newcomer else cause.node
 
 
 def follows_node(job: Job, suspect: str) -> bool:

@@ -107,9 +107,35 @@ def test_a_further_node_gets_a_trial_of_its_own():
     assert [fail(jobs), fail(jobs)] == [4, 2]
 
 
-@pytest.mark.parametrize(("node", "options"), [("c", {}), ("b", {"max_node_failures": 2})])
-def test_failures_that_follow_one_node_exclude_it_and_leave_the_size_allowed(node, options):
-    jobs = grown(**options)
+def test_after_growth_an_earlier_node_is_excluded_only_if_it_fails_at_the_size_that_worked():
+    jobs = grown(max_node_failures=2, max_rounds_without_progress=0)
+    assert [fail(jobs, "a"), fail(jobs, "a")] == [3, 2]
+    assert jobs.world() == ["a", "b"]
+    assert [fail(jobs, "a"), fail(jobs, "a")] == [2, 2]
+    assert jobs.role("a") == "EXCLUDED"
+
+
+def test_a_newcomer_that_aborts_does_not_keep_the_others_out():
+    jobs = grow(world_of("ab", [2]), "cdef")
+    assert [fail(jobs, "f", Evidence.ABORT) for _ in range(2)] == [6, 5]
+    assert jobs.role("f") == "EXCLUDED"
+
+
+@pytest.mark.parametrize(
+    "loss",
+    [Jobs.die, lambda jobs, node: jobs.join(node, incarnation="2"), lambda jobs, _: jobs.ring("LAST_CALL")],
+    ids=["dead", "restarted", "late"],
+)
+def test_a_node_that_is_lost_in_a_trial_counts_for_the_limits_of_the_job(loss):
+    jobs = world_of("abc", [4], [1, 2, 4])
+    fail(jobs, "a", Evidence.LOST_PEER, absent="c")
+    loss(jobs, "c")
+    assert jobs.restarted().look().outcome == pb.FAILED
+
+
+@pytest.mark.parametrize(("node", "trial"), [("c", grown), ("b", lambda: world_of("abc", [4], [2, 4], max_node_failures=2))])
+def test_failures_that_follow_one_node_exclude_it_and_leave_the_size_allowed(node, trial):
+    jobs = trial()
     assert [fail(jobs, node), fail(jobs, node)] == [3, 2]
     assert (jobs.role(node), jobs.join("d").waiting) == ("EXCLUDED", 1)
 
