@@ -60,19 +60,30 @@ def suspect_of(job: Job, cause: Cause, *, is_newcomer: bool) -> str:
 
     So do aborts, which count only for a newcomer without which the job can still grow. After growth an earlier node is no
     suspect: its rank may get the one odd batch, and if it is broken, it fails at the size that worked, too.
+    The first of several newcomers with one error, such as a missing mount, is one if the batches cannot be the cause.
     """
-    if cause.evidence == Evidence.LOST_PEER or job.same_error.get("nodes", 0) > 1:
+    if cause.evidence == Evidence.LOST_PEER:
         return ""
+    if job.same_error.get("nodes", 0) > 1:
+        has_own_batches = len(job.last.ranks) in job.whole_batch_sizes
+        return cause.node if has_own_batches and is_newcomer and not _has_hit_earlier_nodes(job) else ""
     if cause.evidence == Evidence.ABORT:
         return cause.node if is_newcomer and job.size_with(len(job.members) - 1) > fallback_size(job) else ""
     has_grown = bool(job.trained_sizes) and job.trained_sizes[-1] < len(job.last.ranks)
     return "" if has_grown and not is_newcomer else cause.node
 
 
+def _has_hit_earlier_nodes(job: Job) -> bool:
+    proven = max(job.proven_token, job.goodput.started_token)
+    return any(each.error_token == job.last_token and each.since <= proven for each in job.members.values())
+
+
 def follows_node(job: Job, suspect: str) -> bool:
-    """Whether the trial before, of the same size, had this suspect too."""
+    """Whether the trial before, of the same size, had this suspect too, or one that now shares its error."""
     earlier = job.failed_sizes.get(len(job.last.ranks))
-    return earlier is not None and earlier.suspect == suspect
+    if earlier is None or earlier.suspect not in job.members:
+        return False
+    return earlier.suspect == suspect or job.members[earlier.suspect].error_token == job.last_token
 
 
 class Trials:

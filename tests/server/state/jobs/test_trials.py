@@ -115,6 +115,14 @@ def test_after_growth_an_earlier_node_is_excluded_only_if_it_fails_at_the_size_t
     assert jobs.role("a") == "EXCLUDED"
 
 
+@pytest.mark.parametrize(
+    ("failing", "whole_batch", "sizes"), [("ef", [2, 6], [6, 5, 5, 4]), ("ef", [2, 4], [6, 2]), ("aef", [2, 6], [6, 2])]
+)
+def test_an_error_of_several_newcomers_counts_for_them_only_if_they_had_the_programs_own_batches(failing, whole_batch, sizes):
+    jobs = grow(world_of("ab", [2], whole_batch), "cdef")
+    assert [fail(jobs, failing) for _ in sizes] == sizes
+
+
 def test_a_newcomer_that_aborts_does_not_keep_the_others_out():
     jobs = grow(world_of("ab", [2]), "cdef")
     assert [fail(jobs, "f", Evidence.ABORT) for _ in range(2)] == [6, 5]
