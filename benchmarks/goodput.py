@@ -1,6 +1,6 @@
 """Measures how many of its steps a job of torchrun makes with one fault a minute, with c10d and with raftkv (needs torch).
 
-    python -m benchmarks.goodput --write                                    22 minutes
+    python -m benchmarks.goodput --write                                    33 minutes
     python -m benchmarks.goodput --faults 3 --interval 20 --targets stay    a short run
 
 Two nodes train and a third is a spare. In turn, a node is killed, gets SIGTERM, or its worker hangs, always halfway between two
@@ -36,9 +36,12 @@ from raftkv_chaos.rigs.raftkv import RaftkvCluster
 from raftkv_chaos.rigs.torchrun import PRELOADED, TORCHRUN, Torchrun, TorchrunJob, rendezvous_flags
 
 WORKER = str(Path(__file__).with_name("goodput_worker.py"))
-TARGETS = kills.TARGETS | {"save": "raftkv, survivors save", "stay": "raftkv, survivors stay"}
-IMPORTING = ("c10d", "raftkv")
-"""The targets without preloaded workers. They are a group of their own, because their imports would delay the others' recovery."""
+TARGETS = {"c10d": "c10d", "plain": "raftkv, the same script"} | kills.TARGETS
+TARGETS |= {"save": "raftkv, survivors save", "stay": "raftkv, survivors stay"}
+IMPORTING = ("c10d", "plain", "raftkv")
+"""The targets without preloaded workers."""
+GROUPS = (IMPORTING[:2], IMPORTING[2:], TARGETS.keys() - IMPORTING)
+"""The imports of more than two jobs would delay each other's recovery, and any would delay that of preloaded workers."""
 MODULES = (
     "torch._dynamo",
     "torch.distributed.launcher",
@@ -85,7 +88,7 @@ class Job(ExitStack):
         torchrun = [*PRELOADED, *TORCHRUN, "--nnodes=2", "--max-restarts=100", "--local-addr=127.0.0.1"]
         torchrun += rendezvous_flags(target, self._endpoints, "c10d" if target == "c10d" else "raftkv")
         program = [] if target in IMPORTING else [*PRELOADED]
-        program += [WORKER, checkpoints, target, *map(str, (HANG_S, STEP_S, SAVE_EVERY))]
+        program += [WORKER, checkpoints, "c10d" if target == "plain" else target, *map(str, (HANG_S, STEP_S, SAVE_EVERY))]
         environment = os.environ | {"TORCH_DISABLE_SHARE_RDZV_TCP_STORE": "1"}  # see kills.py
         self._job = self.enter_context(TorchrunJob(logs / target, torchrun, program, environment, "last_call_timeout=1"))
 
@@ -97,7 +100,9 @@ class Job(ExitStack):
         """Starts agents until this many run."""
         for _ in range(agents - len(self._job.running())):
             conf = f"hang_timeout={HANG_S},save_timeout=60,restart_hung=true"
-            if self._target == "c10d":
+            if self._target == "plain":
+                conf = ""
+            elif self._target == "c10d":
                 conf = f"keep_alive_interval=1,is_host={int(not self._agents)}"
             self.callback(_kill, self._job.add(conf=conf))
 
@@ -267,8 +272,8 @@ def main() -> None:
     place = "" if options.checkpoints is None else f"; checkpoints in {options.checkpoints}"
     head = f"{len(faults)} faults, {options.interval:g} s apart{place}; {os.cpu_count()} CPUs."
     measured: dict[str, Result] = {}
-    for imports in (True, False):
-        if group := [target for target in options.targets if (target in IMPORTING) == imports]:
+    for together in GROUPS:
+        if group := [target for target in options.targets if target in together]:
             measured.update(zip(group, measure(group, faults, options.interval, folders), strict=True))
     for target, (accounts, _) in measured.items():
         print(
