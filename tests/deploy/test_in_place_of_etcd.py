@@ -5,6 +5,7 @@ import re
 import shlex
 import subprocess
 import sysconfig
+import urllib.error
 import urllib.request
 from pathlib import Path
 from typing import Any
@@ -109,7 +110,9 @@ def wait_for_response(url: str, node: Process) -> None:
             with urllib.request.urlopen(url, timeout=5) as response:
                 assert response.status == 200
                 return
-        except OSError:
+        except OSError as error:
+            if isinstance(error, urllib.error.HTTPError):
+                error.close()
             assert not node.ended_within(0.1), node.log_tail()
     pytest.fail(f"{url} does not respond: {node.log_tail()}")
 

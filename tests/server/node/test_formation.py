@@ -6,6 +6,7 @@ import shlex
 import shutil
 import subprocess
 import sysconfig
+import urllib.error
 import urllib.request
 from collections.abc import Iterator
 from http import HTTPStatus
@@ -73,7 +74,10 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Formed]:
 def votes(node: ServerNode) -> bool:
     try:
         return urllib.request.urlopen(f"{node.client_url}/readyz", timeout=5).status == HTTPStatus.OK
-    except OSError:  # refused, or 503
+    except urllib.error.HTTPError as error:
+        error.close()
+        return False
+    except OSError:
         return False
 
 
