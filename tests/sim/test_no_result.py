@@ -1,4 +1,4 @@
-"""What was not checked is not `ok`."""
+"""A simulated run gets no `ok` if it has nothing to check, or if a checker reaches its limit."""
 
 import asyncio
 
