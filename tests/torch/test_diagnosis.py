@@ -14,6 +14,7 @@ from raftkv.preloaded.server import PreloadedServer
 from raftkv.torch._launch import failures
 from raftkv.torch._launch.observers import Observers, Raised
 from tests.campaigns import campaign
+from tests.harness.namespaces import needs_namespaces
 from tests.torch.agents import wait_until
 from tests.torch.launches import AT_IMPORT, MODULES, STANDING, Launches
 
@@ -139,13 +140,25 @@ except OSError: os.mkdir("building"); signal.pause()
     assert last_line(launcher).endswith("rank 1 on 127.0.0.1, SIGABRT")
 
 
-def test_worker_responds_once_it_has_imported_torch(tmp_path):
-    (tmp_path / "torch.py").write_text("print(flush=True); open(0).read()")
+@pytest.mark.parametrize("action", ["pass", "os.wait() if os.fork() else os._exit(ctypes.CDLL(None).unshare(0))"])
+def test_worker_responds_once_it_has_imported_torch(tmp_path, action):
+    (tmp_path / "torch.py").write_text(f"import ctypes, os; {action}; print(flush=True); open(0).read()")
     with closing(Observers()) as observers:
         command, variables = [sys.executable, "-c", "import torch"], observers.expect(0, sys.executable, {})
         with subprocess.Popen(command, env=variables, cwd=tmp_path, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as worker:
             worker.stdout.readline()
             assert "torch.py" in observers.observe([0], 60)[0].stack
+
+
+@needs_namespaces
+@pytest.mark.parametrize("source", ["__import__('ctypes').CDLL(None)", *["os"] * hasattr(os, "unshare")])
+@pytest.mark.parametrize("steps", ["import torch; unshare = {}.unshare", "unshare = {}.unshare; import torch"])
+def test_worker_can_enter_a_user_namespace_and_its_exception_is_still_known(tmp_path, source, steps):
+    (tmp_path / "torch.py").touch()
+    program = f"import os; {steps.format(source)}; assert not unshare(0x10000000); 1 / 0"
+    with closing(Observers()) as observers:
+        subprocess.run([sys.executable, "-c", program], env=observers.expect(0, sys.executable, {}), cwd=tmp_path, check=False)
+        assert observers.observe((), 0)[0].chain[0].kind == "ZeroDivisionError"
 
 
 def test_worker_that_saves_after_the_same_error_keeps_its_time(on):

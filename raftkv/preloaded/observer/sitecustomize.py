@@ -2,7 +2,7 @@
 
 The program must not notice it. So it restores the environment, runs the `sitecustomize` that it hides, and installs no hook for
 exceptions or signals. It imports only built-in modules, because the program may have a `json.py` or an older Python.
-Its thread starts only with the import of torch, which may start threads too. Before that, a program can rely on having one, as `unshare` does.
+Its thread starts only with the import of torch, which may start threads too, and ends before a call that needs a single thread.
 
 The first packet is the local rank. Each further one has texts with NUL between them: the time, EXITING or RUNNING, the stack, UNCAUGHT or
 HANDLED, and then type, message and place of each exception, from the last to the one that began the chain.
@@ -16,7 +16,7 @@ import atexit
 import os
 import sys
 from os import read, write  # before gevent replaces them
-from time import time  # noqa: TID251 (raftkv.clock would be an import)
+from time import sleep, time  # noqa: TID251 (raftkv.clock would be an import)
 
 ADDRESS = "RAFTKV_OBSERVER"
 """The variable with the agent's address and the worker's local rank."""
@@ -26,6 +26,7 @@ MAX_FRAMES = 24
 MAX_STACK = 4000
 MAX_CHAIN = 4
 MAX_TEXT = 1000
+SINGLE_THREADED_CALLS = ("unshare", "setns")
 
 
 def additions(environment: "dict[str, str]", address: str) -> "dict[str, str]":
@@ -69,10 +70,15 @@ class _Observer:
         self._socket = os.fstat(self._descriptor)
         self._pid = os.getpid()
         self._main = _thread.get_ident()
-        self._has_thread = False
+        self._may_start_thread = True
+        self._task: str | None = None
+        """The thread's folder in /proc; empty while the thread starts."""
 
     def start(self) -> None:
         atexit.register(self._send, EXITING)
+        for name in SINGLE_THREADED_CALLS:
+            self._guard_in_os(name)
+        self._guard_in_ctypes()
         if "torch" in sys.modules:
             self._start_thread()
         else:
@@ -80,11 +86,49 @@ class _Observer:
 
     def find_spec(self, name: str, path: object = None, target: object = None) -> None:  # noqa: ARG002 (a finder's)
         """Finds nothing. It stays in `sys.meta_path`, because its caller iterates over that list."""
-        if name == "torch" and not self._has_thread:
+        if name == "torch" and self._may_start_thread:
             self._start_thread()
+        elif name == "ctypes._endian":  # the last import of ctypes
+            self._guard_in_ctypes()
+
+    def _guard_in_os(self, name: str) -> None:
+        if not hasattr(os, name):  # before Python 3.12
+            return
+        call = getattr(os, name)
+
+        def guarded(*args: object, **options: object) -> None:
+            self.end_thread()
+            call(*args, **options)
+
+        guarded.__module__ = "os"  # so that it can still be pickled
+        guarded.__name__ = guarded.__qualname__ = name
+        setattr(os, name, guarded)
+
+    def _guard_in_ctypes(self) -> None:
+        library = getattr(sys.modules.get("ctypes"), "CDLL", None)
+        if library is not None:
+            for name in SINGLE_THREADED_CALLS:
+                setattr(library, name, _GuardedSymbol(self))
+
+    def end_thread(self) -> None:
+        """Waits up to a second until the kernel has removed it. The exit is still reported."""
+        self._may_start_thread = False
+        try:
+            if self._task is None or not self._is_connected():
+                return
+            connection = _socket.socket(fileno=os.dup(self._descriptor))
+            connection.shutdown(_socket.SHUT_RD)
+            connection.close()
+            deadline = time() + 1
+            while (not self._task or os.access(self._task, os.F_OK)) and time() < deadline:
+                sleep(0.001)
+            _signal.sigpending()  # takes the lock under which the kernel removes a thread
+        except Exception:
+            pass
 
     def _start_thread(self) -> None:
-        self._has_thread = True
+        self._may_start_thread = False
+        self._task = ""
         mask = _signal.pthread_sigmask(_signal.SIG_BLOCK, _signal.valid_signals())  # the thread inherits it
         try:
             _thread.start_new_thread(self._serve, ())
@@ -113,6 +157,7 @@ class _Observer:
         return os.getpid() == self._pid and os.path.samestat(self._socket, os.fstat(self._descriptor))
 
     def _serve(self) -> None:
+        self._task = f"/proc/self/task/{_thread.get_native_id()}"
         try:
             while self._is_connected() and read(self._descriptor, 1):
                 self._send(RUNNING)
@@ -148,6 +193,19 @@ class _Observer:
             texts += [shortened(each, MAX_TEXT) for each in (type(error).__name__, _message(error), _place(error))]
             error = error.__context__ if error.__cause__ is None else error.__cause__
         return texts
+
+
+class _GuardedSymbol:
+    """An attribute of `ctypes.CDLL` that ends the thread, and leaves the lookup to `CDLL.__getattr__`."""
+
+    def __init__(self, observer: _Observer) -> None:
+        self._observer = observer
+
+    def __get__(self, library: object, owner: object = None) -> "_GuardedSymbol":
+        if library is None:
+            return self
+        self._observer.end_thread()
+        raise AttributeError
 
 
 def shortened(text: str, limit: int) -> str:
