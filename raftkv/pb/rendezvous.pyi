@@ -212,7 +212,7 @@ class LeaveRequest(_message.Message):
     def __init__(self, job: _Optional[str] = ..., node: _Optional[str] = ..., incarnation: _Optional[str] = ..., reason: _Optional[str] = ..., preempted: _Optional[bool] = ...) -> None: ...
 
 class ReportRequest(_message.Message):
-    __slots__ = ("job", "node", "token", "kind", "step", "reason", "failed_at_ms", "incarnation", "sizes", "error", "error_on_all_workers", "link_tests", "stacks_lease", "trained_sizes")
+    __slots__ = ("job", "node", "token", "kind", "step", "reason", "failed_at_ms", "incarnation", "sizes", "error", "error_on_all_workers", "link_tests", "stacks_lease", "trained_sizes", "going_back")
     class Kind(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
         __slots__ = ()
         PROGRESS: _ClassVar[ReportRequest.Kind]
@@ -247,6 +247,7 @@ class ReportRequest(_message.Message):
     LINK_TESTS_FIELD_NUMBER: _ClassVar[int]
     STACKS_LEASE_FIELD_NUMBER: _ClassVar[int]
     TRAINED_SIZES_FIELD_NUMBER: _ClassVar[int]
+    GOING_BACK_FIELD_NUMBER: _ClassVar[int]
     job: str
     node: str
     token: int
@@ -261,7 +262,8 @@ class ReportRequest(_message.Message):
     link_tests: _containers.RepeatedCompositeFieldContainer[LinkTest]
     stacks_lease: int
     trained_sizes: _containers.RepeatedScalarFieldContainer[int]
-    def __init__(self, job: _Optional[str] = ..., node: _Optional[str] = ..., token: _Optional[int] = ..., kind: _Optional[_Union[ReportRequest.Kind, str]] = ..., step: _Optional[int] = ..., reason: _Optional[str] = ..., failed_at_ms: _Optional[int] = ..., incarnation: _Optional[str] = ..., sizes: _Optional[_Iterable[int]] = ..., error: _Optional[str] = ..., error_on_all_workers: _Optional[bool] = ..., link_tests: _Optional[_Iterable[_Union[LinkTest, _Mapping]]] = ..., stacks_lease: _Optional[int] = ..., trained_sizes: _Optional[_Iterable[int]] = ...) -> None: ...
+    going_back: bool
+    def __init__(self, job: _Optional[str] = ..., node: _Optional[str] = ..., token: _Optional[int] = ..., kind: _Optional[_Union[ReportRequest.Kind, str]] = ..., step: _Optional[int] = ..., reason: _Optional[str] = ..., failed_at_ms: _Optional[int] = ..., incarnation: _Optional[str] = ..., sizes: _Optional[_Iterable[int]] = ..., error: _Optional[str] = ..., error_on_all_workers: _Optional[bool] = ..., link_tests: _Optional[_Iterable[_Union[LinkTest, _Mapping]]] = ..., stacks_lease: _Optional[int] = ..., trained_sizes: _Optional[_Iterable[int]] = ..., going_back: _Optional[bool] = ...) -> None: ...
 
 class CloseRequest(_message.Message):
     __slots__ = ("job", "outcome", "reason")

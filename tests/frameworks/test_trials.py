@@ -111,6 +111,20 @@ def test_a_job_grows_after_a_passing_error_in_its_first_step(testbed, tmp_path):
         assert job.said("stale file handle")
 
 
+def failing_on_the_third_rank():
+    def refuse(_step):
+        if os.environ["RANK"] == "2":
+            raise ValueError("the batch is too small")
+
+    programs.Script(accumulation=1, global_batch=16, epochs=1000, save_every=100, before_optimizer=refuse).run("loop")
+
+
+def test_a_newcomer_that_alone_fails_on_its_batch_stays_a_spare(testbed, tmp_path):
+    with resized_to_three(testbed, tmp_path, 2, failing_on_the_third_rank) as (job, wait_for_steps):
+        wait_until(lambda: job.said(FALLBACK), job.agents["c"])
+        wait_for_steps(2)
+
+
 def mixing_without_trials():
     del os.environ["RAFTKV_SIZE_TRIALS"]  # as under an agent or a cluster of 0.4
     mixing_in_a_plain_for()

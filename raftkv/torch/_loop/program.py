@@ -85,11 +85,11 @@ class Program:
         self.client.job().limit_sizes(counts)
         self.sizes = counts
 
-    def end_round(self, reason: str) -> None:
-        """Unlike the exit of a worker, this uses up none of torchrun's restarts. If the cluster is away, that exit ends the round."""
+    def go_back(self, reason: str) -> None:
+        """Ends the round. Unlike the exit of a worker, this uses up no restart. If the cluster is away, that exit ends the round."""
         place = self.place
         request = pb.ReportRequest(
-            job=place.job, node=place.node, token=place.token, kind=pb.ReportRequest.FAILURE, reason=reason
+            job=place.job, node=place.node, token=place.token, kind=pb.ReportRequest.FAILURE, reason=reason, going_back=True
         )
         with suppress(RaftKVError):
             self.client.call(change("Report"), request, timeout=EXIT_WAIT_S)

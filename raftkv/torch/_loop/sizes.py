@@ -15,7 +15,10 @@ def whole_batch_sizes(global_batch: int, batch_size: int, replicas: int) -> list
 
 
 class SizeReports:
-    """For one training. The first worker reports for all, and only what has changed. No method is a collective call."""
+    """For one training. The first worker reports for all, and only what has changed. No method is a collective call.
+
+    The first report follows the workers' agreement on a checkpoint, so it also shows that all of them have reached the training.
+    """
 
     def __init__(self, program: Program) -> None:
         self._program = program

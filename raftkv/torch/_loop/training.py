@@ -229,7 +229,7 @@ class TrainingRun:
         """Ends the world, so that the next one resumes from this checkpoint. The caller then raises. Any worker may call it alone."""
         log(f"WARNING: the job goes back to step {saved.step}, because {reason}", on_any_worker=True)
         self.saves.reject_after(saved)
-        self._program.end_round(f"going back to step {saved.step}")
+        self._program.go_back(f"going back to step {saved.step}")
 
     def is_saved(self) -> bool:
         """Whether the last step has a checkpoint. A collective call."""

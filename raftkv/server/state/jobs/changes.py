@@ -34,7 +34,7 @@ from raftkv.pb.rendezvous import (
     ReportRequest,
     Standing,
 )
-from raftkv.server.state.jobs import admission, links
+from raftkv.server.state.jobs import admission, links, trials
 from raftkv.server.state.jobs.job import REPORTED, WORKER_FAILED, Cause, Job
 from raftkv.server.state.jobs.joins import Joins
 from raftkv.server.state.jobs.state_machine import JobStateMachine
@@ -160,6 +160,8 @@ class JobChanges:
         elif request.kind == ReportRequest.FAILURE and request.failed_at_ms and not job.legacy:
             cause = Cause(WORKER_FAILED, request.failed_at_ms, node)
             self._machine.restart(job, f"worker failed on {node}: {request.reason}", cause)
+        elif request.kind == ReportRequest.FAILURE and request.going_back and job.rules >= 6:
+            self._machine.go_back(job, node, why)
         elif request.kind == ReportRequest.FAILURE:
             self._fail(job, node, why)
         elif request.kind == ReportRequest.STOPPABLE and not job.legacy and not job.stoppable:
@@ -188,6 +190,9 @@ class JobChanges:
         if is_elastic and (trained, whole_batch) != (job.trained_sizes, job.whole_batch_sizes):
             job.trained_sizes = trained
             job.whole_batch_sizes = whole_batch
+            self._machine.write(job)
+        if job.training_token != request.token and trials.fallback_size(job):
+            job.training_token = request.token
             self._machine.write(job)
         return job
 

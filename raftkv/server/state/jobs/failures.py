@@ -108,7 +108,7 @@ def with_limit(job: Job, reason: str) -> str:
 
 def record_progress(job: Job) -> None:
     """The running world works, so the returns of its nodes have succeeded."""
-    job.returned_early = False
+    job.returned_early = job.went_back = False
     if job.backoff:
         for node in filter(job.works, job.members):
             job.backoff.pop(job.lasting_name(node), None)

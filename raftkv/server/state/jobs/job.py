@@ -52,7 +52,7 @@ _LEGACY_SETTINGS = [name for name in _SETTINGS if JobSettings.DESCRIPTOR.fields_
 _NEWER_FIELDS = (
     "has_all_settings", "program", "warning", "paused", "pausing", "planned_stop", "stoppable", "stop_timer", "grow_timer", "hangs", "proven_token",
     "sizes", "identical_workers", "attempts", "backoff", "returned_early", "same_error", "exceeded", "links", "loopback",
-    "stacks_lease", "trained_sizes", "whole_batch_sizes", "trial_warning",
+    "stacks_lease", "trained_sizes", "whole_batch_sizes", "trial_warning", "training_token", "went_back",
 )  # fmt: skip
 """Of the head row, which has them unless they are empty. Under the legacy rules they always are."""
 
@@ -331,6 +331,8 @@ class Job:
         """Those that have finished a step of the current training, the latest last."""
         self.whole_batch_sizes: list[int] = []
         """Those at which each worker gets the program's own batches."""
+        self.training_token = 0
+        """Of the last trial in which all workers have reached their training."""
         self.failed_sizes: dict[int, FailedSize] = {}
         self.trial_warning = ""
         self.program = ""
@@ -359,6 +361,8 @@ class Job:
         """By node: its exclusions for failures since it last worked."""
         self.returned_early = False
         """Whether exclusions have ended early since the job last progressed."""
+        self.went_back = False
+        """Whether the training has gone back to an earlier checkpoint since then."""
         self.attempts: dict[str, list[int]] = {}
         """By job of the scheduler: the requeues and the step of the latest attempt that has joined."""
         self.reason = ""

@@ -381,9 +381,10 @@ class JobStateMachine:
         failures.forgive_round(job)
         is_newcomer = failures.is_dispensable(job, cause.node)
         suspect = trials.suspect_of(job, cause, is_newcomer=is_newcomer)
-        if suspect and is_newcomer and trials.follows_node(job, suspect):
+        is_charged = bool(suspect) and not (is_newcomer and trials.stays_a_spare(job, cause))
+        if is_charged and is_newcomer and trials.follows_node(job, suspect):
             self._dismiss(job, suspect, "failed before its first step")
-        elif suspect and (name := self.exclusions.count(job, suspect)):
+        elif is_charged and (name := self.exclusions.count(job, suspect)):
             self.exclude_failing(job, name, suspect)
         else:
             self.trials.count_failure(job, suspect)
@@ -405,14 +406,20 @@ class JobStateMachine:
         growing = job.can_grow and not job.stoppable and not job.grow_timer
         self.open_round(job, reason, None if growing else failure)
 
-    def open_round(self, job: Job, reason: str, cause: Cause | None) -> None:
-        """Ends the world. `cause`: the failure that ended it, which counts for the limits; None: there was none."""
+    def go_back(self, job: Job, node: str, reason: str) -> None:
+        """Ends a world whose training goes back to an earlier checkpoint. Only a repetition without progress counts for the limits."""
+        is_repeated = job.went_back
+        job.went_back = True
+        self.open_round(job, reason, Cause(REPORTED, node=node), counts=is_repeated)
+
+    def open_round(self, job: Job, reason: str, cause: Cause | None, *, counts: bool = True) -> None:
+        """Ends the world. `cause`: the failure that ended it, if there was one. `counts`: that failure counts for the limits."""
         assert job.phase == FORMED, "a round ended that was not formed"
         assert job.world is not None, "a formed round has a world"
         paused = stops.pauses(job)
         if paused:
             cause = None
-        if cause is not None and (stopped := failures.count_round(job, cause)):
+        if cause is not None and counts and (stopped := failures.count_round(job, cause)):
             self._exceed(job, f"{stopped}: {reason}", cause)
             return
         job.cause, job.deaths = cause, int(cause is not None and cause.kind == DIED)
@@ -470,7 +477,8 @@ class JobStateMachine:
         job.outcome, job.closed_at, job.cause, job.warning = Outcome.UNDECIDED, 0, None, ""
         job.restarts = job.idle_rounds = job.hangs = job.deaths = 0
         job.failures, job.sizes = {}, []
-        job.backoff, job.returned_early = {}, False
+        job.backoff = {}
+        job.returned_early = job.went_back = False
         job.exceeded, job.links = "", {}
         if not same_run:
             self.set_run(job, None)

@@ -56,21 +56,34 @@ def has_failed(job: Job, cause: Cause) -> bool:
 
 
 def suspect_of(job: Job, cause: Cause, *, is_newcomer: bool) -> str:
-    """The node that has failed alone, if there is one. Lost connections also hit healthy nodes.
+    """The node that the failure may follow, if there is one. Lost connections also hit healthy nodes.
 
-    So do aborts, which count only for a newcomer without which the job can still grow. After growth an earlier node is no
-    suspect: its rank may get the one odd batch, and if it is broken, it fails at the size that worked, too.
-    The first of several newcomers with one error, such as a missing mount, is one if the batches cannot be the cause.
+    After growth an earlier node is no suspect: if it is broken, it fails at the size that worked, too. The first of several
+    newcomers with one error, such as a missing mount, is one if the batches cannot be the cause. If they can, a newcomer is one
+    only while all failures of this size were its own.
     """
     if cause.evidence == Evidence.LOST_PEER:
         return ""
+    size = len(job.last.ranks)
     if job.same_error.get("nodes", 0) > 1:
-        has_own_batches = len(job.last.ranks) in job.whole_batch_sizes
-        return cause.node if has_own_batches and is_newcomer and not _has_hit_earlier_nodes(job) else ""
-    if cause.evidence == Evidence.ABORT:
-        return cause.node if is_newcomer and job.size_with(len(job.members) - 1) > fallback_size(job) else ""
-    has_grown = bool(job.trained_sizes) and job.trained_sizes[-1] < len(job.last.ranks)
-    return "" if has_grown and not is_newcomer else cause.node
+        is_suspect = is_newcomer and not _may_be_of_batches(job, cause) and not _has_hit_earlier_nodes(job)
+    elif is_newcomer:
+        is_suspect = not _may_be_of_batches(job, cause) or size not in job.failed_sizes or follows_node(job, cause.node)
+    else:
+        has_grown = bool(job.trained_sizes) and job.trained_sizes[-1] < size
+        is_suspect = not has_grown and cause.evidence != Evidence.ABORT
+    return cause.node if is_suspect else ""
+
+
+def stays_a_spare(job: Job, cause: Cause) -> bool:
+    """Whether a suspected newcomer may be healthy, and the job could not grow without it anyway."""
+    return _may_be_of_batches(job, cause) and job.size_with(len(job.members) - 1) <= fallback_size(job)
+
+
+def _may_be_of_batches(job: Job, cause: Cause) -> bool:
+    """One rank may get the odd batch, and a collective of unequal tensors aborts any rank."""
+    has_other_batches = job.training_token == job.last_token and len(job.last.ranks) not in job.whole_batch_sizes
+    return has_other_batches or cause.evidence == Evidence.ABORT
 
 
 def _has_hit_earlier_nodes(job: Job) -> bool:

@@ -103,6 +103,7 @@ class RandomLog:
         numbers = {"step": self.rng.randrange(5), "failed_at_ms": self.rng.randrange(3)}
         request = pb.ReportRequest(job=self.name, node=node, token=job.last_token, kind=kind, **numbers)
         if self.version >= 6:
+            request.going_back = request.step % 2 == 0
             self.add_error(request)
             self.report_links(job)
             sizes = {name: self.rng.sample(range(4), self.rng.randrange(3)) for name in ("sizes", "trained_sizes")}

@@ -27,8 +27,10 @@ def grown(**options):
     return grow(world_of("ab", [2], **options), "c")
 
 
-def fail(jobs, failing="abcdef", evidence=Evidence.ERROR, absent=""):
+def fail(jobs, failing="abcdef", evidence=Evidence.ERROR, absent="", *, in_training=False):
     token = jobs.look().token
+    if in_training:
+        jobs.report("a", "TRAINING", trained_sizes=[2])
     failure = {"failure": "odd batch", "error": "odd batch", "failed_at_ms": ROUND_START_MS + evidence * EVIDENCE_STEP_MS}
     for node in sorted(jobs.world(), key=lambda node: node not in failing):
         if node not in absent:
@@ -120,7 +122,39 @@ def test_after_growth_an_earlier_node_is_excluded_only_if_it_fails_at_the_size_t
 )
 def test_an_error_of_several_newcomers_counts_for_them_only_if_they_had_the_programs_own_batches(failing, whole_batch, sizes):
     jobs = grow(world_of("ab", [2], whole_batch), "cdef")
-    assert [fail(jobs, failing) for _ in sizes] == sizes
+    assert [fail(jobs, failing, in_training=True) for _ in sizes] == sizes
+
+
+def test_newcomers_that_fail_alike_before_the_training_do_not_keep_the_others_out():
+    jobs = grow(world_of("ab", [2], [2, 4]), "cdef")
+    assert [fail(jobs, "ef") for _ in range(4)] == [6, 5, 5, 4]
+    assert jobs.world() == list("abcd")
+
+
+@pytest.mark.parametrize("limit", [0, 1])
+def test_a_newcomer_that_may_have_got_the_odd_batch_stays_a_spare(limit):
+    jobs = grow(world_of("ab", [2], [2, 4], max_node_failures=limit), "c")
+    assert [fail(jobs, "c", in_training=True) for _ in range(2)] == [3, 2]
+    assert jobs.restarted().role("c") == "SPARE"
+    assert grow(jobs, "d").world() == list("abcd")
+
+
+@pytest.mark.parametrize(("whole_batch", "newcomers"), [([2, 3], "c"), ([2, 4], "cde")])
+def test_a_newcomer_that_fails_in_the_training_is_excluded_if_it_had_whole_batches_or_keeps_others_out(whole_batch, newcomers):
+    jobs = grow(world_of("ab", [2], whole_batch), newcomers)
+    for _ in range(2):
+        fail(jobs, "c", in_training=True)
+    assert (jobs.role("c"), jobs.look().world_size) == ("EXCLUDED", 1 + len(newcomers))
+
+
+def test_a_failure_that_stays_with_the_last_rank_does_not_use_up_the_spares():
+    jobs = grow(world_of("ab", [2], [2, 4]), "cdefgh")
+    assert [fail(jobs, max(jobs.world()), in_training=True) for _ in range(3)] == [6, 6, 2]
+    for _ in range(3):
+        jobs.ring("RETRY_SIZE", subject="6")
+        grow(jobs)
+        assert fail(jobs, max(jobs.world()), in_training=True) == 2
+    assert jobs.look().spares == 5
 
 
 def test_a_newcomer_that_aborts_does_not_keep_the_others_out():
@@ -157,14 +191,28 @@ def test_a_lost_node_does_not_count_for_the_size(loss):
     assert (jobs.world(), jobs.join("d").waiting) == (["a", "b"], 1)
 
 
+def go_back(jobs):
+    token, nodes = jobs.look().token, jobs.world()
+    jobs.report("a", "FAILURE", reason="going back to step 4", going_back=True)
+    for node in nodes:
+        jobs.join(node, after=token, failure="exit code 1", error="no outputs")
+    return jobs.restarted()
+
+
+def test_going_back_counts_for_no_limit_once_until_the_job_progresses():
+    jobs = world_of("ab", [2], max_node_failures=1)
+    for step in (8, 9):
+        jobs.report("a", "PROGRESS", step=step)
+        jobs.join_all(*"ab", after=jobs.look().token)
+        jobs = go_back(jobs)
+        assert (jobs.world(), jobs.look().restarts) == (["a", "b"], 0)
+    assert go_back(jobs).look().outcome == pb.FAILED
+
+
 def test_going_back_to_an_earlier_checkpoint_does_not_count_for_the_size():
     jobs = grown(max_rounds_without_progress=0)
     fail(jobs)
-    token = jobs.look().token
-    jobs.report("a", "FAILURE", reason="going back to step 4")
-    for node in "abc":
-        jobs.join(node, after=token, failure="exit code 1", error="no outputs")
-    assert jobs.look().world_size == 3
+    assert go_back(go_back(jobs)).look().world_size == 3
 
 
 def test_hangs_count_for_the_size():
