@@ -150,6 +150,13 @@ def test_worker_responds_once_it_has_imported_torch(tmp_path, action):
             assert "torch.py" in observers.observe([0], 60)[0].stack
 
 
+def test_worker_that_patches_with_gevent_before_it_imports_torch_does_not_hang(tmp_path):
+    (tmp_path / "torch.py").touch()
+    command = [sys.executable, "-c", "import gevent.monkey; gevent.monkey.patch_all(); import torch; gevent.sleep(0.01)"]
+    with closing(Observers()) as observers:
+        subprocess.run(command, env=observers.expect(0, sys.executable, {}), cwd=tmp_path, check=True, timeout=30)
+
+
 @needs_namespaces
 @pytest.mark.parametrize("source", ["__import__('ctypes').CDLL(None)", *["os"] * hasattr(os, "unshare")])
 @pytest.mark.parametrize("steps", ["import torch; unshare = {}.unshare", "unshare = {}.unshare; import torch"])

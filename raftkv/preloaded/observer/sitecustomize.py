@@ -15,7 +15,8 @@ import _thread
 import atexit
 import os
 import sys
-from os import read, write  # before gevent replaces them
+from _thread import start_new_thread  # these three lines bind the functions before gevent replaces them
+from os import read, write
 from time import sleep, time  # noqa: TID251 (raftkv.clock would be an import)
 
 ADDRESS = "RAFTKV_OBSERVER"
@@ -84,11 +85,11 @@ class _Observer:
         else:
             sys.meta_path.insert(0, self)
 
-    def find_spec(self, name: str, path: object = None, target: object = None) -> None:  # noqa: ARG002 (a finder's)
+    def find_spec(self, fullname: str, path: object = None, target: object = None) -> None:  # noqa: ARG002 (a finder's)
         """Finds nothing. It stays in `sys.meta_path`, because its caller iterates over that list."""
-        if name == "torch" and self._may_start_thread:
+        if fullname == "torch" and self._may_start_thread:
             self._start_thread()
-        elif name == "ctypes._endian":  # the last import of ctypes
+        elif fullname == "ctypes._endian":  # the last import of ctypes
             self._guard_in_ctypes()
 
     def _guard_in_os(self, name: str) -> None:
@@ -123,6 +124,7 @@ class _Observer:
             while (not self._task or os.access(self._task, os.F_OK)) and time() < deadline:
                 sleep(0.001)
             _signal.sigpending()  # takes the lock under which the kernel removes a thread
+            self._task = None
         except Exception:
             pass
 
@@ -131,7 +133,7 @@ class _Observer:
         self._task = ""
         mask = _signal.pthread_sigmask(_signal.SIG_BLOCK, _signal.valid_signals())  # the thread inherits it
         try:
-            _thread.start_new_thread(self._serve, ())
+            start_new_thread(self._serve, ())
         except RuntimeError:  # at the limit of threads
             return
         finally:
@@ -147,7 +149,7 @@ class _Observer:
             ignored = ("ignore", message, DeprecationWarning, None, 0)
             if ignored in filters:
                 filters.remove(ignored)
-            if len(sys._current_frames()) <= 2:
+            if len(sys._current_frames()) <= 1 + (self._task is not None):
                 filters.insert(0, ignored)
         except Exception:
             pass
