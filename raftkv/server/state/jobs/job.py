@@ -104,7 +104,8 @@ class JobNode:
         self.survivor: bool = row["survivor"]
         """Whether it was in the last world."""
         self.since: int = row.get("since", 0)
-        """The revision of this incarnation's first join; 0: that was under the legacy rules."""
+        """The revision of this incarnation's first join; 0: that was under the legacy rules. After a failed trial, that of
+        the world which it has entered as a spare."""
         self.machine: str = row.get("machine", "")
         self.temporary_name: bool = row.get("temporary_name", False)
         self.workers: int = row.get("workers", 0)

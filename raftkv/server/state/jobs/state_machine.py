@@ -290,6 +290,8 @@ class JobStateMachine:
             self._forget(job, node)
         history.record(self._writer, job, job.reason)
         self.handovers.begin_world(job, world)
+        if job.failed_sizes:
+            self._make_newcomers(job, world.nodes)
         proven = max(job.proven_token, job.goodput.started_token)
         if all(job.members[node].since > proven for node in world.nodes):
             job.proven_token = world.token
@@ -347,6 +349,13 @@ class JobStateMachine:
         else:
             self._writer.put_row(run_key(job.name), encode(run.row()))
 
+    def _make_newcomers(self, job: Job, nodes: Sequence[str]) -> None:
+        """A spare that a failed trial has left over may be broken, and the steps of the others have shown nothing about it."""
+        for node in nodes:
+            if not job.members[node].survivor:
+                job.members[node].since = self._writer.revision
+                self._attach(job, job.members[node])
+
     def _make_spares(self, job: Job) -> None:
         """Survivors that the new world has no place for are spares like any other: their death is no failure of a round."""
         for node in sorted(node for node, member in job.ready.items() if member.survivor):
@@ -398,6 +407,7 @@ class JobStateMachine:
         if node not in job.excluded:
             cool_down_ms = job.settings.cool_down_ms or failures.NEWCOMER_COOL_DOWN_MS
             self.exclusions.add(job, node, why, cool_down_ms, failing=job.lasting_name(node))
+        self.trials.retry_without(job, node)
         self._save(job)
         self.drop(job, node, f"is excluded: {why}", failed=False)
 

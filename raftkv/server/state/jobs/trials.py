@@ -81,9 +81,9 @@ def stays_a_spare(job: Job, cause: Cause) -> bool:
 
 
 def _may_be_of_batches(job: Job, cause: Cause) -> bool:
-    """One rank may get the odd batch, and a collective of unequal tensors aborts any rank."""
+    """One rank may raise an exception at the odd batch, and a collective of unequal tensors aborts any rank."""
     has_other_batches = job.training_token == job.last_token and len(job.last.ranks) not in job.whole_batch_sizes
-    return has_other_batches or cause.evidence == Evidence.ABORT
+    return (has_other_batches and bool(job.same_error)) or cause.evidence == Evidence.ABORT
 
 
 def _has_hit_earlier_nodes(job: Job) -> bool:
@@ -134,6 +134,12 @@ class Trials:
         self._timers.disarm(_timer(job, failed))
         failed.timer = failed.fallback = 0
         job.trial_warning = ""
+
+    def retry_without(self, job: Job, node: str) -> None:
+        """Allows the sizes again whose suspect has been excluded, if they have tries left."""
+        for failed in job.failed_sizes.values():
+            if failed.suspect == node and failed.timer:
+                self.retry(job, failed.size)
 
     def clear(self, job: Job) -> None:
         """Forgets all sizes, because the job ends or gets another program."""

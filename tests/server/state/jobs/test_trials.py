@@ -27,11 +27,11 @@ def grown(**options):
     return grow(world_of("ab", [2], **options), "c")
 
 
-def fail(jobs, failing="abcdef", evidence=Evidence.ERROR, absent="", *, in_training=False):
+def fail(jobs, failing="abcdef", evidence=Evidence.ERROR, absent="", *, in_training=False, error="odd batch"):
     token = jobs.look().token
     if in_training:
         jobs.report("a", "TRAINING", trained_sizes=[2])
-    failure = {"failure": "odd batch", "error": "odd batch", "failed_at_ms": ROUND_START_MS + evidence * EVIDENCE_STEP_MS}
+    failure = {"failure": "odd batch", "error": error, "failed_at_ms": ROUND_START_MS + evidence * EVIDENCE_STEP_MS}
     for node in sorted(jobs.world(), key=lambda node: node not in failing):
         if node not in absent:
             jobs.join(node, after=token, **(failure if node in failing else {}))
@@ -145,6 +145,35 @@ def test_a_newcomer_that_fails_in_the_training_is_excluded_if_it_had_whole_batch
     for _ in range(2):
         fail(jobs, "c", in_training=True)
     assert (jobs.role("c"), jobs.look().world_size) == ("EXCLUDED", 1 + len(newcomers))
+
+
+def test_a_newcomer_that_is_killed_in_the_training_is_excluded():
+    jobs = grown()
+    assert [fail(jobs, "c", in_training=True, error="") for _ in range(2)] == [3, 2]
+    assert jobs.role("c") == "EXCLUDED"
+
+
+def with_a_broken_spare():
+    jobs = grow(world_of("ab", [2], [2, 4], low=2), "c")
+    assert [fail(jobs, "c", in_training=True) for _ in range(2)] == [3, 2]
+    jobs.report("a", "PROGRESS", step=1)
+    return jobs
+
+
+def test_a_spare_that_fails_at_the_next_size_too_is_excluded_and_frees_the_first():
+    jobs = grow(with_a_broken_spare(), "d").restarted()
+    assert [fail(jobs, "c", in_training=True) for _ in range(2)] == [4, 3]
+    assert (jobs.world(), timers_in_minutes(jobs)) == (list("abd"), [1])
+
+
+def test_a_spare_that_has_never_trained_does_not_fail_the_job_when_it_replaces_a_node():
+    jobs = with_a_broken_spare()
+    token = jobs.look().token
+    jobs.join("d")
+    jobs.leave("b")
+    jobs.join("a", after=token)
+    assert jobs.world() == ["a", "c"]
+    assert jobs.report("c", "FATAL").role == pb.EXCLUDED
 
 
 def test_a_failure_that_stays_with_the_last_rank_does_not_use_up_the_spares():
