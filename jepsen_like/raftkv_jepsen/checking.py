@@ -5,7 +5,7 @@ from dataclasses import replace
 
 from raftkv_jepsen.checkers import CHECKERS, CheckRequest
 from raftkv_jepsen.coverage import skipped_by
-from raftkv_jepsen.errors import HistoryError, JepsenError
+from raftkv_jepsen.errors import HistoryError, JepsenError, ModelError
 from raftkv_jepsen.formats import independent
 from raftkv_jepsen.history import History
 from raftkv_jepsen.verdict import Validity, Verdict
@@ -44,13 +44,18 @@ def _check(model: str, request: CheckRequest) -> tuple[History, Verdict]:
     skipped = skipped_by(model, history)
     try:
         verdict = CHECKERS[model](request)
+    except (HistoryError, ModelError) as error:
+        if place := _first_malformed(model, request):
+            raise type(error)(f"{place}: {error}") from error
+        raise
     except _MALFORMED as error:
-        raise HistoryError(f"{_first_malformed(model, request)} has a value of the wrong shape ({error!r:.200})") from error
+        place = _first_malformed(model, request) or str(request.log_file)
+        raise HistoryError(f"{place} has a value of the wrong shape ({error!r:.200})") from error
     return replace(history, skipped=[*history.skipped, *skipped]), verdict
 
 
 def _first_malformed(model: str, request: CheckRequest) -> str:
-    """Names the event that ends the shortest prefix on which the checker raises."""
+    """Names the event that ends the shortest prefix on which the checker raises; "" if the fault is in the log."""
     history = request.history
 
     def raises(length: int) -> bool:
@@ -61,9 +66,9 @@ def _first_malformed(model: str, request: CheckRequest) -> str:
         ]
         try:
             CHECKERS[model](replace(request, history=History(operations, events=history.events[:length])))
-        except _MALFORMED:
+        except (HistoryError, ModelError, *_MALFORMED):
             return True
         return False
 
     length = bisect_left(range(len(history.events)), 1, key=raises)
-    return history.place_of(length - 1) if length else str(request.log_file)
+    return history.place_of(length - 1) if length else ""

@@ -9,9 +9,10 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Any
 
-from raftkv_jepsen.errors import HistoryError, ModelError
-from raftkv_jepsen.history import LEADER, History, Operation
-from raftkv_jepsen.store import KINDS
+from raftkv_jepsen.checkers.training import NOTE_KINDS
+from raftkv_jepsen.errors import HistoryError, JepsenError, ModelError
+from raftkv_jepsen.history import LEADER, Event, History, Operation
+from raftkv_jepsen.store import KINDS, Row
 
 
 class Shape(StrEnum):
@@ -51,7 +52,7 @@ CLUSTER_MODELS = {
     "reads": Vocabulary({"range": Shape.OBJECT}),
     "watch": Vocabulary(messages=("watch",)),
     "lease": Vocabulary(
-        _returning(Shape.OBJECT, "lease_grant", "lease_keepalive", "lease_revoke", "lease_time_to_live"),
+        _returning(Shape.OBJECT, "lease_grant", "lease_keepalive", "lease_time_to_live") | {"lease_revoke": Shape.ANY},
         ("lease", "lease_disconnect"),
     ),
     "lock": Vocabulary(
@@ -76,7 +77,15 @@ _CONTEXT = frozenset({LEADER, "election"})
 """Messages that claim nothing."""
 _SIMULATOR_MARKS = frozenset({("cluster", LEADER), ("end", "watch")})
 """(process, f). The simulator also records operations that only its own checks know."""
-_NEED_RESPONSE = frozenset({"range", "lock", "unlock", "campaign", "proclaim", "resign", "protected_write", "join", "act"})
+_NEED_RESPONSE = frozenset(
+    {"range", "lock", "unlock", "campaign", "proclaim", "resign", "protected_write", "join", "act", "lease_time_to_live"}
+)
+_RANGE_FIELDS = frozenset({"error", "revision", "kvs", "count", "more"})
+_STORE_FIELDS = _RANGE_FIELDS | {"prev", "deleted", "succeeded", "responses", "id"}
+_NOT_RECORDED = "their response is not recorded"
+
+Reasons = Iterator[tuple[str, str]]
+"""The names of operations, of their parts and of messages, and why each is skipped; "" if it is checked."""
 
 
 def skipped_by(model: str, history: History) -> list[str]:
@@ -86,7 +95,10 @@ def skipped_by(model: str, history: History) -> list[str]:
         ModelError: the history is not one for this model.
         HistoryError: a response has the wrong shape.
     """
-    reasons = Counter(_reasons(model, history))
+    try:
+        reasons = Counter(_reasons(model, history))
+    except JepsenError as error:
+        raise type(error)(f"{error}{_advice(model, history)}") from error
     lines = [f"{count} of {name}: {reason}" for (name, reason), count in reasons.items() if reason]
     if len(lines) == len(reasons):
         skipped = "".join(f"; skipped {each}" for each in [*lines, *history.skipped][:1])
@@ -94,26 +106,28 @@ def skipped_by(model: str, history: History) -> list[str]:
     return lines
 
 
-def _reasons(model: str, history: History) -> Iterator[tuple[str, str]]:
-    """Yields the name of each operation and message, and why it is skipped; "" if it is checked."""
+def _reasons(model: str, history: History) -> Reasons:
     own = VOCABULARIES[model]
     messages = [event for event in history.events if event.type == "receive"]
     is_simulated = any((event.process, event.f) in _SIMULATOR_MARKS for event in messages)
     for operation in history.operations:
-        if (shape := own.operations.get(operation.f)) is not None:
-            if not shape.allows(operation.outcome):
-                place = history.place_of(operation.end or 0)
-                raise HistoryError(f"{place}: the response must be {shape}: {operation!s:.200}{_advice(model, history)}")
-            yield operation.f, _exception(model, operation)
-            continue
-        others = [name for name, each in CLUSTER_MODELS.items() if operation.f in each.operations]
-        if model not in CLUSTER_MODELS or not (others or is_simulated):
-            place = history.place_of(operation.call)
-            raise ModelError(f"{place}: model {model} does not support {operation!s:.200}{_advice(model, history)}")
-        yield operation.f, _left_to(others)
+        if operation.end is not None and (completed := history.events[operation.end].f) != operation.f:
+            raise HistoryError(f"{history.place_of(operation.end)}: {completed!r:.60} completes {operation!s:.200}")
+        if operation.f not in own.operations:
+            others = [name for name, each in CLUSTER_MODELS.items() if operation.f in each.operations]
+            if model not in CLUSTER_MODELS or not (others or is_simulated):
+                raise ModelError(f"{history.place_of(operation.call)}: model {model} does not support {operation!s:.200}")
+            yield operation.f, _left_to(others)
+        elif operation.end is None:
+            yield operation.f, ""
+        else:
+            try:
+                yield from _of_operation(model, operation)
+            except HistoryError as error:
+                raise HistoryError(f"{history.place_of(operation.end)}: {error}: {operation!s:.200}") from error
     for event in messages:
         if event.f in own.messages:
-            yield event.f, "they lack their time" if model == "lease" and event.time is None else ""
+            yield from _of_message(model, event)
         elif event.f not in _CONTEXT:
             yield event.f, _left_to([name for name, each in CLUSTER_MODELS.items() if event.f in each.messages])
 
@@ -122,20 +136,80 @@ def _left_to(models: list[str]) -> str:
     return f"model {models[0]} checks them" if models else "no model checks them"
 
 
+def _of_operation(model: str, operation: Operation) -> Reasons:
+    """For a completed operation that the model knows. Raises HistoryError."""
+    shape = VOCABULARIES[model].operations[operation.f]
+    if not shape.allows(operation.outcome):
+        raise HistoryError(f"the response must be {shape}")
+    reason = _exception(model, operation)
+    yield operation.f, reason
+    if reason:
+        return
+    if model in {"etcd", "reads"}:
+        yield from _of_store_response(model, operation.outcome)
+        yield from _of_steps(operation.argument)
+    elif model == "list-append" and operation.outcome is None:
+        yield from (("read in txn", _NOT_RECORDED) for step in _items(operation.argument) if _items(step)[2:] == (None,))
+
+
 def _exception(model: str, operation: Operation) -> str:
     """Returns why a model skips an operation that it knows; "" if it does not."""
-    if operation.f in _NEED_RESPONSE and operation.end is not None and operation.outcome is None:
-        return "their response is not recorded"
-    if model == "etcd" and operation.f == "range" and _is_object(operation.argument):
-        request = dict(operation.argument)
+    if operation.f in _NEED_RESPONSE and operation.outcome in {None, ()}:
+        return _NOT_RECORDED
+    if model == "reads" and _fields(operation.outcome).get("error") is not None:
+        return "their response is an error"
+    if model == "etcd" and operation.f == "range":
+        request = _fields(operation.argument)
         if request.get("serializable") or request.get("max_staleness_s") is not None or request.get("revision"):
             return "they read an earlier state, which model reads checks"
     return ""
 
 
+def _of_store_response(model: str, response: Any) -> Reasons:
+    """Model etcd compares every field, so it refuses an unknown one. Raises HistoryError."""
+    fields = {name: value for name, value in _fields(response).items() if value is not None}
+    if any(len(_items(row)) != len(Row._fields) or _is_object(row) for row in _items(fields.get("kvs"))):
+        raise HistoryError(f"each of kvs must be [{', '.join(Row._fields)}]")
+    if model == "reads":
+        yield from ((f"the field {name}", _left_to([])) for name in sorted(fields.keys() - _RANGE_FIELDS))
+    elif unknown := fields.keys() - _STORE_FIELDS:
+        raise HistoryError(f"no response has the field {min(unknown)!r:.60}")
+    for inner in _items(fields.get("responses")):
+        yield from _of_store_response(model, inner)
+
+
+def _of_steps(request: Any) -> Reasons:
+    fields = _fields(request)
+    for step in (*_items(fields.get("success")), *_items(fields.get("failure"))):
+        match step:
+            case ("range", inner) if _fields(inner).get("revision"):
+                yield "range in txn", "they read an earlier state, which no model checks there"
+            case ("txn", inner):
+                yield from _of_steps(inner)
+
+
+def _of_message(model: str, event: Event) -> Reasons:
+    fields = _fields(event.value)
+    if model == "lease" and event.time is None:
+        yield event.f, "they lack their time"
+    elif model == "training" and "what" in fields and fields["what"] not in NOTE_KINDS:
+        yield f"training {fields['what']!r:.60}", _left_to([])
+    elif model != "watch" or fields.get("kind") != "final":  # that only marks the end of the run
+        yield event.f, ""
+
+
 def _advice(model: str, history: History) -> str:
     fitting = [name for name in VOCABULARIES if name != model and _fits(name, history)]
+    if not fitting and model not in CLUSTER_MODELS:
+        fitting = [name for name in CLUSTER_MODELS if _checks_a_part(name, history)]
     return f"; try --model {' or '.join(fitting)}" if fitting else ""
+
+
+def _checks_a_part(model: str, history: History) -> bool:
+    try:
+        return "" in {reason for _, reason in _reasons(model, history)}
+    except JepsenError:
+        return False
 
 
 def _fits(model: str, history: History) -> bool:
@@ -148,6 +222,15 @@ def _fits(model: str, history: History) -> bool:
         and _is_object(each.argument) == (model in CLUSTER_MODELS)
         for each in history.operations
     )
+
+
+def _fields(value: Any) -> dict[str, Any]:
+    """Like `_items`, empty for a value of another shape, which the checker refuses."""
+    return dict(value) if _is_object(value) else {}
+
+
+def _items(value: Any) -> tuple[Any, ...]:
+    return value if isinstance(value, tuple) else ()
 
 
 def _is_object(value: Any) -> bool:

@@ -39,7 +39,7 @@ table { border-collapse: collapse; } td, th { padding: .15rem .9rem .15rem 0; te
 .line { overflow: auto; max-height: 62vh; border: 1px solid var(--line); border-radius: .4rem; font-size: 11px; }
 .lanes { position: sticky; top: 0; z-index: 2; background: var(--paper); border-bottom: 1px solid var(--soft); }
 .lane { position: relative; height: 20px; line-height: 20px; white-space: nowrap; } .rows { display: flex; position: relative; }
-.guilty { position: absolute; max-width: 270px; padding: 0 4px; border: 1px solid var(--bad); border-radius: 3px;
+.guilty { flex: none; align-self: start; max-width: 270px; padding: 0 4px; border: 1px solid var(--bad); border-radius: 3px;
   background: var(--paper); overflow-wrap: anywhere; }
 .lane div { position: absolute; top: 1px; bottom: 1px; border-left: 1px solid var(--soft); overflow: clip; }
 .lane span { position: sticky; left: 150px; padding: 0 4px; } .leader { background: #2da44e44; } div.fault { background: var(--fault); }
@@ -58,6 +58,8 @@ const line = document.querySelector(".line"), box = line.getBoundingClientRect()
 const failure = document.getElementById("failure").getBoundingClientRect();
 const bar = (document.querySelector(".focus") || line).getBoundingClientRect();
 line.scrollTo(failure.left - box.left - box.width * 0.7, bar.top - box.top - box.height * 0.7);
+const label = document.querySelector(".guilty")?.getBoundingClientRect();
+if (label) line.scrollBy(0, Math.max(0, label.bottom + 3 - box.top - line.clientHeight));
 </script>"""
 
 
@@ -103,6 +105,7 @@ def render(title: str, history: History, verdict: Verdict, at_s: float | None = 
             *_time_line(operations, history, verdict, failure),
             _omission_note(len(operations), len(everything)),
             _findings(verdict),
+            _skipped(history),
             _prefix(verdict),
             _figures(verdict),
             "</body></html>\n",
@@ -170,6 +173,13 @@ def _findings(verdict: Verdict) -> str:
     return f"<h2>Findings</h2><ul>{items}</ul>" + (f'<p class="soft">and {more} more</p>' if more > 0 else "")
 
 
+def _skipped(history: History) -> str:
+    items = history.skipped[:MAX_LISTED]
+    if len(history.skipped) > MAX_LISTED:
+        items.append(f"and {len(history.skipped) - MAX_LISTED} more")
+    return f"<h2>Skipped</h2><ul>{''.join(f'<li>{escape(each)}</li>' for each in items)}</ul>" if items else ""
+
+
 def _time_line(operations: list[Operation], history: History, verdict: Verdict, failure: Failure) -> Iterator[str]:
     places = {place for each in operations for place in (each.call, each.end)} | {failure.place}
     scale = TimeScale(sorted(place for place in places if place is not None))
@@ -197,7 +207,7 @@ def _time_line(operations: list[Operation], history: History, verdict: Verdict, 
         yield f'<line id="failure" x1="{scale.x(failure.place)}" x2="{scale.x(failure.place)}" y1="0" y2="{height}"/>'
     yield "</svg>"
     for guilty in failure.operations[-1:]:  # its bar may be too short for its label
-        position = f"left:{scale.x(failure.place) + 6}px;top:{ROW * rows[guilty.process] + 3}px"
+        position = f"margin:{ROW * rows[guilty.process] + 3}px 0 3px {scale.x(failure.place) + 6 - width}px"
         yield f'<div class="guilty" style="{position}">{escape(_label(guilty))}</div>'
     yield "</div></div>" + ("" if failure.place is None else OPEN_AT_FAILURE)
 

@@ -348,7 +348,7 @@ def matches(expected: Response, recorded: Any) -> bool:
     if recorded is None:
         return "error" not in expected
     response = dict(recorded)
-    if ("error" in response) != ("error" in expected):
+    if (response.get("error") is not None) != ("error" in expected):
         return False
     return all(_matches(name, expected.get(name), value) for name, value in response.items())
 

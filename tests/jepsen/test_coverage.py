@@ -2,6 +2,7 @@
 
 import json
 import re
+from itertools import count
 from pathlib import Path
 from random import Random
 
@@ -9,6 +10,7 @@ import pytest
 
 from raftkv_jepsen.checkers import CHECKERS
 from raftkv_jepsen.command import run
+from raftkv_jepsen.coverage import VOCABULARIES
 
 EXAMPLES = Path(__file__).parents[2] / "examples/histories"
 each_model = pytest.mark.parametrize("model", CHECKERS)
@@ -73,14 +75,16 @@ def misshapen(value, random):
 
 
 @each_model
-def test_a_value_of_any_shape_gets_a_verdict_or_one_line(check, model):
+def test_a_value_of_any_shape_gets_a_verdict_or_its_line(check, model):
     random = Random(model)
     for _ in range(60):
         history = example(model, "good")
         event = random.choice(history)
         event["value"] = misshapen(event["value"], random)
         code, output = check(model, history)
-        assert re.fullmatch(r"Error: .*\n", output) or output.startswith(("ok", "violation", "unknown")[code])
+        assert re.fullmatch(r"Error: (line \d|.*nothing to check).*\n", output) or output.startswith(
+            ("ok", "violation", "unknown")[code]
+        )
 
 
 @pytest.mark.parametrize("response", ["OK", {"revision": "two"}, {"responses": 3}])
@@ -138,3 +142,78 @@ def test_transactions_need_no_name(check):
     assert check("list-append", edn(("", "[[:r :x nil]]", "[[:r :x [1]]]")))[0] == 1
     nameless = [{name: value for name, value in each.items() if name != "f"} for each in example("list-append", "bad")]
     assert check("list-append", json.dumps(nameless))[0] == 1
+
+
+def calls(*operations, **fields):
+    return [
+        {"type": kind, "process": 1, "f": f, "value": value, "time": 0, **fields}
+        for f, *values in operations
+        for kind, value in zip(("invoke", "ok"), values, strict=False)
+    ]
+
+
+def edited(model, old, new):
+    return json.dumps(example(model, "bad")).replace(old, new)
+
+
+PUT = ("put", {"key": "a", "value": "1"}, {"revision": 2})
+INVENTED = {"revision": 2, "kvs": [["a", "invented", 2, 2, 1, 0]]}
+PAST_READ = {"success": [["range", {"key": "a", "revision": 1}]]}
+PAIRS = (("write", [1, 1], None), ("write", [2, 2], None))
+JOIN = example("rendezvous", "good")[:2]
+
+
+@pytest.mark.parametrize(
+    ("model", "history", "code", "text"),
+    [
+        ("cas-register", json.dumps(calls(("write", 1, 1), ("cas", [1, 2], False), index=0)), 1, ""),
+        ("register", edn(*WRITES, ("read", "[nil nil]", "[:x 1]")), 2, "--independent"),
+        ("register", edn(*WRITES, ("read", "[:x nil]", "[:y 1]")), 1, ""),
+        ("register", edn(*WRITES, ("read", "[:x nil]", "1")), 0, ""),
+        ("register", calls(*PAIRS, ("read", [1, None], [1, 1])), 0, ""),
+        ("register", calls(*PAIRS, ("read", None, [1, 1])), 1, ""),
+        ("register", edn(("write", "{:a 1 :b 2}", "nil"), ("read", "nil", "{:b 2 :a 1}")), 0, ""),
+        ("register", example("reads", "good") + JOIN, 2, "try --model reads or rendezvous"),
+        ("reads", calls(("range", {"key": "a"}, INVENTED | {"error": None})), 1, ""),
+        ("reads", calls(("range", {"key": "a"}, {"revision": 2, "value": "x"})), 0, "skipped: 1 of the field value"),
+        ("reads", calls(("range", {"key": "a"}, {"error": "compacted"})), 2, "nothing to check"),
+        ("etcd", calls(PUT, ("range", {"key": "a"}, [])), 0, "skipped: 1 of range"),
+        ("etcd", calls(PUT, ("txn", PAST_READ, {"responses": [INVENTED]})), 0, "skipped: 1 of range in txn"),
+        ("etcd", calls((*PUT[:2], {"revision": 2, "error": None})), 0, ""),
+        ("etcd", calls((*PUT[:2], {"header": {"revision": "2"}})), 2, "line 2"),
+        ("etcd", calls(PUT, ("range", {"key": "a"}, {"kvs": [{"key": "a"}]})), 2, "line 4"),
+        ("lease", calls(("lease_revoke", {"id": 7}, True), ("lease_time_to_live", {"id": 7}, None)), 0, "skipped: 1 of"),
+        ("list-append", calls(("txn", [["append", "x", 1], ["r", "x", None]], None)), 0, "skipped: 1 of read in txn"),
+        ("lock", calls(*(("protected_write", {"resource": "r", "token": n}, 1) for n in (3, 1))), 1, "old token"),
+        ("rendezvous", [JOIN[0], JOIN[1] | {"value": {"a": 1}}], 2, "line 2"),
+        ("training", edited("training", '"stop"', '"stopped"'), 0, "skipped: 2 of training 'stopped'"),
+        ("watch", [{"type": "receive", "process": 1, "f": "watch", "value": {"kind": "final", "revision": 2}}], 2, "nothing"),
+    ],
+    ids=count(),
+)
+def test_an_unusual_form_gets_the_right_verdict_or_is_named(check, model, history, code, text):
+    found, output = check(model, history)
+    assert (found, text in output) == (code, True), output
+
+
+def test_the_page_names_what_is_skipped(check, tmp_path):
+    check("etcd", example("etcd", "good") + JOIN, "--html", str(tmp_path / "page"))
+    assert "1 of join" in (tmp_path / "page").read_text()
+
+
+@each_model
+def test_an_ok_names_all_that_was_mixed_into_a_good_history_or_renamed(check, model):
+    random = Random(model)
+    own = {*VOCABULARIES[model].operations, *VOCABULARIES[model].messages}
+    for _ in range(40):
+        history = example(model, "good")
+        for other in random.sample(sorted(CHECKERS), random.randrange(3)):
+            place = random.randint(0, len(history))
+            foreign = example(other, random.choice(["good", "bad"]))
+            history[place:place] = [each | {"process": f"{other} {each['process']}"} for each in foreign]
+        place = random.randrange(len(history))
+        for each in history[place : place + random.randrange(3)]:
+            each["f"] = "renamed"
+        code, output = check(model, history)
+        unaccounted = {each["f"] for each in history} - own - set(re.findall(r"skipped: \d+ of (\w+)", output))
+        assert code or not unaccounted, history

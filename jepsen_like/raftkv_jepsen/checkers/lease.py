@@ -124,7 +124,7 @@ def _record(lease: LeaseRecords, operation: Operation) -> None:
     if answered is None:
         raise HistoryError(f"{operation}: leases need a time on every event")
     response = _fields(operation.outcome)
-    if "error" in response:
+    if response.get("error") is not None or (operation.f == QUERY and not response):
         return
     ttl = float(response.get("ttl", _fields(operation.argument).get("ttl", 0)))
     if operation.f == QUERY or ttl <= 0:

@@ -88,7 +88,7 @@ def check_locks(operations: Sequence[Operation], events: Iterable[Event], replay
 
 
 def _succeeded(operation: Operation) -> bool:
-    return operation.end is not None and isinstance(operation.outcome, tuple) and "error" not in dict(operation.outcome)
+    return operation.end is not None and isinstance(operation.outcome, tuple) and dict(operation.outcome).get("error") is None
 
 
 def _ownership(operation: Operation, replay: Replay) -> Ownership:
@@ -174,7 +174,7 @@ def _check_fencing(writes: list[Operation]) -> list[Finding]:
 
 
 def _calls_and_ends(writes: list[Operation]) -> list[tuple[int, bool, Operation]]:
-    accepted = [write for write in writes if write.end is not None and write.outcome is True]
+    accepted = [write for write in writes if write.end is not None and isinstance(write.outcome, int) and write.outcome]
     marks = [(write.call, True, write) for write in accepted]
     marks += [(write.end or 0, False, write) for write in accepted]
     return sorted(marks, key=lambda mark: mark[0])

@@ -70,7 +70,7 @@ def check_reads(operations: Sequence[Operation], replay: Replay) -> Verdict:
         request = parse_request(operation.f, operation.argument)
         assert isinstance(request, Range)
         response = dict(operation.outcome or ())
-        if "error" not in response:
+        if response.get("error") is None:
             counts[_kind(request)] += 1
             findings.extend(_check(operation, request, response, replay, acknowledged))
     return judged(findings, counts)

@@ -33,7 +33,8 @@ def check_rendezvous(operations: Sequence[Operation]) -> Verdict:
             rounds += len({dict(each.outcome)["round"] for each in joins})
             findings += _worlds(job, joins)
             findings += _order(job, joins)
-            findings += _late_acts(job, joins, [each for each in members if each.f == "act" and each.outcome is True])
+            accepted = [each for each in members if each.f == "act" and isinstance(each.outcome, int) and each.outcome]
+            findings += _late_acts(job, joins, accepted)
     except (KeyError, TypeError, ValueError) as error:
         raise HistoryError(f"missing or invalid field of a rendezvous operation: {error}") from error
     counts = {"jobs": len(jobs), "rounds": rounds, "operations": sum(map(len, jobs.values()))}

@@ -25,6 +25,7 @@ from raftkv_jepsen.errors import HistoryError
 from raftkv_jepsen.history import Event, Operation, message_at
 from raftkv_jepsen.verdict import Finding, Verdict, judged
 
+NOTE_KINDS = ("step", "answer", "agreed", "stop", "finish", "saved", "succeeded", "disturbed", "discard", "latest", "restore")
 Done = dict[str, dict[tuple[str, int], int]]
 """By kind of event: the highest step of each worker."""
 Notes = Sequence[tuple[Any, dict[str, Any]]]

@@ -9,13 +9,13 @@ from raftkv_jepsen.history import History, Operation
 
 
 def is_possible(history: History) -> bool:
-    """Never in raftkv's format, which has a field for the key."""
-    return history.format in jepsen.FORMATS and all(map(_has_key, history.operations))
+    """In raftkv's format, which has a field for the key, they must be certain."""
+    return (history.format in jepsen.FORMATS or is_certain(history)) and all(map(_has_key, history.operations))
 
 
 def is_certain(history: History) -> bool:
     """For a history in which they are possible. Only with them is a read invoked with `[key nil]`."""
-    return any(each.f == "read" and _is_pair(each.argument) and each.argument[1] is None for each in history.operations)
+    return any(map(_is_read_of_key, history.operations))
 
 
 def split(history: History) -> History:
@@ -26,9 +26,16 @@ def split(history: History) -> History:
     return jepsen.without_nil_reads(replace(history, operations=list(map(_with_key, history.operations))))
 
 
+def _is_read_of_key(operation: Operation) -> bool:
+    argument = operation.argument
+    return operation.f == "read" and _is_pair(argument) and argument[0] is not None and argument[1] is None
+
+
 def _has_key(operation: Operation) -> bool:
     if operation.key is not None:
         return False
+    if _is_read_of_key(operation):
+        return not _is_pair(operation.outcome) or operation.outcome[0] == operation.argument[0]
     if operation.f == "read":
         return operation.end is None or _is_pair(operation.outcome)
     if operation.f == "cas":

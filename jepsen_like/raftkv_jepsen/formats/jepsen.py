@@ -147,7 +147,7 @@ def _plain(value: Any) -> Any:
     if isinstance(value, frozenset):
         return frozenset(_plain(item) for item in value)
     if isinstance(value, Mapping):
-        return tuple((_plain(name), _plain(item)) for name, item in value.items())
+        return tuple(sorted(((_plain(name), _plain(item)) for name, item in value.items()), key=lambda each: str(each[0])))
     return value
 
 
@@ -157,7 +157,8 @@ def _history(name: str, events: Iterable[tuple[str, Event]], skipped: list[str])
     history.format, history.skipped, history.places = name, skipped, [place for place, _ in kept]
     if name != CONSOLE_LOG:
         history.operations = [
-            replace(each, outcome=True) if each.f == "cas" and each.end is not None else each for each in history.operations
+            replace(each, outcome=each.outcome is not False) if each.f == "cas" and each.end is not None else each
+            for each in history.operations
         ]
     return without_nil_reads(history)
 

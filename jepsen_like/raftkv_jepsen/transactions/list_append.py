@@ -67,7 +67,7 @@ def _steps(value: Any, what: object) -> list[Step]:
 def _txn(operation: Operation) -> ListTxn:
     known = operation.end is not None and operation.outcome is not None
     steps = _steps(operation.outcome if known else operation.argument, operation)
-    txn = ListTxn(operation, steps)
+    txn = ListTxn(operation, [step for step in steps if known or step[0] == APPEND])
     for kind, key, operand in steps:
         if kind == APPEND:
             txn.appended.setdefault(key, []).append(operand)
