@@ -72,7 +72,9 @@ def count_error(job: Job, member: JobNode, error: str, *, on_all_workers: bool) 
     """
     if job.cause is None or job.cause.kind != WORKER_FAILED or member.error_token == job.last_token:
         return False
-    same = job.same_error or {"text": error, "nodes": 0, "all_workers": True}
+    same = job.same_error
+    if not same or (member.node == job.cause.node and error != same["text"]):  # its peers may have reported first
+        same = {"text": error, "nodes": 0, "all_workers": True}
     if not error or error != same["text"] or member.node not in job.last.ranks:
         return False
     member.error_token = job.last_token

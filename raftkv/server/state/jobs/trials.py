@@ -65,7 +65,7 @@ def suspect_of(job: Job, cause: Cause, *, is_newcomer: bool) -> str:
     if cause.evidence == Evidence.LOST_PEER:
         return ""
     size = len(job.last.ranks)
-    if job.same_error.get("nodes", 0) > 1:
+    if _has_raised(job, cause.node) and job.same_error.get("nodes", 0) > 1:
         is_suspect = is_newcomer and not _may_be_of_batches(job, cause) and not _has_hit_earlier_nodes(job)
     elif is_newcomer:
         is_suspect = not _may_be_of_batches(job, cause) or size not in job.failed_sizes or follows_node(job, cause.node)
@@ -83,7 +83,11 @@ def stays_a_spare(job: Job, cause: Cause) -> bool:
 def _may_be_of_batches(job: Job, cause: Cause) -> bool:
     """One rank may raise an exception at the odd batch, and a collective of unequal tensors aborts any rank."""
     has_other_batches = job.training_token == job.last_token and len(job.last.ranks) not in job.whole_batch_sizes
-    return (has_other_batches and bool(job.same_error)) or cause.evidence == Evidence.ABORT
+    return (has_other_batches and _has_raised(job, cause.node)) or cause.evidence == Evidence.ABORT
+
+
+def _has_raised(job: Job, node: str) -> bool:
+    return node in job.members and job.members[node].error_token == job.last_token
 
 
 def _has_hit_earlier_nodes(job: Job) -> bool:
@@ -96,7 +100,7 @@ def follows_node(job: Job, suspect: str) -> bool:
     earlier = job.failed_sizes.get(len(job.last.ranks))
     if earlier is None or earlier.suspect not in job.members:
         return False
-    return earlier.suspect == suspect or job.members[earlier.suspect].error_token == job.last_token
+    return earlier.suspect == suspect or _has_raised(job, earlier.suspect)
 
 
 class Trials:

@@ -153,6 +153,19 @@ def test_a_newcomer_that_is_killed_in_the_training_is_excluded():
     assert jobs.role("c") == "EXCLUDED"
 
 
+@pytest.mark.parametrize("order", ["abc", "cab"])
+@pytest.mark.parametrize(("error", "role"), [("", "EXCLUDED"), ("odd batch", "SPARE")])
+def test_what_the_peers_were_handling_does_not_change_the_verdict(order, error, role):
+    jobs = grown()
+    handling = {"error": "GeneratorExit", "failed_at_ms": ROUND_START_MS + Evidence.OTHER_HANDLER * EVIDENCE_STEP_MS}
+    failures = {"a": handling, "b": handling, "c": {"error": error, "failed_at_ms": ROUND_START_MS}}
+    for _ in range(2):
+        token = jobs.report("a", "TRAINING", trained_sizes=[2]).token
+        for node in order:
+            jobs.join(node, after=token, failure="failed", **failures[node])
+    assert jobs.role("c") == role
+
+
 def with_a_broken_spare():
     jobs = grow(world_of("ab", [2], [2, 4], low=2), "c")
     assert [fail(jobs, "c", in_training=True) for _ in range(2)] == [3, 2]
