@@ -77,6 +77,8 @@ class JobHeartbeats:
         """When the world formed, as far as this leader knows."""
         self.started = False
         """Whether a worker has got through its start-up."""
+        self.left_at: float | None = None
+        """Set while that is only known from workers that have left their loops without a step: when the first one did."""
         self.highest_step = 0
         self.stepped_at = now
         """When a worker first reported that step."""
@@ -132,6 +134,10 @@ class JobHeartbeats:
         else:
             self._restoring.discard(key)
         if worker.step or worker.section in {STEP, UNWATCHED}:
+            if worker.step or worker.section == STEP:
+                self.left_at = None
+            elif not self.started:
+                self.left_at = now
             self.started = True
             if worker.step > self.highest_step:
                 self.highest_step, self.stepped_at = worker.step, now

@@ -7,6 +7,9 @@ from raftkv.server.state.jobs import Job
 from raftkv.server.stragglers import goodput
 from raftkv.server.stragglers.job import JobHeartbeats
 
+EXIT_S = 30.0
+"""A worker that an exception has thrown out of its loop ends its world within this time."""
+
 
 class JobProgress:
     """Follows a job from world to world. `now` is always the leader's monotonic time."""
@@ -27,7 +30,7 @@ class JobProgress:
         heartbeats, spans = self.heartbeats, self.goodput.spans
         if heartbeats.workers and not self.goodput.started_token and spans and spans[-1].activity == Goodput.WORKING:
             self._switch(Goodput.STARTUP, now - heartbeats.began_at + 1)  # only now is it known that this job reports steps
-        if heartbeats.started:
+        if heartbeats.started and not self._may_be_failing(now):
             self.goodput.started_token = job.token
         if (activity := self._activity()) is not None and not (spans and spans[-1].activity == activity):
             self._switch(activity, 0.0)
@@ -43,6 +46,12 @@ class JobProgress:
         steps.lost_seconds, steps.failures = sum(lost.values()), self.job.restarts
         steps.observed_seconds = steps.working_seconds + steps.lost_seconds
         return steps
+
+    def _may_be_failing(self, now: float) -> bool:
+        """`started_token` vouches for the newcomers of a world. But if one fails in the first step, all workers leave their loops."""
+        left_at = self.heartbeats.left_at
+        may_have_newcomers = bool(self.goodput.started_token) and len(self.job.members) > self.job.min_nodes
+        return may_have_newcomers and left_at is not None and now < left_at + EXIT_S
 
     def _end_world(self, now: float) -> None:
         ended, spans = self.heartbeats, self.goodput.spans
