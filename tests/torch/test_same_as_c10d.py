@@ -200,7 +200,7 @@ def failure_during_the_final_save(on):
 
 @situation("0/2 exit 1; 1/2 exit 0", ours="0/2 0/2 exit 0; 1/2 1/2 exit 0", row="a node restarts after another has finished")
 def failure_after_another_node_has_finished(on):
-    conf = "join_timeout=8" if on.backend == C10D else ""
+    conf = "join_timeout=25" if on.backend == C10D else ""  # also limits the first round, which is slow on a busy machine
     on.start("a", "--nnodes=2 --max-restarts=1", "await 1b.ran; if once; then sleep 2; exit 3; fi", conf=conf)
     on.start("b", "--nnodes=2 --max-restarts=1")
 
