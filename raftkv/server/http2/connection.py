@@ -427,11 +427,11 @@ class ServerConnection:
         window = self.outbox.initial_window
         for setting, value in frames.parse_settings(payload):
             self._apply_setting(setting, value)
+        self.outbox.reply(frames.SETTINGS_ACK)  # before any data: clients enforce their old settings until they have read it
         if self.outbox.initial_window != window:  # once, though a frame may repeat the setting thousands of times
             self._resize_windows(self.outbox.initial_window - window)
         self._required_type = None
         self.ready = True
-        self.outbox.reply(frames.SETTINGS_ACK)
 
     def _apply_setting(self, setting: int, value: int) -> None:
         """Section 6.5.2. Unknown settings are ignored."""

@@ -124,6 +124,22 @@ def test_6_9_2_a_smaller_initial_window_can_make_a_window_negative() -> None:
     assert [len(frame.payload) for frame in wire.send(frames.window_update(1, 9005))] == [5]
 
 
+@pytest.mark.parametrize("seed", range(10))
+def test_6_5_3_settings_that_change_during_a_response_apply_from_their_acknowledgement(seed):
+    """The core of gRPC adapts the window to the bandwidth. Like h2, it rejects data that uses a larger one before the acknowledgement."""
+    rng, pair = random.Random(seed), Pair()
+    pair.client.increment_flow_control_window(1 << 20)
+    stream_id = pair.open(end_stream=True)
+    content = rng.randbytes(500_000)
+    pair.wire.connection.outbox.respond(pair.wire.stream(stream_id), ANSWER, content, TRAILERS)
+    pair.turn()
+    while not pair.seen(h2.events.StreamEnded):
+        pair.client.update_settings({SettingId.INITIAL_WINDOW_SIZE: rng.randrange(150_000)})
+        pair.client.increment_flow_control_window(30_000, stream_id)
+        pair.turn()
+    assert pair.content(stream_id) == content
+
+
 def test_6_5_2_frames_are_as_large_as_the_clients_max_frame_size() -> None:
     wire = Wire()
     wire.send(
