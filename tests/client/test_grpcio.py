@@ -243,6 +243,7 @@ async def leave_a_call():
 with BlockingClient({endpoint!r}, transport="grpcio") as client:
     client.get({prefix!r})
     loop = asyncio.new_event_loop()
+    loop.set_exception_handler(lambda *_: None)  # grpcio also wakes the program's own loop in vain
     channel = loop.run_until_complete(leave_a_call())
     waiting = loop.create_task(channel.wait_for_state_change(grpc.ChannelConnectivity.READY))
     loop.run_until_complete(asyncio.sleep(0))
