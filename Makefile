@@ -130,8 +130,10 @@ types-frameworks: $(TORCH_VENV)/.frameworks  # every attribute, function and arg
 test-torchft: $(TORCH_VENV)/.frameworks  # torchft's own client and Manager
 	$(TORCH_PYTEST) --suite torchft $(TESTS)
 
+# These tests fork their workers from a process that uses grpcio, whose fork handlers may crash a child.
+FRAMEWORKS_PYTEST = GRPC_ENABLE_FORK_SUPPORT=0 $(TORCH_PYTEST) --suite frameworks
 test-frameworks: $(TORCH_VENV)/.frameworks  # Hugging Face's Trainer, Lightning and torch.distributed.checkpoint through a job's faults
-	$(TORCH_PYTEST) --suite frameworks $(TESTS)
+	$(FRAMEWORKS_PYTEST) $(TESTS)
 
 test-jax: $(TORCH_VENV)/.frameworks  # processes of JAX that find each other through the cluster
 	$(TORCH_PYTEST) --suite jax $(TESTS)
@@ -140,7 +142,7 @@ OLDEST_TORCH ?= .venv-oldest-torch
 test-oldest-torch: TORCH_VENV = $(OLDEST_TORCH)
 test-oldest-torch: $(OLDEST_TORCH)/.done  # the same tests on the oldest supported torch, transformers and Lightning; needs micromamba, for conda-forge's small CPU build of torch
 	$(TORCH_PYTEST) --suite torch $(TESTS)
-	$(TORCH_PYTEST) --suite frameworks $(TESTS)
+	$(FRAMEWORKS_PYTEST) $(TESTS)
 
 $(OLDEST_TORCH)/.done: $(VENV)/.dev
 	rm -rf $(OLDEST_TORCH)
