@@ -19,7 +19,7 @@ from raftkv.errors import Code, DeadlineExceededError, RequestError, StoppedErro
 from raftkv.server.gateway.body import JsonStream, send_continue, whole_body
 from raftkv.server.gateway.headers import check_origin, metadata, timeout_s
 from raftkv.server.gateway.json_text import JsonError
-from raftkv.server.gateway.response_stream import GatewayResponseStream
+from raftkv.server.gateway.response_stream import GatewayResponseStream, drop_frames
 from raftkv.server.gateway.responses import (
     CORS,
     SlowClientError,
@@ -85,15 +85,15 @@ class GatewayCall:
         try:
             return Code.OK, await self._call()
         except RequestError as error:
-            return error.code, await self._fail(error.with_traceback(None))  # its frames refer to the error itself
-        except asyncio.CancelledError as error:
-            error.with_traceback(None)  # a TaskGroup's frame refers to the error
+            return error.code, await self._fail(drop_frames(error))
+        except asyncio.CancelledError:
             task = asyncio.current_task()
             if not self._dependencies.stopping() or task is None or self._request.transport is None:
                 raise
             task.uncancel()
             return Code.UNAVAILABLE, await self._fail(StoppedError())
-        except ConnectionError:
+        except ConnectionError as error:
+            drop_frames(error)
             raise  # the client has disconnected
         except Exception as error:  # noqa: BLE001 - a bug in a handler fails its call only
             self._crashed(error)
@@ -150,7 +150,10 @@ class GatewayCall:
                     await self._send_line(f'{{"result":{await self._to_json(message)}}}\n')
                 handling.cancel()
         except BaseExceptionGroup as group:
-            raise group.exceptions[0] from None
+            raise drop_frames(group).exceptions[0] from None
+        except asyncio.CancelledError as error:
+            drop_frames(error)
+            raise
         finally:
             response_stream.on_drained = None  # the handler refers to the stream
         return await self._finish()

@@ -4,12 +4,14 @@ import asyncio
 from collections import deque
 from collections.abc import AsyncIterator, Callable
 from contextlib import aclosing, nullcontext
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 from google.protobuf.message import Message
 
-from raftkv.errors import UnavailableError
+from raftkv.errors import RequestError, UnavailableError
 from raftkv.server.rpc.method import RpcResponse
+
+E = TypeVar("E", bound=BaseException)
 
 MAX_QUEUED_BYTES: Final = 64 * 1024
 """Unread data above which the handler is paused."""
@@ -66,6 +68,8 @@ class GatewayResponseStream:
                     if self._backlog > MAX_QUEUED_BYTES:
                         self._not_full = asyncio.get_running_loop().create_future()
                         await self._not_full
+        except (RequestError, ConnectionError) as error:
+            self.end(drop_frames(error))  # the reader may end before it takes the error
         except Exception as error:  # noqa: BLE001 (passed on to the reader)
             self.end(error)
         else:
@@ -98,6 +102,16 @@ class GatewayResponseStream:
         self._responses.append(response)
         self._backlog += _cost(response)
         _wake(self._arrived)
+
+
+def drop_frames(error: E) -> E:
+    """Removes the traceback and the context of an error that is not logged.
+
+    A stream, a request's body and a TaskGroup keep their error, and its frames refer to them. That cycle would keep the call and
+    its queued responses in memory.
+    """
+    error.__context__ = None
+    return error.with_traceback(None)
 
 
 def _cost(response: RpcResponse) -> int:

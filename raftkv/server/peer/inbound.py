@@ -10,6 +10,7 @@ Everything that arrives is checked before it is used, and malformed data closes 
 
 import asyncio
 from collections import Counter
+from collections.abc import Callable
 from typing import Protocol, cast
 
 import structlog
@@ -58,6 +59,10 @@ class ConnectionOwner(Protocol):
     def closed(self, connection: "InboundConnection") -> None: ...
 
 
+def _ignore(frame: bytes) -> None:
+    """Ignores what a rejected peer sends."""
+
+
 class InboundConnection(asyncio.Protocol):
     """A connection that a peer opened: a Hello, then messages or a snapshot."""
 
@@ -69,7 +74,7 @@ class InboundConnection(asyncio.Protocol):
         self._transport: asyncio.Transport | None = None
         self._hello_timer: asyncio.TimerHandle | None = None
         self._deframer = Deframer(MAX_HELLO_BYTES)
-        self._handle = self._hello
+        self._handle: Callable[[bytes], None] = self._hello
         self._snapshot: SnapshotFrames | None = None
         self._snapshot_source = 0
 
@@ -82,7 +87,8 @@ class InboundConnection(asyncio.Protocol):
         self._hello_timer = asyncio.get_running_loop().call_later(HELLO_TIMEOUT_S, self._transport.abort)
 
     def release(self) -> None:
-        """Called when the TLS handshake failed."""
+        """Called when the connection is lost, or the TLS handshake failed."""
+        self._handle = _ignore  # a bound method would keep this connection and its incomplete frame in a cycle
         self._peers.closed(self)
 
     def close(self) -> None:
@@ -132,7 +138,7 @@ class InboundConnection(asyncio.Protocol):
         self._peers.held_bytes -= self._deframer.held
         if self._snapshot is not None:
             self._snapshot.end()
-        self._peers.closed(self)
+        self.release()
 
     def _stop_waiting(self) -> None:
         """Cancels the timeout for the Hello."""
@@ -153,7 +159,7 @@ class InboundConnection(asyncio.Protocol):
             return
         refusal = self._peers.refusal(hello, self._transport)
         self._write(self._peers.hello(hello.source, hello.purpose, refusal))
-        self._handle = self._ignore
+        self._handle = _ignore
         if refusal:
             if self._peers.log_throttle.allows(f"{hello.source}: {refusal}"):
                 log.warning("peer connection rejected", source=f"{hello.source:x}", reason=refusal)
@@ -171,9 +177,6 @@ class InboundConnection(asyncio.Protocol):
             self.source, self.hello = hello.source, hello
             self._handle = self._message
             self._peers.register_sender(self)
-
-    def _ignore(self, frame: bytes) -> None:
-        """Ignores what a rejected peer sends."""
 
     def _decode(self, frame: bytes, source: int) -> PeerMessage:
         """Decodes a frame, which must be from the member that opened this connection, and for this node."""

@@ -89,6 +89,8 @@ class Handlers:
             self.requests.append(request)
             if request.ID == 404:
                 raise KeyNotFoundError
+            if request.ID == 500:
+                raise ZeroDivisionError
             yield rpc.LeaseKeepAliveResponse(ID=request.ID, TTL=10)
 
     async def snapshot(self, request: rpc.SnapshotRequest, call: Call) -> AsyncIterator[rpc.SnapshotResponse]:

@@ -1,5 +1,6 @@
 import asyncio
 import json
+import traceback
 from typing import Any
 
 import pytest
@@ -31,6 +32,12 @@ async def test_a_bidirectional_method_accepts_a_single_request(start_gateway: St
     running = await start_gateway()
     response = await running.post(KEEP_ALIVE, b'{"ID":"7"}')
     assert (response.status, lines(response.body)) == (200, [{"result": {"ID": "7", "TTL": "10"}}])
+
+
+async def test_a_bug_in_the_handler_of_a_stream_is_reported_with_its_place(start_gateway):
+    running = await start_gateway()
+    assert (await running.post(KEEP_ALIVE, b'{"ID":500}')).status == 500
+    assert [traceback.extract_tb(error.__traceback__)[-1].name for error in running.crashes] == ["keep_alive"]
 
 
 async def test_requests_of_a_stream_may_be_separated_by_any_whitespace(start_gateway: StartGateway) -> None:

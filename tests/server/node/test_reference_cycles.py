@@ -1,8 +1,10 @@
 """Requests leave no reference cycles, which would keep their data in memory until a pause of the garbage collector."""
 
 import asyncio
+import json
 import socket
 import sys
+from urllib.parse import urlsplit
 
 import aiohttp
 import pytest
@@ -12,6 +14,7 @@ from raftkv.errors import FutureRevisionError, LeaseNotFoundError
 from raftkv_chaos.rigs.raftkv import RaftkvCluster
 
 REQUESTS = 100
+WATCH = {"create_request": {"key": "YQ=="}}
 
 COLLECTS_ON_DEMAND = """
 import gc, os, socket, threading
@@ -82,16 +85,68 @@ async def connections(client):
         await leases(other)
 
 
+async def peer_connections(client):
+    peer = urlsplit((await client.members()).members[0].peerURLs[0])
+    reader, writer = await asyncio.open_connection(peer.hostname, peer.port)
+    writer.write_eof()
+    await reader.read()
+    writer.close()
+
+
 async def gateway(client):
     async with aiohttp.ClientSession(f"http://{client.endpoints[0]}") as session:
         for lease, status in [(0, 200), (77, 404)]:
             async with session.post("/v3/kv/put", json={"key": "YQ==", "lease": lease}) as response:
                 assert response.status == status
-        async with session.post("/v3/watch", json={"create_request": {"key": "YQ=="}}) as response:
+        async with session.post("/v3/watch", json=WATCH) as response:
             assert b"created" in await response.content.readline()
 
 
-@pytest.mark.parametrize("requests", [keys, rejected, leases, watches, connections, gateway])
+async def leave_gateway_stream(client, *, watches, unsent_bytes):
+    body = json.dumps(WATCH) * watches
+    reader, writer = await asyncio.open_connection(*client.endpoints[0].split(":"))
+    writer.write(f"POST /v3/watch HTTP/1.1\r\nHost: node\r\nContent-Length: {len(body) + unsent_bytes}\r\n\r\n{body}".encode())
+    assert b"200 OK" in await reader.readline()
+    writer.close()
+
+
+async def disconnects_while_the_gateway_writes(client):
+    await leave_gateway_stream(client, watches=200, unsent_bytes=0)
+
+
+async def disconnects_while_the_gateway_reads(client):
+    await leave_gateway_stream(client, watches=1, unsent_bytes=1)
+
+
+async def gateway_deadlines(client):
+    async with aiohttp.request(
+        "POST", f"http://{client.endpoints[0]}/v3/watch", json=WATCH, headers={"Grpc-Timeout": "5m"}
+    ) as response:
+        assert b"deadline exceeded" in await response.read()
+
+
+async def websockets(client):
+    async with aiohttp.ClientSession(f"http://{client.endpoints[0]}") as session, session.ws_connect("/v3/watch") as websocket:
+        await websocket.send_json(WATCH)
+        assert "created" in await websocket.receive_str()
+
+
+@pytest.mark.parametrize(
+    "requests",
+    [
+        keys,
+        rejected,
+        leases,
+        watches,
+        connections,
+        gateway,
+        disconnects_while_the_gateway_writes,
+        disconnects_while_the_gateway_reads,
+        gateway_deadlines,
+        websockets,
+        peer_connections,
+    ],
+)
 async def test_requests_leave_no_garbage(cluster, requests):
     leader = cluster.leader().endpoint
     follower = next(endpoint for endpoint in cluster.endpoints if endpoint != leader)
