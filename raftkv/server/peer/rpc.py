@@ -238,7 +238,7 @@ class PeerRpc:
             return handler(body, source)
         except RequestError as error:
             refused: Reply[bytes] = Reply()
-            refused.set_exception(error)
+            refused.set_exception(error.with_traceback(None))  # its frames refer to the reply
             return refused
 
     def _answer(self, call: PeerRequest) -> None:

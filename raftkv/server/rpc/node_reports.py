@@ -64,7 +64,7 @@ class NodeReportBatcher:
             applied = self._replica.propose(body(NODE_REPORTS, batch.entry.SerializeToString()), auth_info=auth_info)
         except RequestError as error:
             applied = Reply()
-            applied.set_exception(error)
+            applied.set_exception(error.with_traceback(None))  # its frames refer to the reply
         applied.add_done_callback(partial(self._applied, job, batch))
 
     def _applied(self, job: str, batch: _Batch, applied: Reply[NodeReportsResult]) -> None:

@@ -58,7 +58,7 @@ class Rejoins:
                 applied = self._replica.propose(entry, auth_info=auth_info)
             except RequestError as error:
                 applied = Reply()
-                applied.set_exception(error)
+                applied.set_exception(error.with_traceback(None))  # its frames refer to the reply
             applied.add_done_callback(partial(self._applied, job, batch))
 
     def _applied(self, job: str, batch: _Waiting, applied: Reply[None]) -> None:

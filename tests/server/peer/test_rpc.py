@@ -1,5 +1,7 @@
 """Questions between nodes: answered, refused, lost, late; never more than bounded."""
 
+import weakref
+
 import pytest
 
 from raftkv.clock import ManualClock
@@ -83,6 +85,20 @@ def test_an_error_comes_back_as_its_class(nodes: Pair) -> None:
     nodes.carry()
     assert type(known.exception()) is NotLeaderError
     assert type(unknown.exception()) is UnimplementedError
+
+
+def test_a_rejection_frees_the_data_of_its_handler_at_once(nodes):
+    alive = []
+
+    def refuse(body, source):
+        parsed = set(body)
+        alive.append(weakref.ref(parsed))
+        raise NotLeaderError
+
+    nodes.b.register(KIND, refuse)
+    nodes.a.call(2, KIND, b"request", 1.0)
+    nodes.carry()
+    assert alive[0]() is None
 
 
 def test_a_node_may_ask_itself(nodes: Pair) -> None:

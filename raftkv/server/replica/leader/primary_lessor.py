@@ -383,7 +383,7 @@ class PrimaryLessor:
                 on_proposed
             )
         except RequestError as error:
-            _refuse(reply, error)
+            _refuse(reply, error.with_traceback(None))  # its frames refer to the reply
 
     def _shorten(self, data: bytes, source: int) -> Reply[bytes]:
         """The connections of a node's clients closed: their leases expire after a grace period, unless they are renewed.
