@@ -25,18 +25,21 @@ def check_history(model: str, request: CheckRequest, *, by_key: bool | None) -> 
     if by_key or (is_possible and independent.is_certain(history)):
         return _check(model, replace(request, history=independent.split(history)))
     checked, verdict = _check(model, request)
-    if is_possible and verdict.validity is Validity.VIOLATION and not _is_wrong_by_key(model, request):
+    if is_possible and _differs_by_key(model, request, verdict):
         raise HistoryError(
             "the verdict depends on whether the values are [key value]: pass --independent if so, or else --no-independent"
         )
     return checked, verdict
 
 
-def _is_wrong_by_key(model: str, request: CheckRequest) -> bool:
+def _differs_by_key(model: str, request: CheckRequest, verdict: Verdict) -> bool:
+    is_wrong = verdict.validity is Validity.VIOLATION
+    if not is_wrong and not independent.is_likely(request.history):
+        return False
     try:
-        return check_history(model, request, by_key=True)[1].validity is Validity.VIOLATION
+        return (check_history(model, request, by_key=True)[1].validity is Validity.VIOLATION) != is_wrong
     except JepsenError:
-        return True
+        return False
 
 
 def _check(model: str, request: CheckRequest) -> tuple[History, Verdict]:

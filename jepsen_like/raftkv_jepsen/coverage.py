@@ -149,7 +149,9 @@ def _of_operation(model: str, operation: Operation) -> Reasons:
         yield from _of_store_response(model, operation.outcome)
         yield from _of_steps(operation.argument)
     elif model == "list-append" and operation.outcome is None:
-        yield from (("read in txn", _NOT_RECORDED) for step in _items(operation.argument) if _items(step)[2:] == (None,))
+        yield from (("read in txn", _NOT_RECORDED) for step in _items(operation.argument) if _items(step)[:1] != ("append",))
+    elif model == "list-append" and len(operation.outcome) < len(_items(operation.argument)):
+        raise HistoryError("the response has fewer steps than the transaction")
 
 
 def _exception(model: str, operation: Operation) -> str:

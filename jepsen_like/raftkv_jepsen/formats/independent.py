@@ -9,13 +9,18 @@ from raftkv_jepsen.history import History, Operation
 
 
 def is_possible(history: History) -> bool:
-    """In raftkv's format, which has a field for the key, they must be certain."""
-    return (history.format in jepsen.FORMATS or is_certain(history)) and all(map(_has_key, history.operations))
+    """In raftkv's format, which has a field for the key, they must also be likely."""
+    return (history.format in jepsen.FORMATS or is_likely(history)) and all(map(_has_key, history.operations))
+
+
+def is_likely(history: History) -> bool:
+    """Whether a read is invoked with `[key nil]`."""
+    return any(map(_is_read_of_key, history.operations))
 
 
 def is_certain(history: History) -> bool:
-    """For a history in which they are possible. Only with them is a read invoked with `[key nil]`."""
-    return any(map(_is_read_of_key, history.operations))
+    """For a history in which they are possible: whether its reads have exactly Jepsen's form."""
+    return history.format in jepsen.FORMATS and is_likely(history) and not any(map(_returns_without_key, history.operations))
 
 
 def split(history: History) -> History:
@@ -31,13 +36,17 @@ def _is_read_of_key(operation: Operation) -> bool:
     return operation.f == "read" and _is_pair(argument) and argument[0] is not None and argument[1] is None
 
 
+def _returns_without_key(operation: Operation) -> bool:
+    if operation.end is None or not _is_read_of_key(operation):
+        return False
+    return not _is_pair(operation.outcome) or operation.outcome[0] != operation.argument[0]
+
+
 def _has_key(operation: Operation) -> bool:
     if operation.key is not None:
         return False
-    if _is_read_of_key(operation):
-        return not _is_pair(operation.outcome) or operation.outcome[0] == operation.argument[0]
     if operation.f == "read":
-        return operation.end is None or _is_pair(operation.outcome)
+        return _is_read_of_key(operation) or operation.end is None or _is_pair(operation.outcome)
     if operation.f == "cas":
         return _is_pair(operation.argument) and _is_pair(operation.argument[1])
     return operation.f in {"write", "add", "remove", "acquire", "release"} and _is_pair(operation.argument)
@@ -45,7 +54,8 @@ def _has_key(operation: Operation) -> bool:
 
 def _with_key(operation: Operation) -> Operation:
     key, argument = operation.argument if _is_pair(operation.argument) else (None, None)
-    answered_key, outcome = operation.outcome if _is_pair(operation.outcome) else (None, operation.outcome)
+    returns_key = _is_pair(operation.outcome) and not _returns_without_key(operation)
+    answered_key, outcome = operation.outcome if returns_key else (None, operation.outcome)
     return replace(operation, key=answered_key if key is None else key, argument=argument, outcome=outcome)
 
 
