@@ -5,7 +5,11 @@ import subprocess
 import sys
 from pathlib import Path
 
-RELEASES = ("883f559", "6135a4e", "d2c8063", "892d42ce", "ff922b17", "b22519f9")
+import pytest
+
+RELEASES = ("883f559", "6135a4e", "d2c8063", "892d42ce", "ff922b17", "b22519f9", "83f9e9a4")
+UPGRADES = (pytest.param("ff922b17", marks=pytest.mark.exhaustive), *RELEASES[-2:])
+"""The releases that run beside this version, in a cluster or a job."""
 ROOT = Path(__file__).parents[2]
 
 

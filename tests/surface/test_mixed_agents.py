@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.surface.releases import ROOT, environment_of
+from tests.surface.releases import ROOT, UPGRADES, environment_of
 from tests.torch.agents import Agent, agents
 
 WORK = 'mkdir failed 2>/dev/null && exit 3; echo "rank $RANK/$WORLD_SIZE after $RAFTKV_RESTARTS."'
@@ -10,7 +10,7 @@ WORK = 'mkdir failed 2>/dev/null && exit 3; echo "rank $RANK/$WORLD_SIZE after $
 
 @pytest.mark.torch
 @pytest.mark.timeout(300)
-@pytest.mark.parametrize("release", [pytest.param("ff922b17", marks=pytest.mark.exhaustive), "b22519f9"], indirect=True)
+@pytest.mark.parametrize("release", UPGRADES, indirect=True)
 @pytest.mark.parametrize("names", ["ab", pytest.param("ba", marks=pytest.mark.exhaustive)])
 def test_they_exchange_their_ranks_restart_and_succeed(release, names, raftkv_node, tmp_path):
     def start(node, tree, workers):
