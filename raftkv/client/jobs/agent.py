@@ -19,7 +19,7 @@ from contextlib import contextmanager, suppress
 from typing import Any, TypeVar
 
 from raftkv.client.jobs.calls import HISTORY, LOOK, STEPS, change
-from raftkv.client.jobs.participant import Participant, Round
+from raftkv.client.jobs.participant import Participant, Round, channel_of, give_up
 from raftkv.client.jobs.stacks import format_stacks
 from raftkv.errors import DeadlineExceededError, JobNotFoundError, NodeExcludedError, RaftKVError, RoundOverError
 from raftkv.job_account import lacks_nodes
@@ -65,7 +65,7 @@ class NodeAgent:
         self.cut_off = False
         """Whether that time has passed in this round. Kill the workers then, because another world may be saving where they do."""
         self._outage_timeout_s = optional_seconds("outage_timeout", outage_timeout)
-        self._calls, self._dispatcher = participant._calls, participant._dispatcher
+        self._channel = channel_of(participant)
         self._loop: asyncio.AbstractEventLoop | None = None
         self._making_room = False
         self._hang_logged = False
@@ -139,7 +139,7 @@ class NodeAgent:
                 return await node.next_round(failure=failure, failed_at=failed_at, resume=False)
         except TimeoutError:
             stop_observing()
-            raise await node._give_up(timeout or 0.0) from None
+            raise await give_up(node, timeout or 0.0) from None
         finally:
             stop_observing()
 
@@ -181,7 +181,7 @@ class NodeAgent:
         with suppress(RaftKVError, TimeoutError):
             async with asyncio.timeout(seconds("timeout", timeout)) as limit:
                 if status.token == world.token:  # a worker may know of the end of the round before this agent does
-                    node._opened_status_watch().take(await self._calls.call(LOOK, pb.LookRequest(job=node.job, node=node.node)))
+                    await self._channel.refresh_status()
                 await self._follow_handover(world.token, running, workers, limit)
         status = node.status
         if status is None or status.handover.token != world.token or not status.handover.stay:
@@ -206,7 +206,7 @@ class NodeAgent:
                 request = pb.HandOverRequest(
                     job=node.job, node=node.node, token=token, kind=kind, worker=worker, workers=workers
                 )
-                await node._request("HandOver", request)
+                await self._channel.request("HandOver", request)
             if not _needs_workers(status, node.node, workers):
                 return
             with suppress(TimeoutError):
@@ -233,7 +233,7 @@ class NodeAgent:
                     await node.until(lambda status: status.token != token or status.preemption.stopping)
         with explained_wait(node.job):
             try:
-                await node._report(pb.ReportRequest.SUCCESS, together=True)
+                await self._channel.report(pb.ReportRequest(token=token, kind=pb.ReportRequest.SUCCESS), together=True)
             except RoundOverError:
                 timeout = None  # the status that shows it is on its way
             try:
@@ -254,12 +254,12 @@ class NodeAgent:
         if not timeout:
             return await waiting
         node, task = self.participant, asyncio.get_running_loop().create_task(waiting)
-        watch, request = node._opened_status_watch(), pb.LookRequest(job=node.job, node=node.node)
+        watch, request = self._channel.opened_status_watch(), pb.LookRequest(job=node.job, node=node.node)
         try:
             while not (await asyncio.wait([task], timeout=max(MIN_PROBE_INTERVAL_S, timeout / 10)))[0]:
                 sent_at = watch.revision
                 async with asyncio.timeout(timeout):
-                    watch.take_change(await self._calls.call(LOOK, request, timeout=math.inf), sent_at)
+                    watch.take_change(await self._channel.calls.call(LOOK, request, timeout=math.inf), sent_at)
         except TimeoutError:
             if not task.done():
                 raise DeadlineExceededError(f"no quorum of the cluster has responded for {timeout:g} s") from None
@@ -269,7 +269,7 @@ class NodeAgent:
         return task.result()
 
     def _outage_is_too_long(self, now: float) -> bool:
-        since, limit_s = self.participant._at_risk_since, self._outage_timeout_s
+        since, limit_s = self._channel.at_risk_since, self._outage_timeout_s
         if not self.cut_off and since is not None and limit_s is not None and now - since >= limit_s:
             self.cut_off = True
             _LOG.warning("raftkv: the cluster has not responded within outage_timeout=%g, so the workers are killed", limit_s)
@@ -287,11 +287,13 @@ class NodeAgent:
                 self._check_steps_at = loop.time() + max(EXPLAIN_S, settings.hang_timeout_ms / 1000)
             if loop.time() >= self._check_steps_at:
                 self._check_steps_at = math.inf
-                loop.call_soon_threadsafe(lambda: self._dispatcher().background.start(self._check_steps(), "check for steps"))
+                loop.call_soon_threadsafe(
+                    lambda: self._channel.dispatcher().background.start(self._check_steps(), "check for steps")
+                )
 
     async def _check_steps(self) -> None:
         with suppress(RaftKVError):
-            response = await self._calls.call(STEPS, pb.StepsRequest(job=self.participant.job, limit=1))
+            response = await self._channel.calls.call(STEPS, pb.StepsRequest(job=self.participant.job, limit=1))
             if not any(each.workers for each in response.jobs):
                 _LOG.warning(
                     "raftkv: no worker reports its steps so far, and until then hang_timeout and hang_factor have no effect. "
@@ -306,22 +308,22 @@ class NodeAgent:
             return
         with suppress(RaftKVError, TimeoutError):
             async with asyncio.timeout(HISTORY_TIMEOUT_S):
-                for ended in (await self._calls.call(HISTORY, pb.HistoryRequest(job=node.job))).rounds:
+                for ended in (await self._channel.calls.call(HISTORY, pb.HistoryRequest(job=node.job))).rounds:
                     if ended.round == world.number and ended.stacks:
                         _LOG.warning("raftkv: %s\n%s", ended.reason, format_stacks(ended.stacks))
         if 0 < max_hangs < status.hangs and status.phase != pb.CLOSED:
             reason = f"more than {max_hangs} restarts for hangs: {status.reason}"[:1000]
-            await self._calls.call(change("Close"), pb.CloseRequest(job=node.job, outcome=pb.FAILED, reason=reason))
+            await self._channel.calls.call(change("Close"), pb.CloseRequest(job=node.job, outcome=pb.FAILED, reason=reason))
 
     def _start_making_room(self, token: int) -> None:
         if not self._making_room:
             self._making_room = True
-            self._dispatcher().background.start(self._make_room(token), "stop to let nodes in")
+            self._channel.dispatcher().background.start(self._make_room(token), "stop to let nodes in")
 
     async def _make_room(self, token: int) -> None:
         with suppress(RaftKVError):  # the next call of must_restart tries again
             request = pb.PreemptRequest(job=self.participant.job, reason="to let nodes in", token=token, grow=True)
-            await self._calls.call(change("Preempt"), request)
+            await self._channel.calls.call(change("Preempt"), request)
         self._making_room = False
 
 

@@ -10,7 +10,7 @@ from contextlib import asynccontextmanager, closing, suppress
 from typing import NamedTuple
 
 from raftkv.client.jobs.address import address_towards, is_local_only
-from raftkv.client.jobs.participant import Participant
+from raftkv.client.jobs.participant import Participant, channel_of
 from raftkv.client.transport.endpoint import parse_endpoints
 from raftkv.errors import RaftKVError
 from raftkv.job_account import broken_links, line_of, printable
@@ -100,6 +100,7 @@ class LinkTester:
         self._is_used: bool | None = None if exclusion_s is None else True
         """Whether the workers use the tested network; None: unknown."""
         self._node = participant
+        self._channel = channel_of(participant)
         self._exclusion_s = exclusion_s
         self._errors: dict[str, str] = {}
         """By link, for the last partners."""
@@ -108,13 +109,13 @@ class LinkTester:
     @asynccontextmanager
     async def serving(self, address: WorkersAddress) -> AsyncIterator[None]:
         """Enter it before the node joins. Its port accepts connections, and reads nothing. Raises OSError."""
-        self._node._join.loopback = address.loopback
+        self._channel.join.loopback = address.loopback
         if not address.host:
             yield
             return
         loop = asyncio.get_running_loop()
         with closing(await loop.create_server(_Closing, address.host, 0)) as server:
-            self._node._join.link = f"{address.host}:{server.sockets[0].getsockname()[1]}"
+            self._channel.join.link = f"{address.host}:{server.sockets[0].getsockname()[1]}"
             task = loop.create_task(self._follow(address.host), name="tests of links")
             try:
                 yield
@@ -157,13 +158,10 @@ class LinkTester:
         known.update(zip(due, await asyncio.gather(*map(_connect, due)), strict=True))
         self._errors = {each.link: known[each.link] for each in status.link_tests}
         if status.on_link_panel or any(self._errors.values()):
-            node = self._node
-            report = pb.ReportRequest(
-                job=node.job, node=node.node, kind=pb.ReportRequest.LINKS, incarnation=node._join.incarnation
-            )
+            report = pb.ReportRequest(kind=pb.ReportRequest.LINKS)
             for each in status.link_tests:
                 report.link_tests.add(node=each.node, link=each.link, error=known[each.link])
-            await node._request("Report", report)
+            await self._channel.report(report)
 
     async def _act_on_verdict(self, status: pb.JobStatus) -> None:
         if status.link_problem == self._printed or not self._is_used:
@@ -175,7 +173,7 @@ class LinkTester:
         if self._exclusion_s is not None and status.unreachable_node == node.node:
             request = pb.ExcludeRequest(job=node.job, node=node.node, reason=f"network: {status.link_problem}"[:1000])
             request.cool_down_ms = round(1000 * self._exclusion_s)
-            await node._request("Exclude", request)
+            await self._channel.request("Exclude", request)
 
 
 async def _connect(link: str) -> str:

@@ -14,20 +14,9 @@ from itertools import count
 from types import TracebackType
 from typing import Protocol, Self
 
-from google.protobuf.message import Message
-
 from raftkv.client.jobs.attempts import step_began_after_end
-from raftkv.client.jobs.calls import (
-    LOOK,
-    NODE_REPORT,
-    REPORTS,
-    JobClient,
-    JobStatusWatch,
-    barrier_request,
-    call_change,
-    reopen_job,
-    wait_at_barrier,
-)
+from raftkv.client.jobs.calls import JobClient, JobStatusWatch, barrier_request, call_change, reopen_job, wait_at_barrier
+from raftkv.client.jobs.channel import NodeChannel
 from raftkv.client.jobs.worker import PickledByPosition, Place, Worker
 from raftkv.client.lease import HeldLease
 from raftkv.client.transport.dispatcher import CallDispatcher
@@ -131,48 +120,41 @@ class Participant:
         self.preempted = False
         """Set it before `close` if a scheduler stops this node. If it is the last one, the job is then paused."""
         self._calls = calls
-        self._dispatcher = session
+        self._channel = NodeChannel(calls, session, join, ttl)
         self._join = join
         self._join.incarnation = os.urandom(8).hex()
         self._has_joined = False
         self._reopen = reopen
         self._step_compared = False
-        self._ttl = ttl
         self.make_lease: Callable[[], NodeLease] = lambda: self._observed(node_lease(calls, ttl, disconnect_grace))
         """Replace it before `open` to keep the node alive in another way, such as from another process."""
-        self._opened_with: CallDispatcher | None = None
         self._require_fit = require_fit
         self._lease: NodeLease | None = None
-        self._at_risk_since: float | None = None
-        """By the loop's clock: since when the cluster has not responded to the lease's keepalives in time."""
-        self._status_watch: JobStatusWatch | None = None
         self._observers: dict[int, Callable[[pb.JobStatus], None]] = {}
         self._numbers = count()
         self._round_began = 0.0
         self._warnings: deque[str] = deque(maxlen=4)
         """The last ones that were logged. A response and the watch may have different ones in turn."""
-        self._reporting = asyncio.Lock()
-        self._report_numbers = count(1)
 
     # --- start and end
 
     async def open(self) -> None:
         """Grants the lease and follows the job, without joining it yet. Raises RequestError."""
-        self._opened_with = self._dispatcher()
-        status_watch = JobStatusWatch(self._opened_with.stream_context, self._join.job, self.node)
+        self._channel.opened_with = self._channel.dispatcher()
+        status_watch = JobStatusWatch(self._channel.opened_with.stream_context, self._join.job, self.node)
         status_watch.on_change = self._on_status
         await self._hold_lease()
-        self._status_watch = status_watch
+        self._channel.status_watch = status_watch
         status_watch.begin()
 
     async def close(self, reason: str = "") -> None:
         """Leaves the job and revokes the lease. If the cluster is unreachable, the end of the lease has the same effect."""
-        if self._inherited:
+        if self._channel.inherited:
             return
         loop = asyncio.get_running_loop()
-        deadline = loop.time() + self._ttl
-        if self._status_watch is not None:
-            self._status_watch.end()
+        deadline = loop.time() + self._channel.ttl_s
+        if self._channel.status_watch is not None:
+            self._channel.status_watch.end()
             with suppress(RaftKVError, TimeoutError):
                 async with asyncio.timeout_at(deadline - DISCONNECT_GRACE_S):  # the rest is for the revocation
                     await self.leave(reason)
@@ -219,17 +201,10 @@ class Participant:
             async with asyncio.timeout(optional_seconds("timeout", timeout)):
                 return await self._next_round(failure[:1000], self._time_in_round(failed_at), resume=resume)
         except TimeoutError:
-            raise await self._give_up(timeout or 0.0) from None
-
-    async def _give_up(self, waited_s: float) -> RendezvousTimeoutError:
-        """Leaves after a wait for a world. That has a limit of its own, because the cluster may be the reason for the wait."""
-        with suppress(RaftKVError, TimeoutError):
-            async with asyncio.timeout(self._ttl):
-                await self.leave("no world in time")
-        return RendezvousTimeoutError(self._join.job, waited_s)
+            raise await give_up(self, timeout or 0.0) from None
 
     async def _next_round(self, failure: str, failed_at_ms: int, *, resume: bool) -> Round:
-        status_watch = self._opened_status_watch()
+        status_watch = self._channel.opened_status_watch()
         before = 0 if self.round is None else self.round.token
         self._check_replaced()
         if self._require_fit is not None:
@@ -263,7 +238,7 @@ class Participant:
         request.after_token, request.failure, request.failed_at_ms = before, failure, failed_at_ms
         while True:
             request.lease = await self._hold_lease()
-            sent_at = self._opened_status_watch().revision
+            sent_at = self._channel.opened_status_watch().revision
             try:
                 response = await call_change(self._calls, "Join", request)
             except LeaseNotFoundError:
@@ -289,7 +264,7 @@ class Participant:
                 self._warn(f"{names}: no effect until all members of the cluster are upgraded")
             has_to_resume = response.standing.cooling_down and response.standing.paused
             self._has_joined |= not has_to_resume
-            self._opened_status_watch().take_change(response, sent_at)
+            self._channel.opened_status_watch().take_change(response, sent_at)
             return
 
     async def _may_be_later_step(self, request: pb.JoinRequest, status: pb.JobStatus) -> bool:
@@ -310,7 +285,7 @@ class Participant:
             NodeReplacedError: Another process has joined with this node's name.
         """
         token = 0 if self.round is None else self.round.token
-        standing = await self._opened_status_watch().until(lambda standing: self.replaced or standing.token != token)
+        standing = await self._channel.opened_status_watch().until(lambda standing: self.replaced or standing.token != token)
         self._check_replaced()
         if standing.phase == pb.CLOSED:
             raise JobClosedError(standing.job, pb.Outcome.Name(standing.outcome), standing.reason)
@@ -341,7 +316,7 @@ class Participant:
 
     async def preempt(self, reason: str = "") -> None:
         """Gives notice that this node will be preempted. Raises RoundOverError."""
-        await self._request("Preempt", pb.PreemptRequest(job=self._join.job, node=self.node, reason=reason))
+        await self._channel.request("Preempt", pb.PreemptRequest(job=self._join.job, node=self.node, reason=reason))
 
     async def acknowledge_preemption(self, step: int) -> int:
         """Reports the last step that this node has begun. Returns the step after which all nodes stop, when all have reported.
@@ -350,8 +325,8 @@ class Participant:
         """
         token = self._present_round().token
         request = pb.AcknowledgePreemptionRequest(job=self._join.job, node=self.node, token=token, step=step)
-        await self._request("AcknowledgePreemption", request)
-        standing = await self._opened_status_watch().until(
+        await self._channel.request("AcknowledgePreemption", request)
+        standing = await self._channel.opened_status_watch().until(
             lambda standing: standing.token != token or standing.preemption.agreed
         )
         if standing.token != token:
@@ -362,7 +337,7 @@ class Participant:
         """This process as a worker of the current round: heartbeats, preemption notices, configuration."""
         world = self._present_round()
         place = Place(self._join.job, self.node, world.token, round=world.number, restarts=world.restarts)
-        return Worker(self._calls, self._dispatcher, place)
+        return Worker(self._calls, self._channel.dispatcher, place)
 
     async def barrier(self, name: str, *, nodes: Sequence[str] = (), timeout: float | None = None) -> None:
         """Waits until all nodes of the round, or `nodes`, have entered the barrier.
@@ -378,7 +353,7 @@ class Participant:
             RoundOverError: The round has ended.
         """
         token = 0 if self.round is None else self.round.token
-        self._check_process()
+        self._channel.check_process()
         await wait_at_barrier(
             self._calls, barrier_request(self._join.job, self.node, name, token=token, nodes=nodes, timeout=timeout)
         )
@@ -387,20 +362,20 @@ class Participant:
         """Reports that this node's shard of a checkpoint is saved. Raises RoundOverError."""
         token = 0 if self.round is None else self.round.token
         request = pb.AnnounceRequest(job=self._join.job, node=self.node, token=token, step=step, location=location, data=data)
-        await self._request("Announce", request)
+        await self._channel.request("Announce", request)
 
     async def leave(self, reason: str = "") -> None:
         """Leaves the job."""
         request = pb.LeaveRequest(job=self._join.job, node=self.node, incarnation=self._join.incarnation, reason=reason[:1000])
         request.preempted = self.preempted
-        await self._request("Leave", request)
+        await self._channel.request("Leave", request)
 
     # --- state
 
     @property
     def status(self) -> pb.JobStatus | None:
         """The last known status of the job, as it concerns this node."""
-        return None if self._status_watch is None or self._inherited else self._status_watch.standing
+        return self._channel.status
 
     @property
     def standing(self) -> pb.JobStatus | None:
@@ -416,7 +391,7 @@ class Participant:
 
     async def until(self, condition: Callable[[pb.JobStatus], bool]) -> pb.JobStatus:
         """Returns the first status, from the current one on, for which the condition is true."""
-        return await self._opened_status_watch().until(condition)
+        return await self._channel.opened_status_watch().until(condition)
 
     def observe(self, observer: Callable[[pb.JobStatus], None]) -> Callable[[], None]:
         """Calls `observer` with each new status, on the client's event loop: it must not block. Returns a function that stops
@@ -424,7 +399,7 @@ class Participant:
 
         Its exceptions go to the event loop's exception handler.
         """
-        self._check_process()
+        self._channel.check_process()
         number = next(self._numbers)
         self._observers[number] = observer
 
@@ -435,20 +410,6 @@ class Participant:
 
     # --- internals
 
-    @property
-    def _inherited(self) -> bool:
-        return self._opened_with is not None and self._opened_with.inherited
-
-    def _check_process(self) -> None:
-        if self._opened_with is not None:
-            self._opened_with.check_process("the participant")
-
-    def _opened_status_watch(self) -> JobStatusWatch:
-        self._check_process()
-        if self._status_watch is None:
-            raise RaftKVError("the participant is not open: use it in `async with`, or await open() first")
-        return self._status_watch
-
     def _present_round(self) -> Round:
         if self.round is None:
             raise RaftKVError("the participant is in no round: await next_round() first")
@@ -457,16 +418,6 @@ class Participant:
     def _check_replaced(self) -> None:
         if self.replaced:
             raise NodeReplacedError
-
-    async def _refresh_status(self) -> None:
-        """Reads `status` linearizably. The watch may be behind what the workers have reported."""
-        response = await self._calls.call(LOOK, pb.LookRequest(job=self.job, node=self.node))
-        self._opened_status_watch().take(response)
-
-    def _set_error(self, error: str, *, on_all_workers: bool) -> None:
-        """Sets the exception that goes with the next failure, so that the cluster can compare those of all nodes."""
-        self._join.error = error
-        self._join.error_on_all_workers = on_all_workers
 
     def _warn(self, text: str) -> None:
         if text and text not in self._warnings:
@@ -487,7 +438,7 @@ class Participant:
 
     def _observed(self, lease: HeldLease) -> HeldLease:
         def on_state(state: LeaseState) -> None:
-            self._at_risk_since = asyncio.get_running_loop().time() if state is LeaseState.AT_RISK else None
+            self._channel.at_risk_since = asyncio.get_running_loop().time() if state is LeaseState.AT_RISK else None
 
         lease.observe(on_state)
         return lease
@@ -500,41 +451,23 @@ class Participant:
             self._lease = lease
         return self._lease.id
 
-    async def _report(
-        self, kind: "pb.ReportRequest.Kind", *, step: int = 0, reason: str = "", failed_at_ms: int = 0, together: bool = False
-    ) -> pb.JobStatus:
+    async def _report(self, kind: "pb.ReportRequest.Kind", *, step: int = 0, reason: str = "", failed_at_ms: int = 0) -> None:
         token = 0 if self.round is None else self.round.token
-        request = pb.ReportRequest(
-            job=self._join.job,
-            node=self.node,
-            token=token,
-            kind=kind,
-            step=step,
-            reason=reason[:1000],
-            failed_at_ms=failed_at_ms,
-            incarnation=self._join.incarnation,
-        )
-        if kind == pb.ReportRequest.FATAL:
-            request.error, request.error_on_all_workers = self._join.error, self._join.error_on_all_workers
-        if together and self.status is not None and self.status.rules >= 4 and not self._reporting.locked():
-            return (await self._report_together("Report", request, None)).standing
-        return await self._request("Report", request)
+        request = pb.ReportRequest(token=token, kind=kind, step=step, reason=reason[:1000], failed_at_ms=failed_at_ms)
+        await self._channel.report(request)
 
-    async def _report_together(self, name: str, request: Message, timeout: float | None) -> pb.RendezvousResponse:
-        """Makes a change in a log entry that other nodes share. It needs version 4 of the rules."""
-        async with self._reporting:  # the cluster ignores a report that a later one has overtaken
-            report = pb.NodeReportRequest(incarnation=self._join.incarnation, sequence=next(self._report_numbers))
-            getattr(report.change, REPORTS[name]).CopyFrom(request)
-            response = await self._calls.call(NODE_REPORT, report, timeout=timeout)
-        self._opened_status_watch().take(response)
-        return response
 
-    async def _request(self, name: str, request: Message) -> pb.JobStatus:
-        self._check_process()
-        response = await call_change(self._calls, name, request)
-        if self._status_watch is not None:
-            self._status_watch.take(response)
-        return response.standing
+def channel_of(participant: Participant) -> NodeChannel:
+    """For the other parts of a launcher. It is no attribute, because those of a Participant are public."""
+    return participant._channel
+
+
+async def give_up(participant: Participant, waited_s: float) -> RendezvousTimeoutError:
+    """Leaves after a wait for a world. That has a limit of its own, because the cluster may be the reason for the wait."""
+    with suppress(RaftKVError, TimeoutError):
+        async with asyncio.timeout(channel_of(participant).ttl_s):
+            await participant.leave("no world in time")
+    return RendezvousTimeoutError(participant.job, waited_s)
 
 
 def _settled(standing: pb.JobStatus, before: int) -> bool:

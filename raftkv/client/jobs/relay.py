@@ -26,7 +26,7 @@ from google.protobuf.message import DecodeError
 from raftkv.client.jobs import relay_frames as frames
 from raftkv.client.jobs import steps
 from raftkv.client.jobs.calls import NODE_HEARTBEAT, RELAYED, REPORTS, call_change
-from raftkv.client.jobs.participant import Participant
+from raftkv.client.jobs.participant import Participant, channel_of
 from raftkv.client.transport.method import Repeat
 from raftkv.errors import InvalidArgumentError, RaftKVError, RequestError, UnimplementedError, error_of_status
 from raftkv.pb import rendezvous as pb
@@ -131,7 +131,8 @@ class Relay:
         self.address = ""
         """For `Place.relay`. It is empty if this system has no abstract sockets; the workers then connect to the cluster."""
         self._node = participant
-        self._identity = frames.identity(participant._calls, participant.job, participant.node)
+        self._channel = channel_of(participant)
+        self._identity = frames.identity(self._channel.calls, participant.job, participant.node)
         self._server: asyncio.AbstractServer | None = None
         self._stop_observing: Callable[[], None] = lambda: None
         self._workers: dict[_Worker, None] = {}
@@ -155,7 +156,7 @@ class Relay:
         """Starts to accept workers."""
         if sys.platform != "linux":
             return
-        address = f"raftkv-relay-{self._node._join.incarnation}"
+        address = f"raftkv-relay-{self._channel.join.incarnation}"
         try:
             self._server = await asyncio.get_running_loop().create_unix_server(self._accept, f"\0{address}")
         except OSError as error:
@@ -203,14 +204,14 @@ class Relay:
             self._token, self._ended = world.token, 0
 
     def _status(self) -> bytes:
-        return self._node._opened_status_watch().encoded()
+        return self._channel.opened_status_watch().encoded()
 
     def _is_connected(self) -> bool:
-        assert self._node._opened_with is not None, "the participant is open"
-        return self._node._opened_with.connection.endpoint is not None
+        assert self._channel.opened_with is not None, "the participant is open"
+        return self._channel.opened_with.connection.endpoint is not None
 
     def _on_status(self, _status: pb.JobStatus) -> None:
-        if self._node._opened_status_watch().failure is not None:
+        if self._channel.opened_status_watch().failure is not None:
             self.close()
         self._close_spare_connections()
         status = self._status()
@@ -220,8 +221,8 @@ class Relay:
 
     def _close_spare_connections(self) -> None:
         """A client dials other members while its own is slow. If they stayed connected, each member would have all nodes."""
-        assert self._node._opened_with is not None, "the participant is open"
-        self._node._opened_with.close_idle_connections(keep_current=True)
+        assert self._channel.opened_with is not None, "the participant is open"
+        self._channel.opened_with.close_idle_connections(keep_current=True)
 
     # --- calls
 
@@ -254,14 +255,14 @@ class Relay:
         return False
 
     def _start(self, work: Coroutine[Any, Any, None]) -> "asyncio.Task[None] | None":
-        assert self._node._opened_with is not None, "the participant is open"
-        task = self._node._opened_with.background.start(work, f"relay of {self._node.node}")
+        assert self._channel.opened_with is not None, "the participant is open"
+        task = self._channel.opened_with.background.start(work, f"relay of {self._node.node}")
         if task is None:  # the client is closed
             self.close()
         return task
 
     async def _pass_on(self, name: str, call: _Call) -> None:
-        method, calls = RELAYED[name][1], self._node._calls
+        method, calls = RELAYED[name][1], self._channel.calls
         try:
             if method.repeat is Repeat.BY_ID:
                 response = await call_change(calls, name, call.request, math.inf)
@@ -271,7 +272,7 @@ class Relay:
             call.fail(error)
             return
         if name in REPORTS:
-            self._node._opened_status_watch().take(response)
+            self._channel.opened_status_watch().take(response)
         call.respond(response.SerializeToString())
 
     async def _pass_on_together(self, name: str, call: _Call) -> None:
@@ -287,7 +288,7 @@ class Relay:
 
     async def _send_for_all(self, name: str, request: Any, calls: list[_Call]) -> None:
         try:
-            response = (await self._node._calls.call(RELAYED[name][1], request, timeout=math.inf)).SerializeToString()
+            response = (await self._channel.calls.call(RELAYED[name][1], request, timeout=math.inf)).SerializeToString()
         except RaftKVError as error:
             for call in calls:
                 call.fail(error)
@@ -320,7 +321,7 @@ class Relay:
     async def _send_heartbeats(self, calls: list[_Call]) -> None:
         request = pb.Heartbeats(each=[call.request for call in calls])
         try:
-            answers = (await self._node._calls.call(NODE_HEARTBEAT, request, timeout=steps.TIMEOUT_S)).each
+            answers = (await self._channel.calls.call(NODE_HEARTBEAT, request, timeout=steps.TIMEOUT_S)).each
         except RaftKVError as error:
             self._fail("Heartbeat", calls, error)
             return
@@ -373,7 +374,7 @@ class Relay:
         if hasattr(request, "others"):
             request.worker, *others = sorted({call.request.worker for call in calls})
             request.others.extend(others)
-        response = await self._node._report_together(name, request, math.inf)
+        response = await self._channel.report_together(name, request, math.inf)
         if _counts_once(request):
             self._made[kind] = encoded
         return response.SerializeToString()

@@ -34,6 +34,7 @@ from torch.distributed.elastic.multiprocessing import api as processes
 from torch.distributed.elastic.multiprocessing.api import SignalException, _terminate_process_handler
 
 from raftkv.client.jobs.agent import NodeAgent
+from raftkv.client.jobs.participant import channel_of
 from raftkv.client.jobs.preemption import SHUTDOWN_TIMEOUT
 from raftkv.client.loop_thread import run_on_loop
 from raftkv.clock import SystemClock, unix_time
@@ -381,7 +382,7 @@ class AgentHooks:
         status = self._round_status()
         if self._node is not None and status is not None and not status.stoppable:
             with suppress(SignalException):  # the workers must still be stopped
-                _report(self._node.participant._refresh_status(), CONFIRM_S)
+                _report(channel_of(self._node.participant).refresh_status(), CONFIRM_S)
             status = self._round_status()
         return status is not None and status.stoppable
 

@@ -10,7 +10,7 @@ from raftkv.client import Client
 from raftkv.client.jobs.links import LinkTester, workers_address
 from raftkv.client.jobs.live_stacks import answer_requests
 from raftkv.client.jobs.options import Options
-from raftkv.client.jobs.participant import Participant
+from raftkv.client.jobs.participant import Participant, channel_of
 from raftkv.client.loop_thread import run_on_loop
 from raftkv.errors import RaftKVError
 from raftkv.job_account import CONNECTION_ERROR, SAME_ERROR, Evidence, line_of, loopback_names, printable, why_failed
@@ -99,7 +99,7 @@ class Diagnosis:
         if not self._shares_texts:
             failure = failure._replace(error="")
         error = "" if failure.evidence is Evidence.LOST_PEER else failure.error
-        participant._set_error(error, on_all_workers=failure.on_all_workers)  # noqa: SLF001 (no part of the public interface)
+        channel_of(participant).set_error(error, on_all_workers=failure.on_all_workers)
         return failure
 
     async def report(self, participant: Participant, failure: WorkerFailure, *, fatal: bool = False) -> None:

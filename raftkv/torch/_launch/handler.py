@@ -45,7 +45,7 @@ from raftkv.client.jobs.agent import NodeAgent
 from raftkv.client.jobs.attempts import slurm_attempt
 from raftkv.client.jobs.options import Options
 from raftkv.client.jobs.outbox import FINISH_TIMEOUT
-from raftkv.client.jobs.participant import Participant
+from raftkv.client.jobs.participant import Participant, channel_of
 from raftkv.client.jobs.relay import Relay
 from raftkv.client.jobs.rendezvous import unique_node_name
 from raftkv.client.jobs.waiting import explained, loopback_hint
@@ -504,7 +504,7 @@ def _participation(
             role=ranks.role[:MAX_ROLE],
         )
         if launcher is not None and has_attempts:
-            participant._join.attempt.CopyFrom(slurm_attempt())  # noqa: SLF001 (no part of the public interface)
+            channel_of(participant).join.attempt.CopyFrom(slurm_attempt())
         return participant
 
     return take_part
