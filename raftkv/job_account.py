@@ -1,6 +1,8 @@
 """Why a job waits or has failed, in the words that agents, `raftkv job show`, `raftkv doctor` and the dashboard share."""
 
+import re
 from collections.abc import Iterator, Sequence
+from datetime import UTC, datetime, timedelta
 from enum import IntEnum
 
 from raftkv.health_rules import Finding, Severity
@@ -14,6 +16,10 @@ CONNECTION_ERROR = " after a connection error"
 SAME_ERROR = " raised the same error: "
 """Parts of reasons."""
 MAX_NAMED = 8
+_OWN_STORE_TIMEOUT = re.compile(
+    r"waiting for clients|timed out after \S+ while trying to connect to \((127\.0\.0\.1|localhost),"
+)
+"""torch's errors if a worker serves a TCPStore of its own, and those of other nodes look for it on their own machines."""
 
 
 class Evidence(IntEnum):
@@ -71,10 +77,12 @@ def why_failed(status: pb.JobStatus) -> Iterator[Finding]:
     """Yields the problems of the network, and last the cause of a failed job."""
     yield from broken_links(status)
     yield from loopback_names(status)
+    yield from own_stores(status)
     if status.outcome == pb.FAILED and status.reason:
         advice = f"`raftkv job history {status.job}` shows all rounds." if status.round > 1 else ""
         if CONNECTION_ERROR in status.reason and not status.link_problem and " died; " not in status.reason:
-            advice = "No node has reported another error" + ("." if status.loopback else ", so its cause is unknown.")
+            has_hint = status.loopback or _OWN_STORE_TIMEOUT.search(status.reason)
+            advice = "No node has reported another error" + ("." if has_hint else ", so its cause is unknown.")
         yield _note(status, "job-failed", f"first cause: {status.reason}", advice)
 
 
@@ -90,6 +98,23 @@ def loopback_names(status: pb.JobStatus) -> Iterator[Finding]:
     if status.loopback:
         advice = "If the workers use gloo, name the interface between the nodes in GLOO_SOCKET_IFNAME on each node."
         yield _note(status, "job-loopback", status.loopback, advice)
+
+
+def own_stores(status: pb.JobStatus) -> Iterator[Finding]:
+    """Yields the likely cause of a timeout at a store that is not the agent's."""
+    if _OWN_STORE_TIMEOUT.search(status.reason):
+        problem = "the workers have not met at a TCP store, and MASTER_ADDR is 127.0.0.1 on each node by default"
+        advice = "If the script opens a port of its own there, as with init_method=tcp://, add --rdzv-conf master_addr=rank0."
+        yield _note(status, "job-master-addr", problem, advice)
+
+
+def has_run_nothing(job: str, ended_s: float | None, now: float) -> str:
+    """For an agent that exits with an outcome in which it had no part. `ended_s`: the seconds since the job's end, if known."""
+    if ended_s is None:
+        return f"this agent has run nothing, because job {job} has already ended"
+    ended = datetime.fromtimestamp(now - ended_s, UTC).astimezone()
+    ago = timedelta(seconds=round(ended_s))
+    return f"this agent has run nothing, because job {job} ended at {ended:%Y-%m-%d %H:%M:%S %Z} ({ago} ago)"
 
 
 def nodes_needed(status: pb.JobStatus) -> int:

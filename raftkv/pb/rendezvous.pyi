@@ -120,7 +120,7 @@ class JobSettings(_message.Message):
     def __init__(self, min_nodes: _Optional[int] = ..., max_nodes: _Optional[int] = ..., last_call_ms: _Optional[int] = ..., gather_timeout_ms: _Optional[int] = ..., max_restarts: _Optional[int] = ..., max_rounds_without_progress: _Optional[int] = ..., max_node_failures: _Optional[int] = ..., cool_down_ms: _Optional[int] = ..., rank_order: _Optional[_Union[RankOrder, str]] = ..., keep_checkpoints: _Optional[int] = ..., hang_timeout_ms: _Optional[int] = ..., hang_factor: _Optional[int] = ..., restart_hung: _Optional[bool] = ..., startup_timeout_ms: _Optional[int] = ..., restore_timeout_ms: _Optional[int] = ..., save_timeout_ms: _Optional[int] = ..., stop_timeout_ms: _Optional[int] = ..., grow_interval_ms: _Optional[int] = ..., same_program: _Optional[bool] = ..., node_multiple: _Optional[int] = ..., hang_factor_thousandths: _Optional[int] = ..., common_shards: _Optional[bool] = ...) -> None: ...
 
 class JoinRequest(_message.Message):
-    __slots__ = ("job", "node", "incarnation", "lease", "after_token", "settings", "address", "data", "segments", "slot", "failure", "failed_at_ms", "more_settings", "machine", "temporary_name", "program", "keep_paused", "local_world_size", "role", "command", "reopen", "attempt", "error", "error_on_all_workers", "link", "loopback")
+    __slots__ = ("job", "node", "incarnation", "lease", "after_token", "settings", "address", "data", "segments", "slot", "failure", "failed_at_ms", "more_settings", "machine", "temporary_name", "program", "keep_paused", "local_world_size", "role", "command", "reopen", "attempt", "error", "error_on_all_workers", "link", "loopback", "submission", "script")
     JOB_FIELD_NUMBER: _ClassVar[int]
     NODE_FIELD_NUMBER: _ClassVar[int]
     INCARNATION_FIELD_NUMBER: _ClassVar[int]
@@ -147,6 +147,8 @@ class JoinRequest(_message.Message):
     ERROR_ON_ALL_WORKERS_FIELD_NUMBER: _ClassVar[int]
     LINK_FIELD_NUMBER: _ClassVar[int]
     LOOPBACK_FIELD_NUMBER: _ClassVar[int]
+    SUBMISSION_FIELD_NUMBER: _ClassVar[int]
+    SCRIPT_FIELD_NUMBER: _ClassVar[int]
     job: str
     node: str
     incarnation: str
@@ -173,7 +175,9 @@ class JoinRequest(_message.Message):
     error_on_all_workers: bool
     link: str
     loopback: str
-    def __init__(self, job: _Optional[str] = ..., node: _Optional[str] = ..., incarnation: _Optional[str] = ..., lease: _Optional[int] = ..., after_token: _Optional[int] = ..., settings: _Optional[_Union[JobSettings, _Mapping]] = ..., address: _Optional[str] = ..., data: _Optional[str] = ..., segments: _Optional[_Iterable[str]] = ..., slot: _Optional[int] = ..., failure: _Optional[str] = ..., failed_at_ms: _Optional[int] = ..., more_settings: _Optional[_Union[JobSettings, _Mapping]] = ..., machine: _Optional[str] = ..., temporary_name: _Optional[bool] = ..., program: _Optional[str] = ..., keep_paused: _Optional[bool] = ..., local_world_size: _Optional[int] = ..., role: _Optional[str] = ..., command: _Optional[str] = ..., reopen: _Optional[bool] = ..., attempt: _Optional[_Union[Attempt, _Mapping]] = ..., error: _Optional[str] = ..., error_on_all_workers: _Optional[bool] = ..., link: _Optional[str] = ..., loopback: _Optional[str] = ...) -> None: ...
+    submission: str
+    script: str
+    def __init__(self, job: _Optional[str] = ..., node: _Optional[str] = ..., incarnation: _Optional[str] = ..., lease: _Optional[int] = ..., after_token: _Optional[int] = ..., settings: _Optional[_Union[JobSettings, _Mapping]] = ..., address: _Optional[str] = ..., data: _Optional[str] = ..., segments: _Optional[_Iterable[str]] = ..., slot: _Optional[int] = ..., failure: _Optional[str] = ..., failed_at_ms: _Optional[int] = ..., more_settings: _Optional[_Union[JobSettings, _Mapping]] = ..., machine: _Optional[str] = ..., temporary_name: _Optional[bool] = ..., program: _Optional[str] = ..., keep_paused: _Optional[bool] = ..., local_world_size: _Optional[int] = ..., role: _Optional[str] = ..., command: _Optional[str] = ..., reopen: _Optional[bool] = ..., attempt: _Optional[_Union[Attempt, _Mapping]] = ..., error: _Optional[str] = ..., error_on_all_workers: _Optional[bool] = ..., link: _Optional[str] = ..., loopback: _Optional[str] = ..., submission: _Optional[str] = ..., script: _Optional[str] = ...) -> None: ...
 
 class LinkTest(_message.Message):
     __slots__ = ("node", "link", "error")
@@ -212,7 +216,7 @@ class LeaveRequest(_message.Message):
     def __init__(self, job: _Optional[str] = ..., node: _Optional[str] = ..., incarnation: _Optional[str] = ..., reason: _Optional[str] = ..., preempted: _Optional[bool] = ...) -> None: ...
 
 class ReportRequest(_message.Message):
-    __slots__ = ("job", "node", "token", "kind", "step", "reason", "failed_at_ms", "incarnation", "sizes", "error", "error_on_all_workers", "link_tests", "stacks_lease", "trained_sizes", "going_back")
+    __slots__ = ("job", "node", "token", "kind", "step", "reason", "failed_at_ms", "incarnation", "sizes", "error", "error_on_all_workers", "link_tests", "stacks_lease", "trained_sizes", "going_back", "script", "exit_code")
     class Kind(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
         __slots__ = ()
         PROGRESS: _ClassVar[ReportRequest.Kind]
@@ -224,6 +228,7 @@ class ReportRequest(_message.Message):
         LINKS: _ClassVar[ReportRequest.Kind]
         STACKS: _ClassVar[ReportRequest.Kind]
         TRAINING: _ClassVar[ReportRequest.Kind]
+        SCRIPT: _ClassVar[ReportRequest.Kind]
     PROGRESS: ReportRequest.Kind
     SUCCESS: ReportRequest.Kind
     FAILURE: ReportRequest.Kind
@@ -233,6 +238,7 @@ class ReportRequest(_message.Message):
     LINKS: ReportRequest.Kind
     STACKS: ReportRequest.Kind
     TRAINING: ReportRequest.Kind
+    SCRIPT: ReportRequest.Kind
     JOB_FIELD_NUMBER: _ClassVar[int]
     NODE_FIELD_NUMBER: _ClassVar[int]
     TOKEN_FIELD_NUMBER: _ClassVar[int]
@@ -248,6 +254,8 @@ class ReportRequest(_message.Message):
     STACKS_LEASE_FIELD_NUMBER: _ClassVar[int]
     TRAINED_SIZES_FIELD_NUMBER: _ClassVar[int]
     GOING_BACK_FIELD_NUMBER: _ClassVar[int]
+    SCRIPT_FIELD_NUMBER: _ClassVar[int]
+    EXIT_CODE_FIELD_NUMBER: _ClassVar[int]
     job: str
     node: str
     token: int
@@ -263,7 +271,9 @@ class ReportRequest(_message.Message):
     stacks_lease: int
     trained_sizes: _containers.RepeatedScalarFieldContainer[int]
     going_back: bool
-    def __init__(self, job: _Optional[str] = ..., node: _Optional[str] = ..., token: _Optional[int] = ..., kind: _Optional[_Union[ReportRequest.Kind, str]] = ..., step: _Optional[int] = ..., reason: _Optional[str] = ..., failed_at_ms: _Optional[int] = ..., incarnation: _Optional[str] = ..., sizes: _Optional[_Iterable[int]] = ..., error: _Optional[str] = ..., error_on_all_workers: _Optional[bool] = ..., link_tests: _Optional[_Iterable[_Union[LinkTest, _Mapping]]] = ..., stacks_lease: _Optional[int] = ..., trained_sizes: _Optional[_Iterable[int]] = ..., going_back: _Optional[bool] = ...) -> None: ...
+    script: str
+    exit_code: int
+    def __init__(self, job: _Optional[str] = ..., node: _Optional[str] = ..., token: _Optional[int] = ..., kind: _Optional[_Union[ReportRequest.Kind, str]] = ..., step: _Optional[int] = ..., reason: _Optional[str] = ..., failed_at_ms: _Optional[int] = ..., incarnation: _Optional[str] = ..., sizes: _Optional[_Iterable[int]] = ..., error: _Optional[str] = ..., error_on_all_workers: _Optional[bool] = ..., link_tests: _Optional[_Iterable[_Union[LinkTest, _Mapping]]] = ..., stacks_lease: _Optional[int] = ..., trained_sizes: _Optional[_Iterable[int]] = ..., going_back: _Optional[bool] = ..., script: _Optional[str] = ..., exit_code: _Optional[int] = ...) -> None: ...
 
 class CloseRequest(_message.Message):
     __slots__ = ("job", "outcome", "reason")
@@ -662,7 +672,7 @@ class Hang(_message.Message):
     def __init__(self, nodes: _Optional[_Iterable[str]] = ..., workers: _Optional[int] = ..., whole_job: _Optional[bool] = ..., step: _Optional[int] = ..., still_ms: _Optional[int] = ..., section: _Optional[_Union[Section, str]] = ..., suspects: _Optional[int] = ...) -> None: ...
 
 class JobStatus(_message.Message):
-    __slots__ = ("job", "phase", "round", "token", "role", "rank", "world_size", "master_node", "master_address", "master_data", "ready", "waiting", "spares", "reason", "outcome", "restarts", "step", "preemption", "settings", "awaited", "hang", "incarnation", "rules", "paused", "planned_stop", "preempted", "stoppable", "growth_delayed", "hangs", "warning", "answered", "handover", "handover_answers", "sizes", "identical_workers", "other_run", "cooling_down", "link_tests", "on_link_panel", "link_problem", "unreachable_node", "loopback", "stacks_lease", "trial")
+    __slots__ = ("job", "phase", "round", "token", "role", "rank", "world_size", "master_node", "master_address", "master_data", "ready", "waiting", "spares", "reason", "outcome", "restarts", "step", "preemption", "settings", "awaited", "hang", "incarnation", "rules", "paused", "planned_stop", "preempted", "stoppable", "growth_delayed", "hangs", "warning", "answered", "handover", "handover_answers", "sizes", "identical_workers", "other_run", "cooling_down", "link_tests", "on_link_panel", "link_problem", "unreachable_node", "loopback", "stacks_lease", "trial", "exit_code")
     JOB_FIELD_NUMBER: _ClassVar[int]
     PHASE_FIELD_NUMBER: _ClassVar[int]
     ROUND_FIELD_NUMBER: _ClassVar[int]
@@ -707,6 +717,7 @@ class JobStatus(_message.Message):
     LOOPBACK_FIELD_NUMBER: _ClassVar[int]
     STACKS_LEASE_FIELD_NUMBER: _ClassVar[int]
     TRIAL_FIELD_NUMBER: _ClassVar[int]
+    EXIT_CODE_FIELD_NUMBER: _ClassVar[int]
     job: str
     phase: Phase
     round: int
@@ -751,7 +762,8 @@ class JobStatus(_message.Message):
     loopback: str
     stacks_lease: int
     trial: bool
-    def __init__(self, job: _Optional[str] = ..., phase: _Optional[_Union[Phase, str]] = ..., round: _Optional[int] = ..., token: _Optional[int] = ..., role: _Optional[_Union[Role, str]] = ..., rank: _Optional[int] = ..., world_size: _Optional[int] = ..., master_node: _Optional[str] = ..., master_address: _Optional[str] = ..., master_data: _Optional[str] = ..., ready: _Optional[int] = ..., waiting: _Optional[int] = ..., spares: _Optional[int] = ..., reason: _Optional[str] = ..., outcome: _Optional[_Union[Outcome, str]] = ..., restarts: _Optional[int] = ..., step: _Optional[int] = ..., preemption: _Optional[_Union[Preemption, _Mapping]] = ..., settings: _Optional[_Union[JobSettings, _Mapping]] = ..., awaited: _Optional[int] = ..., hang: _Optional[_Union[Hang, _Mapping]] = ..., incarnation: _Optional[str] = ..., rules: _Optional[int] = ..., paused: _Optional[bool] = ..., planned_stop: _Optional[bool] = ..., preempted: _Optional[bool] = ..., stoppable: _Optional[bool] = ..., growth_delayed: _Optional[bool] = ..., hangs: _Optional[int] = ..., warning: _Optional[str] = ..., answered: _Optional[bool] = ..., handover: _Optional[_Union[HandoverStatus, _Mapping]] = ..., handover_answers: _Optional[_Union[HandoverAnswers, _Mapping]] = ..., sizes: _Optional[_Iterable[int]] = ..., identical_workers: _Optional[bool] = ..., other_run: _Optional[bool] = ..., cooling_down: _Optional[bool] = ..., link_tests: _Optional[_Iterable[_Union[LinkTest, _Mapping]]] = ..., on_link_panel: _Optional[bool] = ..., link_problem: _Optional[str] = ..., unreachable_node: _Optional[str] = ..., loopback: _Optional[str] = ..., stacks_lease: _Optional[int] = ..., trial: _Optional[bool] = ...) -> None: ...
+    exit_code: int
+    def __init__(self, job: _Optional[str] = ..., phase: _Optional[_Union[Phase, str]] = ..., round: _Optional[int] = ..., token: _Optional[int] = ..., role: _Optional[_Union[Role, str]] = ..., rank: _Optional[int] = ..., world_size: _Optional[int] = ..., master_node: _Optional[str] = ..., master_address: _Optional[str] = ..., master_data: _Optional[str] = ..., ready: _Optional[int] = ..., waiting: _Optional[int] = ..., spares: _Optional[int] = ..., reason: _Optional[str] = ..., outcome: _Optional[_Union[Outcome, str]] = ..., restarts: _Optional[int] = ..., step: _Optional[int] = ..., preemption: _Optional[_Union[Preemption, _Mapping]] = ..., settings: _Optional[_Union[JobSettings, _Mapping]] = ..., awaited: _Optional[int] = ..., hang: _Optional[_Union[Hang, _Mapping]] = ..., incarnation: _Optional[str] = ..., rules: _Optional[int] = ..., paused: _Optional[bool] = ..., planned_stop: _Optional[bool] = ..., preempted: _Optional[bool] = ..., stoppable: _Optional[bool] = ..., growth_delayed: _Optional[bool] = ..., hangs: _Optional[int] = ..., warning: _Optional[str] = ..., answered: _Optional[bool] = ..., handover: _Optional[_Union[HandoverStatus, _Mapping]] = ..., handover_answers: _Optional[_Union[HandoverAnswers, _Mapping]] = ..., sizes: _Optional[_Iterable[int]] = ..., identical_workers: _Optional[bool] = ..., other_run: _Optional[bool] = ..., cooling_down: _Optional[bool] = ..., link_tests: _Optional[_Iterable[_Union[LinkTest, _Mapping]]] = ..., on_link_panel: _Optional[bool] = ..., link_problem: _Optional[str] = ..., unreachable_node: _Optional[str] = ..., loopback: _Optional[str] = ..., stacks_lease: _Optional[int] = ..., trial: _Optional[bool] = ..., exit_code: _Optional[int] = ...) -> None: ...
 
 class RendezvousResponse(_message.Message):
     __slots__ = ("header", "standing")

@@ -190,6 +190,8 @@ class JobDetails(Tabular):
             yield "Handover", handover_of(job.handover)
         if job.reason:
             yield "Reason", job.reason
+        if job.exit_code:
+            yield "ExitCode", job.exit_code
         if job.HasField("preemption"):
             notice = job.preemption
             yield (

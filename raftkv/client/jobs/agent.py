@@ -143,6 +143,25 @@ class NodeAgent:
         finally:
             stop_observing()
 
+    async def record_script(self, script: str) -> None:
+        """Call it before the workers start, with JoinRequest.script as it is then. The file may have changed since the join."""
+        join, status, world = self._channel.join, self.participant.status, self.participant.round
+        if script == join.script or status is None or world is None or status.rules < 7:
+            return
+        with suppress(RoundOverError):
+            await self._channel.report(pb.ReportRequest(token=world.token, kind=pb.ReportRequest.SCRIPT, script=script))
+            join.script = script
+
+    async def seconds_since_end(self) -> float | None:
+        """For a closed job; None: the cluster does not know it, or has not responded."""
+        with suppress(RaftKVError, TimeoutError):
+            async with asyncio.timeout(HISTORY_TIMEOUT_S):
+                history = await self._channel.calls.call(HISTORY, pb.HistoryRequest(job=self.participant.job, brief=True))
+            status = self.participant.status
+            if status is not None and status.rules >= 6:  # 0 then means that the leader is about to record the time
+                return history.closed_seconds
+        return None
+
     def must_restart(self) -> bool:
         """Whether to stop the workers now, and call `next_round`. Any thread may call it; it does not block.
 

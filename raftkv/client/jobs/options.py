@@ -10,6 +10,7 @@ from typing import Any, NamedTuple
 from raftkv.errors import ConfigError
 from raftkv.setting_text import clean_text, duration_s
 
+MAX_EXIT_CODE = 255
 _MAX_MS = 1 << 62
 _MAX_NUMBER = (1 << 32) - 1
 _TRUE, _FALSE = {"1", "true", "t", "yes", "y", "on"}, {"0", "false", "f", "no", "n", "off"}
@@ -73,6 +74,13 @@ def _modules(text: str) -> list[str]:
     return names
 
 
+def _exit_codes(text: str) -> frozenset[int]:
+    codes = frozenset(int(each) for each in _split(text, ";"))
+    if not all(0 < code <= MAX_EXIT_CODE for code in codes):
+        raise ValueError
+    return codes
+
+
 def _number(highest: int) -> ValueType:
     return ValueType("number", f"a whole number, from 0 to {highest}", lambda text: _within(int(text), highest))
 
@@ -92,6 +100,7 @@ MILLISECONDS = SECONDS._replace(parse=lambda text: round(_within(1000 * _seconds
 TTL = ValueType("time", "a whole number of seconds above 0, or a time with a unit, such as 5m", _ttl)
 COOL_DOWN = SECONDS._replace(parse=_cool_down)
 MODULES = ValueType("list", "names of modules, such as torch;torch._dynamo", _modules)
+EXIT_CODES = ValueType("list", f"numbers from 1 to {MAX_EXIT_CODE}, such as 2;78", _exit_codes)
 SEGMENTS = ValueType("list", "names with slashes between them", lambda text: _split(text, "/"))
 
 
@@ -135,14 +144,17 @@ NODE_OPTIONS: Mapping[str, Option] = {
     "node": Option(TEXT, "name of the node, unique in the job", unset="a new name"),
     "segments": Option(SEGMENTS, "location of the node, from the largest unit to the smallest: `rack1/switch3`"),
     "ttl": Option(TTL, "time without a keepalive after which the cluster counts a node as dead; JAX needs at least 2 seconds", "10s"),
-    "requeue_exit_code": Option(_number(255), "[exit code](../training/schedulers.md#exit-codes) of a node that should be started again", "0"),
+    "requeue_exit_code": Option(_number(MAX_EXIT_CODE), "[exit code](../training/schedulers.md#exit-codes) of a node that should be started again", "0"),
     "reopen": Option(FLAG, "[reopens](../training/jobs.md#resume-a-failed-job) a job that failed before this node started", "false"),
 }
 """For all launchers."""
 
 TORCHRUN_OPTIONS: Mapping[str, Option] = {
     "machine": Option(TEXT, "name under which the whole machine is excluded; set it in containers", unset="the host's name"),
-    "scheduler_job": Option(TEXT, "the scheduler's job, which [tells two runs apart](../training/torchrun.md#one-id-for-several-runs)", unset="`SLURM_JOB_ID`, `PBS_JOBID` or `LSB_JOBID`"),
+    "scheduler_job": Option(TEXT, "the scheduler's job, which [tells two runs apart](../training/torchrun.md#one-id-for-several-runs)", unset="from the scheduler's variables"),
+    "scheduler_attempt": Option(NUMBER, "how often the scheduler has restarted all nodes of its job; a higher number is a [later attempt](../training/torchrun.md#later-attempts)", unset="from Slurm's variables, unless `scheduler_job` is set"),
+    "fatal_exit_codes": Option(EXIT_CODES, "exit codes of workers that [fail the job at once](../training/schedulers.md#errors-that-a-restart-cannot-cure): `2;78`"),
+    "shrink_to": Option(NUMBER, "lowers the minimum of `--nnodes`, for [operators that set a fixed size](../training/schedulers.md#kubeflow); 0: it stays", "0"),
     "exit_when_excluded": Option(FLAG, "an [excluded](../training/jobs.md#a-node-that-keeps-failing) agent exits instead of waiting for `cool_down`", "false"),
     "slot": Option(NUMBER, "position in the natural order of ranks, from 1", unset="by name"),
     "join_timeout": Option(SECONDS, "how long an agent waits for the cluster and a world, in total", "10m"),

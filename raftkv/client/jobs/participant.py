@@ -15,7 +15,7 @@ from types import TracebackType
 from typing import Protocol, Self
 
 from raftkv.client.jobs.attempts import step_began_after_end
-from raftkv.client.jobs.calls import JobClient, JobStatusWatch, barrier_request, call_change, reopen_job, wait_at_barrier
+from raftkv.client.jobs.calls import LOOK, JobClient, JobStatusWatch, barrier_request, call_change, reopen_job, wait_at_barrier
 from raftkv.client.jobs.channel import NodeChannel
 from raftkv.client.jobs.worker import PickledByPosition, Place, Worker
 from raftkv.client.lease import HeldLease
@@ -236,6 +236,8 @@ class Participant:
         request = pb.JoinRequest()
         request.CopyFrom(self._join)
         request.after_token, request.failure, request.failed_at_ms = before, failure, failed_at_ms
+        if request.script and request.attempt.step and not self._has_joined:  # the join of an edited script would be rejected
+            await self._may_be_later_step(request, (await self._calls.call(LOOK, pb.LookRequest(job=self.job))).standing)
         while True:
             request.lease = await self._hold_lease()
             sent_at = self._channel.opened_status_watch().revision

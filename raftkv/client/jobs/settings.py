@@ -34,13 +34,17 @@ def job_settings(min_nodes: int, max_nodes: int, given: Mapping[str, Any], label
 
 def after_close(error: JobClosedError, reopen_option: str, name_option: str) -> str:
     """Returns advice for the user of a launcher whose job is closed. The options are written as that launcher takes them."""
+    job = shlex.quote(error.job)
     if error.outcome == "SUCCEEDED":
         return (
-            f"A job that has ended stays ended: use another {name_option} for another run. If its workers have exited with 0 "
-            f"before the end of the training, run `raftkv job reopen --succeeded {shlex.quote(error.job)}`."
+            f"A job that has ended stays ended: to train again, use another {name_option}, or run `raftkv job remove {job}`. "
+            f"If its workers have exited with 0 before the end of the training, run `raftkv job reopen --succeeded {job}`."
         )
     option = f", or add {reopen_option}" if error.outcome == "FAILED" else ""
-    return f"To go on from its checkpoints, run `raftkv job reopen {shlex.quote(error.job)}` and start it again{option}."
+    return (
+        f"To go on from its checkpoints, run `raftkv job reopen {job}` and start it again{option}. "
+        f"To train from the start, use another {name_option}."
+    )
 
 
 def requeue_exit_code(given: Mapping[str, Any], label: Callable[[str], str] = str) -> int:

@@ -4,6 +4,7 @@
     all workers exit with 0     waits at a barrier, and succeeds        the cluster decides: succeeded, or on to the next round
     a worker fails              SIGTERM to the others, which is a       the round ends first
                                 notice to them
+    with a fatal exit code      restarts the workers                    the job fails, and all nodes stop their workers
     a round ends                stops all workers                       waits for survivors that save, and keeps those that stay
     another node fails the job  the workers go on                       they have shutdown_timeout to end by themselves
     a signal of signals.py      signals the workers' process groups,    a notice through the cluster, if the workers answer notices;
@@ -58,6 +59,10 @@ REPEAT_S = 5.0
 """The interval of that signal. Workers that have saved without the cluster wait for it, and the next signal ends them."""
 STOPPING_POLL_S = 0.01
 """The interval of polls while the workers save for a planned stop. It is short, because the next world waits for their end."""
+EXITING_S = 10.0
+"""With fatal exit codes: how long a failed round waits for the code of a worker that is exiting. Its peers may have failed first,
+because it has closed its connections.
+"""
 CLOCK = SystemClock()
 
 
@@ -148,6 +153,7 @@ class AgentHooks:
         shutdown_timeout_s: float | None,
         *,
         stay_timeout_s: float,
+        fatal_codes: frozenset[int] = frozenset(),
         finish: Callable[[NodeAgent], bool],
         leave: Callable[[], None] = lambda: None,
     ) -> None:
@@ -162,6 +168,7 @@ class AgentHooks:
         self._shutdown_timeout_s: float = shutdown_timeout_s
         os.environ[SHUTDOWN_TIMEOUT] = f"{shutdown_timeout_s:f}"
         self._stay_timeout_s = stay_timeout_s
+        self._fatal_codes = fatal_codes
         self.state = State.STOPPED
         self._agent = agent
         self._diagnosis = diagnosis
@@ -198,6 +205,11 @@ class AgentHooks:
     def remaining_restarts(self) -> int:
         return int(self._agent._remaining_restarts)
 
+    @property
+    def keeps_workers(self) -> bool:
+        """Whether workers of the last world stay for the next one."""
+        return self._kept is not None and self._kept.keeps_any
+
     def catch_sigterm(self) -> None:
         """Handles SIGTERM before the first workers start, which torch does not."""
         signal.signal(signal.SIGTERM, _terminate_process_handler)
@@ -215,7 +227,7 @@ class AgentHooks:
         if self._node is None or self.state is not State.RUNNING:
             return False
         status, world = self._node.participant.status, self._node.participant.round
-        if status is None or world is None or status.outcome != pb.FAILED:
+        if status is None or world is None or status.outcome != pb.FAILED or status.exit_code:
             return False
         if self._finish_by is None:  # a corrected reason does not shorten their time
             if status.round != world.number or " failed: " not in status.reason:
@@ -275,8 +287,28 @@ class AgentHooks:
 
     def _report_exits(self, failed: dict[int, Any]) -> None:
         """`failed`: torch's ProcessFailures, by local rank."""
+        self._report_fatal_exit()
         if self.failure is None and (failure := self._diagnosis.workers.first_failure(failed, self._diagnosis.running())):
             self._report_failure(failure)
+
+    def _report_fatal_exit(self) -> None:
+        """Fails the job if a worker exits with a fatal code. What a worker does after a signal of its agent does not count."""
+        if not self._fatal_codes or self._node is None or self.state not in {State.RUNNING, State.NOTIFIED}:
+            return
+        if self.failure is not None and self.failure.fatal_code:
+            return
+        workers, deadline = self._agent._pcontext, CLOCK.now() + EXITING_S
+        exiting = self._diagnosis.workers.exiting(_running(workers))
+        while exiting & _running(workers).keys() and CLOCK.now() < deadline:
+            if not self._fatal_codes.isdisjoint(_exit_codes(workers).values()):
+                break
+            self._pause(STOPPING_POLL_S)
+        for worker, code in _exit_codes(workers).items():
+            if code in self._fatal_codes:
+                self.failure = self._diagnosis.workers.fatal_failure(worker, code)
+                self._agent._remaining_restarts = 0
+                _report(self._diagnosis.report(self._node.participant, self.failure))
+                return
 
     def _report_failure(self, failure: WorkerFailure) -> None:
         if self.failure is not None or self._node is None or self.state in {*_ENDED, State.SIGNALLED}:
@@ -354,6 +386,7 @@ class AgentHooks:
 
     def _stop_workers(self, *args: Any, **options: Any) -> None:
         """Called between two worlds. When the agent ends, torch calls `_shutdown` alone."""
+        self._report_fatal_exit()
         self._examine_workers()
         self._hand_over()
         self.state = State.RESTARTING
@@ -448,6 +481,15 @@ def _running(workers: Any) -> dict[int, int]:
         handlers = dict(workers.subprocess_handlers)  # a request for stacks calls this on another thread
         return {local: each.proc.pid for local, each in handlers.items() if each.proc.poll() is None}
     return {local: each.pid for local, each in enumerate(workers._pc.processes) if each.is_alive()}
+
+
+def _exit_codes(workers: Any) -> dict[int, int]:
+    """Of the processes of torch's PContext that have ended, by local rank."""
+    if hasattr(workers, "subprocess_handlers"):
+        codes = {local: each.proc.poll() for local, each in workers.subprocess_handlers.items()}
+    else:
+        codes = {local: each.exitcode for local, each in enumerate(workers._pc.processes)}
+    return {local: code for local, code in codes.items() if code is not None}
 
 
 def _report(call: Coroutine[Any, Any, None], timeout_s: float = REPORT_S) -> None:

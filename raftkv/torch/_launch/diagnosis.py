@@ -103,9 +103,14 @@ class Diagnosis:
         return failure
 
     async def report(self, participant: Participant, failure: WorkerFailure, *, fatal: bool = False) -> None:
-        """As `Participant.fail`."""
+        """As `Participant.fail`. A failure with a `fatal_code` is always fatal."""
         failure = self.shared(participant, failure)
-        await participant.fail(failure.text, fatal=fatal, failed_at=failure.failed_at)
+        if failure.fatal_code and participant.round is not None:
+            request = pb.ReportRequest(token=participant.round.token, kind=pb.ReportRequest.FATAL, reason=failure.text[:1000])
+            request.exit_code = failure.fatal_code
+            await channel_of(participant).report(request)
+        else:
+            await participant.fail(failure.text, fatal=fatal, failed_at=failure.failed_at)
 
     def explain_end(self, number: int, status: pb.JobStatus) -> None:
         """Prints the reason of a round as it is known so far."""

@@ -54,6 +54,8 @@ class WorkerFailure(NamedTuple):
     """`ValueError: no data (train.py:12 in load)`."""
     evidence: Evidence = Evidence.ERROR
     on_all_workers: bool = False
+    fatal_code: int = 0
+    """The worker's exit code, if that is one of `fatal_exit_codes`."""
 
     @property
     def text(self) -> str:
@@ -105,6 +107,18 @@ class WorkerDiagnosis:
         if on_all_workers and len(found) > 1:
             first = first._replace(summary=f"{first.summary}, like all {len(found)} ranks there")
         return first._replace(on_all_workers=on_all_workers)
+
+    def exiting(self, running: Collection[int]) -> set[int]:
+        """Those of these workers that have called `sys.exit`, or whose program has ended otherwise."""
+        seen = self._observe(running, ANSWER_S)
+        return {worker for worker, each in seen.items() if each.exiting or any(one.kind == "SystemExit" for one in each.chain)}
+
+    def fatal_failure(self, worker: int, code: int) -> WorkerFailure:
+        """For a worker that has exited with one of `fatal_exit_codes`. It is the cause, whatever the others show."""
+        summary = f"rank {self._ranks[worker]} on {self.host}, exit code {code}"
+        seen = self._observe((), 0).get(worker)
+        failure = _of_exception(summary, seen) if seen is not None and seen.chain else WorkerFailure(summary, unix_time())
+        return failure._replace(evidence=Evidence.ERROR, fatal_code=code)
 
     def stacks(self, running: Collection[int]) -> dict[int, str]:
         """By global rank. Blocks."""

@@ -64,6 +64,7 @@ from raftkv.errors import (
     PreemptedError,
     RaftKVError,
 )
+from raftkv.job_account import has_run_nothing
 from raftkv.log_line import log_line
 from raftkv.pb import rendezvous as pb
 from raftkv.preloaded.server import PreloadedServer
@@ -71,15 +72,8 @@ from raftkv.tcpstore import Namespace
 from raftkv.torch._launch.agent import REPORT_S, AgentHooks, State
 from raftkv.torch._launch.diagnosis import Diagnosis
 from raftkv.torch._launch.failures import WorkerFailure
-from raftkv.torch._launch.launcher import (
-    calling_agent,
-    command_of,
-    is_whole_slurm_job,
-    program_of,
-    scheduler_job_of,
-    under_torchrun,
-    without_traceback,
-)
+from raftkv.torch._launch.identity import is_whole_slurm_job, program_of, scheduler_job_of, submission
+from raftkv.torch._launch.launcher import calling_agent, under_torchrun, without_traceback
 from raftkv.torch._launch.outcome_file import OutcomeFile
 from raftkv.torch._launch.ranks import WorkerRanks
 from raftkv.torch._launch.rdzv_conf import check_names, label
@@ -112,7 +106,10 @@ def create_handler(parameters: RendezvousParameters) -> "RaftkvRendezvous":
 
 def _checked_handler(parameters: RendezvousParameters) -> "RaftkvRendezvous":
     check_names(parameters.config)
-    if parameters.endpoint.endswith(":0") and parameters.min_nodes == 1 and Options(parameters.config, label)["embed"]:
+    options = Options(parameters.config, label)
+    if options["requeue_exit_code"] in (options["fatal_exit_codes"] or ()):
+        raise ConfigError(f"{label('fatal_exit_codes')} has the requeue_exit_code: choose different codes")
+    if parameters.endpoint.endswith(":0") and parameters.min_nodes == 1 and options["embed"]:
         port, peer_port = free_ports()  # no other job can find these members, so this one needs no id
         parameters.endpoint = f"{parameters.endpoint.removesuffix(':0')}:{port}"
         parameters.config.setdefault("embed_peer_port", peer_port)
@@ -123,6 +120,8 @@ def _checked_handler(parameters: RendezvousParameters) -> "RaftkvRendezvous":
         )
     if "/" in parameters.run_id:
         raise ConfigError(f"--rdzv-id {parameters.run_id}: an id has no slashes: write {parameters.run_id.replace('/', '-')}")
+    if 0 < options["shrink_to"] < parameters.min_nodes:
+        parameters.min_nodes = options["shrink_to"]
     access = _access(parameters)
     parse_endpoints(access.endpoints, tls=access.tls is not None)
     return RaftkvRendezvous(parameters, access)
@@ -161,6 +160,8 @@ class RaftkvRendezvous(RendezvousHandler):
         self._store_ttl_s: int = options["store_ttl"]
         self._modules: list[str] | None = options["preload"]
         self._requeue_code: int = options["requeue_exit_code"]
+        self._fatal_codes: frozenset[int] = options["fatal_exit_codes"] or frozenset()
+        self._compares_script = not options.text("scheduler_job")
         self._shutdown_timeout_s: float | None = options["shutdown_timeout"]
         self._stay_timeout_s: float = options["stay_timeout"]
         self._ttl_s: int = options["ttl"]
@@ -179,6 +180,8 @@ class RaftkvRendezvous(RendezvousHandler):
         self._ranks = WorkerRanks()
         self._max_restarts = 0
         self._left = False
+        self._rejected = False
+        """Whether the job has rejected this node, so that its outcome is not that of this agent."""
         self._outer_error: BaseException | None = None
         """An exception that the caller was already handling when it joined, and that is therefore no failure of the job."""
         self._resident: Resident[Agent] | None = None
@@ -216,6 +219,7 @@ class RaftkvRendezvous(RendezvousHandler):
                     self._hooks.begin_round(node)
                 if self._ranks.assign(self._server.store(), world, participant):
                     break
+            self._record_script()
         if self._outcome_file is not None and world.rank == 0:
             self._outcome_file.clear()
         place = Place(self._job, participant.node, world.token, round=world.number, restarts=world.restarts)
@@ -271,6 +275,11 @@ class RaftkvRendezvous(RendezvousHandler):
         has_failed = raised is None and self._hooks is not None and self._hooks.failure is not None
         if self._hooks is not None and (has_failed or isinstance(raised, ChildFailedError | RendezvousError)):
             self._diagnosis.print_last_lines(self._standing(), self._own_failure())
+        if not only_leaves and (code := self._fatal_code()) and under_torchrun():
+            if raised is not None and not isinstance(raised, ChildFailedError):
+                log_line(str(raised))
+            log_line(f"exit code {code} is one of the job's fatal_exit_codes, so no worker is restarted")
+            raise SystemExit(code)
         if raised is None and self._hooks is not None and self._hooks.failure is not None and under_torchrun():
             raise SystemExit(f"raftkv: {self._hooks.failure.text}")  # torch raises nothing for unhealthy workers
         return reported
@@ -287,6 +296,7 @@ class RaftkvRendezvous(RendezvousHandler):
                 self._after_signal,
                 self._shutdown_timeout_s,
                 stay_timeout_s=self._stay_timeout_s,
+                fatal_codes=self._fatal_codes,
                 finish=self._finish,
                 leave=self._leave,
             )
@@ -316,11 +326,16 @@ class RaftkvRendezvous(RendezvousHandler):
                 left_s,
             )
         except errors.InvalidArgumentError:
-            self._outcome_file = None  # the job has rejected this node
+            self._rejected = True
+            raise
+        except errors.RendezvousTimeoutError as error:
+            self._requeue_if_too_small(error)
             raise
         except JobClosedError as error:
             if error.outcome == "SUCCEEDED":
                 self._check_own_run("has succeeded")
+            if agent.value.participant.round is None:
+                log_line(has_run_nothing(self._job, agent.run(agent.value.node.seconds_since_end()), unix_time()))
             raise
         except PreemptedError as error:
             if hooks is not None and hooks.state is State.INTERRUPTED:
@@ -333,10 +348,27 @@ class RaftkvRendezvous(RendezvousHandler):
             log_line(str(error), prefix="")
             raise SystemExit(self._requeue_code) from None
 
+    def _requeue_if_too_small(self, error: errors.RendezvousTimeoutError) -> None:
+        """Exits with requeue_exit_code if the workers need more nodes than the launch has asked for at least."""
+        status = self._standing()
+        if status is None or min(status.sizes, default=0) <= self._min_nodes or not (self._requeue_code and under_torchrun()):
+            return
+        log_line(f"{error}. A new allocation may have the nodes that the workers need")
+        self._joined().value.participant.preempted = True  # the last node to leave pauses the job, which a script requeues
+        self._leave(unknown=True)
+        raise SystemExit(self._requeue_code) from None
+
+    def _record_script(self) -> None:
+        """Workers that stay from the last world still run the text that they have started with."""
+        if self._hooks is not None and self._compares_script and not self._hooks.keeps_workers:
+            node = self._joined().value.node
+            recording = node.record_script(program_of(self._launcher).script())
+            self._joined().run(node.unless_unreachable(recording, self._join_timeout_s))
+
     def _check_own_run(self, event: str) -> None:
         """Call it before a node that has waited exits with 0."""
         if (status := self._standing()) is not None and status.other_run:
-            self._outcome_file = None
+            self._rejected = True
             text = (
                 f"job {self._job} {event} with another command or in another job of the scheduler, so this command has not run. "
                 "Give this run an --rdzv-id of its own"
@@ -391,7 +423,7 @@ class RaftkvRendezvous(RendezvousHandler):
         self._close_store()
         if self._resident is not None:
             self._resident.close()
-        if self._outcome_file is not None and (status := self._standing()) is not None:
+        if self._outcome_file is not None and not self._rejected and (status := self._standing()) is not None:
             self._outcome_file.record(status, unknown=unknown)
         if self._hooks is not None:
             self._hooks.dismiss_workers()
@@ -415,6 +447,13 @@ class RaftkvRendezvous(RendezvousHandler):
         if self._hooks is not None:
             await self._diagnosis.wait_for_cause(participant, failure)
 
+    def _fatal_code(self) -> int:
+        """The exit code of a job that has failed by `fatal_exit_codes`; 0: it has not. Earlier clusters do not record it."""
+        status, own = self._standing(), self._own_failure()
+        if status is None or self._rejected or status.other_run or status.outcome == pb.SUCCEEDED:
+            return 0
+        return status.exit_code or (0 if own is None else own.fatal_code)
+
     def _own_failure(self) -> WorkerFailure | None:
         return None if self._hooks is None else self._hooks.failure or self._diagnosis.suspicion
 
@@ -431,6 +470,8 @@ class RaftkvRendezvous(RendezvousHandler):
             if self._members is not None:
                 run_on_loop(self._members.enter(self._join_timeout_s))
             self._resident = Resident(self._agent, f"agent of {self._job}")
+            if self._launcher is not None and self._compares_script:
+                channel_of(self._resident.value.participant).join.script = program_of(self._launcher).script()
         return self._resident
 
     @asynccontextmanager
@@ -479,18 +520,19 @@ def _participation(
     checks, cool_down = options.text("health_check"), options["health_check_cool_down"]
     reopen = options["reopen"]
     scheduler_job = options.text("scheduler_job") or scheduler_job_of(parameters.run_id, parameters.max_nodes)
-    has_attempts = not options.text("scheduler_job") and is_whole_slurm_job(parameters.run_id, parameters.max_nodes)
+    attempt = _attempt(parameters, options)
 
     def take_part(launcher: Any, ranks: WorkerRanks, client: Client) -> Participant:
         nodes = f"{parameters.min_nodes}:{parameters.max_nodes}"
+        program = None if launcher is None else program_of(launcher)
         job = client.rendezvous(parameters.run_id)
         participant = job.participant(
             node,
             of_job,
             machine=options.text("machine") or socket.gethostname(),
             temporary_name=not options.text("node"),
-            program="" if launcher is None else program_of(launcher),
-            command="" if launcher is None else command_of(launcher, scheduler_job, nodes),
+            program="" if program is None else program.name,
+            command="" if program is None else program.command(scheduler_job, nodes),
             address=address,
             data=data,
             segments=segments,
@@ -503,11 +545,22 @@ def _participation(
             workers=ranks.workers if len(ranks.role) <= MAX_ROLE else 0,
             role=ranks.role[:MAX_ROLE],
         )
-        if launcher is not None and has_attempts:
-            channel_of(participant).join.attempt.CopyFrom(slurm_attempt())
+        join = channel_of(participant).join
+        if program is not None and attempt is not None:
+            join.attempt.CopyFrom(attempt)
+        if program is not None and not scheduler_job:
+            join.submission = submission()
         return participant
 
     return take_part
+
+
+def _attempt(parameters: RendezvousParameters, options: Options) -> pb.Attempt | None:
+    if options["scheduler_attempt"] is not None:
+        return pb.Attempt(requeues=options["scheduler_attempt"], nodes=parameters.max_nodes)
+    if not options.text("scheduler_job") and is_whole_slurm_job(parameters.run_id, parameters.max_nodes):
+        return slurm_attempt()
+    return None
 
 
 def job_settings(parameters: RendezvousParameters) -> pb.JobSettings:

@@ -32,6 +32,11 @@ class KeptWorkers:
         self._environments: dict[int, dict[str, str]] = {}
         """As last given to each worker. It gets only the changes, so that those of its own program last."""
 
+    @property
+    def keeps_any(self) -> bool:
+        """Between two worlds: whether a worker stays for the next one."""
+        return bool(self._kept)
+
     @contextmanager
     def starting(self) -> Iterator[None]:
         """For the block in which torch starts workers."""

@@ -9,7 +9,7 @@ from raftkv.pb import rendezvous as pb
 
 
 class OutcomeFile:
-    """Has one word. All agents write the same outcome, and `paused` or `unknown` never replaces one."""
+    """Has one word, and after `failed` the fatal exit code, if there is one. All agents write the same outcome, and `paused` or `unknown` never replaces one."""
 
     def __init__(self, path: str) -> None:
         self._path = Path(path).expanduser().absolute()
@@ -24,7 +24,8 @@ class OutcomeFile:
         try:
             if status.phase == pb.CLOSED:
                 fresh = Path(f"{self._path}.{os.urandom(4).hex()}.new")
-                fresh.write_text(f"{pb.Outcome.Name(status.outcome).lower()}\n", encoding="ascii")
+                code = f" {status.exit_code}" if status.exit_code else ""
+                fresh.write_text(f"{pb.Outcome.Name(status.outcome).lower()}{code}\n", encoding="ascii")
                 fresh.replace(self._path)
             elif status.paused or unknown:
                 with suppress(FileExistsError), self._path.open("x", encoding="ascii") as file:

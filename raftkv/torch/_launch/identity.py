@@ -1,0 +1,148 @@
+"""What an agent joins with, so that the cluster can distinguish the runs that share an id (raftkv.server.state.jobs.runs).
+
+    command       the job of Slurm, PBS or LSF, the script's path and its arguments      compared at each join
+    submission    the job of another scheduler                                           only at a job that has succeeded or failed
+    script        the script's text                                                      likewise
+
+All are digests, because arguments can be long or secret. The later schedulers are no part of `command`, which must stay equal to
+that of agents of earlier versions.
+"""
+
+import os
+import re
+import shutil
+import sys
+from collections.abc import Sequence
+from hashlib import blake2b, file_digest
+from importlib.machinery import ModuleSpec, PathFinder
+from importlib.util import find_spec
+from itertools import takewhile
+from pathlib import Path
+from typing import Literal, NamedTuple
+
+from torch.distributed.elastic.agent.server.api import SimpleElasticAgent
+
+MAX_ARGUMENTS = 100
+"""Further ones share a digest."""
+SCHEDULER_JOBS = ("SLURM_JOB_ID", "PBS_JOBID", "LSB_JOBID")
+
+
+class Scheduler(NamedTuple):
+    """A variable that is equal on all nodes of a submission, and differs between submissions."""
+
+    name: str
+    variable: str
+    pattern: str = ".+"
+    """Matches the part of the value that has these properties, from its start."""
+
+
+SCHEDULERS = (
+    # People also set torchrun's variables by hand, to addresses that differ by node. So only the operators' names of pods count.
+    Scheduler("Kubeflow Trainer", "PET_MASTER_ADDR", r".+-node-0-0\b"),
+    Scheduler("PyTorchJob with a master", "PET_MASTER_ADDR", r".+-master-0\b"),
+    Scheduler("PyTorchJob with an elastic policy", "PET_RDZV_ENDPOINT", r"[^,]+-worker-0(?=:\d+$)"),
+    Scheduler("SkyPilot", "SKYPILOT_TASK_ID"),
+    Scheduler("dstack", "DSTACK_RUN_ID"),
+    Scheduler("AWS Batch", "AWS_BATCH_JOB_ID", "[^#:]+"),  # the rest is the index of a node, or of an array's element
+    Scheduler("Flux", "FLUX_JOB_ID"),
+)
+"""The first one that matches counts. docs/training/torchrun.md has the same table."""
+
+
+def scheduler_job_of(run_id: str, max_nodes: int) -> str:
+    """Each element of an array is a job of its own, unless the run is named after the array and is larger than the element."""
+    if array := _array_that_trains_together(run_id, max_nodes):
+        return array
+    job = next(filter(None, map(os.environ.get, SCHEDULER_JOBS)), "")
+    index = os.environ.get("LSB_JOBINDEX")  # only LSF gives all elements the same id
+    return f"{job}[{index}]" if index else job
+
+
+def is_whole_slurm_job(run_id: str, max_nodes: int) -> bool:
+    """Whether the run is that of one job of Slurm, so that a requeue starts all of its nodes again."""
+    return bool(os.environ.get("SLURM_JOB_ID")) and not _array_that_trains_together(run_id, max_nodes)
+
+
+def _array_that_trains_together(run_id: str, max_nodes: int) -> str:
+    array = os.environ.get("SLURM_ARRAY_JOB_ID") or os.environ.get("LSB_JOBID")
+    if array and array in run_id and int(os.environ.get("SLURM_JOB_NUM_NODES") or 1) < max_nodes:
+        return array
+    return ""
+
+
+def submission() -> str:
+    """JoinRequest.submission; empty under none of SCHEDULERS."""
+    for scheduler in SCHEDULERS:
+        if found := re.match(scheduler.pattern, os.environ.get(scheduler.variable, "")):
+            return _digest(found[0], size=8)
+    return ""
+
+
+class Program(NamedTuple):
+    """What the workers of an agent run."""
+
+    kind: Literal["script", "module", "executable", "function"]
+    target: str
+    """As the user has written it."""
+    arguments: Sequence[str]
+
+    @property
+    def name(self) -> str:
+        """JoinRequest.program."""
+        return Path(self.target).name
+
+    def command(self, scheduler_job: str, nodes: str) -> str:
+        """JoinRequest.command."""
+        words = [scheduler_job, self.name, nodes, str(Path(self.target).absolute()), *self.arguments[:MAX_ARGUMENTS]]
+        words.append("\0".join(self.arguments[MAX_ARGUMENTS:]))
+        return " ".join(_digest(word, size=4) for word in words)
+
+    def script(self) -> str:
+        """JoinRequest.script, as the file is now; empty if there is no text to read. Blocks."""
+        try:
+            path = self._file()
+            if path is None or not Path(path).is_file():  # reading a pipe would take the text from the workers
+                return ""
+            with Path(path).open("rb") as file:
+                if self.kind == "executable" and not file.peek(2).startswith(b"#!"):
+                    return ""  # a binary such as `sh` differs between machines, and is not the user's program
+                return file_digest(file, "sha256").hexdigest()[:16]
+        except (OSError, ImportError, ValueError):
+            return ""
+
+    def _file(self) -> str | None:
+        if self.kind == "module":
+            return _module_file(self.target)
+        if self.kind == "executable":
+            return shutil.which(self.target)
+        return self.target if self.kind == "script" else None
+
+
+def program_of(agent: SimpleElasticAgent) -> Program:
+    """Without the interpreter. The text of other arguments than these may have an address, which differs in each process."""
+    spec = agent.get_worker_group().spec
+    name = spec.entrypoint if isinstance(spec.entrypoint, str) else spec.get_entrypoint_name()
+    arguments = [str(each) if isinstance(each, str | int | float | Path) else type(each).__name__ for each in spec.args]
+    if name not in {"run_script_path", os.environ.get("PYTHON_EXEC", sys.executable)}:
+        return Program("executable" if isinstance(spec.entrypoint, str) else "function", name, arguments)
+    flags = list(takewhile({"-u", "-m", "raftkv.preloaded"}.__contains__, arguments))
+    if flags == arguments:
+        return Program("executable", name, [])
+    target, *rest = arguments[len(flags) :]
+    return Program("module" if flags[-1:] == ["-m"] else "script", target, rest)
+
+
+def _module_file(name: str) -> str | None:
+    """The file that `python -m` runs. Imports nothing, because the code of a package must not run in the agent."""
+    first, *rest = name.split(".")
+    spec: ModuleSpec | None = PathFinder.find_spec(first, [str(Path.cwd())])
+    if spec is None or spec.origin is None:  # a plain folder of that name hides no installed package
+        spec = find_spec(first) or spec
+    for part in (*rest, "__main__"):
+        if spec is not None and spec.submodule_search_locations is not None:
+            spec = PathFinder.find_spec(part, list(spec.submodule_search_locations))
+    return None if spec is None else spec.origin
+
+
+def _digest(text: str, *, size: int) -> str:
+    return blake2b(ascii(text).encode(), digest_size=size).hexdigest()
