@@ -100,6 +100,7 @@ if TYPE_CHECKING:
     from raftkv.recipes.queue import Item, Job, Queue
     from raftkv.recipes.semaphore import Semaphore
     from raftkv.recipes.signal import Signal
+    from raftkv.recipes.states import Diff
     from raftkv.recipes.tree_cache import Snapshot, TreeCache
 else:
     _NAMES = {
@@ -181,6 +182,7 @@ else:
         "raftkv.recipes.queue": ("Item", "Job", "Queue"),
         "raftkv.recipes.semaphore": ("Semaphore",),
         "raftkv.recipes.signal": ("Signal",),
+        "raftkv.recipes.states": ("Diff",),
         "raftkv.recipes.tree_cache": ("Snapshot", "TreeCache"),
     }
     _MODULES = {name: module for module, names in _NAMES.items() for name in names}
@@ -244,6 +246,7 @@ __all__ = [
     "CreateRevision",
     "Data",
     "Delete",
+    "Diff",
     "DoubleBarrier",
     "Election",
     "Elector",

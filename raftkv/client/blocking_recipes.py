@@ -32,6 +32,7 @@ from raftkv.recipes.party import Member, Party, Seat
 from raftkv.recipes.queue import Job, Queue
 from raftkv.recipes.session import RETRY_INTERVAL_S, UNREACHABLE_ERRORS
 from raftkv.recipes.signal import is_method_call
+from raftkv.recipes.states import Diff
 from raftkv.recipes.waiters import within
 from raftkv.recipes.work import Block
 
@@ -278,6 +279,10 @@ class BlockingPartyObserver(BlockingBlock[PartyObserver]):
     def stale(self) -> bool:
         """Whether `members` may be outdated; see `PartyObserver.stale`."""
         return self._inner.stale
+
+    def diffs(self) -> BlockingStream[Diff[Member]]:
+        """Iterates over the members that were added, changed and removed; see `PartyObserver.diffs`."""
+        return BlockingStream(self._inner.diffs())
 
 
 class BlockingParty(BlockingRecipe[Party]):

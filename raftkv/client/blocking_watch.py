@@ -1,7 +1,7 @@
 """The blocking versions of leases, watches and tree caches."""
 
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from typing import Self
 
 from raftkv.client import forked, threads
@@ -15,6 +15,7 @@ from raftkv.client.watch import Watch
 from raftkv.errors import LeaseLostError
 from raftkv.pb import kv
 from raftkv.recipes.lease_term import LeaseState
+from raftkv.recipes.states import Diff
 from raftkv.recipes.tree_cache import KeysAndValues, Snapshot, TreeCache
 
 
@@ -181,6 +182,9 @@ class BlockingTreeCache(BlockingBlock[TreeCache], KeysAndValues):
     def __iter__(self) -> Iterator[bytes]:
         return iter(self.snapshot().entries)
 
+    def _pairs(self) -> Iterable[tuple[bytes, bytes]]:
+        return [(key, entry.value) for key, entry in self.snapshot().entries.items()]
+
     def __len__(self) -> int:
         return len(self._cache())
 
@@ -188,6 +192,15 @@ class BlockingTreeCache(BlockingBlock[TreeCache], KeysAndValues):
     def revision(self) -> int:
         """The revision that the cache shows."""
         return self._cache().revision
+
+    @property
+    def stale(self) -> bool:
+        """Whether the copy does not follow the cluster now; see `TreeCache.stale`."""
+        return self._cache().stale
+
+    def diffs(self) -> BlockingStream[Diff[kv.KeyValue]]:
+        """Iterates over the entries that were added, changed and removed; see `TreeCache.diffs`."""
+        return BlockingStream(self._cache().diffs())
 
     def changes(self) -> BlockingStream[Snapshot]:
         """Iterates over the current state and each later one. A slow reader gets only the newest."""

@@ -139,9 +139,14 @@ class Client(
         self._sessions = Sessions(store, self._get_dispatcher)
         self._sessions.key_owners = store.owners
         self._sessions.start_thread = threads.start_callback
+        self._sessions.watches_interrupted = self._watches_interrupted
         self._sessions.limit_calls(TimeLimitedKV(self), self._timeout)
         self._closed = False
         self._spans = None if tracer is None else _spans_of(tracer)
+
+    def _watches_interrupted(self) -> bool:
+        dispatcher = self._dispatcher
+        return dispatcher is not None and dispatcher.watches.last_failure is not None
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self._described()}>"

@@ -27,6 +27,7 @@ from raftkv.recipes.health import Healthy
 from raftkv.recipes.held import describe, is_loss
 from raftkv.recipes.log import ClientLogger
 from raftkv.recipes.signal import PROCESS_ENDS, Signal
+from raftkv.recipes.trouble import Trouble
 from raftkv.recipes.waiters import within
 from raftkv.recipes.work import Block
 
@@ -190,19 +191,19 @@ class Elector:
     async def _run(self) -> None:
         CALLING_THREAD.set(None)  # the thread that has called `start` does not wait for this task
         CALLBACK_TERM.set(None)
-        failure = None
+        trouble = Trouble(_LOG, self.name, failed="cannot campaign", recovered="leads after the failed campaigns")
         while not self._stopping:
             try:
-                await self._hold(await self._candidacy.acquire())
+                term = await self._candidacy.acquire()
+                trouble.end()
+                await self._hold(term)
             except LostError:
                 if not self._disconnected.announced:
                     continue
             except ClientClosedError:
                 return
             except RaftKVError as error:
-                if type(error) is not failure:
-                    failure = type(error)
-                    _LOG.warning("%s: cannot campaign, retrying: %s", self.name, error)
+                trouble.report(error)
             await asyncio.sleep(RETRY_INTERVAL_S)
 
     async def _hold(self, term: Leadership) -> None:

@@ -11,7 +11,7 @@ A forked child follows the cluster from its first read on. With callbacks, a blo
 import asyncio
 import json
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import aclosing, suppress
 from types import TracebackType
 from typing import Any, Self
@@ -25,10 +25,10 @@ from raftkv.errors import ArgumentError, ClientClosedError, ConfigError, Inherit
 from raftkv.recipes.arguments import check_function
 from raftkv.recipes.log import ClientLogger
 from raftkv.recipes.signal import call_back, loop_of_child, subscribe
+from raftkv.recipes.states import ChangingMapping
 from raftkv.recipes.tree_cache import Snapshot, TreeCache
+from raftkv.recipes.trouble import Trouble
 
-RETRY_INTERVAL_S = 1.0
-"""Pause before reading is tried again after an error."""
 TRUTHS = {"true": True, "yes": True, "on": True, "1": True, "false": False, "no": False, "off": False, "0": False}
 WHOLE, NUMBER, TRUTH, JSON = "a whole number", "a number", "true or false", "JSON"
 PARSERS: dict[str, Callable[[str], Any]] = {
@@ -44,7 +44,7 @@ Changed = Callable[[frozenset[str]], object]
 _LOG = ClientLogger("live_config", quiet=False)
 
 
-class Settings(Mapping[str, str], ABC):
+class Settings(ChangingMapping[str, str], ABC):
     """String values by name, with methods for other types. Reading makes no call, and any thread may read.
 
     Raises:
@@ -61,6 +61,9 @@ class Settings(Mapping[str, str], ABC):
 
     def __iter__(self) -> Iterator[str]:
         return iter(self._texts())
+
+    def _pairs(self) -> Iterable[tuple[str, str]]:
+        return self._texts().items()
 
     def __len__(self) -> int:
         return len(self._texts())
@@ -116,7 +119,8 @@ class LiveConfig(Settings):
         self._defaults = _as_texts(defaults)
         self._current: Mapping[str, str] = self._defaults
         self._timeout_s = timeout_s
-        self._prefix = make_cache().prefix
+        self._cache = make_cache()
+        self._prefix = self._cache.prefix
         self._callbacks: dict[object, Changed] = {}
         self._has_read = asyncio.Event()
         self._following: asyncio.Task[None] | None = None
@@ -142,7 +146,7 @@ class LiveConfig(Settings):
     def _is_connected(self) -> bool:
         if self._dispatcher is None or self._dispatcher.inherited or self._following is None or self._following.done():
             return False
-        return self._has_read.is_set() and self._dispatcher.watches.last_failure is None
+        return self._has_read.is_set() and not self._cache.stale
 
     def on_change(self, callback: Changed) -> Callable[[], None]:
         """Calls `callback` with the names of the changed settings after each change. Returns a function that stops this.
@@ -225,20 +229,22 @@ class LiveConfig(Settings):
                     self._last_good.setdefault(name, {})[kind] = text
 
     async def _follow(self) -> None:
-        failure = ""
+        """Repeats the first read. Once it is open, the cache recovers by itself."""
+        name = self._prefix.decode(errors="replace")
+        cache = self._cache = self._make_cache()
+        trouble = cache._trouble = Trouble(
+            _LOG, name, failed="the settings cannot be read", recovered="the settings are current"
+        )
         while True:
             try:
-                async with self._make_cache() as cache, aclosing(cache.changes()) as changes:
-                    async for snapshot in changes:
+                async with cache, aclosing(cache._states(raises_refusal=False)) as states:
+                    async for snapshot in states:
                         self._take(snapshot)
             except ClientClosedError:
                 return
             except RaftKVError as error:
-                self._has_read.clear()
-                if failure != type(error).__name__:
-                    failure = type(error).__name__
-                    _LOG.warning("%r cannot be read, retrying: %s", self, error)
-            await asyncio.sleep(RETRY_INTERVAL_S)
+                trouble.report(error)
+            await trouble.pause()
 
     def _take(self, snapshot: Snapshot) -> None:
         known = {

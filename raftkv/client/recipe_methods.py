@@ -351,8 +351,14 @@ class WaitingKV:
     async def txn(self, request: rpc.TxnRequest) -> rpc.TxnResponse:
         return await self._client.call(READ_TXN if is_read(request) else TXN, request, timeout=inf)
 
-    async def watch(self, request: rpc.WatchCreateRequest) -> AsyncGenerator[rpc.WatchResponse, None]:
-        async with Watch(self._client._get_dispatcher, request, timeout=inf) as watch:
+    async def watch(
+        self, request: rpc.WatchCreateRequest, *, created: Callable[[int], object] | None = None
+    ) -> AsyncGenerator[rpc.WatchResponse, None]:
+        watch = Watch(self._client._get_dispatcher, request, timeout=inf)
+        watch._ends_on_refusal = created is not None
+        async with watch:
+            if created is not None and (bookmark := watch._opened().bookmark) is not None:
+                created(bookmark.cluster_id)
             async for batch in watch:
                 if batch.events:
                     yield rpc.WatchResponse(header=batch.header, events=batch.events)

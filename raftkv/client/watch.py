@@ -53,6 +53,7 @@ class Watch:
         self._timeout = timeout
         self._dispatcher: CallDispatcher | None = None
         self._subscription: Subscription | None = None
+        self._ends_on_refusal = False
 
     async def open(self) -> None:
         """Returns when a server has created the watch. Later changes are not missed.
@@ -63,6 +64,7 @@ class Watch:
             raise RuntimeError("a watch can be opened only once")
         dispatcher = self._dispatcher = self._make_dispatcher()
         subscription = self._subscription = Subscription(self._create, on_room=dispatcher.watches.resume, newest=self._newest)
+        subscription.ends_on_refusal = self._ends_on_refusal
         dispatcher.watches.begin(subscription)
         try:
             async with asyncio.timeout(None if isinf(self._timeout) else self._timeout):

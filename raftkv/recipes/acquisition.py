@@ -6,11 +6,12 @@ async with lock as held: ...         released at the end; if the lock is lost, t
 
 import asyncio
 from abc import ABC, abstractmethod
+from contextlib import suppress
 from functools import partial
 from types import TracebackType
 from typing import Any, Generic, TypeVar, cast
 
-from raftkv.errors import LostError, NotAcquiredError, SessionExpiredError
+from raftkv.errors import LostError, NotAcquiredError, RequestError, SessionExpiredError
 from raftkv.recipes import _compat, arguments, key_names
 from raftkv.recipes.cancellation import Cancellable
 from raftkv.recipes.contenders import Contender
@@ -99,10 +100,17 @@ async def _wait_for_turn(
 
 
 async def delete_after(putting: "asyncio.Task[Any]", session: Session, *keys: bytes) -> None:
-    """Waits until a task that puts keys has ended, then deletes them. Only for keys that no other caller uses."""
+    """Waits until a task that puts the last of `keys` has ended, then deletes them all. Only for keys that no other caller uses."""
     await asyncio.wait([putting])
+    failure = None if putting.cancelled() else putting.exception()
+    was_refused = isinstance(failure, RequestError) and failure.executed is False
     for key in keys:
-        await retry_until_known(lambda key=key: withdraw(session.store, key))  # type: ignore[misc]  # binds the current key
+        attempt = partial(withdraw, session.store, key)
+        with suppress(RequestError):
+            if was_refused and key == keys[-1]:  # a caller that is always refused must not start retries with each call
+                await retry_until_known(attempt)
+            else:
+                await session.give_up_key(key, attempt)
 
 
 class Acquirable(Cancellable, ABC, Generic[AnyHeld]):

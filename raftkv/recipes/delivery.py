@@ -124,4 +124,5 @@ class Delivery:
         if undelivered := version - 1 - self.attempts:
             correction.append(put(self.keys.undelivered, b"%d" % undelivered))
         unclaim = rpc.RequestOp(request_txn=txn([has_value(self.keys.claim, self._own)], [delete(self.keys.claim)]))
-        await self._write(txn([changed_at(self.item.key, self.revision)], [*correction, unclaim], [unclaim]))
+        request = txn([changed_at(self.item.key, self.revision)], [*correction, unclaim], [unclaim])
+        await self._session.give_up_key(self.keys.claim, lambda: self._write(request))

@@ -3,6 +3,7 @@
 import asyncio
 import os
 from abc import ABC, abstractmethod
+from collections.abc import AsyncGenerator
 from contextlib import aclosing, suppress
 from math import inf
 from types import TracebackType
@@ -14,22 +15,22 @@ from raftkv.recipes import arguments
 from raftkv.recipes.held import describe
 from raftkv.recipes.seats import LOG, Joining, Member, Seat, Seats
 from raftkv.recipes.signal import keep_inherited
+from raftkv.recipes.states import Diff, diff
+from raftkv.recipes.trouble import Trouble
 from raftkv.recipes.waiters import withdraw
-
-RETRY_INTERVAL_S = 0.25
-"""Pause after a loss or an error."""
 
 
 class _Repeating(ABC):
     """Repeats a step in a task, also after errors, until it is stopped or its client is closed."""
 
     _FAILED: str
+    _RECOVERED: str
 
     def __init__(self, name: str) -> None:
         self.name = name
         self._task: asyncio.Task[None] | None = None
         self._process = os.getpid()
-        self._failure: type[RaftKVError] | None = None
+        self._trouble = Trouble(LOG, name, failed=self._FAILED, recovered=self._RECOVERED)
 
     @abstractmethod
     async def _step(self) -> None: ...
@@ -57,10 +58,8 @@ class _Repeating(ABC):
             except ClientClosedError:
                 return
             except RaftKVError as error:
-                if type(error) is not self._failure and not isinstance(error, LostError):  # a seat logs its loss itself
-                    LOG.warning("%s: %s, retrying: %s", self.name, self._FAILED, error)
-                self._failure = type(error)
-                await asyncio.sleep(RETRY_INTERVAL_S)
+                self._trouble.report(error, is_logged=isinstance(error, LostError))  # a seat logs its loss itself
+                await self._trouble.pause()
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
@@ -75,6 +74,7 @@ class Registration(_Repeating):
     """
 
     _FAILED = "cannot register"
+    _RECOVERED = "registered again"
 
     def __init__(self, joining: Joining) -> None:
         super().__init__(joining.name)
@@ -133,9 +133,7 @@ class Registration(_Repeating):
             former, self._seat = self._seat, seat
             if not changed.is_set():
                 self._former_data = self._joining.data
-            if self._failure is not None:
-                self._failure = None
-                LOG.warning("%s: registered again", self.name)
+            self._trouble.end()
             if former is not None and not former.inherited:  # after an outage, the cluster gives the old lease another TTL
                 await withdraw(seat.store, former.key)
             seat.ended.add_callback(changed.set)
@@ -159,12 +157,14 @@ class PartyObserver(_Repeating):
     """
 
     _FAILED = "the list of members is stale"
+    _RECOVERED = "the list of members is current again"
 
     def __init__(self, name: str, seats: Seats, ttl: float) -> None:
         super().__init__(name)
         self._seats, self._ttl = seats, ttl
         self._members: list[Member] = []
         self._confirmed_at = -inf
+        self._changed: asyncio.Future[None]
 
     def __repr__(self) -> str:
         return describe(self, self.name, f"members={len(self._members)}", "stale" if self.stale else "")
@@ -178,8 +178,8 @@ class PartyObserver(_Repeating):
 
     @property
     def stale(self) -> bool:
-        """Whether it is not open, its last read has failed, or the cluster has not confirmed `members` for two thirds of the TTL."""
-        if self._task is None or not self._running or self._failure is not None:
+        """Whether it is not open, its last read or watch has failed, or the cluster has not confirmed `members` for two thirds of the TTL."""
+        if self._task is None or not self._running or self._trouble.error is not None:
             return True
         return self._task.get_loop().time() + suspended_s() - self._confirmed_at > self._ttl * 2 / 3
 
@@ -188,29 +188,54 @@ class PartyObserver(_Repeating):
         sent_at = _now()
         members = await self._seats.members()
         self._start()
+        self._changed = asyncio.get_running_loop().create_future()
         self._confirm(members, sent_at)
+        self._trouble.end()
 
     async def close(self) -> None:
         """Stops following the members; the list stays. Idempotent."""
         await self._stop()
+
+    async def diffs(self) -> AsyncGenerator[Diff[Member], None]:
+        """Yields the members that were added, changed and removed since the last result, until the observer is closed.
+
+        In the first result, all members are added. It waits while the observer is `stale`. Close it after use (`contextlib.aclosing`).
+        """
+        task = self._task
+        if task is None:
+            raise RuntimeError("the observer is not open: use it in its `with` block")
+        seen: dict[bytes, Member] | None = None
+        while True:
+            current = {member.key: member for member in self.members}
+            if current != seen:
+                yield diff(seen or {}, current)
+                seen = current
+            elif task.done():
+                return
+            else:
+                await asyncio.wait([self._changed, task], return_when=asyncio.FIRST_COMPLETED)
 
     async def __aenter__(self) -> Self:
         await self.open()
         return self
 
     def _confirm(self, members: list[Member], sent_at: float) -> None:
-        if self._failure is not None:
-            LOG.warning("%s: the list of members is current again", self.name)
-        self._members, self._confirmed_at, self._failure = members, sent_at, None
+        self._confirmed_at = sent_at
+        self._take(members)
+
+    def _take(self, members: list[Member]) -> None:
+        self._members = members
+        self._changed.set_result(None)
+        self._changed = asyncio.get_running_loop().create_future()
 
     async def _step(self) -> None:
         sent_at = _now()
-        async with aclosing(self._seats.watch()) as lists:
+        async with aclosing(self._seats.watch(created=lambda _: self._trouble.end())) as lists:
             self._confirm(await anext(lists), sent_at)
             with suppress(TimeoutError):
                 async with asyncio.timeout(sent_at + self._ttl / 3 - _now()):
                     async for members in lists:
-                        self._members = members
+                        self._take(members)
 
 
 def _is_too_large(error: RaftKVError) -> bool:

@@ -10,6 +10,8 @@
 4. Work that releases its own hold continues, and a function is never run again because its own program resigned.
 5. `held.release()` ends that hold and no other, from any task or thread.
 
+A hold is also lost if the cluster refuses both to watch and to read its key for a whole TTL, because it may have been deleted.
+
 No rule can tell slow work from hung work, so in doubt the key stays: a delay is better than an overlap.
 """
 
@@ -23,23 +25,25 @@ from math import inf, isinf
 from types import TracebackType
 from typing import Any, NoReturn, Self
 
-from raftkv.errors import CompactedError, ConnectError, LostError
+from raftkv.errors import ClientClosedError, CompactedError, LostError, RaftKVError, RequestError
 from raftkv.pb import kv, rpc
 from raftkv.recipes import _compat
 from raftkv.recipes.caller import ANY_THREAD, CALLING_THREAD, running_task
 from raftkv.recipes.key_names import HAND_OVER, hand_over_timeout_s
 from raftkv.recipes.log import ClientLogger
 from raftkv.recipes.open_blocks import OpenBlocks
-from raftkv.recipes.protocol import KV, UnaryKV
+from raftkv.recipes.protocol import KV, UnaryKV, WatchCreated
 from raftkv.recipes.requests import created_at, delete, found, get, one, txn
-from raftkv.recipes.session import CLOSED, INHERITED, RAN_OUT, RETRY_INTERVAL_S, Session, retry_until_known
+from raftkv.recipes.session import CLOSED, INHERITED, RAN_OUT, RETRY_INTERVAL_S, Session
 from raftkv.recipes.signal import PROCESS_ENDS, Signal
+from raftkv.recipes.trouble import Trouble
 from raftkv.recipes.waiters import Position
 from raftkv.recipes.work import REPORT_AFTER_S, Block, Work
 
 RELEASED = "it was released"
 REQUESTED = "a hand-over was requested"
 _OVERLAP_LOG = ClientLogger("overlap", quiet=False)
+_WATCH_LOG = ClientLogger("watch", quiet=False)
 Attempt = Callable[[], Coroutine[Any, Any, Any]]
 
 GRACE_S = 3.0
@@ -382,7 +386,7 @@ class Held:
     def _delete(self, attempt: Attempt) -> None:
         if not self._over.done():
             self._mark_released()
-            self._deleting = self._session.start(retry_until_known(attempt))
+            self._deleting = self._session.start(self._session.give_up_key(self.key, attempt))
 
     def _hand_over_after(self, failure: Callable[[], Coroutine[Any, Any, str]], stop_timeout_s: float) -> None:
         """Hands over when `failure` returns a reason. The work then has `stop_timeout_s` to stop."""
@@ -444,22 +448,47 @@ class Held:
             self._watching = self._session.start(self._watch())
 
     async def _watch(self) -> None:
-        """Watches the key, because another client may delete it or revoke the lease long before the next renewal would show that."""
-        revision: int | None = self._watched_revision
-        while revision is not None:
+        """Watches the key, because another client may delete it or revoke the lease long before the next renewal would show that.
+
+        Between two attempts it reads the key. A new watch continues where the last watch or read has ended, so it misses nothing.
+        """
+        trouble = Trouble(_WATCH_LOG, self.name, failed="cannot watch its key", recovered="watches its key again")
+        clock, ttl = asyncio.get_running_loop().time, self._session.ttl
+        lost_at = inf
+
+        def on_created(_cluster_id: int) -> None:
+            nonlocal lost_at
+            lost_at = inf
+            trouble.end()
+
+        while True:
+            attempt_at = clock()
             try:
-                await self._watch_after(revision)
+                await self._watch_after(self._watched_revision, on_created)
                 break
+            except ClientClosedError:
+                return
             except CompactedError:
-                revision = await retry_until_known(self._read_keys)
-            except ConnectError:  # of a client that does not wait for the cluster
-                await asyncio.sleep(RETRY_INTERVAL_S)
+                pass
+            except RaftKVError as error:
+                trouble.report(error)
+            lost_at = min(lost_at, clock() + ttl)
+            exists = await self._read_keys(trouble)
+            if exists is None and attempt_at >= lost_at and trouble.error is not None:
+                self._lose_unseen(trouble.error)
+                return
+            if exists is False:
+                break
+            if exists:
+                lost_at = inf
+            if exists is None or trouble.error is not None:
+                await trouble.pause(min(ttl / 3, max(RETRY_INTERVAL_S, lost_at - clock())))
         self._lose("its key was deleted")
 
-    async def _watch_after(self, revision: int) -> None:
+    async def _watch_after(self, revision: int, created: WatchCreated) -> None:
         """Handles requests for a hand-over, until the key is deleted."""
         request = rpc.WatchCreateRequest(key=self.key, range_end=self.key + HAND_OVER + b"\0", start_revision=revision + 1)
-        async with aclosing(self._session.store.watch(request)) as responses:
+        async with aclosing(self._session.store.watch(request, created=created)) as responses:
             async for response in responses:
                 if any(event.type == kv.Event.DELETE and event.kv.key == self.key for event in response.events):
                     return
@@ -467,13 +496,29 @@ class Held:
                     last = requests[-1]
                     self._on_request(last.kv.mod_revision, last.kv if last.type == kv.Event.PUT else None)
 
-    async def _read_keys(self) -> int | None:
-        """Replaces events that were compacted. Returns the current revision; None: the key was deleted."""
-        response = await self._session.store.txn(txn([self.guard()], [get(one(self.key + HAND_OVER))]))
-        if not response.succeeded:
+    async def _read_keys(self, trouble: Trouble) -> bool | None:
+        """Replaces the events that the watch has missed. Returns whether the key exists; None: the cluster has not shown that."""
+        try:
+            async with asyncio.timeout(self._session.ttl / 3):
+                response = await self._session.store.txn(txn([self.guard()], [get(one(self.key + HAND_OVER))]))
+        except (RaftKVError, TimeoutError) as error:
+            if isinstance(error, RequestError):
+                trouble.report(error)
             return None
-        self._on_request(response.header.revision, found(response, 0))
-        return response.header.revision
+        if response.succeeded:
+            self._on_request(response.header.revision, found(response, 0))
+        return response.succeeded
+
+    def _lose_unseen(self, refusal: RaftKVError) -> None:
+        """The key may still exist under a lease that is renewed, so it is deleted when the work has left."""
+        session = self._session
+        self._lose(f"its key could be neither watched nor read for {session.ttl} s: {refusal}")
+
+        def delete_key() -> None:
+            if session.usable and not session.ending:
+                session.start(session.give_up_key(self.key, self._delete_key))
+
+        self._work.when(lambda: not self._work.running, delete_key)
 
     def _on_request(self, revision: int, request: kv.KeyValue | None) -> None:
         self._watched_revision, self._request_pending = revision, request is not None

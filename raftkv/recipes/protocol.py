@@ -13,6 +13,9 @@ from raftkv.pb import rpc
 RESOLVES_DOUBT: ContextVar[bool] = ContextVar("raftkv_resolves_doubt", default=False)
 """Set around a write that a new call must not repeat. While it is in doubt, even a client that fails fast waits for the cluster."""
 
+WatchCreated = Callable[[int], object]
+"""Gets the id of the cluster."""
+
 
 class UnaryKV(Protocol):
     """Calls with one request and one response."""
@@ -33,10 +36,15 @@ class UnaryKV(Protocol):
 class KV(UnaryKV, Protocol):
     """All six calls."""
 
-    def watch(self, request: rpc.WatchCreateRequest) -> AsyncGenerator[rpc.WatchResponse, None]:
+    def watch(
+        self, request: rpc.WatchCreateRequest, *, created: WatchCreated | None = None
+    ) -> AsyncGenerator[rpc.WatchResponse, None]:
         """Yields responses with events, in order and without gaps from `start_revision` on. Close it after use (`aclosing`).
 
         To miss no change, read first, and start the watch at the revision after that read.
+
+        `created` is for background work, which must know whether it is watching. It is called when the watch exists. Such a watch
+        also raises the refusals after which others are retried silently.
 
         Raises:
             CompactedError: The required history has been compacted.

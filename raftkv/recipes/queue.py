@@ -42,6 +42,8 @@ LOOK_AHEAD = 16
 """The number of items to read in addition to the claimed ones. If another worker claims one first, there are others to choose
 from.
 """
+LETTERS_AT_ONCE = 16
+"""Dead letters in one response, which must stay below its limit with the largest values."""
 
 MAX_RETRY_DELAY_S = 300.0
 """The maximum pause."""
@@ -105,7 +107,7 @@ class Job(Held):
         finally:
             self._mark_released()
             if not removed:
-                self._session.start(retry_until_known(self._delete_key))
+                self._session.start(self._session.give_up_key(self.key, self._delete_key))
         if not removed:
             raise LostError(self.name, "its claim has ended, or the item was changed")
 
@@ -307,7 +309,7 @@ class Queue(Cancellable):
             job = await self._wait_and_claim(session, waiting)
         except BaseException as error:
             waiting._mark_released()  # `release` leaves the key of a lost session, which may outlast an outage
-            await session.undo(retry_until_known(lambda: leave(self._store, place)), error)
+            await session.undo(session.give_up_key(place.key, lambda: leave(self._store, place)), error)
             raise
         try:
             await waiting.release()
@@ -331,7 +333,7 @@ class Queue(Cancellable):
         """Claims the first available item; None: there is none."""
         claims = 0
         while True:
-            first_items = get(under(self._items, limit=claims + LOOK_AHEAD))
+            first_items = get(under(self._items, limit=claims + LOOK_AHEAD, keys_only=True))
             response = await calls.txn(txn([], [get(under(self._claims, keys_only=True)), first_items]))
             claimed, items = (each.response_range for each in response.responses)
             taken = {claim.key.removeprefix(self._claims) for claim in claimed.kvs}
@@ -346,22 +348,26 @@ class Queue(Cancellable):
                 return job
 
     async def _claim_one_of(self, session: Session, calls: UnaryKV, items: Sequence[kv.KeyValue]) -> Job | None:
+        """`items` have no values, because all of them together may exceed the limit of a response."""
         for item in items:
             keys = self._keys_of(item.key)
             attempts = await _attempts(calls, item, keys)
             if self.retries.is_last(attempts):  # the last worker died, and could not report the failure
-                unclaimed = created_at(keys.claim, 0)
-                await calls.txn(self.make_dead_letter(Item(item.key, item.value, item.mod_revision), [unclaimed]))
+                if (dead := await _read_item(calls, item.key, item.mod_revision)) is not None:
+                    await calls.txn(self.make_dead_letter(dead, [created_at(keys.claim, 0)]))
                 continue
             session.check(self.name)
             delivery = Delivery(self._sessions, session, item, keys, attempts)
             try:
-                if await delivery.claim():
-                    place, claimed = Position(keys.claim, delivery.revision), Item(item.key, item.value, delivery.revision)
-                    return Job(self, session, place, claimed, attempts + 1, delivery=delivery)
+                if not await delivery.claim():
+                    continue
+                if (claimed := await _read_item(calls, item.key, delivery.revision)) is not None:
+                    delivery.item.value = claimed.value
+                    return Job(self, session, Position(keys.claim, delivery.revision), claimed, attempts + 1, delivery=delivery)
             except BaseException as error:
                 await delivery.take_back(error)
                 raise
+            await delivery.take_back()
         return None
 
     def _keys_of(self, item: bytes) -> ItemKeys:
@@ -382,8 +388,14 @@ class Queue(Cancellable):
 
     async def dead_letters(self) -> list[Item]:
         """The items that have failed too often, in the order of the queue."""
-        response = await self.calls.range(under(self._dead))
-        return [Item(each.key, each.value, each.mod_revision) for each in self._only_items(response.kvs, self._dead)]
+        letters: list[Item] = []
+        request = under(self._dead, limit=LETTERS_AT_ONCE)
+        while True:
+            response = await self.calls.range(request)
+            letters += [Item(each.key, each.value, each.mod_revision) for each in self._only_items(response.kvs, self._dead)]
+            if not response.more:
+                return letters
+            request.key = response.kvs[-1].key + b"\0"
 
     async def requeue(self, *letters: Item) -> int:
         """Puts dead letters back to their old positions in the queue, with a new count of attempts. Without arguments: all of them.
@@ -397,6 +409,12 @@ class Queue(Cancellable):
             request = txn(there, [put(key, letter.value), delete(letter.key)])
             moved += (await self.calls.txn(request)).succeeded
         return moved
+
+
+async def _read_item(calls: UnaryKV, key: bytes, revision: int) -> Item | None:
+    """An item with its value; None: it was changed or removed after `revision`."""
+    stored = (await calls.range(one(key))).kvs
+    return Item(key, stored[0].value, revision) if stored and stored[0].mod_revision == revision else None
 
 
 async def _attempts(calls: UnaryKV, item: kv.KeyValue, keys: ItemKeys) -> int:

@@ -15,6 +15,7 @@ from raftkv.recipes.contenders import Contender
 from raftkv.recipes.health import Health, Healthy
 from raftkv.recipes.held import Held
 from raftkv.recipes.log import ClientLogger
+from raftkv.recipes.protocol import WatchCreated
 from raftkv.recipes.requests import created_at, get, one, prefix_end, put, txn, under
 from raftkv.recipes.session import Session, retry_until_known
 from raftkv.recipes.sessions import Sessions
@@ -94,7 +95,7 @@ class Seats:
         """The current members, the oldest first."""
         return _members(filter(self._is_seat, (await self._sessions.calls.range(under(self._prefix))).kvs))
 
-    async def watch(self) -> AsyncGenerator[list[Member], None]:
+    async def watch(self, created: WatchCreated | None = None) -> AsyncGenerator[list[Member], None]:
         """Yields the current members, and those after each change, the oldest first. Close it after use (`contextlib.aclosing`)."""
         calls = self._sessions.calls
         while True:
@@ -106,7 +107,7 @@ class Seats:
                 key=self._prefix, range_end=prefix_end(self._prefix), start_revision=response.header.revision + 1
             )
             try:
-                async with aclosing(self._sessions.store.watch(request)) as changes:
+                async with aclosing(self._sessions.store.watch(request, created=created)) as changes:
                     async for change in changes:
                         if self._apply(present, change):
                             yield _members(present.values())

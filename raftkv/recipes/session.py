@@ -18,13 +18,23 @@ from math import ceil, inf, isinf
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, TypeVar
 from weakref import WeakKeyDictionary
 
-from raftkv.errors import ClientClosedError, ConnectError, DeadlineExceededError, LostError, OutcomeUnknownError, RaftKVError
+from raftkv.errors import (
+    ClientClosedError,
+    ConnectError,
+    DeadlineExceededError,
+    LostError,
+    OutcomeUnknownError,
+    RaftKVError,
+    RequestError,
+)
 from raftkv.pb import rpc
 from raftkv.recipes.contenders import Owners
 from raftkv.recipes.lease_keeper import LeaseKeeper, request_lease
 from raftkv.recipes.lease_term import LeaseState
+from raftkv.recipes.log import ClientLogger
 from raftkv.recipes.protocol import KV, SessionKV, UnaryKV
 from raftkv.recipes.signal import Signal, call_back
+from raftkv.recipes.trouble import Trouble
 
 if TYPE_CHECKING:
     from raftkv.recipes.work import Work
@@ -51,6 +61,7 @@ REVOKED_AT_EXIT: set[int] = set()
 """The leases that the exiting process revokes. They count as lost; an exit handler of the program can still get new ones."""
 
 Result = TypeVar("Result")
+_LOG = ClientLogger("undo", quiet=False)
 
 
 class SessionHold(Protocol):
@@ -273,6 +284,31 @@ class Session:
         task = self.start(work)
         if not isinstance(failure, UNREACHABLE_ERRORS):  # otherwise the caller has already waited for an unreachable cluster
             await asyncio.wait([task], timeout=UNDO_TIMEOUT_S)
+
+    async def give_up_key(self, key: bytes, attempt: Callable[[], Coroutine[Any, Any, object]]) -> None:
+        """Repeats `attempt`, which deletes a key of the session, until its outcome is known.
+
+        If the cluster refuses it, this raises the error, and the attempts continue in the background. Otherwise the key would
+        block all other clients for as long as the lease is renewed.
+        """
+        try:
+            await retry_until_known(attempt)
+        except RequestError as refusal:
+            if self.usable and not self.ending:
+                self.start(self._outlast(refusal, key, attempt))
+            raise
+
+    async def _outlast(self, refusal: RequestError, key: bytes, attempt: Callable[[], Coroutine[Any, Any, object]]) -> None:
+        trouble = Trouble(_LOG, key.decode(errors="backslashreplace"), failed="cannot delete the key", recovered="deleted")
+        trouble.report(refusal)
+        while trouble.error is not None:
+            await trouble.pause()
+            try:
+                await retry_until_known(attempt)
+            except RequestError as error:
+                trouble.report(error)
+            else:
+                trouble.end()
 
     def _outcome(self, name: str, task: "asyncio.Task[Result]") -> Result:
         if task.cancelled():

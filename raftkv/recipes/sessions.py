@@ -40,6 +40,8 @@ class Sessions:
         self.key_owners = Owners()
         self.start_thread: Callable[[Callable[[], object]], object] = call
         """Starts a function of the program that may block."""
+        self.watches_interrupted: Callable[[], bool] = bool
+        """Returns whether the watches wait for a new connection. For any thread."""
         self._tasks: dict[asyncio.Task[None], None] = {}
         self._undoing: dict[Undo, tuple[str, asyncio.Task[None]]] = {}
         self._dependency = dependency

@@ -355,3 +355,11 @@ async def test_a_holder_that_was_paused_too_long_is_fenced(start_cluster: StartC
         if holder.returncode is None:
             holder.kill()
             await holder.wait()
+
+
+async def test_a_cache_reaches_the_revision_of_a_write_elsewhere(client: Client, prefix: str) -> None:
+    async with client.tree_cache(prefix + "cached/") as cache:
+        await client.put(prefix + "cached/a", "1")
+        elsewhere = await client.put(prefix + "other", "")
+        await cache.wait_for(elsewhere.header.revision, timeout=10)
+        assert dict(cache.items()) == {f"{prefix}cached/a".encode(): b"1"}

@@ -140,12 +140,16 @@ class MemoryKV:
             raise OutcomeUnknownError
         return response
 
-    async def watch(self, request: rpc.WatchCreateRequest) -> AsyncGenerator[rpc.WatchResponse, None]:
+    async def watch(
+        self, request: rpc.WatchCreateRequest, *, created: Callable[[int], object] | None = None
+    ) -> AsyncGenerator[rpc.WatchResponse, None]:
         cluster, news = self._cluster, asyncio.Event()
         cluster.changed.add(news)
         cluster.watches += 1
         try:
             await self._way()
+            if created is not None:
+                created(0)
             position = request.start_revision or cluster.store.revision + 1
             while True:
                 await self._open.wait()

@@ -9,7 +9,7 @@ import pytest
 
 from raftkv.errors import LostError
 from raftkv.pb import rpc
-from raftkv.recipes.queue import Job, Queue
+from raftkv.recipes.queue import LETTERS_AT_ONCE, Job, Queue
 from raftkv.recipes.requests import created_at, delete, put, txn
 from tests.recipes.memory_cluster import MemoryCluster, cancelled, client, kv_of, settle, simulate
 
@@ -172,5 +172,41 @@ def test_a_wait_that_is_cancelled_at_any_time_leaves_the_job_to_others():
                 await cancelled(waiting)
                 assert await queue.get(timeout=1) == b"job", after_ms
         pytest.fail("it never got a job")
+
+    simulate(scenario)
+
+
+def test_a_take_reads_only_the_value_that_it_takes(monkeypatch):
+    async def scenario(cluster):
+        async with client(cluster) as sessions:
+            queue = Queue(sessions, "jobs", retry_delay=100)
+            for _ in range(20):
+                await queue.put(bytes(10_000))
+                await (await queue.claim()).failed()
+            for _ in range(3):
+                await queue.put(b"x" * 10_000)
+            received = []
+
+            async def counted(call, request):
+                received.append(await call(request))
+                return received[-1]
+
+            for name in ("range", "txn"):
+                monkeypatch.setattr(sessions.store, name, partial(counted, getattr(sessions.store, name)))
+            assert await queue.get() == b"x" * 10_000
+            assert sum(response.ByteSize() for response in received) < 30_000  # the rest are keys
+
+    simulate(scenario)
+
+
+def test_dead_letters_are_listed_in_several_responses():
+    async def scenario(cluster):
+        async with client(cluster) as sessions:
+            queue = Queue(sessions, "jobs", max_attempts=1)
+            values = [b"%d" % number for number in range(LETTERS_AT_ONCE + 1)]
+            for value in values:
+                await queue.put(value)
+                await (await queue.claim()).failed()
+            assert [letter.value for letter in await queue.dead_letters()] == values
 
     simulate(scenario)

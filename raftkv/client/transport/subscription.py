@@ -151,6 +151,8 @@ class Subscription:
         """The id on the current stream; 0: none."""
         self.established = asyncio.Event()
         """Set when the watch was created for the first time, or has ended."""
+        self.ends_on_refusal = False
+        """Whether it also ends if the server has no room for the stream now, because its reader must not wait unknowingly."""
         self.newest = newest
         self._create = create
         self._on_room = on_room

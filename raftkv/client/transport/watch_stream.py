@@ -24,6 +24,7 @@ from raftkv.client.transport.subscription import Bookmark, HistoryReplacedError,
 from raftkv.errors import (
     BY_TEXT,
     ClientClosedError,
+    Code,
     ConnectError,
     RaftKVError,
     RequestError,
@@ -134,6 +135,8 @@ class WatchGrpcStream:
         self.last_failure = error
         if isinstance(error, ConnectError) and not self._wait_for_ready:
             self._end_where(error, lambda subscription: not subscription.established.is_set())
+        elif isinstance(error, RequestError) and error.code == Code.RESOURCE_EXHAUSTED:
+            self._end_where(error, lambda subscription: subscription.ends_on_refusal)
 
     def failed(self, error: RaftKVError) -> None:
         self._watches.clear()

@@ -13,6 +13,7 @@ from google.protobuf.message import Message
 
 from raftkv.errors import CompactedError, RequestError, UnavailableError
 from raftkv.pb import rpc
+from raftkv.recipes.protocol import WatchCreated
 from raftkv.server.replica.replica import Replica
 from raftkv.server.rpc.authorizer import Authorizer
 from raftkv.server.rpc.method import Call, RpcMethod
@@ -69,8 +70,11 @@ class LoopbackKV:
         response = await self._call_method("/etcdserverpb.Lease/LeaseTimeToLive", request, rpc.LeaseTimeToLiveResponse)
         return int(max(0, response.TTL))
 
-    async def watch(self, request: rpc.WatchCreateRequest) -> AsyncGenerator[rpc.WatchResponse, None]:
+    async def watch(
+        self, request: rpc.WatchCreateRequest, *, created: WatchCreated | None = None
+    ) -> AsyncGenerator[rpc.WatchResponse, None]:
         """Subscribes to the watch hub directly: a waiting call costs a watch and no task."""
+        assert created is None, "the recipes that a member serves have no background work"
         hub, authorizer = self._node.replica.watches, self._node.authorizer
         authorizer.check(self._call, request)
         responses = WatchResponseQueue()

@@ -82,6 +82,13 @@ class PartyModel(HealthModel):
         for each in [each for each in self.registrations if each.process == task.process][-1:]:
             await self.call(task, each.handle, method, *[each.data] * (method == "update"), raises=(RuntimeError,))
 
+    @action()
+    async def first_diff(self, task: Task) -> None:
+        for each in [each for each in self.observers if each.process == task.process and self.is_started(each.handle)][-1:]:
+            first = await self.first_of(task, self.use(each.handle, "diffs")())
+            if first.changed or first.removed:
+                self.report("wrong result", f"diffs() begins with {first}")
+
     async def stalled(self, judge: Task) -> str:
         seats = sorted(each.value for each in await self.keys(judge) if each.key.endswith(b"-seat"))
         for each in self.registrations:

@@ -48,13 +48,18 @@ class TreeCacheModel(Model):
         await self.enter(task, task.recipe, (RuntimeError,))
         await self.leave_after(task, task.recipe, self.run_steps(task, body))
 
-    @action(4, method=("get", "entry", "snapshot", "changes"))
+    @action(4, method=("get", "entry", "snapshot", "changes", "diffs", "items", "values"))
     async def read_own_write(self, task: Task, method: str) -> None:
         key, call = f"{self.name}/{len(self.calls)}".encode(), partial(self.call, task, task.recipe)
         written = await self.call(task, self.runtime.client(task.process), "put", key, "value")
         await call("wait_for", written.header.revision, raises=(RuntimeError,))
         if method == "changes":
             found = key in (await self.first_of(task, self.use(task.recipe, method)())).entries
+        elif method == "diffs":
+            found = key in [each.key for each in (await self.first_of(task, self.use(task.recipe, method)())).added]
+        elif method in {"items", "values"}:
+            view = await call(method)
+            found = self.runtime.evaluate(task.process, lambda: not {(key, b"value"), b"value"}.isdisjoint(view))
         else:
             found = key in (await call(method)).entries if method == "snapshot" else await call(method, key) is not None
         if not found:

@@ -1,0 +1,81 @@
+"""The cluster of `keys_in_memory`, which refuses some kinds of requests for a while."""
+
+import asyncio
+from contextlib import contextmanager
+
+from raftkv.client.transport.channel import CallResult
+from raftkv.client.transport.method import LEASE_KEEP_ALIVE_PATH, WATCH_PATH
+from raftkv.pb import rpc
+from raftkv.recipes.requests import delete, put, txn
+from tests.client.cluster_in_memory import Node
+from tests.client.keys_in_memory import KeysInMemory
+
+CALLS, WATCHES = "calls", "watches"
+"""Beside these, the path of a stream stands for the whole stream."""
+SCOPES = {
+    "calls": {CALLS},
+    "watches": {WATCHES},
+    "calls and watches": {CALLS, WATCHES},
+    "the stream of watches": {WATCH_PATH},
+    "the stream of keepalives": {LEASE_KEEP_ALIVE_PATH},
+    "everything": {CALLS, WATCH_PATH, LEASE_KEEP_ALIVE_PATH},
+}
+
+
+class RefusingNode(Node):
+    async def unary(self, call):
+        await asyncio.sleep(0.001)
+        if CALLS in self.cluster.refused:
+            return CallResult(self.cluster.refusal.code, str(self.cluster.refusal), b"", ())
+        return await super().unary(call)
+
+    async def stream(self, path, metadata=()):
+        await asyncio.sleep(0.001)
+        stream = await super().stream(path, metadata)
+        if path in self.cluster.refused:
+            stream.finish(self.cluster.refusal.code, str(self.cluster.refusal))
+        return stream
+
+
+class RefusingCluster(KeysInMemory):
+    def __init__(self):
+        super().__init__()
+        self.nodes = [RefusingNode(self, node.endpoint) for node in self.nodes]
+        self.refusal, self.refused = None, set()
+
+    @contextmanager
+    def refusing(self, refusal, scope):
+        self.refusal, self.refused = refusal, SCOPES[scope]
+        for path in self.refused:
+            for stream in self.streams(path):
+                stream.finish(refusal.code, str(refusal))
+        for stream in self.streams(WATCH_PATH) if WATCHES in self.refused else ():
+            for watch_id in stream.watches:
+                stream.tell(rpc.WatchResponse(watch_id=watch_id, canceled=True, cancel_reason=str(refusal)))
+            stream.watches.clear()
+        try:
+            yield
+        finally:
+            self.refused = set()
+
+    def serve(self, stream, body):
+        if stream.path == WATCH_PATH and (request := rpc.WatchRequest.FromString(body)).HasField("cancel_request"):
+            stream.watches.setdefault(request.cancel_request.watch_id, None)  # it may have been refused
+        super().serve(stream, body)
+
+    def _create(self, stream, create):
+        if WATCHES in self.refused:
+            response = rpc.WatchResponse(watch_id=-1, created=True, canceled=True, cancel_reason=str(self.refusal))
+            asyncio.get_running_loop().call_later(0.001, stream.tell, response)
+        else:
+            super()._create(stream, create)
+
+    def put(self, key, value=b"", lease=0):
+        return self.txn(txn([], [put(key, value, lease)])).header.revision
+
+    def delete(self, *keys):
+        return self.txn(txn([], map(delete, keys))).header.revision
+
+    def keys(self):
+        response = self.txn(txn([], [rpc.RequestOp(request_range=rpc.RangeRequest(key=b"\0", range_end=b"\0"))]))
+        return {each.key: each for each in response.responses[0].response_range.kvs}
