@@ -66,7 +66,9 @@ class Follower:
         self._node.timer.on_leader_contact()
         node, log = self._node, self._node.log
         prev_index, entries = append.prev_index, append.entries
-        if prev_index < log.commit:
+        if prev_index <= log.commit and (conflict := self._committed_conflict(append)):
+            node.lost_index = conflict
+        elif prev_index < log.commit:
             # Outdated, or from a leader that starts to probe: the committed entries here equal those of every leader.
             node.send_after_persist(AppendReply(node.node_id, append.source, node.term, log.commit))
         elif not node.memberships.current.voters or not log.matches(prev_index, append.prev_term):
@@ -85,6 +87,19 @@ class Follower:
                 node.send_after_persist(AppendReply(node.node_id, append.source, node.term, last_matched))
         else:
             node.ignore("malformed append")
+
+    def _committed_conflict(self, append: Append) -> int:
+        """Returns the index of an entry that is committed here, and that the leader has with another term; 0: there is none.
+
+        Raft rules that out (paper 5.4.3), unless a quorum was started from older copies of its directories. This node then has a
+        history that the cluster has lost, and its acknowledgements would count for entries that it does not have.
+        """
+        log = self._node.log
+        shared = min(len(append.entries), log.commit - append.prev_index)
+        index = append.prev_index + shared
+        term = append.entries[shared - 1].term if shared else append.prev_term
+        conflicts = term > log.term(log.start_index) if index < log.start_index else term != log.term(index)
+        return index if conflicts and self._is_well_formed(append) else 0
 
     @staticmethod
     def _is_well_formed(append: Append) -> bool:
@@ -175,7 +190,14 @@ class Follower:
         elif reply.reject:
             self._node.dropped_reads.append(reply.context)
         else:
-            self._node.reads.append(ReadState(reply.context, reply.index))
+            self._node.reads.append(ReadState(reply.context, max(reply.index, self._least_read_index())))
+
+    def _least_read_index(self) -> int:
+        """A read index is an entry of the leader's term. Until this node has committed one, its own entries may be those of a lost
+        history (`_committed_conflict`), so the read waits for a further one. In a sound cluster the read index is never lower.
+        """
+        log = self._node.log
+        return 0 if log.term(log.commit) == self._node.term else log.commit + 1
 
     def _expire_reads(self) -> None:
         """Drops forwarded reads whose request or response was lost."""

@@ -254,7 +254,9 @@ class Raft:
 
     @property
     def lost_index(self) -> int:
-        """An entry that this node has acknowledged and does not have, or 0. With one it ignores all messages, and must stop."""
+        """An entry of the leader that this node has acknowledged and does not have, or in whose place it has committed another
+        one; 0: none. With one it ignores all messages, and must stop.
+        """
         return self._node.lost_index
 
     @property

@@ -731,6 +731,13 @@ class Replica:
         if now - self._ticked_at > 2 * self.settings.tick_s and self.is_leader:
             self.metrics.late_heartbeats += 1
         self._ticked_at = now
+        if 0 < self._raft.lost_index <= self._raft.commit:
+            raise StorageError(
+                f"this member has committed another entry {self._raft.lost_index} than its leader: the other members were started "
+                "from older copies of their directories, and this one has writes that they lack. Keep its directory, from which "
+                "`raftkv snapshot restore DIRECTORY --salvage` recovers the keys, and start the member with an empty one and "
+                "--initial-cluster-state auto"
+            )
         if self._raft.lost_index:
             raise StorageError(
                 f"this member has acknowledged entry {self._raft.lost_index} to its leader, but its log lacks that entry: its data "

@@ -150,3 +150,11 @@ def test_an_older_copy_does_not_commit_entries_that_were_replaced_since():
     assert follower.commit == 1
     follower.step(m.Append(3, 2, 2, 2, 2, 2))
     assert follower.lost_index == 2
+
+
+def test_a_read_waits_for_an_entry_of_the_leaders_term_even_if_its_index_is_committed_here():
+    follower = leader()[2]
+    follower.step(m.Heartbeat(3, 2, 2, 0))
+    follower.read_index(b"read")
+    follower.step(m.ReadIndexReply(3, 2, 2, b"read", 1))
+    assert (follower.commit, follower.ready().reads) == (1, [(b"read", 2)])

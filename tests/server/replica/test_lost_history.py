@@ -1,0 +1,51 @@
+"""Two members start from older copies of their directories, and the third has the writes that they have lost."""
+
+import asyncio
+
+import pytest
+
+from raftkv.errors import RequestError, StorageError
+from raftkv.server.storage.engine import Batch, Table
+from raftkv.server.storage.memory import MemoryEngine
+from raftkv_chaos.rigs.replicas import insist, simulate, until
+
+
+def copy_of(engine):
+    copy = MemoryEngine()
+    copy.write(Batch({table: dict(engine.scan(table)) for table in Table}), sync=True)
+    return copy
+
+
+async def lose_history(cluster, new_writes):
+    """Returns the third member, not started yet."""
+    *copied, third = cluster.nodes.values()
+    await insist(lambda: third.put("key", "shared"))
+    await asyncio.sleep(1)
+    copies = [copy_of(node.engine) for node in copied]
+    for _ in range(20):
+        await insist(lambda: third.put("key", "lost"))
+    await asyncio.sleep(1)
+    await insist(lambda: third.put("other", "syncs the applied index"))
+    for node in cluster.nodes.values():
+        node.crash()
+    for node, copy in zip(copied, copies, strict=True):
+        node.engine = copy
+        node.start()
+    for _ in range(new_writes):
+        await insist(lambda: copied[0].put("key", "new"))
+    return third
+
+
+@pytest.mark.parametrize("new_writes", [1, 19, 20, 21, 40])
+def test_the_third_member_serves_no_read_from_its_history_and_stops(new_writes):
+    async def scenario(cluster):
+        third = await lose_history(cluster, new_writes)
+        third.start()
+        with pytest.raises(RequestError):
+            await third.get("key")
+        await until(third.replica.failed.done)
+        assert isinstance(third.replica.failed.exception(), StorageError)
+        assert "older copies" in str(third.replica.failed.exception())
+        assert await cluster.nodes[1].get("key") == "new"
+
+    simulate(scenario)
