@@ -18,6 +18,10 @@ def test_etcd3_and_etcetra_work(raftkv_node: ServerCluster, script: str) -> None
     run_in_own_environment(script, raftkv_node.endpoints[0])
 
 
+def test_a_watch_outlasts_cancelled_calls_of_an_old_grpcio(raftkv_node: ServerCluster) -> None:
+    run_in_own_environment("with_cancelled_calls.py", raftkv_node.endpoints[0])
+
+
 @pytest.fixture
 async def client(raftkv_node: ServerCluster) -> AsyncIterator[aetcd.Client]:
     host, _, port = raftkv_node.endpoints[0].rpartition(":")

@@ -100,6 +100,7 @@ class ServerConnection:
         "closed",
         "draining",
         "outbox",
+        "protocol_error",
         "ready",
         "streams",
     )
@@ -116,6 +117,8 @@ class ServerConnection:
         self.outbox = Outbox(self._finished, load)
         self.closed = False
         """Received data is ignored. The outbox has the last frames."""
+        self.protocol_error = ""
+        """What the client has done wrong, if the connection was closed for that."""
         self.ready = False
         """The preface and the first SETTINGS frame have been received."""
         self.draining = False
@@ -238,6 +241,7 @@ class ServerConnection:
             if at >= 0:
                 at = self._frames(data, at)
         except ConnectionProtocolError as error:
+            self.protocol_error = str(error)
             self.close(error.code, str(error))
             return
         if at < len(data) and not self.closed:
@@ -398,17 +402,22 @@ class ServerConnection:
             raise ConnectionProtocolError(ErrorCode.FRAME_SIZE_ERROR, "PRIORITY must have five bytes")
 
     def _on_rst_stream(self, _flags: int, stream_id: int, payload: bytes) -> None:
-        """RST_STREAM, section 6.4."""
+        """RST_STREAM, section 6.4. On a stream that was never opened, the RFC demands an error of the connection. But grpcio up
+        to 1.71 sends that for a call that ends before its HEADERS have left, and etcd ignores it.
+        """
         if len(payload) != 4:
             raise ConnectionProtocolError(ErrorCode.FRAME_SIZE_ERROR, "RST_STREAM must have four bytes")
         stream = self.streams.get(stream_id)
+        if not stream_id & 1:
+            raise ConnectionProtocolError(ErrorCode.PROTOCOL_ERROR, "RST_STREAM on an even stream id")
         if stream is None:
-            self._ids.check_used(stream_id)
-            return
-        rapid = not stream.headers_sent and self._received_at - stream.opened_at <= RAPID_RESET_SECONDS
+            rapid = not self._ids.was_used(stream_id)
+        else:
+            rapid = not stream.headers_sent and self._received_at - stream.opened_at <= RAPID_RESET_SECONDS
         if rapid and not self._resets.take(self._received_at):
             raise ConnectionProtocolError(ErrorCode.ENHANCE_YOUR_CALM, "too many streams reset")
-        self._abort_stream(stream, int.from_bytes(payload, "big"))
+        if stream is not None:
+            self._abort_stream(stream, int.from_bytes(payload, "big"))
 
     def _on_settings(self, flags: int, stream_id: int, payload: bytes) -> None:
         """SETTINGS, section 6.5."""

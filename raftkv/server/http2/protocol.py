@@ -220,6 +220,9 @@ class GrpcProtocol(asyncio.Protocol):
         """
         if not self._closing:
             self._closing = True
+            reason = self._connection.protocol_error
+            if reason and self._shared.protocol_errors.allows(reason):
+                log.warning("client connection closed: HTTP/2 protocol error", peer=self.peer, reason=reason)
             self._loop.call_later(CLOSE_DELAY_SECONDS, self._close_transport, transport)
 
     def _close_transport(self, transport: asyncio.Transport) -> None:

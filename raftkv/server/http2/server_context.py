@@ -10,6 +10,7 @@ from raftkv.server.http2.options import Hooks, ServerOptions
 from raftkv.server.http2.routing import Router
 from raftkv.server.http2.status import StatusBlocks
 from raftkv.server.rpc.method import RpcMethod
+from raftkv.tls.log_throttle import LogThrottle
 
 ProtocolFactory = Callable[[], asyncio.BaseProtocol]
 
@@ -92,6 +93,7 @@ class ServerContext:
         "http1",
         "load",
         "options",
+        "protocol_errors",
         "router",
         "tasks",
         "too_many_requests",
@@ -110,4 +112,5 @@ class ServerContext:
         self.router = Router(methods, self.blocks, grpc_only=http1 is None)
         self.tasks = HandlerTasks()
         self.flusher = Flusher()
+        self.protocol_errors = LogThrottle(asyncio.get_running_loop().time)
         self.connections: set[ClientConnection] = set()

@@ -10,8 +10,10 @@ from raftkv.server.http2 import hpack
 from raftkv.server.http2.hpack import Field
 
 _PRINTABLE: Final = "".join(chr(octet) for octet in range(0x20, 0x7F) if octet != ord("%"))
+_CONTINUATIONS: Final = frozenset({"%8", "%9", "%A", "%B"})
+"""How the further octets of a character of UTF-8 begin."""
 MAX_TEXT: Final = 4096
-"""Characters of a grpc-message. Clients limit the size of metadata."""
+"""Bytes of an encoded grpc-message, where one character takes up to 12. The clients for C and Java limit metadata to 8 KiB."""
 
 
 class StatusBlocks:
@@ -48,4 +50,10 @@ def trailers(code: Code, text: str) -> bytes:
 
 def encode_text(text: str) -> str:
     """Encodes a grpc-message: UTF-8, with percent-encoding for all but printable ASCII."""
-    return quote(text[:MAX_TEXT], safe=_PRINTABLE)
+    encoded = quote(text[:MAX_TEXT], safe=_PRINTABLE)
+    if len(encoded) <= MAX_TEXT:
+        return encoded
+    end = MAX_TEXT
+    while "%" in encoded[end - 2 : end] or encoded[end : end + 2] in _CONTINUATIONS:  # inside an octet, or a character
+        end -= 1
+    return encoded[:end]

@@ -44,9 +44,13 @@ class StreamIds:
         _remember(self._ended_early, (stream_id,))
         return True
 
+    def was_used(self, stream_id: int) -> bool:
+        """Whether the client has opened a stream with this id."""
+        return bool(stream_id & 1) and stream_id <= self.last and stream_id not in self._skipped
+
     def check_used(self, stream_id: int) -> None:
         """Raises if the client has never used the id: only PRIORITY is valid there."""
-        if not stream_id & 1 or stream_id > self.last or stream_id in self._skipped:
+        if not self.was_used(stream_id):
             raise ConnectionProtocolError(ErrorCode.PROTOCOL_ERROR, "a frame on a stream that is not open")
 
     def check_late(self, stream_id: int) -> None:

@@ -284,6 +284,13 @@ def test_cve_2023_44487_rapid_reset_ends_the_connection() -> None:
     assert index == allowed
 
 
+def test_resets_of_streams_that_were_never_opened_count_as_rapid() -> None:
+    wire = Wire()
+    allowed = int(RESET_BURST) + ServerOptions().max_concurrent_streams
+    assert wire.send(frames.rst_stream(1, ErrorCode.CANCEL) * allowed) == []
+    assert wire.send(frames.rst_stream(1, ErrorCode.CANCEL))[-1].code == ErrorCode.ENHANCE_YOUR_CALM
+
+
 def test_cancelling_calls_at_a_moderate_rate_is_always_allowed() -> None:
     wire = Wire()
     for index in range(10_000):

@@ -1,5 +1,7 @@
 """Unit tests of the small modules."""
 
+from urllib.parse import unquote
+
 import pytest
 
 from raftkv.errors import Code
@@ -24,6 +26,9 @@ def test_grpc_timeout_is_a_number_with_a_unit(text: str, seconds: float) -> None
 def test_error_texts_are_percent_encoded() -> None:
     assert encode_text("100 % für\n~") == "100 %25 f%C3%BCr%0A~"
     assert len(encode_text("x" * 10_000)) == MAX_TEXT
+    for text in ["x" * count + "€" * 2000 for count in range(9)]:
+        assert MAX_TEXT - 9 < len(encode_text(text)) <= MAX_TEXT
+        assert text.startswith(unquote(encode_text(text)))
 
 
 def test_the_header_block_of_an_error_is_cached() -> None:

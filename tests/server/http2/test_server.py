@@ -8,6 +8,7 @@ from pathlib import Path
 import grpc
 import pytest
 from aiohttp import ClientSession, TCPConnector, web
+from structlog.testing import capture_logs
 
 from raftkv.errors import Code, ConfigError
 from raftkv.pb.rpc import PutRequest
@@ -175,6 +176,15 @@ async def test_a_client_that_sends_no_settings_is_disconnected(start: StartServe
     running = await start(handshake_seconds=0.5)
     last = parse(await read_all(running.port, frames.PREFACE))[-1]
     assert (last.kind, last.code) == (frames.GOAWAY, frames.ErrorCode.SETTINGS_TIMEOUT)
+
+
+@pytest.mark.slow
+async def test_a_protocol_error_is_logged_once_for_many_connections(start: StartServer) -> None:
+    running = await start()
+    wrong = frames.PREFACE + frames.settings([]) + frames.rst_stream(0, 0)
+    with capture_logs() as lines:
+        await asyncio.gather(*(read_all(running.port, wrong) for _ in range(3)))
+    assert [line["reason"] for line in lines] == ["RST_STREAM on an even stream id"]
 
 
 async def test_connections_above_the_limit_are_closed(start: StartServer) -> None:

@@ -21,6 +21,8 @@ _HEAD = (
     ("content-type", "application/grpc"),
     ("te", "trailers"),
 )
+MAX_HEADER_BYTES = 8192
+"""The default limit of gRPC's clients for C and Java."""
 _PREFIX_BYTES = 5
 """Of a gRPC message: a flag and the length."""
 
@@ -132,6 +134,10 @@ class Http2Connection(asyncio.Protocol):
         if kind == frames.DATA and payload:
             self._on_data(call, payload)
         elif kind == frames.HEADERS:
+            if len(payload) > MAX_HEADER_BYTES:  # so no block needs a CONTINUATION
+                raise ViolationError(
+                    "connection", f"node {self.instance.number} sent headers that real clients reject as too long"
+                )
             fields = dict(self._decoder.decode(payload))
             if call is not None and flags & frames.END_STREAM:
                 call.text = fields.get("grpc-message", "")
