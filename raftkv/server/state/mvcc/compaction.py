@@ -14,7 +14,7 @@ at R: etcd#19179), and everything above R. There are two ways to find the other 
 The walk needs no memory: when it reaches a change, at most one earlier version of the key is left. It deletes that version, unless it is at
 R itself, and the change if it is a tombstone below R. The cursor is stored with the deletions of each step. After a crash the walk
 continues there, and a sweep starts again; visiting a version twice is harmless. The next walk starts with the changes at R, because this one
-had to keep them.
+had to keep them, so the stored cursor never passes the first of them.
 """
 
 from collections.abc import Iterator

@@ -395,7 +395,7 @@ class MvccStore(ReadableStore):
             raise CompactedError
         if request.revision > self.revision:
             raise FutureRevisionError
-        # The walk may be among the changes at the old revision, which it had to keep. They can be deleted now, so it visits them again.
+        # The cursor of an earlier version may be among the changes at the old revision, which can be deleted now.
         self._gc_cursor = min(self._gc_cursor, (max(0, self.compact_revision), 0))
         self.compact_revision = request.revision
         response = CompactionResponse()
@@ -421,11 +421,14 @@ class MvccStore(ReadableStore):
             yield
 
     def _walk(self, target: int) -> SlicedWork[None]:
+        cursor = self._gc_cursor
         while True:
-            cursor, freed = gc_step(self._state, self._gc_cursor, target)
-            if cursor is None:
+            following, freed = gc_step(self._state, cursor, target)
+            if following is None:
                 return
-            self._gc_cursor = cursor
+            cursor = following
+            # After a crash or a snapshot, the walk may continue with a later target. It must then visit the changes at this one again.
+            self._gc_cursor = min(cursor, (target, 0))
             self.size_in_use -= freed
             self.record_metadata()
             yield

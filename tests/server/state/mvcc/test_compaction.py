@@ -228,6 +228,21 @@ def test_compaction_can_advance_inside_a_revision(state: Overlay, steps: int) ->
     assert history(state) == [(b"x", store.revision)]
 
 
+@pytest.mark.parametrize("steps", range(4))
+def test_a_walk_that_a_restart_gives_a_later_target_deletes_the_tombstone_at_its_first(state: Overlay, steps: int) -> None:
+    store = new_store(state)
+    for request in (put(b"a"), delete(b"a"), put(b"b"), CompactionRequest(revision=3)):
+        run(store, request)
+    collect_garbage = store.collect_garbage()
+    next(collect_garbage)
+    run(store, CompactionRequest(revision=4))
+    store.record_metadata()
+    for _ in range(steps):
+        next(collect_garbage, None)
+    finish(new_store(state).collect_garbage())
+    assert history(state) == [(b"b", 4)]
+
+
 def test_second_compaction_costs_by_the_changes_since_the_first(state: Overlay) -> None:
     store = new_store(state)
     for number in range(3000):
