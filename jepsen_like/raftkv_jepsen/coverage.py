@@ -118,9 +118,7 @@ def _reasons(model: str, history: History) -> Reasons:
             if model not in CLUSTER_MODELS or not (others or is_simulated):
                 raise ModelError(f"{history.place_of(operation.call)}: model {model} does not support {operation!s:.200}")
             yield operation.f, _left_to(others)
-        elif operation.end is None:
-            yield operation.f, ""
-        else:
+        elif operation.end is not None:  # a call without a response may have had any effect, so it alone shows nothing
             try:
                 yield from _of_operation(model, operation)
             except HistoryError as error:

@@ -56,6 +56,16 @@ def test_no_other_model_accepts_a_bad_history_and_a_refusal_names_one_that_fits(
 
 
 @each_model
+@pytest.mark.parametrize("end", ["info", None])
+def test_a_history_in_which_no_call_got_a_response_is_refused(check, model, end):
+    invocations = [
+        event | {"process": place} for place, event in enumerate(example(model, "good")) if event["type"] == "invoke"
+    ]
+    code, output = check(model, invocations + [event | {"type": end} for event in invocations if end])
+    assert code == 2, output
+
+
+@each_model
 def test_a_renamed_operation_is_refused_or_named(check, model):
     for place, event in enumerate(example(model, "good")):
         if event["type"] != "ok":
