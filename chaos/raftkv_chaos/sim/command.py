@@ -171,7 +171,7 @@ def _explain(case: Case, result: SeedResult, folder: Path, *, shrink: bool) -> N
     """Writes a report of the smallest case that fails the same check."""
     small = case
     if shrink:
-        shrinker = Shrinker(case, result.found_by)
+        shrinker = Shrinker(case, result.found_by, progress=ReductionProgress(case.seed).show)
         small = shrinker.shrink()
         assert small.schedule is not None, "a reduced case has its schedule written out"
         assert small.clients is not None, "a reduced case has its clients written out"
@@ -184,6 +184,21 @@ def _explain(case: Case, result: SeedResult, folder: Path, *, shrink: bool) -> N
     if shrink:
         click.echo(f"  {small.command(folder / CASE)}")
     click.echo(f"  {folder / 'report.html'}")
+
+
+class ReductionProgress:
+    """Prints the first line of a reduction, and then one every few seconds."""
+
+    def __init__(self, seed: int) -> None:
+        self._clock = SystemClock()
+        self._seed = seed
+        self._due = self._clock.now()
+
+    def show(self, line: str) -> None:
+        """Called before each run."""
+        if self._clock.now() >= self._due:
+            self._due = self._clock.now() + PROGRESS_INTERVAL_S
+            click.echo(f"reducing seed {self._seed} (--no-shrink skips this): {line}", err=True)
 
 
 class SeedProgress:

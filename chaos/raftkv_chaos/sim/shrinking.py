@@ -21,13 +21,20 @@ class Shrinker:
     """Reduces one case."""
 
     def __init__(
-        self, case: Case, found_by: str, *, max_runs: int = MAX_RUNS, run_case: Callable[[Case], SeedResult] = Case.run
+        self,
+        case: Case,
+        found_by: str,
+        *,
+        max_runs: int = MAX_RUNS,
+        run_case: Callable[[Case], SeedResult] = Case.run,
+        progress: Callable[[str], object] = bool,
     ) -> None:
-        """`found_by`: the check that must still fail. `run_case` runs a case."""
+        """`found_by`: the check that must still fail. `run_case` runs a case. `progress` gets a line before each run."""
         self._whole = case.as_drawn()
         self._found_by = found_by
         self._remaining_runs = max_runs
         self._run_case = run_case
+        self._progress = progress
         self.runs = 0
 
     def shrink(self) -> Case:
@@ -72,6 +79,9 @@ class Shrinker:
             rest = items[:first] + items[first + size :]
             if self._remaining_runs <= 0:
                 return None
+            faults = sum(kind == "fault" for kind, _ in items)
+            most = self.runs + self._remaining_runs
+            self._progress(f"run {self.runs + 1} of at most {most}, {faults} faults and {len(items) - faults} clients left")
             if self._fails(rest):
                 return rest
         return None
