@@ -1,5 +1,6 @@
 """Reads the rows that are left in a data directory that has lost files. Its tables may contradict each other."""
 
+import re
 import shutil
 from collections.abc import Iterator
 from pathlib import Path
@@ -9,22 +10,39 @@ from rocksdict import DBRecoveryMode, Options, Rdict
 
 from raftkv.errors import StorageError
 from raftkv.server.storage.engine import Row, Table, storage_error
-from raftkv.server.storage.files import own_files, rename_foreign_logs
+from raftkv.server.storage.files import CURRENT, SYNCED, manifest_file, number_of, own_files, rename_foreign_logs
 from raftkv.server.storage.rocks import GENERATION_KEY, family_name
 from raftkv.server.storage.rocks_reads import scan
 
 log = structlog.get_logger(__name__)
 
+_MANIFEST = re.compile("MANIFEST-[0-9]+")
+
+
+def copy_remains(directory: Path, copy: Path) -> None:
+    """Copies the files with data into a new folder, because RocksDB deletes what it cannot use. Raises StorageError.
+
+    CURRENT has no data: it only names the manifest. Of two manifests the older one is complete, because RocksDB deletes it only
+    after it has written the next one and named that.
+    """
+    try:
+        copy.mkdir()
+        for file in own_files(directory):
+            if file.suffix in {".sst", ".log"} or file.name in {CURRENT, SYNCED} or _MANIFEST.fullmatch(file.name):
+                shutil.copyfile(file, copy / file.name)
+        rename_foreign_logs(copy)
+        manifests = sorted(copy.glob("MANIFEST-*"), key=number_of)
+        if manifests and not ((copy / CURRENT).exists() and manifest_file(copy) in manifests):
+            (copy / CURRENT).write_text(f"{manifests[0].name}\n")
+    except OSError as error:
+        raise storage_error(f"salvage {directory}", error) from error
+
 
 class Remains:
-    """Opens a copy of `directory` in the empty folder `scratch`, because RocksDB deletes what it cannot use. Raises StorageError."""
+    """Opens `scratch`, which `copy_remains` has made of `directory`. Raises StorageError."""
 
     def __init__(self, directory: Path, scratch: Path) -> None:
         try:
-            for file in own_files(directory):
-                if file.suffix in {".sst", ".log"} or file.name.startswith(("MANIFEST", "CURRENT")):
-                    shutil.copyfile(file, scratch / file.name)
-            rename_foreign_logs(scratch)
             self._database = _open_or_repair(str(scratch))
             self._names = Rdict.list_cf(str(scratch), Options(raw_mode=True))
             generations = [name.partition(".")[2] for name in self._names if "." in name]
@@ -50,7 +68,8 @@ def _open_or_repair(path: str) -> Rdict:
     """A repair needs no manifest, but drops the log's writes to tables without a table file."""
     try:
         return _open(path)
-    except Exception:  # noqa: BLE001 - rocksdict raises nothing more specific
+    except Exception as error:  # noqa: BLE001 - rocksdict raises nothing more specific
+        log.warning("repairing the database: keys that have not reached a table file may be lost", reason=str(error))
         Rdict.repair(path, Options(raw_mode=True))
         return _open(path)
 

@@ -1,10 +1,12 @@
 """Builds a consistent store from the keys that are left in a damaged data directory (`raftkv snapshot restore --salvage`).
 
 LIVE and HISTORY both have each value, and reach their table files at different times. So a key gets the newer version of the two.
+If the tables are complete, the committed entries of the log are applied first, because the last ones may not have reached them.
 Nothing else is kept: a user or a lease whose deletion is lost would look valid.
 """
 
 import heapq
+import shutil
 from collections.abc import Iterator
 from contextlib import closing
 from itertools import groupby
@@ -14,13 +16,18 @@ from typing import NamedTuple
 
 import structlog
 
-from raftkv.errors import SnapshotFileError
+from raftkv.errors import SnapshotFileError, StorageError
 from raftkv.pb.kv import KeyValue
 from raftkv.server.replica.backup.etcd_import import BATCH_BYTES
-from raftkv.server.state.machine import APPLIED_ROW
+from raftkv.server.state.machine import APPLIED_ROW, StateMachine, no_response
 from raftkv.server.state.mvcc import layout
-from raftkv.server.storage.engine import Batch, Engine, Table
-from raftkv.server.storage.remains import Remains
+from raftkv.server.state.mvcc.sliced_work import finish
+from raftkv.server.storage.engine import LOST_DATA_ADVICE, Batch, Engine, Table
+from raftkv.server.storage.identity import read_identity
+from raftkv.server.storage.log import LogStore
+from raftkv.server.storage.overlay import Overlay
+from raftkv.server.storage.remains import Remains, copy_remains
+from raftkv.server.storage.rocks import RocksEngine
 
 log = structlog.get_logger(__name__)
 
@@ -36,8 +43,45 @@ def salvage_keys(source: Path, engine: Engine, scratch: Path) -> None:
     """Writes the keys to an empty engine, without a sync. Needs room for a copy of `source` in the folder `scratch`."""
     if not source.is_dir() or not (any(source.glob("[0-9]*.sst")) or any(source.glob("[0-9]*.log"))):
         raise SnapshotFileError(f"{source}: --salvage takes a data directory of raftkv that still has files *.sst or *.log")
-    with TemporaryDirectory(dir=scratch) as copy, closing(Remains(source, Path(copy))) as remains:
-        _write(_newest_versions(remains), engine)
+    with TemporaryDirectory(dir=scratch) as folder:
+        copy = Path(folder) / "copy"
+        copy_remains(source, copy)
+        try:
+            with closing(RocksEngine(copy)) as complete:
+                _apply_log(complete)
+        except StorageError as error:
+            reason = str(error).replace(str(copy), str(source)).removesuffix(f". {LOST_DATA_ADVICE}")
+            log.warning("the log cannot be applied to damaged tables, so the last writes may be missing", reason=reason)
+            shutil.rmtree(copy)  # the attempt may have changed it
+            copy_remains(source, copy)
+        with closing(Remains(source, copy)) as remains:
+            _write(_newest_versions(remains), engine)
+
+
+def _apply_log(engine: Engine) -> None:
+    """Raises StorageError if the state or the log is damaged."""
+    overlay = Overlay(engine)
+    machine = StateMachine(overlay)
+    finish(machine.load())
+    stored, identity = LogStore.open(engine), read_identity(engine)
+    if machine.applied_index < stored.start[0]:
+        raise StorageError(
+            f"the log begins after entry {stored.start[0]}, and the state ends with entry {machine.applied_index}"
+        )
+    while machine.applied_index < stored.last_index():
+        for entry in stored.entries(machine.applied_index + 1, stored.last_index() + 1, BATCH_BYTES):
+            # The stored commit index lags. What the only voter has on its disk is committed.
+            is_only_voter = identity is not None and machine.membership.voters == (identity.node_id,)
+            if entry.index > stored.hard_state.commit and not is_only_voter:
+                break
+            finish(machine.apply(entry, no_response))
+        machine.record_progress()
+        engine.write(Batch(rows=overlay.seal()), sync=False)
+        overlay.written()
+        if machine.applied_index < entry.index:
+            uncertain = stored.last_index() - machine.applied_index
+            log.warning("entries left out: this member did not know them to be committed, but another may", entries=uncertain)
+            return
 
 
 def _newest_versions(remains: Remains) -> Iterator[_Version]:
@@ -52,11 +96,14 @@ def _newest_versions(remains: Remains) -> Iterator[_Version]:
 
 def _write(versions: Iterator[_Version], engine: Engine) -> None:
     batch = Batch()
-    keys = size = written = 0
+    keys = leased = size = written = 0
     newest = 1
     for key, revision, encoded in versions:
         newest = max(newest, revision)
-        if not encoded or KeyValue.FromString(encoded).lease:
+        if not encoded:
+            continue
+        if KeyValue.FromString(encoded).lease:
+            leased += 1
             continue
         row = layout.encode_revision(revision, keys)
         batch.put(Table.LIVE, key, encoded)
@@ -75,4 +122,5 @@ def _write(versions: Iterator[_Version], engine: Engine) -> None:
         "keys salvaged: others may be missing, and these may be outdated or were deleted. Users, leases with their keys, quotas "
         "and jobs are not kept, so authentication is off",
         keys=keys,
+        dropped_keys_with_lease=leased,
     )
