@@ -1,6 +1,7 @@
 """Faults that are planted in real clusters, and what the doctor says of them."""
 
 import json
+import socket
 import sys
 from datetime import timedelta
 from pathlib import Path
@@ -53,6 +54,16 @@ def test_a_healthy_cluster_has_no_findings(target: type[ServerCluster], start_cl
     code, findings = examine(endpoints=cluster.endpoints[:1])  # the others are found by it
     assert set(findings) <= {"slow-disk", "slow-commit", "slow-network", "busy-loop"}  # this machine may be busy
     assert code == 0 or findings
+
+
+def test_a_dead_address_that_is_no_member_is_a_note(start_cluster: StartCluster) -> None:
+    cluster = start_cluster(RaftkvCluster)
+    with socket.socket() as unused:
+        unused.bind(("127.0.0.1", 0))
+        dead = f"127.0.0.1:{unused.getsockname()[1]}"
+        code, findings = examine("--command-timeout=1s", endpoints=[*cluster.endpoints, dead])
+    assert (findings["dead-endpoint"]["severity"], findings["dead-endpoint"]["subject"]) == ("note", dead)
+    assert code == any(finding["severity"] != "note" for finding in findings.values())
 
 
 def test_faults_of_single_members_are_found(start_cluster: StartCluster) -> None:

@@ -27,7 +27,7 @@ TLS_ADVICE = (
 
 
 def check_responding(cluster: ClusterFacts) -> Iterator[Finding]:
-    """Finds members that do not respond, and members that have never started."""
+    """Finds members and endpoints that do not respond, and members that have never started."""
     for member in cluster.members:
         if member.status is not None:
             continue
@@ -57,6 +57,14 @@ def check_responding(cluster: ClusterFacts) -> Iterator[Finding]:
             yield health_rules.not_started(member.name, member.id)
         else:
             yield health_rules.unreachable(member.name, _failure("it does not respond", member))
+    for endpoint in cluster.dead_endpoints:
+        yield Finding(
+            severity=Severity.NOTE,
+            check="dead-endpoint",
+            subject=endpoint.name,
+            problem=_failure("it is not a member's client URL, and does not respond", endpoint),
+            advice="Correct it in --endpoints and in the settings of clients, or remove it there. `raftkv member list` shows the URLs.",
+        )
 
 
 def _failure(what: str, member: MemberFacts) -> str:

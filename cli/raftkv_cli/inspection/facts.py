@@ -62,6 +62,8 @@ class ClusterFacts:
     """All members at about the same time."""
 
     members: Sequence[MemberFacts]
+    dead_endpoints: Sequence[MemberFacts] = ()
+    """Given endpoints that do not respond, and that no finding about a member names."""
     alarms: Sequence[rpc.AlarmMember] = ()
     unread: Mapping[str, str] = field(default_factory=dict)
     """The facts about the cluster that could not be read although members respond, each with the error."""

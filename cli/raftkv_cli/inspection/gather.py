@@ -59,7 +59,17 @@ async def inspect_cluster(cli: CliContext, *, hashes: bool = True) -> ClusterFac
     if hashes:
         found = await _with_hashes(cli, found)
     answered = any(facts.status is not None for facts in found)
-    return ClusterFacts(members=found, alarms=alarms, unread=unread | silent if answered else {}, now_s=unix_time())
+    named = {_address(facts.endpoint) for facts in found}
+    dead = [
+        facts for facts in given if facts.status is None and not facts.other_cluster and _address(facts.endpoint) not in named
+    ]
+    return ClusterFacts(
+        members=found, dead_endpoints=dead, alarms=alarms, unread=unread | silent if answered else {}, now_s=unix_time()
+    )
+
+
+def _address(endpoint: str) -> str:
+    return endpoint.rpartition("://")[2]
 
 
 def _may_be_shared(facts: MemberFacts, *, others_missing: bool) -> bool:
