@@ -64,6 +64,7 @@ class Gateway:
         self._origins = origins
         self._on_drain = on_drain
         self._worker = ThreadPoolExecutor(1, "raftkv-gateway")
+        self._worker.submit(bool)  # starts the thread now, because the limit of threads may be reached at the first scrape
         self._dependencies = CallDependencies(hooks or Hooks(), max_message_bytes, self._worker, lambda: self._stopping)
         self._calls: dict[Any, asyncio.Task[Any]] = {}
         """Maps each connection in a call to the call's task."""

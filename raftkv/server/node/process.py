@@ -22,7 +22,7 @@ import uvloop
 from raftkv import __version__, build
 from raftkv.clock import BootClock, unix_time
 from raftkv.config import ServerConfig, parse_words
-from raftkv.errors import RaftKVError, RemovedMemberError, StorageError
+from raftkv.errors import RaftKVError, RemovedMemberError, StorageError, UnavailableError
 from raftkv.server.node import systemd
 from raftkv.server.node.addresses import listening_urls, with_reachable_urls
 from raftkv.server.node.client_server import ClientServer, listening_on
@@ -112,7 +112,8 @@ class _Process:
             await storage.stop()
             engine.close()
             if self._recorder is not None:
-                await asyncio.to_thread(self._recorder.close)
+                with suppress(RuntimeError):  # without a thread, the last spans are lost
+                    await asyncio.to_thread(self._recorder.close)
         log.info("stopped")
 
     async def _run_node(self, engine: RocksEngine, storage: StorageThread, stop_requested: "asyncio.Future[None]") -> None:
@@ -156,6 +157,7 @@ class _Process:
         self, node: Node, clients: ClientServer, stop_requested: "asyncio.Future[None]", tasks: asyncio.TaskGroup
     ) -> None:
         node.start()
+        node.authentication.passwords.start()
         await self._listen_to_peers(node)
         background = [tasks.create_task(_watch_files(node))]
         if self._root_password:  # this waits for a quorum, and a signal must end that
@@ -207,10 +209,18 @@ class _Process:
 async def _watch_files(node: Node) -> None:
     """Stops the node if its files are deleted. Runs until it is cancelled."""
     loop = asyncio.get_running_loop()
+    lacks_threads = False
     try:
         while True:
             await asyncio.sleep(FILES_INTERVAL_S)
-            await on_storage(node.storage, loop, node.engine.check_files, background=True)
+            try:
+                await on_storage(node.storage, loop, node.engine.check_files, background=True)
+                lacks_threads = False
+            except UnavailableError as error:
+                if not lacks_threads:
+                    log.warning("checking the data directory on the storage thread, which delays writes", reason=str(error))
+                lacks_threads = True
+                await on_storage(node.storage, loop, node.engine.check_files)
     except StorageError as error:
         node.replica.fail(error)
 

@@ -20,16 +20,26 @@ log = structlog.get_logger(__name__)
 INSTANCE = "instance"
 """The file with the id."""
 POLL_S = 0.1
+MAX_PAUSE_S = 5.0
 
 
 async def record_instance(replica: Replica, config: ServerConfig) -> None:
     """Waits for a leader first, because the member may have been removed while it was down."""
     while not replica.leader:  # noqa: ASYNC110 (once for each start)
         await asyncio.sleep(POLL_S)
-    try:
-        await asyncio.to_thread(_write, config.directory / INSTANCE, config.instance_id)
-    except OSError as error:
-        log.warning("cannot record --instance-id: if this member is removed, it joins again", reason=str(error))
+    pause_s = POLL_S
+    while True:
+        try:
+            await asyncio.to_thread(_write, config.directory / INSTANCE, config.instance_id)
+        except (OSError, RuntimeError) as error:  # the latter: no thread can be started
+            if pause_s == POLL_S:
+                log.warning(
+                    "cannot record --instance-id, retrying: if this member is removed, it joins again", reason=str(error)
+                )
+        else:
+            return
+        pause_s = min(2 * pause_s, MAX_PAUSE_S)
+        await asyncio.sleep(pause_s)
 
 
 def _write(path: Path, text: str) -> None:

@@ -50,6 +50,10 @@ _FORMAT_WITH_JOURNAL = b"1 with an unfinished write, which only a later version 
 _FORMAT_KEY = b"format"
 GENERATION_KEY = b"generation"
 _RESTART_ADVICE = "Exclude the data directory from cleaners of logs, and start the member again: it saves its data as it stops"
+_MOVED_ADVICE = (
+    "First look for it, because a folder above it may have been renamed: move it back or correct --data-dir, and start the member "
+    "again. The rest applies only if it is lost."
+)
 _STAGING_ROWS_PER_WRITE = 1000
 CLOSE_S = 10.0
 """How long `close` waits for the disk."""
@@ -95,6 +99,7 @@ class RocksEngine:
         self._tuning = Tuning(options or RocksOptions())
         self._failure: Exception | None = None
         self._closed = False
+        self._cannot_check = False
         self._staging: RocksStaging | None = None
         self._views: weakref.WeakSet[RocksView] = weakref.WeakSet()
         # Keeps views from being created between a snapshot's commit on disk and the switch to its tables in memory.
@@ -252,8 +257,16 @@ class RocksEngine:
         except (FileNotFoundError, NotADirectoryError):
             missing = {self._path / files.CURRENT if self._path.is_dir() else self._path}
         except OSError as error:  # such as too many open files
-            log.warning("cannot check the data directory", reason=str(error))
+            if not self._cannot_check:
+                log.warning("cannot check the data directory, retrying", reason=str(error))
+            self._cannot_check = True
             return
+        if self._cannot_check:
+            log.info("the data directory can be checked again")
+        self._cannot_check = False
+        if missing == {self._path}:
+            self._failure = StorageError(f"{self._path} was deleted or moved while in use. {_MOVED_ADVICE} {LOST_DATA_ADVICE}")
+            raise self._failure
         if missing:
             self._failure = StorageError(
                 f"{min(missing)} was deleted, emptied, moved or replaced while in use. "
@@ -285,8 +298,12 @@ class RocksEngine:
             view.release()
         errors: list[Exception] = []
         closing = threading.Thread(target=self._close, args=(errors,), name="raftkv-close", daemon=True)
-        closing.start()
-        closing.join(CLOSE_S)
+        try:
+            closing.start()
+        except RuntimeError:  # the limit of threads is reached
+            self._close(errors)
+        else:
+            closing.join(CLOSE_S)
         if closing.is_alive():
             log.warning("disk does not respond, database not closed", waited_s=CLOSE_S)
             return

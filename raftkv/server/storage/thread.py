@@ -17,7 +17,7 @@ from contextlib import suppress
 from queue import SimpleQueue
 from typing import Any, Protocol, TypeVar
 
-from raftkv.errors import StorageError
+from raftkv.errors import StorageError, UnavailableError
 
 T = TypeVar("T")
 
@@ -25,6 +25,7 @@ Done = Callable[[Any], None]
 _Job = tuple[Callable[[], object], Done]
 
 DEFAULT_LIMIT = 1024
+NO_THREAD = "raftkv: cannot start a thread: the limit of processes (ulimit -u) or of memory is reached"
 HANG_S = 10.0
 """How long `stop` waits for a single job. Writes that are lost when it gives up were never acknowledged."""
 
@@ -37,7 +38,10 @@ class StorageExecutor(Protocol):
         ...
 
     def submit_background(self, job: Callable[[], T], done: Callable[[T | BaseException], None]) -> None:
-        """Runs a job that may take minutes, concurrently with the others. The end of the process does not wait for it."""
+        """Runs a job that may take minutes, concurrently with the others. The end of the process does not wait for it.
+
+        If no thread can be started for it, `done` gets an UnavailableError.
+        """
         ...
 
     def full(self) -> bool:
@@ -80,7 +84,10 @@ class StorageThread:
             with suppress(RuntimeError):  # the loop may be closed already, as below
                 self._loop.call_soon_threadsafe(done, result)
 
-        threading.Thread(target=run, name="raftkv-storage-aside", daemon=True).start()
+        try:
+            threading.Thread(target=run, name="raftkv-storage-aside", daemon=True).start()
+        except RuntimeError:
+            self._loop.call_soon(done, UnavailableError(NO_THREAD))
 
     def full(self) -> bool:
         return self._waiting >= self._limit

@@ -101,6 +101,27 @@ def test_the_only_member_salvages_its_keys(pattern, raftkv_node, tmp_path):
     assert "corrupt" not in node.log.read_text()
 
 
+@pytest.mark.parametrize("lost", ["CURRENT", "nothing"])
+def test_a_member_that_was_killed_right_after_its_writes_salvages_them_all(lost, raftkv_node, tmp_path):
+    (node,) = raftkv_node.nodes
+    put_keys(node, 50)
+    node.kill()
+    (node.data / lost).unlink(missing_ok=True)
+    assert "cannot be applied" not in restore(node, node.data.rename(tmp_path / "damaged"), "--salvage")
+    node.start()
+    assert count_keys(node) == 50
+
+
+def test_a_member_whose_folder_was_renamed_advises_to_look_for_it_and_starts_when_it_is_back(raftkv_node):
+    (node,) = raftkv_node.nodes
+    put_keys(node, 3)
+    moved = node.data.rename(f"{node.data}.moved")
+    assert "in use. First look for it" in last_words(node)
+    moved.rename(node.data)
+    node.start()
+    assert count_keys(node) == 3
+
+
 def test_a_member_restarts_with_its_log_in_its_data_directory(raftkv_node):
     (node,) = raftkv_node.nodes
     put_keys(node, 3)

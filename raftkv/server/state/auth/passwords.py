@@ -61,6 +61,10 @@ class PasswordHasher:
         matching = await self._run_in_thread(lambda: self._check(secret[:MAX_PASSWORD_BYTES], hashed))
         return matching and len(secret) <= MAX_PASSWORD_BYTES
 
+    def start(self) -> None:
+        """Starts the thread before its first use, when the limit of threads may be reached."""
+        self._thread.submit(bool)
+
     def stop(self) -> None:
         """Ends the thread and drops the queue."""
         self._thread.shutdown(wait=False, cancel_futures=True)
