@@ -17,7 +17,7 @@ import os
 import signal
 import socket
 import sys
-from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
+from collections.abc import AsyncIterator, Coroutine, Iterator
 from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
 from functools import partial
 from typing import Any, NamedTuple
@@ -42,12 +42,10 @@ from raftkv.client.environment import Access, access_from, split_user, tls_from
 from raftkv.client.jobs import settings
 from raftkv.client.jobs.address import address_towards, is_local_only
 from raftkv.client.jobs.agent import NodeAgent
-from raftkv.client.jobs.attempts import slurm_attempt
 from raftkv.client.jobs.options import Options
 from raftkv.client.jobs.outbox import FINISH_TIMEOUT
 from raftkv.client.jobs.participant import Participant, channel_of
 from raftkv.client.jobs.relay import Relay
-from raftkv.client.jobs.rendezvous import unique_node_name
 from raftkv.client.jobs.waiting import explained, loopback_hint
 from raftkv.client.jobs.worker import RELAY, SIZE_TRIALS
 from raftkv.client.loop_thread import run_on_loop
@@ -72,9 +70,10 @@ from raftkv.tcpstore import Namespace
 from raftkv.torch._launch.agent import REPORT_S, AgentHooks, State
 from raftkv.torch._launch.diagnosis import Diagnosis
 from raftkv.torch._launch.failures import WorkerFailure
-from raftkv.torch._launch.identity import is_whole_slurm_job, program_of, scheduler_job_of, submission
+from raftkv.torch._launch.identity import program_of
 from raftkv.torch._launch.launcher import calling_agent, under_torchrun, without_traceback
 from raftkv.torch._launch.outcome_file import OutcomeFile
+from raftkv.torch._launch.participation import participation
 from raftkv.torch._launch.ranks import WorkerRanks
 from raftkv.torch._launch.rdzv_conf import check_names, label
 from raftkv.torch._launch.signals import NoticeSignals
@@ -84,8 +83,6 @@ from raftkv.torch.server import StoreServer
 BACKEND = "raftkv"
 EMBEDDED_FINISH_TIMEOUT_S = 60.0
 """An operator repairs a cluster of its own, but a job's members are lost with their hosts."""
-MAX_ROLE = 1000
-"""Nodes with a longer role exchange their ranks through the store."""
 LOCAL = "127.0.0.1"
 TORCHRUNS_DEFAULT = "none"
 """The --rdzv-id if none is given. Unrelated jobs would join each other under it."""
@@ -155,7 +152,8 @@ class RaftkvRendezvous(RendezvousHandler):
             address = address_towards(parse_endpoints(access.endpoints, tls=access.tls is not None)) or address
         self._bound = _bound(address) if serves_all else None
         """The address of this node's endpoint if it becomes rank 0. The port is bound before the node joins, because joining announces it."""
-        self._take_part = _participation(parameters, address, "" if self._bound is None else str(self._bound.getsockname()[1]))
+        port = "" if self._bound is None else str(self._bound.getsockname()[1])
+        self._take_part = participation(parameters, job_settings(parameters), address=address, data=port)
         self._join_timeout_s: float = options["join_timeout"]
         self._store_ttl_s: int = options["store_ttl"]
         self._modules: list[str] | None = options["preload"]
@@ -506,61 +504,6 @@ def _bound(host: str) -> socket.socket:
             f"master_addr=rank0: cannot bind a port of {host} ({error}): set --local-addr to an address of this node"
         ) from None
     return bound
-
-
-def _participation(
-    parameters: RendezvousParameters, address: str, data: str
-) -> Callable[[Any, WorkerRanks, Client], Participant]:
-    """Parses the node's options at once, so that an invalid one fails before anything is sent."""
-    options = Options(parameters.config, label)
-    of_job = job_settings(parameters)
-    node = options.text("node") or unique_node_name(address)
-    segments, slot = options["segments"] or (), options["slot"] or 0
-    ttl, grace = options["ttl"], options["disconnect_grace"]
-    checks, cool_down = options.text("health_check"), options["health_check_cool_down"]
-    reopen = options["reopen"]
-    scheduler_job = options.text("scheduler_job") or scheduler_job_of(parameters.run_id, parameters.max_nodes)
-    attempt = _attempt(parameters, options)
-
-    def take_part(launcher: Any, ranks: WorkerRanks, client: Client) -> Participant:
-        nodes = f"{parameters.min_nodes}:{parameters.max_nodes}"
-        program = None if launcher is None else program_of(launcher)
-        job = client.rendezvous(parameters.run_id)
-        participant = job.participant(
-            node,
-            of_job,
-            machine=options.text("machine") or socket.gethostname(),
-            temporary_name=not options.text("node"),
-            program="" if program is None else program.name,
-            command="" if program is None else program.command(scheduler_job, nodes),
-            address=address,
-            data=data,
-            segments=segments,
-            slot=slot,
-            ttl=ttl,
-            disconnect_grace=grace,
-            checks=checks,
-            check_cool_down=cool_down,
-            reopen=reopen,
-            workers=ranks.workers if len(ranks.role) <= MAX_ROLE else 0,
-            role=ranks.role[:MAX_ROLE],
-        )
-        join = channel_of(participant).join
-        if program is not None and attempt is not None:
-            join.attempt.CopyFrom(attempt)
-        if program is not None and not scheduler_job:
-            join.submission = submission()
-        return participant
-
-    return take_part
-
-
-def _attempt(parameters: RendezvousParameters, options: Options) -> pb.Attempt | None:
-    if options["scheduler_attempt"] is not None:
-        return pb.Attempt(requeues=options["scheduler_attempt"], nodes=parameters.max_nodes)
-    if not options.text("scheduler_job") and is_whole_slurm_job(parameters.run_id, parameters.max_nodes):
-        return slurm_attempt()
-    return None
 
 
 def job_settings(parameters: RendezvousParameters) -> pb.JobSettings:

@@ -1,0 +1,74 @@
+"""Makes the Participant of an agent from torchrun's options and the scheduler's variables."""
+
+import socket
+from collections.abc import Callable
+from typing import Any
+
+from torch.distributed.elastic.rendezvous import RendezvousParameters
+
+from raftkv.client import Client
+from raftkv.client.jobs.attempts import slurm_attempt
+from raftkv.client.jobs.options import Options
+from raftkv.client.jobs.participant import Participant, channel_of
+from raftkv.client.jobs.rendezvous import unique_node_name
+from raftkv.pb import rendezvous as pb
+from raftkv.torch._launch.identity import is_whole_slurm_job, program_of, scheduler_job_of, submission
+from raftkv.torch._launch.ranks import WorkerRanks
+from raftkv.torch._launch.rdzv_conf import label
+
+MAX_ROLE = 1000
+"""Nodes with a longer role exchange their ranks through the store."""
+
+
+def participation(
+    parameters: RendezvousParameters, of_job: pb.JobSettings, *, address: str, data: str
+) -> Callable[[Any, WorkerRanks, Client], Participant]:
+    """Parses the node's options at once, so that an invalid one fails before anything is sent."""
+    options = Options(parameters.config, label)
+    node = options.text("node") or unique_node_name(address)
+    segments, slot = options["segments"] or (), options["slot"] or 0
+    ttl, grace = options["ttl"], options["disconnect_grace"]
+    checks, cool_down = options.text("health_check"), options["health_check_cool_down"]
+    reopen = options["reopen"]
+    scheduler_job = options.text("scheduler_job") or scheduler_job_of(parameters.run_id, parameters.max_nodes)
+    attempt = _attempt(parameters, options)
+
+    def take_part(launcher: Any, ranks: WorkerRanks, client: Client) -> Participant:
+        nodes = f"{parameters.min_nodes}:{parameters.max_nodes}"
+        program = None if launcher is None else program_of(launcher)
+        job = client.rendezvous(parameters.run_id)
+        participant = job.participant(
+            node,
+            of_job,
+            machine=options.text("machine") or socket.gethostname(),
+            temporary_name=not options.text("node"),
+            program="" if program is None else program.name,
+            command="" if program is None else program.command(scheduler_job, nodes),
+            address=address,
+            data=data,
+            segments=segments,
+            slot=slot,
+            ttl=ttl,
+            disconnect_grace=grace,
+            checks=checks,
+            check_cool_down=cool_down,
+            reopen=reopen,
+            workers=ranks.workers if len(ranks.role) <= MAX_ROLE else 0,
+            role=ranks.role[:MAX_ROLE],
+        )
+        join = channel_of(participant).join
+        if program is not None and attempt is not None:
+            join.attempt.CopyFrom(attempt)
+        if program is not None and not scheduler_job:
+            join.submission = submission()
+        return participant
+
+    return take_part
+
+
+def _attempt(parameters: RendezvousParameters, options: Options) -> pb.Attempt | None:
+    if options["scheduler_attempt"] is not None:
+        return pb.Attempt(requeues=options["scheduler_attempt"], nodes=parameters.max_nodes)
+    if not options.text("scheduler_job") and is_whole_slurm_job(parameters.run_id, parameters.max_nodes):
+        return slurm_attempt()
+    return None
