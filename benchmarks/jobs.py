@@ -108,7 +108,7 @@ class Replica:
     @property
     def token(self) -> int:
         """Of the running world."""
-        return self.machine.rendezvous.jobs[JOB].token
+        return self.machine.rendezvous.jobs[JOB].rounds.token
 
     def apply(self, **body: Any) -> float:
         """Applies a command; returns its CPU time in seconds."""
@@ -128,9 +128,9 @@ class Replica:
     def rejoin_all(self) -> list[float]:
         """Lets the survivors of the last world join again, in REJOIN_ENTRIES entries; returns the CPU time of each entry."""
         job = self.machine.rendezvous.jobs[JOB]
-        ranks = [job.last.ranks[node] for node in job.awaited]
+        ranks = [job.rounds.last.ranks[node] for node in job.nodes.awaited]
         parts = [ranks[first::REJOIN_ENTRIES] for first in range(REJOIN_ENTRIES)]
-        return [self.apply(rejoin=Rejoin(job=JOB, token=job.last_token, ranks=part)) for part in parts]
+        return [self.apply(rejoin=Rejoin(job=JOB, token=job.rounds.last_token, ranks=part)) for part in parts]
 
 
 def replica_row(size: int) -> list[str]:

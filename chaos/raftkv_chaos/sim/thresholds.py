@@ -29,10 +29,10 @@ LIMITS = {
     "replica.pending_quorum_calls": ("MAX_CALLS", "MAX_CALLS_BYTES", "MAX_HEARTBEATS"),
     "state.jobs.barriers": ("MAX_OPEN", "MAX_DECIDED"),
     "state.jobs.checkpoints": ("MAX_BEING_WRITTEN",),
-    "state.jobs.failures": ("MAX_FAILURES",),
+    "state.jobs.exclusions": ("MAX_FAILURES",),
     "state.jobs.retention": ("MAX_CLOSED_JOBS",),
     "state.jobs.rules": ("MAX_JOBS",),
-    "state.jobs.state_machine": ("MAX_NAMED",),
+    "state.jobs.failures": ("MAX_NAMED",),
     "state.lighthouse.quorums": ("MAX_JOBS",),
     "state.quotas.tenant_quotas": ("MAX_QUOTAS",),
 }
@@ -129,9 +129,8 @@ def draw_limits(rng: Random) -> dict[str, int]:
 
 
 def draw_kept_worlds(rng: Random) -> dict[str, int]:
-    """Lets some jobs forget their rounds early, because a run has few. Both modules need the same value."""
-    names = ("state.jobs.history.MAX_WORLDS", "state.jobs.state_machine.MAX_WORLDS")
-    return dict.fromkeys(names, rng.choice((1, 1, 2))) if rng.random() < 0.4 else {}
+    """Lets some jobs forget their rounds early, because a run has few."""
+    return {"state.jobs.history.MAX_WORLDS": rng.choice((1, 1, 2))} if rng.random() < 0.4 else {}
 
 
 def draw_client_thresholds(rng: Random) -> dict[str, int]:

@@ -57,9 +57,9 @@ class JobTimes:
         now = self._loop.time()
         passed = now - self._polled_at
         for job in self._jobs().values():
-            if job.phase == Phase.FORMED:
+            if job.rounds.phase == Phase.FORMED:
                 self.working_s += passed
-            elif job.between_worlds:
+            elif job.rounds.between_worlds:
                 self.lost_s += passed
         self._polled_at = now
         steps, before = self._steps(), {job.job: job for job in self.steps}
@@ -75,16 +75,16 @@ class JobTimes:
 def job_samples(jobs: Mapping[str, Job], times: JobTimes, limit: int = MAX_JOBS) -> Iterator[Metric]:
     """Returns all samples."""
     known = list(jobs.values())
-    phases: Counter[int] = Counter(job.phase for job in known)
+    phases: Counter[int] = Counter(job.rounds.phase for job in known)
     by_phase = GaugeMetricFamily("raftkv_jobs", "Number of jobs in each phase.", labels=["phase"])
     for phase in Phase.values():
         by_phase.add_metric([Phase.Name(phase)], phases[phase])
     yield by_phase
-    yield GaugeMetricFamily("raftkv_jobs_restarts", "Failed rounds of all jobs.", sum(job.restarts for job in known))
+    yield GaugeMetricFamily("raftkv_jobs_restarts", "Failed rounds of all jobs.", sum(job.progress.restarts for job in known))
     yield CounterMetricFamily("raftkv_jobs_working_seconds_total", "Time in which a world works.", times.working_s)
     yield CounterMetricFamily("raftkv_jobs_lost_seconds_total", "Time between two worlds, after failures.", times.lost_s)
-    yield GaugeMetricFamily("raftkv_jobs_paused", "Paused jobs.", sum(job.paused for job in known))
-    kept = sum(bool(job.members or job.checkpoints) for job in known)
+    yield GaugeMetricFamily("raftkv_jobs_paused", "Paused jobs.", sum(job.rounds.paused for job in known))
+    kept = sum(bool(job.nodes.members or job.checkpoints.complete) for job in known)
     yield GaugeMetricFamily("raftkv_jobs_kept", "Jobs with nodes or checkpoints.", kept)
     yield GaugeMetricFamily("raftkv_jobs_limit", "Maximum number of jobs (--max-jobs).", limit)
     yield from _job_metrics(most_active(known))
@@ -93,14 +93,18 @@ def job_samples(jobs: Mapping[str, Job], times: JobTimes, limit: int = MAX_JOBS)
 
 def _job_metrics(jobs: list[Job]) -> Iterator[Metric]:
     numbers: tuple[tuple[str, str, Callable[[Job], int]], ...] = (
-        ("raftkv_job_round", "Current round.", lambda job: job.round),
-        ("raftkv_job_world_size", "Nodes of the current world.", lambda job: job.world_size),
-        ("raftkv_job_step", "Highest reported step.", lambda job: job.step),
-        ("raftkv_job_restarts", "Failed rounds.", lambda job: job.restarts),
-        ("raftkv_job_ready_nodes", "Nodes that wait to join.", lambda job: len(job.ready)),
-        ("raftkv_job_straggling_nodes", "Nodes of the last world that have not joined again.", lambda job: len(job.awaited)),
-        ("raftkv_job_excluded_nodes", "Excluded nodes.", lambda job: len(job.excluded)),
-        ("raftkv_job_barriers", "Barriers of the current world.", lambda job: len(job.barriers)),
+        ("raftkv_job_round", "Current round.", lambda job: job.rounds.number),
+        ("raftkv_job_world_size", "Nodes of the current world.", lambda job: job.rounds.world_size),
+        ("raftkv_job_step", "Highest reported step.", lambda job: job.progress.step),
+        ("raftkv_job_restarts", "Failed rounds.", lambda job: job.progress.restarts),
+        ("raftkv_job_ready_nodes", "Nodes that wait to join.", lambda job: len(job.nodes.ready)),
+        (
+            "raftkv_job_straggling_nodes",
+            "Nodes of the last world that have not joined again.",
+            lambda job: len(job.nodes.awaited),
+        ),
+        ("raftkv_job_excluded_nodes", "Excluded nodes.", lambda job: len(job.exclusions.excluded)),
+        ("raftkv_job_barriers", "Barriers of the current world.", lambda job: len(job.barriers.by_name)),
     )
     for name, documentation, number in numbers:
         family = GaugeMetricFamily(name, documentation, labels=["training_job"])

@@ -11,7 +11,7 @@ from operator import attrgetter
 from raftkv.pb import rendezvous as pb
 from raftkv.server.encoding.tags import tag
 from raftkv.server.state.jobs import Job, JobStore
-from raftkv.server.state.jobs.job import Checkpoint
+from raftkv.server.state.jobs.checkpoints import Checkpoint
 from raftkv.server.state.mvcc.sliced_work import SLICE_ROWS, SlicedWork
 from raftkv.wire import bytes_field
 
@@ -39,10 +39,12 @@ class CheckpointReads:
     def encoded(self, name: str, *, latest: bool) -> SlicedWork[bytes]:
         """Returns a CheckpointsResponse without its header. `latest`: with only that checkpoint."""
         own: dict[int, _Encoding] = {}
-        while (job := self._jobs.jobs.get(name)) is not None and job.checkpoints:
-            steps = job.checkpoint_steps()[::-1]
-            known, own = own, {steps[0]: self._shared(name, job.checkpoints[steps[0]], own.get(steps[0]))}
-            own |= {step: _encoding_of(job.checkpoints[step], known.get(step)) for step in (() if latest else steps[1:])}
+        while (job := self._jobs.jobs.get(name)) is not None and job.checkpoints.complete:
+            steps = job.checkpoints.steps()[::-1]
+            known, own = own, {steps[0]: self._shared(name, job.checkpoints.complete[steps[0]], own.get(steps[0]))}
+            own |= {
+                step: _encoding_of(job.checkpoints.complete[step], known.get(step)) for step in (() if latest else steps[1:])
+            }
             encodings, room = own.values(), SLICE_ROWS
             for encoding in encodings:
                 if not encoding.result and room > 0:

@@ -19,7 +19,7 @@ MANY_SHARDS = 4096
 
 def limits_warning(job: Job, *, members: int, max_connections: int, quota_bytes: int | None) -> str:
     """Returns an empty text if the job fits at its largest size, also while one member is down."""
-    nodes, first = job.max_nodes, next(iter(job.members.values()), None)
+    nodes, first = job.config.max_nodes, next(iter(job.nodes.members.values()), None)
     problems = []
     if (connections := ceil(nodes / max(1, members - 1))) > max_connections:
         problems.append(
@@ -30,13 +30,13 @@ def limits_warning(job: Job, *, members: int, max_connections: int, quota_bytes:
     if first is not None and nodes * first.workers > MAX_WORKERS:
         problems.append(f"hangs are detected for only {MAX_WORKERS} of its {nodes * first.workers} workers")
     warnings = [f"with {nodes} nodes, job {job.name} exceeds the cluster's limits: {'; '.join(problems)}"] if problems else []
-    if first is not None and nodes * first.workers > MANY_SHARDS and not job.settings.common_shards:
+    if first is not None and nodes * first.workers > MANY_SHARDS and not job.config.settings.common_shards:
         warnings.append(
             f"each checkpoint of job {job.name} may store {nodes * first.workers} keys: "
             "start the job with common_shards=true, unless a program reads these keys"
         )
-    if first is not None and quota_bytes is not None and not job.settings.common_shards:
-        kept = job.settings.keep_checkpoints or KEPT
+    if first is not None and quota_bytes is not None and not job.config.settings.common_shards:
+        kept = job.config.settings.keep_checkpoints or KEPT
         if (stored := kept * nodes * first.workers * BYTES_PER_SHARD) > quota_bytes:
             warnings.append(
                 f"the records of {kept} checkpoints of job {job.name} may take {stored} bytes, of {quota_bytes}: "

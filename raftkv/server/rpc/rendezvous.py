@@ -36,10 +36,8 @@ from raftkv.server.rpc.method import Call, Kind, RpcMethod
 from raftkv.server.rpc.node_reports import NodeReportBatcher
 from raftkv.server.rpc.rejoins import Rejoins
 from raftkv.server.state.command import RENDEZVOUS, body
-from raftkv.server.state.jobs import Job, barrier_states, check_change, ranks_of, rules
+from raftkv.server.state.jobs import Job, check_change, ranks_of, rules
 from raftkv.server.state.jobs.barriers import barrier_topic
-from raftkv.server.state.jobs.checkpoints import saves_again
-from raftkv.server.state.jobs.handovers import changes_nothing
 from raftkv.server.state.jobs.keys import check_name, job_prefix
 from raftkv.server.state.jobs.status import MAX_SIMILAR_JOBS, attendance, job_status, node_status, similar_jobs
 from raftkv.server.state.jobs.validation import check_report
@@ -151,12 +149,12 @@ class RendezvousService:
         if kind == "hand_over":
             return bool(request.kind == pb.HandOverRequest.SAVED)
         job = self._rendezvous.jobs.get(request.job)
-        return kind == "announce" and job is not None and saves_again(job, request.step)
+        return kind == "announce" and job is not None and job.checkpoints.saves_again(request.step)
 
     def _without_entry(self, request: pb.HandOverRequest, call: Call) -> Reply[bytes] | None:
         """Responds to a request that changes nothing; returns None for others."""
         job = self._rendezvous.jobs.get(request.job)
-        if job is None or not changes_nothing(job, request):
+        if job is None or not job.handovers.changes_nothing(request):
             return None
         keys = _all_keys(job.name)
         self._authorizer.check(call, DeleteRangeRequest(key=keys.key, range_end=keys.range_end))
@@ -186,7 +184,9 @@ class RendezvousService:
             await self._arrive(request, call)
             while True:
                 job = self._rendezvous.jobs.get(request.job)
-                barrier = job.barriers.get(request.name) if job is not None and job.token == request.token else None
+                barrier = (
+                    job.barriers.by_name.get(request.name) if job is not None and job.rounds.token == request.token else None
+                )
                 if barrier is None:
                     raise RoundOverError
                 if barrier.outcome is not None:
@@ -195,7 +195,7 @@ class RendezvousService:
                         header=self._header(),
                         outcome=barrier.outcome,
                         missing=barrier.missing,
-                        missing_ranks=ranks_of(job, barrier.missing),
+                        missing_ranks=ranks_of(job.rounds, barrier.missing),
                         reason=barrier.reason,
                     )
                 subscriber.has_update = False
@@ -270,7 +270,7 @@ class RendezvousService:
             job = self._rendezvous.jobs.get(request.job)
             if job is None:
                 return pb.BarriersResponse(header=self._header())
-            return pb.BarriersResponse(header=self._header(), token=job.token, barriers=barrier_states(job))
+            return pb.BarriersResponse(header=self._header(), token=job.rounds.token, barriers=job.barriers.states())
 
         return self._replica.read(work)
 
@@ -286,13 +286,13 @@ class RendezvousService:
             response = pb.HistoryResponse(header=self._header(), closed_seconds=_closed_seconds(job))
             nodes, similar = self._attendance_of(job)
             response.MergeFrom(nodes)
-            response.without_steps = not job.has_steps
+            response.without_steps = not job.progress.has_steps
             response.similar_jobs.extend(islice((name for name in similar if self._may_read(call, name)), MAX_SIMILAR_JOBS))
             if not request.brief:
-                response.working_seconds, lost_s = goodput.totals(job.goodput, round(1000 * unix_time()))
+                response.working_seconds, lost_s = goodput.totals(job.progress.goodput, round(1000 * unix_time()))
                 response.lost_by_cause.CopyFrom(pb.LostTime(**lost_s))
                 response.rounds.extend(self._rendezvous.history(job))
-                response.spans.extend(job.goodput.spans)
+                response.spans.extend(job.progress.goodput.spans)
             return response
 
         return self._replica.read(work)
@@ -309,9 +309,9 @@ class RendezvousService:
         job = self._rendezvous.jobs.get(request.job)
         if job is None:
             return response
-        steps = job.checkpoint_steps()[::-1]
+        steps = job.checkpoints.steps()[::-1]
         for step in steps[:1] if request.latest else steps:
-            found = response.checkpoints.add(**job.checkpoints[step]._asdict())
+            found = response.checkpoints.add(**job.checkpoints.complete[step]._asdict())
             if request.shards:
                 found.shards.extend(self._rendezvous.shards(job, step, request.rank))
         return response
@@ -329,7 +329,7 @@ class RendezvousService:
         world = None if job is None else self._rendezvous.world(job, request.round)
         if job is not None and world is not None:
             response.round, response.token = world.round, world.token
-            done = job.succeeded if job.world is not None and job.world.token == world.token else ()
+            done = job.rounds.succeeded if job.rounds.world is not None and job.rounds.world.token == world.token else ()
             for node, address, segments in zip(world.nodes, world.addresses, world.last.segments, strict=True):
                 response.nodes.add(node=node, address=address, segments=segments, done=node in done)
         return response
@@ -354,12 +354,12 @@ class RendezvousService:
 
     def _status(self, job: Job) -> pb.Standing:
         status, members = job_status(job), len(self._replica.machine.members)
-        if job.phase != pb.CLOSED and (
+        if job.rounds.phase != pb.CLOSED and (
             warning := limits_warning(
                 job, members=members, max_connections=self._max_connections, quota_bytes=self._quota.limit
             )
         ):
-            status.warning = f"{job.warning}; {warning}" if job.warning else warning
+            status.warning = f"{job.config.warning}; {warning}" if job.config.warning else warning
         return status
 
     def _response(self, name: str, node: str) -> bytes:
@@ -374,7 +374,7 @@ class RendezvousService:
 
 
 def _closed_seconds(job: Job) -> float:
-    return max(0.001, unix_time() - job.closed_at_ms / 1000) if job.closed_at_ms else 0.0
+    return max(0.001, unix_time() - job.progress.closed_at_ms / 1000) if job.progress.closed_at_ms else 0.0
 
 
 @lru_cache(maxsize=256)

@@ -17,7 +17,8 @@ from raftkv.server.gateway.routes import GatewayRoute
 from raftkv.server.replica.replica import Replica
 from raftkv.server.rpc.method import Call, RpcMethod
 from raftkv.server.state.jobs import Job
-from raftkv.server.state.jobs.job import World, WorldBarrier
+from raftkv.server.state.jobs.barriers import WorldBarrier
+from raftkv.server.state.jobs.rounds import World
 from raftkv.server.state.jobs.status import MAX_SIMILAR_JOBS, attendance, job_status, similar_jobs
 from raftkv.server.state.mvcc.sliced_work import SLICE_ROWS, SlicedWork
 from raftkv.server.stragglers.goodput import totals
@@ -67,10 +68,10 @@ class JobsView:
                 known.append(job)
             if number % SLICE_ROWS == 0:
                 yield
-        known.sort(key=lambda job: (job.phase == Phase.CLOSED, job.name))
+        known.sort(key=lambda job: (job.rounds.phase == Phase.CLOSED, job.name))
         return {
             "found": len(known),
-            "open": sum(job.phase != Phase.CLOSED for job in known),
+            "open": sum(job.rounds.phase != Phase.CLOSED for job in known),
             "jobs": [summary(job) for job in known[offset : offset + limit]],
         }
 
@@ -84,15 +85,17 @@ class JobsView:
         job = self._jobs.get(name)
         if job is None:
             return {"job": None}
-        if steps is not None and job.world is not None:
-            steps["each"] = [{**worker, "node_rank": job.world.ranks.get(worker["node"])} for worker in steps.get("each", [])]
+        if steps is not None and job.rounds.world is not None:
+            steps["each"] = [
+                {**worker, "node_rank": job.rounds.world.ranks.get(worker["node"])} for worker in steps.get("each", [])
+            ]
         return {
             "job": {
                 **summary(job),
-                "settings": settings_of(job.settings),
+                "settings": settings_of(job.config.settings),
                 "rounds": rounds,
                 "account": self._account(call, job),
-                "has_steps": job.has_steps,
+                "has_steps": job.progress.has_steps,
                 "goodput": goodput(job, round(1000 * unix_time())),
                 "states": states(job),
                 "offset": offset,
@@ -133,45 +136,45 @@ class JobsView:
 
 def summary(job: Job) -> Json:
     """Returns a row of the list of jobs."""
-    preemption = job.preemption
+    preemption = job.stop.preemption
     return {
         "name": job.name,
-        "phase": Phase.Name(job.phase).lower(),
-        "outcome": Outcome.Name(job.outcome).lower(),
-        "reason": job.reason,
-        "round": job.round,
-        "token": job.token,
-        "world_size": job.world_size,
-        "min_nodes": job.settings.min_nodes,
-        "max_nodes": job.settings.max_nodes,
-        "ready": len(job.ready),
-        "awaited": len(job.awaited),
-        "done": len(job.succeeded),
-        "restarts": job.restarts,
-        "step": job.step,
-        "open_barriers": sum(barrier.outcome is None for barrier in job.barriers.values()),
-        "last_checkpoint": job.checkpoint_steps()[-1] if job.checkpoints else None,
-        "paused": job.paused,
+        "phase": Phase.Name(job.rounds.phase).lower(),
+        "outcome": Outcome.Name(job.rounds.outcome).lower(),
+        "reason": job.ending.reason,
+        "round": job.rounds.number,
+        "token": job.rounds.token,
+        "world_size": job.rounds.world_size,
+        "min_nodes": job.config.settings.min_nodes,
+        "max_nodes": job.config.settings.max_nodes,
+        "ready": len(job.nodes.ready),
+        "awaited": len(job.nodes.awaited),
+        "done": len(job.rounds.succeeded),
+        "restarts": job.progress.restarts,
+        "step": job.progress.step,
+        "open_barriers": sum(barrier.outcome is None for barrier in job.barriers.by_name.values()),
+        "last_checkpoint": job.checkpoints.steps()[-1] if job.checkpoints.complete else None,
+        "paused": job.rounds.paused,
         "preemption": None if preemption is None else _preemption(job),
     }
 
 
 def _preemption(job: Job) -> Json:
-    assert job.preemption is not None
-    node, reason = job.preemption
+    assert job.stop.preemption is not None
+    node, reason = job.stop.preemption
     return {
         "node": node,
         "reason": reason,
-        "agreed": job.agreed,
-        "stop_step": job.stop_step,
-        "acknowledged": len(job.acknowledged),
+        "agreed": job.stop.agreed,
+        "stop_step": job.stop.step,
+        "acknowledged": len(job.stop.acknowledged),
     }
 
 
 def goodput(job: Job, now_ms: int) -> Json:
     """Returns the seconds of each activity, and the latest spans."""
-    working_s, lost_s = totals(job.goodput, now_ms)
-    ends = [*(span.start_ms for span in job.goodput.spans[1:]), now_ms]
+    working_s, lost_s = totals(job.progress.goodput, now_ms)
+    ends = [*(span.start_ms for span in job.progress.goodput.spans[1:]), now_ms]
     spans = [
         {
             "activity": Goodput.Activity.Name(span.activity).lower(),
@@ -179,7 +182,7 @@ def goodput(job: Job, now_ms: int) -> Json:
             "at": span.start_ms / 1000,
             "seconds": (end_ms - span.start_ms) / 1000,
         }
-        for span, end_ms in zip(job.goodput.spans, ends, strict=False)
+        for span, end_ms in zip(job.progress.goodput.spans, ends, strict=False)
         if span.activity != Goodput.ENDED and end_ms > span.start_ms
     ]
     return {"seconds": {"working": working_s, **lost_s}, "spans": spans}
@@ -195,22 +198,22 @@ def settings_of(settings: JobSettings) -> Json:
 
 def states(job: Job) -> str:
     """Returns the letter of the state of each rank of the last world."""
-    if job.world is None:
+    if job.rounds.world is None:
         return ""
-    return "".join(_state(job, node) for node in job.world.nodes)
+    return "".join(_state(job, node) for node in job.rounds.world.nodes)
 
 
 def _state(job: Job, node: str) -> str:
-    if node in job.succeeded:
+    if node in job.rounds.succeeded:
         return DONE
-    if node in job.members and job.phase == Phase.FORMED:
+    if node in job.nodes.members and job.rounds.phase == Phase.FORMED:
         return AT_WORK
     return GONE
 
 
 def ranks(job: Job, offset: int, limit: int) -> list[Json]:
     """Returns the nodes of the ranks of the last world."""
-    world = job.world
+    world = job.rounds.world
     if world is None:
         return []
     return [_rank(job, world, rank) for rank in range(offset, min(offset + limit, len(world.nodes)))]
@@ -224,17 +227,17 @@ def _rank(job: Job, world: World, rank: int) -> Json:
         "address": world.addresses[rank],
         "segments": list(world.last.segments[rank]),
         "state": _state(job, node),
-        "failures": job.failures.get(job.members[node].lasting_name if node in job.members else node, 0),
+        "failures": job.exclusions.failures.get(job.nodes.members[node].lasting_name if node in job.nodes.members else node, 0),
     }
 
 
 def without_rank(job: Job) -> Json:
     """Returns nodes without a rank: ready for the open round, expected, or standby."""
-    standby_role = "spare" if job.world_size and job.world_size >= job.settings.max_nodes else "waiting"
+    standby_role = "spare" if job.rounds.world_size and job.rounds.world_size >= job.config.settings.max_nodes else "waiting"
     return {
-        "role": "ready" if job.phase == Phase.GATHERING else standby_role,
-        "ready": list(islice(job.ready, MAX_NAMES)),
-        "awaited": list(islice(job.awaited, MAX_NAMES)),
+        "role": "ready" if job.rounds.phase == Phase.GATHERING else standby_role,
+        "ready": list(islice(job.nodes.ready, MAX_NAMES)),
+        "awaited": list(islice(job.nodes.awaited, MAX_NAMES)),
     }
 
 
@@ -242,19 +245,19 @@ def excluded(job: Job) -> list[Json]:
     """Returns excluded nodes."""
     return [
         {"node": node, "reason": exclusion.reason, "cool_down_ms": exclusion.cool_down_ms}
-        for node, exclusion in islice(sorted(job.excluded.items()), MAX_NAMES)
+        for node, exclusion in islice(sorted(job.exclusions.excluded.items()), MAX_NAMES)
     ]
 
 
 def barriers(job: Job) -> list[Json]:
     """Returns barriers: open ones first, then the latest."""
-    undecided = [(name, barrier) for name, barrier in job.barriers.items() if barrier.outcome is None]
-    decided = [(name, barrier) for name, barrier in reversed(job.barriers.items()) if barrier.outcome is not None]
+    undecided = [(name, barrier) for name, barrier in job.barriers.by_name.items() if barrier.outcome is None]
+    decided = [(name, barrier) for name, barrier in reversed(job.barriers.by_name.items()) if barrier.outcome is not None]
     return [_barrier(job, name, barrier) for name, barrier in islice([*undecided, *decided], MAX_BARRIERS)]
 
 
 def _barrier(job: Job, name: str, barrier: WorldBarrier) -> Json:
-    expected = barrier.nodes or (job.world.nodes if job.world is not None else ())
+    expected = barrier.nodes or (job.rounds.world.nodes if job.rounds.world is not None else ())
     missing = barrier.missing if barrier.outcome is not None else [node for node in expected if node not in barrier.arrived]
     return {
         "name": name,
@@ -268,20 +271,20 @@ def _barrier(job: Job, name: str, barrier: WorldBarrier) -> Json:
 
 
 def _by_rank(job: Job, nodes: Iterable[str]) -> list[Json]:
-    known = job.world.ranks if job.world is not None else {}
+    known = job.rounds.world.ranks if job.rounds.world is not None else {}
     named = [{"node": node, "rank": known.get(node)} for node in islice(nodes, MAX_NAMES)]
     return sorted(named, key=lambda missing: (missing["rank"] is None, missing["rank"]))
 
 
 def checkpoints(job: Job) -> list[Json]:
     """Returns complete checkpoints, the newest first."""
-    newest = job.checkpoint_steps()[::-1][:MAX_CHECKPOINTS]
-    return [job.checkpoints[step]._asdict() for step in newest]
+    newest = job.checkpoints.steps()[::-1][:MAX_CHECKPOINTS]
+    return [job.checkpoints.complete[step]._asdict() for step in newest]
 
 
 def being_written(job: Job) -> list[Json]:
     """Returns incomplete checkpoints with the ranks that are missing."""
-    size = job.world_size
+    size = job.rounds.world_size
     return [
         {
             "step": step,
@@ -289,5 +292,5 @@ def being_written(job: Job) -> list[Json]:
             "world_size": size,
             "missing": list(islice((rank for rank in range(size) if rank not in parts.ranks), MAX_NAMES)),
         }
-        for step, parts in sorted(job.being_written.items(), reverse=True)
+        for step, parts in sorted(job.checkpoints.being_written.items(), reverse=True)
     ]

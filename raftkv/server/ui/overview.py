@@ -92,7 +92,7 @@ def _health(sources: Sources) -> Json:
         },
         "growth": sources.growth.bytes_per_s,
         "max_files": resource.getrlimit(resource.RLIMIT_NOFILE)[0],
-        "jobs_kept": sum(bool(job.members or job.checkpoints) for job in jobs.jobs.values()),
+        "jobs_kept": sum(bool(job.nodes.members or job.checkpoints.complete) for job in jobs.jobs.values()),
         "max_jobs": jobs.rules.max_jobs,
         **sources.certificates.seconds_left(unix_time()),
     }

@@ -64,7 +64,7 @@ class RoundHistory:
 
     def start(self) -> None:
         """Starts to observe."""
-        self._states = {name: (job.round, job.phase) for name, job in self._rendezvous.jobs.items()}
+        self._states = {name: (job.rounds.number, job.rounds.phase) for name, job in self._rendezvous.jobs.items()}
         self._next, self._rendezvous.observer = self._rendezvous.observer, self
 
     async def of(self, name: str) -> list[Json]:
@@ -73,10 +73,10 @@ class RoundHistory:
         if job is None:
             return []
         seen = list(self._rounds.get(name, ()))
-        first = seen[0].round if seen else job.round + 1
-        past = [await self._past(job, number) for number in range(max(1, job.round - 15), first)]
+        first = seen[0].round if seen else job.rounds.number + 1
+        past = [await self._past(job, number) for number in range(max(1, job.rounds.number - 15), first)]
         rows = [times.row() for times in (*past, *seen)]
-        rows[-1]["step"] = max(rows[-1]["step"], job.step)
+        rows[-1]["step"] = max(rows[-1]["step"], job.progress.step)
         return rows
 
     async def _past(self, job: Job, number: int) -> RoundTimes:
@@ -122,9 +122,9 @@ class RoundHistory:
             return
         before = self._states.get(name)
         self._update_reason(job)
-        if before == (job.round, job.phase):
+        if before == (job.rounds.number, job.rounds.phase):
             return
-        self._states[name] = (job.round, job.phase)
+        self._states[name] = (job.rounds.number, job.rounds.phase)
         if before is None:
             self._event_log.record(JOB, INFO, name, "began: round 1 is open")
         self._record_transition(job, before)
@@ -135,48 +135,53 @@ class RoundHistory:
         rounds = self._begin(job, before) if rounds is None else rounds
         self._rounds.move_to_end(job.name)
         now = self._unix_time()
-        if job.round != rounds[-1].round or job.phase == Phase.CLOSED:
+        if job.rounds.number != rounds[-1].round or job.rounds.phase == Phase.CLOSED:
             self._end(job, rounds[-1], now)
-        if job.round != rounds[-1].round:
-            rounds.append(RoundTimes(job.round))
+        if job.rounds.number != rounds[-1].round:
+            rounds.append(RoundTimes(job.rounds.number))
             rounds[-1].opened_at = now
         elif before is None:
             rounds[-1].opened_at = now
-        if job.phase == Phase.FORMED:
+        if job.rounds.phase == Phase.FORMED:
             self._form(job, rounds[-1], now)
 
     def _update_reason(self, job: Job) -> None:
         """Updates the reason of the last round's end if a more likely one has become known, such as the death of a node."""
-        ended = job.round if job.phase == Phase.CLOSED else job.round - 1
+        ended = job.rounds.number if job.rounds.phase == Phase.CLOSED else job.rounds.number - 1
         last = next((times for times in self._rounds.get(job.name, ()) if times.round == ended), None)
-        if last is not None and last.ended_at is not None and last.reason != job.reason:
-            last.reason = job.reason
-            self._event_log.record(JOB, WARN, job.name, f"round {last.round} ended: {job.reason}")
+        if last is not None and last.ended_at is not None and last.reason != job.ending.reason:
+            last.reason = job.ending.reason
+            self._event_log.record(JOB, WARN, job.name, f"round {last.round} ended: {job.ending.reason}")
 
     def _form(self, job: Job, times: RoundTimes, now: float) -> None:
-        assert job.world is not None, "a formed round has a world"
-        times.formed_at, times.world_size, times.token = now, len(job.world.nodes), job.world.token
+        assert job.rounds.world is not None, "a formed round has a world"
+        times.formed_at, times.world_size, times.token = now, len(job.rounds.world.nodes), job.rounds.world.token
         if times.opened_at is None:
             times.opened_at = now
-        self._event_log.record(JOB, GOOD, job.name, f"round {job.round} formed: {_nodes(times.world_size)}")
+        self._event_log.record(JOB, GOOD, job.name, f"round {job.rounds.number} formed: {_nodes(times.world_size)}")
 
     def _end(self, job: Job, times: RoundTimes, now: float) -> None:
         if times.ended_at is not None:
             return
-        times.ended_at, times.step, times.reason = now, job.step, job.reason
-        if job.phase == Phase.CLOSED:
-            severity = _SEVERITIES.get(job.outcome, BAD)
-            outcome = Outcome.Name(job.outcome).lower()
-            self._event_log.record(JOB, severity, job.name, f"{outcome}: {job.reason}" if job.reason else outcome)
+        times.ended_at, times.step, times.reason = now, job.progress.step, job.ending.reason
+        if job.rounds.phase == Phase.CLOSED:
+            severity = _SEVERITIES.get(job.rounds.outcome, BAD)
+            outcome = Outcome.Name(job.rounds.outcome).lower()
+            self._event_log.record(JOB, severity, job.name, f"{outcome}: {job.ending.reason}" if job.ending.reason else outcome)
         else:
-            why = f": {job.reason}" if job.reason else ""
-            self._event_log.record(JOB, WARN, job.name, f"round {times.round} ended{why}; round {job.round} is open")
+            why = f": {job.ending.reason}" if job.ending.reason else ""
+            self._event_log.record(JOB, WARN, job.name, f"round {times.round} ended{why}; round {job.rounds.number} is open")
 
     def _begin(self, job: Job, known: tuple[int, int] | None) -> "deque[RoundTimes]":
         """Starts to record a job, from the round in which it was last seen."""
-        rounds = deque([RoundTimes(known[0] if known is not None else job.round)], maxlen=MAX_ROUNDS)
-        if known is not None and known[1] == Phase.FORMED and job.world is not None and job.world.round == known[0]:
-            rounds[0].world_size, rounds[0].token = len(job.world.nodes), job.world.token
+        rounds = deque([RoundTimes(known[0] if known is not None else job.rounds.number)], maxlen=MAX_ROUNDS)
+        if (
+            known is not None
+            and known[1] == Phase.FORMED
+            and job.rounds.world is not None
+            and job.rounds.world.round == known[0]
+        ):
+            rounds[0].world_size, rounds[0].token = len(job.rounds.world.nodes), job.rounds.world.token
         self._rounds[job.name] = rounds
         if len(self._rounds) > MAX_JOBS:
             self._rounds.popitem(last=False)

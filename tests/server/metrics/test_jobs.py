@@ -4,17 +4,20 @@ from typing import Any, cast
 from raftkv.pb import rendezvous as pb
 from raftkv.pb.rendezvous import JobSettings, Phase
 from raftkv.server.metrics.jobs import MAX_JOBS_SHOWN, JobTimes, job_samples
-from raftkv.server.state.jobs.job import Job, JobNode, World
+from raftkv.server.state.jobs.job import Job
+from raftkv.server.state.jobs.nodes import JobNode
+from raftkv.server.state.jobs.part import Effects
+from raftkv.server.state.jobs.rounds import World
 from raftkv_chaos.sim.machine.loop import run
 
 
 def job(name: str, phase: Phase, *, had_a_world: bool = False) -> Job:
-    made = Job(name, JobSettings(min_nodes=1, max_nodes=1))
-    made.phase = phase
+    made = Job(name, Effects(None), JobSettings(min_nodes=1, max_nodes=1))
+    made.rounds.phase = phase
     if had_a_world:
-        made.world = World.__new__(World)
-        made.world.nodes = []
-        made.members = cast("dict[str, JobNode]", {"a": None})
+        made.rounds.world = World.__new__(World)
+        made.rounds.world.nodes = []
+        made.nodes.members = cast("dict[str, JobNode]", {"a": None})
     return made
 
 
@@ -32,7 +35,7 @@ def test_only_the_time_between_two_worlds_is_lost() -> None:
             "at-work": job("at-work", Phase.FORMED, had_a_world=True),
             "done": job("done", Phase.CLOSED, had_a_world=True),
         }
-        jobs["abandoned"].members = {}
+        jobs["abandoned"].nodes.members = {}
         times = JobTimes(lambda: jobs)
         times.start()
         await asyncio.sleep(10.5)

@@ -73,7 +73,10 @@ def with_job(scenario: Callable[[Job], Awaitable[None]], *, old_members: bool = 
         await scenario(job)
         await cluster.agree()
         jobs = [node.replica.machine.rendezvous.jobs[JOB] for node in cluster.nodes.values()]
-        assert len({(each.phase, each.round, tuple(each.ready), each.last_token) for each in jobs}) == 1
+        assert (
+            len({(each.rounds.phase, each.rounds.number, tuple(each.nodes.ready), each.rounds.last_token) for each in jobs})
+            == 1
+        )
 
     simulate(run, max_pending=MAX_PENDING)
 

@@ -40,7 +40,7 @@ def test_lost_time_is_counted_by_cause_and_outlasts_the_leader():
         await asyncio.sleep(10)
         training.stop()
         for node in cluster.nodes.values():
-            working_s, lost_s = totals(node.replica.machine.rendezvous.jobs[JOB].goodput, round(1000 * loop.time()))
+            working_s, lost_s = totals(node.replica.machine.rendezvous.jobs[JOB].progress.goodput, round(1000 * loop.time()))
             expected = {"gathering": 40, "startup": 10, "restoring": 4, "repeating": 7, "hanging": 9.5, "paused": 0}
             assert {"working": working_s, **lost_s} == pytest.approx({"working": 29, **expected}, abs=1)
 

@@ -6,6 +6,7 @@ from raftkv.client.jobs.stacks import format_stacks
 from raftkv.pb import rendezvous as pb
 from raftkv.server.state.jobs import Job
 from raftkv.server.state.jobs.failures import reason_of
+from raftkv.server.state.jobs.part import Effects
 from raftkv.server.stragglers.hangs import hang_of
 from raftkv.server.stragglers.job import JobHeartbeats
 
@@ -28,7 +29,7 @@ def first_hang(silent="", limits=LIMITS, **workers):
 
 
 def reason(found):
-    return found and reason_of(Job("job", LIMITS), found.hang)
+    return found and reason_of(Job("job", Effects(None), LIMITS).config, found.hang)
 
 
 @pytest.mark.parametrize(

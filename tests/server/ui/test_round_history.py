@@ -130,4 +130,4 @@ def test_a_job_is_described_in_rows() -> None:
     assert being_written(job) == [{"step": 5, "parts": 2, "world_size": 3, "missing": [2]}]
     row = summary(job)
     assert (row["phase"], row["world_size"], row["ready"], row["done"], row["open_barriers"]) == ("formed", 3, 1, 1, 1)
-    assert settings_of(job.settings) == {"min_nodes": 2, "max_nodes": 4, "last_call_ms": 1000, "max_restarts": 3}
+    assert settings_of(job.config.settings) == {"min_nodes": 2, "max_nodes": 4, "last_call_ms": 1000, "max_restarts": 3}

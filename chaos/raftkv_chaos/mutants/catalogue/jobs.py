@@ -9,7 +9,7 @@ CHECKPOINTS = "raftkv.server.state.jobs.checkpoints"
 HANDOVERS = "raftkv.server.state.jobs.handovers"
 STATE_MACHINE = "raftkv.server.state.jobs.state_machine"
 STOPS = "raftkv.server.state.jobs.stops"
-JOB = "raftkv.server.state.jobs.job"
+ROUNDS = "raftkv.server.state.jobs.rounds"
 JOBS = "raftkv.server.state.jobs.store"
 
 SIM = ("training",)
@@ -22,49 +22,49 @@ MUTANTS = (
     _one(
         "J1",
         "a node has two ranks",
-        JOB,
-        "world_of",
-        '"nodes": [candidate.node for candidate in chosen]',
-        '"nodes": [candidate.node for candidate in [*chosen[:-1], chosen[0]]]',
+        ROUNDS,
+        "Rounds.next_world",
+        '"nodes": [candidate.node for candidate in ranked]',
+        '"nodes": [candidate.node for candidate in [*ranked[:-1], ranked[0]]]',
     ),
     _one(
         "J2",
         "a round forms with one node too few",
         STATE_MACHINE,
-        "JobStateMachine.consider",
-        "if count < job.min_nodes:",
-        "if count < job.min_nodes - (job.min_nodes > 1):",
+        "consider",
+        "if count < job.config.min_nodes:",
+        "if count < job.config.min_nodes - (job.config.min_nodes > 1):",
     ),
     _one(
         "J3",
         "a world has one node too many",
         STATE_MACHINE,
-        "JobStateMachine.form",
-        "choose(ready, job.last, job.size_with(len(ready)))",
-        "choose(ready, job.last, job.size_with(len(ready)) + 1)",
+        "form",
+        "job.trials.size_with(len(nodes.ready))",
+        "job.trials.size_with(len(nodes.ready)) + 1",
     ),
     _one(
         "J4",
         "a round starts although its last call waits for surviving nodes",
-        STATE_MACHINE,
-        "JobStateMachine.form",
-        "self._round_timers.disarm(job)",
+        ROUNDS,
+        "Rounds.form",
+        "self.disarm()",
         """
-        last_call, job.last_call = job.last_call, 0
-        self._round_timers.disarm(job)
-        job.last_call = last_call
+        last_call, self.last_call = self.last_call, 0
+        self.disarm()
+        self.last_call = last_call
         """,
     ),
     _one(
         "J5",
         "a late node is added to the current world",
         STATE_MACHINE,
-        "JobStateMachine.enter",
-        "self._touch(job, node)",
+        "enter",
+        "_touch(job, member.node)",
         """
-        self._touch(job, node)
-        if job.phase == FORMED and job.world is not None and len(job.world.nodes) < job.settings.max_nodes:
-            job.world.nodes.append(node)
+        _touch(job, member.node)
+        if job.rounds.token and len(job.rounds.world.nodes) < job.config.settings.max_nodes:
+            job.rounds.world.nodes.append(member.node)
         """,
     ),
     _one(
@@ -72,42 +72,42 @@ MUTANTS = (
         "a dead node stays in its world",
         JOBS,
         "JobStore.leases_ended",
-        'self._machine.drop(self._jobs[name], node, "died", failed=True)',
+        'state_machine.drop(self._jobs[name], node, "died", failed=True)',
         """
         if not self._jobs[name].works(node):
-            self._machine.drop(self._jobs[name], node, "died", failed=True)
+            state_machine.drop(self._jobs[name], node, "died", failed=True)
         """,
     ),
     _one(
         "J7",
         "reports for an ended world are accepted",
         "raftkv.server.state.jobs.changes",
-        "JobChanges._report_in_world",
-        "if job.token != request.token or not job.works(node):",
+        "_report_in_world",
+        "if job.rounds.token != request.token or not job.works(node):",
         "if not job.works(node):",
     ),
     _one(
         "J8",
         "all workers stop after the lowest step that any had begun",
-        JOB,
-        "Job.stop_step",
+        STOPS,
+        "Stop.step",
         "return max(self.acknowledged_steps, default=0) if self.agreed else 0",
         "return min(self.acknowledged_steps, default=0) if self.agreed else 0",
     ),
     _one(
         "J9",
         "the last step is agreed on before the last node has answered",
-        JOB,
-        "Job.agreed",
-        ">= self.world_size - len(self.succeeded)",
-        ">= max(1, self.world_size - len(self.succeeded) - 1)",
+        STOPS,
+        "Stop.agreed",
+        ">= self._rounds.world_size - len(self._rounds.succeeded)",
+        ">= max(1, self._rounds.world_size - len(self._rounds.succeeded) - 1)",
         ("tests:tests/server/state/jobs/test_state_machine.py", *SIM),
     ),
     _one(
         "J10",
         "a node counts as answered when one of its workers has",
         STOPS,
-        "Stops.answer",
+        "Stop._answer",
         "if len(answers) >= request.workers:",
         "if answers:",
         ("tests:tests/server/state/jobs/test_state_machine.py", *SIM),
@@ -115,15 +115,10 @@ MUTANTS = (
     _one(
         "J11",
         "only nodes that poll later are notified of the last step",
-        STATE_MACHINE,
-        "JobStateMachine.acknowledge",
-        """
-        self.affected[job.name, ""] = None
-        if job.agreed:
-            self.stops.disarm(job)
-            self.write(job)
-        """,
-        'self.affected[job.name, ""] = None',
+        STOPS,
+        "Stop.acknowledge",
+        "self.publish_agreement()",
+        "pass",
         ("tests:tests/server/state/jobs/test_state_machine.py",),
     ),
     _one(
@@ -131,16 +126,16 @@ MUTANTS = (
         "a barrier opens before the last node has arrived",
         BARRIERS,
         "Barriers.arrive",
-        "if len(barrier.arrived) == len(_expected(job, barrier)):",
-        "if len(barrier.arrived) >= max(1, len(_expected(job, barrier)) - 1):",
+        "if len(barrier.arrived) == len(self._expected(barrier)):",
+        "if len(barrier.arrived) >= max(1, len(self._expected(barrier)) - 1):",
     ),
     _one(
         "J13",
         "a restart loses the arrivals at a barrier",
-        "raftkv.server.state.jobs.reader",
-        "_read_barriers",
-        "job.barriers[name].arrived[node] = None",
-        "job.barriers[name].arrived.pop(node, None)",
+        BARRIERS,
+        "Barriers.__init__",
+        "self.by_name[name].arrived[node] = None",
+        "self.by_name[name].arrived.pop(node, None)",
         ("tests:tests/server/state/jobs/test_state_machine.py", *SIM),
     ),
     _one(
@@ -148,26 +143,23 @@ MUTANTS = (
         "a checkpoint is complete when all but one part are saved",
         CHECKPOINTS,
         "Checkpoints.announce",
-        "if len(partial.ranks) < job.world_size:",
-        "if len(partial.ranks) < max(1, job.world_size - 1):",
+        "if len(partial.ranks) < self._rounds.world_size:",
+        "if len(partial.ranks) < max(1, self._rounds.world_size - 1):",
     ),
     _one(
         "J15",
         "the next world completes an incomplete checkpoint of an ended one",
-        STATE_MACHINE,
-        "JobStateMachine._end_world",
-        """
-        self.barriers.clear(job)
-        self.checkpoints.clear(job)
-        """,
-        "self.barriers.clear(job)",
+        "raftkv.server.state.jobs.job",
+        "Job.end_world",
+        "self.checkpoints.clear()",
+        "pass",
         ("tests:tests/server/state/jobs/test_agreement.py", "tests:tests/server/state/jobs/test_state_machine.py"),
     ),
     _one(
         "J16",
         "a restart changes the order of the ready nodes",
-        JOB,
-        "Job.sort_members",
+        "raftkv.server.state.jobs.nodes",
+        "Nodes.sort",
         "for member in sorted(self.members.values(), key=lambda member: member.sequence):",
         "for member in self.members.values():",
     ),
@@ -211,7 +203,7 @@ MUTANTS = (
         "J21",
         "all workers stop too early if the one with the highest step has finished",
         STATE_MACHINE,
-        "JobStateMachine.succeed",
+        "succeed",
         "if not agreed:",
         "if node:",
         ("tests:tests/server/state/jobs/test_state_machine.py",),
@@ -251,7 +243,7 @@ MUTANTS = (
         "heartbeats from the previous world are counted",
         "raftkv.server.replica.leader.straggler_monitor",
         "StragglerMonitor._take",
-        "if job is None or job.token != first.token or not job.works(node):",
+        "if job is None or job.rounds.token != first.token or not job.works(node):",
         "if job is None or not job.works(node):",
         PROGRESS_TESTS,
     ),
@@ -259,22 +251,22 @@ MUTANTS = (
         "J26",
         "a job whose workers have stopped for a notice has succeeded",
         STATE_MACHINE,
-        "JobStateMachine.succeed",
-        "if job.stopping:",
-        "if job.stopped:",
+        "succeed",
+        "if job.stop.stopping:",
+        "if job.stop.stopped:",
     ),
     _one(
         "J27",
         "the first node that stops ends the world while others are saving",
         STOPS,
-        "is_complete",
-        "if len(job.stopped) + len(job.succeeded) == job.world_size:",
-        "if job.stopped:",
+        "Stop.is_complete",
+        "if len(self.stopped) + len(self._rounds.succeeded) == self._rounds.world_size:",
+        "if self.stopped:",
     ),
     _one(
         "J28",
         "the shard of one worker counts for its whole node",
-        JOB,
+        CHECKPOINTS,
         "PartialCheckpoint.add",
         "len(self.workers[rank]) >= workers",
         "self.workers[rank]",
@@ -290,16 +282,16 @@ MUTANTS = (
     _one(
         "J30",
         "the size of a world is not a multiple of node_multiple",
-        JOB,
-        "",
-        "nodes - nodes % (settings.node_multiple or 1)",
+        "raftkv.server.state.jobs.config",
+        "Config.admitted_size",
+        "nodes - nodes % (self.settings.node_multiple or 1)",
         "nodes",
     ),
     _one(
         "J31",
         "a survivor that is behind the others hands its state over",
         HANDOVERS,
-        "_furthest",
+        "Handovers._furthest",
         "(each.origin, each.step, -each.rank, -each.worker)",
         "(each.origin, -each.rank, -each.worker)",
     ),

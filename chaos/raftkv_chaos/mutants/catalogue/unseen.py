@@ -59,7 +59,7 @@ MUTANTS = (
          "entry.recorded |= 1 << (entry.highest - sequence)", "entry.recorded |= 1 >> (entry.highest - sequence)"),
     _one("U16", "incomplete checkpoints outlive their round in memory",
          "raftkv.server.state.jobs.checkpoints", "Checkpoints.clear",
-         "self._end_writing(job, step)", "job.being_written[step]"),
+         "self._end_writing(step)", "self.being_written[step]"),
     _one("U17", "a shared scan sends a watcher its last revision again",
          "raftkv.server.watch.catch_up", "CatchUp._add",
          "event.revision > catch_up_group.position", "event.revision >= catch_up_group.position"),

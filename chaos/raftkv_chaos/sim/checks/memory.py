@@ -16,7 +16,7 @@ from google.protobuf.message import Message
 from raftkv.pb.kv import KeyValue
 from raftkv.pb.rpc import RangeRequest
 from raftkv.server.state.auth.store import AuthInfo
-from raftkv.server.state.jobs.job import WorldBarrier
+from raftkv.server.state.jobs.barriers import WorldBarrier
 from raftkv.server.state.machine import StateMachine
 from raftkv.server.state.mvcc.index import LiveKeyIndex
 from raftkv.server.state.mvcc.layout import VERSION_OVERHEAD, decode_key

@@ -93,24 +93,24 @@ def _jobs(machine: StateMachine) -> Iterator[str]:
 
 def _has_owner(machine: StateMachine, job: Job, kind: str, name: str) -> bool:  # noqa: PLR0911 (one for each kind of owner)
     folder = name.partition("/")[0]
-    forgotten_round = (job.world.round if job.world else 0) - history.MAX_WORLDS
+    forgotten_round = (job.rounds.world.round if job.rounds.world else 0) - history.MAX_WORLDS
     match kind:
         case "members":
-            return job.members[name].lease in machine.lessor.leases
+            return job.nodes.members[name].lease in machine.lessor.leases
         case "offers":
-            return job.handover is not None and name in job.members
+            return job.handovers.current is not None and name in job.nodes.members
         case "succeeded":
-            return job.world is not None and name in job.world.ranks
+            return job.rounds.world is not None and name in job.rounds.world.ranks
         case "acknowledged" | "stopped" | "barriers" | "announced":
-            return bool(job.token)
+            return bool(job.rounds.token)
         case "arrived":
-            return job.barriers[folder].outcome is None
+            return job.barriers.by_name[folder].outcome is None
         case "shards" | "staged":
-            is_complete = kind == "shards" and int(folder) in job.checkpoints
-            is_being_swept = shards_prefix(job.name, int(folder), staged=kind == "staged") in job.dropped
-            return is_complete or is_being_swept or bool(job.token)
+            is_complete = kind == "shards" and int(folder) in job.checkpoints.complete
+            is_being_swept = shards_prefix(job.name, int(folder), staged=kind == "staged") in job.checkpoints.dropped
+            return is_complete or is_being_swept or bool(job.rounds.token)
         case "rounds":
-            has_checkpoint = any(each.round == int(name) for each in job.checkpoints.values())
+            has_checkpoint = any(each.round == int(name) for each in job.checkpoints.complete.values())
             return has_checkpoint or int(name) > forgotten_round
         case "history":  # the oldest one goes when the newest world ends
             return int(name) >= forgotten_round

@@ -15,7 +15,7 @@ from typing import Any
 from raftkv.pb import rpc
 from raftkv.pb.rendezvous import Outcome, Phase
 from raftkv.recipes.requests import prefix_end
-from raftkv.server.state.jobs import Job, barrier_states
+from raftkv.server.state.jobs import Job
 from raftkv.server.state.machine import StateMachine
 from raftkv.server.state.mvcc.sliced_work import finish
 from raftkv_chaos.sim.checks.violation import ViolationError
@@ -85,37 +85,37 @@ class Recount:
     # --- jobs ------------------------------------------------------------------------------------------------------
 
     def _check_job(self, job: Job, machine: StateMachine) -> None:
-        index, end = machine.applied_index, (Phase.Name(job.phase), job.outcome, job.round)
+        index, end = machine.applied_index, (Phase.Name(job.rounds.phase), job.rounds.outcome, job.rounds.number)
         closed_at, closed = self._closed.get(job.name, (index, end))
         if closed_at < index and closed != end:
             raise ViolationError("job closed", f"{job.name} was closed as {closed}, but is now {end}")
-        if job.phase == Phase.CLOSED:
-            if job.outcome == Outcome.SUCCEEDED:  # others can be reopened
+        if job.rounds.phase == Phase.CLOSED:
+            if job.rounds.outcome == Outcome.SUCCEEDED:  # others can be reopened
                 self._closed[job.name] = min(closed_at, index), end
             return
         _check_members(job, machine)
-        if job.world is not None:
+        if job.rounds.world is not None:
             self._check_world(job)
-        if job.token:
+        if job.rounds.token:
             self._check_agreements(job)
-        for step, checkpoint in job.checkpoints.items():
+        for step, checkpoint in job.checkpoints.complete.items():
             parts = len({shard.rank for shard in machine.rendezvous.shards(job, step)})
             if parts != checkpoint.world_size:
                 text = f"{job.name}: checkpoint {step} of a world of {checkpoint.world_size} has {parts} parts"
                 raise ViolationError("job checkpoint", text)
 
     def _check_world(self, job: Job) -> None:
-        world = job.world
+        world = job.rounds.world
         assert world is not None, "the caller has checked it"
         nodes = list(world.nodes)
         if len(set(nodes)) != len(nodes) or [world.ranks.get(node) for node in nodes] != list(range(len(nodes))):
             raise ViolationError("job ranks", f"{job.name}: round {world.round} has {nodes} with ranks {dict(world.ranks)}")
-        if job.token and not job.settings.min_nodes <= len(nodes) <= job.settings.max_nodes:
-            text = f"{job.name}: a world of {len(nodes)} nodes, of {job.settings.min_nodes} to {job.settings.max_nodes}"
+        if job.rounds.token and not job.config.settings.min_nodes <= len(nodes) <= job.config.settings.max_nodes:
+            text = f"{job.name}: a world of {len(nodes)} nodes, of {job.config.settings.min_nodes} to {job.config.settings.max_nodes}"
             raise ViolationError("job size", text)
-        multiple = job.settings.node_multiple
-        under_current_rules = all(node in job.members and job.members[node].since for node in nodes)
-        if job.token and multiple and len(nodes) % multiple and under_current_rules:
+        multiple = job.config.settings.node_multiple
+        under_current_rules = all(node in job.nodes.members and job.nodes.members[node].since for node in nodes)
+        if job.rounds.token and multiple and len(nodes) % multiple and under_current_rules:
             raise ViolationError("job size", f"{job.name}: a world of {len(nodes)} nodes, which is no multiple of {multiple}")
         known = self._worlds.setdefault((job.name, world.token), (world.round, nodes))
         if known != (world.round, nodes):
@@ -123,19 +123,19 @@ class Recount:
         token = self._rounds.setdefault((job.name, world.round), world.token)
         if token != world.token:
             raise ViolationError("job world", f"{job.name}: round {world.round} has the tokens {token} and {world.token}")
-        if world.round != job.round if job.phase == Phase.FORMED else world.round >= job.round:
-            text = f"{job.name} is {Phase.Name(job.phase)} in round {job.round}, with the world of round {world.round}"
+        if world.round != job.rounds.number if job.rounds.phase == Phase.FORMED else world.round >= job.rounds.number:
+            text = f"{job.name} is {Phase.Name(job.rounds.phase)} in round {job.rounds.number}, with the world of round {world.round}"
             raise ViolationError("job world", text)
 
     def _check_agreements(self, job: Job) -> None:
-        if job.stopping or (job.legacy and job.agreed):
-            known = self._stops.setdefault((job.name, job.token), job.stop_step)
-            if known != job.stop_step:
-                text = f"{job.name}: round {job.round} stops after step {known}, later after {job.stop_step}"
+        if job.stop.stopping or (job.config.legacy and job.stop.agreed):
+            known = self._stops.setdefault((job.name, job.rounds.token), job.stop.step)
+            if known != job.stop.step:
+                text = f"{job.name}: round {job.rounds.number} stops after step {known}, later after {job.stop.step}"
                 raise ViolationError("job stop", text)
-        for state in barrier_states(job):
+        for state in job.barriers.states():
             if state.decided:
-                known_outcome = self._barriers.setdefault((job.name, job.token, state.name), str(state.outcome))
+                known_outcome = self._barriers.setdefault((job.name, job.rounds.token, state.name), str(state.outcome))
                 if known_outcome != str(state.outcome):
                     text = f"{job.name}: {state.name} ended with {known_outcome}, later with {state.outcome}"
                     raise ViolationError("job barrier", text)
@@ -160,17 +160,17 @@ class Recount:
 
 def _check_members(job: Job, machine: StateMachine) -> None:
     """Members have a lease and are not excluded; only members work or are awaited."""
-    for node, member in job.members.items():
+    for node, member in job.nodes.members.items():
         if member.lease not in machine.lessor.leases:
             raise ViolationError("job members", f"{job.name}: the lease of member {node} has expired")
-        if node in job.excluded:
+        if node in job.exclusions.excluded:
             raise ViolationError("job members", f"{job.name}: member {node} is excluded")
-    for node in () if job.world is None else job.world.nodes:
-        if job.works(node) and (node not in job.members or node in job.ready):
-            text = f"{job.name}: {node} works in round {job.round} but is not a member"
+    for node in () if job.rounds.world is None else job.rounds.world.nodes:
+        if job.works(node) and (node not in job.nodes.members or node in job.nodes.ready):
+            text = f"{job.name}: {node} works in round {job.rounds.number} but is not a member"
             raise ViolationError("job members", text)
-    strangers = (job.ready.keys() | job.awaited.keys()) - job.members.keys()
-    if strangers or job.ready.keys() & job.awaited.keys():
+    strangers = (job.nodes.ready.keys() | job.nodes.awaited.keys()) - job.nodes.members.keys()
+    if strangers or job.nodes.ready.keys() & job.nodes.awaited.keys():
         raise ViolationError("job members", f"{job.name}: {sorted(strangers)} are awaited but are not members")
 
 
@@ -188,18 +188,22 @@ def _state(machine: StateMachine) -> dict[str, Any]:
 
 def _job_state(job: Job) -> dict[str, Any]:
     return {
-        "head": {**job.row(), "failures": dict(job.failures)},
-        "world": None if job.world is None else job.world.row(),
-        "members": {node: member.encode() for node, member in job.members.items()},
-        "ready": list(job.ready),
-        "awaited": sorted(job.awaited),
-        "returned": job.returned,
-        "excluded": {node: exclusion.row() for node, exclusion in job.excluded.items()},
-        "barriers": {name: barrier.row() for name, barrier in job.barriers.items()},
-        "arrived": {name: sorted(barrier.arrived) for name, barrier in job.barriers.items() if barrier.outcome is None},
-        "answers": (dict(job.acknowledged), {node: dict(by) for node, by in job.answering.items()}, sorted(job.succeeded)),
-        "checkpoints": dict(job.checkpoints),
-        "being written": deepcopy(job.being_written),
-        "stop": deepcopy((job.interrupted, job.preempted, job.stopped)),
-        "goodput": job.goodput.SerializeToString(),
+        "head": {**job.row(), "failures": dict(job.exclusions.failures)},
+        "world": None if job.rounds.world is None else job.rounds.world.row(),
+        "members": {node: member.encode() for node, member in job.nodes.members.items()},
+        "ready": list(job.nodes.ready),
+        "awaited": sorted(job.nodes.awaited),
+        "returned": job.nodes.returned,
+        "excluded": {node: exclusion.row() for node, exclusion in job.exclusions.excluded.items()},
+        "barriers": {name: barrier.row() for name, barrier in job.barriers.by_name.items()},
+        "arrived": {name: sorted(barrier.arrived) for name, barrier in job.barriers.by_name.items() if barrier.outcome is None},
+        "answers": (
+            dict(job.stop.acknowledged),
+            {node: dict(by) for node, by in job.stop.answering.items()},
+            sorted(job.rounds.succeeded),
+        ),
+        "checkpoints": dict(job.checkpoints.complete),
+        "being written": deepcopy(job.checkpoints.being_written),
+        "stop": deepcopy((job.stop.interrupted, job.stop.preempted, job.stop.stopped)),
+        "goodput": job.progress.goodput.SerializeToString(),
     }

@@ -20,24 +20,24 @@ def fit_to_job(request: Any, state: StateMachine, rng: Random) -> None:
         return
     if isinstance(request, ReportRequest) and request.kind == ReportRequest.FATAL and rng.random() < FITTED_SHARE:
         request.kind = ReportRequest.PROGRESS  # or no job would get old
-    if job is None or job.world is None:
+    if job is None or job.rounds.world is None:
         return
     fields = request.DESCRIPTOR.fields_by_name
     if "token" in fields and rng.random() < FITTED_SHARE:
-        request.token = job.last_token
-    if "token" in fields and "node" in fields and request.node not in job.world.nodes and rng.random() < FITTED_SHARE:
-        request.node = rng.choice(job.world.nodes)
+        request.token = job.rounds.last_token
+    if "token" in fields and "node" in fields and request.node not in job.rounds.world.nodes and rng.random() < FITTED_SHARE:
+        request.node = rng.choice(job.rounds.world.nodes)
 
 
 def _fit_join(request: JoinRequest, job: Job | None, state: StateMachine, rng: Random) -> None:
     if state.lessor.leases and rng.random() < FITTED_SHARE:
-        member = None if job is None else job.members.get(request.node)
+        member = None if job is None else job.nodes.members.get(request.node)
         request.lease = member.lease if member is not None and rng.random() < 0.8 else rng.choice(sorted(state.lessor.leases))
     if job is not None and rng.random() < FITTED_SHARE:  # a node that returns to a running world ends it
-        request.after_token = job.last_token if not job.token or rng.random() < 0.1 else 0
+        request.after_token = job.rounds.last_token if not job.rounds.token or rng.random() < 0.1 else 0
     if rng.random() < FITTED_SHARE:
         settings = JobSettings()
-        settings.CopyFrom(job.settings if job is not None and rng.random() < FITTED_SHARE else request.settings)
+        settings.CopyFrom(job.config.settings if job is not None and rng.random() < FITTED_SHARE else request.settings)
         request.ClearField("settings")
         request.ClearField("more_settings")
         for field, value in settings.ListFields():

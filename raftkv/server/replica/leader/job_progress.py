@@ -16,22 +16,22 @@ class JobProgress:
 
     def __init__(self, job: Job, now: float, unix_time: Callable[[], float]) -> None:
         self.job = job
-        self.heartbeats = JobHeartbeats(now, job.token)
+        self.heartbeats = JobHeartbeats(now, job.rounds.token)
         self.goodput = Goodput()
-        """Ahead of `job.goodput` until an entry has recorded it."""
-        self.goodput.CopyFrom(job.goodput)
+        """Ahead of `job.progress.goodput` until an entry has recorded it."""
+        self.goodput.CopyFrom(job.progress.goodput)
         self._unix_time = unix_time
 
     def update(self, now: float) -> None:
         """Call it when the job or a worker's section may have changed."""
         job = self.job
-        if job.token != self.heartbeats.token:
+        if job.rounds.token != self.heartbeats.token:
             self._end_world(now)
         heartbeats, spans = self.heartbeats, self.goodput.spans
         if heartbeats.workers and not self.goodput.started_token and spans and spans[-1].activity == Goodput.WORKING:
             self._switch(Goodput.STARTUP, now - heartbeats.began_at + 1)  # only now is it known that this job reports steps
         if heartbeats.started and not self._may_be_failing(now):
-            self.goodput.started_token = job.token
+            self.goodput.started_token = job.rounds.token
         if (activity := self._activity()) is not None and not (spans and spans[-1].activity == activity):
             self._switch(activity, 0.0)
 
@@ -43,39 +43,39 @@ class JobProgress:
         """Adds the times to a report."""
         steps.working_seconds, lost = goodput.totals(self.goodput, round(1000 * self._unix_time()))
         steps.lost_by_cause.CopyFrom(LostTime(**lost))
-        steps.lost_seconds, steps.failures = sum(lost.values()), self.job.restarts
+        steps.lost_seconds, steps.failures = sum(lost.values()), self.job.progress.restarts
         steps.observed_seconds = steps.working_seconds + steps.lost_seconds
         return steps
 
     def _may_be_failing(self, now: float) -> bool:
         """`started_token` vouches for the newcomers of a world. But if one fails in the first step, all workers leave their loops."""
         left_at = self.heartbeats.left_at
-        may_have_newcomers = bool(self.goodput.started_token) and len(self.job.members) > self.job.min_nodes
+        may_have_newcomers = bool(self.goodput.started_token) and len(self.job.nodes.members) > self.job.config.min_nodes
         return may_have_newcomers and left_at is not None and now < left_at + EXIT_S
 
     def _end_world(self, now: float) -> None:
         ended, spans = self.heartbeats, self.goodput.spans
         self.goodput.reached_step = max(self.goodput.reached_step, ended.highest_step)
         still_s = now - ended.stepped_at - ended.again_ms / 1000
-        if ended.highest_step and self.job.deaths and still_s > 0 and spans[-1].activity == Goodput.WORKING:
+        if ended.highest_step and self.job.ending.deaths and still_s > 0 and spans[-1].activity == Goodput.WORKING:
             self._switch(Goodput.GATHERING, still_s)  # the workers have waited for the dead node until its lease ended
-        self.heartbeats = JobHeartbeats(now, self.job.token)
+        self.heartbeats = JobHeartbeats(now, self.job.rounds.token)
 
     def _activity(self) -> "Goodput.Activity | None":
         """None: unknown, because this leader has no heartbeats of a running world yet."""
         job, heartbeats = self.job, self.heartbeats
-        if not job.token:
-            return Goodput.ENDED if job.phase == CLOSED else Goodput.PAUSED if job.paused else Goodput.GATHERING
-        if heartbeats.hung or job.hang is not None:
+        if not job.rounds.token:
+            return Goodput.ENDED if job.rounds.phase == CLOSED else Goodput.PAUSED if job.rounds.paused else Goodput.GATHERING
+        if heartbeats.hung or job.diagnosis.hang is not None:
             return Goodput.HANGING
         if heartbeats.restoring:
             return Goodput.RESTORING
         if heartbeats.started:
             return Goodput.REPEATING if heartbeats.highest_step < self.goodput.reached_step else Goodput.WORKING
-        if self.goodput.started_token == job.token:
+        if self.goodput.started_token == job.rounds.token:
             return None
-        reports_steps = heartbeats.workers or self.goodput.started_token or job.settings.startup_timeout_ms
+        reports_steps = heartbeats.workers or self.goodput.started_token or job.config.settings.startup_timeout_ms
         return Goodput.STARTUP if reports_steps else Goodput.WORKING
 
     def _switch(self, activity: "Goodput.Activity", ago_s: float) -> None:
-        goodput.switch(self.goodput, activity, self.job.round, max(0, round(1000 * (self._unix_time() - ago_s))))
+        goodput.switch(self.goodput, activity, self.job.rounds.number, max(0, round(1000 * (self._unix_time() - ago_s))))

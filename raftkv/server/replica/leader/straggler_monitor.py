@@ -118,11 +118,11 @@ class StragglerMonitor:
             return
         first, add = requests[0], answers.each.add
         job, node = self._jobs.get(first.job), first.node
-        if first.token > (0 if job is None else job.last_token):  # the entry that formed the world is not applied here yet
+        if first.token > (0 if job is None else job.rounds.last_token):  # the world has not formed here yet
             for request in requests:
                 add(response=HeartbeatResponse(again_ms=UNKNOWN_WORLD_RETRY_MS, memory=request.memory))
             return
-        if job is None or job.token != first.token or not job.works(node):
+        if job is None or job.rounds.token != first.token or not job.works(node):
             for _ in requests:
                 add(code=RoundOverError.code, error=RoundOverError.text)
             return
@@ -161,7 +161,7 @@ class StragglerMonitor:
         message = JobTimeouts(term=self._term)
         while self._overdue and len(message.hangs) < MAX_HANGS:
             job = self._jobs.get(self._overdue.pop(0))
-            if job is not None and job.token:
+            if job is not None and job.rounds.token:
                 self._check_job(self._progress_of(job, now), now, message)
         if message.hangs:
             self._propose(message)
@@ -175,9 +175,9 @@ class StragglerMonitor:
         message = JobTimeouts(term=self._term)
         for job in unfinished.values():
             progress = self._progress_of(job, now)
-            if job.token and len(message.hangs) < MAX_HANGS:
+            if job.rounds.token and len(message.hangs) < MAX_HANGS:
                 self._check_job(progress, now, message)
-            if not job.legacy and progress.goodput != job.goodput and len(message.goodputs) < MAX_GOODPUTS:
+            if not job.config.legacy and progress.goodput != job.progress.goodput and len(message.goodputs) < MAX_GOODPUTS:
                 message.goodputs.add(job=job.name, goodput=progress.goodput)
         self._workers = sum(len(progress.heartbeats.workers) for progress in self.by_job.values())
         if (message.hangs or message.goodputs) and not self._proposed:
@@ -186,18 +186,18 @@ class StragglerMonitor:
     def _check_job(self, progress: JobProgress, now: float, message: JobTimeouts) -> None:
         job, found = progress.job, _find_hang(progress, now)
         if found is not None:
-            known = job.hang
+            known = job.diagnosis.hang
             if known is not None and (
                 known.nodes == found.hang.nodes or now - self._proposed_at.get(job.name, 0.0) < HANG_INTERVAL_S
             ):
                 return
-            if job.legacy:
+            if job.config.legacy:
                 rules.clear_newer_fields(found.hang)
-            suspects = () if job.handover is None else found.suspects
-            message.hangs.add(job=job.name, token=job.token, hang=found.hang, stacks=found.stacks, suspects=suspects)
+            suspects = () if job.handovers.current is None else found.suspects
+            message.hangs.add(job=job.name, token=job.rounds.token, hang=found.hang, stacks=found.stacks, suspects=suspects)
             self._proposed_at[job.name] = now
-        elif job.hang is not None and _moved_on(job, progress.heartbeats):
-            message.hangs.add(job=job.name, token=job.token)
+        elif job.diagnosis.hang is not None and _moved_on(job, progress.heartbeats):
+            message.hangs.add(job=job.name, token=job.rounds.token)
 
     def _propose(self, message: JobTimeouts) -> None:
         """Proposes hangs and goodputs. Those that are not applied are proposed again after a later check. Raises StoppedError."""
@@ -225,7 +225,7 @@ class StragglerMonitor:
 
     def summaries(self) -> Sequence[JobSteps]:
         """The steps of the most active jobs, without their workers. Empty on followers."""
-        shown = most_active(each.job for each in self.by_job.values() if each.job.phase != Phase.CLOSED)
+        shown = most_active(each.job for each in self.by_job.values() if each.job.rounds.phase != Phase.CLOSED)
         return [self.by_job[job.name].fill(self.by_job[job.name].heartbeats.summary(job.name)) for job in shown]
 
     def steps(self, request: StepsRequest) -> StepsResponse:
@@ -234,13 +234,13 @@ class StragglerMonitor:
         names = [request.job] if request.job else sorted(self.by_job)
         for name in names:
             job = self._jobs.get(name)
-            if job is None or job.phase == Phase.CLOSED or not self._term:
+            if job is None or job.rounds.phase == Phase.CLOSED or not self._term:
                 continue
             progress = self._progress_of(job, now)
             if request.job:
                 _find_hang(progress, now)
                 limit = min(request.limit or DEFAULT_SHOWN, MAX_SHOWN)
-                steps = progress.heartbeats.report(name, now, ranks=job.last.ranks.__getitem__, limit=limit)
+                steps = progress.heartbeats.report(name, now, ranks=job.rounds.last.ranks.__getitem__, limit=limit)
             else:
                 steps = progress.heartbeats.summary(name)
             response.jobs.append(progress.fill(steps))
@@ -250,14 +250,14 @@ class StragglerMonitor:
 def _find_hang(progress: JobProgress, now: float) -> JobHang | None:
     """Evaluates the heartbeats of the running world."""
     job, heartbeats = progress.job, progress.heartbeats
-    if not job.token or job.world is None:
+    if not job.rounds.token or job.rounds.world is None:
         return None
-    heartbeats.evaluate(job.settings, now, job.succeeded.keys() | job.stopped.keys())
-    silent = not heartbeats.workers and progress.goodput.started_token != job.token and not job.succeeded
+    heartbeats.evaluate(job.config.settings, now, job.rounds.succeeded.keys() | job.stop.stopped.keys())
+    silent = not heartbeats.workers and progress.goodput.started_token != job.rounds.token and not job.rounds.succeeded
     if heartbeats.hung:
-        found = hang_of(heartbeats, job.world.ranks, now)
-    elif silent and 0 < job.settings.startup_timeout_ms < 1000 * (now - heartbeats.began_at):
-        found = silent_startup(job.world.nodes, now - heartbeats.began_at)
+        found = hang_of(heartbeats, job.rounds.world.ranks, now)
+    elif silent and 0 < job.config.settings.startup_timeout_ms < 1000 * (now - heartbeats.began_at):
+        found = silent_startup(job.rounds.world.nodes, now - heartbeats.began_at)
     else:
         return None
     progress.hangs(found.hang.still_ms / 1000)
@@ -268,8 +268,9 @@ def _moved_on(job: Job, heartbeats: JobHeartbeats) -> bool:
     """Whether the workers that hung have reported a later step or another section, or have left. Workers that a new leader has no heartbeats of do
     not count.
     """
-    assert job.hang is not None
-    named = set(job.hang.nodes)
+    hang = job.diagnosis.hang
+    assert hang is not None
+    named = set(hang.nodes)
     workers = [worker for worker in heartbeats.workers.values() if worker.node in named]
     left = not any(job.works(node) for node in named)
-    return left or (bool(workers) and all(each.step > job.hang.step or each.section != job.hang.section for each in workers))
+    return left or (bool(workers) and all(each.step > hang.step or each.section != hang.section for each in workers))

@@ -1,323 +1,214 @@
-"""What each request of a client means for its job: when it is rejected, and which event of the state machine it is."""
+"""What a request to an existing job, or a finding of the leader, means: when it is rejected, and which event it is."""
 
 from collections.abc import Callable
 from typing import Any
 
-from raftkv.errors import (
-    InvalidArgumentError,
-    JobInUseError,
-    JobNotFoundError,
-    LeaseNotFoundError,
-    NodeReplacedError,
-    RoundOverError,
-)
-from raftkv.pb.rendezvous import (
-    CLOSED,
-    EXCLUDED,
-    GATHERING,
-    AcknowledgePreemptionRequest,
-    AnnounceRequest,
-    BarrierRequest,
-    BarrierResponse,
-    CancelBarrierRequest,
-    CloseRequest,
-    DiscardRequest,
-    ExcludeRequest,
-    HandOverRequest,
-    JoinRequest,
-    LeaveRequest,
-    Outcome,
-    PreemptRequest,
-    ReadmitRequest,
-    RemoveRequest,
-    ReopenRequest,
-    ReportRequest,
-    Standing,
-)
-from raftkv.server.state.jobs import admission, links, trials
-from raftkv.server.state.jobs.job import REPORTED, WORKER_FAILED, Cause, Job
-from raftkv.server.state.jobs.joins import Joins
-from raftkv.server.state.jobs.state_machine import JobStateMachine
+from raftkv.errors import InvalidArgumentError, NodeReplacedError, RoundOverError
+from raftkv.pb import rendezvous as pb
+from raftkv.pb.rendezvous import CLOSED, GATHERING, ReportRequest
+from raftkv.server.state.jobs import state_machine
+from raftkv.server.state.jobs.config import sizes_of
+from raftkv.server.state.jobs.failures import WORKER_FAILED, Cause
+from raftkv.server.state.jobs.job import Job
+from raftkv.server.state.jobs.part import Timer
 from raftkv.server.state.jobs.validation import MAX_SIZES
-from raftkv.server.state.jobs.writer import JobWriter
-from raftkv.server.state.lease import Lessor
 
 
-class JobChanges:
-    """One method for each kind of JobChange. The caller has validated the request, and flushes the writer afterwards."""
+def _leave(job: Job, request: pb.LeaveRequest) -> None:
+    member = job.nodes.members.get(request.node)
+    if member is not None and member.incarnation == request.incarnation:
+        is_last = len(job.nodes.members) == 1
+        state_machine.drop(job, request.node, f"left: {request.reason}" if request.reason else "left", failed=False)
+        if request.preempted and is_last and job.rounds.phase == GATHERING:
+            job.rounds.pause()
+            job.publish()
 
-    def __init__(
-        self,
-        jobs: dict[str, Job],
-        machine: JobStateMachine,
-        writer: JobWriter,
-        lessor: Lessor,
-        *,
-        version: Callable[[], int],
-        on_deleted: Callable[[str], None],
-    ) -> None:
-        """`jobs`: kept up to date here. `version` returns that of the cluster's rules."""
-        self._jobs = jobs
-        self._machine = machine
-        self._writer = writer
-        self._lessor = lessor
-        self._version = version
-        self._on_deleted = on_deleted
-        self._joins = Joins(machine, writer)
-        self.remark = Standing()
-        """What the response to the current request has beyond the job's status."""
-        self._handlers: dict[str, Callable[[Any], Job | None]] = {
-            "join": self._join,
-            "leave": self._leave,
-            "report": self._report,
-            "close": self._close,
-            "reopen": self._reopen,
-            "remove": self._remove,
-            "exclude": self._exclude,
-            "readmit": self._readmit,
-            "preempt": self._preempt,
-            "acknowledge_preemption": self._acknowledge,
-            "barrier": self._barrier,
-            "cancel_barrier": self._cancel_barrier,
-            "announce": self._announce,
-            "discard": self._discard,
-            "hand_over": self._hand_over,
-        }
 
-    def apply(self, kind: str, request: Any) -> Job | None:
-        """Returns the job of the request, or None if it does not exist afterwards."""
-        return self._handlers[kind](request)
+def _report(job: Job, request: ReportRequest) -> None:
+    node, rules = request.node, job.config.rules
+    why = f"{node} failed: {request.reason}" if request.reason else f"{node} failed"
+    member = job.nodes.members.get(node)
+    if request.incarnation and member is not None and member.incarnation != request.incarnation:
+        raise NodeReplacedError
+    in_last_world = member is not None and job.rounds.last_token == request.token and node not in job.nodes.ready
+    if request.kind == ReportRequest.FATAL and in_last_world and node not in job.rounds.succeeded:
+        state_machine.fail(job, why, Cause(WORKER_FAILED, request.failed_at_ms, node))
+        if job.rounds.phase == CLOSED and node in job.nodes.members:
+            state_machine.count_error(job, node, request.error, on_all_workers=request.error_on_all_workers)
+    elif request.kind == ReportRequest.LINKS and rules >= 6:
+        job.diagnosis.record_tests(node, request.link_tests)
+    elif request.kind == ReportRequest.STACKS and rules >= 6:
+        job.diagnosis.request_stacks(request.stacks_lease)
+    elif (request.kind == ReportRequest.SIZES and rules >= 3) or (request.kind == ReportRequest.TRAINING and rules >= 6):
+        _report_sizes(job, request)
+    else:
+        _report_in_world(job, request, why)
 
-    def delete(self, name: str) -> None:
-        """Forgets a job, whatever its state."""
-        self._machine.forget(self._jobs.pop(name))
-        self._on_deleted(name)
-        self._writer.remove_job(name)
 
-    def _join(self, request: JoinRequest) -> Job:
-        if not self._lessor.exists(request.lease):
-            raise LeaseNotFoundError
-        job = self._jobs.get(request.job) or self._begin(request)
-        if not self._joins.join(job, request):
-            self.remark.role = EXCLUDED
-            self.remark.cooling_down = admission.is_cooling_down(job, admission.names_of(request))
-        return job
+def _report_in_world(job: Job, request: ReportRequest, why: str) -> None:
+    node = request.node
+    if job.rounds.token != request.token or not job.works(node):
+        raise RoundOverError
+    state_machine.progress(job, request.step)
+    if request.kind == ReportRequest.SUCCESS:
+        state_machine.succeed(job, node)
+    elif request.kind == ReportRequest.FAILURE and request.failed_at_ms and not job.config.legacy:
+        cause = Cause(WORKER_FAILED, request.failed_at_ms, node)
+        state_machine.restart(job, f"worker failed on {node}: {request.reason}", cause)
+    elif request.kind == ReportRequest.FAILURE and request.going_back and job.config.rules >= 6:
+        state_machine.go_back(job, node, why)
+    elif request.kind == ReportRequest.FAILURE:
+        state_machine.fail_round(job, node, why)
+    elif request.kind == ReportRequest.STOPPABLE and not job.config.legacy:
+        job.stop.make_stoppable()
 
-    def _begin(self, request: JoinRequest) -> Job:
-        job = self._jobs[request.job] = Job(request.job, request.settings)
-        job.rules = self._version()
-        self._machine.begin(job)
-        return job
 
-    def _warn(self, job: Job, text: str) -> None:
-        if not job.legacy:
-            self.remark.warning = text
-
-    def _leave(self, request: LeaveRequest) -> Job | None:
-        job = self._jobs.get(request.job)
-        member = None if job is None else job.members.get(request.node)
-        if job is not None and member is not None and member.incarnation == request.incarnation:
-            is_last = len(job.members) == 1
-            self._machine.drop(job, request.node, f"left: {request.reason}" if request.reason else "left", failed=False)
-            if request.preempted and is_last and job.phase == GATHERING:
-                self._machine.pause(job)
-        return job
-
-    def _report(self, request: ReportRequest) -> Job:
-        job = self.job(request.job)
-        node = request.node
-        why = f"{node} failed: {request.reason}" if request.reason else f"{node} failed"
-        member = job.members.get(node)
-        if request.incarnation and member is not None and member.incarnation != request.incarnation:
-            raise NodeReplacedError
-        in_last_world = member is not None and job.last_token == request.token and node not in job.ready
-        if request.kind == ReportRequest.FATAL and in_last_world and node not in job.succeeded:
-            self._machine.fail(job, why, Cause(WORKER_FAILED, request.failed_at_ms, node))
-            if job.phase == CLOSED and node in job.members:
-                self._machine.count_error(job, node, request.error, on_all_workers=request.error_on_all_workers)
-            return job
-        if request.kind == ReportRequest.LINKS and job.rules >= 6:
-            if links.record(job, node, request.link_tests):
-                self._machine.write(job)
-            return job
-        if request.kind == ReportRequest.STACKS and job.rules >= 6:
-            job.stacks_lease = request.stacks_lease
-            self._machine.write(job)
-            return job
-        if request.kind == ReportRequest.SIZES and job.rules >= 3:
-            return self._limit_sizes(job, request)
-        if request.kind == ReportRequest.TRAINING and job.rules >= 6:
-            return self._record_sizes(job, request)
-        return self._report_in_world(job, request, why)
-
-    def _report_in_world(self, job: Job, request: ReportRequest, why: str) -> Job:
-        node = request.node
-        if job.token != request.token or not job.works(node):
-            raise RoundOverError
-        self._machine.progress(job, request.step)
-        if request.kind == ReportRequest.SUCCESS:
-            self._machine.succeed(job, node)
-        elif request.kind == ReportRequest.FAILURE and request.failed_at_ms and not job.legacy:
-            cause = Cause(WORKER_FAILED, request.failed_at_ms, node)
-            self._machine.restart(job, f"worker failed on {node}: {request.reason}", cause)
-        elif request.kind == ReportRequest.FAILURE and request.going_back and job.rules >= 6:
-            self._machine.go_back(job, node, why)
-        elif request.kind == ReportRequest.FAILURE:
-            self._fail(job, node, why)
-        elif request.kind == ReportRequest.STOPPABLE and not job.legacy and not job.stoppable:
-            job.stoppable = True
-            self._machine.write(job)
-        return job
-
-    def _limit_sizes(self, job: Job, request: ReportRequest) -> Job:
-        """Accepted until the next world forms, because a newcomer may just have ended that of the worker."""
-        if job.phase == CLOSED or job.last_token != request.token:
-            raise RoundOverError
-        admitted = admission.sizes_of(job.settings)
+def _report_sizes(job: Job, request: ReportRequest) -> None:
+    """Accepted until the next world forms: a newcomer may just have ended that of the worker, and a trial is judged only then."""
+    if job.rounds.phase == CLOSED or job.rounds.last_token != request.token:
+        raise RoundOverError
+    if request.kind == ReportRequest.SIZES:
+        admitted = sizes_of(job.config.settings)
         sizes = sorted({size for size in request.sizes if size in admitted})
         if len(sizes) > MAX_SIZES:
             raise InvalidArgumentError(f"raftkv: a job can be limited to at most {MAX_SIZES} sizes")
-        self._machine.limit_sizes(job, sizes)
-        return job
+        state_machine.limit_sizes(job, sizes)
+    elif job.trials.record_sizes(request):
+        job.publish()
 
-    def _record_sizes(self, job: Job, request: ReportRequest) -> Job:
-        """Accepted until the next world forms, which is when a trial is judged."""
-        if job.phase == CLOSED or job.last_token != request.token:
-            raise RoundOverError
-        trained = request.trained_sizes[-MAX_SIZES:]
-        whole_batch = request.sizes[:MAX_SIZES] or job.whole_batch_sizes
-        is_elastic = job.settings.min_nodes < job.settings.max_nodes
-        if is_elastic and (trained, whole_batch) != (job.trained_sizes, job.whole_batch_sizes):
-            job.trained_sizes = trained
-            job.whole_batch_sizes = whole_batch
-            self._machine.write(job)
-        if job.training_token != request.token and trials.fallback_size(job):
-            job.training_token = request.token
-            self._machine.write(job)
-        return job
 
-    def _fail(self, job: Job, node: str, why: str) -> None:
-        failing = self._machine.exclusions.count(job, node)
-        self._machine.open_round(job, why, Cause(REPORTED, node=node))
-        if failing and job.phase != CLOSED:
-            self._machine.exclude_failing(job, failing, node)
-            self._machine.write(job)
+def _close(job: Job, request: pb.CloseRequest) -> None:
+    if job.rounds.phase != CLOSED:
+        outcome = request.outcome if request.outcome in pb.Outcome.values() and request.outcome else pb.CANCELED
+        state_machine.close(job, outcome, request.reason)
 
-    def _close(self, request: CloseRequest) -> Job:
-        job = self.job(request.job)
-        if job.phase != CLOSED:
-            outcome = request.outcome if request.outcome in Outcome.values() and request.outcome else Outcome.CANCELED
-            self._machine.close(job, outcome, request.reason)
-        return job
 
-    def _reopen(self, request: ReopenRequest) -> Job:
-        job = self.job(request.job)
-        canceled = job.outcome == Outcome.CANCELED and not request.only_failed
-        if job.outcome == Outcome.FAILED or canceled or (job.outcome == Outcome.SUCCEEDED and request.succeeded):
-            self._machine.reopen(job, same_run=request.same_run)
-        elif job.phase != CLOSED and not request.only_failed:
-            self._warn(job, f"job {job.name} is not closed")
-        return job
+def _reopen(job: Job, request: pb.ReopenRequest) -> str | None:
+    outcome = job.rounds.outcome
+    canceled = outcome == pb.CANCELED and not request.only_failed
+    if outcome == pb.FAILED or canceled or (outcome == pb.SUCCEEDED and request.succeeded):
+        state_machine.reopen(job, same_run=request.same_run)
+    elif job.rounds.phase != CLOSED and not request.only_failed:
+        return f"job {job.name} is not closed"
+    return None
 
-    def _remove(self, request: RemoveRequest) -> None:
-        job = self.removable(request.job)
-        self._machine.moved[job.name] = job
-        self.delete(job.name)
 
-    def _exclude(self, request: ExcludeRequest) -> Job:
-        job = self.job(request.job)
-        if job.phase != CLOSED:
-            nodes = admission.nodes_named(job, request.node)
-            if not nodes:
-                self._warn(job, f"job {job.name} has no node or machine named {request.node}: it is excluded if it joins later")
-            self._machine.exclude(job, request.node, nodes, request.reason, request.cool_down_ms)
-        return job
+def _exclude(job: Job, request: pb.ExcludeRequest) -> str | None:
+    if job.rounds.phase == CLOSED:
+        return None
+    nodes = job.nodes.named(request.node)
+    state_machine.exclude(job, request.node, nodes, request.reason, request.cool_down_ms)
+    return None if nodes else f"job {job.name} has no node or machine named {request.node}: it is excluded if it joins later"
 
-    def _readmit(self, request: ReadmitRequest) -> Job:
-        job = self.job(request.job)
-        if request.node in job.excluded:
-            self._machine.exclusions.readmit(job, request.node)
-        else:
-            self._warn(job, f"{request.node} is not excluded from job {job.name}")
-        return job
 
-    def _preempt(self, request: PreemptRequest) -> Job:
-        job = self.job(request.job)
-        if not job.token or request.token not in {0, job.token}:
-            raise RoundOverError
-        named = admission.nodes_named(job, request.node) if request.node and not job.legacy else []
-        nodes = [node for node in named if node not in job.ready]
-        if request.node and not nodes:
-            self._warn(
-                job, f"the world of job {job.name} has no node or machine named {request.node}: all nodes save and go on"
-            )
-        self._machine.preempt(job, request, nodes)
-        return job
+def _readmit(job: Job, request: pb.ReadmitRequest) -> str | None:
+    if request.node not in job.exclusions.excluded:
+        return f"{request.node} is not excluded from job {job.name}"
+    job.exclusions.readmit(request.node)
+    return None
 
-    def _acknowledge(self, request: AcknowledgePreemptionRequest) -> Job:
-        job = self.job(request.job)
-        noticed = job.preemption is not None or request.leaving or request.returning
-        if not job.token or job.token != request.token or not job.works(request.node) or not noticed:
-            raise RoundOverError
-        self._machine.acknowledge(job, request)
-        return job
 
-    def _barrier(self, request: BarrierRequest) -> Job:
-        job = self._in_world(request.job, request.node, request.token)
-        self._machine.barriers.arrive(job, request)
-        return job
+def _preempt(job: Job, request: pb.PreemptRequest) -> str | None:
+    _check_world(job, request.token or job.rounds.token)
+    named = job.nodes.named(request.node) if request.node and not job.config.legacy else []
+    nodes = [node for node in named if node not in job.nodes.ready]
+    job.stop.preempt(request, nodes)
+    if request.node and not nodes:
+        return f"the world of job {job.name} has no node or machine named {request.node}: all nodes save and go on"
+    return None
 
-    def _cancel_barrier(self, request: CancelBarrierRequest) -> Job:
-        job = self.job(request.job)
-        if not job.token or job.token != request.token:
-            raise RoundOverError
-        self._machine.barriers.fail(job, request.name, BarrierResponse.CANCELED, request.reason)
-        return job
 
-    def _announce(self, request: AnnounceRequest) -> Job:
-        job = self.job(request.job)
-        if request.HasField("earlier"):
-            self._machine.checkpoints.adopt(job, request)
-            return job
-        known = job.checkpoints.get(request.step)
-        if job.planned_stop and known is not None and known.token == request.token:
-            return job  # a periodic checkpoint of the last step may end a stop before the loop announces that step again
-        job = self._in_world(request.job, request.node, request.token)
-        if self._machine.checkpoints.announce(job, request):
-            self._machine.progress(job, request.step)
-            self._machine.consider_stop(job)
-        return job
+def _acknowledge(job: Job, request: pb.AcknowledgePreemptionRequest) -> None:
+    _check_world(job, request.token)
+    if not job.works(request.node) or (job.stop.preemption is None and not request.leaving and not request.returning):
+        raise RoundOverError
+    job.stop.acknowledge(request)
 
-    def _hand_over(self, request: HandOverRequest) -> Job:
-        job = self.job(request.job)
-        self._machine.handovers.apply(job, request)
-        if job.phase == GATHERING:
-            self._machine.consider(job)
-        return job
 
-    def _discard(self, request: DiscardRequest) -> Job:
-        job = self.job(request.job)
-        if not self._machine.checkpoints.discard(job, request.step):
-            self._warn(job, f"job {job.name} has no checkpoint of step {request.step}")
-        return job
+def _barrier(job: Job, request: pb.BarrierRequest) -> None:
+    _check_world(job, request.token, request.node)
+    job.barriers.arrive(request)
 
-    def _in_world(self, name: str, node: str, token: int) -> Job:
-        """Returns the job if its running world has this token and node. Raises JobNotFoundError, RoundOverError."""
-        job = self.job(name)
-        if not token or job.token != token or job.world is None or node not in job.world.ranks:
-            raise RoundOverError
-        return job
 
-    def removable(self, name: str) -> Job:
-        """Returns a job that is closed or has no nodes. Raises JobNotFoundError, JobInUseError."""
-        job = self.job(name)
-        if job.phase != CLOSED and job.members:
-            raise JobInUseError
-        return job
+def _cancel_barrier(job: Job, request: pb.CancelBarrierRequest) -> None:
+    _check_world(job, request.token)
+    job.barriers.fail(request.name, pb.BarrierResponse.CANCELED, request.reason)
 
-    def job(self, name: str) -> Job:
-        """Raises JobNotFoundError."""
-        job = self._jobs.get(name)
-        if job is None:
-            raise JobNotFoundError
-        return job
+
+def _announce(job: Job, request: pb.AnnounceRequest) -> None:
+    if request.HasField("earlier"):
+        job.checkpoints.adopt(request)
+        return
+    known = job.checkpoints.complete.get(request.step)
+    if job.stop.last_was_planned and known is not None and known.token == request.token:
+        return  # a periodic checkpoint of the last step may end a stop before the loop announces that step again
+    _check_world(job, request.token, request.node)
+    if job.checkpoints.announce(request):
+        state_machine.progress(job, request.step)
+        state_machine.consider_stop(job)
+
+
+def _hand_over(job: Job, request: pb.HandOverRequest) -> None:
+    job.handovers.apply(request)
+    state_machine.consider(job)
+
+
+def _discard(job: Job, request: pb.DiscardRequest) -> str | None:
+    return None if job.checkpoints.discard(request.step) else f"job {job.name} has no checkpoint of step {request.step}"
+
+
+def _check_world(job: Job, token: int, node: str = "") -> None:
+    """Raises RoundOverError unless the running world has this token and node."""
+    if not token or job.rounds.token != token or (node and node not in job.rounds.last.ranks):
+        raise RoundOverError
+
+
+HANDLERS: dict[str, Callable[[Job, Any], str | None]] = {
+    "leave": _leave, "report": _report, "close": _close, "reopen": _reopen, "exclude": _exclude, "readmit": _readmit,
+    "preempt": _preempt, "acknowledge_preemption": _acknowledge, "barrier": _barrier, "cancel_barrier": _cancel_barrier,
+    "announce": _announce, "discard": _discard, "hand_over": _hand_over,
+}  # fmt: skip
+"""By kind of JobChange, except those that begin or remove a job. Each takes a validated request, and may return a warning."""
+
+
+def drop_disconnected(job: Job, timer: Timer) -> None:
+    """Drops a node before its lease ends, unless its world has ended meanwhile."""
+    if job.rounds.token == timer.number and job.is_suspect(timer.subject):
+        state_machine.drop(job, timer.subject, "died", failed=True)
+
+
+def record_hang(job: Job, found: pb.JobHang) -> None:
+    """Applies a hang or its end, unless that world has ended meanwhile."""
+    if job.rounds.token and job.rounds.token == found.token:
+        if found.hang.workers and job.config.settings.restart_hung:
+            job.handovers.blame(found.suspects)
+        state_machine.hang(job, found.hang, found.stacks)
+
+
+def expire(job: Job, timer: Timer) -> None:
+    """Applies a timer that is running."""
+    if timer.kind == pb.JobTimer.LAST_CALL:
+        state_machine.form(job)
+    elif timer.kind == pb.JobTimer.COOL_DOWN:
+        job.exclusions.expire(timer.subject)
+    elif timer.kind == pb.JobTimer.SWEEP:
+        job.checkpoints.sweep(timer.subject)
+    elif timer.kind == pb.JobTimer.GROW:
+        job.stop.allow_growth()
+        job.publish()
+    elif timer.kind == pb.JobTimer.RETRY_SIZE:
+        job.trials.retry(int(timer.subject))
+        job.publish()
+    elif timer.kind == pb.JobTimer.STOP:
+        late = f"not all nodes had stopped within {job.stop.timeout_ms / 1000:g} s"
+        state_machine.open_round(job, f"{job.stop.reason()}; {late}", None)
+    elif timer.kind == pb.JobTimer.HANDOVER:
+        job.handovers.expire()
+        state_machine.consider(job)
+    elif timer.kind == pb.JobTimer.BARRIER:
+        seconds = job.barriers.by_name[timer.subject].timeout_ms / 1000
+        job.barriers.fail(timer.subject, pb.BarrierResponse.TIMED_OUT, f"not all were there within {seconds:g} s")
+    else:
+        seconds = job.config.settings.gather_timeout_ms / 1000
+        there, needed = len(job.nodes.ready), job.config.min_nodes
+        state_machine.close(job, pb.Outcome.FAILED, f"{there} of at least {needed} nodes were there within {seconds:g} s")

@@ -35,6 +35,9 @@ class CommonShard:
     def row(self) -> dict[str, Any]:
         return {"location": self.location, "data": self.data, "workers": self.workers}
 
+    def restore(self, groups: dict[int, int]) -> None:
+        self.groups = groups
+
     def matches(self, request: AnnounceRequest) -> bool:
         return (self.location, self.data, self.workers) == (request.location, request.data, request.workers)
 

@@ -4,132 +4,226 @@ Each return of a node restarts the workers of all others. So a node that keeps f
 cool-downs. Its timer runs for one cool-down at a time, so that a job which lacks nodes waits no longer than that.
 """
 
-from raftkv.pb.rendezvous import JobTimer
-from raftkv.server.state.jobs import failures
-from raftkv.server.state.jobs.job import Exclusion, Job, encode
-from raftkv.server.state.jobs.keys import excluded_key, head_key
-from raftkv.server.state.jobs.timers import Timer, Timers
-from raftkv.server.state.jobs.writer import JobWriter
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass
 
+from raftkv.pb.rendezvous import JobTimer, JoinRequest
+from raftkv.server.state.jobs.keys import excluded_key
+from raftkv.server.state.jobs.nodes import names_of
+from raftkv.server.state.jobs.part import Json, Stored, encode
+from raftkv.server.state.jobs.rounds import RoundPart, Rounds
+
+MAX_FAILURES = 256
+"""Nodes whose failures are counted, for each job."""
+NEWCOMER_COOL_DOWN_MS = 60_000
+"""For how long a newcomer that has failed is excluded, if the settings have no cool-down."""
 COOL_DOWNS = (1, 4, 16, 64)
 EARLY_RETURN_MS = 5000
 """Long enough for the last agent to see its exclusion, because it may have to exit."""
 
 
-class Exclusions:
-    """Changes the exclusions of jobs."""
+@dataclass(slots=True)
+class Exclusion:
+    """The exclusion of a node from a job."""
 
-    def __init__(self, writer: JobWriter, timers: Timers, affected: dict[tuple[str, str], None]) -> None:
-        """`affected` collects the nodes whose status has changed."""
-        self._writer = writer
-        self._timers = timers
-        self._affected = affected
+    reason: str
+    cool_down_ms: int
+    number: int
+    """The revision at which it began; identifies its timer."""
+    failing: str = ""
+    """The lasting name of the node whose failures have caused it; empty: it has another cause, or no cool-down of the job."""
+    repeats: int = 0
+    """Further cool-downs that follow this one, unless the job lacks nodes."""
+    early: bool = False
+    """Whether it ends before its cool-down."""
 
-    def count_failure(self, job: Job, node: str) -> None:
-        """Counts a failure of a node, and excludes it or its machine at max_node_failures."""
-        if name := self.count(job, node):
-            self.add(job, name, failures.exclusion_reason(job), job.settings.cool_down_ms, failing=name)
+    def row(self) -> Json:
+        row = {"reason": self.reason, "cool_down_ms": self.cool_down_ms, "number": self.number}
+        if self.failing:
+            row |= {"failing": self.failing, "repeats": self.repeats, "early": self.early}
+        return row
 
-    def count(self, job: Job, node: str) -> str:
-        """As `failures.count_node`. But when the last of several nodes fails too, the cause is not in the nodes: all counts and
-        the exclusions for them end.
+    @property
+    def duration_ms(self) -> int:
+        return min(EARLY_RETURN_MS, self.cool_down_ms) if self.early else self.cool_down_ms
+
+
+class Exclusions(RoundPart):
+    """The failures and exclusions of a job's nodes. A closed job has no exclusions."""
+
+    def __init__(self, rounds: Rounds, stored: Stored) -> None:
+        super().__init__(rounds)
+        self.excluded = {node: Exclusion(**row) for node, row in stored.rows("excluded")}
+        self.failures: dict[str, int] = stored.head.get("failures", {})
+        """By node, the oldest first. Each is below max_node_failures."""
+        self.backoff: dict[str, int] = stored.head.get("backoff", {})
+        """By node: its exclusions for failures since it last worked."""
+        self.returned_early: bool = stored.head.get("returned_early", False)
+        """Whether exclusions have ended early since the job last progressed."""
+
+    @property
+    def failing_reason(self) -> str:
+        """Of a node that has reached max_node_failures."""
+        return f"failed {self._config.settings.max_node_failures} times"
+
+    def rejects(self, request: JoinRequest) -> bool:
+        """Whether a node may not join. The exclusion of its machine spares a node that takes part: it is not the one that failed."""
+        if self._config.legacy or not self.excluded or request.node in self._nodes.members:
+            return request.node in self.excluded
+        return any(name in self.excluded for name in names_of(request))
+
+    def is_cooling_down(self, names: Iterable[str]) -> bool:
+        """For the names of an excluded node: whether it may return after the job's cool-down."""
+        lengths = {self.excluded[name].cool_down_ms for name in names if name in self.excluded}
+        cool_down_ms = self._config.settings.cool_down_ms
+        return self._config.rules >= 5 and cool_down_ms > 0 and lengths == {cool_down_ms}
+
+    def advice(self) -> str:
+        """For a job that the failure of a node is about to end: how it could have gone on. Empty if it could not."""
+        config = self._config
+        if config.rules < 2 or config.settings.max_node_failures or len(self._nodes.members) <= config.min_nodes:
+            return ""
+        return (
+            f"job {self.name} has more nodes than it needs. If one of them keeps failing, set max_node_failures to at most the"
+            " number of restarts: that excludes the node, and the others go on"
+        )
+
+    # --- failures --------------------------------------------------------------------------------------------------
+
+    def count(self, node: str) -> str:
+        """Counts a failure of a node. If that makes max_node_failures, returns the name to exclude, and counts from 0 again."""
+        limit, name = self._config.settings.max_node_failures, self._nodes.lasting_name(node)
+        if not limit or self._acquit_all(node):
+            return ""
+        failures = self.failures.pop(name, 0) + 1
+        if failures >= limit:
+            return name
+        _remember(self.failures, name, failures)
+        return ""
+
+    def _acquit_all(self, node: str) -> bool:
+        """When the last of several nodes fails too, the cause is not in the nodes: all counts and the exclusions for them end.
 
         One round cannot show that, because a single broken node also makes the collectives of all others fail.
         """
-        if job.rules < 5 or not job.settings.max_node_failures or node not in job.members:
-            return failures.count_node(job, node)
-        excluded = sorted(name for name, each in job.excluded.items() if each.reason == failures.exclusion_reason(job))
-        names = {member.lasting_name for member in job.members.values()}.union(excluded)
-        if len(names) == 1 or names - {job.members[node].lasting_name, *job.failures, *excluded}:
-            return failures.count_node(job, node)
-        job.failures = {}
-        job.backoff = {}
+        members = self._nodes.members
+        if self._config.rules < 5 or node not in members:
+            return False
+        excluded = sorted(name for name, each in self.excluded.items() if each.reason == self.failing_reason)
+        names = {member.lasting_name for member in members.values()}.union(excluded)
+        if len(names) == 1 or names - {members[node].lasting_name, *self.failures, *excluded}:
+            return False
+        self.failures, self.backoff = {}, {}
         for name in excluded:
-            self.readmit(job, name)
-        return ""
+            self.readmit(name)
+        return True
 
-    def add(self, job: Job, node: str, reason: str, cool_down_ms: int, *, failing: str = "") -> None:
+    def count_and_exclude(self, node: str) -> None:
+        """Counts a failure of a node that is leaving, and excludes it or its machine at max_node_failures."""
+        if name := self.count(node):
+            self.add(name, self.failing_reason, self._config.settings.cool_down_ms, failing=name)
+
+    def dismiss(self, node: str, reason: str) -> None:
+        """Excludes a newcomer that has failed. That counts for its machine."""
+        self.count_and_exclude(node)
+        if node not in self.excluded:
+            cool_down_ms = self._config.settings.cool_down_ms or NEWCOMER_COOL_DOWN_MS
+            self.add(node, reason, cool_down_ms, failing=self._nodes.lasting_name(node))
+
+    def record_progress(self, works: Callable[[str], bool]) -> None:
+        """The running world works, so the returns of its nodes have succeeded."""
+        self.returned_early = False
+        if self.backoff:
+            for node in filter(works, self._nodes.members):
+                self.backoff.pop(self._nodes.lasting_name(node), None)
+
+    def reload(self, head: Json) -> None:
+        """Under the legacy rules the counts may differ from their row, and so from a replica that has restarted."""
+        self.failures = head["failures"]
+
+    # --- exclusions ------------------------------------------------------------------------------------------------
+
+    def add(self, node: str, reason: str, cool_down_ms: int, *, failing: str = "") -> None:
         """Excludes a node or a machine, in place of an earlier exclusion. `cool_down_ms` 0: until it is readmitted.
 
         `failing`: the lasting name of the node whose failures are the reason.
         """
-        if node in job.excluded:
-            self.readmit(job, node)
-        number = self._writer.revision
-        exclusion = Exclusion({"reason": reason, "cool_down_ms": cool_down_ms, "number": number})
-        if failing and job.rules >= 6 and job.settings.cool_down_ms:
+        if node in self.excluded:
+            self.readmit(node)
+        exclusion = Exclusion(reason, cool_down_ms, self._writer.revision)
+        if failing and self._config.rules >= 6 and self._config.settings.cool_down_ms:
             exclusion.failing = failing
-            exclusion.repeats = self._back_off(job, failing) - 1
-        job.excluded[node] = exclusion
-        self._start(job, node)
-        self._affected[job.name, node] = None
+            exclusion.repeats = self._back_off(failing) - 1
+        self.excluded[node] = exclusion
+        self._start(node)
+        self.notify(node)
 
-    def _back_off(self, job: Job, name: str) -> int:
+    def _back_off(self, name: str) -> int:
         """Counts an exclusion for failures, and returns its length in cool-downs."""
-        if name in job.excluded:  # a node and its machine, for the same failure
-            return job.excluded[name].repeats + 1
-        earlier = min(job.backoff.pop(name, 0), len(COOL_DOWNS) - 1)
-        job.backoff[name] = earlier + 1
-        if len(job.backoff) > failures.MAX_FAILURES:
-            del job.backoff[next(iter(job.backoff))]
-        self._writer.put(head_key(job.name), encode(job.row()))
+        if name in self.excluded:  # a node and its machine, for the same failure
+            return self.excluded[name].repeats + 1
+        earlier = min(self.backoff.pop(name, 0), len(COOL_DOWNS) - 1)
+        _remember(self.backoff, name, earlier + 1)
+        self._put_head()
         return COOL_DOWNS[earlier]
 
-    def _start(self, job: Job, node: str) -> None:
+    def _start(self, node: str) -> None:
         """Writes an exclusion, and starts its timer anew."""
-        exclusion = job.excluded[node]
-        self._timers.disarm(_cool_down(job, node))
+        exclusion = self.excluded[node]
+        self._disarm(JobTimer.COOL_DOWN, exclusion.number, node)
         exclusion.number = self._writer.revision
-        self._writer.put(excluded_key(job.name, node), encode(exclusion.row()))
+        self._writer.put(excluded_key(self.name, node), encode(exclusion.row()))
         if exclusion.cool_down_ms:
-            self._timers.arm(_cool_down(job, node), _duration_ms(exclusion))
+            self._arm(JobTimer.COOL_DOWN, exclusion.number, exclusion.duration_ms, node)
 
-    def expire(self, job: Job, node: str) -> None:
+    def expire(self, node: str) -> None:
         """A cool-down has passed."""
-        exclusion = job.excluded[node]
-        if exclusion.repeats and not job.lacks_nodes:
+        exclusion = self.excluded[node]
+        if exclusion.repeats and not self._nodes.too_few:
             exclusion.repeats -= 1
-            self._start(job, node)
+            self._start(node)
         else:
-            self.readmit(job, node)
+            self.readmit(node)
 
-    def return_early(self, job: Job) -> None:
+    def return_early(self) -> None:
         """If failures have excluded so many nodes that the job stands still, their cause was probably common to all."""
-        if job.returned_early or not job.lacks_nodes:
+        if self.returned_early or not self._nodes.too_few:
             return
-        failing = {name: each for name, each in job.excluded.items() if each.failing}
+        failing = {name: each for name, each in self.excluded.items() if each.failing}
         if len({each.failing for each in failing.values()}) < 2:
             return
         for name, exclusion in sorted(failing.items()):
             exclusion.early = True
             exclusion.repeats = 0
-            job.backoff.pop(exclusion.failing, None)
-            self._start(job, name)
-        job.returned_early = True
-        self._writer.put(head_key(job.name), encode(job.row()))
+            self.backoff.pop(exclusion.failing, None)
+            self._start(name)
+        self.returned_early = True
+        self._put_head()
 
-    def readmit(self, job: Job, node: str) -> None:
+    def readmit(self, node: str) -> None:
         """Ends the exclusion of a node."""
-        self._timers.disarm(_cool_down(job, node))
-        del job.excluded[node]
-        self._writer.delete(excluded_key(job.name, node))
-        self._affected[job.name, node] = None
+        self._disarm(JobTimer.COOL_DOWN, self.excluded.pop(node).number, node)
+        self._writer.delete(excluded_key(self.name, node))
+        self.notify(node)
 
-    def disarm(self, job: Job) -> None:
-        """Stops the cool-downs of a job that is being removed."""
-        for node in job.excluded:
-            self._timers.disarm(_cool_down(job, node))
+    def close(self) -> None:
+        for node in sorted(self.excluded):
+            self.readmit(node)
 
-    def resume(self, job: Job) -> None:
+    def resume(self) -> None:
         """Starts the cool-downs of a job that was read from the storage."""
-        for node, exclusion in job.excluded.items():
+        for node, exclusion in self.excluded.items():
             if exclusion.cool_down_ms:
-                self._timers.arm(_cool_down(job, node), _duration_ms(exclusion))
+                self._arm(JobTimer.COOL_DOWN, exclusion.number, exclusion.duration_ms, node)
+
+    def disarm(self) -> None:
+        """Stops the cool-downs of a job that is being removed."""
+        for node, exclusion in self.excluded.items():
+            self._disarm(JobTimer.COOL_DOWN, exclusion.number, node)
 
 
-def _cool_down(job: Job, node: str) -> Timer:
-    return Timer(job.name, JobTimer.COOL_DOWN, node, job.excluded[node].number)
-
-
-def _duration_ms(exclusion: Exclusion) -> int:
-    return min(EARLY_RETURN_MS, exclusion.cool_down_ms) if exclusion.early else exclusion.cool_down_ms
+def _remember(counts: dict[str, int], name: str, count: int) -> None:
+    """Adds a count at the end, and drops the oldest one above MAX_FAILURES."""
+    counts[name] = count
+    if len(counts) > MAX_FAILURES:
+        del counts[next(iter(counts))]

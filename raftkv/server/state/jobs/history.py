@@ -4,19 +4,20 @@ import json
 from collections.abc import Iterator, Sequence
 
 from raftkv.pb.rendezvous import RoundEnd, Stack
-from raftkv.server.state.jobs.job import Job, encode
 from raftkv.server.state.jobs.keys import history_prefix
-from raftkv.server.state.jobs.writer import JobWriter
+from raftkv.server.state.jobs.part import encode
+from raftkv.server.state.jobs.rounds import Rounds
 
 MAX_WORLDS = 16
 """Worlds that a job keeps, of its latest rounds."""
 
 
-def record(writer: JobWriter, job: Job, reason: str, stacks: Sequence[Stack] = ()) -> None:
+def record(rounds: Rounds, reason: str, stacks: Sequence[Stack] = ()) -> None:
     """Sets the reason of the last world. Earlier stacks stay unless there are new ones."""
-    if job.legacy or job.world is None:
+    if rounds.config.legacy or rounds.world is None:
         return
-    number, prefix = job.world.round, history_prefix(job.name)
+    writer = rounds.effects.writer
+    number, prefix = rounds.world.round, history_prefix(rounds.name)
     key = f"{prefix}{number:08d}"
     before = writer.read(key)
     row = {"round": number} if before is None else json.loads(before)
@@ -32,16 +33,17 @@ def record(writer: JobWriter, job: Job, reason: str, stacks: Sequence[Stack] = (
         writer.delete(f"{prefix}{number - MAX_WORLDS:08d}")
 
 
-def record_handover(writer: JobWriter, job: Job, outcome: str) -> None:
+def record_handover(rounds: Rounds, outcome: str) -> None:
     """Adds to what became of the survivors' state, after `record`."""
-    assert job.world is not None, "a handover follows a world"
-    key = f"{history_prefix(job.name)}{job.world.round:08d}"
+    assert rounds.world is not None, "a handover follows a world"
+    key = f"{history_prefix(rounds.name)}{rounds.world.round:08d}"
+    writer = rounds.effects.writer
     row = json.loads(writer.read(key) or "")
     row["handover"] = f"{row['handover']}; {outcome}" if "handover" in row else outcome
     writer.put(key, encode(row))
 
 
-def read(writer: JobWriter, job: Job) -> Iterator[RoundEnd]:
+def read(rounds: Rounds) -> Iterator[RoundEnd]:
     """Yields what was recorded, the oldest first."""
-    for _, row in writer.rows(history_prefix(job.name)):
+    for _, row in rounds.effects.writer.rows(history_prefix(rounds.name)):
         yield RoundEnd(**json.loads(row))

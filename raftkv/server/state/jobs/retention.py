@@ -28,13 +28,15 @@ class JobGroups:
 
     def update(self, job: Job) -> None:
         """Call it when the phase, the rules, the goodput or the checkpoints of a job may have changed."""
-        is_closed, spans = job.phase == CLOSED, job.goodput.spans
+        is_closed, spans = job.rounds.phase == CLOSED, job.progress.goodput.spans
         # A job may have run between two checks of the leader.
-        needs_end = job.rules >= 6 and (job.attempts or job.outcome == FAILED) and not job.closed_at_ms
+        needs_end = (
+            job.config.rules >= 6 and (job.runs.attempts or job.rounds.outcome == FAILED) and not job.progress.closed_at_ms
+        )
         for group, belongs in (
-            (self.running, job.token),
+            (self.running, job.rounds.token),
             (self.unfinished, not is_closed or needs_end or (spans and spans[-1].activity != Goodput.ENDED)),
-            (self._expendable, is_closed and (job.legacy or not job.checkpoints)),
+            (self._expendable, is_closed and (job.config.legacy or not job.checkpoints.complete)),
         ):
             if belongs:
                 group[job.name] = job
@@ -54,12 +56,12 @@ class JobGroups:
     def may_drop(self, name: str, closed_at: int) -> bool:
         """Whether a result of `oldest_surplus` still holds. Unlike that one, the answer is the same on all replicas."""
         job = self._expendable.get(name)
-        return job is not None and job.closed_at == closed_at and len(self._expendable) > MAX_CLOSED_JOBS
+        return job is not None and job.rounds.closed_at == closed_at and len(self._expendable) > MAX_CLOSED_JOBS
 
     def surplus(self) -> list[Job]:
         """The closed jobs that are too many, before version 4 of the rules."""
         jobs = list(self._expendable.values())
-        if jobs and not jobs[0].legacy:
+        if jobs and not jobs[0].config.legacy:
             jobs.sort(key=_age)  # jobs that one entry has closed are in another order after a restart
         return jobs[:-MAX_CLOSED_JOBS]
 
@@ -68,12 +70,12 @@ def least_needed(jobs: Iterable[Job]) -> SlicedWork[Job | None]:
     """The job that makes room for a new one; None: all are needed."""
     least: Job | None = None
     for number, job in enumerate(jobs, start=1):
-        if not job.members and (job.phase == CLOSED or not job.checkpoints):
-            least = min(least or job, job, key=lambda each: (bool(each.checkpoints), _age(each)))
+        if not job.nodes.members and (job.rounds.phase == CLOSED or not job.checkpoints.complete):
+            least = min(least or job, job, key=lambda each: (bool(each.checkpoints.complete), _age(each)))
         if number % SLICE_ROWS == 0:
             yield
     return least
 
 
 def _age(job: Job) -> tuple[int, str]:
-    return job.closed_at or job.last_token, job.name
+    return job.rounds.closed_at or job.rounds.last_token, job.name

@@ -16,7 +16,7 @@ All members must apply an entry alike, also during an upgrade. So a cluster foll
 members know it, and has written that to the log (JobRules). Until then
 
 - the fields that the current version does not have are cleared from requests and hangs, which turns off most of what is newer,
-- `Job.rules` turns off the rest, and keeps rows, keys and responses as they were, byte for byte.
+- `Config.rules` turns off the rest, and keeps rows, keys and responses as they were, byte for byte.
 
 tests/server/state/jobs/test_legacy_rules.py compares the results with those of the releases.
 """

@@ -15,48 +15,32 @@ that never had a rank, if its command differs only where those of the others dif
 """
 
 from collections.abc import Iterable, Sequence
-from hashlib import blake2b
-from typing import Any, NamedTuple
 
-PROGRAM = 1
-FIRST_ARGUMENT = 2
-"""Positions in a command, which begins with the scheduler's job."""
+from raftkv.errors import InvalidArgumentError
+from raftkv.pb.rendezvous import FAILED, SUCCEEDED, JoinRequest
+from raftkv.server.state.jobs.checkpoints import Checkpoints
+from raftkv.server.state.jobs.keys import run_key
+from raftkv.server.state.jobs.nodes import FIRST_ARGUMENT, PROGRAM, JobNode, Launcher, launcher_of
+from raftkv.server.state.jobs.part import Json, Stored, encode
+from raftkv.server.state.jobs.rounds import RoundPart, Rounds
+
 ANY = "*"
 MAX_REMEMBERED = 1 << 17
 """Names and commands of a run. It is above the size of the largest world."""
-
-
-class Launcher(NamedTuple):
-    """What a node has joined with."""
-
-    name: str
-    """JobNode.lasting_name."""
-    command: str
-    workers: int
-
-    @property
-    def digest(self) -> str:
-        return blake2b(f"{self.workers} {self.command}".encode(), digest_size=8).hexdigest()
-
-    @property
-    def scheduler_job(self) -> str:
-        return self.command.partition(" ")[0]
-
-    @property
-    def program(self) -> str:
-        return "".join(self.command.split(maxsplit=FIRST_ARGUMENT)[PROGRAM:FIRST_ARGUMENT])
+MAX_SCHEDULER_JOBS = 16
+"""Those whose attempts a job remembers."""
 
 
 class Run:
     """The launchers that have had a rank. Immutable."""
 
-    def __init__(self, row: dict[str, Any]) -> None:
+    def __init__(self, row: Json) -> None:
         self.pattern: list[str] = row.get("pattern", [])
         self.names = _latest(row.get("names", ()))
         self.digests = _latest(row.get("digests", ()))
         self.programs = _latest(row.get("programs", ()))
 
-    def row(self) -> dict[str, Any]:
+    def row(self) -> Json:
         return {"pattern": self.pattern, "names": [*self.names], "digests": [*self.digests], "programs": [*self.programs]}
 
     def includes(self, launcher: Launcher) -> bool:
@@ -85,6 +69,114 @@ class Run:
                 "programs": [*self.programs, *(each.program for each in distinct)],
             }
         )
+
+
+class Runs(RoundPart):
+    """The run of a job, and the attempts of the scheduler's jobs in it."""
+
+    def __init__(self, rounds: Rounds, checkpoints: Checkpoints, stored: Stored) -> None:
+        super().__init__(rounds)
+        self._checkpoints = checkpoints
+        self.run = next((Run(row) for _, row in stored.rows("run")), None)
+        """None: no node with a command has had a rank since the job began or was reopened."""
+        self.attempts: dict[str, list[int]] = stored.head.get("attempts", {})
+        """By job of the scheduler: the requeues and the step of the latest attempt that has joined."""
+
+    def _is_of_other_run(self, request: JoinRequest) -> bool:
+        if not request.command:
+            return False
+        if self.run is None:  # earlier versions record one program, and a warning if there are several
+            return self._config.program not in {"", request.program} and not self._config.warning
+        return not self.run.includes(launcher_of(request))
+
+    def replaces_job(self, request: JoinRequest) -> bool:
+        """Whether this is the first join of another run, and the job has ended without anything to continue."""
+        has_ended = self._rounds.outcome == SUCCEEDED or (self._rounds.outcome == FAILED and not request.reopen)
+        has_joined = request.keep_paused or request.after_token
+        return has_ended and not has_joined and not self._checkpoints.complete and self._is_of_other_run(request)
+
+    def is_later_attempt(self, request: JoinRequest) -> bool:
+        """Whether the scheduler has started the command of a job again after its end. In doubt, the node is a late one of the last attempt."""
+        if self._rounds.outcome not in {SUCCEEDED, FAILED} or not request.HasField("attempt"):
+            return False
+        last = self.attempts.get(launcher_of(request).scheduler_job)
+        if last is None or request.keep_paused or request.after_token or self._is_of_other_run(request):
+            return False
+        requeues, step = last
+        attempt, settings = request.attempt, self._config.settings
+        if len(self.attempts) > 1 and attempt.nodes < settings.max_nodes:
+            return (
+                False  # several jobs of the scheduler may have trained together, and the others have finished without this one
+            )
+        if attempt.requeues > requeues:
+            return True
+        spans_world = attempt.nodes >= max(len(self._rounds.last.ranks), settings.min_nodes)
+        return attempt.requeues == requeues and attempt.step > step and attempt.began_after_end and spans_world
+
+    def has_foreign_checkpoints(self, launcher: Launcher) -> bool:
+        """Whether the job has checkpoints, and the launcher's script has had no part in them."""
+        if self.run is None or not self._checkpoints.complete or not launcher.command:
+            return False
+        return launcher.program not in self.run.programs
+
+    def check_success(self, request: JoinRequest) -> None:
+        """Raises InvalidArgumentError if a node would take the success of another run for its own."""
+        if self._rounds.outcome == SUCCEEDED and self._is_of_other_run(request):
+            raise InvalidArgumentError(
+                f"raftkv: job {self.name} has succeeded with another command or in another job of the scheduler, so this command "
+                "has not run. Give this run an id of its own. To go on from that job's checkpoints, run `raftkv job reopen "
+                f"--succeeded {self.name}`; to forget the job, `raftkv job remove {self.name}`"
+            )
+
+    def check_takeover(self, request: JoinRequest) -> None:
+        """Raises InvalidArgumentError if a node would resume the checkpoints of another script without `reopen`."""
+        if self.has_foreign_checkpoints(launcher_of(request)) and not request.reopen:
+            raise InvalidArgumentError(
+                f"raftkv: job {self.name} has the checkpoints of {self._config.program}, but this node runs {request.program}. "
+                "Give this run an id of its own, or set reopen=true to go on from those checkpoints"
+            )
+
+    def record_attempt(self, request: JoinRequest) -> None:
+        if not request.HasField("attempt"):
+            return
+        scheduler_job = launcher_of(request).scheduler_job
+        attempt = [request.attempt.requeues, request.attempt.step]
+        if attempt > self.attempts.get(scheduler_job, []):
+            self.attempts[scheduler_job] = attempt
+            if len(self.attempts) > MAX_SCHEDULER_JOBS:
+                del self.attempts[next(iter(self.attempts))]
+            self._put_head()
+
+    def begin_world(self, members: Sequence[JobNode]) -> None:
+        """Adds the nodes of a new world to the run. A world without any node of that run begins another one."""
+        run = self.run
+        if run is not None and not any(member.survivor or run.includes(member.launcher) for member in members):
+            run = None
+        launchers = [member.launcher for member in members if member.command and (run is None or not member.survivor)]
+        if launchers and not self._config.warning:
+            self._config.warn(self._warning([each.launcher for each in members if each.command]))
+        self.set((run or Run({})).with_launchers(launchers) if launchers else run)
+
+    def _warning(self, launchers: Sequence[Launcher]) -> str:
+        """For the launchers of a new world, if they may belong to several runs, or to another one than the checkpoints."""
+        if len({each.scheduler_job for each in launchers}) > 1:
+            return (
+                f"job {self.name} has nodes of several jobs of the scheduler. If they are different runs, give each an id of its "
+                "own. If they are one run, give them the same scheduler_job"
+            )
+        if self._checkpoints.complete and self.run is not None and not any(map(self.run.has_command, launchers)):
+            return f"job {self.name} goes on from its checkpoints with another command. A new training needs an id of its own"
+        return ""
+
+    def set(self, run: Run | None) -> None:
+        """None: the next world begins a run, whatever its script."""
+        if run is self.run:
+            return
+        self.run = run
+        if run is None:
+            self._writer.delete_row(run_key(self.name))
+        else:
+            self._writer.put_row(run_key(self.name), encode(run.row()))
 
 
 def _matches(words: Sequence[str], pattern: Sequence[str]) -> bool:

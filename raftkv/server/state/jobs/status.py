@@ -5,28 +5,10 @@ from heapq import nsmallest
 from itertools import islice
 
 from raftkv.job_account import CONNECTION_ERROR
-from raftkv.pb.rendezvous import (
-    CLOSED,
-    DONE,
-    EXCLUDED,
-    GATHERING,
-    MEMBER,
-    NO_ROLE,
-    READY,
-    SPARE,
-    SURVIVOR,
-    WAITING,
-    HandoverStatus,
-    HistoryResponse,
-    Preemption,
-    Role,
-    Standing,
-    Survivor,
-)
-from raftkv.server.state.jobs import links, trials
-from raftkv.server.state.jobs.admission import is_cooling_down
+from raftkv.pb import rendezvous as pb
+from raftkv.pb.rendezvous import CLOSED, GATHERING, Standing
+from raftkv.server.state.jobs.handovers import Handover
 from raftkv.server.state.jobs.job import Job
-from raftkv.server.state.jobs.offers import Handover
 
 MAX_JOBS_SHOWN = 100
 MAX_NAMED = 100
@@ -37,7 +19,15 @@ MAX_SIMILAR_JOBS = 3
 def most_active(jobs: Iterable[Job]) -> list[Job]:
     """The jobs that have metrics of their own: running ones first, then those with nodes, then those that ran last."""
     return nsmallest(
-        MAX_JOBS_SHOWN, jobs, key=lambda job: (job.phase == CLOSED, not job.token, not job.members, -job.last_token, job.name)
+        MAX_JOBS_SHOWN,
+        jobs,
+        key=lambda job: (
+            job.rounds.phase == CLOSED,
+            not job.rounds.token,
+            not job.nodes.members,
+            -job.rounds.last_token,
+            job.name,
+        ),
     )
 
 
@@ -52,87 +42,87 @@ def fill_job_status(status: Standing, job: Job) -> None:
     """Sets the part of an empty status that is the same for all nodes. In place, because copies of messages would take most of the
     time of a join.
     """
+    config, nodes, rounds, stop = job.config, job.nodes, job.rounds, job.stop
     status.job = job.name
-    status.phase = job.phase
-    status.round = job.round
-    status.token = job.token
-    status.world_size = job.world_size
-    status.reason = job.reason
-    status.outcome = job.outcome
-    status.restarts = job.restarts
-    status.step = job.step
-    status.settings.CopyFrom(job.settings)
-    status.awaited = len(job.awaited)
-    if job.phase == GATHERING:
-        status.ready = len(job.ready)
+    status.phase = rounds.phase
+    status.round = rounds.number
+    status.token = rounds.token
+    status.world_size = rounds.world_size
+    status.reason = job.ending.reason
+    status.outcome = rounds.outcome
+    status.restarts = job.progress.restarts
+    status.step = job.progress.step
+    status.settings.CopyFrom(config.settings)
+    status.awaited = len(nodes.awaited)
+    if rounds.phase == GATHERING:
+        status.ready = len(nodes.ready)
     elif job.can_grow:
-        status.waiting = len(job.ready)
+        status.waiting = len(nodes.ready)
     else:
-        status.spares = len(job.ready)
-    if job.token and job.world is not None:
-        status.master_node, status.master_address = job.world.nodes[0], job.world.addresses[0]
-        status.master_data, status.identical_workers = job.master_data, job.identical_workers
-    if job.preemption is not None:
-        node, reason = job.preemption
-        answers = len(job.acknowledged)
+        status.spares = len(nodes.ready)
+    if rounds.token and rounds.world is not None:
+        status.master_node, status.master_address = rounds.world.nodes[0], rounds.world.addresses[0]
+        status.master_data, status.identical_workers = rounds.master_data, rounds.identical_workers
+    if stop.preemption is not None:
+        node, reason = stop.preemption
+        answers = len(stop.acknowledged)
         status.preemption.CopyFrom(
-            Preemption(
-                node=node, reason=reason, agreed=job.agreed, stop_step=job.stop_step, answers=answers, stopped=len(job.stopped)
+            pb.Preemption(
+                node=node, reason=reason, agreed=stop.agreed, stop_step=stop.step, answers=answers, stopped=len(stop.stopped)
             )
         )
-        if job.rules >= 2:  # responses are recorded for retries, so they are part of the state
-            status.preemption.stopping = job.stopping
-    if job.sizes:
-        status.sizes.extend(job.sizes)
-    if job.hang is not None:
-        status.hang.CopyFrom(job.hang)
-    if not job.legacy:
-        status.rules, status.warning, status.hangs = job.rules, job.warning, job.hangs
-        status.paused, status.planned_stop = job.paused, job.planned_stop
-        status.stoppable, status.growth_delayed = job.stoppable, bool(job.grow_timer)
-    if job.handover is not None:
-        _fill_handover(status.handover, job.handover)
+        if config.rules >= 2:  # responses are recorded for retries, so they are part of the state
+            status.preemption.stopping = stop.stopping
+    if config.sizes:
+        status.sizes.extend(config.sizes)
+    if job.diagnosis.hang is not None:
+        status.hang.CopyFrom(job.diagnosis.hang)
+    if not config.legacy:
+        status.rules, status.warning, status.hangs = config.rules, config.warning, job.progress.hangs
+        status.paused, status.planned_stop = rounds.paused, stop.last_was_planned
+        status.stoppable, status.growth_delayed = stop.stoppable, bool(stop.grow_timer)
+    if job.handovers.current is not None:
+        _fill_handover(status.handover, job.handovers.current)
     _fill_diagnosis(status, job)
 
 
 def _fill_diagnosis(status: Standing, job: Job) -> None:
-    if trials.fallback_size(job):
+    if job.trials.fallback_size():
         status.trial = True
-    if job.trial_warning:
-        status.warning = ". ".join(filter(None, [job.warning, job.trial_warning]))
-    if job.stacks_lease:
-        status.stacks_lease = job.stacks_lease
-    if job.links:
-        status.link_problem, status.unreachable_node = links.verdict(job)
-    if job.loopback and CONNECTION_ERROR in job.reason:
-        status.loopback = job.loopback
+    if job.trials.warning:
+        status.warning = ". ".join(filter(None, [job.config.warning, job.trials.warning]))
+    if job.diagnosis.stacks_lease:
+        status.stacks_lease = job.diagnosis.stacks_lease
+    if job.diagnosis.links:
+        status.link_problem, status.unreachable_node = job.diagnosis.verdict(job.progress)
+    if job.diagnosis.loopback and CONNECTION_ERROR in job.ending.reason:
+        status.loopback = job.diagnosis.loopback
 
 
-def attendance(job: Job) -> HistoryResponse:
+def attendance(job: Job) -> pb.HistoryResponse:
     """The nodes that are there, missing and excluded."""
-    return HistoryResponse(
-        joined=islice(job.ready, MAX_NAMED if job.phase == GATHERING else 0),
-        missing=job.missing()[:MAX_NAMED],
-        excluded=sorted(job.excluded)[:MAX_NAMED],
+    return pb.HistoryResponse(
+        joined=islice(job.nodes.ready, MAX_NAMED if job.rounds.phase == GATHERING else 0),
+        missing=job.rounds.missing()[:MAX_NAMED],
+        excluded=sorted(job.exclusions.excluded)[:MAX_NAMED],
     )
 
 
 def similar_jobs(job: Job, jobs: Iterable[Job]) -> list[str]:
     """For a job that lacks nodes: the jobs that those may have joined by mistake."""
-    if job.phase != GATHERING or not job.program or not job.lacks_nodes:
+    if job.rounds.phase != GATHERING or not job.config.program or not job.nodes.too_few:
         return []
-    return [
-        each.name for each in jobs if each.phase == GATHERING and each.ready and each.program == job.program and each is not job
-    ]
+    gathering = (each for each in jobs if each.rounds.phase == GATHERING and each.nodes.ready and each is not job)
+    return [each.name for each in gathering if each.config.program == job.config.program]
 
 
-def _fill_handover(status: HandoverStatus, handover: Handover) -> None:
+def _fill_handover(status: pb.HandoverStatus, handover: Handover) -> None:
     status.token, status.phase = handover.token, handover.phase
     status.stay, status.save_timeout_ms = handover.stay, handover.save_timeout_ms
     if handover.writer is not None:
-        status.writer.CopyFrom(Survivor(**handover.writer._asdict()))
+        status.writer.CopyFrom(pb.Survivor(**handover.writer._asdict()))
     if handover.furthest is not None:
-        status.furthest.CopyFrom(Survivor(**handover.furthest._asdict()))
+        status.furthest.CopyFrom(pb.Survivor(**handover.furthest._asdict()))
 
 
 def node_status(job: Job, node: str) -> Standing:
@@ -148,38 +138,38 @@ def node_status(job: Job, node: str) -> Standing:
 def fill_node_status(status: Standing, job: Job, node: str) -> None:
     """Sets the part of the status that is a node's own."""
     role = status.role = role_of(job, node)
-    if role in {MEMBER, DONE} and job.world is not None:
-        status.rank = job.world.ranks[node]
-    if (member := job.members.get(node)) is not None:
+    if role in {pb.MEMBER, pb.DONE} and job.rounds.world is not None:
+        status.rank = job.rounds.world.ranks[node]
+    if (member := job.nodes.members.get(node)) is not None:
         status.incarnation = member.incarnation
-        for partner in links.partners(job, node) if member.link else ():
+        for partner in job.diagnosis.partners(node) if member.link else ():
             status.link_tests.add(node=partner.node, link=partner.link)
-            status.on_link_panel = node in job.links
-        if (job.phase == CLOSED or job.paused) and job.run is not None and member.command:
-            status.other_run = not job.run.includes(member.launcher)
-    if role == EXCLUDED:
-        status.cooling_down = is_cooling_down(job, [node])
-    if node in job.preempted and node not in job.ready:
+            status.on_link_panel = node in job.diagnosis.links
+        if (job.rounds.phase == CLOSED or job.rounds.paused) and job.runs.run is not None and member.command:
+            status.other_run = not job.runs.run.includes(member.launcher)
+    if role == pb.EXCLUDED:
+        status.cooling_down = job.exclusions.is_cooling_down([node])
+    if node in job.stop.preempted and node not in job.nodes.ready:
         status.preempted = True
-    if (node in job.acknowledged or node in job.answering) and not job.legacy:
+    if (node in job.stop.acknowledged or node in job.stop.answering) and not job.config.legacy:
         status.answered = True
-    if job.handover is not None and (offers := job.handover.nodes.get(node)) is not None:
+    if job.handovers.current is not None and (offers := job.handovers.current.nodes.get(node)) is not None:
         answers = status.handover_answers
         answers.blamed.extend(offers.blamed)
         for worker, offer in sorted(offers.answers.items()):
             (answers.declined if offer is None else answers.offered).append(worker)
 
 
-def role_of(job: Job, node: str) -> Role:
+def role_of(job: Job, node: str) -> pb.Role:
     """Returns the role of a node in a job."""
-    if node in job.excluded:
-        return EXCLUDED
-    if node in job.ready:
-        if job.phase == GATHERING:
-            return READY
-        return WAITING if job.can_grow else SPARE
-    if node in job.awaited:
-        return SURVIVOR
-    if job.token and job.world is not None and node in job.world.ranks:
-        return DONE if node in job.succeeded else MEMBER
-    return NO_ROLE
+    if node in job.exclusions.excluded:
+        return pb.EXCLUDED
+    if node in job.nodes.ready:
+        if job.rounds.phase == GATHERING:
+            return pb.READY
+        return pb.WAITING if job.can_grow else pb.SPARE
+    if node in job.nodes.awaited:
+        return pb.SURVIVOR
+    if job.rounds.token and job.rounds.world is not None and node in job.rounds.world.ranks:
+        return pb.DONE if node in job.rounds.succeeded else pb.MEMBER
+    return pb.NO_ROLE

@@ -7,12 +7,16 @@ Only workers report which sizes have trained, so a job whose workers do not has 
 A failed round is judged when the next one forms, because all nodes have then reported, and lost ones are known.
 """
 
+from dataclasses import dataclass
+
 from raftkv.job_account import Evidence, printable
-from raftkv.pb.rendezvous import JobTimer
-from raftkv.server.state.jobs.admission import sizes_of
-from raftkv.server.state.jobs.job import REPORTED, WORKER_FAILED, Cause, FailedSize, Job
-from raftkv.server.state.jobs.timers import Timer, Timers
-from raftkv.server.state.jobs.writer import JobWriter
+from raftkv.pb.rendezvous import JobTimer, ReportRequest
+from raftkv.server.state.jobs.config import sizes_of
+from raftkv.server.state.jobs.failures import REPORTED, WORKER_FAILED, Cause, Ending
+from raftkv.server.state.jobs.part import Stored
+from raftkv.server.state.jobs.progress import Progress
+from raftkv.server.state.jobs.rounds import RoundPart, Rounds
+from raftkv.server.state.jobs.validation import MAX_SIZES
 
 FIRST_TRIES = 2
 RETRY_MINUTES = (5, 20, 80, 320, 1280, 5120)
@@ -22,150 +26,180 @@ MAX_FAILED_SIZES = 64
 MAX_REASON = 1000
 
 
-def fallback_size(job: Job) -> int:
-    """The size to which the job goes if its last world fails as a trial; 0: that world is no trial."""
-    size = len(job.last.ranks)
-    expected_to_work = job.trained_sizes or job.whole_batch_sizes
-    if not expected_to_work or size in expected_to_work or not _has_tries_left(job, size):
-        return 0
-    admitted = set(job.sizes) or sizes_of(job.settings)
-    smaller = [each for each in job.trained_sizes if each < size and each in admitted]
-    if not smaller or job.trained_sizes[-1] > size:
-        smaller += [each for each in job.whole_batch_sizes if each < size and each in admitted]
-    return max(smaller, default=0)
+@dataclass(slots=True)
+class FailedSize:
+    """A number of nodes whose trial has failed."""
+
+    size: int
+    failures: int = 0
+    suspect: str = ""
+    """The node that has failed alone in the last trial."""
+    fallback: int = 0
+    """Replaces this size and those between them; 0: the size is allowed."""
+    timer: int = 0
+
+    @property
+    def retry_minutes(self) -> int:
+        return RETRY_MINUTES[self.failures - FIRST_TRIES]
 
 
-def _has_tries_left(job: Job, size: int) -> bool:
-    if size in job.failed_sizes:
-        return job.failed_sizes[size].failures < MAX_FAILURES
-    return len(job.failed_sizes) < MAX_FAILED_SIZES
+class Trials(RoundPart):
+    """The sizes at which a job has trained or failed. The caller writes the job's head after a change."""
 
+    def __init__(self, rounds: Rounds, progress: Progress, stored: Stored) -> None:
+        super().__init__(rounds)
+        self._progress = progress
+        head = stored.head
+        self.trained_sizes: list[int] = head.get("trained_sizes", [])
+        """Those that have finished a step of the current training, the latest last."""
+        self.whole_batch_sizes: list[int] = head.get("whole_batch_sizes", [])
+        """Those at which each worker gets the program's own batches."""
+        self.training_token: int = head.get("training_token", 0)
+        """Of the last trial in which all workers have reached their training."""
+        self.failed_sizes = {each["size"]: FailedSize(**each) for each in head.get("failed_sizes", ())}
+        self.warning: str = head.get("trial_warning", "")
 
-def may_explain(job: Job, cause: Cause) -> bool:
-    """Whether a trial has ended by failed workers or a hang. A node that ends the round on purpose, as when the training goes
-    back to an earlier checkpoint, has another reason.
-    """
-    return (cause.kind == WORKER_FAILED or cause == Cause(REPORTED)) and bool(fallback_size(job))
+    @property
+    def _size(self) -> int:
+        """Of the last world."""
+        return len(self._rounds.last.ranks)
 
+    def size_with(self, nodes: int) -> int:
+        """The size of the largest world that this many nodes can form, without the sizes that the job avoids."""
+        size = self._config.admitted_size(nodes)
+        for failed in self.failed_sizes.values():
+            if self._config.min_nodes <= failed.fallback < size <= failed.size:
+                return self.size_with(failed.fallback)
+        return size
 
-def has_failed(job: Job, cause: Cause) -> bool:
-    """As `may_explain`, if the world has lost no node. One that is not back after a lost connection may be dead."""
-    if not may_explain(job, cause) or (job.awaited and cause.evidence == Evidence.LOST_PEER):
-        return False
-    return all(node in job.members and job.members[node].since <= job.last_token for node in job.last.ranks)
+    def fallback_size(self) -> int:
+        """The size to which the job goes if its last world fails as a trial; 0: that world is no trial."""
+        expected_to_work = self.trained_sizes or self.whole_batch_sizes
+        if not expected_to_work or self._size in expected_to_work or not self._has_tries_left():
+            return 0
+        size, admitted = self._size, set(self._config.sizes) or sizes_of(self._config.settings)
+        smaller = [each for each in self.trained_sizes if each < size and each in admitted]
+        if not smaller or self.trained_sizes[-1] > size:
+            smaller += [each for each in self.whole_batch_sizes if each < size and each in admitted]
+        return max(smaller, default=0)
 
+    def _has_tries_left(self) -> bool:
+        if self._size in self.failed_sizes:
+            return self.failed_sizes[self._size].failures < MAX_FAILURES
+        return len(self.failed_sizes) < MAX_FAILED_SIZES
 
-def suspect_of(job: Job, cause: Cause, *, is_newcomer: bool) -> str:
-    """The node that the failure may follow, if there is one. Lost connections also hit healthy nodes.
+    def may_explain(self, cause: Cause) -> bool:
+        """Whether a trial has ended by failed workers or a hang. A node that ends the round on purpose, as when the training goes
+        back to an earlier checkpoint, has another reason.
+        """
+        return (cause.kind == WORKER_FAILED or cause == Cause(REPORTED)) and bool(self.fallback_size())
 
-    After growth an earlier node is no suspect: if it is broken, it fails at the size that worked, too. The first of several
-    newcomers with one error, such as a missing mount, is one if the batches cannot be the cause. If they can, a newcomer is one
-    only while all failures of this size were its own.
-    """
-    if cause.evidence == Evidence.LOST_PEER:
-        return ""
-    size = len(job.last.ranks)
-    if _has_raised(job, cause.node) and job.same_error.get("nodes", 0) > 1:
-        is_suspect = is_newcomer and not _may_be_of_batches(job, cause) and not _has_hit_earlier_nodes(job)
-    elif is_newcomer:
-        is_suspect = not _may_be_of_batches(job, cause) or size not in job.failed_sizes or follows_node(job, cause.node)
-    else:
-        has_grown = bool(job.trained_sizes) and job.trained_sizes[-1] < size
-        is_suspect = not has_grown and cause.evidence != Evidence.ABORT
-    return cause.node if is_suspect else ""
+    def has_failed(self, cause: Cause) -> bool:
+        """As `may_explain`, if the world has lost no node. One that is not back after a lost connection may be dead."""
+        if not self.may_explain(cause) or (self._nodes.awaited and cause.evidence == Evidence.LOST_PEER):
+            return False
+        members, token = self._nodes.members, self._rounds.last_token
+        return all(node in members and members[node].since <= token for node in self._rounds.last.ranks)
 
+    def suspect_of(self, cause: Cause, ending: Ending, *, is_newcomer: bool) -> str:
+        """The node that the failure may follow, if there is one. Lost connections also hit healthy nodes.
 
-def stays_a_spare(job: Job, cause: Cause) -> bool:
-    """Whether a suspected newcomer may be healthy, and the job could not grow without it anyway."""
-    return _may_be_of_batches(job, cause) and job.size_with(len(job.members) - 1) <= fallback_size(job)
+        After growth an earlier node is no suspect: if it is broken, it fails at the size that worked, too. The first of several
+        newcomers with one error, such as a missing mount, is one if the batches cannot be the cause. If they can, a newcomer is one
+        only while all failures of this size were its own.
+        """
+        if cause.evidence == Evidence.LOST_PEER:
+            return ""
+        if self._has_raised(cause.node) and ending.same_error.get("nodes", 0) > 1:
+            is_suspect = is_newcomer and not self._may_be_of_batches(cause) and not self._has_hit_earlier_nodes()
+        elif is_newcomer:
+            is_suspect = not self._may_be_of_batches(cause) or self._size not in self.failed_sizes or self.follows(cause.node)
+        else:
+            has_grown = bool(self.trained_sizes) and self.trained_sizes[-1] < self._size
+            is_suspect = not has_grown and cause.evidence != Evidence.ABORT
+        return cause.node if is_suspect else ""
 
+    def stays_a_spare(self, cause: Cause) -> bool:
+        """Whether a suspected newcomer may be healthy, and the job could not grow without it anyway."""
+        return self._may_be_of_batches(cause) and self.size_with(len(self._nodes.members) - 1) <= self.fallback_size()
 
-def _may_be_of_batches(job: Job, cause: Cause) -> bool:
-    """One rank may raise an exception at the odd batch, and a collective of unequal tensors aborts any rank."""
-    has_other_batches = job.training_token == job.last_token and len(job.last.ranks) not in job.whole_batch_sizes
-    return (has_other_batches and _has_raised(job, cause.node)) or cause.evidence == Evidence.ABORT
+    def follows(self, suspect: str) -> bool:
+        """Whether the trial before, of the same size, had this suspect too, or one that now shares its error."""
+        earlier = self.failed_sizes.get(self._size)
+        if earlier is None or earlier.suspect not in self._nodes.members:
+            return False
+        return earlier.suspect == suspect or self._has_raised(earlier.suspect)
 
+    def _may_be_of_batches(self, cause: Cause) -> bool:
+        """One rank may raise an exception at the odd batch, and a collective of unequal tensors aborts any rank."""
+        has_other_batches = self.training_token == self._rounds.last_token and self._size not in self.whole_batch_sizes
+        return (has_other_batches and self._has_raised(cause.node)) or cause.evidence == Evidence.ABORT
 
-def _has_raised(job: Job, node: str) -> bool:
-    return node in job.members and job.members[node].error_token == job.last_token
+    def _has_raised(self, node: str) -> bool:
+        return node in self._nodes.members and self._nodes.members[node].error_token == self._rounds.last_token
 
+    def _has_hit_earlier_nodes(self) -> bool:
+        return any(
+            self._has_raised(node) and not self._progress.is_newcomer(each) for node, each in self._nodes.members.items()
+        )
 
-def _has_hit_earlier_nodes(job: Job) -> bool:
-    proven = max(job.proven_token, job.goodput.started_token)
-    return any(each.error_token == job.last_token and each.since <= proven for each in job.members.values())
+    # --- changes ---------------------------------------------------------------------------------------------------
 
+    def record_sizes(self, request: ReportRequest) -> bool:
+        """Takes what a worker reports from its training. Returns whether anything has changed."""
+        before = (self.trained_sizes, self.whole_batch_sizes, self.training_token)
+        if self._config.settings.min_nodes < self._config.settings.max_nodes:
+            self.trained_sizes = request.trained_sizes[-MAX_SIZES:]
+            self.whole_batch_sizes = request.sizes[:MAX_SIZES] or self.whole_batch_sizes
+        if self.fallback_size():
+            self.training_token = request.token
+        return before != (self.trained_sizes, self.whole_batch_sizes, self.training_token)
 
-def follows_node(job: Job, suspect: str) -> bool:
-    """Whether the trial before, of the same size, had this suspect too, or one that now shares its error."""
-    earlier = job.failed_sizes.get(len(job.last.ranks))
-    if earlier is None or earlier.suspect not in job.members:
-        return False
-    return earlier.suspect == suspect or _has_raised(job, earlier.suspect)
-
-
-class Trials:
-    """Changes the failed sizes of jobs. The caller writes the job's head afterwards."""
-
-    def __init__(self, writer: JobWriter, timers: Timers) -> None:
-        self._writer = writer
-        self._timers = timers
-
-    def count_failure(self, job: Job, suspect: str) -> None:
+    def count_failure(self, suspect: str, reason: str) -> None:
         """Counts a failed trial for the size of the last world."""
-        size = len(job.last.ranks)
-        fallback = fallback_size(job)
+        size, fallback = self._size, self.fallback_size()
         assert fallback, "the last world was a trial"
-        failed = job.failed_sizes.setdefault(size, FailedSize(size))
+        failed = self.failed_sizes.setdefault(size, FailedSize(size))
         failed.failures += 1
         failed.suspect = suspect
         if failed.failures < FIRST_TRIES:
             return
-        self.retry(job, size)  # it may have been avoided for a fallback that the workers have ruled out since
+        self.retry(size)  # it may have been avoided for a fallback that the workers have ruled out since
         failed.fallback = fallback
         outlook = f"does not try {size} again"
         if failed.failures < MAX_FAILURES:
             failed.timer = self._writer.revision
-            self._arm(job, failed)
-            outlook = f"tries {size} again after {_retry_minutes(failed)} minutes"
-        job.trial_warning = (
-            f"no step has succeeded on {size} nodes in {failed.failures} rounds, so job {job.name} goes on with {fallback}"
-            f" and {outlook}. The last failure: {printable(job.reason)[:MAX_REASON]}"
+            self._arm_retry(failed)
+            outlook = f"tries {size} again after {failed.retry_minutes} minutes"
+        self.warning = (
+            f"no step has succeeded on {size} nodes in {failed.failures} rounds, so job {self.name} goes on with {fallback}"
+            f" and {outlook}. The last failure: {printable(reason)[:MAX_REASON]}"
         )
 
-    def retry(self, job: Job, size: int) -> None:
+    def retry(self, size: int) -> None:
         """Allows worlds of a failed size again."""
-        failed = job.failed_sizes[size]
-        self._timers.disarm(_timer(job, failed))
+        failed = self.failed_sizes[size]
+        self._disarm(JobTimer.RETRY_SIZE, failed.timer, str(size))
         failed.timer = failed.fallback = 0
-        job.trial_warning = ""
+        self.warning = ""
 
-    def retry_without(self, job: Job, node: str) -> None:
+    def retry_without(self, node: str) -> None:
         """Allows the sizes again whose suspect has been excluded, if they have tries left."""
-        for failed in job.failed_sizes.values():
+        for failed in self.failed_sizes.values():
             if failed.suspect == node and failed.timer:
-                self.retry(job, failed.size)
+                self.retry(failed.size)
 
-    def clear(self, job: Job) -> None:
-        """Forgets all sizes, because the job ends or gets another program."""
-        for size in job.failed_sizes:
-            self.retry(job, size)
-        job.failed_sizes = {}
-        job.trained_sizes = []
-        job.whole_batch_sizes = []
+    def forgotten(self) -> "Trials":
+        """Stops the timers, and returns a part without sizes: the job ends, or gets another program."""
+        for size in self.failed_sizes:
+            self.retry(size)
+        return Trials(self._rounds, self._progress, Stored({"training_token": self.training_token}))
 
-    def resume(self, job: Job) -> None:
+    def resume(self) -> None:
         """Starts the timers of a job that was read from the storage."""
-        for failed in job.failed_sizes.values():
+        for failed in self.failed_sizes.values():
             if failed.timer:
-                self._arm(job, failed)
+                self._arm_retry(failed)
 
-    def _arm(self, job: Job, failed: FailedSize) -> None:
-        self._timers.arm(_timer(job, failed), 60_000 * _retry_minutes(failed))
-
-
-def _retry_minutes(failed: FailedSize) -> int:
-    return RETRY_MINUTES[failed.failures - FIRST_TRIES]
-
-
-def _timer(job: Job, failed: FailedSize) -> Timer:
-    return Timer(job.name, JobTimer.RETRY_SIZE, str(failed.size), failed.timer)
+    def _arm_retry(self, failed: FailedSize) -> None:
+        self._arm(JobTimer.RETRY_SIZE, failed.timer, 60_000 * failed.retry_minutes, str(failed.size))

@@ -138,7 +138,7 @@ class Jobs:
     def world(self) -> list[str]:
         """By rank; empty where none is formed."""
         job = self.rendezvous.jobs.get(JOB)
-        return list(job.world.nodes) if job is not None and job.token else []
+        return list(job.rounds.world.nodes) if job is not None and job.rounds.token else []
 
     def keys(self) -> dict[str, Any]:
         """What any client of etcd sees of the job, by key below its prefix."""

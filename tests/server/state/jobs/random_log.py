@@ -40,14 +40,16 @@ class RandomLog:
 
     def step(self):
         job, node = self.log.machine.rendezvous.jobs.get(self.name), self.rng.choice("abcd")
-        if self.version >= 2 and self.chance(0.4 if job is not None and job.phase == pb.CLOSED else 0.01):
+        if self.version >= 2 and self.chance(0.4 if job is not None and job.rounds.phase == pb.CLOSED else 0.01):
             self.change(reopen=pb.ReopenRequest(job=self.name, only_failed=self.chance(), succeeded=self.version >= 3))
-        elif job is not None and job.phase == pb.CLOSED and self.chance(0.3):
+        elif job is not None and job.rounds.phase == pb.CLOSED and self.chance(0.3):
             self.change(remove=pb.RemoveRequest(job=self.name))
         elif self.version >= 3 and job is not None and self.chance(0.08):
             sizes = self.rng.sample(range(5), self.rng.randrange(3))
-            self.change(report=pb.ReportRequest(job=self.name, node=node, token=job.last_token, kind="SIZES", sizes=sizes))
-        elif job is None or self.chance(0.15 if job.token else 0.6):
+            self.change(
+                report=pb.ReportRequest(job=self.name, node=node, token=job.rounds.last_token, kind="SIZES", sizes=sizes)
+            )
+        elif job is None or self.chance(0.15 if job.rounds.token else 0.6):
             self.join(job, node)
         else:
             self.rng.choice((self.go, self.report, self.stop, self.announce, self.announce, self.operate, self.lead))(job, node)
@@ -56,7 +58,7 @@ class RandomLog:
         self.log.apply(rendezvous=pb.JobChange(**change), request_id=(b"client", len(self.log.fed) + 1))
 
     def join(self, job, node):
-        member = None if job is None or self.chance(0.1) else job.members.get(node)
+        member = None if job is None or self.chance(0.1) else job.nodes.members.get(node)
         lease = len(self.log.fed) + 1 if member is None else member.lease
         if member is None:
             self.log.apply(lease_grant=rpc.LeaseGrantRequest(ID=lease, TTL=10))
@@ -65,7 +67,7 @@ class RandomLog:
             node=node,
             incarnation=str(lease),
             lease=lease,
-            after_token=0 if member is None else job.last_token,
+            after_token=0 if member is None else job.rounds.last_token,
             settings=self.settings,
             more_settings=self.more,
             failure=self.rng.choice(("", "exit code 1")),
@@ -86,28 +88,30 @@ class RandomLog:
         request.settings.max_nodes += job is not None and self.chance(0.02)
         rank = self.log.machine.rendezvous.rank_if_unchanged(request)
         if rank is not None and self.chance():
-            self.log.apply(rejoin=pb.Rejoin(job=self.name, token=job.last_token, ranks=[rank]))
+            self.log.apply(rejoin=pb.Rejoin(job=self.name, token=job.rounds.last_token, ranks=[rank]))
         else:
             self.change(join=request)
 
     def go(self, job, node):
-        if node in job.members and self.chance():
-            self.log.apply(expire_leases=ExpireLeases(term=3, ids=[job.members[node].lease]))
-        elif node in job.members:
-            request = pb.LeaveRequest(job=self.name, node=node, incarnation=job.members[node].incarnation)
+        if node in job.nodes.members and self.chance():
+            self.log.apply(expire_leases=ExpireLeases(term=3, ids=[job.nodes.members[node].lease]))
+        elif node in job.nodes.members:
+            request = pb.LeaveRequest(job=self.name, node=node, incarnation=job.nodes.members[node].incarnation)
             request.preempted = self.version >= 3
             self.change(leave=request)
 
     def report(self, job, node):
         kind = self.rng.choice(("PROGRESS", "SUCCESS", "SUCCESS", "SUCCESS", "FAILURE", "FATAL", "STOPPABLE"))
         numbers = {"step": self.rng.randrange(5), "failed_at_ms": self.rng.randrange(3)}
-        request = pb.ReportRequest(job=self.name, node=node, token=job.last_token, kind=kind, **numbers)
+        request = pb.ReportRequest(job=self.name, node=node, token=job.rounds.last_token, kind=kind, **numbers)
         if self.version >= 6:
             request.going_back = request.step % 2 == 0
             self.add_error(request)
             self.report_links(job)
             sizes = {name: self.rng.sample(range(4), self.rng.randrange(3)) for name in ("sizes", "trained_sizes")}
-            self.change(report=pb.ReportRequest(job=self.name, node=node, token=job.last_token, kind="TRAINING", **sizes))
+            self.change(
+                report=pb.ReportRequest(job=self.name, node=node, token=job.rounds.last_token, kind="TRAINING", **sizes)
+            )
             self.change(report=pb.ReportRequest(job=self.name, node=node, kind="STACKS", stacks_lease=len(self.log.fed)))
         self.change(report=request)
 
@@ -116,21 +120,25 @@ class RandomLog:
         request.failed_at_ms += self.rng.choice((0, 2**41, 2**41 + 4_000_000, 2**41 + 2**40))
 
     def report_links(self, job):
-        for node in sorted(job.members):
+        for node in sorted(job.nodes.members):
             tests = self.log.machine.rendezvous.standing(self.name, node).link_tests
             for test in tests:
                 test.error = self.rng.choice(("", "refused"))
-            self.change(report=pb.ReportRequest(job=self.name, node=node, token=job.token, kind="LINKS", link_tests=tests))
+            self.change(
+                report=pb.ReportRequest(job=self.name, node=node, token=job.rounds.token, kind="LINKS", link_tests=tests)
+            )
 
     def most_workers(self, job):
-        for node in self.rng.sample(sorted(job.last.ranks), job.world_size):
+        for node in self.rng.sample(sorted(job.rounds.last.ranks), job.rounds.world_size):
             for worker in range(self.workers or 1):
                 if self.chance(0.85):
-                    yield {"job": self.name, "token": job.token, "node": node, "worker": worker, "workers": self.workers}
+                    yield {"job": self.name, "token": job.rounds.token, "node": node, "worker": worker, "workers": self.workers}
 
     def stop(self, job, node):
         name = self.rng.choice(("", "", node, "host0"))
-        self.change(preempt=pb.PreemptRequest(job=self.name, node=name, grow=not name and self.chance(), token=job.token))
+        self.change(
+            preempt=pb.PreemptRequest(job=self.name, node=name, grow=not name and self.chance(), token=job.rounds.token)
+        )
         for worker in self.most_workers(job):
             answer = pb.AcknowledgePreemptionRequest(**worker, step=self.rng.randrange(3), leaving=self.chance(0.2))
             self.change(acknowledge_preemption=answer)
@@ -138,7 +146,7 @@ class RandomLog:
     def announce(self, job, node):
         step = self.rng.randrange(4)
         for worker in self.most_workers(job):
-            self.change(announce=pb.AnnounceRequest(**worker, step=step, location=f"/{job.token}", data=node))
+            self.change(announce=pb.AnnounceRequest(**worker, step=step, location=f"/{job.rounds.token}", data=node))
 
     def operate(self, _job, node):
         name = self.rng.choice((node, "host1"))
@@ -153,8 +161,10 @@ class RandomLog:
         timers = sorted(self.log.machine.rendezvous.timers.running)
         entry = pb.JobTimeouts(term=3, timers=[timer._asdict() for timer in timers if self.chance(0.7)])
         if self.chance(0.3):
-            hang = pb.Hang(nodes=[node], workers=self.rng.randrange(2), whole_job=self.chance(), suspects=int(not job.legacy))
-            entry.hangs.add(job=self.name, token=job.token, hang=hang, stacks=[pb.Stack(text="here")])
-        if job.token and not job.legacy:
-            entry.goodputs.add(job=self.name, goodput=pb.Goodput(started_token=job.token))
+            hang = pb.Hang(
+                nodes=[node], workers=self.rng.randrange(2), whole_job=self.chance(), suspects=int(not job.config.legacy)
+            )
+            entry.hangs.add(job=self.name, token=job.rounds.token, hang=hang, stacks=[pb.Stack(text="here")])
+        if job.rounds.token and not job.config.legacy:
+            entry.goodputs.add(job=self.name, goodput=pb.Goodput(started_token=job.rounds.token))
         self.log.apply(rendezvous_timeouts=entry)

@@ -162,7 +162,7 @@ class Lives(RuleBasedStateMachine):
     @rule(node=NODES, again=st.booleans(), failure=st.sampled_from(["", "exit code 1"]), shared=st.booleans())
     def join(self, node: str, again: bool, failure: str, shared: bool) -> None:  # noqa: FBT001 - hypothesis calls it
         job = self.jobs.rendezvous.jobs.get(JOB)
-        token = job.last_token if again and job is not None else 0
+        token = job.rounds.last_token if again and job is not None else 0
         self.model.join(node, again=token > 0, failure=bool(failure))
         if not shared or self.jobs.rejoin(node, after=token, failure=failure) is None:
             self.jobs.join(node, after=token, failure=failure)
@@ -172,7 +172,7 @@ class Lives(RuleBasedStateMachine):
     def all_come_back(self, data: st.DataObject) -> None:
         token = self.jobs.look().token
         for node in data.draw(st.permutations(sorted(self.model.at_work))):
-            self.model.join(node, again=self.jobs.rendezvous.jobs[JOB].last_token == token)
+            self.model.join(node, again=self.jobs.rendezvous.jobs[JOB].rounds.last_token == token)
             self.jobs.join(node, after=token)
 
     @rule()
@@ -180,7 +180,7 @@ class Lives(RuleBasedStateMachine):
     def all_awaited_come_back_at_once(self) -> None:
         nodes = sorted(self.model.awaited)
         self.model.join_together(nodes)
-        assert self.jobs.rejoin(*nodes, after=self.jobs.rendezvous.jobs[JOB].last_token) is not None
+        assert self.jobs.rejoin(*nodes, after=self.jobs.rendezvous.jobs[JOB].rounds.last_token) is not None
 
     @rule(node=NODES, dies=st.booleans())
     def go(self, node: str, dies: bool) -> None:  # noqa: FBT001 - hypothesis calls it
@@ -255,9 +255,9 @@ class Lives(RuleBasedStateMachine):
         assert self.jobs.phase() == model.phase
         if job is None or model.phase == "CLOSED":
             return
-        assert (job.round, job.restarts, list(job.ready)) == (model.round, model.restarts, model.ready)
-        assert set(job.awaited) == model.awaited
-        assert bool(job.last_call) == model.calling
+        assert (job.rounds.number, job.progress.restarts, list(job.nodes.ready)) == (model.round, model.restarts, model.ready)
+        assert set(job.nodes.awaited) == model.awaited
+        assert bool(job.rounds.last_call) == model.calling
         if model.phase == "FORMED":
             assert self.jobs.world() == model.world
             ranks = {node: self.jobs.look(node).rank for node in model.at_work}
@@ -268,9 +268,9 @@ class Lives(RuleBasedStateMachine):
         keys = self.jobs.keys()
         job = self.jobs.rendezvous.jobs.get(JOB)
         if job is not None:
-            assert {key.split("/")[1] for key in keys if key.startswith("members/")} == set(job.members)
+            assert {key.split("/")[1] for key in keys if key.startswith("members/")} == set(job.nodes.members)
             assert keys["job"] == job.row()
-            assert pb.Phase.Value(keys["job"]["phase"]) == job.phase
+            assert pb.Phase.Value(keys["job"]["phase"]) == job.rounds.phase
 
 
 TestLives = Lives.TestCase

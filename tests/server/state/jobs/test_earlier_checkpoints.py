@@ -19,7 +19,7 @@ def adopt(jobs, step, shards=SHARDS):
 def recorded(jobs):
     store = jobs.rendezvous
     job = store.jobs[JOB]
-    return [pb.Checkpoint(step=step, shards=store.shards(job, step)) for step in reversed(job.checkpoint_steps())]
+    return [pb.Checkpoint(step=step, shards=store.shards(job, step)) for step in reversed(job.checkpoints.steps())]
 
 
 def test_earlier_checkpoints_keep_their_shards_and_are_older_than_those_of_any_world():

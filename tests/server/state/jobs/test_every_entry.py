@@ -2,7 +2,7 @@
 
 import pytest
 
-from raftkv.server.state.jobs import reader, rules
+from raftkv.server.state.jobs import job, rules
 from raftkv.server.state.mvcc import finish
 from raftkv_chaos.sim.checks.job_invariants import check_jobs
 from raftkv_chaos.sim.checks.memory import differences
@@ -102,7 +102,7 @@ def test_under_version_2_rows_keys_and_responses_are_those_of_the_release():
 
 
 def test_a_load_yields_between_the_rows_of_one_job(monkeypatch):
-    monkeypatch.setattr(reader, "SLICE_ROWS", 4)
+    monkeypatch.setattr(job, "SLICE_ROWS", 4)
     jobs = Jobs(settings(50, 50))
     jobs.join_all(*map(str, range(40)))
     assert len(list(jobs.rendezvous.load())) in {10, 11}

@@ -29,7 +29,7 @@ class World(Jobs):
         return (writer.node, writer.worker, writer.step) if writer.node else None
 
     def latest(self):
-        return self.rendezvous.jobs[JOB].checkpoint_steps()[-1]
+        return self.rendezvous.jobs[JOB].checkpoints.steps()[-1]
 
     def outcome(self):
         return self.rendezvous.history(self.rendezvous.jobs[JOB])[-1].handover
@@ -60,7 +60,7 @@ def test_the_furthest_survivor_saves_and_its_checkpoint_serves_all_ranks():
     assert world.next_world("a", "b") is None
     assert world.world() == ["a", "b"]
     assert not [key for key in world.keys() if key.startswith(("handover", "offers"))]  # noqa: SIM118 (no dict)
-    world.send("b", "SAVED", token=job.checkpoints[15].token, step=15, location="/b")  # a repetition
+    world.send("b", "SAVED", token=job.checkpoints.complete[15].token, step=15, location="/b")  # a repetition
 
 
 def test_the_last_call_starts_only_after_the_write():

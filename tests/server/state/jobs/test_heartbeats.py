@@ -176,6 +176,6 @@ def test_hang_of_the_whole_job_opens_the_next_round_with_restart_hung() -> None:
                 second = await everybody_works(job.training, len(NAMES))
                 assert (second.token > first.token, second.restarts) == (True, 1)
                 world = next(iter(cluster.nodes.values())).replica.machine.rendezvous.jobs[JOB]
-                assert world.hang is None
+                assert world.diagnosis.hang is None
 
     simulate(scenario)

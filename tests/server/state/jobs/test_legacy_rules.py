@@ -83,18 +83,21 @@ def test_a_replica_that_keeps_restarting_through_an_upgrade_has_the_same_rows(se
         drawn.step()
         for entry in drawn.log.fed[restless.machine.applied_index :]:
             restless.apply_entry(entry)
-        if not any(job.legacy and job.excluded for job in restless.machine.rendezvous.jobs.values()):
+        if not any(job.config.legacy and job.exclusions.excluded for job in restless.machine.rendezvous.jobs.values()):
             restless = restless.restarted()  # the legacy rules do not always store the count that an exclusion resets
         steady, loaded = drawn.log.machine.rendezvous, restless.machine.rendezvous
         assert loaded.timers.running == steady.timers.running
         for name, job in steady.jobs.items():
-            if not job.legacy:
+            if not job.config.legacy:
                 assert loaded.jobs[name].row() == job.row()
-                assert (list(loaded.jobs[name].ready), loaded.jobs[name].returned) == (list(job.ready), job.returned)
-            assert job.world_size % (job.settings.node_multiple or 1) == 0
-            assert not job.sizes or job.world_size in {0, *job.sizes}
-            assert all(node in job.members for node in job.last.ranks if job.works(node))
-            for step, checkpoint in job.checkpoints.items():
+                assert (list(loaded.jobs[name].nodes.ready), loaded.jobs[name].nodes.returned) == (
+                    list(job.nodes.ready),
+                    job.nodes.returned,
+                )
+            assert job.rounds.world_size % (job.config.settings.node_multiple or 1) == 0
+            assert not job.config.sizes or job.rounds.world_size in {0, *job.config.sizes}
+            assert all(node in job.nodes.members for node in job.rounds.last.ranks if job.works(node))
+            for step, checkpoint in job.checkpoints.complete.items():
                 shards = {(shard.rank, shard.location) for shard in steady.shards(job, step)}
                 assert shards == {(rank, f"/{checkpoint.token}") for rank in range(checkpoint.world_size)}
     assert restless.rows() == drawn.log.rows()

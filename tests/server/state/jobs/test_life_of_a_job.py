@@ -38,7 +38,7 @@ def announce(jobs, nodes, step, location="", **more):
 
 def latest(jobs):
     job = jobs.rendezvous.jobs[JOB]
-    steps = job.checkpoint_steps()
+    steps = job.checkpoints.steps()
     return (steps[-1], [shard.location for shard in jobs.rendezvous.shards(job, steps[-1])]) if steps else None
 
 
@@ -213,7 +213,7 @@ def test_failures_under_new_names_count_for_the_machine_whose_other_nodes_stay()
     assert (jobs.join("third", **host).role, jobs.world()) == (pb.EXCLUDED, ["a", "b"])
     assert "no node or machine named gpu8" in jobs.change(exclude=pb.ExcludeRequest(job=JOB, node="gpu8")).warning
     assert not jobs.change(exclude=pb.ExcludeRequest(job=JOB, node="gpu7")).warning
-    assert not jobs.rendezvous.jobs[JOB].members
+    assert not jobs.rendezvous.jobs[JOB].nodes.members
 
 
 def begin(jobs, name):

@@ -47,12 +47,12 @@ def report(jobs, sequence, *requests):
 
 def shards(jobs, rank=None):
     job = jobs.rendezvous.jobs[JOB]
-    return {step: list(jobs.rendezvous.shards(job, step, rank)) for step in job.checkpoints}
+    return {step: list(jobs.rendezvous.shards(job, step, rank)) for step in job.checkpoints.complete}
 
 
 def sweep(jobs):
     """Lets one timer expire. Returns its result, or None if none is running."""
-    prefix = min(jobs.rendezvous.jobs[JOB].dropped, default=None)
+    prefix = min(jobs.rendezvous.jobs[JOB].checkpoints.dropped, default=None)
     return prefix and jobs.ring("SWEEP", subject=prefix)
 
 
@@ -79,7 +79,7 @@ def test_clients_see_the_checkpoints_that_one_row_for_each_shard_gives(seed, mon
             fields = {"node": f"n{rng.randrange(3)}", "step": step, "workers": count, "data": rng.choice("aaaab")}
             for group in [workers] if rng.random() < 0.7 else [[each] for each in workers]:
                 # Without `others`, the first worker may complete a checkpoint before the second one replaces its shard.
-                partial = old.rendezvous.jobs[JOB].being_written.get(step)
+                partial = old.rendezvous.jobs[JOB].checkpoints.being_written.get(step)
                 known = partial.workers.get(int(fields["node"][1]), ()) if partial else ()
                 alone = [[each] for each in sorted(group, key=lambda each: each not in known)]
                 assert (

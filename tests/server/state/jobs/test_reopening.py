@@ -38,7 +38,7 @@ def test_a_reopened_job_is_paused_keeps_its_checkpoints_and_takes_new_settings()
     jobs.settings = settings(1, 1)
     status = jobs.join("a", incarnation="2")
     assert (status.role, status.round, status.restarts, status.step) == (pb.MEMBER, 2, 0, 120)
-    assert jobs.rendezvous.jobs[JOB].checkpoint_steps() == [120]
+    assert jobs.rendezvous.jobs[JOB].checkpoints.steps() == [120]
 
 
 def test_limits_count_from_0_after_reopening():
@@ -53,7 +53,7 @@ def test_limits_count_from_0_after_reopening():
 
 def test_a_late_report_of_the_failed_run_does_not_close_the_job_again():
     jobs = failed()
-    token = jobs.rendezvous.jobs[JOB].last_token
+    token = jobs.rendezvous.jobs[JOB].rounds.last_token
     reopen(jobs)
     with pytest.raises(RoundOverError):
         jobs.report("b", "FATAL", token)

@@ -32,7 +32,7 @@ def eventful_life() -> list[Entry]:
     jobs.ring("LAST_CALL")
     jobs.report(jobs.world()[0], "FAILURE")
     ended = jobs.rendezvous.jobs[JOB]
-    assert jobs.rejoin(*sorted(ended.awaited, reverse=True)[:2], after=ended.last_token) is not None
+    assert jobs.rejoin(*sorted(ended.nodes.awaited, reverse=True)[:2], after=ended.rounds.last_token) is not None
     for node in ("z", "y"):
         jobs.change(exclude=pb.ExcludeRequest(job=JOB, node=node, cool_down_ms=5))
     jobs.change(close=pb.CloseRequest(job=JOB))

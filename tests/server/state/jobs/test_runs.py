@@ -198,7 +198,7 @@ def test_only_a_later_attempt_reopens_the_job_and_it_keeps_the_checkpoints(outco
     jobs = left(ended_attempt(outcome))
     status = jobs.join("c", command="7 train", attempt=attempt)
     assert (status.role == pb.READY) == (is_later and outcome != pb.CANCELED)
-    assert list(jobs.rendezvous.jobs[JOB].checkpoints) == [5]
+    assert list(jobs.rendezvous.jobs[JOB].checkpoints.complete) == [5]
 
 
 def test_later_attempt_waits_until_the_nodes_of_the_last_one_have_left():

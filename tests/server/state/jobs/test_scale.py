@@ -105,7 +105,7 @@ def test_thousands_of_nodes_form_a_round() -> None:
             await all_of([body(RENDEZVOUS, pb.JobChange(join=join).SerializeToString()) for join in joins])
         assert clock.now() - begun < 2.0
         await cluster.agree()
-        worlds = [node.replica.machine.rendezvous.jobs[JOB].world for node in cluster.nodes.values()]
+        worlds = [node.replica.machine.rendezvous.jobs[JOB].rounds.world for node in cluster.nodes.values()]
         for world in worlds:
             assert world is not None
             assert len(world.ranks) == MANY

@@ -19,7 +19,7 @@ from raftkv.errors import (
 )
 from raftkv.pb import rendezvous as pb
 from raftkv.pb import rpc
-from raftkv.server.state.jobs.job import JobNode
+from raftkv.server.state.jobs.nodes import JobNode
 from tests.server.state.jobs.jobs import JOB, Jobs, settings
 
 
@@ -479,12 +479,12 @@ def test_checkpoint_is_complete_with_all_shards_and_counts_as_progress() -> None
     jobs, _ = formed("a", "b", keep_checkpoints=2)
     for step in (10, 20, 30):
         announce(jobs, "b", step)
-        assert step not in jobs.rendezvous.jobs[JOB].checkpoints
+        assert step not in jobs.rendezvous.jobs[JOB].checkpoints.complete
         jobs = jobs.restarted()
         announce(jobs, "a", step)
         assert jobs.look().step == step
     job = jobs.rendezvous.jobs[JOB]
-    assert sorted(job.checkpoints) == [20, 30]
+    assert sorted(job.checkpoints.complete) == [20, 30]
     assert [shard.location for shard in jobs.rendezvous.shards(job, 30)] == ["/ckpt/30/a", "/ckpt/30/b"]
     assert len([key for key in jobs.keys() if key.startswith("shards/")]) == 4  # noqa: SIM118
 
@@ -495,9 +495,9 @@ def test_checkpoint_never_has_shards_of_two_rounds() -> None:
     jobs.leave("b")
     jobs.join_all("b", "a", after=token)
     announce(jobs, "b", 10)
-    assert not jobs.rendezvous.jobs[JOB].checkpoints
+    assert not jobs.rendezvous.jobs[JOB].checkpoints.complete
     announce(jobs, "a", 10)
-    assert list(jobs.rendezvous.jobs[JOB].checkpoints) == [10]
+    assert list(jobs.rendezvous.jobs[JOB].checkpoints.complete) == [10]
 
 
 def test_removed_job_leaves_no_key() -> None:
@@ -567,4 +567,4 @@ def test_row_of_a_member_is_read_as_it_was_written(node: str, data: str, segment
         "node": node, "incarnation": "1", "lease": 1 << 62, "address": "a:1", "data": data, "segments": segments, "slot": 2,
         "sequence": 3, "round": 4, "survivor": survivor,
     }  # fmt: skip
-    assert json.loads(JobNode(row).encode()) == row
+    assert json.loads(JobNode(**row).encode()) == row

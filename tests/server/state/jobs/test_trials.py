@@ -170,11 +170,11 @@ def test_what_the_peers_were_handling_does_not_change_the_verdict(order, error, 
 @pytest.mark.parametrize(("step", "after_s", "vouches"), [(0, 1.0, False), (0, EXIT_S, True), (5, 0.0, True)])
 def test_workers_that_leave_their_loop_without_a_step_vouch_for_a_newcomer_only_if_their_world_lasts(step, after_s, vouches):
     job = grown().rendezvous.jobs[JOB]
-    job.goodput.started_token = job.proven_token
+    job.progress.goodput.started_token = job.progress.proven_token
     progress = JobProgress(job, 0.0, lambda: 0.0)
     progress.heartbeats.record(pb.HeartbeatRequest(node="a", step=step, section=pb.UNWATCHED, paused=True), 0.0)
     progress.update(after_s)
-    assert (progress.goodput.started_token == job.token) == vouches
+    assert (progress.goodput.started_token == job.rounds.token) == vouches
 
 
 def with_a_broken_spare():

@@ -7,10 +7,9 @@ LOW_LIMITS = {
     "state.jobs.barriers.MAX_OPEN": 2,
     "state.jobs.barriers.MAX_DECIDED": 2,
     "state.jobs.checkpoints.MAX_BEING_WRITTEN": 1,
-    "state.jobs.failures.MAX_FAILURES": 1,
+    "state.jobs.exclusions.MAX_FAILURES": 1,
     "state.jobs.history.MAX_WORLDS": 2,
-    "state.jobs.state_machine.MAX_WORLDS": 2,
-    "state.jobs.state_machine.MAX_NAMED": 1,
+    "state.jobs.failures.MAX_NAMED": 1,
 }
 """A short log reaches these limits."""
 
@@ -34,10 +33,12 @@ class WideLog(RandomLog):
             self.change(close=pb.CloseRequest(job=self.name, outcome=self.rng.choice(pb.Outcome.values())))
         elif self.version >= 3 and job is not None and self.chance(0.05):
             sizes = [size for size in range(5) if self.chance(0.7)]
-            self.change(report=pb.ReportRequest(job=self.name, node="a", token=job.last_token, kind="SIZES", sizes=sizes))
-        elif job is None or not (job.token or job.handover) or self.chance(0.35):
+            self.change(
+                report=pb.ReportRequest(job=self.name, node="a", token=job.rounds.last_token, kind="SIZES", sizes=sizes)
+            )
+        elif job is None or not (job.rounds.token or job.handovers.current) or self.chance(0.35):
             super().step()
-        elif not job.token or self.chance(0.3):
+        elif not job.rounds.token or self.chance(0.3):
             self.hand_over(job)
         else:
             self.rng.choice((self.arrive, self.arrive, self.answer, self.answer, self.adopt, self.time_out))(job)
@@ -47,25 +48,27 @@ class WideLog(RandomLog):
             super().change(**change)
 
     def worker(self, job):
-        node, worker = self.rng.choice(job.world.nodes), self.rng.randrange(self.workers or 1)
-        return {"job": self.name, "token": job.last_token, "node": node, "worker": worker, "workers": self.workers}
+        node, worker = self.rng.choice(job.rounds.world.nodes), self.rng.randrange(self.workers or 1)
+        return {"job": self.name, "token": job.rounds.last_token, "node": node, "worker": worker, "workers": self.workers}
 
     def hand_over(self, job):
-        kind = self.rng.choice((*["OFFER"] * 4, "DECLINE", "OPT_IN", "COLLECTIVE_FAILED")) if job.handover else "OPT_IN"
+        kind = (
+            self.rng.choice((*["OFFER"] * 4, "DECLINE", "OPT_IN", "COLLECTIVE_FAILED")) if job.handovers.current else "OPT_IN"
+        )
         request = pb.HandOverRequest(**self.worker(job), kind=kind, stay=self.chance(), origin=int(self.chance(0.2)))
         request.timeout_ms, request.step = self.rng.choice((0, 9, 20_000)), self.rng.randrange(6)
-        if job.handover and (writer := job.handover.writer) and self.chance():
+        if job.handovers.current and (writer := job.handovers.current.writer) and self.chance():
             request.kind, request.node, request.worker, request.step = "SAVED", writer.node, writer.worker, writer.step
         self.change(hand_over=request)
 
     def arrive(self, job):
         for name in self.rng.sample("wxyz", 2):
-            barrier = {"job": self.name, "token": job.token, "name": name}
+            barrier = {"job": self.name, "token": job.rounds.token, "name": name}
             if self.chance(0.15):
                 self.change(cancel_barrier=pb.CancelBarrierRequest(**barrier, reason="canceled"))
             else:
                 nodes = self.rng.sample("abcd", self.rng.choice((0, 0, 0, 2)))
-                node, timeout_ms = self.rng.choice(job.world.nodes), self.rng.choice((0, 4, 4))
+                node, timeout_ms = self.rng.choice(job.rounds.world.nodes), self.rng.choice((0, 4, 4))
                 self.change(barrier=pb.BarrierRequest(**barrier, node=node, nodes=nodes, timeout_ms=timeout_ms))
 
     def answer(self, job):
@@ -83,8 +86,10 @@ class WideLog(RandomLog):
     def time_out(self, job):
         entry, worker = pb.JobTimeouts(term=3), self.worker(job)
         if self.chance():
-            hang = entry.hangs.add(job=self.name, token=job.token, hang=pb.Hang(nodes=[worker["node"]], workers=1, still_ms=9))
-            hang.suspects.add(rank=self.rng.randint(0, job.world_size), worker=worker["worker"])
+            hang = entry.hangs.add(
+                job=self.name, token=job.rounds.token, hang=pb.Hang(nodes=[worker["node"]], workers=1, still_ms=9)
+            )
+            hang.suspects.add(rank=self.rng.randint(0, job.rounds.world_size), worker=worker["worker"])
         else:
-            entry.timers.add(job=self.name, kind="DISCONNECTED", subject=worker["node"], number=job.token)
+            entry.timers.add(job=self.name, kind="DISCONNECTED", subject=worker["node"], number=job.rounds.token)
         self.log.apply(rendezvous_timeouts=entry)
