@@ -58,4 +58,4 @@ class _Values(ValuesView[Value]):
         return (value for _, value in self._mapping._pairs())
 
     def __contains__(self, value: object) -> bool:
-        return value in iter(self)
+        return any(each == value for each in self)

@@ -70,6 +70,36 @@ def test_members_that_lost_their_data_together_do_not_merge_with_the_survivor(cl
     assert [keys(node) for node in cluster.nodes] == [[kept]] * 3
 
 
+@pytest.mark.exhaustive
+def test_a_member_beside_older_copies_serves_no_lost_write_and_the_newest_copy_alone_keeps_it(cluster):
+    *copied, third = cluster.nodes
+    third.caller.ask(rpc.PutRequest(key=b"shared"))
+    for node in copied:
+        node.process.pause()
+        shutil.copytree(node.data, f"{node.data}.copy")
+        node.process.resume()
+    for _ in range(30):
+        third.caller.ask(rpc.PutRequest(key=b"lost"))
+    third.process.terminate()
+    lose(*copied)
+    for node in copied:
+        shutil.move(f"{node.data}.copy", node.data)
+        node.start()
+    cluster.wait_ready(copied)
+    copied[0].caller.ask(rpc.PutRequest(key=b"new"))
+    third.start()
+    while third.process.running:
+        assert isinstance(third.caller.call(rpc.RangeRequest(key=b"lost"), timeout_s=0.3), Failure)
+    assert "has committed another entry" in third.process.log_tail()
+    lose(*copied)
+    start(cluster, third, "--force-new-cluster")
+    cluster.wait_ready([third])
+    for node in copied:
+        start(cluster, node, "--initial-cluster-state=auto")
+    cluster.wait_ready()
+    assert [keys(node) for node in cluster.nodes] == [[b"lost", b"shared"]] * 3
+
+
 def test_a_node_with_another_token_does_not_replace_a_member(cluster):
     first, _, lost = cluster.nodes
     members = first.caller.ask(rpc.MemberListRequest(linearizable=True)).members
