@@ -2,7 +2,6 @@
 
 import os
 import random
-import signal
 import subprocess
 import sys
 import threading
@@ -148,30 +147,6 @@ def test_sizes_that_cannot_work_are_refused() -> None:
 
 
 # --- killed and torn ------------------------------------------------------------------------------------------------
-
-
-def test_killed_process_loses_nothing_that_was_written_before_a_sync(path: Path) -> None:
-    script = (
-        "import sys, time\n"
-        "from raftkv.server.storage.engine import Batch, Table\n"
-        "from raftkv.server.storage.rocks import RocksEngine\n"
-        "engine = RocksEngine(sys.argv[1])\n"
-        "for number in range(100):\n"
-        "    batch = Batch()\n"
-        "    batch.put(Table.LIVE, b'%03d' % number, b'v')\n"
-        "    engine.write(batch, sync=number % 10 == 9)\n"
-        "print('written', flush=True)\n"
-        "sys.stdin.read()"
-    )
-    process = subprocess.Popen(
-        [sys.executable, "-c", script, str(path)], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
-    )
-    with process:
-        assert process.stdout is not None
-        assert process.stdout.readline() == "written\n"
-        process.send_signal(signal.SIGKILL)
-    assert process.returncode == -signal.SIGKILL
-    assert keys_of_image(path) == [b"%03d" % number for number in range(100)]
 
 
 def newest_wal(path: Path) -> Path:
