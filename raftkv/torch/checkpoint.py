@@ -35,7 +35,7 @@ from raftkv.torch._loop.state import (
     for_saving,
 )
 from raftkv.torch._loop.training import log_choice
-from raftkv.torch._loop.verified_state import VerifiedState, check_optimizers, use_device_of
+from raftkv.torch._loop.verified_state import VerifiedState, check_support, use_device_of
 from raftkv.torch._survival.survivors import write_timeout
 from raftkv.training.batches import Position
 from raftkv.training.manifest import Manifest, Progress
@@ -104,9 +104,10 @@ def load(
     training = Training(place_from().job, "" if folder is None else absolute(folder), "1", 0)
     group = ALONE if options.get("no_dist") else options.get("process_group")
     use_device_of(state)
-    check_optimizers(state)
+    check_support(state)
     program = this_program()
     program.loads += folder is None
+    program.keep_last_stop()
     program.client.job().flush()
     choice, _ = find_checkpoint(
         training, partial(read_record, program.client), resume_from=resume_from, patterns=PATTERNS, group=group

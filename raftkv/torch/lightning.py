@@ -8,6 +8,7 @@ resumed training enters its epoch as a new one, and then moves to the step that 
 
 import os
 import signal
+from collections.abc import Callable
 from contextlib import ExitStack, closing
 from dataclasses import replace
 from functools import partial, wraps
@@ -15,6 +16,7 @@ from typing import Any
 
 import lightning
 from lightning.pytorch import Callback, Trainer
+from lightning.pytorch.callbacks import EarlyStopping
 from lightning.pytorch.plugins.environments import TorchElasticEnvironment
 from lightning.pytorch.strategies import ParallelStrategy
 
@@ -27,13 +29,14 @@ from raftkv.torch._adapters.lightning_state import FrozenLayers, TrainerState
 from raftkv.torch._loop.generators import States, get_states, set_states
 from raftkv.torch._loop.patching import is_older, replaced, unattached
 from raftkv.torch._loop.program import absolute, in_job
+from raftkv.torch._loop.torch_private import check_for_optimizers, check_for_training
 from raftkv.torch._loop.training import TrainingRun, manifest_of, training_run
 from raftkv.torch._survival.finished_step import TrainedWeights
 from raftkv.torch._survival.survivors import write_timeout
 from raftkv.training.manifest import Progress
 from raftkv.training.resume import free_location
 
-OLDEST = "2.5"
+OLDEST = private.LIGHTNING.oldest
 _PATTERNS = ("*.ckpt", "*/checkpoints/*.ckpt")
 _METRICS = "raftkv_callback_metrics"
 """A key of checkpoints. The end of an epoch may need metrics from before the restart."""
@@ -42,7 +45,7 @@ _PLATEAU_DUE = "raftkv_plateau_due"
 _LOADED_IN = "raftkv_epoch_of_loader"
 """Another key, for `reload_dataloaders_every_n_epochs`."""
 _SHOULD_STOP = "raftkv_should_stop"
-"""Another key, only from a planned stop directly after an epoch: the job, if its `should_stop` was set, and otherwise empty."""
+"""Another key, only from a planned stop directly after an epoch: the job, if EarlyStopping has stopped it, and otherwise empty."""
 
 
 def attach(  # keywords
@@ -74,7 +77,13 @@ def attach(  # keywords
     if is_older(found := lightning.__version__, OLDEST):
         raise ConfigError(f"raftkv needs lightning {OLDEST} or later, and this is {found}: pip install 'lightning>={OLDEST}'")
     if not isinstance(trainer, Trainer):
-        raise ConfigError(f"attach needs a Trainer of lightning.pytorch, not of {type(trainer).__module__}")
+        raise ConfigError(
+            f"attach needs a Trainer of lightning.pytorch, not of {type(trainer).__module__}."
+            " In place of `import pytorch_lightning as pl`, write `import lightning.pytorch as pl`"
+        )
+    check_for_training()
+    check_for_optimizers()
+    private.check(trainer)
     _use_world(trainer.strategy)
     fit = unattached(trainer.fit)
 
@@ -88,7 +97,7 @@ def attach(  # keywords
             callback.connect(changes, timeout_s, keep_batch_size=keep_batch_size)
             fit(*args, **options)
             callback.collect_saves(wait=True)
-            run.finish(early=trainer.should_stop)
+            run.finish(early=trainer.should_stop, by_early_stopping=callback.by_early_stopping)
 
     vars(fit_in_job)["raftkv_wraps"] = fit
     trainer.fit = fit_in_job
@@ -130,6 +139,8 @@ class RaftkvCallback(Callback):
         self._epoch_end = ResumedEpochEnd(trainer, run)
         self._stopped_job: str | None = None
         """The loaded value of _SHOULD_STOP."""
+        self.by_early_stopping = False
+        """Whether an EarlyStopping has set `should_stop`. The program may set it for any reason, such as a time limit."""
         self._stops_after_epoch = False
         self._repeats_epoch_start = False
         """Whether the checkpoint is from after `on_train_epoch_start` of the epoch that the training enters."""
@@ -193,6 +204,8 @@ class RaftkvCallback(Callback):
         saved = self._run.resume(folder, trained=trained, patterns=_PATTERNS, other_folders=folders, named=named)
         if saved is not None:
             self._named, self._data.resumed = saved.location, saved.progress
+        elif named and any(each.location == absolute(self._named) for each in self._run.saves.abandoned):
+            self._named = None
         elif named:
             saved = manifest_of(self._named)
             self._data.resumed = Progress() if saved is None else saved.progress
@@ -219,7 +232,7 @@ class RaftkvCallback(Callback):
         checkpoint[_LOADED_IN] = private.epoch_of_loader(trainer)
         checkpoint[_PLATEAU_DUE] = trainer.validating and not (self._validation_due or private.is_accumulating(trainer))
         if self._stops_after_epoch:
-            checkpoint[_SHOULD_STOP] = self._run.training.job if trainer.should_stop else ""
+            checkpoint[_SHOULD_STOP] = self._run.training.job if trainer.should_stop and self.by_early_stopping else ""
 
     def on_load_checkpoint(self, _trainer: Trainer, _module: Any, checkpoint: dict[str, Any]) -> None:
         self._data.states.read(checkpoint)
@@ -250,6 +263,9 @@ class RaftkvCallback(Callback):
         ).are_replaced
         self._started = True
         CheckpointHooks(trainer, self._changes)
+        for each in trainer.callbacks:
+            if isinstance(each, EarlyStopping):
+                self._changes.enter_context(private.wrapped_check(each, self._check_early_stopping))
         self._recorder.start()
         if self._survivor is not None:
             self._survivor.start(self._own_folder(), self._changes)
@@ -262,7 +278,8 @@ class RaftkvCallback(Callback):
             trainer.should_stop = True
             return
         if self._stopped_job is not None and saves.checkpoints:
-            trainer.should_stop |= self._stopped_job == self._run.training.job
+            self.by_early_stopping = self._stopped_job == self._run.training.job
+            trainer.should_stop |= self.by_early_stopping or saves.is_stop_due
             if trainer.fit_loop.done and not self._has_ended():  # Lightning would leave out `on_train_end`
                 trainer.fit_loop.reset()
                 trainer.fit_loop.on_run_start()
@@ -348,6 +365,7 @@ class RaftkvCallback(Callback):
     def _advance(self, advance: Any, fetcher: Any) -> None:
         """Before each batch: the validation and the hooks of the last step have finished."""
         stepped, self._stepped, self._validation_due = self._stepped, False, False
+        self.by_early_stopping &= self._trainer.should_stop  # the program may have taken it back
         self._recorder.settle()
         if stepped:
             if self._survivor is not None:
@@ -356,10 +374,12 @@ class RaftkvCallback(Callback):
             if self._run.stops.should_stop():
                 self._save_for_stop()
                 self._run.stop()
-        self._data.states.before_batch()
+        self._data.before_batch()
         advance(fetcher)
         if self._stepped and self._survivor is not None:
             self._survivor.after_batch()
+        if self._stepped:
+            self._run.sizes.end_step()
 
     def on_train_batch_start(self, *_: Any) -> None:
         self._run.section(None)
@@ -399,7 +419,7 @@ class RaftkvCallback(Callback):
         stops = self._run.stops
         if not stops.is_postponed:
             self._save_for_stop()
-            if self._progress().epoch_end_due and stops.postpone():
+            if self._progress().epoch_step and self._trainer.fit_loop.epoch_loop.done and stops.postpone():
                 return
         self._run.stop()
 
@@ -408,14 +428,22 @@ class RaftkvCallback(Callback):
 
     def _end_epoch(self, end_epoch: Any) -> None:
         self._recorder.settle()
-        with self._epoch_end.guarded():
-            end_epoch()
-        self._epoch_end.is_due = False
+        self._epoch_end.run(end_epoch)
         self._recorder.settle()
         if self._run.stops.is_postponed:
             self._stops_after_epoch = True
             self._save_for_stop()
+            if self._trainer.should_stop and not self.by_early_stopping:
+                self._run.note_stop_by_program()
             self._run.stop()
+
+    def _check_early_stopping(self, check: Callable[[], None]) -> None:
+        trainer = self._trainer
+        with replaced(trainer, should_stop=False):
+            check()
+            has_stopped = trainer.should_stop
+        self.by_early_stopping |= has_stopped
+        trainer.should_stop |= has_stopped
 
     def on_train_epoch_end(self, *_: Any) -> None:
         self._data.states.end_epoch()

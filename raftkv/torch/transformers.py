@@ -1,7 +1,7 @@
 """Hugging Face's Trainer in a job: `raftkv.torch.transformers.attach(trainer)`. The guide is docs/training/frameworks.md."""
 
 import posixpath
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from contextlib import ExitStack, closing
 from dataclasses import replace
 from functools import partial, wraps
@@ -10,7 +10,15 @@ from typing import Any, NoReturn
 
 import transformers
 from torch.optim import Optimizer
-from transformers import DefaultFlowCallback, Trainer, TrainerCallback, TrainerControl, TrainerState, TrainingArguments
+from transformers import (
+    DefaultFlowCallback,
+    EarlyStoppingCallback,
+    Trainer,
+    TrainerCallback,
+    TrainerControl,
+    TrainerState,
+    TrainingArguments,
+)
 from transformers.trainer import TRAINER_STATE_NAME
 from transformers.trainer_utils import PREFIX_CHECKPOINT_DIR, get_last_checkpoint
 
@@ -25,12 +33,13 @@ from raftkv.torch._loop.generators import States, get_states, preserved, set_sta
 from raftkv.torch._loop.patching import is_older, replaced, unattached
 from raftkv.torch._loop.program import in_job, log
 from raftkv.torch._loop.state import parts_of
+from raftkv.torch._loop.torch_private import check_for_optimizers, check_for_training
 from raftkv.torch._loop.training import TrainingRun, manifest_of, training_run
 from raftkv.torch._survival.finished_step import TrainedWeights
 from raftkv.torch._survival.survivors import Survivor, write_timeout
 from raftkv.training.manifest import Manifest, Progress
 
-NEWEST_TESTED = "5.27"
+NEWEST_TESTED = private.TRANSFORMERS.newest_tested
 _PATTERNS = (f"{PREFIX_CHECKPOINT_DIR}-*/{TRAINER_STATE_NAME}",)
 
 
@@ -60,6 +69,9 @@ def attach(
         return trainer
     if trainer.args.save_only_model:
         raise ConfigError("save_only_model=True: a job cannot resume without the state of the optimizer")
+    check_for_training()
+    check_for_optimizers()
+    private.check(trainer)
     train = unattached(trainer.train)
 
     @wraps(train)
@@ -73,7 +85,8 @@ def attach(
             location = callback.resume(resume_from_checkpoint, options.get("trial"), changes)
             result = train(location, *args, **options)
             loads_best = trainer.args.load_best_model_at_end and trainer.state.best_model_checkpoint is not None
-            run.finish(early=trainer.state.global_step < trainer.state.max_steps, loads_best=loads_best)
+            early = trainer.state.global_step < trainer.state.max_steps
+            run.finish(early=early, by_early_stopping=_has_lost_patience(trainer), loads_best=loads_best)
             return result
 
     vars(train_in_job)["raftkv_wraps"] = train
@@ -123,7 +136,6 @@ class RaftkvCallback(TrainerCallback):
         """Connects to the Trainer until `changes` ends, and returns its `resume_from_checkpoint`."""
         trainer, run, self._changes = self._trainer, self._run, changes
         limit = trainer.args.max_steps if trainer.args.max_steps > 0 else trainer.args.num_train_epochs
-        _check_wrapped(trainer, self._wrappers())
         folder = private.output_folder(trainer, trial)
         self._resumed = run.resume(folder, trained=[trainer], limit=limit, patterns=_PATTERNS, named=bool(named))
         self._folder = run.training.folder
@@ -226,6 +238,7 @@ class RaftkvCallback(TrainerCallback):
         if control.should_training_stop or ends_epoch:
             DefaultFlowCallback().on_epoch_end(args, state, self._epoch_end)
         self._keep_step(evaluation_due=control.should_evaluate, save_due=control.should_save)
+        self._run.sizes.end_step()
         self._survivor_is_behind = control.should_evaluate or control.should_save
         if control.should_evaluate:
             self._run.section(self._run.steps.paused())
@@ -290,6 +303,7 @@ class RaftkvCallback(TrainerCallback):
             self._save_and_stop()
         samples, items = get_batch_samples(batches, *args)
         self._recording.close()
+        self._data.begin_step()
         scales = items is not None and (trainer.model_accepts_loss_kwargs or trainer.compute_loss_func is not None)
         scaled = getattr(trainer, "loss_is_scaled_for_ga", None)
         self._data.weigh(by_items=scales if scaled is None else scaled)
@@ -343,7 +357,8 @@ class RaftkvCallback(TrainerCallback):
             self._save()
         trainer = self._trainer
         if trainer.control.should_training_stop and not self._evaluation_due and run.step < trainer.state.max_steps:
-            run.finish(early=True)  # a callback has decided that while the stop was postponed
+            # A callback has decided that while the stop was postponed.
+            run.finish(early=True, by_early_stopping=_has_lost_patience(trainer))
         run.stop()
 
     def _save(self) -> None:
@@ -379,22 +394,16 @@ class RaftkvCallback(TrainerCallback):
             private.rotate(trainer, self._folder, by_time=not is_older(transformers.__version__, OLDEST))
 
 
+def _has_lost_patience(trainer: Trainer) -> bool:
+    """Whether an EarlyStoppingCallback has stopped the training."""
+    callbacks = [each for each in trainer.callback_handler.callbacks if isinstance(each, EarlyStoppingCallback)]
+    return any(each.early_stopping_patience_counter >= each.early_stopping_patience for each in callbacks)
+
+
 def _has_epoch_end_hook(trainer: Trainer) -> bool:
     """Whether a callback of the program has one."""
     others = [each for each in trainer.callback_handler.callbacks if not isinstance(each, RaftkvCallback)]
     return any(not getattr(each.on_epoch_end, "__module__", "").startswith("transformers.") for each in others)
-
-
-def _check_wrapped(trainer: Trainer, methods: Iterable[str]) -> None:
-    """Versions before the oldest tested one are known to lack some, and train at a fixed size without them."""
-    missing = [name for name in methods if not hasattr(trainer, name)]
-    if not hasattr(transformers.trainer, "skip_first_batches"):
-        missing.append("skip_first_batches")
-    if missing and not is_older(transformers.__version__, OLDEST):
-        raise ConfigError(
-            f"the Trainer of transformers {transformers.__version__} lacks {', '.join(missing)}, which raftkv wraps."
-            f" The tested versions are {OLDEST} to {NEWEST_TESTED}: install one of those, or upgrade raftkv"
-        )
 
 
 def _named_checkpoint(location: str | None) -> Manifest | None:

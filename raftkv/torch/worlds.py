@@ -28,6 +28,7 @@ from raftkv.torch._loop.agreement import is_peer_failure
 from raftkv.torch._loop.generators import get_states, set_states
 from raftkv.torch._loop.program import in_job, log, this_program
 from raftkv.torch._loop.stops import PlannedStop
+from raftkv.torch._loop.torch_private import check_for_staying
 from raftkv.torch._survival.abort import Abort, meeting_before_gloo_connects
 from raftkv.torch._survival.handover import KeptState
 
@@ -65,6 +66,7 @@ def in_each_world(function: Callable[Arguments, Result]) -> Callable[Arguments, 
             )
         if not in_job() or (link := _link_if_workers_can_stay()) is None:
             return function(*args, **options)
+        check_for_staying()
         drawn, has_accelerator = get_states(), accelerate_loops.knows_a_world()
         with ExitStack() as blocks:
             blocks.enter_context(closing(link))

@@ -30,6 +30,8 @@ HAS_MANIFEST = "manifest of training "
 """The `data` of an announcement, before the name of the training."""
 OFFERED, ACCEPTED = "offered", "accepted"
 """The values of `Manifest.survivor`."""
+START = -1
+"""The `fallback_step` of a training's first checkpoint."""
 CHECKED_BYTES = 256 * 1024
 """At each end of a file."""
 _PATTERNS = (f"*.{NAME}", f"*/{NAME}", f"*/*/{NAME}", f"*/checkpoints/*.{NAME}")
@@ -60,6 +62,18 @@ class Progress:
     """Digests of the indices that this epoch has trained; empty: unknown."""
     epoch_end_due: bool = False
     """Whether the epoch's last batch is trained, and the hooks of its end have not run."""
+
+
+@dataclass(frozen=True, slots=True)
+class World:
+    """Identifies a world, also among those of other clusters, whose rounds and tokens begin anew."""
+
+    round: int
+    token: int
+    node: str
+    """Any of its nodes."""
+    requeues: int
+    """Of the scheduler's job."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -104,13 +118,17 @@ class Manifest:
     ended_step: int = 0
     """With "early": the last step that was trained. It is a later one if the framework has kept only its best checkpoint."""
     fallback_step: int = 0
-    """With `epoch_end_due`: of the checkpoint before, to which the job goes back if the epoch cannot end. 0: there is none."""
+    """With `epoch_end_due`: of the checkpoint before, to which the job goes back if the epoch cannot end, or START. 0: neither."""
     removal_due: bool = False
     """Whether the framework has replaced it, and raftkv keeps it only while a later checkpoint needs it."""
     rejected: bool = False
     """Whether the job has gone back from it. It counts only if no other checkpoint is intact."""
     workers_may_stay: bool = True
     """False once the replicas have diverged after workers had stayed."""
+    stopped_in: World | None = None
+    """Set if the program has stopped the training, perhaps for a time limit. That stop holds only within the run of this world."""
+    failed_epoch_end: int = 0
+    """The last step of an epoch whose end has failed in a world that had trained that step, so that going back cannot help."""
 
     def write(self) -> None:
         """Writes the manifest atomically."""
@@ -174,9 +192,10 @@ def read(location: str) -> Manifest | None:
         progress = _known(Progress, content["progress"])
         progress["batching"] = progress["batching"] and Batching(*progress["batching"])
         folder = _resolve(posixpath.dirname(location), content["folder"])
-        return Manifest(
-            **_known(Manifest, content) | {"location": location, "folder": folder, "progress": Progress(**progress)}
-        )
+        parts = {"location": location, "folder": folder, "progress": Progress(**progress)}
+        if content.get("stopped_in"):
+            parts["stopped_in"] = World(**_known(World, content["stopped_in"]))
+        return Manifest(**_known(Manifest, content) | parts)
     except (KeyError, TypeError, AttributeError) as error:
         raise ValueError(f"not a manifest: {error!r}") from None
 

@@ -9,18 +9,19 @@ A training is identified by its job, its folder, and its name or its number in t
     3. for a program's first training, recorded checkpoints without a manifest, which earlier versions and `job.announce` leave
 
 The first candidate without damage is chosen, but one from which the job has gone back comes last.
+If the job has gone back from all of them to the training's start, none is chosen.
 If there are candidates and all are damaged, the training does not start.
 """
 
 import os
 import posixpath
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 from itertools import chain, count
 
 from raftkv.errors import ConfigError
 from raftkv.training import manifest
-from raftkv.training.manifest import OFFERED, Manifest
+from raftkv.training.manifest import OFFERED, START, Manifest, World
 
 RESUME_FROM = "RAFTKV_RESUME_FROM"
 """The variable that names a job whose checkpoints a new job continues."""
@@ -77,18 +78,32 @@ class Choice:
     messages: list[str] = field(default_factory=list)
     refused: list[Manifest] = field(default_factory=list)
     """The training's checkpoints that `Record.has_refused`."""
+    abandoned: list[Manifest] = field(default_factory=list)
+    """Those from which the job has gone back to the training's start, while it has no later one."""
 
 
-def choose(training: Training, record: Record) -> Choice:
-    """Raises ConfigError if the training has checkpoints and none is intact."""
+def choose(training: Training, record: Record, is_of_this_run: Callable[[World], bool] = lambda _: True) -> Choice:
+    """Raises ConfigError if the training has checkpoints and none is intact.
+
+    A stop by the program is taken back unless its world `is_of_this_run`.
+    """
     folders = [training.folder, *training.other_folders] if training.folder else []
     nearby, unreadable = _read_all(folders, record.latest)
+    stops = [each for each in nearby if each.job == training.job and each.stopped_in and not is_of_this_run(each.stopped_in)]
+    nearby = [replace(each, ended="", ended_step=0, stopped_in=None) if each in stops else each for each in nearby]
     own = _own(training, nearby, record)
     choice = Choice(serial=max((each.serial for each in own), default=0))
     choice.others = [each for each in nearby if each not in own and each.is_in(training.folder)]
     choice.refused = [each for each in own if record.has_refused(each)]
     counting = (each for each in own if not record.has_discarded(each) and each not in choice.refused)
     candidates = sorted(counting, key=lambda each: (each.rejected, -each.serial))
+    if candidates and all(each.rejected and each.fallback_step == START for each in candidates):
+        choice.abandoned = candidates
+        choice.messages.append(f"training from the start again, because the job has gone back from step {candidates[0].step}")
+        return choice
+    if candidates and any(each.location == candidates[0].location for each in stops):
+        choice.messages.append("the program has stopped this training in an earlier run, so it goes on")
+        candidates = _within_epoch_first(candidates)
     if training.number == 0 or not training.folder:
         newer = [] if record.latest else record.without_manifest
         candidates = sorted([*candidates, *newer], key=lambda each: -each.step) if newer else candidates
@@ -115,6 +130,13 @@ def choose(training: Training, record: Record) -> Choice:
         )
     choice.messages += _finished_elsewhere(training, nearby)
     return choice
+
+
+def _within_epoch_first(candidates: list[Manifest]) -> list[Manifest]:
+    """At a stop, Lightning ends the epoch and saves again. A resume from that checkpoint would skip the rest of the epoch."""
+    of_stop = [each for each in candidates if each.step == candidates[0].step]
+    within = [each for each in of_stop if each.progress.epoch_step and not each.progress.epoch_end_due]
+    return [*within, *(each for each in candidates if each not in within)]
 
 
 def _finished_elsewhere(training: Training, nearby: Sequence[Manifest]) -> list[str]:

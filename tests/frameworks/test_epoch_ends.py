@@ -13,6 +13,7 @@ from torch.utils.data import DataLoader
 
 import raftkv.torch.lightning
 import raftkv.torch.transformers
+from raftkv.client import BlockingClient
 from raftkv.torch._loop import stops
 from raftkv_chaos.rigs.torchrun import PRELOADED, TORCHRUN, rendezvous_flags
 from tests.frameworks import programs
@@ -58,6 +59,8 @@ class Module(pl.LightningModule):
     def end_epoch(self):
         if "cannot write" in self.habit:
             torch.save([], "missing/losses") if "torch" in self.habit else Path("missing/losses").touch()
+        if "has a bug" in self.habit and self.current_epoch == 1:
+            raise KeyError("a bug")
         if "needs no batch" not in self.habit and self.global_rank == self.trainer.world_size - 1:
             torch.stack(self.losses)
         self.losses.clear()
@@ -68,7 +71,7 @@ class Module(pl.LightningModule):
         self.network.layers[0].bias.data /= 2
 
 
-def fit(habit="", every=None, **faults):
+def fit(habit="", every=None, epochs=3, **faults):
     """Each rank has another number of batches in its validation."""
     script = programs.Script(**faults)
     if "slow" in habit:
@@ -82,10 +85,11 @@ def fit(habit="", every=None, **faults):
         "devices": int(os.environ["LOCAL_WORLD_SIZE"]),
         "use_distributed_sampler": False,
     }
-    trainer = pl.Trainer(max_epochs=3, callbacks=callbacks, num_sanity_val_steps=0, **place, **QUIET)
+    trainer = pl.Trainer(max_epochs=epochs, callbacks=callbacks, num_sanity_val_steps=0, **place, **QUIET)
     module = Module(habit, script)
     validation = None if "no validation" in habit else DataLoader(rows()[: 4 - 2 * int(os.environ["RANK"])])
-    raftkv.torch.lightning.attach(trainer).fit(module, DataLoader(rows(), 8), validation)
+    named = max(Path("saved").glob("*.ckpt"), default=None) if "names its latest" in habit else None
+    raftkv.torch.lightning.attach(trainer).fit(module, DataLoader(rows(), 8), validation, ckpt_path=named)
     note_weights(module)
 
 
@@ -162,15 +166,57 @@ def test_an_error_of_io_does_not_make_the_job_go_back(endpoints, tmp_path):
     assert learning_rates(job.run(habit="needs no batch")) == RATES[6:]
 
 
-@pytest.mark.parametrize("notice", [3, 6], ids=["none", "damaged"])
-def test_without_an_earlier_checkpoint_the_error_is_a_warning(endpoints, tmp_path, notice):
+@pytest.mark.parametrize(("habit", "workers"), [("", 1), ("callback, names its latest", 2)])
+def test_a_training_that_never_had_an_earlier_checkpoint_goes_to_its_start(endpoints, tmp_path, habit, workers):
+    job = Job(endpoints, tmp_path, fit, habit=habit)
+    job.run(workers, notice=3, variables=NO_TIME)
+    assert "the job goes back to step 0," in job.run(workers, fails=True).output
+    again = job.run(workers)
+    assert learning_rates(again) == RATES
+    assert "raftkv: WARNING" not in again.output
+
+
+def test_a_training_goes_to_its_start_only_once(endpoints, tmp_path):
     job = Job(endpoints, tmp_path, fit)
+    job.run(notice=3, variables=NO_TIME)
+    job.run(fails=True)
+    job.run(notice=3, variables=NO_TIME)
+    assert "WARNING: on_train_epoch_end has failed" in job.run().output
+
+
+def test_a_first_epoch_that_needs_no_batch_for_its_end_is_not_repeated(endpoints, tmp_path):
+    job = Job(endpoints, tmp_path, fit, habit="needs no batch")
+    assert learning_rates(job.run(notice=3, variables=NO_TIME), job.run()) == RATES
+
+
+@pytest.mark.parametrize("habit", ["callback has a bug", "has a bug"])
+def test_the_job_goes_back_no_more_once_the_hook_has_failed_with_its_batches(endpoints, tmp_path, habit):
+    job = Job(endpoints, tmp_path, fit, habit=habit, every=2)
+    worlds = [job.run(fails=True) for _ in range(3)]
+    assert [len(each.of("rate")) for each in worlds] == [6, 0, 0]
+    assert f"raftkv checkpoint discard {job.name} 6" in worlds[-1].output
+    with BlockingClient(endpoints, timeout=60) as client:
+        client.rendezvous(job.name).discard(6)
+    assert learning_rates(job.run(habit="")) == RATES[4:]
+
+
+def test_two_notices_in_one_validation_go_back_twice(endpoints, tmp_path):
+    job = Job(endpoints, tmp_path, fit, habit="callback")
+    for _ in range(2):
+        job.run(notice=6, variables=NO_TIME)
+        assert "the job goes back to step 3," in job.run(fails=True).output
+    assert learning_rates(job.run()) == RATES[3:]
+
+
+@pytest.mark.parametrize(("notice", "epochs"), [(3, 1), (6, 3)], ids=["no step follows", "damaged"])
+def test_without_a_place_to_go_back_to_the_error_is_a_warning(endpoints, tmp_path, notice, epochs):
+    job = Job(endpoints, tmp_path, fit, epochs=epochs)
     job.run(notice=notice, variables=NO_TIME)
     for path in tmp_path.glob("saved/epoch*.ckpt"):
         path.write_text("")
     resumed = job.run()
     assert "WARNING: on_train_epoch_end has failed" in resumed.output
-    assert len(resumed.of("rate")) == 9 - notice
+    assert len(resumed.of("rate")) == 3 * epochs - notice
 
 
 class Shrinking(transformers.TrainerCallback):

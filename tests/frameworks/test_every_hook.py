@@ -1,6 +1,6 @@
-"""A notice, and in another run a kill, at every call of a hook in the first two of three epochs.
+"""A notice, a kill, or a stop by the program with a requeue, at every call of a hook in the first two of three epochs.
 
-Each job must end with the steps and rates of an undisturbed run, or with those of the framework's own resume after a kill there.
+Each job must end with the steps and rates of an undisturbed run, or with those of the framework's own resume after a kill or that stop.
 The hooks come from the frameworks' classes, and their calls from the undisturbed run, so there is no list of cases.
 """
 
@@ -25,28 +25,34 @@ from tests.frameworks import programs
 from tests.frameworks.programs import note
 from tests.frameworks.test_callbacks import rows
 from tests.frameworks.test_usual_programs import QUIET
-from tests.frameworks.worlds import Job
+from tests.frameworks.worlds import REQUEUED, Job
 
 pytestmark = [pytest.mark.filterwarnings("ignore"), pytest.mark.timeout(campaign(600, 3600))]
 RESTARTS = 2
 SAMPLED_CALLS = 3
+STOP = "stop"
+"""In place of the number of a signal."""
 
 
 class Calls:
-    """Names the calls of hooks, and raises a signal in one of them."""
+    """Names the calls of hooks, and raises a signal or stops the training in one of them."""
 
     def __init__(self, struck="", number=0):
         self.struck = struck
         self.number = number
         self.counts = Counter()
         self.epoch = lambda: 0
+        self.stop = lambda: None
 
     def __call__(self, hook):
         self.counts[hook] += 1
         call = f"{hook} {self.counts[hook]}"
         if self.epoch() < 2:
             note("call", call)
-        if call == self.struck:
+        if call == self.struck and self.number == STOP:
+            note("stopped", call)
+            self.stop()
+        elif call == self.struck:
             signal.raise_signal(self.number)
 
     def in_hooks_of(self, kind, *interfaces):
@@ -122,6 +128,7 @@ def with_lightning(calls):
         **QUIET,
     )
     calls.epoch = lambda: trainer.current_epoch
+    calls.stop = lambda: setattr(trainer, "should_stop", True)
     module = calls.in_hooks_of(Module, ModelHooks, CheckpointHooks)()
     raftkv.torch.lightning.attach(trainer).fit(module, val_dataloaders=DataLoader(rows(), 12), ckpt_path=latest("*.ckpt"))
     return trainer.global_step
@@ -148,6 +155,7 @@ def with_transformers(calls):
     network = programs.Network(programs.Script())
     trainer = transformers.Trainer(network, arguments, train_dataset=rows(), eval_dataset=rows()[:16], callbacks=callbacks)
     calls.epoch = lambda: (trainer.state.global_step - 1) // 2
+    calls.stop = lambda: vars(trainer.control).update(should_training_stop=True, should_save=True)
     raftkv.torch.transformers.attach(trainer).train(latest("checkpoint-*"))
     return trainer.state.global_step
 
@@ -160,6 +168,8 @@ def with_loop(calls):
     network.register_state_dict_pre_hook(lambda *_: calls("state_dict"))
     optimizer.register_step_post_hook(lambda *_: calls("optimizer"))
     calls.epoch = lambda: scheduler.last_epoch
+    stops = []
+    calls.stop = lambda: stops.append(True)
     loader = DataLoader(rows(), batch_sampler=checkpoint.ElasticSampler(rows(), global_batch=12))
     state = checkpoint.state_of(network, optimizer, scheduler=scheduler)
     with checkpoint.steps(state, "saved", total=6, every=3, loader=loader) as loop:
@@ -172,6 +182,8 @@ def with_loop(calls):
                 for batch in loop.evaluating(DataLoader(rows(), 12)):
                     network(**batch)
                 scheduler.step()
+            if stops:
+                break
     return step + 1
 
 
@@ -184,15 +196,16 @@ def work(train, *, alone=False, **fault):
 def outcome(job, **fault):
     """The last step, and the rate with which each step was last trained; None: the job does not finish."""
     rates = {}
-    for options in [fault, *[{}] * RESTARTS]:
+    later = {"variables": REQUEUED} if fault["number"] == STOP else {}
+    for options in [fault, *[later] * RESTARTS]:
         world = job.run(fails=None, **options)
         rates.update(world.of("step"))
-        if world.of("finished"):
+        if world.of("finished") and not world.of("stopped"):
             return world.of("finished"), rates
     return None
 
 
-@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGKILL], ids=["notice", "kill"])
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGKILL, STOP], ids=["notice", "kill", "stop"])
 @pytest.mark.parametrize("train", [with_lightning, with_transformers, with_loop])
 def test_a_fault_in_any_hook_changes_no_step_and_no_rate(endpoints, tmp_path, train, number):
     calm = Job(endpoints, tmp_path / "calm", work, train=train, alone=train is not with_loop).run()
@@ -204,6 +217,6 @@ def test_a_fault_in_any_hook_changes_no_step_and_no_rate(endpoints, tmp_path, tr
         found = outcome(Job(endpoints, tmp_path / call, work, train=train), struck=call, number=number)
         if found != expected:
             alone = Job(endpoints, tmp_path / f"{call} alone", work, train=train, alone=True)
-            if found is None or found != outcome(alone, struck=call, number=signal.SIGKILL):
+            if found is None or found != outcome(alone, struck=call, number=STOP if number == STOP else signal.SIGKILL):
                 wrong[call] = found
     assert not wrong, f"{len(wrong)} of {len(calls)} calls give another result than {expected}: {wrong}"

@@ -3,22 +3,17 @@
 import os
 import signal
 from functools import partial
-from operator import attrgetter
 
 import lightning.pytorch as pl
 import pytest
 import torch
-from lightning.fabric.utilities.distributed import DistributedSamplerWrapper
-from lightning.pytorch.utilities import CombinedLoader
 from torch.utils.data import DataLoader, IterableDataset
 
-from raftkv.torch._adapters import lightning_private
 from raftkv.torch.lightning import attach
 from tests.campaigns import campaign
 from tests.frameworks import tiny
 from tests.frameworks.programs import note
 from tests.frameworks.worlds import Job
-from tests.harness.private_names import missing_names
 
 pytestmark = pytest.mark.filterwarnings("ignore")
 
@@ -112,13 +107,3 @@ def test_node_that_joins_a_training_on_a_stream_stays_a_spare(rehearse, tmp_path
     verdict = rehearse(partial(fit, "stateful stream"), "grow", at=3)["grow"]
     assert verdict.result != "different"
     assert "further nodes stay spares" in "".join(log.read_text() for log in tmp_path.glob("logs/grow-*"))
-
-
-def test_each_private_name_exists():
-    trainer = pl.Trainer(accelerator="cpu", logger=False)
-    owners = [trainer, trainer._checkpoint_connector, trainer._logger_connector, trainer._data_connector, trainer.strategy]
-    owners += [trainer.fit_loop, trainer.fit_loop.epoch_loop, pl.plugins.AsyncCheckpointIO(), pl.callbacks.LearningRateFinder()]
-    owners += [CombinedLoader([]), DistributedSamplerWrapper(range(1), 1, 0).dataset, pl.LightningModule()]
-    later = {"_resuming_from_checkpoint"} if pl.__version__.startswith("2.5.") else set()
-    assert missing_names(lightning_private, owners) <= later
-    assert all(callable(attrgetter(path)(trainer)) for path in lightning_private.METHODS.values())

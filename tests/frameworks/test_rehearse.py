@@ -28,6 +28,7 @@ from raftkv_chaos.rehearse.rehearsal import CHECKS, Rehearsal, exit_status
 from raftkv_chaos.rehearse.run import Options
 from tests.frameworks import tiny
 from tests.frameworks.programs import Script
+from tests.frameworks.test_positions import streaming
 from tests.torch.agents import Agent, agents, descendants, wait_until
 
 pytestmark = [pytest.mark.filterwarnings("ignore"), pytest.mark.timeout(600)]
@@ -119,6 +120,15 @@ def test_an_omission_is_reported_with_its_first_step(rehearse, without, fault, s
     verdicts = rehearse(partial(loop, without, decay_every=decay_every), fault, at=5, steps=8)
     assert (verdicts[fault].step, verdicts[fault].quantity) == (step, quantity)
     assert exit_status([*verdicts.values()]) == 1
+
+
+@pytest.mark.parametrize(
+    ("habit", "result", "words"), [("", "same", "the job keeps its size"), ("saves only a count", "different", "fixed size")]
+)
+def test_a_position_in_the_state_keeps_the_size_or_gets_a_remedy_that_applies(rehearse, habit, result, words):
+    verdict = rehearse(partial(streaming, habit, trains=True), "shrink", at=3, steps=6)["shrink"]
+    assert verdict.result == result
+    assert words in verdict.detail + verdict.remedy
 
 
 def averaging(kind, *, is_kept=False):

@@ -7,7 +7,6 @@ import signal
 import pytest
 import torch
 import torch.distributed as dist
-import transformers
 from torch.distributed.device_mesh import init_device_mesh
 from torch.distributed.tensor import DTensor, Replicate, Shard
 from torch.nn.parallel import DistributedDataParallel
@@ -276,13 +275,3 @@ def outside_a_job():
 
 def test_a_loop_outside_a_job_reports_once_that_it_saves_nothing(endpoints, tmp_path):
     assert Job(endpoints, tmp_path, outside_a_job).run(2).output.count("neither loads nor saves") == 1
-
-
-def with_a_renamed_method():
-    del transformers.Trainer._load_rng_state
-    programs.Script().run("transformers")
-
-
-def test_attach_names_the_tested_versions_if_the_trainer_lacks_a_method(endpoints, tmp_path):
-    output = Job(endpoints, tmp_path, with_a_renamed_method).run(fails=True).output
-    assert "lacks _load_rng_state, which raftkv wraps. The tested versions are 4.57 to " in output

@@ -1,6 +1,5 @@
 """Hugging Face's Trainer restores what it has saved, or refuses: converted weights, streams, and trainers that cut their own batches."""
 
-import inspect
 import os
 import re
 import signal
@@ -9,7 +8,6 @@ import pytest
 import torch
 import transformers
 
-from raftkv.torch._adapters import transformers_private as private
 from raftkv.torch.transformers import attach
 from tests.campaigns import campaign
 from tests.frameworks.programs import note
@@ -65,19 +63,6 @@ def train(*, model="gpt2", data=ROWS, notice=0, named=None, kind=Noting, change=
     trainer = kind(change(network(model)), settings, train_dataset=data, eval_dataset=ROWS[:2], callbacks=[Notice(notice)])
     attach(trainer).train(named)
     note("weights", torch.cat([each.flatten() for each in trainer.model.parameters()]).tolist())
-
-
-def test_the_private_names_exist():
-    names = set(re.findall(r'(?:"|trainer\.)(_[a-z_]+)', inspect.getsource(private)))
-    if hasattr(transformers.trainer_utils, "rotate_checkpoints"):
-        names.remove("_rotate_checkpoints")
-    defined = {
-        *dir(transformers.Trainer),
-        *dir(transformers.PreTrainedModel),
-        *re.findall(r"self\.(\w+) =", inspect.getsource(transformers.Trainer)),
-    }
-    assert len(names) > 10
-    assert names - defined == set()
 
 
 def test_weights_that_are_saved_under_other_names_are_restored(job):

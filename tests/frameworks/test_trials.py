@@ -66,6 +66,41 @@ def test_a_program_that_gathers_its_batches_goes_on_with_two_of_three_nodes(test
         wait_for_steps(2)
 
 
+def gathering_with_a_short_step(framework):
+    """A step has 12 samples, and the last one of an epoch 8. The Trainer fills batches, so only an accumulation leaves it short."""
+    programs.Network = Gathering
+    batch = 2 if framework == "transformers" else 6
+    programs.Script(samples=92, batch=batch, accumulation=6 // batch, global_batch=12, epochs=1000, save_every=100).run(
+        framework
+    )
+
+
+@pytest.mark.parametrize(
+    "framework", ["lightning", *(pytest.param(each, marks=pytest.mark.exhaustive) for each in ("transformers", "loop"))]
+)
+def test_a_size_that_fails_only_in_the_short_last_step_is_left(testbed, tmp_path, framework):
+    with resized_to_three(testbed, tmp_path, 2, gathering_with_a_short_step, framework) as (job, wait_for_steps):
+        wait_until(lambda: job.said(FALLBACK), job.agents["a"])
+        wait_for_steps(2)
+
+
+def failing_after_a_short_step():
+    def fail(step):
+        if os.environ["WORLD_SIZE"] == "3" and step % 8 == 1 and steps:
+            raise ValueError("a bug")
+        steps.append(step)
+
+    steps = []
+    programs.Script(samples=92, batch=6, accumulation=1, global_batch=12, epochs=1000, before_optimizer=fail).run("loop")
+
+
+def test_a_failure_after_the_short_last_step_is_an_ordinary_one(testbed, tmp_path):
+    with resized_to_three(testbed, tmp_path, 2, failing_after_a_short_step) as (job, _):
+        assert job.agents["a"].wait() == 1
+        assert job.said("a bug")
+        assert not job.said(FALLBACK)
+
+
 class Dividing(pl.LightningDataModule):
     def setup(self, stage):
         if 16 % self.trainer.world_size:

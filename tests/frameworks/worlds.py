@@ -37,6 +37,7 @@ ONE_NODE = pb.JobSettings(min_nodes=1, max_nodes=1)
 PATIENCE_S = campaign(120, 900)
 NO_TIME = {"RAFTKV_SHUTDOWN_TIMEOUT": "0"}
 """Variables with which a planned stop never waits for the end of an epoch. Otherwise it always does, also on a loaded machine."""
+REQUEUED = {"SLURM_RESTART_COUNT": "1"}
 
 
 @dataclass
@@ -144,6 +145,12 @@ class Job:
         with BlockingClient(self.endpoints, timeout=60) as client:
             client.rendezvous(self.name).close()
             client.rendezvous(self.name).remove()
+
+    def reopen(self):
+        """It succeeds, and is opened again."""
+        with BlockingClient(self.endpoints, timeout=60) as client:
+            client.rendezvous(self.name).close("all nodes succeeded", outcome=pb.SUCCEEDED)
+            client.rendezvous(self.name).reopen(succeeded=True)
 
     def checkpoints(self):
         with BlockingClient(self.endpoints, timeout=60) as client:

@@ -13,7 +13,7 @@ from raftkv.errors import ConfigError
 from raftkv.training import manifest
 from raftkv.training.batches import Batching
 from raftkv.training.fence import Fence
-from raftkv.training.manifest import Manifest, Progress
+from raftkv.training.manifest import START, Manifest, Progress, World
 from raftkv.training.resume import Record, Training, choose, choose_from_other_job, free_location, warning_about
 
 
@@ -221,3 +221,22 @@ def test_a_file_that_is_overwritten_is_a_checkpoint_before_and_after_the_write_b
             chosen(tmp_path)
     path.write_bytes(zipped())
     assert chosen(tmp_path) == 20
+
+
+def test_a_stop_by_the_program_falls_outside_its_run_and_the_epoch_goes_on(tmp_path):
+    save(tmp_path / "mid", 9, serial=1, progress=Progress(epoch=1, epoch_step=1))
+    (tmp_path / "mid/run-1-9").rename(within := tmp_path / "within")
+    last = save(tmp_path, 9, serial=2, progress=Progress(epoch=2), ended="early", stopped_in=World(1, 5, "a", 0))
+    training = Training("run", str(tmp_path), "1", 0)
+    assert choose(training, Record()).usable[0] == last
+    later = choose(training, Record(), lambda _: False).usable
+    assert [(each.location, each.ended) for each in later] == [(str(within), ""), (last.location, "")]
+
+
+def test_a_training_that_has_gone_to_its_start_uses_that_checkpoint_only_as_a_last_resort(tmp_path):
+    save(tmp_path, 3, rejected=True, fallback_step=START)
+    assert chosen(tmp_path) is None
+    later = save(tmp_path, 6)
+    assert chosen(tmp_path) == 6
+    Path(later.location, "weights").write_text("")
+    assert chosen(tmp_path) == 3

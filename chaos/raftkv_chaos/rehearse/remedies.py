@@ -31,7 +31,20 @@ _REMEDIES = (
     _Remedy(
         _SAMPLES,
         "Pass a loader with an ElasticSampler, or put each worker's position in the data into the state.",
-        unless=(Feature.FRAMEWORK, Feature.ELASTIC_SAMPLER),
+        unless=(Feature.FRAMEWORK, Feature.ELASTIC_SAMPLER, Feature.POSITION_IN_STATE),
+    ),
+    _Remedy(
+        _SAMPLES,
+        "The position in the state fits only one number of workers. Give the job a fixed size, or use an ElasticSampler.",
+        unless=(Feature.ELASTIC_SAMPLER,),
+        needs=(Feature.POSITION_IN_STATE,),
+        needs_another_size=True,
+    ),
+    _Remedy(
+        _SAMPLES,
+        "Let the loader's state_dict hold all that decides about its next samples, such as its epoch and its generator.",
+        unless=(Feature.ELASTIC_SAMPLER,),
+        needs=(Feature.POSITION_IN_STATE,),
     ),
     _Remedy(
         {Quantity.DRAWS}, "Pass generators=True to checkpoint.steps or load.", unless=(Feature.FRAMEWORK, Feature.GENERATORS)

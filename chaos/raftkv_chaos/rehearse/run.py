@@ -161,7 +161,11 @@ class Run:
         self._give_notice([self._torchrun.agents[f"node-{last}"]])
         self._wait(lambda: (status := self._job.look()).round > old_round and not status.awaited)
         if self._job.look().phase == pb.GATHERING:
-            self._start(last)
+            self._return_last_node()
+
+    def _return_last_node(self) -> None:
+        if not self._torchrun.agents[f"node-{self._nodes - 1}"].running:
+            self._start(self._nodes - 1)
 
     # --- waiting
 
@@ -198,9 +202,12 @@ class Run:
         if refused := self._trace.of(Kind.REAL_PATH):
             raise RealPathError(**refused[0].value)
         if errors := [event for event in self._trace.of(Kind.ERROR) if event.round not in self._disturbed_rounds]:
-            if errors[0].workers <= self._plan.workers:
+            if errors[0].workers > self._plan.workers:
+                self._trace.error_of_growth = self._trace.error_of_growth or errors[0].value  # the job may return to its size
+            elif errors[0].workers < self._plan.workers and [*self._status().sizes] == [self._nodes]:
+                self._return_last_node()  # the workers have refused the smaller size
+            else:
                 raise _FailedError(errors[0].value)
-            self._trace.error_of_growth = self._trace.error_of_growth or errors[0].value  # the job may return to its size
             self._disturbed_rounds.add(errors[0].round)
             (self.folder / RELEASE).touch()
         if steps := self._trace.of(Kind.STEP):

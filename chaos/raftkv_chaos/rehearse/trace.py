@@ -49,6 +49,7 @@ class Feature(StrEnum):
     GENERATORS = "restored generators"
     SCHEDULER_IN_STATE = "a scheduler in the state"
     OPTIMIZER_IN_STATE = "an optimizer in the state"
+    POSITION_IN_STATE = "a loader, stream or sampler in the state"
     ENDS_STEP = "ends_step"
     NOTICES = "notices"
     SURVIVORS = "survivors"

@@ -29,7 +29,7 @@ from raftkv.torch._loop.state import (
     holders_of,
 )
 from raftkv.torch._loop.training import TrainingRun, training_run
-from raftkv.torch._loop.verified_state import VerifiedState, check_optimizers, use_device_of
+from raftkv.torch._loop.verified_state import VerifiedState, check_support, use_device_of
 from raftkv.torch._survival.loop_survivors import Restored, survivors_of_loop
 from raftkv.torch._survival.survivors import end_survivors
 from raftkv.training.batches import Batching
@@ -81,7 +81,7 @@ class CustomLoop:
         """As `alone`, from the latest checkpoint and with saves."""
         end_survivors()
         use_device_of(self._state)
-        check_optimizers(self._state)
+        check_support(self._state)
         with training_run(name, resume_from) as run:
             saved_step = self._resume(run, total)
             self._async = AsyncSaves(run) if self._options.is_async else None
@@ -92,8 +92,7 @@ class CustomLoop:
                 if run.step // every > saved_step // every or saved_step < run.step == total:
                     self._save(run)  # a failure has prevented this save, and survivors have passed their state on
                 for step in self.alone(total, first := run.step):
-                    if self._draws is not None:
-                        self._draws.begin_step()
+                    self._begin_step(run)
                     yield step
                     self.end_step(run)
                     if step == first:  # positions in the data often begin equal
@@ -155,12 +154,19 @@ class CustomLoop:
         if (loop := self.loop()) is not None:
             loop.__exit__(None, error, None)
 
+    def _begin_step(self, run: TrainingRun) -> None:
+        if self.sampler is not None:
+            run.sizes.begin_step(self.sampler.split, self.step % self.sampler.steps_per_epoch)
+        if self._draws is not None:
+            self._draws.begin_step()
+
     def end_step(self, run: TrainingRun) -> None:
         """The state is that after the current step."""
         if self._draws is not None:
             self._draws.end_step()
         run.step_done(self.step + 1)
         self.survivors.step_done(run.step, self._progress(run.step))
+        run.sizes.end_step()
 
     def _progress(self, step: int) -> Progress:
         if (sampler := self.sampler) is None:

@@ -237,6 +237,13 @@ class TrainingData:
     def _accumulates_anew(self) -> bool:
         return self._split is not None and self._split.accumulation != self.accumulation
 
+    def before_batch(self) -> None:
+        """A collective call."""
+        self.states.before_batch()
+        if (split := self._split) is not None:
+            step = self._trainer.fit_loop.epoch_loop.batch_progress.current.ready // split.accumulation
+            self._run.sizes.begin_step(split, step, self._first)
+
     def weight(self, batch: int) -> float:
         """The factor for the loss of a batch of this epoch.
 
@@ -253,7 +260,8 @@ class TrainingData:
         """Where the training stands. The gradients of an unfinished step are in no checkpoint, so its batches do not count."""
         trainer, epochs = self._trainer, self._trainer.fit_loop.epoch_progress.current
         step = finished_steps(trainer, trainer.accumulate_grad_batches) if epochs.started > epochs.processed else 0
-        end_due = bool(step and trainer.fit_loop.epoch_loop.done)
+        with replaced(trainer, should_stop=False):  # a resumed training goes on with the epoch
+            end_due = bool(step and trainer.fit_loop.epoch_loop.done)
         return Progress(
             self._workers, self._first, epochs.processed, step, indices=self._indices.after(step), epoch_end_due=end_due
         )

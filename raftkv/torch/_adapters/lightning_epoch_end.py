@@ -1,11 +1,15 @@
 """The end of an epoch whose batches were all trained before the restart. A hook that needs what they have collected fails there.
 
-The job then goes back to the checkpoint before. Without one, and after an error of I/O, an error of the module's
-`on_train_epoch_end` is a warning, and any other is an ordinary failure.
+the end has also failed in a world that had trained the last batch     an ordinary failure
+the error is one of I/O                                                as the last row
+the checkpoint before is intact                                        the job goes back to it
+the training never had one, and steps follow                           the job goes back to its start, once
+otherwise                                                              a warning for the module's `on_train_epoch_end`,
+                                                                       and an ordinary failure for any other hook
 """
 
-from collections.abc import Iterator
-from contextlib import contextmanager
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from typing import Any
 
 from raftkv.errors import RaftKVError
@@ -13,7 +17,6 @@ from raftkv.torch._loop.agreement import causes_of, is_peer_failure
 from raftkv.torch._loop.patching import replaced
 from raftkv.torch._loop.program import log
 from raftkv.torch._loop.training import TrainingRun
-from raftkv.training.manifest import Manifest
 
 _OF_TORCH_FILES = ("PytorchStream", "inline_container.cc", "cannot be opened", "Parent directory")
 """`torch.save` and `torch.load` report errors of I/O as RuntimeErrors with these texts."""
@@ -28,6 +31,20 @@ class ResumedEpochEnd:
         self.is_due = False
         """Set from the resume until that epoch has ended."""
         self.has_gone_back = False
+        self._epoch = 0
+        """That one, counted from 0. Lightning advances its counters between the hooks."""
+
+    def run(self, end_epoch: Callable[[], None]) -> None:
+        """Runs the hooks of any epoch's end."""
+        try:
+            with self.guarded():
+                end_epoch()
+        except Exception as error:
+            if not self.is_due and _is_of_program(error):
+                with suppress(OSError, ValueError):  # the hook's error matters more
+                    self._run.saves.note_failed_epoch_end(self._run.step)
+            raise
+        self.is_due = False
 
     @contextmanager
     def guarded(self) -> Iterator[None]:
@@ -35,6 +52,15 @@ class ResumedEpochEnd:
         if not self.is_due:
             yield
             return
+        run, saves = self._run, self._run.saves
+        if saves.has_failed_epoch_end(run.step):
+            log(
+                "the end of this epoch has failed before, with its batches, so another error there fails the worker. To train those"
+                f" batches again, run: raftkv checkpoint discard {saves.training.job} {saves.checkpoints[0].job_step}"
+            )
+            yield
+            return
+        self._epoch = self._trainer.fit_loop.epoch_progress.current.processed
         module = self._trainer.lightning_module
         hook = module.on_train_epoch_end
         try:
@@ -56,10 +82,18 @@ class ResumedEpochEnd:
                 f"WARNING: on_train_epoch_end has failed for the epoch whose batches were trained before the restart: {error!r}"
             )
 
-    def _fallback_after(self, error: Exception) -> Manifest | None:
-        if is_peer_failure(error) or any(map(_is_of_io, causes_of(error))):
-            return None
-        return self._run.saves.fallback()
+    def _fallback_after(self, error: Exception) -> int | None:
+        fallback = self._run.saves.fallback() if _is_of_program(error) else None
+        return None if fallback == 0 and not self._has_steps_left() else fallback
+
+    def _has_steps_left(self) -> bool:
+        trainer = self._trainer
+        is_last_epoch = self._epoch + 1 == trainer.max_epochs
+        return not (is_last_epoch or trainer.global_step == trainer.max_steps or trainer.should_stop)
+
+
+def _is_of_program(error: Exception) -> bool:
+    return not is_peer_failure(error) and not any(map(_is_of_io, causes_of(error)))
 
 
 def _is_of_io(error: BaseException) -> bool:

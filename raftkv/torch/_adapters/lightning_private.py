@@ -1,4 +1,4 @@
-"""The private names of Lightning that raftkv uses. tests/frameworks/test_lightning_state.py checks that they exist.
+"""The private names of Lightning that raftkv uses. tests/frameworks/test_libraries.py checks the lists.
 
 Lightning has no public access to its loaders, to the position in an epoch, or to a checkpoint in memory.
 """
@@ -10,11 +10,16 @@ from functools import partial
 from operator import attrgetter
 from typing import Any
 
-from lightning.fabric.utilities.data import _set_sampler_epoch
+import lightning
+from lightning.fabric.utilities import data
+from lightning.fabric.utilities.distributed import DistributedSamplerWrapper
+from lightning.pytorch import LightningModule
+from lightning.pytorch.callbacks import BatchSizeFinder, LearningRateFinder
 
-from raftkv.torch._loop.patching import replaced
+from raftkv.torch._loop.libraries import Library
+from raftkv.torch._loop.patching import is_older, replaced
 
-set_sampler_epoch = _set_sampler_epoch
+LIGHTNING = Library("lightning", lightning.__version__, "2.5", "2.6")
 METHODS = {
     "select checkpoint": "_checkpoint_connector._select_ckpt_path",
     "restore": "_checkpoint_connector._restore_modules_and_callbacks",
@@ -33,6 +38,39 @@ METHODS = {
     "end validation": "strategy.on_validation_end",
 }
 """Those that raftkv wraps, as paths from the Trainer."""
+OTHERS = (
+    "_checkpoint_connector._loaded_checkpoint",
+    "_data_connector._prepare_dataloader",
+    "_logger_connector._callback_metrics",
+    "fit_loop._combined_loader",
+    "fit_loop._combined_loader_states_to_load",
+    "fit_loop._data_fetcher",
+    "fit_loop._last_train_dl_reload_epoch",
+    "fit_loop._loaded_from_state_dict",
+    "fit_loop._restarting",
+    "fit_loop._should_accumulate",
+    "fit_loop._should_reload_train_dl",
+    "fit_loop.epoch_loop._batches_that_stepped",
+    "fit_loop.epoch_loop._restarting",
+    "strategy._configure_launcher",
+    "lightning.fabric.utilities.data:_set_sampler_epoch",
+    "lightning.pytorch.utilities:CombinedLoader._load_state_dicts",
+)
+"""Those that it calls, reads or writes."""
+
+
+def check(trainer: Any) -> None:
+    """Raises ConfigError if Lightning lacks a name that every training needs. Those of callbacks and plugins are checked below."""
+    later = [] if is_older(LIGHTNING.version, "2.6") else ["fit_loop._resuming_from_checkpoint"]
+    LIGHTNING.require([*METHODS.values(), *OTHERS, *later], trainer)
+    LIGHTNING.require(["_current_fx_name"], LightningModule())
+    LIGHTNING.require(["dataset._sampler"], DistributedSamplerWrapper(range(1), 1, 0))
+    LIGHTNING.warn_if_untested()
+
+
+def check_async_plugin(plugin: Any) -> None:
+    """As `check`, for an AsyncCheckpointIO."""
+    LIGHTNING.require(["_executor", "_error"], plugin)
 
 
 def wrapped(trainer: Any, method: str, wrapper: Callable[..., Any]) -> AbstractContextManager[None]:
@@ -42,8 +80,18 @@ def wrapped(trainer: Any, method: str, wrapper: Callable[..., Any]) -> AbstractC
     return replaced(owner, **{name: partial(wrapper, getattr(owner, name))})
 
 
+def wrapped_check(early_stopping: Any, wrapper: Callable[[Callable[[], None]], None]) -> AbstractContextManager[None]:
+    """Wraps the method that sets `should_stop`, in a plain function, because a deep copy would follow a method to the Trainer."""
+    LIGHTNING.require(["_run_early_stopping_check"], early_stopping)
+    run = early_stopping._run_early_stopping_check
+    return replaced(early_stopping, _run_early_stopping_check=lambda *args, **options: wrapper(partial(run, *args, **options)))
+
+
 def is_tuning(trainer: Any) -> bool:
     """Whether a Tuner has called `fit`."""
+    for kind in (BatchSizeFinder, LearningRateFinder):
+        if any(isinstance(each, kind) for each in trainer.callbacks):
+            LIGHTNING.require(["_early_exit"], kind())
     return any(getattr(each, "_early_exit", False) for each in trainer.callbacks)
 
 
@@ -112,6 +160,11 @@ def set_step_of_loggers(trainer: Any, step: int) -> None:
 
 
 # --- loaders
+
+
+def set_sampler_epoch(loader: Any, epoch: int) -> None:
+    """As Lightning does before each epoch."""
+    data._set_sampler_epoch(loader, epoch)
 
 
 def needs_loader(trainer: Any) -> bool:

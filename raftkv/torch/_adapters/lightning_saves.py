@@ -206,6 +206,7 @@ class AsyncPlugin:
     """Records what an AsyncCheckpointIO has written, and delays its deletions until then."""
 
     def __init__(self, plugin: Any, run: TrainingRun, changes: ExitStack) -> None:
+        private.check_async_plugin(plugin)
         self.saves = AsyncSaves(run)
         self._plugin = plugin
         self._last_write: Any = None

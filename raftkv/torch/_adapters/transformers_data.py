@@ -39,7 +39,7 @@ from raftkv.torch._loop.training import TrainingRun
 from raftkv.training.batches import Batching, Split, ceil_div, divisors
 from raftkv.training.manifest import Manifest, Progress
 
-OLDEST = "4.57"
+OLDEST = private.TRANSFORMERS.oldest
 """Earlier releases count the steps of an epoch in other ways, so they train at a fixed size only."""
 _OPT_OUT = "Resume with the earlier size and data, or set ignore_data_skip=True to begin the epoch anew"
 
@@ -255,6 +255,11 @@ class TrainerData:
             return self.progress if self._stream is None else self._after_last_step
         epoch, epoch_step = divmod(step, self.progress.epoch_steps)
         return replace(self.progress, epoch=epoch, epoch_step=epoch_step, indices=self._indices.after(epoch_step))
+
+    def begin_step(self) -> None:
+        """Its batches are read."""
+        if self._split is not None:
+            self._run.sizes.begin_step(self._split, self._epoch_step, self.progress.batching)
 
     def weigh(self, *, by_items: bool) -> None:
         """Sets the factors for the losses of the next step; `by_items`: whether the Trainer divides them by the step's tokens."""

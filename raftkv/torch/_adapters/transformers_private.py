@@ -1,6 +1,6 @@
 """The private names of Hugging Face's Trainer that raftkv uses. It has no hooks for its saves, its loads and the time between steps.
 
-tests/frameworks/test_trainer.py checks that the installed version has each of them.
+tests/frameworks/test_libraries.py checks the list.
 """
 # ruff: noqa: SLF001
 
@@ -9,6 +9,10 @@ from typing import Any
 import transformers
 from transformers import Trainer
 
+from raftkv.torch._loop.libraries import Library
+from raftkv.torch._loop.patching import is_older
+
+TRANSFORMERS = Library("transformers", transformers.__version__, "4.57", "5.27")
 AFTER_STEP = "_maybe_log_save_evaluate"
 LOAD_BEST_WEIGHTS = "_load_best_model"
 LOAD_CALLBACKS = "_load_callback_state"
@@ -18,6 +22,36 @@ LOAD_WEIGHTS = "_load_from_checkpoint"
 OUTPUT_FOLDER = "_get_output_dir"
 PREPARE_BATCH = "_prepare_inputs"
 SAVE = "_save_checkpoint"
+NAMES = (
+    AFTER_STEP,
+    LOAD_BEST_WEIGHTS,
+    LOAD_CALLBACKS,
+    LOAD_GENERATORS,
+    LOAD_OPTIMIZER,
+    LOAD_WEIGHTS,
+    OUTPUT_FOLDER,
+    PREPARE_BATCH,
+    SAVE,
+    "_determine_best_metric",
+    "_evaluate",
+    "_train_batch_size",
+    "_rotate_checkpoints|transformers.trainer_utils:rotate_checkpoints",
+    "get_batch_samples",
+    "get_train_dataloader",
+    "training_step",
+    "transformers.trainer:skip_first_batches",
+)
+"""Of a Trainer, with the public ones that raftkv replaces."""
+
+
+def check(trainer: Trainer) -> None:
+    """Raises ConfigError for a missing name. Versions before the oldest tested one lack some, and train at a fixed size."""
+    if is_older(TRANSFORMERS.version, TRANSFORMERS.oldest):
+        return
+    TRANSFORMERS.require(NAMES, trainer)
+    if isinstance(trainer.model, transformers.PreTrainedModel):
+        TRANSFORMERS.require(["_keys_to_ignore_on_save"], trainer.model)
+    TRANSFORMERS.warn_if_untested()
 
 
 def overrides(trainer: Trainer, method: str) -> bool:

@@ -17,7 +17,7 @@ from torch.distributed.checkpoint import CheckpointException
 
 from raftkv.errors import ConfigError, RoundOverError
 from raftkv.log_line import log_line
-from raftkv.torch._loop.torch_private import copy_default_timeout
+from raftkv.torch._loop.torch_private import check_for_votes, copy_default_timeout
 
 Result = TypeVar("Result")
 MAX_GLOO_WORKERS = 128
@@ -51,6 +51,7 @@ def prepare_votes() -> None:
     _VOTING[dist.group.WORLD] = lambda: None
     if not dist.is_gloo_available() or not 1 < dist.get_world_size() <= MAX_GLOO_WORKERS:
         return
+    check_for_votes()
     any_worker(False)  # the time for connecting begins when all have arrived
     group = None
     try:

@@ -66,6 +66,8 @@ class Digests:
     personal: list[str] = field(default_factory=list)
     """With `irreplaceable`: see rank_values.py."""
     irreplaceable: list[str] = field(default_factory=list)
+    positions: list[str] = field(default_factory=list)
+    """See positions.py."""
 
     @classmethod
     def of(cls, values: Any, *, alone: bool = False) -> "Digests":
@@ -115,7 +117,8 @@ class Digests:
         """Ignores the fields of later versions."""
         try:
             content = json.loads(text)
-            return cls(int(content["workers"]), {**content["entries"]}, [*content["personal"]], [*content["irreplaceable"]])
+            names = [*content["personal"]], [*content["irreplaceable"]], [*content.get("positions", ())]
+            return cls(int(content["workers"]), {**content["entries"]}, *names)
         except (ValueError, KeyError, TypeError) as error:
             raise ConfigError(f"the checkpoint's digests are damaged ({error!r}): use another checkpoint") from None
 
@@ -149,8 +152,8 @@ class Digests:
     def only(self, names: Collection[str]) -> "Digests":
         """Leaves out the other entries."""
         entries = {name: each for name, each in self.entries.items() if name in names}
-        personal, irreplaceable = ([name for name in each if name in names] for each in (self.personal, self.irreplaceable))
-        return Digests(self.workers, entries, personal, irreplaceable)
+        lists = ([name for name in each if name in names] for each in (self.personal, self.irreplaceable, self.positions))
+        return Digests(self.workers, entries, *lists)
 
 
 def verify(saved: Digests | None, values: Any, holders: list[object], *, by_rank: bool = False, alone: bool = False) -> None:

@@ -3,6 +3,7 @@
 import atexit
 import math
 import os
+import re
 from collections import Counter
 from collections.abc import Sequence
 from contextlib import suppress
@@ -11,6 +12,7 @@ from functools import cache
 from typing import Any
 
 from raftkv.client import BlockingClient
+from raftkv.client.jobs.attempts import slurm_attempt
 from raftkv.client.jobs.calls import change
 from raftkv.client.jobs.worker import JOB, TOKEN, Place, place_from
 from raftkv.errors import RaftKVError
@@ -19,10 +21,13 @@ from raftkv.pb import rendezvous as pb
 from raftkv.torch._loop.agreement import world_rank
 from raftkv.training import manifest
 from raftkv.training.fence import Claim, Fence, ManifestFence
+from raftkv.training.manifest import World
 from raftkv.training.resume import Record
 
 EXIT_WAIT_S = 30.0
 """For announcements that are outstanding when the process ends. Their checkpoints are found without them."""
+_REOPENED = re.compile(r"(^|; )reopened(;|$)")
+"""In the reason of the last round before a job was closed. The cluster keeps it for as long as that round's world."""
 
 
 def in_job() -> bool:
@@ -119,6 +124,26 @@ class Program:
         if not world.round:
             return False if claim.round > self.place.round > 0 else None
         return world.token == claim.token and any(each.node == claim.node for each in world.nodes)
+
+    @property
+    def world(self) -> World:
+        """This one."""
+        return World(self.place.round, self.place.token, self.place.node, slurm_attempt().requeues)
+
+    def is_of_this_run(self, world: World) -> bool:
+        """Whether the job has formed that world, and has been neither closed nor requeued since. Waits for the cluster."""
+        if world.requeues != self.world.requeues:
+            return False
+        rendezvous = self.client.rendezvous(self.place.job)
+        formed = rendezvous.world(world.round)
+        if formed.token != world.token or all(each.node != world.node for each in formed.nodes):
+            return False
+        return not any(each.round >= world.round and _REOPENED.search(each.reason) for each in rendezvous.history().rounds)
+
+    def keep_last_stop(self) -> None:
+        """For a training without a `TrainingRun`, which may follow one that the program has stopped."""
+        if self.last is not None and self.last.finished:
+            self.last.saves.keep_stop()
 
     def close(self) -> None:
         """Sends what is outstanding, and disconnects."""

@@ -9,7 +9,7 @@ from raftkv.client import BlockingClient
 from raftkv.errors import ConfigError, JobNotFoundError
 from raftkv.torch._loop.agreement import any_worker, from_first_worker
 from raftkv.torch._loop.digests import way_out
-from raftkv.torch._loop.program import log_once
+from raftkv.torch._loop.program import log_once, this_program
 from raftkv.training import manifest
 from raftkv.training.manifest import HAS_MANIFEST, Manifest, Progress
 from raftkv.training.resume import RESUME_FROM, Choice, Record, Training, choose, choose_from_other_job, warning_about
@@ -58,7 +58,9 @@ def find_checkpoint(
     earlier = resume_from or os.environ.get(RESUME_FROM, "").strip()
 
     def decide() -> tuple[Choice, bool]:
-        choice = choose(training, record_of(training.job))
+        choice = choose(training, record_of(training.job), this_program().is_of_this_run)
+        if choice.abandoned:
+            return choice, False
         if not choice.usable and earlier and earlier != training.job:
             theirs = choose_from_other_job(replace(training, job=earlier), record_of(earlier))
             if not theirs.usable and training.number == 0:

@@ -2,7 +2,7 @@
 
 import posixpath
 import re
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from typing import Any
 
@@ -11,7 +11,7 @@ from raftkv.torch._loop.agreement import any_worker, from_all_workers, world_ran
 from raftkv.torch._loop.program import Program
 from raftkv.torch._loop.records import ANNOUNCE_WAIT_S
 from raftkv.training import manifest
-from raftkv.training.manifest import ACCEPTED, OFFERED, Manifest, Progress
+from raftkv.training.manifest import ACCEPTED, OFFERED, START, Manifest, Progress
 from raftkv.training.resume import Choice, Training
 
 
@@ -32,6 +32,8 @@ class Saves:
         """Whether DDP's replicas differed at the latest save."""
         self.fallback_step = 0
         """That of the latest checkpoint, which may still be in flight."""
+        self.abandoned: list[Manifest] = []
+        """As in `Choice`."""
         self.workers_may_stay = True
         self.world = program.place.token
         """For the names of checkpoints. After `claim_folder`, no other world of any cluster has this number."""
@@ -41,16 +43,32 @@ class Saves:
         """Whether the latest checkpoint is the result of a training that has stopped before its limit."""
         return bool(self.checkpoints) and self.checkpoints[0].ended == "early"
 
+    @property
+    def is_stop_due(self) -> bool:
+        """Whether the program has stopped the training in this run, and a planned stop has come before the training's end."""
+        latest = self.checkpoints[0]
+        return latest.stopped_in is not None and not latest.ended and latest.job == self.training.job
+
+    def keep_stop(self) -> None:
+        """A later training builds on this one, so its stop holds in all runs."""
+        if self.checkpoints:
+            self.amend(stopped_in=None)
+
     def begin(self, choice: Choice) -> None:
         """Takes over the checkpoints of earlier worlds. A collective call."""
-        if choice.usable or choice.refused:  # otherwise the folder stays empty until the first save, which some programs check
+        if (
+            choice.usable or choice.refused or choice.abandoned
+        ):  # otherwise the folder stays empty until the first save, which some programs check
             self.claim_folder()
         self.serial = self.serial_at_start = choice.serial
         self.checkpoints = choice.usable
+        self.abandoned = choice.abandoned
         if self.checkpoints:
             self.fallback_step = self.checkpoints[0].fallback_step
             self.workers_may_stay = self.checkpoints[0].workers_may_stay
             self.amend(removal_due=False)  # the framework's state in it lists it again
+            if self.checkpoints[0].stopped_in is not None:  # the cluster keeps only its latest worlds
+                self.amend(stopped_in=self._program.world)
         if self.checkpoints and self.checkpoints[0].survivor == OFFERED:
             self.amend(survivor=ACCEPTED, announced=True)
         self.delete(choice.refused)
@@ -93,24 +111,46 @@ class Saves:
 
     def fallback_step_for(self, step: int, progress: Progress) -> int:
         """For a new checkpoint. Going back further than the one before could cost any number of epochs at each restart."""
-        if not progress.epoch_end_due or not self.checkpoints:
+        if not progress.epoch_end_due:
             return 0
+        if not self.checkpoints:
+            return 0 if self.abandoned else START
         before = self.checkpoints[0]
         if before.step == step:
             return before.fallback_step
         return 0 if before.progress.epoch_end_due else before.step
 
-    def fallback(self) -> Manifest | None:
-        """The intact checkpoint to which the job can go back from its latest step. Not collective."""
+    def fallback(self) -> int | None:
+        """The step of the intact checkpoint to which the job can go back, or 0 for the training's start. Not collective."""
         if not self.checkpoints or self.checkpoints[0].ended or self.checkpoints[0].job != self.training.job:
             return None
-        on_disk = (manifest.read(each.location) for each in self.checkpoints if self._is_fallback(each))
-        return next((each for each in on_disk if each is not None and self._is_fallback(each) and not each.damage()), None)
+        if self.fallback_step == START:
+            return None if any(each.rejected for each in self.checkpoints) else 0
+        on_disk = self._on_disk(filter(self._is_fallback, self.checkpoints))
+        return next((each.step for each in on_disk if self._is_fallback(each) and not each.damage()), None)
 
-    def reject_after(self, fallback: Manifest) -> None:
-        """Makes the next world resume from that checkpoint. Any worker may call this alone."""
+    def note_failed_epoch_end(self, step: int) -> None:
+        """Also marks the fallback, because the checkpoint of that step may still be in flight. Any worker may call this alone."""
+        if self.fallback_step and not self._is_replaced():
+            for each in self._on_disk(self._around(step)):
+                replace(each, failed_epoch_end=step).write()
+
+    def has_failed_epoch_end(self, step: int) -> bool:
+        """Whether any world has called `note_failed_epoch_end`. Not collective."""
+        return any(each.failed_epoch_end == step for each in self._on_disk(self._around(step)))
+
+    def _around(self, step: int) -> list[Manifest]:
+        own = [each for each in self.checkpoints if each.job == self.training.job]
+        return [each for each in own if each.step == step or self._is_fallback(each)]
+
+    def _on_disk(self, checkpoints: Iterable[Manifest]) -> list[Manifest]:
+        """The framework may have deleted or overwritten some."""
+        return [*filter(None, (manifest.read(each.location) for each in checkpoints))]
+
+    def reject_after(self, step: int) -> None:
+        """Makes the next world resume after that step. Any worker may call this alone."""
         for each in self.checkpoints:
-            if each.step > fallback.step and (on_disk := manifest.read(each.location)) is not None:
+            if each.step > step and (on_disk := manifest.read(each.location)) is not None:
                 replace(on_disk, rejected=True).write()
                 self._job.discard(each.job_step, wait=ANNOUNCE_WAIT_S)
 

@@ -1,5 +1,5 @@
-"""The private names of torch that workers use, each where torch has no public one. tests/torch/test_private_names.py checks them."""
-# ruff: noqa: SLF001
+"""The private names of torch that workers use, each where torch has no public one. tests/frameworks/test_libraries.py checks the lists."""
+# ruff: noqa: SLF001, PLC0415  # a missing module must not fail the import, before its check
 
 from collections.abc import Callable
 from contextlib import AbstractContextManager, suppress
@@ -11,14 +11,75 @@ import torch
 import torch.distributed as dist
 from torch import Tensor
 from torch.distributed import distributed_c10d as c10d
-from torch.distributed.checkpoint._nested_dict import flatten_state_dict as flatten_state_dict  # noqa: PLC0414
-from torch.distributed.checkpoint._storage_utils import _storage_setup
-from torch.distributed.checkpoint._traverse import set_element as set_element  # noqa: PLC0414
-from torch.distributed.checkpoint.state_dict_saver import _save_state_dict
 from torch.optim import Optimizer
-from torch.utils._pytree import tree_map as tree_map  # noqa: PLC0414
 
+from raftkv._torch_version import OLDEST
+from raftkv.torch._loop.libraries import Library
 from raftkv.torch._loop.patching import replaced
+
+TORCH = Library("torch", str(torch.__version__), ".".join(map(str, OLDEST)), "2.13")
+
+
+def check_for_training() -> None:
+    """Raises ConfigError if torch lacks a name that every training needs. The next ones are for some trainings."""
+    TORCH.require(["torch:Tensor._version", "torch.utils._pytree:tree_map"])
+    TORCH.require(["_iterator"], torch.utils.data.DataLoader([]))
+    TORCH.warn_if_untested()
+
+
+def check_for_optimizers() -> None:
+    """Apart, because torch imports its compiler for the first optimizer of a process."""
+    TORCH.require(["_optimizer_step_pre_hooks"], torch.optim.SGD([torch.zeros(1, device="cpu")]))
+
+
+def check_for_votes() -> None:
+    """For several workers."""
+    TORCH.require(["_get_default_group", "ProcessGroup._get_backend", "set_timeout|_set_pg_timeout"], c10d)
+    TORCH.require(["Options._timeout|_Options._timeout"], dist.ProcessGroupGloo)
+
+
+def check_for_loops() -> None:
+    """For `checkpoint.steps` and `checkpoint.load`."""
+    TORCH.require(["torch.distributed.checkpoint._nested_dict:flatten_state_dict"])
+    TORCH.require(["torch.distributed.checkpoint._traverse:set_element"])
+
+
+def check_for_saving_alone() -> None:
+    """For the survivors of a loop."""
+    TORCH.require(["torch.distributed.checkpoint._storage_utils:_storage_setup"])
+    TORCH.require(["torch.distributed.checkpoint.state_dict_saver:_save_state_dict"])
+
+
+def check_for_staying() -> None:
+    """For `in_each_world`."""
+    TORCH.require(["_new_process_group_helper", "_world.group_count", "_world.pg_names", "ProcessGroup._get_backend"], c10d)
+    TORCH.require(["_per_optimizer_states"], torch.amp.GradScaler("cpu"))
+    if dist.is_nccl_available() and torch.cuda.device_count():
+        TORCH.require(["_abort_process_group", "ProcessGroupNCCL._group_start", "ProcessGroupNCCL._group_end"], c10d)
+
+
+# --- states
+
+
+def tree_map(function: Callable[[Any], Any], tree: Any) -> Any:
+    """A copy of nested containers, with the results for their leaves."""
+    from torch.utils import _pytree
+
+    return _pytree.tree_map(function, tree)
+
+
+def flatten_state_dict(values: dict[str, Any]) -> Any:
+    """The leaves by their names in a checkpoint, and their paths by the same names."""
+    from torch.distributed.checkpoint import _nested_dict
+
+    return _nested_dict.flatten_state_dict(values)
+
+
+def set_element(root: Any, path: Any, value: Any) -> None:
+    """Creates the containers on the path."""
+    from torch.distributed.checkpoint import _traverse
+
+    _traverse.set_element(root, path, value)
 
 
 def version_of(tensor: Tensor) -> int:
@@ -43,8 +104,10 @@ def forget_iterator(loader: Any) -> None:
 
 def save_alone(values: dict[str, Any], location: str) -> None:
     """Saves a checkpoint without collectives. The public `save` has no `no_dist` in torch 2.6."""
-    writer: Any = _storage_setup(None, location, reader=False)
-    _save_state_dict(values, writer, no_dist=True)
+    from torch.distributed.checkpoint import _storage_utils, state_dict_saver
+
+    writer: Any = _storage_utils._storage_setup(None, location, reader=False)
+    state_dict_saver._save_state_dict(values, writer, no_dist=True)
 
 
 # --- process groups
@@ -54,7 +117,8 @@ def copy_default_timeout(group: Any, device: torch.device) -> None:
     """Gives a group the timeout that the default group has for this device."""
     backend = c10d._get_default_group()._get_backend(device)
     timeout: timedelta = getattr(getattr(backend, "options", None), "_timeout", dist.constants.default_pg_timeout)
-    c10d._set_pg_timeout(timeout, group)
+    set_timeout = getattr(c10d, "set_timeout", None) or c10d._set_pg_timeout  # the first since torch 2.14
+    set_timeout(timeout, group)
 
 
 def around_new_groups(wrapper: Callable[..., Any]) -> AbstractContextManager[None]:

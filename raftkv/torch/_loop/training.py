@@ -115,6 +115,8 @@ class TrainingRun:
         else:
             if last is not None and not last.finished:  # after a `break` or an error; a restart must not take it for this one
                 last.finish()
+            if last is not None:
+                last.saves.keep_stop()
             name, others = self.name or str(begun[folder] + 1), [absolute(each) for each in other_folders]
             self.saves.training = Training(self.training.job, folder, name, begun.total(), others)
             begun[folder] += 1
@@ -148,7 +150,7 @@ class TrainingRun:
             lambda: [each for each in last.saves.checkpoints if manifest.exists(each.location)]
         )
         if self.saves.checkpoints:
-            self.saves.amend(ended="")
+            self.saves.amend(ended="", stopped_in=None)
         return Choice(
             self.saves.checkpoints, last.saves.serial, messages=["continuing the last training. To begin another, pass name="]
         )
@@ -225,11 +227,15 @@ class TrainingRun:
         self._job.flush(EXIT_WAIT_S)
         raise PlannedStop(0)
 
-    def go_back(self, saved: Manifest, reason: str) -> None:
-        """Ends the world, so that the next one resumes from this checkpoint. The caller then raises. Any worker may call it alone."""
-        log(f"WARNING: the job goes back to step {saved.step}, because {reason}", on_any_worker=True)
-        self.saves.reject_after(saved)
-        self._program.go_back(f"going back to step {saved.step}")
+    def go_back(self, step: int, reason: str) -> None:
+        """Ends the world, so that the next one resumes after this step. The caller then raises. Any worker may call it alone."""
+        log(f"WARNING: the job goes back to step {step}, because {reason}", on_any_worker=True)
+        self.saves.reject_after(step)
+        self._program.go_back(f"going back to step {step}")
+
+    def note_stop_by_program(self) -> None:
+        """The latest checkpoint is the last before such a stop, which holds only within this run."""
+        self.saves.amend(stopped_in=self._program.world)
 
     def is_saved(self) -> bool:
         """Whether the last step has a checkpoint. A collective call."""
@@ -263,11 +269,12 @@ class TrainingRun:
             failed_sizes=self.growth.failed_sizes,
         )
 
-    def finish(self, *, early: bool = False, loads_best: bool = False) -> None:
+    def finish(self, *, early: bool = False, by_early_stopping: bool = False, loads_best: bool = False) -> None:
         """The training has ended by itself.
 
         Args:
             early: Before its limit, where a restart must not take it further.
+            by_early_stopping: The framework's own callback has stopped it, so a later run must not take it further either.
             loads_best: Its result is its best checkpoint, so a restart needs none of the last step.
         """
         self.finished = True
@@ -281,10 +288,11 @@ class TrainingRun:
             self.saves.checkpoints = [each for each in self.saves.checkpoints if manifest.exists(each.location)]
         if not self.saves.checkpoints:
             return
+        stopped_in = self._program.world if early and not by_early_stopping else None
         if early and (loads_best or self.saves.checkpoints[0].step == self.step):
-            self.saves.amend(ended="early", ended_step=self.step)
+            self.saves.amend(ended="early", ended_step=self.step, stopped_in=stopped_in)
         else:
-            self.saves.amend(ended="finished")
+            self.saves.amend(ended="finished", stopped_in=stopped_in)
 
 
 def manifest_of(location: str | os.PathLike[str]) -> Manifest | None:

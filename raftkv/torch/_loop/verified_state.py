@@ -10,6 +10,7 @@ raftkv-rank-N.pt        the global generators of a rank (generators.py), and its
 import copy
 import io
 from collections.abc import Callable, Collection
+from dataclasses import replace
 from typing import Any, TypeVar
 
 import torch
@@ -19,7 +20,7 @@ from torch.optim import Optimizer
 from torch.utils.data import DataLoader, IterableDataset, Sampler
 
 from raftkv.errors import ConfigError
-from raftkv.torch._loop import generators
+from raftkv.torch._loop import generators, positions
 from raftkv.torch._loop.agreement import any_worker, world_rank, world_size
 from raftkv.torch._loop.digests import Digests, entries_of, listed, verify
 from raftkv.torch._loop.generators import States
@@ -36,7 +37,7 @@ from raftkv.torch._loop.rank_values import (
 )
 from raftkv.torch._loop.replicas import have_diverged
 from raftkv.torch._loop.state import ModelAndOptimizer, State, holders_of, is_stateful, parameters_of, parts_of, values_of
-from raftkv.torch._loop.torch_private import save_alone
+from raftkv.torch._loop.torch_private import check_for_loops, check_for_optimizers, check_for_training, save_alone
 from raftkv.training import manifest
 
 Result = TypeVar("Result")
@@ -66,6 +67,7 @@ class VerifiedState:
         self.has_diverged = False
         """Whether DDP's replicas differed at the latest save."""
         self.ranks = RankValues(holders_of(state), limit_sizes)
+        self._limit_sizes = limit_sizes
         self._initial: Description | None = None
 
     def describe(self) -> Description:
@@ -95,6 +97,8 @@ class VerifiedState:
         if not is_together(options):
             return values
         digests = self._survey(values)
+        if not self._divides_samples:
+            digests.positions = positions.differing(self.state, values, digests)
         self.has_diverged = have_diverged(parameters_of(holders_of(self.state)), values, digests)
         own = own_values(values, digests, small_items(values, digests))
         _write_rank(location, world_rank(), {world_rank(): self.drawn()}, own)
@@ -104,7 +108,24 @@ class VerifiedState:
 
     def check_resume(self, saved: Digests) -> None:
         """As `RankValues.check_resume`, before the state is loaded."""
-        self.ranks.check_resume(saved, lambda: self._initial or self.describe(), divides_samples=self._divides_samples)
+        self._check_resume(saved, lambda: self._initial or self.describe())
+
+    def _check_resume(self, saved: Digests, initial: Callable[[], Description]) -> None:
+        names = [] if self._divides_samples else positions.within_epoch(self.state, saved, self._initial_positions(saved))
+        if names and world_size() < saved.workers:
+            positions.refuse(names, saved.workers, self._limit_sizes)
+        self.ranks.check_resume(saved, initial, divides_samples=self._divides_samples)
+        if names and world_size() > saved.workers:
+            positions.refuse(names, saved.workers, self._limit_sizes)
+        if names and not self.ranks.irreplaceable:  # replaces the limit of a refusal, so that it ends with this training
+            self._limit_sizes(range(1, world_size() + 1), positions.reason(names))
+
+    def _initial_positions(self, saved: Digests) -> list[str]:
+        """The checkpoint of a single worker cannot show what differs."""
+        if saved.workers > 1 or world_size() == 1:
+            return []
+        readers = {key: each for key, each in self.state.items() if positions.readers_in(each)}
+        return _beside_models(readers, lambda values: positions.differing(readers, values, Digests.of(values)))
 
     def load(self, location: str, step: int, options: dict[str, Any]) -> States:
         """Loads and verifies a checkpoint. Returns the states with which this rank's global generators should continue."""
@@ -141,8 +162,8 @@ class VerifiedState:
         if not self._divides_samples:  # only seeds, which each rank has saved as the program builds them
             savers = range(saved.workers)
             names = {name for name in names if all(saved.of_rank(name, rank) == now.of_rank(name, rank) for rank in savers)}
-        saved = saved.only(saved.entries.keys() - names)
-        self.ranks.check_resume(saved, lambda: (initial, common | names), divides_samples=self._divides_samples)
+        saved = replace(saved.only(saved.entries.keys() - names), positions=saved.positions)
+        self._check_resume(saved, lambda: (initial, common | names))
         entries = _beside_models(self.state, lambda values: dict(entries_of(values))) if names else {}
         is_new = world_rank() >= saved.workers
         return saved, {name: copy.deepcopy(each) for name, each in entries.items() if is_new and name in names}
@@ -167,8 +188,12 @@ def save_as_survivor(values: State, drawn: dict[int, States], workers: int, loca
     Digests(workers, Digests.of(values, alone=True).entries).write(location)
 
 
-def check_optimizers(state: State) -> None:
-    """Raises ConfigError before the first step, instead of torch's error at the first save."""
+def check_support(state: State) -> None:
+    """Raises ConfigError before the first step, instead of torch's error at the first save or load."""
+    check_for_training()
+    check_for_loops()
+    if parts_of(holders_of(state), Optimizer):
+        check_for_optimizers()
     for each in holders_of(state):
         if isinstance(each, Optimizer) and hasattr(each, "consolidate_state_dict"):
             try:

@@ -12,6 +12,7 @@ from raftkv.torch._loop.digests import Digests, way_out
 from raftkv.torch._loop.generators import States
 from raftkv.torch._loop.program import log
 from raftkv.torch._loop.state import State, as_checkpoint, holders_of, keys_of, state_dicts
+from raftkv.torch._loop.torch_private import check_for_saving_alone
 from raftkv.torch._loop.training import TrainingRun
 from raftkv.torch._loop.verified_state import VerifiedState, save_as_survivor
 from raftkv.torch._survival.finished_step import sharding_of
@@ -81,6 +82,7 @@ class _Saving(Survivors):
             verified.note_initial(verified.describe())
 
     def start(self, run: TrainingRun, verified: VerifiedState, close_loop: Callable[[BaseException], None], /) -> None:
+        check_for_saving_alone()
         state = verified.state
         rank = world_rank()
         workers = world_size()
@@ -162,7 +164,7 @@ class _Staying(Survivors):
             f" changes the weights into a state_dict. If the difference is intended, {way_out(['replicas'])}"
         )
         if saves.writes:
-            run.go_back(good, reason)
+            run.go_back(good.step, reason)
         any_worker(False)  # an earlier exit would use up a restart
         raise RaftKVError(reason)
 

@@ -18,6 +18,7 @@ from torch.optim.lr_scheduler import LRScheduler
 from raftkv.client.jobs.preemption import Preemption
 from raftkv.client.jobs.worker import ROUND
 from raftkv.clock import unix_time
+from raftkv.torch._loop.positions import readers_in
 from raftkv.torch._loop.state import holders_of, parts_of
 from raftkv_chaos.rehearse.trace import RELEASE, Event, Fault, Feature, Kind, Plan, Sketch, Update
 from raftkv_chaos.rehearse.worker.patches import Arguments, Patches
@@ -88,6 +89,7 @@ class Recorder:
             Feature.FRAMEWORK: "trainer" in call,
             Feature.GENERATORS: call.get("generators", call.get("loader") is not None),
             Feature.SCHEDULER_IN_STATE: parts_of(holders, LRScheduler),
+            Feature.POSITION_IN_STATE: any(map(readers_in, (call.get("state") or {}).values())),
             Feature.OPTIMIZER_IN_STATE: any(isinstance(each, Optimizer) for each in holders),
         }
         for feature in filter(features.get, features):

@@ -1,0 +1,165 @@
+"""A loop whose ranks read their own parts of the data keeps its number of workers within an epoch."""
+
+import pickle
+import random
+import signal
+
+import numpy as np
+import pytest
+import torch
+import torch.distributed as dist
+from torch.utils.data import DistributedSampler, IterableDataset
+from torchdata.stateful_dataloader import StatefulDataLoader
+
+from raftkv.torch import checkpoint
+from raftkv_chaos.rigs.torchrun import PRELOADED, TORCHRUN, rendezvous_flags
+from tests.campaigns import campaign
+from tests.frameworks import tiny
+from tests.frameworks.conftest import CALLER, ROOT
+from tests.frameworks.programs import note
+from tests.frameworks.worlds import Job, trained
+from tests.torch.agents import AgentsOfJob, wait_until
+
+pytestmark = pytest.mark.filterwarnings("ignore")
+SAMPLES = 24
+REFUSAL = "each rank has its own position in the data"
+
+
+class Stream(IterableDataset):
+    def __init__(self, habit, samples):
+        self.habit = habit
+        self.samples = samples
+        self.count = 0
+
+    def index(self):
+        return self.count * dist.get_world_size() + dist.get_rank()
+
+    def __iter__(self):
+        while (index := self.index()) < self.samples:
+            self.count += 1
+            yield index
+
+    def state_dict(self):
+        rank = dist.get_rank()
+        draws = [
+            random.Random(rank).getstate(),
+            np.random.default_rng(rank).bit_generator.state,
+            np.random.RandomState(rank).get_state(),
+        ]
+        others = {
+            "": {"next": self.index()},
+            "names its file": {"file": f"part-{rank}"},
+            "has only seeds": {"seed": rank, "a": draws, "b": torch.manual_seed(rank).get_state(), "wait_s": rank / 2},
+        }
+        return {"count": self.count} | others.get(self.habit, {})
+
+    def load_state_dict(self, state):
+        self.count = state["count"]
+
+
+class ByRank(StatefulDataLoader):
+    """Saves under a key for each rank, and fails at another size, as the loader of torchtitan does."""
+
+    def state_dict(self):
+        return {f"rank_{dist.get_rank()}": pickle.dumps(super().state_dict()), "size": dist.get_world_size()}
+
+    def load_state_dict(self, state):
+        assert state["size"] == dist.get_world_size()
+        super().load_state_dict(pickle.loads(state[f"rank_{dist.get_rank()}"]))
+
+
+class Holder:
+    def __init__(self, loader):
+        self.loader = loader
+
+    def state_dict(self):
+        return {"data": self.loader.state_dict(), "tokens": 1000 + dist.get_rank()}
+
+    def load_state_dict(self, state):
+        self.loader.load_state_dict(state["data"])
+
+
+def loader_for(habit, samples):
+    if "sampler" in habit:
+        return StatefulDataLoader(range(samples), 2, sampler=DistributedSampler(range(samples)))
+    return (ByRank if habit == "has a key for each rank" else StatefulDataLoader)(Stream(habit, samples), 2)
+
+
+def streaming(habit="", notice=0, samples=SAMPLES, *, in_holder=False, trains=False):
+    dist.init_process_group("gloo")
+    model = torch.nn.parallel.DistributedDataParallel(tiny.network())
+    optimizer = torch.optim.SGD(model.parameters(), 0.01)
+    loader = loader_for(habit, samples)
+    state = checkpoint.state_of(model, optimizer, loader=Holder(loader) if in_holder else loader)
+    batches = None
+    for step in checkpoint.steps(state, "saved", total=samples // 4, every=100, generators=True):
+        batches = iter(loader) if batches is None else batches
+        indices = torch.cat([*loader]) if "whole epochs" in habit else next(batches)
+        note("samples", indices.tolist(), everywhere=True)
+        if trains:
+            optimizer.zero_grad()
+            model(tiny.samples()[indices % 320][0]).square().mean().backward()
+            optimizer.step()
+            tiny.trained(step + 1)
+        if step + 1 == notice:
+            signal.raise_signal(signal.SIGTERM)
+
+
+@pytest.mark.parametrize(
+    ("habit", "in_holder", "other"),
+    [
+        ("", False, 1),
+        ("has a key for each rank", False, 3),
+        ("has a sampler", False, 1),
+        *campaign(
+            [], [("", True, 1), ("names its file", False, 1), ("has a key for each rank", False, 1), ("has a sampler", True, 3)]
+        ),
+    ],
+)
+def test_another_size_is_refused_within_an_epoch(endpoints, tmp_path, habit, in_holder, other):
+    job = Job(endpoints, tmp_path, streaming, habit=habit, in_holder=in_holder)
+    first, refused, last = job.run(2, notice=3), job.run(other, fails=True), job.run(2)
+    assert f"needs 2 workers, so further nodes stay spares: {REFUSAL}" in refused.output
+    assert trained(first, refused, last) == dict.fromkeys(range(SAMPLES), 1)
+
+
+@pytest.mark.parametrize("habit", ["has a key for each rank", *campaign([], ["has a sampler"])])
+def test_the_checkpoint_of_a_single_worker_keeps_its_size_too(endpoints, tmp_path, habit):
+    job = Job(endpoints, tmp_path, streaming, habit=habit)
+    job.run(1, notice=3)
+    assert REFUSAL in job.run(2, fails=True).output
+
+
+@pytest.mark.parametrize(
+    ("habit", "in_holder", "variables"),
+    [
+        ("has only seeds", False, {}),
+        ("saves only a count", True, {}),
+        ("has a sampler, and trains whole epochs", False, {}),
+        ("", False, {"RAFTKV_UNVERIFIED": "loader"}),
+    ],
+)
+def test_a_job_shrinks_without_such_a_position(endpoints, tmp_path, habit, in_holder, variables):
+    job = Job(endpoints, tmp_path, streaming, habit=habit, in_holder=in_holder)
+    job.run(2, notice=3)
+    assert len(job.run(1, variables=variables).of("samples")) == 3
+
+
+def test_a_job_that_has_lost_a_node_waits_without_a_restart_and_then_asks_for_a_requeue(testbed, tmp_path):
+    options = {"samples": 100_000, "trains": True}
+    (tmp_path / "train.py").write_text(
+        CALLER.format(root=str(ROOT), module=__name__, name="streaming", args=[], options=options)
+    )
+    (tmp_path / "brake").touch()
+    rendezvous = testbed.client.rendezvous(tmp_path.name)
+    torchrun = [*PRELOADED, *TORCHRUN, "--nnodes=1:2", "--max-restarts=0", "--local-addr=127.0.0.1"]
+    torchrun += rendezvous_flags(rendezvous.job, testbed.environment["RAFTKV_ENDPOINTS"])
+    conf = "last_call_timeout=60,ttl=600,requeue_exit_code=75,join_timeout=15"
+    with AgentsOfJob(tmp_path, torchrun, [*PRELOADED, "train.py"], testbed.environment, conf) as job:
+        first, second = job.add("a", "node=a"), job.add("b", "node=b")
+        wait_until(lambda: first.said(r"trained \d") and rendezvous.look().stoppable, first)
+        second.process.terminate()
+        assert first.wait() == 75
+        assert first.said(REFUSAL)
+        status = rendezvous.look()
+        assert (status.paused, status.restarts, status.sizes) == (True, 0, [2])

@@ -1,0 +1,148 @@
+"""A stop by the program may be for a time limit, so it holds only within its run. An epoch has three steps."""
+
+import signal
+
+import lightning.pytorch as pl
+import pytest
+import torch
+import transformers
+from torch.utils.data import DataLoader
+
+import raftkv.torch.lightning
+import raftkv.torch.transformers
+from raftkv.torch import checkpoint
+from tests.campaigns import campaign
+from tests.frameworks import programs
+from tests.frameworks.programs import note
+from tests.frameworks.test_callbacks import rows
+from tests.frameworks.test_usual_programs import QUIET
+from tests.frameworks.worlds import REQUEUED, Job
+
+pytestmark = pytest.mark.filterwarnings("ignore")
+STEPS = [*range(1, 13)]
+
+
+class Module(pl.LightningModule):
+    def __init__(self, stop, notice):
+        super().__init__()
+        self.network = programs.Network(programs.Script())
+        self.stop = stop
+        self.notice = notice
+
+    def training_step(self, batch):
+        note("step", self.global_step + 1)
+        return self.network(**batch)["loss"]
+
+    def on_train_batch_end(self, *_):
+        if self.global_step == self.notice:
+            signal.raise_signal(signal.SIGTERM)
+        if self.global_step == self.stop:
+            self.trainer.should_stop = True
+            self.trainer.save_checkpoint("saved/before-the-limit.ckpt")
+
+    def validation_step(self, _batch):
+        self.log("score", float(self.global_step), batch_size=1)
+
+    def configure_optimizers(self):
+        return torch.optim.SGD(self.parameters(), 0.1)
+
+
+def with_lightning(stop=0, patience=9, notice=0):
+    callbacks = [pl.callbacks.ModelCheckpoint("saved"), pl.callbacks.EarlyStopping("score", patience=patience)]
+    trainer = pl.Trainer(accelerator="cpu", max_epochs=4, callbacks=callbacks, num_sanity_val_steps=0, **QUIET)
+    raftkv.torch.lightning.attach(trainer).fit(Module(stop, notice), DataLoader(rows(), 8), DataLoader(rows(), 8))
+
+
+class Stop(transformers.TrainerCallback):
+    def __init__(self, step):
+        self.step = step
+
+    def on_step_end(self, _args, state, control, **_):
+        note("step", state.global_step)
+        if state.global_step == self.step:
+            control.should_save = control.should_training_stop = True
+
+
+def with_transformers(stop=0, patience=9):
+    options = {"eval_strategy": "epoch", "save_strategy": "epoch", "metric_for_best_model": "score", "num_train_epochs": 4}
+    arguments = transformers.TrainingArguments("saved", use_cpu=True, disable_tqdm=True, report_to="none", **options)
+    trainer = transformers.Trainer(
+        programs.Network(programs.Script()),
+        arguments,
+        train_dataset=rows(),
+        eval_dataset=rows(),
+        callbacks=[Stop(stop), transformers.EarlyStoppingCallback(patience)],
+    )
+    evaluate = trainer.evaluation_loop
+
+    def with_score(*args, **options):
+        result = evaluate(*args, **options)
+        result.metrics["eval_score"] = -trainer.state.global_step
+        return result
+
+    trainer.evaluation_loop = with_score
+    raftkv.torch.transformers.attach(trainer).train()
+
+
+each_framework = pytest.mark.parametrize("train", [with_lightning, with_transformers])
+
+
+@each_framework
+@pytest.mark.parametrize("event", ["requeue", "reopen", "forget"])
+def test_a_stop_by_the_program_holds_after_a_restart_and_falls_in_the_next_run(endpoints, tmp_path, train, event):
+    job = Job(endpoints, tmp_path, train)
+    stopped, restarted = job.run(stop=4), job.run()
+    assert (stopped.of("step"), restarted.of("step")) == (STEPS[:4], [])
+    if event != "requeue":
+        getattr(job, event)()
+        job.run(unknown_argument=1, fails=True)  # a world that ends before its training
+    assert job.run(variables=REQUEUED if event == "requeue" else {}).of("step") == STEPS[4:]
+
+
+@each_framework
+def test_each_allocation_may_stop_the_training(endpoints, tmp_path, train):
+    job = Job(endpoints, tmp_path, train)
+    worlds = [job.run(stop=stop, variables={"SLURM_RESTART_COUNT": count}) for count, stop in enumerate([4, 6, 0, 0])]
+    assert [step for world in worlds for step in world.of("step")] == STEPS
+
+
+@pytest.mark.exhaustive
+def test_a_stop_holds_for_more_restarts_than_the_cluster_keeps_worlds(endpoints, tmp_path):
+    job = Job(endpoints, tmp_path, with_lightning)
+    job.run(stop=4)
+    assert not [step for _ in range(18) for step in job.run().of("step")]
+
+
+@each_framework
+@pytest.mark.parametrize("stop", [0, *campaign([], [6])], ids=lambda stop: "with the program" if stop else "alone")
+def test_a_stop_by_early_stopping_holds_in_the_next_run(endpoints, tmp_path, train, stop):
+    job = Job(endpoints, tmp_path, train, patience=1)
+    assert job.run(stop=stop).of("step") == STEPS[:6]
+    job.reopen()
+    assert not job.run(variables=REQUEUED).of("step")
+
+
+def followed(train, *, by_hand, **options):
+    train(**options)
+    state = {"sum": torch.zeros(1)}
+    if by_hand:
+        checkpoint.load(state, folder="later", generators=True)
+    else:
+        list(checkpoint.steps(state, "later", total=1, every=1, generators=True))
+
+
+@pytest.mark.parametrize(("train", "by_hand"), [(with_lightning, False), (with_transformers, True)])
+def test_a_stop_that_a_later_training_follows_holds_in_the_next_run(endpoints, tmp_path, train, by_hand):
+    job = Job(endpoints, tmp_path, followed, train=train, by_hand=by_hand)
+    job.run(stop=4)
+    assert not job.run(variables=REQUEUED).of("step")
+
+
+@pytest.mark.parametrize(
+    ("options", "variables", "last"), [({"stop": 6}, {}, 6), ({"stop": 6}, REQUEUED, 12), ({"patience": 1}, REQUEUED, 6)]
+)
+def test_the_same_holds_if_a_notice_comes_between_the_stop_and_the_end(endpoints, tmp_path, options, variables, last):
+    job = Job(endpoints, tmp_path, with_lightning)
+    first, second = job.run(notice=6, **options), job.run(variables=variables)
+    assert "stopped after step 6," in first.output
+    assert first.of("step") + second.of("step") == STEPS[:last]
