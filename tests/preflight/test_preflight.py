@@ -178,7 +178,7 @@ def test_a_command_passes_with_exit_status_0_and_its_output_is_kept() -> None:
 def test_a_command_that_takes_too_long_is_killed_with_its_children(tmp_path) -> None:
     pipe = tmp_path / "pipe"
     os.mkfifo(pipe)
-    with open(os.open(pipe, os.O_RDONLY | os.O_NONBLOCK), "rb") as reader:
+    with os.fdopen(os.open(pipe, os.O_RDONLY | os.O_NONBLOCK), "rb") as reader:
         found = CommandCheck(["sh", "-c", f"exec 3>'{pipe}'; sleep 60 & echo begun; wait"], timeout_s=2.0).run()
         assert (found.passed, found.text, found.output) == (False, "took longer than 2 s", "begun")
         assert select.select([reader], [], [], 20)[0], "the child still has the pipe open"
