@@ -29,6 +29,7 @@ FINDERS = RIG_FINDERS | {
     "training": "the simulator with training jobs, replica groups of torchft and tenants with quotas",
     "load": "the simulator with clients that flood, never read or give up, and an operator with bad timing",
     "api": "the simulator with random requests to all methods",
+    "client": "the simulator with scripts for the API of the client",
     "swarm": "short runs of the simulator with few kinds of clients, which favour some of their options",
 }
 """A description of each finder. There is also `tests:PATH`, which runs a folder, a file or one test (`FILE::NAME`)."""

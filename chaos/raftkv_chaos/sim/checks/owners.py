@@ -6,6 +6,7 @@ The remaining rows belong to the cluster. An alarm may name any member and a quo
 stays until a client deletes it.
 """
 
+import json
 from collections.abc import Iterator
 from itertools import chain, pairwise
 
@@ -81,9 +82,9 @@ def _administration(machine: StateMachine) -> Iterator[str]:
 
 def _jobs(machine: StateMachine) -> Iterator[str]:
     rows = dict(JobWriter(machine._state, machine.store).rows())
-    for row in rows:
+    for row, value in rows.items():
         job, kind, name = parts_of(row)
-        if not _has_owner(machine, machine.rendezvous.jobs[job], kind, name):  # a row without its job fails the load
+        if not _has_owner(machine, machine.rendezvous.jobs[job], kind, name, value):  # a row without its job fails the load
             yield f"the row {row} outlives its owner"
     for key, _ in machine._state.scan(Table.LIVE, PREFIX.encode(), prefix_end(PREFIX.encode())):
         _, kind, _ = parts_of(key.decode())
@@ -91,7 +92,7 @@ def _jobs(machine: StateMachine) -> Iterator[str]:
             yield f"the key {key.decode()} outlives its row"
 
 
-def _has_owner(machine: StateMachine, job: Job, kind: str, name: str) -> bool:  # noqa: PLR0911 (one for each kind of owner)
+def _has_owner(machine: StateMachine, job: Job, kind: str, name: str, value: str) -> bool:  # noqa: PLR0911 (one for each kind of owner)
     folder = name.partition("/")[0]
     forgotten_round = (job.rounds.world.round if job.rounds.world else 0) - history.MAX_WORLDS
     match kind:
@@ -108,7 +109,8 @@ def _has_owner(machine: StateMachine, job: Job, kind: str, name: str) -> bool:  
         case "shards" | "staged":
             is_complete = kind == "shards" and int(folder) in job.checkpoints.complete
             is_being_swept = shards_prefix(job.name, int(folder), staged=kind == "staged") in job.checkpoints.dropped
-            return is_complete or is_being_swept or bool(job.rounds.token)
+            token = json.loads(value).get("token", job.rounds.token)  # a common shard has none
+            return is_complete or is_being_swept or 0 < token == job.rounds.token
         case "rounds":
             has_checkpoint = any(each.round == int(name) for each in job.checkpoints.complete.values())
             return has_checkpoint or int(name) > forgotten_round

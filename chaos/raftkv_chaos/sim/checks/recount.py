@@ -188,7 +188,7 @@ def _state(machine: StateMachine) -> dict[str, Any]:
 
 def _job_state(job: Job) -> dict[str, Any]:
     return {
-        "head": {**job.row(), "failures": dict(job.exclusions.failures)},
+        "head": deepcopy(job.row()),  # it refers to mappings that the job goes on changing
         "world": None if job.rounds.world is None else job.rounds.world.row(),
         "members": {node: member.encode() for node, member in job.nodes.members.items()},
         "ready": list(job.nodes.ready),

@@ -21,6 +21,7 @@ from raftkv.errors import (
 from raftkv.pb import rpc
 from raftkv.pb.auth import Permission
 from raftkv.recipes.requests import prefix_end
+from raftkv.server.state.lease import lessor
 from raftkv_chaos.sim.checks.access_checker import AccessChecker
 from raftkv_chaos.sim.checks.access_model import READ, ROOT, WRITE, Login, Need
 from raftkv_chaos.sim.checks.violation import ViolationError
@@ -307,6 +308,7 @@ class User(ClientWithUser):
             self._renew,
             self._list,
             self._use_neighbours,
+            self._revoke_neighbours,
         )
         await self.rng.choice(actions)(self.rng.choice(FOLDERS))
         self._check_promises()
@@ -341,6 +343,32 @@ class User(ClientWithUser):
             else:
                 delete = rpc.DeleteRangeRequest(key=first.encode(), range_end=range_end.encode())
                 await self.request("KV/DeleteRange", delete, [(WRITE, key) for key in keys])
+
+    async def _revoke_neighbours(self, folder: bytes) -> None:
+        """Root attaches two neighbours to a lease with many keys, which the server checks in order. Then users try to revoke it."""
+        latest, current = {login.user: login for login in self.shared.logins}, self.login
+        root = self.login = latest.get(ROOT, current)
+        granted = await self.request("Lease/LeaseGrant", rpc.LeaseGrantRequest(TTL=1), [])
+        if isinstance(granted, rpc.LeaseGrantResponse):
+            first = self.rng.randrange(RUN_LENGTH - 1)
+            keys = [numbered_key(NEIGHBOURS, number).encode() for number in (first, first + 1)]
+            keys += [b"%s%x-%d" % (folder, granted.ID, number) for number in range(lessor.MAX_UNORDERED_KEYS)]
+            puts = [rpc.RequestOp(request_put=rpc.PutRequest(key=key, lease=granted.ID)) for key in keys]
+            if isinstance(await self.request("KV/Txn", rpc.TxnRequest(success=puts), [(WRITE, key) for key in keys]), Message):
+                for login in [latest[user] for user in USERS if user in latest]:
+                    await self._revoke(granted.ID, login, root)
+        self.login = current
+
+    async def _revoke(self, lease_id: int, login: Login, root: Login) -> None:
+        """Other clients take neighbours away, so only the revision before the revocation shows which ones it has deleted."""
+        self.login, since = login, self.applied_index()
+        revoked = await self._send("Lease/LeaseRevoke", rpc.LeaseRevokeRequest(ID=lease_id))
+        if isinstance(revoked, rpc.LeaseRevokeResponse):
+            self.login, prefix = root, NEIGHBOURS.encode()
+            read = rpc.RangeRequest(key=prefix, range_end=prefix_end(prefix), revision=revoked.header.revision - 1)
+            if isinstance(before := await self._send("KV/Range", read), rpc.RangeResponse):
+                needs = [(WRITE, each.key) for each in before.kvs if each.lease == lease_id]
+                self.shared.checker.expect_decision("a revocation", login, needs, since, allowed=True)
 
     async def _write(self, folder: bytes) -> None:
         key, other, previous = folder + b"key", self.rng.choice(FOLDERS), self.rng.random() < 0.3

@@ -160,6 +160,19 @@ async def reports(stage: Stage) -> None:
     same(await node.worker().latest(rank=0), latest)
 
 
+async def saved_again(stage: Stage) -> None:
+    """Worlds that end while they save a step again leave its checkpoint as it was, and their shards complete no later one."""
+    nodes, job = await _world(stage, 2, max_restarts="5"), stage.other.rendezvous(stage.name)
+    for node in nodes:
+        await node.worker().announce(1, "first", wait=TTL_S)
+    first = await job.latest()
+    for node in nodes:
+        await node.fail("by the script")
+        await asyncio.gather(*(stage.start(each.next_round()) for each in nodes))
+        await node.worker().announce(1, "again", wait=TTL_S)
+    same(await job.latest(), first)
+
+
 async def two_loops(stage: Stage) -> None:
     """A second training loop in a round gets notices again, and all workers stop after the same step."""
     nodes = await _world(stage, 2)
