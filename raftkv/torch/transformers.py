@@ -295,7 +295,7 @@ class RaftkvCallback(TrainerCallback):
     def _get_batch_samples(self, get_batch_samples: Any, batches: Iterator[Any], *args: Any) -> Any:
         """The first thing of a step, after the evaluation and the checkpoint of the last one."""
         trainer = self._trainer
-        if trainer.control.should_training_stop:  # the Trainer checks this only after another step
+        if trainer.control.should_training_stop and not self._stepped:  # the Trainer checks this only after another step
             return [], None
         if self._survivor_is_behind:
             self._keep_step()

@@ -1,5 +1,6 @@
 """A loop whose ranks read their own parts of the data keeps its number of workers within an epoch."""
 
+import os
 import pickle
 import random
 import signal
@@ -14,10 +15,12 @@ from torchdata.stateful_dataloader import StatefulDataLoader
 from raftkv.torch import checkpoint
 from raftkv_chaos.rigs.torchrun import PRELOADED, TORCHRUN, rendezvous_flags
 from tests.campaigns import campaign
-from tests.frameworks import tiny
+from tests.frameworks import test_slurm, tiny
 from tests.frameworks.conftest import CALLER, ROOT
 from tests.frameworks.programs import note
+from tests.frameworks.slurm import running
 from tests.frameworks.worlds import Job, trained
+from tests.harness.raftkv import RaftkvCluster
 from tests.torch.agents import AgentsOfJob, wait_until
 
 pytestmark = pytest.mark.filterwarnings("ignore")
@@ -112,7 +115,8 @@ def streaming(habit="", notice=0, samples=SAMPLES, *, in_holder=False, trains=Fa
         ("has a key for each rank", False, 3),
         ("has a sampler", False, 1),
         *campaign(
-            [], [("", True, 1), ("names its file", False, 1), ("has a key for each rank", False, 1), ("has a sampler", True, 3)]
+            [],
+            [("", True, 1), ("names its file", False, 1), ("has a key for each rank", False, 1), ("has a sampler", False, 3)],
         ),
     ],
 )
@@ -120,6 +124,7 @@ def test_another_size_is_refused_within_an_epoch(endpoints, tmp_path, habit, in_
     job = Job(endpoints, tmp_path, streaming, habit=habit, in_holder=in_holder)
     first, refused, last = job.run(2, notice=3), job.run(other, fails=True), job.run(2)
     assert f"needs 2 workers, so further nodes stay spares: {REFUSAL}" in refused.output
+    assert "repeated or skipped" not in refused.output
     assert trained(first, refused, last) == dict.fromkeys(range(SAMPLES), 1)
 
 
@@ -163,3 +168,16 @@ def test_a_job_that_has_lost_a_node_waits_without_a_restart_and_then_asks_for_a_
         assert first.said(REFUSAL)
         status = rendezvous.look()
         assert (status.paused, status.restarts, status.sizes) == (True, 0, [2])
+
+
+@pytest.mark.parametrize("is_standing", [pytest.param(each, marks=test_slurm.pytestmark) for each in (False, True)])
+def test_the_script_for_slurm_requeues_a_job_whose_lost_node_does_not_return(tmp_path_factory, is_standing):
+    folder = tmp_path_factory.mktemp("slurm")
+    limit = "python -c 'from raftkv.client import BlockingClient; BlockingClient().job().limit_sizes([2])'"
+    with RaftkvCluster(folder / "cluster") as cluster, running(folder) as slurm:
+        slurm.environment["TRAINING_ENDPOINTS"] = cluster.endpoints[0] if is_standing else ""
+        slurm.environment["TRAINING_RDZV_CONF"] = "join_timeout=60"
+        job = test_slurm.WaitingJob(slurm, 2, restarts=3, program=limit + test_slurm.WAITS)
+        os.kill(job.world(2)["n2"], signal.SIGKILL)
+        job.world(2, times=2)
+        assert job.end(0) == ["1", "COMPLETED"], job.output.read_text()

@@ -142,7 +142,7 @@ class CustomLoop:
         self._verified = VerifiedState(self._state, run.limit_sizes, has_sampler=self.sampler is not None, drawn=drawn)
         kept = self.survivors.restore(run, self._verified, saved)
         if kept is not None:
-            _check_samples(Progress(kept.workers), self.sampler)
+            _warn_of_other_size(kept.workers, self.sampler)
             return kept
         return Restored(0, 0, {}) if saved is None else load_state(self._verified, saved, self.sampler, {})
 
@@ -220,7 +220,9 @@ class CustomLoop:
 def load_state(verified: VerifiedState, saved: Manifest, sampler: ElasticSampler | None, options: dict[str, Any]) -> Restored:
     """The load of `checkpoint.steps` and of `checkpoint.load`. `options` go to torch's `load`."""
     _check_samples(saved.progress, sampler)
-    return Restored(saved.step, saved.progress.workers, verified.load(saved.location, saved.step, options))
+    drawn = verified.load(saved.location, saved.step, options)
+    _warn_of_other_size(saved.progress.workers, sampler)
+    return Restored(saved.step, saved.progress.workers, drawn)
 
 
 def _check_samples(resumed: Progress, sampler: ElasticSampler | None) -> None:
@@ -228,15 +230,18 @@ def _check_samples(resumed: Progress, sampler: ElasticSampler | None) -> None:
         first_batching(resumed.batching, resumed, sampler.split.global_batch)
         if resumed.order != sampler.fingerprint:
             raise ConfigError(f"cannot resume with {sampler.fingerprint}: the checkpoint has {resumed.order}")
-    if resumed.workers in {0, world_size()}:
+
+
+def _warn_of_other_size(workers: int, sampler: ElasticSampler | None) -> None:
+    if workers in {0, world_size()}:
         return
     if sampler is None:
         log(
-            f"WARNING: the number of workers has changed from {resumed.workers} to {world_size()}. If the samples of a step"
+            f"WARNING: the number of workers has changed from {workers} to {world_size()}. If the samples of a step"
             " depend on it, some are now repeated or skipped: choose them with an ElasticSampler"
         )
     else:
-        replicas = max(1, resumed.workers * sampler.split.workers // world_size())
+        replicas = max(1, workers * sampler.split.workers // world_size())
         warn_of_other_batches(sampler.split, replace(sampler.split, workers=replicas))
 
 
