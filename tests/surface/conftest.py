@@ -1,5 +1,6 @@
 """The sources of the releases, from the git history."""
 
+import fcntl
 import shutil
 import subprocess
 
@@ -10,9 +11,16 @@ from tests.surface.releases import RELEASES, ROOT
 
 @pytest.fixture(scope="session", params=RELEASES)
 def release(request, tmp_path_factory):
-    folder = tmp_path_factory.mktemp(request.param)
-    command = ["git", "archive", f"--output={folder / 'source.zip'}", request.param, "raftkv", "cli", "chaos", "jepsen_like"]
-    if subprocess.run(command, cwd=ROOT, check=False).returncode:
-        pytest.skip(f"this checkout lacks the commit {request.param}: git fetch --unshallow")
-    shutil.unpack_archive(folder / "source.zip", folder)
+    """pytest's workers share the folder, and so its bytecode."""
+    own = tmp_path_factory.getbasetemp()
+    folder = (own.parent if hasattr(request.config, "workerinput") else own) / request.param
+    archive = folder.with_suffix(".zip")
+    command = ["git", "archive", "-0", f"--output={archive}", request.param, "raftkv", "cli", "chaos", "jepsen_like"]
+    with folder.with_suffix(".lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if not folder.exists():
+            if subprocess.run(command, cwd=ROOT, check=False).returncode:
+                pytest.skip(f"this checkout lacks the commit {request.param}: git fetch --unshallow")
+            shutil.unpack_archive(archive, folder)
+            archive.unlink()
     return folder

@@ -1,8 +1,10 @@
 """The released commits, and how to run one."""
 
+import json
 import os
 import subprocess
 import sys
+from functools import cache
 from pathlib import Path
 
 import pytest
@@ -24,3 +26,11 @@ def python(tree, *arguments):
     done = subprocess.run(command, env=environment_of(tree), capture_output=True, text=True, check=False, timeout=100)
     assert done.returncode == 0, done.stderr
     return done.stdout
+
+
+@cache
+def surface_of(tree):
+    """What surface.py prints for a source tree."""
+    printed = json.loads(python(tree, ROOT / "tests/surface/surface.py"))
+    assert printed["file"] == str(tree / "raftkv/__init__.py")
+    return printed

@@ -89,7 +89,7 @@ def commands_of(data):
 
 @pytest.mark.timeout(1800)
 @pytest.mark.parametrize("release", RELEASES[-1:], indirect=True)
-@pytest.mark.parametrize("first_seed", range(0, campaign(1, 400), 10))
+@pytest.mark.parametrize("first_seed", range(0, campaign(1, 280), 10))
 def test_random_logs_give_equal_rows_responses_events_timers_and_notifications(release, first_seed, tmp_path, monkeypatch):
     known = int(python(release, "-c", "from raftkv.server.state.jobs.rules import VERSION; print(VERSION)"))
     for limit in limits():

@@ -1,12 +1,11 @@
 """A pickle names a class by its module, so each path that a release could write must resolve."""
 
 import dataclasses
-import json
 import pickle
 
 import pytest
 
-from tests.surface.releases import ROOT, python
+from tests.surface.releases import ROOT, python, surface_of
 
 IN_CHECKPOINTS = {
     # `state_of` inside a dictionary or a list.
@@ -53,7 +52,7 @@ def test_the_classes_in_checkpoints_resolve(module):
 
 def test_the_public_classes_of_a_release_resolve(release):
     """Programs pickle errors, tokens and settings, as in the results of a task queue."""
-    paths = json.loads(python(release, ROOT / "tests/surface/surface.py"))["classes"]
+    paths = surface_of(release)["classes"]
     assert len(paths) > 100
     for module, name in paths:
         assert isinstance(unpickled_class(module, name), type)

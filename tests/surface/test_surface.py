@@ -1,15 +1,13 @@
 """Everything that a released version offered still exists."""
 
-import json
 import shutil
-from functools import cache
 
 import griffe
 import pytest
 
 from raftkv import __version__
 from raftkv.preflight import Finding, run_checks
-from tests.surface.releases import ROOT, python
+from tests.surface.releases import ROOT, python, surface_of
 from tests.surface.surface import INTEGRATIONS, signature
 
 ACCEPTED = {
@@ -34,13 +32,6 @@ CHANGED_HOOKS = {
 """Since d2c8063. tests/frameworks/test_released.py trains with a subclass that calls each through `super()`."""
 
 
-@cache
-def surface(tree):
-    printed = json.loads(python(tree, ROOT / "tests/surface/surface.py"))
-    assert printed["file"] == str(tree / "raftkv/__init__.py")
-    return printed["items"]
-
-
 def breaks(old, new):
     for name, facts in old.items():
         if name not in new:
@@ -51,7 +42,7 @@ def breaks(old, new):
 
 
 def test_names_signatures_commands_flags_variables_and_messages_remain(release):
-    found = sorted(set(breaks(surface(release), surface(ROOT))) - ACCEPTED)
+    found = sorted(set(breaks(surface_of(release)["items"], surface_of(ROOT)["items"])) - ACCEPTED)
     assert not found, "\n".join(found)
 
 
