@@ -23,6 +23,7 @@ from raftkv.server.state.command import (
     SET_JOB_RULES_4,
     SET_JOB_RULES_5,
     SET_JOB_RULES_6,
+    SET_JOB_RULES_7,
     body,
 )
 from raftkv.server.state.jobs import Timer, rules
@@ -39,6 +40,7 @@ _SET_RULES = {
     4: SET_JOB_RULES_4,
     5: SET_JOB_RULES_5,
     6: SET_JOB_RULES_6,
+    7: SET_JOB_RULES_7,
 }
 """By version. Each has a command of its own, because members report the commands that they know."""
 

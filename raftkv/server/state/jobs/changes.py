@@ -31,10 +31,14 @@ def _report(job: Job, request: ReportRequest) -> None:
     if request.incarnation and member is not None and member.incarnation != request.incarnation:
         raise NodeReplacedError
     in_last_world = member is not None and job.rounds.last_token == request.token and node not in job.nodes.ready
-    if request.kind == ReportRequest.FATAL and in_last_world and node not in job.rounds.succeeded:
+    if request.kind == ReportRequest.FATAL and in_last_world and request.exit_code:
+        state_machine.fail_with_code(job, why, request.exit_code)
+    elif request.kind == ReportRequest.FATAL and in_last_world and node not in job.rounds.succeeded:
         state_machine.fail(job, why, Cause(WORKER_FAILED, request.failed_at_ms, node))
         if job.rounds.phase == CLOSED and node in job.nodes.members:
             state_machine.count_error(job, node, request.error, on_all_workers=request.error_on_all_workers)
+    elif request.kind == ReportRequest.SCRIPT and in_last_world and rules >= 7:
+        job.runs.record_script(job.nodes.members[node], request.script)
     elif request.kind == ReportRequest.LINKS and rules >= 6:
         job.diagnosis.record_tests(node, request.link_tests)
     elif request.kind == ReportRequest.STACKS and rules >= 6:

@@ -57,6 +57,8 @@ class Ending(RoundPart):
         """The first exception that was reported in the last world, with the number of nodes that have raised it."""
         self.exceeded: str = head.get("exceeded", "")
         """The limit that has failed the job."""
+        self.exit_code: int = head.get("exit_code", 0)
+        """The fatal exit code of a worker that has failed the job."""
 
     def in_next_world(self) -> "Ending":
         return Ending(self._rounds, Stored({"reason": self.reason}))
@@ -79,6 +81,11 @@ class Ending(RoundPart):
     def correct(self, reason: str, cause: Cause) -> None:
         """As `replace`, but the reason still begins with the limit that has failed the job."""
         self.replace(f"{self.exceeded}: {reason}" if self.exceeded else reason, cause)
+
+    def record_fatal_exit(self, reason: str, exit_code: int) -> None:
+        """No likelier cause replaces this one."""
+        self.replace(reason, None)
+        self.exit_code = exit_code
 
     def exceed(self, limit: str, cause: Cause) -> Cause | None:
         """A limit fails the job. Returns the cause if a likelier one may still be reported."""

@@ -149,6 +149,7 @@ class Job(Part):
             "trained_sizes": trials.trained_sizes, "whole_batch_sizes": trials.whole_batch_sizes,
             "trial_warning": trials.warning, "training_token": trials.training_token, "went_back": progress.went_back,
             "failed_sizes": [asdict(each) for each in trials.failed_sizes.values()],
+            "scripts": self.runs.scripts, "exit_code": ending.exit_code,
         }  # fmt: skip
         return row | {name: value for name, value in unless_empty.items() if value}
 

@@ -38,6 +38,8 @@ def _reopens(job: Job, request: JoinRequest) -> bool:
     """Reopens a closed job for a later attempt. Otherwise the node gets the job's outcome."""
     if not job.runs.is_later_attempt(request):
         job.runs.check_success(request)
+        if job.ending.exit_code:
+            job.runs.check_exit_code(request)
         return False
     if job.nodes.members:  # they may not have seen their outcome yet
         raise JobInUseError
@@ -107,6 +109,7 @@ def rank_if_unchanged(job: Job, request: JoinRequest) -> int | None:
         (config.rules >= 4 and (member.workers, member.role) != (request.local_world_size, request.role))
         or (config.rules >= 5 and member.command != request.command)
         or (config.rules >= 6 and (request.error or (member.link, member.loopback) != (request.link, request.loopback)))
+        or (config.rules >= 7 and (member.submission, member.script) != (request.submission, request.script))
     )
     # Only a likelier cause than the known one has an effect, and the known one only gives way to likelier ones.
     cause = job.ending.cause

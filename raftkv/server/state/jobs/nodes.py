@@ -30,6 +30,8 @@ class Launcher(NamedTuple):
     """JobNode.lasting_name."""
     command: str
     workers: int
+    submission: str
+    script: str
 
     @property
     def digest(self) -> str:
@@ -42,6 +44,11 @@ class Launcher(NamedTuple):
     @property
     def program(self) -> str:
         return "".join(self.command.split(maxsplit=FIRST_ARGUMENT)[PROGRAM:FIRST_ARGUMENT])
+
+    @property
+    def program_and_script(self) -> str:
+        """Empty without a script. Roles can have programs of their own, so only the texts of one program are compared."""
+        return f"{self.program} {self.script}" if self.script else ""
 
 
 @dataclass(slots=True, eq=False)
@@ -69,6 +76,9 @@ class JobNode:
     workers: int = 0
     role: str = ""
     command: str = ""
+    submission: str = ""
+    script: str = ""
+    """As it has joined, or as its workers have started since."""
     link: str = ""
     loopback: str = ""
     error_token: int = 0
@@ -83,7 +93,7 @@ class JobNode:
 
     @property
     def launcher(self) -> Launcher:
-        return Launcher(self.lasting_name, self.command, self.workers)
+        return Launcher(self.lasting_name, self.command, self.workers, self.submission, self.script)
 
     def encode(self) -> str:
         """Encodes the row. Each join writes one, and a JSON encoder would need three times as long."""
@@ -95,6 +105,8 @@ class JobNode:
             newer += f',"workers":{self.workers},"role":{quote(self.role)}'
         if self.command:
             newer += f',"command":{quote(self.command)}'
+        if self.submission or self.script:
+            newer += f',"submission":{quote(self.submission)},"script":{quote(self.script)}'
         if self.link or self.loopback:
             newer += f',"link":{quote(self.link)},"loopback":{quote(self.loopback)}'
         if self.error_token:
@@ -158,7 +170,7 @@ class Nodes(Part):
             since=0 if self._config.legacy else self._writer.revision, machine=request.machine,
             temporary_name=request.temporary_name and bool(request.machine),  # stored only with a machine
             workers=request.local_world_size, role=request.role, command=request.command,
-            link=request.link, loopback=request.loopback,
+            submission=request.submission, script=request.script, link=request.link, loopback=request.loopback,
         )  # fmt: skip
         if known is not None:
             member.since, member.error_token, member.reported = known.since, known.error_token, known.reported
@@ -195,6 +207,10 @@ class Nodes(Part):
     def record_error(self, member: JobNode, token: int) -> None:
         """The error of a member is counted for this world."""
         member.error_token = token
+        self._attach(member)
+
+    def record_script(self, member: JobNode, script: str) -> None:
+        member.script = script
         self._attach(member)
 
     def record_report(self, member: JobNode, sequence: int) -> None:
@@ -265,4 +281,4 @@ def names_of(node: JobNode | JoinRequest) -> set[str]:
 def launcher_of(request: JoinRequest) -> Launcher:
     """As `JobNode.launcher`, for a node that has not entered yet."""
     name = request.machine if request.temporary_name and request.machine else request.node
-    return Launcher(name, request.command, request.local_world_size)
+    return Launcher(name, request.command, request.local_world_size, request.submission, request.script)

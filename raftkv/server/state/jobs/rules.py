@@ -11,6 +11,7 @@
     5   runs, ranks by name in a world of new agents, `cooling_down`, no exclusion when all nodes have failed
     6   later attempts, longer cool-downs after failed returns, early returns, the same error on all nodes, tests of links,
         requests for stacks, trials of sizes
+    7   submissions and the texts of scripts, fatal exit codes
 
 All members must apply an entry alike, also during an upgrade. So a cluster follows a version only when its leader has seen that all
 members know it, and has written that to the log (JobRules). Until then
@@ -25,7 +26,7 @@ from google.protobuf.message import Message
 
 from raftkv.pb.rendezvous import AnnounceRequest, JoinRequest, LeaveRequest, ReopenRequest, ReportRequest
 
-VERSION = 6
+VERSION = 7
 MAX_JOBS = 10_000
 """Including closed ones. The limit of the legacy rules, and the default."""
 CHANGE_SINCE = {"discard": 1, "reopen": 2, "hand_over": 2}
@@ -47,8 +48,8 @@ def clear_newer_fields(message: Message, version: int = 0) -> None:
     """Leaves what a member reads that has only this version of the rules."""
     if isinstance(message, JoinRequest):
         _clear_join(message, version)
-    if version < 6 and isinstance(message, ReportRequest):
-        message.error = ""
+    if isinstance(message, ReportRequest):
+        _clear_report(message, version)
     if version < 4 and "others" in message.DESCRIPTOR.fields_by_name:
         message.ClearField("others")
     if version < 3 and isinstance(message, LeaveRequest):
@@ -63,7 +64,16 @@ def clear_newer_fields(message: Message, version: int = 0) -> None:
                 message.ClearField(field.name)
 
 
+def _clear_report(request: ReportRequest, version: int) -> None:
+    if version < 7:
+        request.script, request.exit_code = "", 0
+    if version < 6:
+        request.error = ""
+
+
 def _clear_join(request: JoinRequest, version: int) -> None:
+    if version < 7:
+        request.submission = request.script = ""
     if version < 6:
         request.ClearField("attempt")
         request.error = request.link = request.loopback = ""

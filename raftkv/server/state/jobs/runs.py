@@ -12,8 +12,18 @@ that never had a rank, if its command differs only where those of the others dif
     a: train.py --lr 1 --shard 0
     b: train.py --lr 1 --shard 1        pattern: train.py --lr 1 --shard *
     c: train.py --lr 1 --shard 2        is late; the same command on `a` begins another run
+
+Two more digests count only for the first join of a launcher, and only if the job has succeeded or failed. If the launcher or the job
+has none, they are not compared.
+
+    what differs    compared with       after a success                     after a failure
+    submission      the whole run       as a launcher of another run        as a launcher of another run
+    script          the last world      is rejected, and replaces nothing   as a launcher of another run
+
+A late node may have been queued while its script was edited, so a script alone never removes a success.
 """
 
+from collections import Counter
 from collections.abc import Iterable, Sequence
 
 from raftkv.errors import InvalidArgumentError
@@ -29,6 +39,8 @@ MAX_REMEMBERED = 1 << 17
 """Names and commands of a run. It is above the size of the largest world."""
 MAX_SCHEDULER_JOBS = 16
 """Those whose attempts a job remembers."""
+MAX_SCRIPTS = 16
+"""If a world has more different texts, its nodes have their own, and none is recorded."""
 
 
 class Run:
@@ -39,15 +51,23 @@ class Run:
         self.names = _latest(row.get("names", ()))
         self.digests = _latest(row.get("digests", ()))
         self.programs = _latest(row.get("programs", ()))
+        self.submissions = _latest(row.get("submissions", ()))
 
     def row(self) -> Json:
-        return {"pattern": self.pattern, "names": [*self.names], "digests": [*self.digests], "programs": [*self.programs]}
+        row = {"pattern": self.pattern, "names": [*self.names], "digests": [*self.digests], "programs": [*self.programs]}
+        if self.submissions:
+            row["submissions"] = [*self.submissions]
+        return row
 
     def includes(self, launcher: Launcher) -> bool:
         """Whether a launcher belongs to this run."""
         if launcher.digest in self.digests:
             return True
         return launcher.name not in self.names and _matches(launcher.command.split(), self.pattern)
+
+    def lacks_submission(self, launcher: Launcher) -> bool:
+        """Whether the run has had submissions, and that of the launcher is another one."""
+        return bool(launcher.submission and self.submissions) and launcher.submission not in self.submissions
 
     def has_command(self, launcher: Launcher) -> bool:
         """Whether a launcher differs at most in its scheduler's job, as the next one in a chain of allocations does."""
@@ -67,6 +87,7 @@ class Run:
                 "names": [*self.names, *(each.name for each in launchers)],
                 "digests": [*self.digests, *(each.digest for each in distinct)],
                 "programs": [*self.programs, *(each.program for each in distinct)],
+                "submissions": [*self.submissions, *(each.submission for each in launchers if each.submission)],
             }
         )
 
@@ -81,26 +102,40 @@ class Runs(RoundPart):
         """None: no node with a command has had a rank since the job began or was reopened."""
         self.attempts: dict[str, list[int]] = stored.head.get("attempts", {})
         """By job of the scheduler: the requeues and the step of the latest attempt that has joined."""
+        self.scripts: dict[str, int] = stored.head.get("scripts", {})
+        """The number of nodes in the last world, by `Launcher.program_and_script`."""
 
     def _is_of_other_run(self, request: JoinRequest) -> bool:
+        """For a job that has succeeded or failed."""
         if not request.command:
             return False
         if self.run is None:  # earlier versions record one program, and a warning if there are several
             return self._config.program not in {"", request.program} and not self._config.warning
-        return not self.run.includes(launcher_of(request))
+        launcher = launcher_of(request)
+        return not self.run.includes(launcher) or (not _has_joined(request) and self.run.lacks_submission(launcher))
+
+    def _is_edited(self, request: JoinRequest) -> bool:
+        """Likewise: whether the last world has run the launcher's program, and only with other texts."""
+        launcher = launcher_of(request)
+        if not launcher.script or _has_joined(request) or launcher.program_and_script in self.scripts:
+            return False
+        return any(each.startswith(f"{launcher.program} ") for each in self.scripts)
 
     def replaces_job(self, request: JoinRequest) -> bool:
         """Whether this is the first join of another run, and the job has ended without anything to continue."""
-        has_ended = self._rounds.outcome == SUCCEEDED or (self._rounds.outcome == FAILED and not request.reopen)
-        has_joined = request.keep_paused or request.after_token
-        return has_ended and not has_joined and not self._checkpoints.complete and self._is_of_other_run(request)
+        outcome = self._rounds.outcome
+        has_ended = outcome == SUCCEEDED or (outcome == FAILED and not request.reopen)
+        if not has_ended or _has_joined(request) or self._checkpoints.complete:
+            return False
+        is_corrected = outcome == FAILED and self._is_edited(request) and not self.is_later_attempt(request)
+        return is_corrected or self._is_of_other_run(request)
 
     def is_later_attempt(self, request: JoinRequest) -> bool:
         """Whether the scheduler has started the command of a job again after its end. In doubt, the node is a late one of the last attempt."""
         if self._rounds.outcome not in {SUCCEEDED, FAILED} or not request.HasField("attempt"):
             return False
         last = self.attempts.get(launcher_of(request).scheduler_job)
-        if last is None or request.keep_paused or request.after_token or self._is_of_other_run(request):
+        if last is None or _has_joined(request) or self._is_of_other_run(request):
             return False
         requeues, step = last
         attempt, settings = request.attempt, self._config.settings
@@ -126,6 +161,20 @@ class Runs(RoundPart):
                 f"raftkv: job {self.name} has succeeded with another command or in another job of the scheduler, so this command "
                 "has not run. Give this run an id of its own. To go on from that job's checkpoints, run `raftkv job reopen "
                 f"--succeeded {self.name}`; to forget the job, `raftkv job remove {self.name}`"
+            )
+        if self._rounds.outcome == SUCCEEDED and self._is_edited(request):
+            raise InvalidArgumentError(
+                f"raftkv: job {self.name} has succeeded with another text of {request.program}, so this one has not run. "
+                f"To train with it, use another id, or run `raftkv job remove {self.name}`. To go on from that job's "
+                f"checkpoints, run `raftkv job reopen --succeeded {self.name}`"
+            )
+
+    def check_exit_code(self, request: JoinRequest) -> None:
+        """For a job with a fatal exit code. Raises InvalidArgumentError if a node would exit with that of another run."""
+        if not request.reopen and (self._is_of_other_run(request) or self._is_edited(request)):
+            raise InvalidArgumentError(
+                f"raftkv: job {self.name} has failed with another command, script or job of the scheduler, so this command "
+                "has not run. Give this run an id of its own, or set reopen=true to go on from that job's checkpoints"
             )
 
     def check_takeover(self, request: JoinRequest) -> None:
@@ -156,6 +205,19 @@ class Runs(RoundPart):
         if launchers and not self._config.warning:
             self._config.warn(self._warning([each.launcher for each in members if each.command]))
         self.set((run or Run({})).with_launchers(launchers) if launchers else run)
+        self._set_scripts(Counter(member.launcher.program_and_script for member in members if member.script))
+
+    def record_script(self, member: JobNode, script: str) -> None:
+        """The workers of a node of the last world start with this text."""
+        old = member.launcher.program_and_script
+        self._nodes.record_script(member, script)
+        if not old or old in self.scripts:  # otherwise there were too many
+            self._set_scripts(Counter(self.scripts) - Counter([old]) + Counter([member.launcher.program_and_script]))
+            self.save()
+
+    def _set_scripts(self, counts: Counter[str]) -> None:
+        del counts[""]
+        self.scripts = dict(counts) if len(counts) <= MAX_SCRIPTS else {}
 
     def _warning(self, launchers: Sequence[Launcher]) -> str:
         """For the launchers of a new world, if they may belong to several runs, or to another one than the checkpoints."""
@@ -177,6 +239,10 @@ class Runs(RoundPart):
             self._writer.delete_row(run_key(self.name))
         else:
             self._writer.put_row(run_key(self.name), encode(run.row()))
+
+
+def _has_joined(request: JoinRequest) -> bool:
+    return request.keep_paused or bool(request.after_token)
 
 
 def _matches(words: Sequence[str], pattern: Sequence[str]) -> bool:

@@ -406,6 +406,17 @@ def fail(job: Job, reason: str, cause: Cause) -> None:
         close(job, Outcome.FAILED, reason, cause)
 
 
+def fail_with_code(job: Job, reason: str, exit_code: int) -> None:
+    """A worker has exited with a code that no restart can cure. The first one is the reason, also if the job has just failed by a
+    consequence of it.
+    """
+    if job.rounds.phase != CLOSED:
+        close(job, Outcome.FAILED, reason)
+    if job.rounds.outcome == Outcome.FAILED and not job.ending.exit_code:
+        job.ending.record_fatal_exit(reason, exit_code)
+        _publish_correction(job)
+
+
 def _exceed(job: Job, limit: str, reason: str, cause: Cause) -> None:
     """Fails a job whose failed rounds have exceeded a limit."""
     if cause.node:

@@ -91,6 +91,8 @@ def _fill_diagnosis(status: Standing, job: Job) -> None:
         status.trial = True
     if job.trials.warning:
         status.warning = ". ".join(filter(None, [job.config.warning, job.trials.warning]))
+    if job.ending.exit_code:
+        status.exit_code = job.ending.exit_code
     if job.diagnosis.stacks_lease:
         status.stacks_lease = job.diagnosis.stacks_lease
     if job.diagnosis.links:

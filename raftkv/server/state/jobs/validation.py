@@ -5,12 +5,14 @@ from functools import cache, lru_cache
 from typing import Any
 
 from raftkv.errors import InvalidArgumentError
-from raftkv.pb.rendezvous import HandOverRequest, JobSettings, JoinRequest, NodeReportRequest
+from raftkv.pb.rendezvous import HandOverRequest, JobSettings, JoinRequest, NodeReportRequest, ReportRequest
 from raftkv.server.state.jobs.keys import check_name
 from raftkv.server.state.jobs.rules import LAST_LEGACY_SETTING
 
 MAX_NODES = 100_000
 MAX_TEXT_BYTES = 4096
+MAX_DIGEST_LENGTH = 64
+MAX_EXIT_CODE = 255
 MAX_SIZES = 1024
 MAX_SEGMENTS = 8
 MAX_CHECKPOINTS = 1000
@@ -43,16 +45,29 @@ def check_change(request: Any) -> None:
     for name in numbers:
         if getattr(request, name) > MAX_STEP:
             raise InvalidArgumentError(f"raftkv: {name} is too large")
-    if type(request) is JoinRequest:
-        _check_join(request)
-    elif type(request) is HandOverRequest and (
-        request.origin > request.token or request.kind > HandOverRequest.COLLECTIVE_FAILED or request.kind < 0
-    ):
-        raise InvalidArgumentError("raftkv: a handover needs a known kind, and an origin that is not after its round")
+    _check_kind(request)
     if "workers" in fields and (request.worker >= max(1, request.workers) or request.workers > MAX_WORKERS_OF_NODE):
         raise InvalidArgumentError(f"raftkv: a node has at most {MAX_WORKERS_OF_NODE} workers, numbered from 0 on")
     if "others" in fields and (others := request.others) and max(len(others), *others) >= request.workers:
         raise InvalidArgumentError("raftkv: `others` needs the numbers of further workers of the node")
+
+
+def _check_kind(request: Any) -> None:
+    if type(request) is JoinRequest:
+        _check_join(request)
+    elif type(request) is ReportRequest:
+        _check_digests(request.script)
+        if request.exit_code > MAX_EXIT_CODE:
+            raise InvalidArgumentError(f"raftkv: an exit code is at most {MAX_EXIT_CODE}")
+    elif type(request) is HandOverRequest and (
+        request.origin > request.token or request.kind > HandOverRequest.COLLECTIVE_FAILED or request.kind < 0
+    ):
+        raise InvalidArgumentError("raftkv: a handover needs a known kind, and an origin that is not after its round")
+
+
+def _check_digests(*digests: str) -> None:
+    if max(map(len, digests)) > MAX_DIGEST_LENGTH:
+        raise InvalidArgumentError(f"raftkv: script and submission are digests of at most {MAX_DIGEST_LENGTH} characters")
 
 
 def check_report(report: NodeReportRequest) -> tuple[str, Any]:
@@ -70,6 +85,7 @@ def _check_join(request: JoinRequest) -> None:
         raise InvalidArgumentError("raftkv: a node needs a lease to join")
     if len(request.segments) > MAX_SEGMENTS:
         raise InvalidArgumentError(f"raftkv: more than {MAX_SEGMENTS} segments")
+    _check_digests(request.script, request.submission)
     _check_settings(request.settings.SerializeToString())
     if request.machine:
         check_name(request.machine, "a machine")

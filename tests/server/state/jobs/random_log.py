@@ -85,6 +85,8 @@ class RandomLog:
             request.attempt.CopyFrom(pb.Attempt(**numbers, began_after_end=self.chance()))
             request.link, request.loopback = f"{node}:{lease}", "loopback" if node == "b" else ""
             self.add_error(request)
+        if self.version >= 7:
+            request.submission, request.script = (self.rng.choice(("", "x", "x", "y")) for _ in range(2))
         request.settings.max_nodes += job is not None and self.chance(0.02)
         rank = self.log.machine.rendezvous.rank_if_unchanged(request)
         if rank is not None and self.chance():
@@ -113,6 +115,12 @@ class RandomLog:
                 report=pb.ReportRequest(job=self.name, node=node, token=job.rounds.last_token, kind="TRAINING", **sizes)
             )
             self.change(report=pb.ReportRequest(job=self.name, node=node, kind="STACKS", stacks_lease=len(self.log.fed)))
+        if self.version >= 7:
+            request.exit_code = self.rng.choice((0, 0, 78))
+            script = self.rng.choice(("", "x", "y"))
+            self.change(
+                report=pb.ReportRequest(job=self.name, node=node, token=job.rounds.last_token, kind="SCRIPT", script=script)
+            )
         self.change(report=request)
 
     def add_error(self, request):

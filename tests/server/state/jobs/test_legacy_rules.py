@@ -24,6 +24,8 @@ RELEASED_4 = "5363f7fac78377cea78c7babdbf6430ab8a8d4434382be38de8c278d769c32c9"
 """Likewise for ff922b17, with version 4."""
 RELEASED_5 = "1fe3c614ca5148fea1f164b800e3741f16fa6a822f23c86f290bb99b58ca991c"
 """Likewise for b22519f9, with version 5."""
+RELEASED_6 = "28e01ee03db114abddfa54437dbcb933954b5a25206bfea76ecd2322f8a9fc83"
+"""Likewise for 83f9e9a4, with version 6."""
 
 
 def digest_of(machines):
@@ -65,6 +67,10 @@ def test_under_version_5_requests_of_version_6_have_the_effect_that_they_have_in
     assert digest_of(logs(drawn_for=6, followed=5)) == RELEASED_5
 
 
+def test_under_version_6_requests_of_version_7_have_the_effect_that_they_have_in_the_release():
+    assert digest_of(logs(drawn_for=7, followed=6)) == RELEASED_6
+
+
 def test_a_late_entry_with_version_1_does_not_undo_a_newer_one():
     jobs = Jobs()
     jobs.set_rules(version=1)
@@ -77,7 +83,7 @@ def test_a_replica_that_keeps_restarting_through_an_upgrade_has_the_same_rows(se
     for number in range(200):
         if number == seed % 3 * 15:
             drawn.log.apply(set_job_rules=pb.JobRules(version=1, max_jobs=5))
-        for version, delay in ((2, 30), (3, 45), (6, 60))[: 2 + seed % 2]:
+        for version, delay in ((2, 30), (3, 45), (7, 60))[: 2 + seed % 2]:
             if number == seed % 3 * delay:
                 drawn.log.apply(**{f"set_job_rules_{version}": pb.JobRules(version=version, max_jobs=5)})
         drawn.step()

@@ -6,6 +6,7 @@ import pytest
 
 from raftkv.errors import InvalidArgumentError, JobInUseError
 from raftkv.pb import rendezvous as pb
+from raftkv.server.state.jobs.runs import MAX_SCRIPTS
 from tests.server.state.jobs.jobs import JOB, Jobs, settings
 
 OWN_ARGUMENTS = {"a": "7 train lr1 shard0", "b": "7 train lr1 shard1"}
@@ -224,6 +225,120 @@ def test_requeue_after_another_job_has_finished_alone_trains_only_with_the_large
     jobs.change(close=pb.CloseRequest(job=JOB, outcome=pb.SUCCEEDED))
     status = left(jobs).join("b", command="8 train", attempt={"requeues": 1, "nodes": nodes})
     assert (status.role == pb.READY) == is_later
+
+
+def ended(outcome, *, saved=False, **digests):
+    jobs = Jobs(settings(2, 2))
+    for node in "ab":
+        jobs.join(node, command="7 train", attempt={"nodes": 2}, **digests)
+    for node in "ab" if saved else "":
+        jobs.change(announce=pb.AnnounceRequest(job=JOB, node=node, token=jobs.look().token, step=5, location="/5"))
+    if outcome == "fatal":
+        jobs.report("a", "FATAL", exit_code=78)
+    elif outcome != "running":
+        jobs.change(close=pb.CloseRequest(job=JOB, outcome=outcome))
+    return jobs if outcome == "running" else left(jobs)
+
+
+def result_of_join(jobs, command="7 train", **fields):
+    before = jobs.keys()
+    try:
+        status = jobs.join("c", command=command, **fields)
+    except InvalidArgumentError:
+        assert jobs.keys() == before
+        return "rejected"
+    if status.phase == pb.CLOSED:
+        return "old outcome"
+    return "resumes" if jobs.rendezvous.jobs[JOB].rounds.last_token else "replaces"
+
+
+FIRST = {"submission": "first", "script": "first"}
+
+
+@pytest.mark.parametrize(
+    ("outcome", "saved", "other_submission", "other_script"),
+    [
+        ("SUCCEEDED", False, "replaces", "rejected"),
+        ("SUCCEEDED", True, "rejected", "rejected"),
+        ("FAILED", False, "replaces", "replaces"),
+        ("FAILED", True, "old outcome", "old outcome"),
+        ("fatal", False, "replaces", "replaces"),
+        ("fatal", True, "rejected", "rejected"),
+        ("CANCELED", False, "old outcome", "old outcome"),
+    ],
+)
+def test_submission_and_script_count_for_the_first_join_after_the_end(outcome, saved, other_submission, other_script):
+    def result(**fields):
+        return result_of_join(ended(outcome, saved=saved, **FIRST), **(FIRST | fields))
+
+    assert (result(submission="second"), result(script="second")) == (other_submission, other_script)
+    assert result(submission="second", script="second") == other_submission
+    assert result() == result(submission="", script="") == "old outcome"
+    assert result(submission="second", script="second", keep_paused=True) == "old outcome"
+    assert result_of_join(ended(outcome, saved=saved), **FIRST) == "old outcome"
+
+
+@pytest.mark.parametrize("outcome", ["SUCCEEDED", "FAILED", "fatal"])
+def test_later_attempt_resumes_whatever_its_script(outcome):
+    jobs = ended(outcome, **FIRST)
+    assert (result_of_join(jobs, script="second", attempt={"requeues": 1}), jobs.look().exit_code) == ("resumes", 0)
+
+
+def test_other_submission_resumes_an_open_job_and_shares_its_success():
+    jobs = left(ended("running", saved=True, **FIRST))
+    for node in "cd":
+        assert not jobs.join(node, command="7 train", submission="second", script="second").warning
+    jobs = left(succeeded(jobs))
+    for node in "cd":
+        jobs.leave(node)
+    assert [result_of_join(jobs, submission=each) for each in ("first", "second", "third")] == [
+        *2 * ["old outcome"],
+        "rejected",
+    ]
+    assert [result_of_join(jobs, script=each) for each in ("first", "second")] == ["rejected", "old outcome"]
+
+
+@pytest.mark.parametrize(("edited", "results"), [("a", ["old outcome", "old outcome"]), ("ab", ["rejected", "old outcome"])])
+def test_text_with_which_the_workers_start_replaces_that_of_the_join(edited, results):
+    jobs = ended("running", **FIRST)
+    for node in 2 * edited:
+        jobs.report(node, "SCRIPT", script="second")
+        jobs = jobs.restarted()
+    jobs = left(succeeded(jobs))
+    assert [result_of_join(jobs, script=each) for each in ("first", "second")] == results
+
+
+def test_text_is_compared_only_with_those_of_its_program():
+    jobs = Jobs(settings(2, 2))
+    jobs.join("a", command="7 train", script="first")
+    jobs.join("b", command="7 read")
+    assert result_of_join(left(succeeded(jobs)), "7 read", script="second") == "old outcome"
+
+
+def test_texts_are_not_compared_if_each_node_has_its_own():
+    jobs = Jobs(settings(MAX_SCRIPTS + 1, MAX_SCRIPTS + 1))
+    for number in range(MAX_SCRIPTS + 1):
+        jobs.join(f"n{number}", command="7 train", script=str(number))
+    jobs.report("n0", "SCRIPT", script="edited")
+    assert result_of_join(succeeded(jobs), script="1") == "old outcome"
+
+
+@pytest.mark.parametrize("earlier", [None, "FAILURE", "FATAL"])
+def test_first_fatal_exit_code_fails_the_job_and_is_its_reason(earlier):
+    jobs = ended("running")
+    token = jobs.look().token
+    if earlier:
+        jobs.report("b", earlier, reason="lost its peer", failed_at_ms=1)
+    for node, code in (("a", 78), ("b", 2), ("b", 0)):
+        jobs.change(report=pb.ReportRequest(job=JOB, node=node, token=token, kind="FATAL", exit_code=code))
+    status = jobs.restarted().look()
+    assert (status.outcome, status.exit_code, status.reason) == (pb.FAILED, 78, "a failed")
+
+
+@pytest.mark.parametrize("fields", [{"exit_code": 256}, {"script": 65 * "x"}])
+def test_invalid_code_or_digest_is_rejected(fields):
+    with pytest.raises(InvalidArgumentError, match="at most"):
+        ended("running").report("a", "FATAL", **fields)
 
 
 def cool_downs_until_return(jobs, node):
