@@ -139,6 +139,10 @@ class NodeAgent:
                 return await node.next_round(failure=failure, failed_at=failed_at, resume=False)
         except TimeoutError:
             stop_observing()
+            if node.status is not None and min(node.status.sizes, default=0) > node.status.settings.min_nodes:
+                node.preempted = (
+                    True  # the workers need more nodes. The last node pauses the job, which a batch script requeues
+                )
             raise await give_up(node, timeout or 0.0) from None
         finally:
             stop_observing()

@@ -352,7 +352,6 @@ class RaftkvRendezvous(RendezvousHandler):
         if status is None or min(status.sizes, default=0) <= self._min_nodes or not (self._requeue_code and under_torchrun()):
             return
         log_line(f"{error}. A new allocation may have the nodes that the workers need")
-        self._joined().value.participant.preempted = True  # the last node to leave pauses the job, which a script requeues
         self._leave(unknown=True)
         raise SystemExit(self._requeue_code) from None
 
