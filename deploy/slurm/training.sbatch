@@ -55,7 +55,7 @@ else
         state=$(job_field State) || return
         [[ $first_state-$state != paused-paused || $(job_field Round) != "$first_round" ]] || return
         # Nor is the success of another command, for which torchrun exits with 1.
-        [[ $state-$status != succeeded-1 || $first_state =~ ^(|paused|abandoned|failed)$ ]] && echo "$state"
+        [[ $state-$status != succeeded-1 || $first_state =~ ^(|paused|abandoned|failed)$ ]] && echo "$state $(job_field ExitCode)"
     }
 fi
 conf+=${TRAINING_RDZV_CONF:+,$TRAINING_RDZV_CONF}
@@ -79,9 +79,10 @@ while kill -0 $training 2>/dev/null; do wait $training || true; done # a signal 
 wait $training || status=$?
 
 # srun returns the highest code of all nodes, including those that have left the job long ago. It counts only for a job without an outcome.
-case $(job_state 2>/dev/null) in
+read -r outcome fatal_code <<<"$(job_state 2>/dev/null)"
+case $outcome in
     succeeded) exit 0 ;;
-    failed | canceled) exit 1 ;;
+    failed | canceled) exit "${fatal_code:-1}" ;;
     paused | unknown) status=$requeue_code ;;
 esac
 if [[ $signal != TERM && $status != 0 && ($signal == USR1 || $status == "$requeue_code") ]]; then

@@ -45,6 +45,14 @@ def test_manifests_match_the_schemas(version: str) -> None:
     assert len(kinds) >= 6
 
 
+def test_the_job_of_the_kubeflow_runtime_matches_the_schema() -> None:
+    (runtime,) = documents(DEPLOY / "kubeflow" / "runtime.yaml")
+    (replicated,) = runtime["spec"]["template"]["spec"]["replicatedJobs"]
+    kubernetes_validate.validate(
+        {"apiVersion": "batch/v1", "kind": "Job", **replicated["template"]}, KUBERNETES[-1], strict=True
+    )
+
+
 def test_the_stateful_set_and_its_services_match() -> None:
     stateful, headless = find("StatefulSet", "raftkv")["spec"], find("Service", "raftkv-peers")["spec"]
     labels = stateful["template"]["metadata"]["labels"]

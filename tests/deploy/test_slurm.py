@@ -122,3 +122,8 @@ def test_an_abandoned_job_that_succeeds_completes_although_an_excluded_agent_has
             node.next_round()
         done = sbatch(tmp_path, "n1", torchrun=torchrun, TRAINING_ENDPOINTS=cluster.endpoints[0])
     assert done.returncode == 0, done.stderr
+
+
+def test_a_fatal_exit_code_is_that_of_the_script_although_another_node_has_exited_with_the_requeue_code(tmp_path):
+    torchrun = '#!/bin/bash\n[[ $* =~ outcome_file=([^,]*) ]] && echo "failed 2" >"${BASH_REMATCH[1]}"\nexit 75\n'
+    assert sbatch(tmp_path, "n1", torchrun=torchrun).returncode == 2

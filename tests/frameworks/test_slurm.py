@@ -110,6 +110,20 @@ def test_job_that_fails_is_not_requeued_for_a_node_that_has_left_earlier(tmp_pat
         assert job.end(3) == ["0", "FAILED"], job.output.read_text()
 
 
+@pytest.mark.parametrize("is_standing", [False, True])
+def test_job_with_a_fatal_exit_code_ends_with_it_and_is_not_requeued(tmp_path_factory, is_standing):
+    folder = tmp_path_factory.mktemp("slurm")
+    with RaftkvCluster(folder / "cluster") as cluster, running(folder) as slurm:
+        slurm.environment["TRAINING_ENDPOINTS"] = cluster.endpoints[0] if is_standing else ""
+        slurm.environment["TRAINING_RDZV_CONF"] = "fatal_exit_codes=2"
+        job = WaitingJob(slurm, 2, restarts=100)
+        os.kill(job.world(2)["n2"], signal.SIGTERM)  # so srun returns 75
+        job.world(1)
+        assert job.end(2) == ["0", "FAILED"], job.output.read_text()
+        assert "ExitCode=2:0" in slurm.run("scontrol", "show", "job", job.id)
+    assert job.output.read_text().count("in a world of 1.") == 1
+
+
 def test_requeue_trains_although_the_exit_of_the_workers_has_counted_as_a_success(tmp_path_factory):
     folder = tmp_path_factory.mktemp("slurm")
     with RaftkvCluster(folder / "cluster") as cluster, running(folder) as slurm:
@@ -168,3 +182,31 @@ def test_plain_batch_script_trains_in_each_step_and_after_a_requeue(tmp_path_fac
         slurm.run("scontrol", "requeue", job)
         slurm.wait_until(lambda: slurm.state(job) in {"COMPLETED", "FAILED"})
     assert (folder / "ran").read_text().split() == sorted(2 * ["0a", "0b", "1a", "1b"])
+
+
+@pytest.mark.parametrize("first", ["succeeded", "failed", "paused"])
+def test_each_submission_and_requeue_under_a_constant_id_runs_the_script_as_it_is(tmp_path_factory, first):
+    folder = tmp_path_factory.mktemp("slurm")
+    ending = {"succeeded": "exit 0", "failed": "exit 3", "paused": "kill $PPID; sleep 60"}[first]
+    script, ran = folder / "train", folder / "ran"
+    ran.touch()
+    with RaftkvCluster(folder / "cluster") as cluster, running(folder) as slurm:
+        step = (
+            f"srun {sys.executable} -m torch.distributed.run --rdzv-backend=raftkv --rdzv-id=constant "
+            f"--rdzv-endpoint={cluster.endpoints[0]} --no-python ./train"
+        )
+
+        def launch(text, *, requeued=""):
+            script.write_text(f"#!/bin/sh\necho {text} >> ran; {ending}\n")
+            script.chmod(0o755)
+            if requeued:
+                slurm.run("scontrol", "requeue", requeued)
+            job = requeued or slurm.run("sbatch", "--parsable", "--nodes=1", "--requeue", f"--wrap={step}")
+            slurm.wait_until(lambda: slurm.state(job) in {"COMPLETED", "FAILED"})
+            assert (slurm.state(job) == "COMPLETED") == (first == "succeeded")
+            return job
+
+        launch("original")
+        launch("original")
+        launch("requeued", requeued=launch("edited"))
+    assert ran.read_text().split() == ["original", "original", "edited", "requeued"]

@@ -14,7 +14,7 @@ ACCELERATE = ("-m", "accelerate.commands.launch")
 
 def test_two_machines_save_on_sigterm_and_the_job_stays_open(endpoints, tmp_path):
     write_stoppable_program(tmp_path)
-    export, _, command = recipe("schedulers", "accelerate launch", endpoints).replace("job7", "accelerate").partition("\n")
+    export, _, command = recipe("schedulers", "accelerate launch", endpoints).replace("$RUN", "accelerate").partition("\n")
     variables = dict(word.split("=") for word in words(export)[1:])
     command = command.replace("--num_processes 16", "--num_processes 2")
     commands = [words(command.replace("--machine_rank 0", f"--machine_rank {rank}"))[2:] for rank in range(2)]

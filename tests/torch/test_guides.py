@@ -53,11 +53,17 @@ def test_job_that_can_be_stopped(endpoints, client, tmp_path):
     assert job.status().outcome == pb.SUCCEEDED
 
 
+def test_error_that_a_restart_cannot_cure(endpoints, client, tmp_path):
+    agent = Agent("fatal", words(recipe("schedulers", "misconfigured", endpoints))[1:], folder=tmp_path, environment={})
+    with agents(agent):
+        assert (agent.wait(), client.rendezvous("misconfigured").status().round) == (78, 1)
+
+
 @pytest.mark.parametrize("form", campaign(["variables"], ["flags", "variables"]))
 def test_kubeflow(endpoints, client, tmp_path, form):
     write_stoppable_program(tmp_path)
     (tmp_path / "finish").touch()
-    *flags, program = words(recipe("schedulers", "--max-restarts 100 --rdzv-conf", endpoints).replace("job7", form))[1:]
+    *flags, program = words(recipe("schedulers", "--max-restarts 100 --rdzv-conf", endpoints).replace("$(JOB_NAME)", form))[1:]
     variables = {"PET_RDZV_BACKEND": "c10d", "PET_RDZV_ENDPOINT": "127.0.0.1:1"}  # as a PyTorchJob's elasticPolicy sets them
     if form == "variables":
         variables = {

@@ -1,0 +1,232 @@
+"""A table of launches that are made twice under one id: a launch that exits with 0 has run its program, or the table has the reason.
+
+tests/frameworks/test_slurm.py has the same on a real Slurm.
+"""
+
+import os
+import sys
+from contextlib import closing
+from typing import NamedTuple
+from unittest.mock import patch
+
+import pytest
+
+from raftkv.preloaded.server import PreloadedServer
+from raftkv.torch._launch import identity
+from tests.campaigns import campaign
+from tests.docs.pages import page_named
+from tests.torch.agents import wait_until
+from tests.torch.launches import AT_IMPORT, MODULES, STANDING, Launches
+
+TRAINS = "trains"
+REJECTED = "exits with 1, because the job has succeeded with another text"
+OLD_SUCCESS = "exits with 0, because command, text and launch equal the finished ones"
+OLD_FAILURE = "exits with the old error"
+NOT_COMPARED = "exits with 0, because scheduler_job switches the comparison off"
+
+
+class Launch(NamedTuple):
+    """`{}` stands for the number of the submission."""
+
+    variables: dict[str, str]
+    conf: str = ""
+
+
+BY_HAND = {
+    "by hand": Launch({}),
+    "by hand, with each node's own master": Launch({"PET_MASTER_ADDR": "127.0.0.{}"}),
+    "another node of AWS Batch": Launch({"AWS_BATCH_JOB_ID": "5f1c#{}"}),
+    "a restarted pod": Launch({"PET_MASTER_ADDR": "a-node-0-0.a"}),
+}
+SUBMITTED_AGAIN = {
+    "Kubeflow Trainer": Launch({"PET_MASTER_ADDR": "job{0}-node-0-0.job{0}"}),
+    "PyTorchJob with a master": Launch({"PET_MASTER_ADDR": "job{}-master-0"}),
+    "PyTorchJob with an elastic policy": Launch({"PET_RDZV_ENDPOINT": "job{}-worker-0:23456"}),
+    "SkyPilot": Launch({"SKYPILOT_TASK_ID": "sky-2026-03-02-14-05-1{}-563597_gpus_1"}),
+    "dstack": Launch({"DSTACK_RUN_ID": "5f1c{}"}),
+    "AWS Batch": Launch({"AWS_BATCH_JOB_ID": "5f1c{}#0"}),
+    "Flux": Launch({"FLUX_JOB_ID": "f2Ab{}"}),
+    "Slurm": Launch({"SLURM_JOB_ID": "{}"}),
+    "PBS": Launch({"PBS_JOBID": "{}.server"}),
+    "LSF": Launch({"LSB_JOBID": "{}"}),
+    "a requeue": Launch({"SLURM_JOB_ID": "7", "SLURM_RESTART_COUNT": "{}", "SKYPILOT_TASK_ID": "{}"}),
+    "a later step": Launch({"SLURM_JOB_ID": "7", "SLURM_STEP_ID": "{}"}),
+    "a restart of a JobSet": Launch({}, "scheduler_job=5f1c,scheduler_attempt={}"),
+}
+NAMED = {"scheduler_job": Launch({"SKYPILOT_TASK_ID": "{}"}, "scheduler_job=run")}
+LAUNCHES = BY_HAND | SUBMITTED_AGAIN | NAMED
+# fmt: off
+TABLE = [
+    # launches        the first      the same text   an edited one
+    (BY_HAND,         "succeeded",   OLD_SUCCESS,    REJECTED),
+    (BY_HAND,         "failed",      OLD_FAILURE,    TRAINS),
+    (SUBMITTED_AGAIN, "succeeded",   TRAINS,         TRAINS),
+    (SUBMITTED_AGAIN, "failed",      TRAINS,         TRAINS),
+    (NAMED,           "succeeded",   OLD_SUCCESS,    NOT_COMPARED),
+    (NAMED,           "failed",      OLD_FAILURE,    OLD_FAILURE),
+    (LAUNCHES,        "paused",      TRAINS,         TRAINS),
+]
+# fmt: on
+ROWS = {
+    (launch, first, text): result
+    for launches, first, *results in TABLE
+    for launch in launches
+    for text, result in zip(("same", "edited"), results, strict=True)
+}
+SHORT = [
+    ("by hand", "succeeded", "same"),
+    ("by hand", "succeeded", "edited"),
+    ("by hand", "failed", "edited"),
+    ("Kubeflow Trainer", "succeeded", "same"),
+    ("a later step", "succeeded", "edited"),
+]
+FIRST_WORK = {"succeeded": "", "failed": "exit 3", "paused": "await never"}
+
+
+@pytest.fixture(scope="module", autouse=True)
+def _preloaded():
+    with patch.dict(os.environ, AT_IMPORT), closing(PreloadedServer(MODULES)):
+        yield
+
+
+@pytest.fixture
+def on(endpoints, tmp_path):
+    with Launches(STANDING, tmp_path, endpoints) as launches:
+        yield launches
+
+
+def edit(on):
+    with (on.folder / "train").open("a") as script:
+        script.write("note edited\n")
+
+
+@pytest.mark.parametrize(("launch", "first", "text"), campaign(SHORT, list(ROWS)))
+def test_second_launch(on, launch, first, text):
+    def start(number, work=""):
+        variables, conf = LAUNCHES[launch]
+        variables = {name: value.format(number) for name, value in variables.items()}
+        return on.start(work=work, ours=f"requeue_exit_code=75,{conf.format(number)}".rstrip(","), **variables)
+
+    earlier = start(1, FIRST_WORK[first]).until_ran()
+    if first == "paused":
+        earlier.process.terminate()
+    assert earlier.wait() == {"succeeded": 0, "failed": 1, "paused": 75}[first]
+    if text == "edited":
+        edit(on)
+    second = start(2)
+    result, seen = ROWS[launch, first, text], (second.wait(), second.ran())
+    if result == TRAINS:
+        assert seen == (0, ["0/1", "edited"] if text == "edited" else ["0/1"])
+    elif result == REJECTED:
+        assert (seen, on.job.status().reason) == ((1, []), "all nodes succeeded")
+        assert second.said(r"\Araftkv: .* another text of train.*`raftkv job remove \S+`.*\n\Z")
+    else:
+        assert seen == (1 if result == OLD_FAILURE else 0, [])
+        assert second.said(r"(?s)has run nothing, because job \S+ ended at 2.* ago\).* another --rdzv-id")
+
+
+def test_the_table_and_the_manual_have_every_scheduler():
+    manual = page_named("torchrun").read_text()
+    for scheduler in identity.SCHEDULERS:
+        assert scheduler.variable in SUBMITTED_AGAIN[scheduler.name].variables
+        assert f"\n| {scheduler.name} | `{scheduler.variable}` |" in manual
+
+
+def test_text_counts_as_the_workers_start_and_a_spare_exits_with_0_whatever_its_text(on):
+    original = (on.folder / "train").read_text()
+    first = on.start("a", "--nnodes=2", "await queued")
+    wait_until(lambda: on.job.status().ready, first)
+    edit(on)
+    on.start("b", "--nnodes=2").until_ran()
+    first.until_ran()
+    (on.folder / "original").write_text(original)
+    (on.folder / "original").chmod(0o755)
+    (on.folder / "original").replace(on.folder / "train")  # the shells go on reading the edited file
+    spare = on.start("c", "--nnodes=2", SKYPILOT_TASK_ID="other")
+    wait_until(lambda: on.job.status().spares, spare)
+    on.touch("queued")
+    assert on.outcome() == "0/2 edited exit 0; 1/2 edited exit 0; exit 0"
+    assert spare.said("has run nothing")
+    assert on.start("d", "--nnodes=2").wait() == 1
+    edit(on)
+    assert on.start("d", "--nnodes=2").wait() == 0
+
+
+@pytest.mark.parametrize("program", campaign(["-m raftkv.preloaded -m tool"], ["-m tool", "tool/__main__.py"]))
+def test_edited_python_program_does_not_get_the_success(on, program):
+    (on.folder / "tool").mkdir()
+    for text in ("", "print()"):
+        (on.folder / "tool" / "__main__.py").write_text(text)
+        on.run(program=program)
+    assert on.outcome() == "exit 0; exit 1"
+
+
+@pytest.mark.parametrize(
+    ("kind", "target", "file"),
+    [
+        ("module", "single", "single.py"),
+        ("module", "package", "package/__main__.py"),
+        ("module", "package.plain.deep", "package/plain/deep.py"),
+        ("module", "json.tool", f"{os.path.dirname(os.__file__)}/json/tool.py"),  # noqa: PTH120
+        ("module", "package.missing", None),
+        ("module", "", None),
+        ("script", "missing.py", None),
+        ("script", "pipe", None),
+        ("executable", sys.executable, None),
+        ("function", "single.py", None),
+    ],
+)
+def test_the_text_is_found_without_running_it(kind, target, file, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    for name in ("single.py", "package/__init__.py", "package/__main__.py", "package/plain/deep.py", "json/data"):
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).write_text(f"raise SystemExit({name!r})")
+    os.mkfifo("pipe")
+    digest = identity.Program(kind, target, []).script()
+    assert (digest, bool(digest)) == (identity.Program("script", file or "", []).script(), bool(file))
+
+
+# --- errors that a restart cannot cure
+
+FATAL = {"options": "--nnodes=2 --max-restarts=100", "ours": "fatal_exit_codes=2;78,requeue_exit_code=75,outcome_file=outcome"}
+
+
+def test_fatal_exit_code_ends_every_agent_with_that_code(on):
+    on.start("a", work="await never", **FATAL)
+    on.start("b", work="await queued; exit 78", **FATAL).until_ran()
+    wait_until(lambda: on.job.status().spares, on.start("c", **FATAL))
+    on.touch("queued")
+    on.outcome()
+    on.run("d", **FATAL)
+    assert on.outcome() == "0/2 exit 78; 1/2 exit 78; exit 78; exit 78"
+    assert all(each.said("first cause: .* rank 1 .* exit code 78") for each in on.launchers)
+    assert (on.folder / "outcome").read_text() == "failed 78\n"
+
+
+@pytest.mark.parametrize(("ours", "code"), campaign([("fatal_exit_codes=78", 3)], [("fatal_exit_codes=78", 3), ("", 78)]))
+def test_other_exit_codes_use_up_the_restarts(on, ours, code):
+    on.run("a", "--max-restarts=1", f"exit {code}", ours=ours)
+    assert on.outcome() == "0/1 0/1 exit 1"
+
+
+def test_exit_code_after_the_signal_of_the_agent_is_not_fatal(on):
+    work = 'if [ $RAFTKV_RESTARTS = 0 ]; then trap "exit 78" TERM; [ $RANK = 0 ] || { touch up; await never; }; await up; exit 3; fi'
+    on.run("a", "--nproc-per-node=2 --max-restarts=1", work, ours="fatal_exit_codes=78")
+    assert on.outcome() == "0/2 0/2 1/2 1/2 exit 0"
+
+
+@pytest.mark.parametrize(("nodes", "workers"), campaign([("ab", 1)], [("ab", 1), ("a", 2)]))
+def test_fatal_exit_counts_although_a_peer_has_failed_first_by_its_lost_connection(on, nodes, workers):
+    (on.folder / "slow.py").write_text(
+        "import sys, time, torch.distributed as d\nd.init_process_group('gloo')\nd.barrier()\n"
+        "try: sys.exit(78) if d.get_rank() else d.barrier()\n"
+        "except SystemExit: d.destroy_process_group(); time.sleep(3); raise"
+    )
+    options = f"--nnodes={len(nodes)} --nproc-per-node={workers} --max-restarts=1"
+    on.run(nodes, options, program="-m raftkv.preloaded slow.py", ours="fatal_exit_codes=78")
+    assert ({each.wait() for each in on.launchers}, on.job.world().round) == ({78}, 1)
+
+
+def test_requeue_code_cannot_be_fatal(on):
+    on.run(ours="fatal_exit_codes=75,requeue_exit_code=75")
+    assert on.launchers[0].said("choose different codes")
