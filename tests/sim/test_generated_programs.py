@@ -225,7 +225,7 @@ def with_crash(program, at_s):
 def test_a_key_that_a_client_gives_up_during_an_outage_is_found(monkeypatch):
     program = with_crash(program_of("lock", [step("with_object", (step("work", seconds=0.3),), clean_up=0)]), 0.2)
     assert simulate(program).violation is None
-    monkeypatch.setattr("raftkv.recipes.held.retry_until_known", lambda attempt: attempt())
+    monkeypatch.setattr("raftkv.recipes.session.Session.give_up_key", lambda _session, _key, attempt: attempt())
     assert simulate(program).violation.found_by == "left behind"
 
 
