@@ -164,3 +164,25 @@ def test_agents_that_have_lost_their_quorum_end_after_their_workers(hosts):
     (hosts.folder / "finish").touch()
     assert [each.wait_for_end(PATIENCE_S) for each in agents.values()] == [REQUEUE] * 2
     assert all("the outcome of job job is unknown" in each.log.read_text() for each in agents.values())
+
+
+OWN_PORT = """
+import datetime, os, torch, torch.distributed as dist
+if torch.__version__ < "2.14":  # these take any port for that of the agent, also under c10d
+    del os.environ["TORCHELASTIC_USE_AGENT_STORE"]
+place = {"rank": int(os.environ["RANK"]), "world_size": 2, "timeout": datetime.timedelta(seconds=int(os.environ["WAIT_S"]))}
+dist.init_process_group("gloo", init_method=f"tcp://{os.environ['MASTER_ADDR']}:13555", **place)
+dist.barrier()
+"""
+
+
+def test_timeout_at_a_port_of_the_script_names_the_option_that_cures_it(hosts):
+    (program := hosts.folder / "own_port.py").write_text(OWN_PORT)
+
+    def launch(job, conf, wait_s):
+        both = [hosts.agent(host, [1], job=job, nodes="2", program=program, conf=conf, WAIT_S=wait_s) for host in (1, 2)]
+        return [(each.wait_for_end(PATIENCE_S), each.log.read_text()) for each in both]
+
+    for code, log in launch("local", "max_restarts=1,", "3"):
+        assert (code, "add --rdzv-conf master_addr=rank0" in log, "cause is unknown" in log) == (1, True, False), log
+    assert [code for code, _ in launch("rank0", "master_addr=rank0,", "120")] == [0, 0]
