@@ -10,13 +10,14 @@ import yaml
 
 from raftkv.client import BlockingClient
 from tests.torch.agents import EXAMPLES, Agent, agents, wait_until
-from tests.torch.recipes import recipe, write_stoppable_program
+from tests.torch.recipes import write_stoppable_program
 
-RUNTIME = yaml.safe_load((EXAMPLES.parent / "deploy" / "kubeflow" / "runtime.yaml").read_text())
+MANIFESTS = EXAMPLES.parent / "deploy" / "kubeflow"
+RUNTIME = yaml.safe_load((MANIFESTS / "runtime.yaml").read_text())
 JOB = RUNTIME["spec"]["template"]["spec"]["replicatedJobs"][0]["template"]["spec"]
 (CONTAINER,) = JOB["template"]["spec"]["containers"]
 CODES = {rule["action"]: rule["onExitCodes"]["values"] for rule in JOB["podFailurePolicy"]["rules"] if "onExitCodes" in rule}
-TRAIN_JOB = yaml.safe_load(recipe("schedulers", "kind: TrainJob", ""))
+TRAIN_JOB = yaml.safe_load((MANIFESTS / "trainjob.yaml").read_text())
 LIKE_THE_SDK = ("bash", "-c", "read -r -d '' TEXT <<END\n$(cat train.py)\nEND\nprintf %s \"$TEXT\" >$$.py\ntorchrun $$.py")
 """The SDK's command also writes the script, and ends with torchrun."""
 

@@ -274,7 +274,7 @@ class RaftkvRendezvous(RendezvousHandler):
         if self._hooks is not None and (has_failed or isinstance(raised, ChildFailedError | RendezvousError)):
             self._diagnosis.print_last_lines(self._standing(), self._own_failure())
         if not only_leaves and (code := self._fatal_code()) and under_torchrun():
-            if raised is not None and not isinstance(raised, ChildFailedError):
+            if isinstance(raised, RendezvousError):
                 log_line(str(raised))
             log_line(f"exit code {code} is one of the job's fatal_exit_codes, so no worker is restarted")
             raise SystemExit(code)
