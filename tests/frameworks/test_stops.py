@@ -1,6 +1,7 @@
 """A stop by the program may be for a time limit, so it holds only within its run. An epoch has three steps."""
 
 import signal
+from itertools import product
 
 import lightning.pytorch as pl
 import pytest
@@ -87,8 +88,13 @@ def with_transformers(stop=0, patience=9):
 each_framework = pytest.mark.parametrize("train", [with_lightning, with_transformers])
 
 
-@each_framework
-@pytest.mark.parametrize("event", ["requeue", "reopen", "forget"])
+@pytest.mark.parametrize(
+    ("train", "event"),
+    campaign(
+        [(with_lightning, "requeue"), (with_lightning, "forget"), (with_transformers, "reopen")],
+        [*product([with_lightning, with_transformers], ["requeue", "reopen", "forget"])],
+    ),
+)
 def test_a_stop_by_the_program_holds_after_a_restart_and_falls_in_the_next_run(endpoints, tmp_path, train, event):
     job = Job(endpoints, tmp_path, train)
     stopped, restarted = job.run(stop=4), job.run()
@@ -99,6 +105,7 @@ def test_a_stop_by_the_program_holds_after_a_restart_and_falls_in_the_next_run(e
     assert job.run(variables=REQUEUED if event == "requeue" else {}).of("step") == STEPS[4:]
 
 
+@pytest.mark.exhaustive
 @each_framework
 def test_each_allocation_may_stop_the_training(endpoints, tmp_path, train):
     job = Job(endpoints, tmp_path, train)
