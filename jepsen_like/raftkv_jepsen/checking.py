@@ -4,7 +4,7 @@ from bisect import bisect_left
 from dataclasses import replace
 
 from raftkv_jepsen.checkers import CHECKERS, CheckRequest
-from raftkv_jepsen.coverage import skipped_by
+from raftkv_jepsen.coverage import require_response, skipped_by
 from raftkv_jepsen.errors import HistoryError, JepsenError, ModelError
 from raftkv_jepsen.formats import independent
 from raftkv_jepsen.history import History
@@ -54,6 +54,7 @@ def _check(model: str, request: CheckRequest) -> tuple[History, Verdict]:
     except _MALFORMED as error:
         place = _first_malformed(model, request) or str(request.log_file)
         raise HistoryError(f"{place} has a value of the wrong shape ({error!r:.200})") from error
+    require_response(model, history)
     return replace(history, skipped=[*history.skipped, *skipped]), verdict
 
 

@@ -82,6 +82,8 @@ _NEED_RESPONSE = frozenset(
 )
 _RANGE_FIELDS = frozenset({"error", "revision", "kvs", "count", "more"})
 _STORE_FIELDS = _RANGE_FIELDS | {"prev", "deleted", "succeeded", "responses", "id"}
+_NO_RESPONSE = "no response"
+"""Such a call is not skipped, because it may explain the responses of others."""
 _NOT_RECORDED = "their response is not recorded"
 
 Reasons = Iterator[tuple[str, str]]
@@ -99,11 +101,17 @@ def skipped_by(model: str, history: History) -> list[str]:
         reasons = Counter(_reasons(model, history))
     except JepsenError as error:
         raise type(error)(f"{error}{_advice(model, history)}") from error
-    lines = [f"{count} of {name}: {reason}" for (name, reason), count in reasons.items() if reason]
+    lines = [f"{count} of {name}: {reason}" for (name, reason), count in reasons.items() if reason not in {"", _NO_RESPONSE}]
     if len(lines) == len(reasons):
         skipped = "".join(f"; skipped {each}" for each in [*lines, *history.skipped][:1])
         raise ModelError(f"model {model} has nothing to check in this history{skipped}{_advice(model, history)}")
     return lines
+
+
+def require_response(model: str, history: History) -> None:
+    """Raises ModelError if the model checks only calls without a response, which are right whatever the system has done."""
+    if not _checks_a_part(model, history):
+        raise ModelError(f"model {model} has nothing to check in this history, because none of its calls got a response")
 
 
 def _reasons(model: str, history: History) -> Reasons:
@@ -118,7 +126,9 @@ def _reasons(model: str, history: History) -> Reasons:
             if model not in CLUSTER_MODELS or not (others or is_simulated):
                 raise ModelError(f"{history.place_of(operation.call)}: model {model} does not support {operation!s:.200}")
             yield operation.f, _left_to(others)
-        elif operation.end is not None:  # a call without a response may have had any effect, so it alone shows nothing
+        elif operation.end is None:
+            yield operation.f, _NO_RESPONSE
+        else:
             try:
                 yield from _of_operation(model, operation)
             except HistoryError as error:
