@@ -87,7 +87,10 @@ async def large_items(stage: Stage) -> None:
     await push_and_pop(0)
     if not stage.program.cluster.setup.knobs.knows_job_rules:  # beside an older member, the room has no limit
         return
-    await eventually(is_room_limited, True)
+    # The limit begins when the leader has seen all members, and one with a damaged disk may stay down.
+    await eventually(lambda: is_room_limited() or not all(each.up for each in stage.program.cluster.reachable()), True)
+    if not is_room_limited():
+        return
     for number in range(0, 30, 2):
         await asyncio.gather(stage.start(push_and_pop(number)), stage.start(push_and_pop(number + 1)))
 
