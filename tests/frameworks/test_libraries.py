@@ -77,14 +77,15 @@ def test_a_name_that_raftkv_only_writes_is_checked_too(endpoints, tmp_path):
     )
 
 
-def with_version(framework, version):
+def with_version(framework, majors_ahead):
     module, name = LIBRARIES[framework]
     library = getattr(module, name)
-    setattr(module, name, library._replace(version=version or f"{library.newest_tested}9"))
+    major = int(library.version.partition(".")[0])
+    setattr(module, name, library._replace(newest_tested=f"{major - majors_ahead}.0"))
     programs.Script(epochs=1, folders=("first", "second")).run(framework)
 
 
-@pytest.mark.parametrize(("program", "version", "warnings"), [*((each, "99.0", 1) for each in LIBRARIES), ("loop", "", 0)])
-def test_only_a_newer_major_version_gets_a_warning_and_only_one(endpoints, tmp_path, program, version, warnings):
-    world = Job(endpoints, tmp_path, with_version, version=version).run(2 if program == "loop" else 1, framework=program)
-    assert world.output.count("The tested versions are") == warnings
+@pytest.mark.parametrize(("program", "majors_ahead"), [*((each, 1) for each in LIBRARIES), ("loop", 0)])
+def test_only_a_newer_major_version_gets_a_warning_and_only_one(endpoints, tmp_path, program, majors_ahead):
+    job = Job(endpoints, tmp_path, with_version, framework=program, majors_ahead=majors_ahead)
+    assert job.run(2 if program == "loop" else 1).output.count("The tested versions are") == majors_ahead
