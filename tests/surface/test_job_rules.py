@@ -6,6 +6,7 @@ import pytest
 
 from raftkv.pb import rendezvous as pb
 from raftkv.pb.command import Command
+from raftkv.server.state.jobs import rules
 from tests.campaigns import campaign
 from tests.server.state.jobs.wide_log import WideLog
 from tests.surface.releases import RELEASES, ROOT, python
@@ -17,9 +18,10 @@ REPORTS = {"report", "preempt", "acknowledge_preemption", "announce", "hand_over
 class WidestLog(WideLog):
     """Adds several jobs, the reports of whole nodes, common shards, and worlds that grow and fail."""
 
-    def __init__(self, seed, version):
+    def __init__(self, seed, version, followed):
+        """`version`: of the rules whose fields are drawn; `followed`: the highest one that the cluster gets."""
         super().__init__(seed, max(1, version))
-        self.is_upgraded = version > 0
+        self.followed = followed
         self.more.common_shards = version >= 4 and self.chance()
         self.more.same_program = self.chance(0.1)
         self.settings.max_rounds_without_progress = self.rng.choice((0, 0, 3))
@@ -30,7 +32,7 @@ class WidestLog(WideLog):
             self.more.same_program = False
 
     def set_rules(self, version):
-        if self.is_upgraded:
+        if version := min(version, self.followed):
             field = "set_job_rules" if version == 1 else f"set_job_rules_{version}"
             self.log.apply(**{field: pb.JobRules(version=version, max_jobs=2)})
 
@@ -67,6 +69,8 @@ class WidestLog(WideLog):
         ((kind, request),) = change.items()
         if kind == "join" and self.version >= 4:
             request.local_world_size = self.workers
+        if kind == "report" and request.kind == request.FATAL and self.version >= 7:
+            request.exit_code = self.rng.choice((0, 78, 78, 256))
         if kind == "join" and self.is_troubled:
             request.command, request.attempt.requeues = "7 a.py", len(self.log.fed) // 20
         if self.version < 4 or kind not in REPORTS or self.chance(0.7):
@@ -95,8 +99,8 @@ def test_random_logs_give_equal_rows_responses_events_timers_and_notifications(r
     for limit in limits():
         monkeypatch.setattr(*limit)
     logs = []
-    for seed, version in enumerate([*range(known), *[known] * 4], start=first_seed):
-        drawn = WidestLog(seed, version)
+    for seed, version in enumerate([*range(known), *[known] * 2, *[rules.VERSION] * 4], start=first_seed):
+        drawn = WidestLog(seed, version, followed=min(version, known))
         drawn.run(200)
         logs.append([data for entry in drawn.log.fed for data in ([None] * drawn.chance(0.05)) + [entry.data]])
     (tmp_path / "logs").write_bytes(pickle.dumps(logs))

@@ -298,6 +298,8 @@ class JobStore:
 
     def _apply_report(self, job: Job, report: pb.NodeReportRequest, *, is_first: bool) -> SlicedWork[Sequence[Event]]:
         """Only the first report can take several slices, because an entry must change nothing before its last one."""
+        if report.change.HasField("report"):  # 0.5 keeps the fields of version 6 here, whatever the cluster follows
+            rules.clear_newer_fields(report.change.report, max(6, self.rules.version))
         kind, request = check_report(report)
         if request.job != job.name:  # the user's permission was checked for that one
             raise InvalidArgumentError("raftkv: the reports of an entry belong to one job")
