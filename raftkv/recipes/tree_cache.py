@@ -77,6 +77,8 @@ class TreeCache(KeysAndValues):
         self._cluster_id = 0
         self._interrupted = sessions.watches_interrupted
         self._reloading = False
+        self._was_refused = False
+        """After a refusal, a program may open the cache again, whether or not it has recovered by then."""
         name = self.prefix.decode(errors="backslashreplace")
         self._trouble = Trouble(_LOG, name, failed="the cache is stale", recovered="the cache is current again")
 
@@ -97,16 +99,19 @@ class TreeCache(KeysAndValues):
         unreachable.
         """
         former = None if self._following is None or self._following.done() else self._following
-        if self._opening or (former is not None and self._refusal is None):  # a program may open it again after a refusal
+        if self._opening or (former is not None and not self._was_refused):
             raise RuntimeError("the cache is open")
         loop = asyncio.get_running_loop()
-        self._changed, self._opening, self._closed = loop.create_future(), True, False
+        if former is None or former.get_loop() is not loop:
+            former, self._changed = None, loop.create_future()
+        self._opening, self._closed = True, False
         try:
-            if former is not None and former.get_loop() is loop:
-                former.cancel()
             await self._read(self._calls)
         finally:
             self._opening = False
+        if former is not None:
+            former.cancel()
+        self._was_refused = False
         self._trouble.end()
         self._following = loop.create_task(self._follow())
         self._open_in = os.getpid()
@@ -278,6 +283,7 @@ class TreeCache(KeysAndValues):
                 # A client that does not wait for the cluster raises ConnectError, and then the watch continues from history.
                 self._reloading |= not isinstance(error, ConnectError)
                 self._trouble.report(error)
+                self._was_refused |= self._refusal is not None
                 self._notify()
                 await self._trouble.pause()
 

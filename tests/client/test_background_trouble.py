@@ -133,6 +133,35 @@ def test_the_waits_of_a_cache_raise_a_refusal_and_the_program_may_open_it_again(
     simulate(scenario)
 
 
+def test_a_program_may_open_a_refused_cache_again_after_it_has_recovered():
+    async def scenario(cluster, client):
+        async with client.tree_cache("x/") as cache:
+            with cluster.refusing(DENIED, BOTH), pytest.raises(PermissionDeniedError):
+                await cache.wait_for(100)
+            await asyncio.sleep(5)
+            await cache.open()
+            await cache.wait_for(cluster.put(b"x/a"))
+            with pytest.raises(RuntimeError, match="the cache is open"):
+                await cache.open()
+
+    simulate(scenario)
+
+
+def test_a_cache_that_is_opened_again_too_early_raises_the_refusal_and_still_recovers():
+    async def scenario(cluster, client):
+        async with client.tree_cache("x/") as cache, aclosing(cache.diffs()) as diffs:
+            await anext(diffs)
+            following = spawn(anext(diffs))
+            with cluster.refusing(DENIED, BOTH):
+                for call in (cache.wait_for(100), cache.open(), cache.wait_for(100)):
+                    with pytest.raises(PermissionDeniedError):
+                        await call
+            cluster.put(b"x/a", b"new")
+            assert values(await following) == ([b"new"], [], [])
+
+    simulate(scenario)
+
+
 def test_a_wait_for_a_revision_of_other_keys_returns_and_is_no_change():
     async def scenario(cluster, client):
         cluster.put(b"x/a")
