@@ -7,6 +7,7 @@ import logging
 import os
 import select
 from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import TextIO, cast
 
@@ -106,14 +107,18 @@ def _open(output: str) -> int:
 
 def _write_or_drop(descriptor: int, data: bytes) -> None:
     """Writes without ever blocking. Does not change the descriptor's flags, because other processes may share it."""
+    with suppress(OSError, ValueError):  # the latter: the descriptor is too high for select(2)
+        while data and _is_writable(descriptor):
+            data = data[os.write(descriptor, data[:PIPE_BUF]) :]
+
+
+def _is_writable(descriptor: int) -> bool:
     ready = select.poll()
     ready.register(descriptor, select.POLLOUT)
-    while data and ready.poll(0):
-        try:
-            written = os.write(descriptor, data[:PIPE_BUF])
-        except OSError:
-            return
-        data = data[written:]
+    try:
+        return bool(ready.poll(0))
+    except OSError:  # poll(2) takes no more descriptors than `ulimit -n` allows
+        return bool(select.select([], [descriptor], [], 0)[1])
 
 
 def _add_trace_id(_logger: object, _method: str, event: structlog.typing.EventDict) -> structlog.typing.EventDict:

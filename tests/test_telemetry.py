@@ -1,6 +1,7 @@
 """Log lines never stop a node: an output that takes no more loses lines."""
 
 import os
+import resource
 import threading
 from pathlib import Path
 
@@ -17,6 +18,17 @@ def test_a_full_disk_loses_lines_for_itself_only(tmp_path: Path) -> None:
     for _ in range(3):
         outputs.write(LINE)
     assert (tmp_path / "log").read_text() == LINE * 3
+
+
+def test_a_process_that_may_have_no_descriptors_still_logs(tmp_path: Path) -> None:
+    outputs = LogOutputs([str(tmp_path / "log")])
+    usual = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (0, usual[1]))
+    try:
+        outputs.write(LINE)
+    finally:
+        resource.setrlimit(resource.RLIMIT_NOFILE, usual)
+    assert (tmp_path / "log").read_text() == LINE
 
 
 def test_a_pipe_that_nobody_reads_does_not_block(tmp_path: Path) -> None:

@@ -15,7 +15,6 @@ from pathlib import Path
 from raftkv_cli.main import run
 
 LIMITS = {"threads": resource.RLIMIT_NPROC, "descriptors": resource.RLIMIT_NOFILE, "space": resource.RLIMIT_FSIZE}
-STANDARD_STREAMS = 3
 NOBODY = 65534
 CAPABILITY_VERSION, CAP_SYS_ADMIN, CAP_SYS_RESOURCE = 0x20080522, 21, 24
 
@@ -44,7 +43,7 @@ def follow(folder):
         for name, kind in LIMITS.items():
             if (folder / name).exists():
                 usual = resource.getrlimit(kind)
-                resource.setrlimit(kind, (STANDARD_STREAMS if name == "descriptors" else 0, usual[1]))
+                resource.setrlimit(kind, (0, usual[1]))
                 (folder / f"{name}.{'ignored' if name == 'threads' and can_start_thread() else 'begun'}").mkdir()
                 while (folder / name).exists():
                     time.sleep(0.02)
