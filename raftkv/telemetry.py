@@ -107,9 +107,12 @@ def _open(output: str) -> int:
 
 def _write_or_drop(descriptor: int, data: bytes) -> None:
     """Writes without ever blocking. Does not change the descriptor's flags, because other processes may share it."""
-    with suppress(OSError, ValueError):  # the latter: the descriptor is too high for select(2)
-        while data and _is_writable(descriptor):
-            data = data[os.write(descriptor, data[:PIPE_BUF]) :]
+    while data and _is_writable(descriptor):
+        try:
+            written = os.write(descriptor, data[:PIPE_BUF])
+        except OSError:
+            return
+        data = data[written:]
 
 
 def _is_writable(descriptor: int) -> bool:
@@ -118,7 +121,9 @@ def _is_writable(descriptor: int) -> bool:
     try:
         return bool(ready.poll(0))
     except OSError:  # poll(2) takes no more descriptors than `ulimit -n` allows
-        return bool(select.select([], [descriptor], [], 0)[1])
+        with suppress(OSError, ValueError):  # the latter: the descriptor is too high for select(2)
+            return bool(select.select([], [descriptor], [], 0)[1])
+        return False
 
 
 def _add_trace_id(_logger: object, _method: str, event: structlog.typing.EventDict) -> structlog.typing.EventDict:
