@@ -54,7 +54,8 @@ def _check(model: str, request: CheckRequest) -> tuple[History, Verdict]:
     except _MALFORMED as error:
         place = _first_malformed(model, request) or str(request.log_file)
         raise HistoryError(f"{place} has a value of the wrong shape ({error!r:.200})") from error
-    require_response(model, history)
+    if verdict.validity is not Validity.VIOLATION:  # the log alone may show one
+        require_response(model, history)
     return replace(history, skipped=[*history.skipped, *skipped]), verdict
 
 

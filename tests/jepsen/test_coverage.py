@@ -65,6 +65,13 @@ def test_a_history_in_which_no_call_got_a_response_is_refused(check, model, end)
     assert code == 2, output
 
 
+def test_a_violation_that_the_log_shows_needs_no_response(check, tmp_path):
+    put = {"f": "put", "value": {"key": "a", "value": "1"}}
+    (tmp_path / "log").write_text(2 * f"{json.dumps(put | {'observed': True})}\n")
+    code, output = check("etcd", [put | {"type": "invoke", "process": 1}], "--log", str(tmp_path / "log"))
+    assert (code, "unrequested write" in output) == (1, True), output
+
+
 @each_model
 def test_a_renamed_operation_is_refused_or_named(check, model):
     for place, event in enumerate(example(model, "good")):
