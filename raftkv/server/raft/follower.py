@@ -98,8 +98,13 @@ class Follower:
         shared = min(len(append.entries), log.commit - append.prev_index)
         index = append.prev_index + shared
         term = append.entries[shared - 1].term if shared else append.prev_term
-        conflicts = term > log.term(log.start_index) if index < log.start_index else term != log.term(index)
-        return index if conflicts and self._is_well_formed(append) else 0
+        return index if self._has_committed_another(index, term) and self._is_well_formed(append) else 0
+
+    def _has_committed_another(self, index: int, term: int) -> bool:
+        log = self._node.log
+        if index < log.start_index:
+            return term > log.term(log.start_index)
+        return index <= log.commit and term != log.term(index)
 
     @staticmethod
     def _is_well_formed(append: Append) -> bool:
@@ -150,6 +155,9 @@ class Follower:
         node, log, snapshot = self._node, self._node.log, install.snapshot
         if not snapshot.membership.voters or snapshot.term > install.term:
             node.ignore("malformed snapshot")
+            return
+        if self._has_committed_another(snapshot.index, snapshot.term):
+            node.lost_index = snapshot.index
             return
         if snapshot.index > log.commit and not log.matches(snapshot.index, snapshot.term):
             log.reset(snapshot)

@@ -36,8 +36,11 @@ async def lose_history(cluster, new_writes):
     return third
 
 
-@pytest.mark.parametrize("new_writes", [1, 19, 20, 21, 40])
-def test_the_third_member_serves_no_read_from_its_history_and_stops(new_writes):
+@pytest.mark.parametrize(
+    ("new_writes", "settings"),
+    [*((count, {}) for count in (1, 19, 20, 21, 40)), (15, {"snapshot_count": 5, "catch_up_entries": 2})],
+)
+def test_the_third_member_serves_no_read_from_its_history_and_stops(new_writes, settings):
     async def scenario(cluster):
         third = await lose_history(cluster, new_writes)
         third.start()
@@ -48,4 +51,4 @@ def test_the_third_member_serves_no_read_from_its_history_and_stops(new_writes):
         assert "older copies" in str(third.replica.failed.exception())
         assert await cluster.nodes[1].get("key") == "new"
 
-    simulate(scenario)
+    simulate(scenario, **settings)
