@@ -26,7 +26,7 @@ help:
 test: lint contracts  ## the linter, the types and the quick tests; needs only Python and PyPI
 	@$(MAKE) --no-print-directory --jobs=2 types unit
 
-gate:  ## what each change must pass: all suites, in their short forms (about an hour, on Debian)
+gate:  ## what each change must pass: all suites, in their short forms (up to 40 minutes, on Debian)
 	.ci/run
 
 FAST_TESTS = tests/test_*.py tests/errors tests/server/encoding tests/training
@@ -63,8 +63,9 @@ unit: $(VENV)/.dev
 test-slow: $(VENV)/.applications $(VENV)/clients/.done  ## faults of real processes, the simulator, the manual and the releases; some: TESTS=tests/docs
 	$(PYTEST) --suite slow $(TESTS)
 
+GRPCIO_TESTS ?= tests/client
 test-grpcio: $(VENV)/.dev  # the client's tests on its other transport
-	RAFTKV_TRANSPORT=grpcio $(PYTEST) tests/client
+	RAFTKV_TRANSPORT=grpcio $(PYTEST) $(GRPCIO_TESTS)
 
 COVERAGE = COVERAGE_FILE=$(CURDIR)/build/coverage/data $(BIN)/coverage
 coverage: $(VENV)/.applications $(VENV)/clients/.done  # branch coverage, with pages in build/coverage/html; of some tests: TESTS=tests/client
@@ -92,7 +93,7 @@ tools:
 
 test-all: tools  ## the gate with every test in its full length, then the other environments and every planted bug (hours)
 	RAFTKV_CAMPAIGNS=full PYTEST_TIMEOUT=1800 .ci/run
-	$(MAKE) test-versions test-oldest-torch interop applications mutants
+	$(MAKE) test-versions test-oldest-torch test-newest-torch interop applications mutants
 
 docs: $(VENV)/.dev  ## the tables of settings and of etcd's flags, then the site, in build/site; while writing: .venv/bin/mkdocs serve
 	$(BIN)/python docs/generate.py
@@ -110,6 +111,7 @@ fuzz: $(VENV)/.dev  # bytes and messages from seeds, at both ports and every met
 	$(BIN)/python -m tests.server.rpc.fuzz $(SEED) $(LIVES)
 
 TORCH_VENV ?= .venv-torch
+TORCH_VERSION ?= 2.13.0
 TORCH_PYTEST = $(SCRATCH) $(TORCH_VENV)/bin/python -m pytest -n 3 --dist worksteal -o faulthandler_timeout=0 $(OPTIONS)
 test-training: test-torch types-frameworks test-frameworks test-jax test-torchft  ## torchrun, the Trainer, Lightning, JAX and torchft, under faults
 
@@ -137,6 +139,9 @@ test-frameworks: $(TORCH_VENV)/.frameworks  # Hugging Face's Trainer, Lightning 
 
 test-jax: $(TORCH_VENV)/.frameworks  # processes of JAX that find each other through the cluster
 	$(TORCH_PYTEST) --suite jax $(TESTS)
+
+test-newest-torch:  # the torch that `pip install '.[torch]'` gives; its environment has 6 GB
+	$(MAKE) test-torch TORCH_VENV=.venv-newest-torch TORCH_VERSION=2.14.1
 
 OLDEST_TORCH ?= .venv-oldest-torch
 test-oldest-torch: TORCH_VENV = $(OLDEST_TORCH)
@@ -189,7 +194,7 @@ bench-torch: native $(TORCH_VENV)/.done  # kills and rendezvous beside c10d and 
 $(TORCH_VENV)/.done: $(VENV)/.dev
 	$(BIN)/python -m venv --without-pip $(TORCH_VENV)
 	$(BIN)/python tests/torch/see.py $(TORCH_VENV)
-	$(TORCH_VENV)/bin/python -m pip install --quiet --disable-pip-version-check --no-compile torch==2.13.0 numpy
+	$(TORCH_VENV)/bin/python -m pip install --quiet --disable-pip-version-check --no-compile torch==$(TORCH_VERSION) numpy
 	$(TORCH_VENV)/bin/python -c "import torch.distributed.run, torch._dynamo"
 	touch $@
 
@@ -227,8 +232,9 @@ test-installed: $(VENV)/.dev $(VENV)/clients/.done  # installs PACKAGE outside t
 	  && $(call install,$$empty,$(PACKAGE)) && packages=$$(echo $$empty/lib/python*/site-packages) \
 	  && RAFTKV_INSTALLED=$$empty $(call pytest_on,$$packages) --build $(BUILD) --suite installed --suite quick --suite slow tests/installed $(TESTS)
 
+COMPILED_TESTS ?= tests/server
 test-wheel: dist  # the compiled wheel as users get it, and the server's tests on it; equal traces of more seeds: TRACE_SEEDS=200
-	$(MAKE) test-installed PACKAGE="$$(echo $(DIST)/*manylinux*.whl)" BUILD=compiled TESTS=tests/server
+	$(MAKE) test-installed PACKAGE="$$(echo $(DIST)/*manylinux*.whl)" BUILD=compiled TESTS="$(COMPILED_TESTS)"
 
 CLIENT_PACKAGE ?= git+file://$(CURDIR)\#subdirectory=raftkv-client
 test-client: $(VENV)/.dev  # raftkv-client of the last commit, from its git URL, in an empty environment
@@ -259,8 +265,9 @@ newest-python:
 test-newest: newest-python  # both builds on the newest Python, with the newest version of each dependency
 	$(ON_NEWEST) unit test-slow test-installed test-wheel
 
+NEWEST_TESTS ?= tests/client tests/recipes
 test-newest-client: newest-python  # the client and the recipes, which depend most on the version of asyncio
-	$(ON_NEWEST) unit test-slow TESTS="tests/client tests/recipes"
+	$(ON_NEWEST) unit TESTS="--suite slow $(NEWEST_TESTS)"
 
 MUTANT_JOBS ?= 4
 mutants: $(VENV)/.dev  # every planted bug of the catalogue, and what found it (an hour on 4 cores): build/mutants.md

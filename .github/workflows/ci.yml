@@ -46,7 +46,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        targets: [unit test-slow interop, chaos-sim, test-training, test-oldest-torch, test-kubernetes test-ui applications, mutants]
+        targets: [unit test-slow interop, chaos-sim, test-training, test-oldest-torch, test-newest-torch, test-kubernetes test-ui applications, mutants]
     container:
       image: python:3.11-bookworm
       options: --init --shm-size=6g
