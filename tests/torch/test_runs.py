@@ -119,7 +119,7 @@ def test_second_launch(on, launch, first, text):
         assert seen == (0, ["0/1", "edited"] if text == "edited" else ["0/1"])
     elif result == REJECTED:
         assert (seen, on.job.status().reason) == ((1, []), "all nodes succeeded")
-        assert second.said(r"\Araftkv: .* another text of train.*`raftkv job remove \S+`.*\n\Z")
+        assert second.said(r"\Araftkv: .* another text of the script.*`raftkv job remove \S+`.*\n\Z")
     else:
         assert seen == (1 if result == OLD_FAILURE else 0, [])
         assert second.said(r"(?s)has run nothing, because job \S+ ended at 2.* ago\).* another --rdzv-id")
@@ -184,6 +184,25 @@ def test_the_text_is_found_without_running_it(kind, target, file, tmp_path, monk
     os.mkfifo("pipe")
     digest = identity.Program(kind, target, []).script()
     assert (digest, bool(digest)) == (identity.Program("script", file or "", []).script(), bool(file))
+
+
+@pytest.mark.parametrize(
+    ("command", "is_read"),
+    [
+        ("python train.py --lr 1", True),
+        ("/venv/bin/python3.12 -u -m train", True),
+        ("bash train.py", True),
+        ("sh -c train.py", False),
+        ("python -u", False),
+        ("cat train.py", False),
+    ],
+)
+def test_with_no_python_the_text_is_that_of_the_interpreters_script(command, is_read, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "train.py").write_text("print()")
+    executable, *arguments = command.split()
+    expected = identity.Program("script", "train.py", []).script() if is_read else ""
+    assert identity.Program("executable", executable, arguments).script() == expected
 
 
 # --- errors that a restart cannot cure

@@ -25,6 +25,8 @@ from torch.distributed.elastic.agent.server.api import SimpleElasticAgent
 MAX_ARGUMENTS = 100
 """Further ones share a digest."""
 SCHEDULER_JOBS = ("SLURM_JOB_ID", "PBS_JOBID", "LSB_JOBID")
+INTERPRETER = re.compile(r"python[\d.]*|bash|sh")
+"""With --no-python, the text of these is that of the script which follows them."""
 
 
 class Scheduler(NamedTuple):
@@ -99,13 +101,16 @@ class Program(NamedTuple):
 
     def script(self) -> str:
         """JoinRequest.script, as the file is now; empty if there is no text to read. Blocks."""
+        if self.kind == "executable" and INTERPRETER.fullmatch(self.name):
+            program = _interpreted(self.arguments)
+            return "" if program is None else program.script()
         try:
             path = self._file()
             if path is None or not Path(path).is_file():  # reading a pipe would take the text from the workers
                 return ""
             with Path(path).open("rb") as file:
                 if self.kind == "executable" and not file.peek(2).startswith(b"#!"):
-                    return ""  # a binary such as `sh` differs between machines, and is not the user's program
+                    return ""  # a binary such as `numactl` differs between machines, and is not the user's program
                 return file_digest(file, "sha256").hexdigest()[:16]
         except (OSError, ImportError, ValueError):
             return ""
@@ -125,9 +130,14 @@ def program_of(agent: SimpleElasticAgent) -> Program:
     arguments = [str(each) if isinstance(each, str | int | float | Path) else type(each).__name__ for each in spec.args]
     if name not in {"run_script_path", os.environ.get("PYTHON_EXEC", sys.executable)}:
         return Program("executable" if isinstance(spec.entrypoint, str) else "function", name, arguments)
+    return _interpreted(arguments) or Program("executable", name, [])
+
+
+def _interpreted(arguments: Sequence[str]) -> Program | None:
+    """What an interpreter with these arguments runs; None: they are only its flags."""
     flags = list(takewhile({"-u", "-m", "raftkv.preloaded"}.__contains__, arguments))
-    if flags == arguments:
-        return Program("executable", name, [])
+    if len(flags) == len(arguments):
+        return None
     target, *rest = arguments[len(flags) :]
     return Program("module" if flags[-1:] == ["-m"] else "script", target, rest)
 

@@ -164,7 +164,7 @@ class Runs(RoundPart):
             )
         if self._rounds.outcome == SUCCEEDED and self._is_edited(request):
             raise InvalidArgumentError(
-                f"raftkv: job {self.name} has succeeded with another text of {request.program}, so this one has not run. "
+                f"raftkv: job {self.name} has succeeded with another text of the script, so this one has not run. "
                 f"To train with it, use another id, or run `raftkv job remove {self.name}`. To go on from that job's "
                 f"checkpoints, run `raftkv job reopen --succeeded {self.name}`"
             )
