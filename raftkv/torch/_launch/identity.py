@@ -103,7 +103,8 @@ class Program(NamedTuple):
         """JoinRequest.script, as the file is now; empty if there is no text to read. Blocks."""
         if self.kind == "executable" and INTERPRETER.fullmatch(self.name):
             program = _interpreted(self.arguments)
-            return "" if program is None else program.script()
+            text = "" if program is None else program.script()
+            return f"{_digest(program.name, size=4)} {text}" if program and text else ""  # a late node may run another file
         try:
             path = self._file()
             if path is None or not Path(path).is_file():  # reading a pipe would take the text from the workers

@@ -119,7 +119,7 @@ class Runs(RoundPart):
         launcher = launcher_of(request)
         if not launcher.script or _has_joined(request) or launcher.program_and_script in self.scripts:
             return False
-        return any(each.startswith(f"{launcher.program} ") for each in self.scripts)
+        return launcher.program_and_script.rpartition(" ")[0] in {each.rpartition(" ")[0] for each in self.scripts}
 
     def replaces_job(self, request: JoinRequest) -> bool:
         """Whether this is the first join of another run, and the job has ended without anything to continue."""

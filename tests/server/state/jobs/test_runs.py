@@ -315,6 +315,11 @@ def test_text_is_compared_only_with_those_of_its_program():
     assert result_of_join(left(succeeded(jobs)), "7 read", script="second") == "old outcome"
 
 
+@pytest.mark.parametrize(("script", "result"), [("shard1 second", "rejected"), ("shard2 second", "old outcome")])
+def test_text_behind_an_interpreter_is_compared_only_with_those_of_its_file(script, result):
+    assert result_of_join(ended("SUCCEEDED", script="shard1 first"), script=script) == result
+
+
 def test_texts_are_not_compared_if_each_node_has_its_own():
     jobs = Jobs(settings(MAX_SCRIPTS + 1, MAX_SCRIPTS + 1))
     for number in range(MAX_SCRIPTS + 1):
