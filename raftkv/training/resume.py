@@ -85,11 +85,11 @@ class Choice:
 def choose(training: Training, record: Record, is_of_this_run: Callable[[World], bool] = lambda _: True) -> Choice:
     """Raises ConfigError if the training has checkpoints and none is intact.
 
-    A stop by the program is taken back unless its world `is_of_this_run`.
+    A stop by the program is taken back unless its world `is_of_this_run`, and the cluster has kept its record since.
     """
     folders = [training.folder, *training.other_folders] if training.folder else []
     nearby, unreadable = _read_all(folders, record.latest)
-    stops = [each for each in nearby if each.job == training.job and each.stopped_in and not is_of_this_run(each.stopped_in)]
+    stops = [each for each in nearby if each.job == training.job and _has_fallen(each, record, is_of_this_run)]
     nearby = [replace(each, ended="", ended_step=0, stopped_in=None) if each in stops else each for each in nearby]
     own = _own(training, nearby, record)
     choice = Choice(serial=max((each.serial for each in own), default=0))
@@ -130,6 +130,13 @@ def choose(training: Training, record: Record, is_of_this_run: Callable[[World],
         )
     choice.messages += _finished_elsewhere(training, nearby)
     return choice
+
+
+def _has_fallen(saved: Manifest, record: Record, is_of_this_run: Callable[[World], bool]) -> bool:
+    """A new cluster forms equal worlds if the nodes have fixed names. Only its empty record then shows that it is new."""
+    if saved.stopped_in is None:
+        return False
+    return (saved.announced and not record.steps) or not is_of_this_run(saved.stopped_in)
 
 
 def _within_epoch_first(candidates: list[Manifest]) -> list[Manifest]:

@@ -228,9 +228,15 @@ def test_a_stop_by_the_program_falls_outside_its_run_and_the_epoch_goes_on(tmp_p
     (tmp_path / "mid/run-1-9").rename(within := tmp_path / "within")
     last = save(tmp_path, 9, serial=2, progress=Progress(epoch=2), ended="early", stopped_in=World(1, 5, "a", 0))
     training = Training("run", str(tmp_path), "1", 0)
-    assert choose(training, Record()).usable[0] == last
-    later = choose(training, Record(), lambda _: False).usable
+    assert choose(training, record_of(last)).usable[0] == last
+    later = choose(training, record_of(last), lambda _: False).usable
     assert [(each.location, each.ended) for each in later] == [(str(within), ""), (last.location, "")]
+
+
+@pytest.mark.parametrize(("announced", "ended"), [(True, ""), (False, "early")])
+def test_a_stop_falls_in_a_new_cluster_that_has_formed_an_equal_world(tmp_path, announced, ended):
+    save(tmp_path, 9, ended="early", stopped_in=World(1, 6, "a", 0), announced=announced)
+    assert choose(Training("run", str(tmp_path), "1", 0), Record(), lambda _: True).usable[0].ended == ended
 
 
 def test_a_training_that_has_gone_to_its_start_uses_that_checkpoint_only_as_a_last_resort(tmp_path):
