@@ -97,7 +97,7 @@ def attach(  # keywords
             callback.connect(changes, timeout_s, keep_batch_size=keep_batch_size)
             fit(*args, **options)
             callback.collect_saves(wait=True)
-            run.finish(early=trainer.should_stop, by_early_stopping=callback.by_early_stopping)
+            run.finish(early=trainer.should_stop, is_final=callback.by_early_stopping)
 
     vars(fit_in_job)["raftkv_wraps"] = fit
     trainer.fit = fit_in_job

@@ -86,7 +86,8 @@ def attach(
             result = train(location, *args, **options)
             loads_best = trainer.args.load_best_model_at_end and trainer.state.best_model_checkpoint is not None
             early = trainer.state.global_step < trainer.state.max_steps
-            run.finish(early=early, by_early_stopping=_has_lost_patience(trainer), loads_best=loads_best)
+            is_final = not trainer.control.should_training_stop or _has_lost_patience(trainer)
+            run.finish(early=early, is_final=is_final, loads_best=loads_best)
             return result
 
     vars(train_in_job)["raftkv_wraps"] = train
@@ -358,7 +359,7 @@ class RaftkvCallback(TrainerCallback):
         trainer = self._trainer
         if trainer.control.should_training_stop and not self._evaluation_due and run.step < trainer.state.max_steps:
             # A callback has decided that while the stop was postponed.
-            run.finish(early=True, by_early_stopping=_has_lost_patience(trainer))
+            run.finish(early=True, is_final=_has_lost_patience(trainer))
         run.stop()
 
     def _save(self) -> None:

@@ -129,6 +129,47 @@ def test_a_stop_by_early_stopping_holds_in_the_next_run(endpoints, tmp_path, tra
     assert not job.run(variables=REQUEUED).of("step")
 
 
+class Packed(torch.utils.data.IterableDataset):
+    """Its length is an estimate, as that of a stream which packs texts."""
+
+    def __len__(self):
+        return 48
+
+    def __iter__(self):
+        return iter(rows())
+
+
+def with_short_epochs():
+    options = {"save_strategy": "epoch", "num_train_epochs": 2, "disable_tqdm": True}
+    arguments = transformers.TrainingArguments("saved", use_cpu=True, report_to="none", **options)
+    trainer = transformers.Trainer(programs.Network(programs.Script()), arguments, train_dataset=Packed(), callbacks=[Stop(0)])
+    raftkv.torch.transformers.attach(trainer).train()
+
+
+def test_a_training_whose_data_has_ended_before_its_limit_stays_finished(endpoints, tmp_path):
+    job = Job(endpoints, tmp_path, with_short_epochs)
+    assert job.run().of("step") == STEPS[:6]
+    assert not job.run(variables=REQUEUED).of("step")
+
+
+class Pickling(Module):
+    def configure_callbacks(self):
+        self.early_stopping = pl.callbacks.EarlyStopping("score", patience=1)
+        return self.early_stopping
+
+    def on_train_epoch_end(self):
+        torch.save(self.early_stopping, "early-stopping.pt")
+
+
+def with_pickled_early_stopping():
+    trainer = pl.Trainer(accelerator="cpu", max_epochs=4, num_sanity_val_steps=0, **QUIET)
+    raftkv.torch.lightning.attach(trainer).fit(Pickling(0, 0), DataLoader(rows(), 8), DataLoader(rows(), 8))
+
+
+def test_a_program_can_pickle_its_early_stopping(endpoints, tmp_path):
+    assert Job(endpoints, tmp_path, with_pickled_early_stopping).run().of("step") == STEPS[:6]
+
+
 def followed(train, *, by_hand, **options):
     train(**options)
     state = {"sum": torch.zeros(1)}

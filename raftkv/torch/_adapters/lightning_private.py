@@ -8,6 +8,7 @@ from collections.abc import Callable
 from contextlib import AbstractContextManager
 from functools import partial
 from operator import attrgetter
+from types import MethodType
 from typing import Any
 
 import lightning
@@ -81,10 +82,14 @@ def wrapped(trainer: Any, method: str, wrapper: Callable[..., Any]) -> AbstractC
 
 
 def wrapped_check(early_stopping: Any, wrapper: Callable[[Callable[[], None]], None]) -> AbstractContextManager[None]:
-    """Wraps the method that sets `should_stop`, in a plain function, because a deep copy would follow a method to the Trainer."""
+    """Wraps the method that sets `should_stop`, in a method of the same name, so that no copy or pickle leads to the Trainer."""
     LIGHTNING.require(["_run_early_stopping_check"], early_stopping)
-    run = early_stopping._run_early_stopping_check
-    return replaced(early_stopping, _run_early_stopping_check=lambda *args, **options: wrapper(partial(run, *args, **options)))
+    run = type(early_stopping)._run_early_stopping_check
+
+    def _run_early_stopping_check(*args: Any, **options: Any) -> None:
+        wrapper(partial(run, *args, **options))
+
+    return replaced(early_stopping, _run_early_stopping_check=MethodType(_run_early_stopping_check, early_stopping))
 
 
 def is_tuning(trainer: Any) -> bool:

@@ -269,12 +269,12 @@ class TrainingRun:
             failed_sizes=self.growth.failed_sizes,
         )
 
-    def finish(self, *, early: bool = False, by_early_stopping: bool = False, loads_best: bool = False) -> None:
+    def finish(self, *, early: bool = False, is_final: bool = False, loads_best: bool = False) -> None:
         """The training has ended by itself.
 
         Args:
             early: Before its limit, where a restart must not take it further.
-            by_early_stopping: The framework's own callback has stopped it, so a later run must not take it further either.
+            is_final: Nor must a later run, because its data has ended or the framework's own callback has stopped it.
             loads_best: Its result is its best checkpoint, so a restart needs none of the last step.
         """
         self.finished = True
@@ -288,7 +288,7 @@ class TrainingRun:
             self.saves.checkpoints = [each for each in self.saves.checkpoints if manifest.exists(each.location)]
         if not self.saves.checkpoints:
             return
-        stopped_in = self._program.world if early and not by_early_stopping else None
+        stopped_in = self._program.world if early and not is_final else None
         if early and (loads_best or self.saves.checkpoints[0].step == self.step):
             self.saves.amend(ended="early", ended_step=self.step, stopped_in=stopped_in)
         else:
