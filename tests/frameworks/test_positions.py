@@ -150,6 +150,21 @@ def test_a_job_shrinks_without_such_a_position(endpoints, tmp_path, habit, in_ho
     assert len(job.run(1, variables=variables).of("samples")) == 3
 
 
+def with_a_later_training(habit, notice=0):
+    streaming(habit)
+    for step in checkpoint.steps({"sum": torch.zeros(1)}, "later", total=3, every=100, generators=True):
+        note("step", step + 1)
+        if step + 1 == notice:
+            signal.raise_signal(signal.SIGTERM)
+
+
+@pytest.mark.parametrize(("habit", "other"), [("", 1), *campaign([], [("has a sampler", 3)])])
+def test_the_position_of_a_finished_training_does_not_limit_a_later_one(endpoints, tmp_path, habit, other):
+    job = Job(endpoints, tmp_path, with_a_later_training, habit=habit)
+    job.run(2, notice=1)
+    assert job.run(other).of("step") == [2, 3]
+
+
 def test_a_job_that_has_lost_a_node_waits_without_a_restart_and_then_asks_for_a_requeue(testbed, tmp_path):
     options = {"samples": 100_000, "trains": True}
     (tmp_path / "train.py").write_text(

@@ -125,7 +125,7 @@ class CustomLoop:
             split = self.sampler.split
             run.keep_batch_size(split.global_batch, split.batch_size, split.workers)
             self.sampler.split = split.padded()
-        step, workers, drawn = self._load(run, saved)
+        step, workers, drawn = self._load(run, saved, total)
         check_schedulers(self._state, workers, total, run.limit_sizes)
         if self._draws is not None:
             self._draws.resume(drawn | get_states() if drawn and run.has_trained else drawn)
@@ -137,9 +137,12 @@ class CustomLoop:
         run.begin_loop(step)
         return next((each.step for each in run.saves.checkpoints if not each.survivor), 0)
 
-    def _load(self, run: TrainingRun, saved: Manifest | None) -> Restored:
+    def _load(self, run: TrainingRun, saved: Manifest | None, total: int) -> Restored:
         drawn = get_states if self._draws is None else self._draws.states
-        self._verified = VerifiedState(self._state, run.limit_sizes, has_sampler=self.sampler is not None, drawn=drawn)
+        has_sampler, has_steps_left = self.sampler is not None, saved is None or saved.step < total
+        self._verified = VerifiedState(
+            self._state, run.limit_sizes, has_sampler=has_sampler, has_steps_left=has_steps_left, drawn=drawn
+        )
         kept = self.survivors.restore(run, self._verified, saved)
         if kept is not None:
             _warn_of_other_size(kept.workers, self.sampler)

@@ -59,9 +59,11 @@ class VerifiedState:
         limit_sizes: LimitSizes = lambda _counts, _reason: None,
         *,
         has_sampler: bool = False,
+        has_steps_left: bool = True,
         drawn: Callable[[], States] = generators.get_states,
     ) -> None:
         self._divides_samples = has_sampler and not _loaders(state)
+        self._needs_positions = has_steps_left and not self._divides_samples
         self.state = state
         self.drawn = drawn
         self.has_diverged = False
@@ -111,7 +113,7 @@ class VerifiedState:
         self._check_resume(saved, lambda: self._initial or self.describe())
 
     def _check_resume(self, saved: Digests, initial: Callable[[], Description]) -> None:
-        names = [] if self._divides_samples else positions.within_epoch(self.state, saved, self._initial_positions(saved))
+        names = positions.within_epoch(self.state, saved, self._initial_positions(saved)) if self._needs_positions else []
         if names and world_size() < saved.workers:
             positions.refuse(names, saved.workers, self._limit_sizes)
         self.ranks.check_resume(saved, initial, divides_samples=self._divides_samples)
