@@ -200,6 +200,14 @@ def test_the_job_goes_back_no_more_once_the_hook_has_failed_with_its_batches(end
     assert learning_rates(job.run(habit="")) == RATES[4:]
 
 
+def test_a_job_that_would_not_go_back_keeps_its_warning_after_such_a_failure(endpoints, tmp_path):
+    job = Job(endpoints, tmp_path, fit, every=2)
+    job.run(habit="has a bug", fails=True)
+    for path in tmp_path.glob("saved/*step=4.ckpt"):
+        path.write_text("")
+    assert "WARNING: on_train_epoch_end has failed" in job.run().output
+
+
 def test_two_notices_in_one_validation_go_back_twice(endpoints, tmp_path):
     job = Job(endpoints, tmp_path, fit, habit="callback")
     for _ in range(2):

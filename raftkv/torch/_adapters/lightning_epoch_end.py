@@ -1,11 +1,12 @@
 """The end of an epoch whose batches were all trained before the restart. A hook that needs what they have collected fails there.
 
-the end has also failed in a world that had trained the last batch     an ordinary failure
 the error is one of I/O                                                as the last row
 the checkpoint before is intact                                        the job goes back to it
 the training never had one, and steps follow                           the job goes back to its start, once
 otherwise                                                              a warning for the module's `on_train_epoch_end`,
                                                                        and an ordinary failure for any other hook
+
+Once the end has also failed in a world that had trained the last batch, an ordinary failure takes the place of going back.
 """
 
 from collections.abc import Callable, Iterator
@@ -53,14 +54,14 @@ class ResumedEpochEnd:
             yield
             return
         run, saves = self._run, self._run.saves
-        if saves.has_failed_epoch_end(run.step):
+        self._epoch = self._trainer.fit_loop.epoch_progress.current.processed
+        if saves.has_failed_epoch_end(run.step) and self._fallback() is not None:
             log(
                 "the end of this epoch has failed before, with its batches, so another error there fails the worker. To train those"
                 f" batches again, run: raftkv checkpoint discard {saves.training.job} {saves.checkpoints[0].job_step}"
             )
             yield
             return
-        self._epoch = self._trainer.fit_loop.epoch_progress.current.processed
         module = self._trainer.lightning_module
         hook = module.on_train_epoch_end
         try:
@@ -83,7 +84,10 @@ class ResumedEpochEnd:
             )
 
     def _fallback_after(self, error: Exception) -> int | None:
-        fallback = self._run.saves.fallback() if _is_of_program(error) else None
+        return self._fallback() if _is_of_program(error) else None
+
+    def _fallback(self) -> int | None:
+        fallback = self._run.saves.fallback()
         return None if fallback == 0 and not self._has_steps_left() else fallback
 
     def _has_steps_left(self) -> bool:
