@@ -153,17 +153,25 @@ def test_a_training_whose_data_has_ended_before_its_limit_stays_finished(endpoin
 
 
 class Pickling(Module):
+    def __init__(self):
+        super().__init__(0, 0)
+        self.network = torch.nn.Linear(1, 1)
+
+    def training_step(self, _batch):
+        note("step", self.global_step + 1)
+        return self.network.weight.sum()
+
     def configure_callbacks(self):
         self.early_stopping = pl.callbacks.EarlyStopping("score", patience=1)
         return self.early_stopping
 
     def on_train_epoch_end(self):
-        torch.save(self.early_stopping, "early-stopping.pt")
+        torch.save(self, "module.pt")
 
 
 def with_pickled_early_stopping():
     trainer = pl.Trainer(accelerator="cpu", max_epochs=4, num_sanity_val_steps=0, **QUIET)
-    raftkv.torch.lightning.attach(trainer).fit(Pickling(0, 0), DataLoader(rows(), 8), DataLoader(rows(), 8))
+    raftkv.torch.lightning.attach(trainer).fit(Pickling(), DataLoader(rows(), 8), DataLoader(rows(), 8))
 
 
 def test_a_program_can_pickle_its_early_stopping(endpoints, tmp_path):
