@@ -1,11 +1,12 @@
 """Divides the tests into suites by their markers. `pytest --suite NAME` runs one, and the gate runs each.
 
 A test without a marker is in the suite `quick`, which `make test` runs. The marker `exhaustive` leaves a test of any suite
-to `make test-all`, or to `-m exhaustive`.
+to `make test-all`, or to `-m exhaustive`. `sampled(3)` does that to the cases of a test, except the first and every third after it.
 """
 
 import os
 import platform
+from collections import Counter
 from importlib.util import find_spec
 from pathlib import Path
 
@@ -110,7 +111,18 @@ def is_selected(item):
     return suite_of(markers) in (item.config.getoption("suite") or SUITES)
 
 
+def mark_unsampled_cases(items):
+    seen = Counter()
+    for item in items:
+        if (sampled := item.get_closest_marker("sampled")) and not item.get_closest_marker("exhaustive"):
+            if seen[item.function] % sampled.args[0]:
+                item.add_marker("exhaustive")
+            seen[item.function] += 1
+
+
+@pytest.hookimpl(tryfirst=True)  # before `-m` selects by markers
 def pytest_collection_modifyitems(config, items):
+    mark_unsampled_cases(items)
     config.hook.pytest_deselected(items=[item for item in items if not is_selected(item)])
     items[:] = filter(is_selected, items)
 

@@ -1,5 +1,6 @@
 """No test escapes the gate by accident."""
 
+import os
 import re
 import shutil
 import subprocess
@@ -27,6 +28,10 @@ def test_the_makefile_runs_each_suite():
     [
         ("def test_it(): pass", "1 passed"),
         ("@pytest.mark.slow\ndef test_it(): pass", "1 deselected"),
+        (
+            "@pytest.mark.sampled(3)\n@pytest.mark.parametrize('n', range(4))\ndef test_it(n): assert n in (0, 3)",
+            "2 passed, 2 des",
+        ),
         ("def test_it(): pytest.skip('this machine lacks user namespaces')", "1 skipped"),
         ("def test_it(): pytest.skip('/root/bin has no helm for Linux')", "1 failed"),
         ("def test_it(): pytest.skip('needs a package')", "1 failed"),
@@ -36,7 +41,8 @@ def test_the_makefile_runs_each_suite():
 def test_a_new_test_runs_unless_it_is_marked_and_must_not_skip(source, summary, tmp_path):
     (tmp_path / "test_new.py").write_text(f"import pytest\n{source}\n")
     command = [sys.executable, "-m", "pytest", "-p", "tests.suites", "--suite=quick", "--no-skips", tmp_path]
-    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
+    variables = os.environ | {"RAFTKV_CAMPAIGNS": "", "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}  # plugins take most of the time
+    done = subprocess.run(command, cwd=ROOT, env=variables, capture_output=True, text=True, check=False)
     assert summary in done.stdout.splitlines()[-1]
 
 

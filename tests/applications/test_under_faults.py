@@ -39,10 +39,10 @@ GUNICORN = "gunicorn django_app --workers 2 --no-control-socket --bind 127.0.0.1
 COMMANDS = {
     "fastapi": "uvicorn fastapi_app:app --workers 2 --no-access-log --timeout-worker-healthcheck 60 --port {port}",
     "django-sync": GUNICORN,
-    "django-preload": GUNICORN + " --preload",
-    "django-gevent": GUNICORN + " -k gevent",
-    "django-gevent-preload": GUNICORN + " -k gevent --preload",
     "celery": "celery -A celery_app beat -l info",
+    "django-preload": GUNICORN + " --preload",
+    "django-gevent-preload": GUNICORN + " -k gevent --preload",
+    "django-gevent": GUNICORN + " -k gevent",
 }
 QUIET_WRITES = 4
 """Between two faults."""
@@ -241,6 +241,7 @@ def check_history(writes, folder):
     return subprocess.run(command, cwd=folder, capture_output=True, text=True, check=False)
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("recipe", COMMANDS)
 @pytest.mark.parametrize(
     "contained", [False, pytest.param(True, marks=[needs_namespaces, pytest.mark.exhaustive])], ids=["plain", "contained"]

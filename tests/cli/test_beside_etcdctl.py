@@ -97,6 +97,7 @@ def pair(shared_etcd: ServerCluster, capfdbinary: pytest.CaptureFixture[bytes], 
     return Pair(shared_etcd, capfdbinary, monkeypatch)
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.slow
 @pytest.mark.parametrize("write_out", FORMATS)
 @pytest.mark.parametrize("hex_option", [(), ("--hex",)], ids=["", "hex"])

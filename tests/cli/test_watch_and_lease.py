@@ -127,6 +127,7 @@ def test_watch_at_a_compacted_revision_fails(cluster: ServerCluster, client: Blo
         assert watching.end() == (1, b"", b"Error: etcdserver: mvcc: required revision has been compacted\n")
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.slow
 @pytest.mark.parametrize("write_out", ["simple", "json", "fields"])
 def test_leases_are_shown_as_etcdctl_shows_them(cluster: ServerCluster, client: BlockingClient, write_out: str) -> None:

@@ -29,6 +29,7 @@ def test_etcd_agrees_with_itself(start_cluster: StartCluster) -> None:
     assert comparison.succeeded > 150
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("seed", SEEDS)
 def test_one_node_responds_like_etcd(start_cluster: StartCluster, seed: int) -> None:
     etcd, raftkv = start_cluster(EtcdCluster, options=UNSYNCED), start_cluster(RaftkvCluster)

@@ -324,6 +324,7 @@ def members_of(job):
     return [pid for pid in processes_with(job.members) if b"serve" in Path(f"/proc/{pid}/cmdline").read_bytes()]
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.slow
 @pytest.mark.parametrize("keepers_too", [False, True])
 def test_pause_of_all_members_loses_nothing(job, keepers_too):

@@ -134,6 +134,7 @@ def with_transformers(habit, before_optimizer=lambda _: None):
     note_weights(trainer.model)
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize(
     ("program", "habit", "fault", "step"),
     [
@@ -149,6 +150,7 @@ def test_training_continues_exactly_after_a_fault_between_steps(rehearse, progra
     assert (verdict.detail, verdict.resumed_after) == ("bit for bit", step)
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize(
     ("program", "habit", "faults", "resumed"),
     [

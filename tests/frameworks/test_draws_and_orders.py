@@ -123,6 +123,7 @@ def with_transformers(habit="", notice=0, crash=0):
     note("weights", network.layer.weight.flatten().tolist())
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize(
     ("program", "habit", "faults"),
     [

@@ -205,6 +205,7 @@ def outcome(job, **fault):
     return None
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGKILL, STOP], ids=["notice", "kill", "stop"])
 @pytest.mark.parametrize("train", [with_lightning, with_transformers, with_loop])
 def test_a_fault_in_any_hook_changes_no_step_and_no_rate(endpoints, tmp_path, train, number):

@@ -78,6 +78,7 @@ def fit(habit="", notice=0):
     attach(trainer).fit(module, loader, DataLoader(range(4)) if habit == "validates" else None)
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("habit", ["validates", "stateful", "stateful stream", *campaign([], [""])])
 def test_each_rank_continues_its_samples_and_its_dropout(endpoints, tmp_path, habit):
     calm, job = (Job(endpoints, tmp_path / name, fit, habit=habit) for name in ("calm", "stopped"))

@@ -101,6 +101,7 @@ def test_a_right_loop_with_dropout_and_batch_norm_is_the_same(rehearse):
     assert [verdicts[fault].repeated_steps for fault in ("kill", "notice", "grow", "shrink")] == [1, 0, 0, 0]
 
 
+@pytest.mark.sampled(4)
 @pytest.mark.parametrize(
     ("without", "fault", "step", "quantity"),
     [
@@ -212,6 +213,7 @@ def test_other_augmentations_of_the_same_indices_are_a_remark(rehearse):
     assert "the same indices give other values" in verdicts["notice"].remark
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize(
     ("options", "detail", "remedy"),
     [
@@ -303,6 +305,7 @@ def test_a_program_with_checkpoints_of_its_own_is_followed_by_its_weights(rehear
     assert {verdicts[fault].resumed_after for fault in ("kill", "notice", "grow", "shrink")} == {4}
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize(
     ("options", "fault", "status", "detail"),
     [
@@ -318,6 +321,7 @@ def test_what_was_not_verified_is_never_the_same(rehearse, options, fault, statu
     assert detail in verdicts[fault].detail
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize(
     ("source", "detail"),
     [("1 / 0", "ZeroDivisionError"), ("raise SystemExit(3)", "exit code 3"), ("pass", "0 steps have called an optimizer")],
@@ -340,6 +344,7 @@ def test_without_a_gpu_for_another_node_the_job_grows_from_a_smaller_size(testbe
 # --- the user's files
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize("folder", ["saved", ".", pytest.param("{work}/saved", marks=pytest.mark.exhaustive), "link"])
 def test_real_checkpoints_are_neither_read_nor_changed(rehearse, tmp_path, folder):
     """A training would refuse to start beside this damaged one."""
@@ -372,6 +377,7 @@ def reads(pattern):
     loop()
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("pattern", ["step-*", "*.pkl"])
 def test_what_may_be_a_checkpoint_is_not_read(rehearse, tmp_path, pattern):
     (out := tmp_path / "work/out").mkdir()
@@ -387,6 +393,7 @@ def needs(path):
     loop()
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("is_absolute", [False, True])
 def test_an_input_that_looks_like_a_checkpoint_must_be_named(rehearse, tmp_path, is_absolute):
     torch.save(1, data := tmp_path / "work/data.pt")

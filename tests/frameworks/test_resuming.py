@@ -89,6 +89,7 @@ class CrashError(Exception):
     pass
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize("event", ["notice", "crash"])
 @pytest.mark.parametrize("program", PROGRAMS)
 def test_weights_equal_those_of_a_run_outside_a_job(endpoints, tmp_path, program, event):

@@ -46,6 +46,7 @@ def truncate(location):
 # --- changes of size
 
 
+@pytest.mark.sampled(2)
 @each_program
 @pytest.mark.parametrize("options", [{}, *campaign([], [{"max_steps": 11, "samples": 51, "drop_last": True}])])
 def test_growing_and_shrinking_within_epochs_changes_nothing(job, options):
@@ -135,6 +136,7 @@ def test_an_older_trainer_resumes_at_its_size_only(job, monkeypatch):
 # --- several trainings
 
 
+@pytest.mark.sampled(2)
 @each_program
 @pytest.mark.parametrize("folders", [("a", "b", "c"), ("a", "a", "a")], ids=["own folders", "one folder"])
 def test_each_of_three_folds_has_its_own_checkpoints(job, folders):
@@ -229,6 +231,7 @@ def test_a_world_that_was_replaced_neither_saves_nor_deletes(job):
 # --- stops
 
 
+@pytest.mark.sampled(2)
 @each_program
 @pytest.mark.parametrize("options", [{"notice_in_evaluation": 2}, {"notice": 6}], ids=["during", "before"])
 def test_a_notice_interrupts_an_evaluation_and_saves(job, program, options):

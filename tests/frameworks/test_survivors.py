@@ -25,6 +25,7 @@ PROGRAMS = ("loop", "lightning", "transformers")
 SURVIVING = {"adam": True, "options": {"survivors_save": True}, "save_every": 10}
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("program", PROGRAMS)
 @pytest.mark.timeout(campaign(300, 3000))
 def test_kills_at_random_moments_cost_at_most_one_step_each(cluster, endpoints, tmp_path, program):

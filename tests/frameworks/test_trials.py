@@ -124,6 +124,7 @@ def dividing_after_another_training():
     dividing()
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("program", [dividing, dividing_after_another_training])
 def test_a_job_whose_setup_refuses_a_larger_size_returns_to_its_size(testbed, tmp_path, program):
     with resized_to_three(testbed, tmp_path, 2, program) as (job, wait_for_steps):

@@ -115,6 +115,7 @@ def fit(habit="", precision=32, **faults):
     note_weights(module)
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize(
     "habit", ["averages last, one file", "averages first, shrinks", "averages often", "shrinks, one file", "schedule-free"]
 )

@@ -71,6 +71,7 @@ def test_every_kind_of_fault_occurs() -> None:
         assert injected[what], f"{what} never took effect"
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("damage", DAMAGES[6:8])
 def test_disk_corruption_is_detected_at_the_next_start_and_the_node_is_replaced(damage: str) -> None:
     rot = [DiskFault(at_s=3.0, node=2, damage=damage), Crash(at_s=3.5, for_s=0.2, node=2)]

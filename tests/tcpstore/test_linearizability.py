@@ -145,6 +145,7 @@ def kill_leader(cluster: ServerCluster) -> None:
     cluster.wait_ready()
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("seed", range(campaign(2, 40)))
 async def test_two_endpoints_are_linearizable_through_a_failover(
     cluster: ServerCluster, namespace: Namespace, monkeypatch: pytest.MonkeyPatch, seed: int

@@ -16,6 +16,7 @@ from tests.harness.raftkv import RaftkvCluster
 PROGRAM = Path(__file__).parent / "programs" / "connecting_groups.py"
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize("variable", ["UNUSED", "TORCH_GLOO_LAZY_INIT", "GLOO_ENABLE_STORE_V2_API"])
 def test_groups_connect_while_the_leader_dies(variable, start_cluster, monkeypatch):
     read, keys_read = Space._read, []

@@ -327,6 +327,7 @@ def _preloaded():
         yield
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize(("play", "expected", "row"), SITUATIONS)
 def test_outcome_is_that_of_c10d_or_the_guide_has_the_difference(play, expected, row, endpoints, tmp_path):
@@ -395,6 +396,7 @@ def test_excluded_node_returns_after_its_cool_down(backend, endpoints, tmp_path)
         assert failing.said("is excluded")
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("conf", ["cool_down=0", "cool_down=10m", "cool_down=1m,exit_when_excluded=true"])
 def test_excluded_agent_exits_so_that_a_scheduler_can_replace_it(on, conf):
     options = {"options": "--nnodes=2 --max-restarts=5", "ours": f"max_node_failures=1,{conf}"}

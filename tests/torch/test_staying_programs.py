@@ -27,6 +27,7 @@ def start(endpoints, environment, tmp_path):
     return start_agent
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize(
     ("habit", "line"),
     [
@@ -58,6 +59,7 @@ def test_replicas_that_diverge_after_staying_start_anew_and_stay_no_more(start):
         assert len(agent.said("from memory")) == 1
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("habit", ["differs_by_rank", "counts_unverified", "counts_without_a_checkpoint"])
 def test_other_diverged_replicas_go_on(start, habit):
     agent = start(habit, "kill")

@@ -140,9 +140,8 @@ class NodeAgent:
         except TimeoutError:
             stop_observing()
             if node.status is not None and min(node.status.sizes, default=0) > node.status.settings.min_nodes:
-                node.preempted = (
-                    True  # the workers need more nodes. The last node pauses the job, which a batch script requeues
-                )
+                # The workers need more nodes. The last node pauses the job, which a batch script requeues.
+                node.preempted = True
             raise await give_up(node, timeout or 0.0) from None
         finally:
             stop_observing()

@@ -56,9 +56,8 @@ class Saves:
 
     def begin(self, choice: Choice) -> None:
         """Takes over the checkpoints of earlier worlds. A collective call."""
-        if (
-            choice.usable or choice.refused or choice.abandoned
-        ):  # otherwise the folder stays empty until the first save, which some programs check
+        # Otherwise the folder stays empty until the first save, which some programs check.
+        if choice.usable or choice.refused or choice.abandoned:
             self.claim_folder()
         self.serial = self.serial_at_start = choice.serial
         self.checkpoints = choice.usable

@@ -142,6 +142,7 @@ os.kill(os.getpid(), signal.SIGKILL)
 """
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize("seed", range(campaign(12, 200)))
 def test_a_prefix_survives_when_rocksdb_has_just_begun_a_log_file(seed, library, tmp_path):
     data = tmp_path / "data"
