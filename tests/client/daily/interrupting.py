@@ -77,7 +77,10 @@ def run(number: int, at_call: int) -> None:
 
     silence()
     sys.setprofile(look)
-    main()
+    try:
+        main()
+    finally:  # a short run would get the signal while the interpreter ends, which has removed all handlers by then
+        sys.setprofile(None)
 
 
 def count_calls() -> int:
