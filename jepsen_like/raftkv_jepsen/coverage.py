@@ -111,7 +111,10 @@ def skipped_by(model: str, history: History) -> list[str]:
 def require_response(model: str, history: History) -> None:
     """Raises ModelError if the model checks only calls without a response, which are right whatever the system has done."""
     if not _checks_a_part(model, history):
-        raise ModelError(f"model {model} has nothing to check in this history, because none of its calls got a response")
+        skipped = "".join(f"; skipped {each}" for each in history.skipped[:1])
+        raise ModelError(
+            f"model {model} has nothing to check in this history, because none of its calls got a response{skipped}"
+        )
 
 
 def _reasons(model: str, history: History) -> Reasons:

@@ -10,6 +10,8 @@ BEGINNING = """\
 {"type":"invoke","process":1,"f":"read"}
 """
 VIOLATION = '{"type":"ok","process":1,"f":"read","value":2}'
+EDN_WRITE = "{:type :invoke :process 0 :f :write :value 1}\n{:type :ok :process 0 :f :write :value 1}\n"
+EDN_STRAY_RESPONSE = "{:type :invoke :process 1 :f :read}\n{:type :ok :process 7 :f :read :value 2}"
 CONSOLE = """\
 INFO  jepsen.core - Running test
 INFO  jepsen.util - 0	:invoke	:write	1
@@ -41,7 +43,7 @@ def test_whole_history_is_a_violation(check, encoding):
         (CONSOLE + "INFO  jepsen.util - 1	:okk	:read	2\n", "line 5"),
         (CONSOLE + "INFO  jepsen.util - 7	:ok	:read	2\n", "line 5"),
         (CONSOLE + "INFO  jeps", "line 5"),
-        ("{:type :invoke :process 1 :f :read}\n{:type :ok :process 7 :f :read :value 2}", "form 2"),
+        (EDN_WRITE + EDN_STRAY_RESPONSE, "form 4"),
     ],
     ids=["cut JSON", "mistyped type", "mistyped process", "cut log", "EDN"],
 )
@@ -51,11 +53,16 @@ def test_skipped_line_is_named(check, text, place):
     assert [line.split(": ")[1] for line in lines if line.startswith("skipped: ")] == [place]
 
 
+def test_skipped_line_is_named_if_it_has_the_only_response(check):
+    code, (line,) = check(EDN_STRAY_RESPONSE)
+    assert (code, "none of its calls got a response; skipped form 2" in line) == (2, True)
+
+
 def test_cut_line_of_the_committed_log_is_named(check, tmp_path):
     (tmp_path / "log").write_text('{"f":"put","val')
-    _, lines = check(
-        '{"type":"invoke","process":1,"f":"put","value":{"key":"a"}}', "--model", "etcd", "--log", str(tmp_path / "log")
-    )
+    read = '{"type":"invoke","process":1,"f":"range","value":{"key":"a"}}\n'
+    response = '{"type":"ok","process":1,"f":"range","value":{"revision":1,"kvs":[]}}'
+    _, lines = check(read + response, "--model", "etcd", "--log", str(tmp_path / "log"))
     assert f"skipped: {tmp_path}/log, line 1: the last line is incomplete, or not JSON" in lines
 
 
