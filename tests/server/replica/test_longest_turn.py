@@ -176,7 +176,7 @@ def longest_turn(name, user, size):
         values = {"term": replica.term, "CompactionRequest.revision": replica.store.revision, "auth_revision": auth.revision}
         bodies = [commands(**values).get(name)]
         if name.startswith(("rendezvous", "rejoin")):
-            bodies.append(commands(**values, job="0", token=running.token)[name])
+            bodies.append(commands(**values, job="0", token=running.rounds.token)[name])
         bodies.append(commands(**values, job="new", name="new", ID=10**6, prefix=b"").get(name))
         turns, before = LongestTurn(), sys.gettrace()
         sys.settrace(turns.call)
