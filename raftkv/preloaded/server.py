@@ -96,7 +96,7 @@ class Program(NamedTuple):
             )
             os.execve(sys.executable, [sys.executable, "-u", *self.arguments], self.environment)  # noqa: S606  # as the proxy would
         imports.renew(environment)
-        observer.observe(self.environment.get(observer.ADDRESS, ""))
+        observer.observe(self.environment.get(observer.ADDRESS, ""), self.environment.get(observer.IMPORTS_ADDRESS, ""))
         is_module = self.arguments[0] == "-m"
         sys.argv = self.arguments[is_module:]
         if not sys.flags.safe_path:

@@ -6,6 +6,8 @@ Its thread starts only with the import of torch, which may start threads too, an
 
 The first packet is the local rank. Each further one has texts with NUL between them: the time, EXITING or RUNNING, the stack, UNCAUGHT or
 HANDLED, and then type, message and place of each exception, from the last to the one that began the chain.
+
+After a restart it also times the imports of libraries, and sends the names of slow ones to another socket (torch/_launch/preloading.py).
 """
 # ruff: noqa: BLE001, PTH120, S110, SLF001 (no error may reach the program, and pathlib and contextlib would be imports)
 
@@ -17,10 +19,17 @@ import os
 import sys
 from _thread import start_new_thread  # these three lines bind the functions before gevent replaces them
 from os import read, write
-from time import sleep, time  # noqa: TID251 (raftkv.clock would be an import)
+from time import monotonic, sleep, time  # noqa: TID251 (raftkv.clock would be an import)
 
 ADDRESS = "RAFTKV_OBSERVER"
 """The variable with the agent's address and the worker's local rank."""
+IMPORTS_ADDRESS = "RAFTKV_IMPORT_TIMES"
+"""The variable with the agent's address for the names of slow imports."""
+SLOW_IMPORTS_S = 10.0
+"""For all imports of a worker together."""
+SLOW_MODULE_S = 0.2
+READ_THEIR_RANK = ("lightning", "lightning_fabric", "pytorch_lightning", "torchmetrics")
+"""Libraries that cannot be preloaded. The ones that they import can."""
 FOLDER = os.path.dirname(__file__)
 EXITING, RUNNING, UNCAUGHT, HANDLED = "exiting", "running", "uncaught", "handled"
 MAX_FRAMES = 24
@@ -40,7 +49,7 @@ def additions(environment: "dict[str, str]", address: str) -> "dict[str, str]":
 
 def restored(environment: "dict[str, str]") -> "dict[str, str]":
     """The environment without the agent's additions."""
-    original = {name: value for name, value in environment.items() if name != ADDRESS}
+    original = {name: value for name, value in environment.items() if name not in (ADDRESS, IMPORTS_ADDRESS)}
     first, separator, others = original.get("PYTHONPATH", "").partition(os.pathsep)
     if first == FOLDER and separator:
         original["PYTHONPATH"] = "" if others == FOLDER else others
@@ -49,13 +58,61 @@ def restored(environment: "dict[str, str]") -> "dict[str, str]":
     return original
 
 
-def observe(address: str) -> None:
+def observe(address: str, imports_address: str = "") -> None:
     """Call it on the main thread. Does nothing if there is no such agent."""
     try:
         if address and hasattr(_signal, "valid_signals"):  # from Python 3.8 on
             _Observer(address).start()
+            if imports_address:
+                sys.meta_path.insert(0, _ImportTimer(imports_address))
     except Exception:
         pass
+
+
+class _ImportTimer:
+    """A finder that finds nothing. The time between two of its calls counts for the outermost library that is still being imported.
+
+    So it misses the time after a library's last import. The program's own modules never count, because they may do anything, even train.
+    """
+
+    def __init__(self, address: str) -> None:
+        self._address = address
+        self._main = _thread.get_ident()
+        self._outermost = ""
+        self._called_at = 0.0
+        self._seconds: dict[str, float] = {}
+        self._sent = ""
+
+    def find_spec(self, fullname: str, path: object = None, target: object = None) -> None:  # noqa: ARG002 (a finder's)
+        if not self._address or _thread.get_ident() != self._main:
+            return
+        try:
+            before, self._called_at = self._called_at, monotonic()
+            if self._is_importing_library():
+                self._seconds[self._outermost] = self._seconds.get(self._outermost, 0.0) + self._called_at - before
+                self._send_if_slow()
+            else:
+                self._outermost = fullname
+        except Exception:  # the agent has logged its hint
+            self._address = ""
+
+    def _is_importing_library(self) -> bool:
+        spec = getattr(sys.modules.get(self._outermost), "__spec__", None)
+        if spec is None or not getattr(spec, "_initializing", False):
+            return False
+        return "-packages/" in (spec.origin or "") and self._outermost.partition(".")[0] not in READ_THEIR_RANK
+
+    def _send_if_slow(self) -> None:
+        if sum(self._seconds.values()) <= SLOW_IMPORTS_S:
+            return
+        names = ";".join(name for name, seconds in self._seconds.items() if seconds >= SLOW_MODULE_S)
+        if names != self._sent:
+            self._sent = names
+            connection = _socket.socket(_socket.AF_UNIX, _socket.SOCK_DGRAM)
+            try:
+                connection.sendto(names.encode(), _socket.MSG_DONTWAIT, f"\0{self._address}")
+            finally:
+                connection.close()
 
 
 class _Observer:
@@ -239,7 +296,7 @@ def _place(error: BaseException) -> str:
 def _at_startup() -> None:
     sys.path[:] = [each for each in sys.path if each != FOLDER]
     if "raftkv.preloaded" not in getattr(sys, "orig_argv", ())[:4]:  # a proxy passes the variables on to its worker
-        observe(os.environ.pop(ADDRESS, ""))
+        observe(os.environ.pop(ADDRESS, ""), os.environ.pop(IMPORTS_ADDRESS, ""))
         path = restored(dict(os.environ)).get("PYTHONPATH")
         if path is None:
             os.environ.pop("PYTHONPATH", None)
