@@ -26,6 +26,8 @@ from typing import Any
 
 CHOSEN_SEEDS = 2**32
 """Programs choose seeds below this. Those that torch and NumPy draw have 64 and 128 bits."""
+SCANNED_PREFIXES = {"tqdm.utils": "TQDM_", "fsspec.config": "FSSPEC_"}
+"""These modules read all variables, and use only those with the prefix. torch imports tqdm, and Kubeflow gives each agent a RANK."""
 
 
 class Imports:
@@ -91,7 +93,8 @@ class Imports:
         read_variable, seed_instance, seed = type(os.environ).__getitem__, random.Random.seed, random.seed
 
         def on_read(environment: Any, name: Any) -> Any:
-            self._read.add(os.fsdecode(name))
+            if os.fsdecode(name).startswith(SCANNED_PREFIXES.get(_reading_module(), "")):
+                self._read.add(os.fsdecode(name))
             return read_variable(environment, name)
 
         def on_seed_instance(generator: random.Random, a: Any = None, version: int = 2) -> None:
@@ -113,6 +116,14 @@ class Imports:
                 restore.callback(setattr, owner, name, getattr(owner, name))
                 setattr(owner, name, replacement)
             yield
+
+
+def _reading_module() -> str:
+    """For the replacement of `os.environ.__getitem__`: the module that has called it, directly or through a method such as `items`."""
+    frame = sys._getframe(2)  # noqa: SLF001 (documented)
+    while frame.f_back is not None and frame.f_globals.get("__name__") == "collections.abc":
+        frame = frame.f_back
+    return str(frame.f_globals.get("__name__"))
 
 
 def _unseeded_bit_generators() -> list[Any]:
