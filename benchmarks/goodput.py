@@ -1,6 +1,8 @@
 """Measures how many of its steps a job of torchrun makes with one fault a minute, with c10d and with raftkv (needs torch).
 
-    python -m benchmarks.goodput --write                                    33 minutes
+    python -m benchmarks.goodput --write                                    one run of each target, 24 minutes
+    python -m benchmarks.goodput --faults 3 --times 3 --results runs.jsonl  three shorter ones, 9 minutes each
+    python -m benchmarks.goodput --times 0 --results runs.jsonl --write     only the tables, of all runs in that file
     python -m benchmarks.goodput --faults 3 --interval 20 --targets stay    a short run
 
 Two nodes train and a third is a spare. In turn, a node is killed, gets SIGTERM, or its worker hangs, always halfway between two
@@ -9,6 +11,7 @@ checkpoints. The first agent is never hit, because it serves c10d's rendezvous.
 The jobs of a group run at the same time, because their steps need little CPU. Restarts need more, so each job has its own part of
 the interval: its fault comes at the start of that part, and a new spare replaces a node that has ended at its end. Agents and preloaded
 workers are forked from one process, so the imports of a new spare, which would have a machine of its own, slow no job down.
+Only the agents of `option` start their own preloader, as the user's do. A pause follows its part, in which its new spare does the imports.
 """
 
 import argparse
@@ -24,8 +27,8 @@ from itertools import cycle, islice, pairwise
 from pathlib import Path
 from typing import NamedTuple
 
-from benchmarks import kills
-from benchmarks.goodput_account import Account, account, worlds_in
+from benchmarks.goodput_account import account, worlds_in
+from benchmarks.goodput_tables import HANG_S, TARGETS, Run, append_runs, read_runs, tables
 from benchmarks.kills import CLOCK, DOCUMENT, LIMIT_S
 from benchmarks.section import write_section
 from raftkv.client import BlockingClient
@@ -33,15 +36,19 @@ from raftkv.clock import unix_time
 from raftkv.preloaded.server import PreloadedServer, worker_behind
 from raftkv.testing.ports import Ports
 from raftkv_chaos.rigs.raftkv import RaftkvCluster
-from raftkv_chaos.rigs.torchrun import PRELOADED, TORCHRUN, Torchrun, TorchrunJob, rendezvous_flags
+from raftkv_chaos.rigs.torchrun import PRELOADED, TORCHRUN, Torchrun, TorchrunJob, descendants, rendezvous_flags
 
 WORKER = str(Path(__file__).with_name("goodput_worker.py"))
-TARGETS = {"c10d": "c10d", "plain": "raftkv, the same script"} | kills.TARGETS
-TARGETS |= {"save": "raftkv, survivors save", "stay": "raftkv, survivors stay"}
+UNCHANGED = ("c10d", "plain", "option")
+"""The targets whose script uses nothing of raftkv."""
 IMPORTING = ("c10d", "plain", "raftkv")
 """The targets without preloaded workers."""
-GROUPS = (IMPORTING[:2], IMPORTING[2:], TARGETS.keys() - IMPORTING)
-"""The imports of more than two jobs would delay each other's recovery, and any would delay that of preloaded workers."""
+GROUPS = (IMPORTING, TARGETS.keys() - IMPORTING)
+"""Imports would delay the recovery of preloaded workers."""
+OPTION = "preload=torch;torch.distributed.checkpoint;torch._dynamo"
+"""The slow imports of the unchanged script."""
+EXTRA_SHARE = 2 / 15
+"""Of the interval, 8 s of a minute: for the slower recovery of c10d, and for the pause after `option`."""
 MODULES = (
     "torch._dynamo",
     "torch.distributed.launcher",
@@ -50,8 +57,6 @@ MODULES = (
     "raftkv.torch.worlds",
 )
 FAULTS = ("kill", "notice", "hang")
-HANG_S = 3
-"""The limit for a step: `hang_timeout` with raftkv, the timeout of the collective with c10d."""
 STEP_S = 0.1
 SAVE_EVERY = 50
 SETTLE_S = 6
@@ -65,13 +70,13 @@ class Folders(NamedTuple):
     logs: Path | None
 
 
-class Result(NamedTuple):
-    """Of one target."""
+class Plan(NamedTuple):
+    """The faults of each job."""
 
-    accounts: list[Account]
-    """One for the interval of each fault."""
-    skipped_faults: int
-    """Those that were due while the job had not recovered."""
+    faults: list[str]
+    interval_s: float
+    setting: str
+    """As in `Run`."""
 
 
 class Job(ExitStack):
@@ -79,7 +84,7 @@ class Job(ExitStack):
 
     def __init__(self, target: str, endpoints: str, folders: Folders) -> None:
         super().__init__()
-        self._target = target
+        self.target = target
         self._skipped = 0
         self._endpoints = f"127.0.0.1:{self.enter_context(Ports()).take()}" if target == "c10d" else endpoints
         logs = folders.logs or Path(self.enter_context(tempfile.TemporaryDirectory()))
@@ -87,8 +92,8 @@ class Job(ExitStack):
         checkpoints = self.enter_context(tempfile.TemporaryDirectory(dir=folders.checkpoints))
         torchrun = [*PRELOADED, *TORCHRUN, "--nnodes=2", "--max-restarts=100", "--local-addr=127.0.0.1"]
         torchrun += rendezvous_flags(target, self._endpoints, "c10d" if target == "c10d" else "raftkv")
-        program = [] if target in IMPORTING else [*PRELOADED]
-        program += [WORKER, checkpoints, "c10d" if target == "plain" else target, *map(str, (HANG_S, STEP_S, SAVE_EVERY))]
+        program = [] if target in {*IMPORTING, *UNCHANGED} else [*PRELOADED]
+        program += [WORKER, checkpoints, "c10d" if target in UNCHANGED else target, *map(str, (HANG_S, STEP_S, SAVE_EVERY))]
         environment = os.environ | {"TORCH_DISABLE_SHARE_RDZV_TCP_STORE": "1"}  # see kills.py
         self._job = self.enter_context(TorchrunJob(logs / target, torchrun, program, environment, "last_call_timeout=1"))
 
@@ -100,9 +105,11 @@ class Job(ExitStack):
         """Starts agents until this many run."""
         for _ in range(agents - len(self._job.running())):
             conf = f"hang_timeout={HANG_S},save_timeout=60,restart_hung=true"
-            if self._target == "plain":
+            if self.target == "plain":
                 conf = ""
-            elif self._target == "c10d":
+            elif self.target == "option":
+                conf = OPTION
+            elif self.target == "c10d":
                 conf = f"keep_alive_interval=1,is_host={int(not self._agents)}"
             self.callback(_kill, self._job.add(conf=conf))
 
@@ -114,7 +121,7 @@ class Job(ExitStack):
         """Lets the job run. If it ends, it makes no more steps, and the other jobs go on."""
         until = CLOCK.now() + seconds
         if self._agents[0].ended_within(max(0.0, seconds)):
-            print(f"{self._target}: the first agent has ended", file=sys.stderr)
+            print(f"{self.target}: the first agent has ended", file=sys.stderr)
             time.sleep(max(0.0, until - CLOCK.now()))
 
     def wait_for_first_step(self) -> None:
@@ -122,17 +129,17 @@ class Job(ExitStack):
         deadline = CLOCK.now() + LIMIT_S
         while not self.step():
             if CLOCK.now() > deadline:
-                raise TimeoutError(f"{self._target}: no step within {LIMIT_S:g} s\n{self._agents[0].log.read_text()[-3000:]}")
+                raise TimeoutError(f"{self.target}: no step within {LIMIT_S:g} s\n{self._agents[0].log.read_text()[-3000:]}")
             self.wait(0.2)
             self._agents[0].check_running()
-        if refusals := re.findall(".*starts without preloaded modules.*", self._agents[0].log.read_text()):
+        if refusals := re.findall(".*(?:starts without preloaded|as new processes).*", self._agents[0].log.read_text()):
             raise RuntimeError(refusals[0])
 
     def inject(self, fault: str) -> None:
         """Hits a node that trains; none if the job has not recovered from the last fault."""
         self.wait((SAVE_EVERY // 2 - self.step()) % SAVE_EVERY * STEP_S)
         for agent in self._agents[1:]:
-            if agent.running and _steps(agent) and (worker := _steps(agent)[-1][1]) in _workers(agent):
+            if agent.running and _steps(agent) and (worker := _steps(agent)[-1][1]) in _processes(agent):
                 if fault == "kill":
                     _kill(agent)
                 elif fault == "notice":
@@ -141,47 +148,51 @@ class Job(ExitStack):
                     os.kill(worker, signal.SIGUSR2)
                 return
         self._skipped += 1
-        print(f"{self._target}: no {fault}, because the job has not recovered", file=sys.stderr)
+        print(f"{self.target}: no {fault}, because the job has not recovered", file=sys.stderr)
 
-    def result(self, times: Sequence[float]) -> Result:
+    def result(self, plan: Plan, times: Sequence[float]) -> Run:
         """Of the spans between these times."""
         worlds = worlds_in(self._job.output())
-        return Result([account(worlds, begin, end, SAVE_EVERY) for begin, end in pairwise(times)], self._skipped)
+        accounts = [account(worlds, begin, end, SAVE_EVERY) for begin, end in pairwise(times)]
+        lines = (f"{fault}: {each}" for fault, each in zip(plan.faults, accounts, strict=True))
+        print(f"{self.target}:", *lines, sep="\n  ", file=sys.stderr)
+        return Run(self.target, plan.setting, plan.faults, accounts, self._skipped)
 
     def print_causes(self) -> None:
         """Prints the cluster's own account of the rounds and of the lost time, the first start included."""
-        if self._target == "c10d":
+        if self.target == "c10d":
             return
         with BlockingClient(self._endpoints) as client:
-            history = client.rendezvous(self._target).history()
+            history = client.rendezvous(self.target).history()
         lost = ", ".join(f"{field.name} {seconds:.1f} s" for field, seconds in history.lost_by_cause.ListFields())
-        print(f"{self._target}: {lost}", *(ended.reason for ended in history.rounds), sep="\n  ", file=sys.stderr)
+        print(f"{self.target}: {lost}", *(ended.reason for ended in history.rounds), sep="\n  ", file=sys.stderr)
 
 
 def _steps(agent: Torchrun) -> list[tuple[int, int]]:
     return [(int(step), int(pid)) for step, pid in re.findall(r"step (\d+) at \S+ pid (\d+);", agent.log.read_text())]
 
 
-def _workers(agent: Torchrun) -> list[int]:
-    with suppress(OSError):  # it has just ended
-        tasks = Path(f"/proc/{worker_behind(agent.pid)}/task").glob("*/children")
-        return [worker_behind(int(child)) for task in tasks for child in task.read_text().split()]
-    return []
+def _processes(agent: Torchrun) -> list[int]:
+    """The agent first, and then its workers and its preloader."""
+    own = worker_behind(agent.pid)
+    return [own, *map(worker_behind, descendants(own))]
 
 
 def _kill(agent: Torchrun) -> None:
-    for pid in [worker_behind(agent.pid), *_workers(agent)] if agent.running else []:
+    for pid in _processes(agent) if agent.running else []:
         with suppress(ProcessLookupError):
             os.kill(pid, signal.SIGKILL)
     agent.end()
 
 
-def measure(targets: Sequence[str], faults: Sequence[str], interval_s: float, folders: Folders) -> list[Result]:
+def measure(targets: Sequence[str], plan: Plan, folders: Folders) -> list[Run]:
     """Runs the jobs of these targets at the same time."""
-    turn_s = interval_s / len(targets)
+    extra_s = EXTRA_SHARE * plan.interval_s
+    turn_s = (plan.interval_s - extra_s * len({"c10d", "option"}.intersection(targets))) / len(targets)
     with ExitStack() as stack:
-        # The imports read both. Workers are forked only if their agents pass on the same values.
-        os.environ.update(OMP_NUM_THREADS="1", TORCHINDUCTOR_CACHE_DIR=stack.enter_context(tempfile.TemporaryDirectory()))
+        scratch = stack.enter_context(tempfile.TemporaryDirectory())  # also for what killed agents leave
+        # The imports read these. Workers are forked only if their agents pass on the same values.
+        os.environ.update(OMP_NUM_THREADS="1", TORCHINDUCTOR_CACHE_DIR=scratch, TMPDIR=scratch)
         stack.enter_context(closing(PreloadedServer(MODULES)))
         cluster = stack.enter_context(RaftkvCluster(Path(stack.enter_context(tempfile.TemporaryDirectory())), size=3))
         jobs = [stack.enter_context(Job(target, ",".join(cluster.endpoints), folders)) for target in targets]
@@ -191,70 +202,19 @@ def measure(targets: Sequence[str], faults: Sequence[str], interval_s: float, fo
             job.fill(3)
         turns: list[list[float]] = [[] for _ in jobs]
         turn_at = CLOCK.now() + SETTLE_S
-        for fault in [*faults, ""]:
+        for fault in [*plan.faults, ""]:
             for job, times in zip(jobs, turns, strict=True):
                 job.wait(turn_at - CLOCK.now())
                 times.append(unix_time())
-                turn_at += turn_s
+                turn_at += turn_s + extra_s * (job.target == "c10d")
                 if fault:
                     job.inject(fault)
                     job.wait(turn_at - CLOCK.now())
                     job.fill(3)
+                turn_at += extra_s * (job.target == "option")
         for job in jobs:
             job.print_causes()
-        return [job.result(times) for job, times in zip(jobs, turns, strict=True)]
-
-
-def tables(measured: dict[str, Result], faults: Sequence[str]) -> list[str]:
-    """The lines of two tables: by fault, and by what the time was spent on."""
-    kinds = list(dict.fromkeys(faults))
-    by_fault = [
-        [
-            "",
-            "of the undisturbed steps",
-            "seconds lost",
-            *(f"for each {kind}" for kind in kinds),
-            "steps repeated: mean",
-            "most",
-            "undisturbed step, ms",
-        ]
-    ]
-    by_part = [["seconds lost", "limit for a step", "between worlds", "imports", "restoring", "repeated steps", "rest"]]
-    notes = []
-    for target, (accounts, skipped) in measured.items():
-        if skipped:
-            notes += ["", f"{TARGETS[target]}: {skipped} of the faults were left out, because the job had not recovered."]
-        lost_s, repeated = sum(each.lost for each in accounts), [sum(each.repeated_steps) for each in accounts]
-        means = [
-            sum(each.lost for each in accounts[place :: len(FAULTS)]) / faults.count(kind) for place, kind in enumerate(kinds)
-        ]
-        share = 1 - lost_s / sum(each.span for each in accounts)
-        figures = [f"{each:.1f}" for each in (*means, sum(repeated) / len(faults))]
-        by_fault.append(
-            [
-                TARGETS[target],
-                f"{100 * share:.1f} %",
-                f"{lost_s:.0f}",
-                *figures,
-                str(max(repeated)),
-                f"{1000 * accounts[0].step:.0f}",
-            ]
-        )
-        limits_s = HANG_S * faults.count("hang")
-        parts = [
-            limits_s,
-            sum(each.between_worlds for each in accounts) - limits_s,
-            sum(each.imports for each in accounts),
-            sum(each.restoring for each in accounts),
-            sum(repeated) * accounts[0].step,
-        ]
-        by_part.append([TARGETS[target], *(f"{each:z.1f}" for each in (*parts, lost_s - sum(parts)))])
-    return [*_table(by_fault), "", *_table(by_part), *notes]
-
-
-def _table(rows: list[list[str]]) -> list[str]:
-    head, *body = (f"| {' | '.join(row)} |".replace("|  |", "| |") for row in rows)
-    return [head, f"|{'---|' * len(rows[0])}", *body]
+        return [job.result(plan, times) for job, times in zip(jobs, turns, strict=True)]
 
 
 def main() -> None:
@@ -263,26 +223,29 @@ def main() -> None:
     parser.add_argument("--faults", type=int, default=10, help="number of faults (10)")
     parser.add_argument("--interval", type=float, default=60, help="seconds from one fault to the next (60)")
     parser.add_argument("--targets", nargs="+", choices=TARGETS, default=list(TARGETS))
+    parser.add_argument("--times", type=int, default=1, help="number of runs of each target (1)")
+    parser.add_argument("--results", type=Path, help="a file to which each run is added; the tables are of all runs in it")
     parser.add_argument("--checkpoints", type=Path, help="folder for the checkpoints, 400 MB for each target (a temporary one)")
     parser.add_argument("--logs", type=Path, help="a new folder in which to keep the logs of the agents")
     parser.add_argument("--write", action="store_true", help="insert the tables into docs/reference/training-benchmarks.md")
     options = parser.parse_args()
-    faults = list(islice(cycle(FAULTS), options.faults))
-    folders = Folders(options.checkpoints, options.logs)
     place = "" if options.checkpoints is None else f"; checkpoints in {options.checkpoints}"
-    head = f"{len(faults)} faults, {options.interval:g} s apart{place}; {os.cpu_count()} CPUs."
-    measured: dict[str, Result] = {}
-    for together in GROUPS:
-        if group := [target for target in options.targets if target in together]:
-            measured.update(zip(group, measure(group, faults, options.interval, folders), strict=True))
-    for target, (accounts, _) in measured.items():
-        print(
-            f"{target}:",
-            *(f"{fault}: {each}" for fault, each in zip(faults, accounts, strict=True)),
-            sep="\n  ",
-            file=sys.stderr,
-        )
-    text = "\n".join([head, "", *tables(measured, faults)])
+    setting = f"{options.faults} faults, {options.interval:g} s apart{place}; {os.cpu_count()} CPUs."
+    plan = Plan(list(islice(cycle(FAULTS), options.faults)), options.interval, setting)
+    runs = read_runs(options.results) if options.results else []
+    if options.times and runs and runs[0].setting != setting:
+        parser.error(f"the runs in {options.results} have another setting: {runs[0].setting} Use the same flags or a new file")
+    if options.times < 1 and not runs:
+        parser.error("--times 0 needs --results with earlier runs")
+    for number in range(options.times):
+        logs = options.logs / f"run-{number + 1}" if options.logs and options.times > 1 else options.logs
+        for together in GROUPS:
+            if group := [target for target in options.targets if target in together]:
+                measured = measure(group, plan, Folders(options.checkpoints, logs))
+                runs += measured
+                if options.results:
+                    append_runs(options.results, measured)
+    text = tables(runs)
     print(text)
     if options.write:
         write_section(DOCUMENT, "goodput", text)
