@@ -5,6 +5,7 @@
     protocol      bytes <-> requests
     connection    one client: executes its requests in order
     keyspace      the keys of one round of a job; batcher and key_watches combine its requests to the cluster
+    nccl_keys     the keys that NCCL polls, or sets for each collective
 
 torch's own server is a single process whose death ends the job, and its clients cannot reconnect. So an endpoint runs on every
 machine beside the workers, and a failure in the cluster, such as a change of the leader, only delays their requests.

@@ -109,6 +109,9 @@ class RequestBatcher(Generic[Item, Response]):
         self._max_bytes = max_bytes
         self._max_in_flight = max_in_flight
         self._filling: deque[RequestBatch[Item, Response]] = deque()
+        self._shared: dict[bytes, tuple[RequestBatch[Item, Response], int]] = {}
+        """The last shared item of each key in `_filling`."""
+        self._in_flight: list[RequestBatch[Item, Response]] = []
         self._added = asyncio.Event()
         self._expected = expected or ExpectedClients()
 
@@ -125,6 +128,8 @@ class RequestBatcher(Generic[Item, Response]):
         place = len(batch.items)
         if key is not None:
             batch.last[key] = place if shared else None
+            if shared:
+                self._shared[key] = batch, place
         batch.items.append(item)
         batch.size += size
         return batch, place
@@ -151,6 +156,14 @@ class RequestBatcher(Generic[Item, Response]):
         if self._filling and (place := self._filling[-1].last.get(key)) is not None:
             return self._filling[-1], place
         return None
+
+    def unsent_in_any(self, key: bytes) -> tuple[RequestBatch[Item, Response], int] | None:
+        """As `unsent`, but also finds a shared item in a full batch. Only for items whose order does not matter."""
+        return self._shared.get(key)
+
+    def in_flight(self) -> list[RequestBatch[Item, Response]]:
+        """Returns the batches that are sent and have no response yet."""
+        return list(self._in_flight)
 
     async def run(self) -> None:
         """Sends batches until it is cancelled."""
@@ -188,6 +201,10 @@ class RequestBatcher(Generic[Item, Response]):
 
     async def _send_first(self) -> None:
         batch = self._filling.popleft()
+        for key in batch.last:
+            if key in self._shared and self._shared[key][0] is batch:
+                del self._shared[key]
+        self._in_flight.append(batch)
         try:
             response = await self._send(batch.items)
         except asyncio.CancelledError:
@@ -198,4 +215,5 @@ class RequestBatcher(Generic[Item, Response]):
         else:
             batch.response.set_result(response)
         finally:
+            self._in_flight.remove(batch)
             batch.wake()

@@ -2,7 +2,8 @@
 
     bytes -> requests (inbox) -> executed one after the other
 
-Writes are submitted without waiting for their results, and each response waits until all earlier writes are committed.
+Writes are submitted without waiting for their results, and each response waits until all earlier writes are committed. Sets of
+NCCL's trace keys are deferred instead (`nccl_keys`).
 
 A client waits for each response before its next request, with two exceptions: requests without a response, thousands of which
 may arrive in a row, and CANCEL_WAIT during a WAIT.
@@ -77,6 +78,8 @@ class ClientConnection(asyncio.BufferedProtocol):
         """The number of these writes."""
         self._own: set[bytes] = set()
         """The keys of these writes."""
+        self._has_deferred = False
+        """Whether this client has set a trace key."""
         self._waiting: asyncio.Task[object] | None = None
         """The task of `run`, while a WAIT or BARRIER can be ended."""
         self._found: dict[bytes, Found] = {}
@@ -168,6 +171,8 @@ class ClientConnection(asyncio.BufferedProtocol):
                     await self._room.wait()
             self._put_back()
             await self._settle()
+            if self._has_deferred:
+                await self._space.trace_keys.flush()
         except RaftKVError as error:
             self._refuse(error)
         finally:
@@ -225,6 +230,9 @@ class ClientConnection(asyncio.BufferedProtocol):
     # --- writes without a response
 
     async def _set(self, request: Request) -> None:
+        if self._space.trace_keys.defer(request.keys[0], request.values[0]):
+            self._has_deferred = True
+            return
         await self._write(Change.SET, request)
         self._copy = self._space.gloo_addresses.copy_for(request.keys[0])
         if self._copy is not None and self._space.gloo_addresses.may_delay(request.keys[0]) and self._unconfirmed:

@@ -11,17 +11,15 @@ closed for the TTL, and an endpoint that ends does not delete the keys of the ot
 entry. So in a large round one endpoint grants it, and the others are `lazy`: they begin to renew it with their first request, or after
 a third of the TTL, and grant it only if it does not exist then.
 
-Everything is linearizable but `check` of the keys in POLLED, which NCCL's monitor calls every second on every rank. While such a key
-does not exist, a watch stands in for the reads: an idle job sends no request, and learns of the key when the watch reports it.
-The other exception is a client that reads the addresses of a gloo group after it has set its own (`gloo_addresses`).
+Everything is linearizable, with three exceptions: `check` of the keys that NCCL polls, `set` of NCCL's trace keys (both in `nccl_keys`),
+and a client that reads the addresses of a gloo group after it has set its own (`gloo_addresses`).
 """
 
 import asyncio
 import hashlib
-import re
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import NamedTuple
 from urllib.parse import quote, quote_from_bytes, unquote_to_bytes
 
@@ -33,6 +31,7 @@ from raftkv.pb.update import Change, ChangeResult, UpdateResponse
 from raftkv.tcpstore.batcher import ExpectedClients, RequestBatch, RequestBatcher
 from raftkv.tcpstore.gloo_addresses import GlooAddresses
 from raftkv.tcpstore.key_watches import KeyWatches
+from raftkv.tcpstore.nccl_keys import PolledKeys, TraceKeys
 
 ROOT = "/raftkv/store"
 TTL_S = 120
@@ -49,10 +48,6 @@ MAX_READ_BATCHES = 4
 MAX_MERGED_AMOUNT = 2**24
 """Adds up to this amount are merged. The sum of a batch then has far less than 64 bits."""
 BATCH_BYTES = 1024 * 1024
-POLLED = re.compile(rb"/(exception_dump|remote_error(:[^/]*)?)\Z")
-"""The ends of the keys with which a rank signals an error to the others (ProcessGroupNCCL: kStoreDumpKey, kStoreErrorSignalKey)."""
-MAX_POLLED = 8
-"""Watches of such keys at one endpoint. Further ones are read."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -129,6 +124,14 @@ Written = tuple[RequestBatch[Change, UpdateResponse], int]
 """A submitted change: its batch, and its index in it."""
 
 
+@dataclass(slots=True)
+class _SharedWait:
+    """A wait for several keys, behind which later waits for the same keys queue."""
+
+    ended: asyncio.Event = field(default_factory=asyncio.Event)
+    is_joined: bool = False
+
+
 class Space:
     """Access to the keys of a namespace; `opened` returns it."""
 
@@ -146,8 +149,11 @@ class Space:
         )
         self._key_watches = KeyWatches(client, self._read_first, tasks, self._prefix)
         self.gloo_addresses = GlooAddresses(client, self._key, tasks)
-        self._absent: dict[bytes, asyncio.Future[KeyValue]] = {}
-        """The polled keys that do not exist as far as their watches know, with the wait for their first put."""
+        self._shared_waits: dict[tuple[bytes, ...], _SharedWait] = {}
+        self._polled_watches = KeyWatches(client, self._read_first, tasks, self._prefix)
+        """Separate, because so many lasting watches would move every wait to the watch of the round."""
+        self._polled_keys = PolledKeys(self._wait_for_polled)
+        self.trace_keys = TraceKeys(lambda name, value: self.write(Change.SET, name, value)[0])
         self._used = asyncio.Event()
         self._leased: asyncio.Event | None = None
         """Requests wait for it until a lazy endpoint has the lease, so that it notices the loss of any key that it has seen."""
@@ -159,6 +165,7 @@ class Space:
 
         A batch has one event for each key, so a delete does not share one with the set that has to wake the waiting clients.
         """
+        self.trace_keys.submit(name)
         key = _quoted(name)
         change = Change(kind=kind, key=key, value=value, expected=expected, amount=amount)
         size = len(key) + len(value) + len(expected)
@@ -166,6 +173,8 @@ class Space:
 
     def keep_together(self, names: Sequence[bytes], values: Sequence[bytes]) -> None:
         """Makes the following writes of these keys one revision, if they fit into a batch."""
+        for name in names:
+            self.trace_keys.submit(name)
         self._writes.make_room(len(names), sum(len(_quoted(name)) for name in names) + sum(map(len, values)))
 
     async def add(self, name: bytes, amount: int) -> int | None:
@@ -173,6 +182,7 @@ class Space:
 
         Adds to a key that follow each other in a batch become one change. None of them is negative, so all fit if their sum does.
         """
+        self.trace_keys.submit(name)
         if 0 <= amount <= MAX_MERGED_AMOUNT:
             written = self._writes.unsent(name)
             if written is None or written[0].items[written[1]].kind != Change.ADD:
@@ -215,37 +225,40 @@ class Space:
                 return found
 
     async def check(self, names: Sequence[bytes]) -> bool:
-        """Whether all keys exist. Linearizable, except for a single key in POLLED."""
-        if len(names) != 1 or not POLLED.search(names[0]):
-            return all(found.is_there for found in await self.read(names))
-        (name,) = names
-        if name in self._absent:
+        """Whether all keys exist. Linearizable, except for a single key that NCCL polls."""
+        if len(names) == 1 and self._polled_keys.poll(names[0]):
             return False
-        (found,) = await self.read(names)
-        if not found.is_there and name not in self._absent and len(self._absent) < MAX_POLLED:
-            key = self._key(name)  # with a condition the wait has a watch of its key, and never keeps that of the round open
-            put = self._absent[name] = self._key_watches.wait_for_put(key, key + _AFTER, found.revision, lambda _: True)
-            put.add_done_callback(lambda _: self._absent.pop(name))
-        return found.is_there
+        found = await self.read(names)
+        if len(names) == 1 and not found[0].is_there:
+            self._polled_keys.watch(names[0], found[0].revision)
+        return all(each.is_there for each in found)
+
+    def _wait_for_polled(self, name: bytes, revision: int) -> "asyncio.Future[KeyValue]":
+        """With a condition the wait has a watch of its key, and never keeps that of the round open."""
+        key = self._key(name)
+        return self._polled_watches.wait_for_put(key, key + _AFTER, revision, lambda _: True)
 
     async def _read_earlier(self, names: Sequence[bytes], found: list[Found], indexes: list[int]) -> None:
         """Replaces some results by those at the revision of the earliest one. Raises CompactedError."""
         revision = min(each.revision for each in found)
         for start in range(0, len(indexes), READS):
             part = indexes[start : start + READS]
-            response = await self._read([self._key(names[index]) for index in part], revision)
+            response = await self._read([self._key(names[index]) for index in part], revision, queues=False)
             for index, each in zip(part, response.responses, strict=True):
                 value = next((kv.value for kv in each.response_range.kvs), None)
                 found[index] = Found(value, queued=value is None and found[index].queued, revision=revision)
 
     async def _read_each(self, names: Sequence[bytes]) -> list[Found]:
         """Callers share the read of a key until it is sent; one that is in flight may be too old."""
-        reads = self._reads
-        submitted = [reads.unsent(name) or reads.submit(self._key(name), len(name), name, shared=True) for name in names]
+        await self.trace_keys.before_read(names)
+        submitted = [self._submit_read(name) for name in names]
         found = []
         for batch, place in submitted:
             found.append(_found(batch.items[place], (await batch.wait()).responses[place].response_range))
         return found
+
+    def _submit_read(self, name: bytes) -> tuple[RequestBatch[bytes, TxnResponse], int]:
+        return self._reads.unsent_in_any(name) or self._reads.submit(self._key(name), len(name), name, shared=True)
 
     async def read_own(self, names: Sequence[bytes]) -> list[Found] | None:
         """Reads keys whose sets are not sent yet, without a request: the read takes effect with the sets, during this call.
@@ -255,6 +268,7 @@ class Space:
         values = []
         batch = None
         for name in names:
+            self.trace_keys.submit(name)
             written = self._writes.unsent(name)
             if written is None:
                 return None
@@ -269,7 +283,51 @@ class Space:
 
     async def wait(self, names: Sequence[bytes]) -> list[Found]:
         """Waits until each key, or an item of its queue, has existed; returns what was found."""
+        with self.trace_keys.awaited(names):
+            if len(names) <= 1:
+                return await self._wait_for_missing(names, await self._read_each(names))
+            if (shared := self._shared_waits.get(tuple(names))) is not None:
+                return await self._wait_behind(shared, names)
+            return await self._wait_first(names)
+
+    async def _wait_first(self, names: Sequence[bytes]) -> list[Found]:
+        """In an all-gather, as that of symmetric memory, each rank sets its key and waits for those of all ranks. Only the first
+        rank of an endpoint reads and watches them. When it has seen all, the ranks share one more read, which is during the call of each.
+        """
+        shared = self._shared_waits[tuple(names)] = _SharedWait()
+        try:
+            found = await self._wait_for_missing(names, await self._read_each(names))
+            for batch in self._writes.in_flight():
+                if not batch.last.keys().isdisjoint(names):  # the last rank begins its wait after the response to its set
+                    await asyncio.wait([batch.response])
+        finally:
+            del self._shared_waits[tuple(names)]
+            shared.ended.set()
+        if shared.is_joined and changed_during(found):
+            again = await self._read_each(names)
+            if all(each.is_there for each in again):
+                return again
+        return found
+
+    async def _wait_behind(self, shared: _SharedWait, names: Sequence[bytes]) -> list[Found]:
+        """A key that is missing in the end may have been deleted during this wait, so it is read again as of the wait's start."""
+        start, place = self._submit_read(b"")  # only for its revision
+        shared.is_joined = True
+        await shared.ended.wait()
         found = await self._read_each(names)
+        missing = [index for index, each in enumerate(found) if not each.is_there]
+        if missing:
+            revision = (await start.wait()).responses[place].response_range.header.revision
+            for first in range(0, len(missing), READS):
+                part = missing[first : first + READS]
+                keys = [self._key(names[index]) for index in part]
+                with suppress(CompactedError):
+                    response = await self._read(keys, revision)
+                    for index, key, each in zip(part, keys, response.responses, strict=True):
+                        found[index] = _found(key, each.response_range)._replace(revision=revision)
+        return await self._wait_for_missing(names, found)
+
+    async def _wait_for_missing(self, names: Sequence[bytes], found: list[Found]) -> list[Found]:
         if len(found) == 1:  # the usual case
             if found[0].is_there:
                 return found
@@ -309,6 +367,7 @@ class Space:
 
     async def names(self) -> list[bytes]:
         """Returns all keys except queues."""
+        await self.trace_keys.flush()
         await self._until_leased()
         found = await self._client.range(self._prefix, prefix=True, keys_only=True)
         return [self._namespace.name(kv.key) for kv in found.kvs if b" " not in kv.key]
@@ -337,23 +396,25 @@ class Space:
         self.gloo_addresses.drop_all()  # no copy may reach this revision, which is later than that of the first half
         return first
 
-    async def _read(self, keys: list[bytes], revision: int = 0) -> TxnResponse:
-        """At an old revision it leaves out queues, because the cluster would read all versions in their ranges."""
+    async def _read(self, keys: list[bytes], revision: int = 0, *, queues: bool = True) -> TxnResponse:
+        """At an old revision `queues` is costly, because the cluster reads all versions in their ranges."""
         await self._until_leased()
         request = TxnRequest()
         for key in keys:
             read = request.success.add().request_range
+            read.key = key
             if revision:
-                read.key, read.revision = key, revision
-            else:
-                read.key, read.range_end, read.limit = key, key + _AFTER, 1
+                read.revision = revision
+            if queues:
+                read.range_end, read.limit = key + _AFTER, 1
         try:
             return await self._client.txn(success=request.success)
         except RequestError as error:
             half = len(keys) // 2
             if error.code != Code.RESOURCE_EXHAUSTED or not half:
                 raise  # otherwise the values are too large for one response
-        first, second = await self._read(keys[:half], revision), await self._read(keys[half:], revision)
+        first = await self._read(keys[:half], revision, queues=queues)
+        second = await self._read(keys[half:], revision, queues=queues)
         first.responses.extend(second.responses)  # each has its own revision
         return first
 
@@ -363,10 +424,10 @@ class Space:
             async with asyncio.TaskGroup() as tasks:
                 tasks.create_task(self._writes.run())
                 tasks.create_task(self._reads.run())
+                tasks.create_task(self.trace_keys.run())
         finally:
             self.gloo_addresses.close()
-            for put in self._absent.values():
-                put.cancel()
+            self._polled_keys.close()
 
     async def hold_lease(self, granted: "asyncio.Future[None]") -> None:
         """Renews the lease until it is cancelled. Raises LeaseLostError when the cluster reports that the lease has ended.

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack
 from typing import Any, cast
 
 import pytest
@@ -11,9 +12,9 @@ from raftkv.pb.rpc import RequestOp, TxnResponse
 from raftkv.pb.update import Change, UpdateResponse
 from raftkv.tcpstore import Endpoint, Namespace, key_watches, protocol, serve
 from raftkv.tcpstore.key_watches import EVENT_BYTES, EVENTS_PER_WAIT, MANY_KEYS
-from raftkv.tcpstore.keyspace import BATCH_BYTES, CHANGES, MAX_POLLED, READS, Found, Space
+from raftkv.tcpstore.keyspace import BATCH_BYTES, CHANGES, READS, Found, Space
 from raftkv.tcpstore.protocol import Query
-from tests.tcpstore.wire_client import WireClient
+from tests.tcpstore.wire_client import WireClient, connected
 
 NAMES = [b"/%d" % number for number in range(3 * MANY_KEYS)]
 
@@ -113,12 +114,6 @@ async def test_checks_of_other_keys_are_reads(recorded, one):
     assert (len(recorded.reads), recorded.watches) == (6, [])
 
 
-async def test_watches_of_polled_keys_are_bounded(recorded, one):
-    for group in range(2 * MAX_POLLED):
-        assert not await one.check(b"/remote_error:%d" % group)
-    assert len(recorded.watches) == MAX_POLLED
-
-
 async def test_a_read_in_flight_is_not_shared(recorded: Recorded, space: Space, other: WireClient) -> None:
     await commit(other, {b"/a": b"old"})
     recorded.responds.clear()
@@ -197,6 +192,79 @@ async def test_a_set_in_flight_does_not_answer_a_check(recorded: Recorded, one: 
     await other.length(b"/q")  # a round trip, during which the endpoint receives the check
     recorded.responds.set()
     assert await one.byte() == protocol.NOT_READY[0]
+
+
+async def test_callers_share_reads_that_fill_several_batches(recorded: Recorded, space: Space) -> None:
+    names = [b"/%d" % number for number in range(3 * READS)]
+    await asyncio.gather(*(space.read(names) for _ in range(8)))
+    assert sum(recorded.reads) == len(names)
+
+
+# --- waits for the same keys
+
+
+@pytest.mark.parametrize("is_last_node", [False, True])
+async def test_an_all_gather_reads_each_key_twice_although_the_ranks_arrive_one_by_one(recorded, endpoint, other, is_last_node):
+    names = [b"/CUDASymmetricMemory/0/%d" % rank for rank in range(2 * READS)]
+    if is_last_node:
+        await commit(other, {name: name for name in names[8:]})
+    async with AsyncExitStack() as stack:
+        ranks = [await stack.enter_async_context(connected(endpoint.port)) for _ in range(8)]
+        for number, rank in enumerate(ranks):
+            rank.set(names[number], names[number])
+            rank.send(Query.WAIT, *names)
+            await recorded.until(reads=2 + number)
+        if not is_last_node:
+            await commit(other, {name: name for name in names[8:]})
+        for rank in ranks:
+            assert await rank.byte() == protocol.STOP_WAITING[0]
+            rank.send(Query.MULTI_GET, *names)
+            assert [await rank.data() for _ in names] == names
+    assert sum(recorded.reads) <= 2 * len(names) + 7  # and one read of the revision for each later rank
+
+
+@pytest.mark.parametrize("change", ["overwrite", "delete"])
+async def test_a_later_wait_does_not_get_what_an_earlier_one_saw_before_its_call(recorded, space, other, change):
+    await commit(other, {b"/a": b"old"})
+    async with asyncio.TaskGroup() as tasks:
+        first = tasks.create_task(space.wait([b"/a", b"/b"]))
+        await recorded.until(watches=1)
+        await (other.delete(b"/a") if change == "delete" else commit(other, {b"/a": b"new"}))
+        second = tasks.create_task(space.wait([b"/a", b"/b"]))
+        await recorded.until(reads=2)
+        await commit(other, {b"/b": b"1"})
+        await first
+        if change == "delete":
+            await recorded.until(watches=2)
+            await commit(other, {b"/a": b"new"})
+    assert values(second.result()) == [b"new", b"1"]
+
+
+@pytest.mark.parametrize("is_queue", [False, True])
+async def test_a_later_wait_ends_although_its_keys_are_deleted_during_it(recorded, space, other, is_queue):
+    await (other.push(b"/a", b"1") if is_queue else commit(other, {b"/a": b"1"}))
+    async with asyncio.TaskGroup() as tasks:
+        tasks.create_task(space.wait([b"/a", b"/b"]))
+        await recorded.until(watches=1)
+        second = tasks.create_task(space.wait([b"/a", b"/b"]))
+        await recorded.until(reads=2)
+        await (other.pop(b"/a") if is_queue else other.delete(b"/a"))
+        other.set(b"/b", b"2")
+        await other.delete(b"/b")
+    assert values(second.result()) == [None if is_queue else b"1", b"2"]
+
+
+async def test_a_later_wait_outlasts_the_timeout_of_the_first_and_a_compaction(recorded, space, other):
+    async with asyncio.TaskGroup() as tasks:
+        first = tasks.create_task(space.wait([b"/a", b"/b"]))
+        await recorded.until(watches=2)
+        second = tasks.create_task(space.wait([b"/a", b"/b"]))
+        await recorded.until(reads=2)
+        await recorded.client.compact((await recorded.client.put("elsewhere", "")).header.revision)
+        first.cancel()
+        await recorded.until(watches=4)
+        await commit(other, {b"/a": b"1", b"/b": b"2"})
+    assert values(second.result()) == [b"1", b"2"]
 
 
 # --- writes
