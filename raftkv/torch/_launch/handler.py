@@ -65,7 +65,6 @@ from raftkv.errors import (
 from raftkv.job_account import has_run_nothing
 from raftkv.log_line import log_line
 from raftkv.pb import rendezvous as pb
-from raftkv.preloaded.server import PreloadedServer
 from raftkv.tcpstore import Namespace
 from raftkv.torch._launch.agent import REPORT_S, AgentHooks, State
 from raftkv.torch._launch.diagnosis import Diagnosis
@@ -74,6 +73,7 @@ from raftkv.torch._launch.identity import program_of
 from raftkv.torch._launch.launcher import calling_agent, under_torchrun, without_traceback
 from raftkv.torch._launch.outcome_file import OutcomeFile
 from raftkv.torch._launch.participation import participation
+from raftkv.torch._launch.preloading import Preloading
 from raftkv.torch._launch.ranks import WorkerRanks
 from raftkv.torch._launch.rdzv_conf import check_names, label
 from raftkv.torch._launch.signals import NoticeSignals
@@ -156,7 +156,7 @@ class RaftkvRendezvous(RendezvousHandler):
         self._take_part = participation(parameters, job_settings(parameters), address=address, data=port)
         self._join_timeout_s: float = options["join_timeout"]
         self._store_ttl_s: int = options["store_ttl"]
-        self._modules: list[str] | None = options["preload"]
+        self._preloading = Preloading(options["preload"])
         self._requeue_code: int = options["requeue_exit_code"]
         self._fatal_codes: frozenset[int] = options["fatal_exit_codes"] or frozenset()
         self._compares_script = not options.text("scheduler_job")
@@ -184,7 +184,6 @@ class RaftkvRendezvous(RendezvousHandler):
         """An exception that the caller was already handling when it joined, and that is therefore no failure of the job."""
         self._resident: Resident[Agent] | None = None
         self._server: StoreServer | None = None
-        self._preloaded: PreloadedServer | None = None
 
     def get_backend(self) -> str:
         return BACKEND
@@ -200,8 +199,7 @@ class RaftkvRendezvous(RendezvousHandler):
             os.environ.update(self._signals.environment())
             if self._finish_timeout_s:
                 os.environ[FINISH_TIMEOUT] = f"{self._finish_timeout_s:f}"
-        if self._modules and self._preloaded is None:
-            self._preloaded = PreloadedServer(self._modules)  # imports them while this node waits for the others
+        self._preloading.begin_round()
         self._hook_agent()
         with _translated():
             while True:
@@ -425,9 +423,7 @@ class RaftkvRendezvous(RendezvousHandler):
         if self._hooks is not None:
             self._hooks.dismiss_workers()
         self._diagnosis.workers.close()
-        if self._preloaded is not None:
-            self._preloaded.close()
-            self._preloaded = None
+        self._preloading.close()
         if self._bound is not None:
             self._bound.close()
         if self._members is not None:
