@@ -39,5 +39,32 @@ MUTANTS = (
         "self._suspended_s = suspended_s = lambda: 0.0",
         ("swarm",),
     ),
+    _one(
+        "C5",
+        "a TCPStore endpoint reads a trace key without writing its deferred value",
+        "raftkv.tcpstore.keyspace",
+        "Space._read_each",
+        "await self.trace_keys.before_read(names)",
+        "pass",
+        ("training",),
+    ),
+    _one(
+        "C6",
+        "the deletion of a trace key overtakes its deferred value",
+        "raftkv.tcpstore.keyspace",
+        "Space.write",
+        "self.trace_keys.submit(name)",
+        "pass",
+        ("training",),
+    ),
+    _one(
+        "C7",
+        "a TCPStore wait behind another one does not notice a key that was deleted before it",
+        "raftkv.tcpstore.keyspace",
+        "Space._wait_behind",
+        "return await self._wait_for_missing(names, found)",
+        "return found",
+        ("training",),
+    ),
 )
 IMPOSSIBLE: tuple[Impossible, ...] = ()

@@ -3,6 +3,7 @@
 tcpstore        all operations are linearizable across the endpoints, also those on several keys
 tcpstore wait   a wait returns only after its keys were set, and returns in the end
 tcpstore gloo   a client that has set its address reads no address that was overwritten before that
+tcpstore trace  an endpoint reads the last value of NCCL's trace keys, the cluster gets it in the end, and it never goes back
 """
 
 import asyncio
@@ -13,6 +14,7 @@ from dataclasses import dataclass, field
 from raftkv.tcpstore import protocol
 from raftkv.tcpstore.endpoint import serve
 from raftkv.tcpstore.keyspace import Namespace
+from raftkv.tcpstore.nccl_keys import REST_S
 from raftkv.tcpstore.protocol import Query, Request
 from raftkv_chaos.sim.checks.translation import to_bytes, to_text
 from raftkv_chaos.sim.checks.violation import ViolationError
@@ -20,6 +22,7 @@ from raftkv_chaos.sim.clients.program import POLL_INTERVAL_S, Program
 from raftkv_jepsen.history import Operation
 from raftkv_jepsen.models.model import Action, Model, State
 
+NAMESPACE = Namespace("store", "1")
 KEYS = ("/a", "/b", "/c")
 OWN_KEYS = {Query.ADD: "/n", Query.QUEUE_PUSH: "/q", Query.QUEUE_POP: "/q", Query.QUEUE_LEN: "/q"}
 WITHOUT_RESPONSE = (Query.MULTI_SET, Query.SET, Query.APPEND, Query.QUEUE_PUSH)
@@ -40,6 +43,13 @@ class Handovers:
     unset: deque[str] = field(default_factory=deque)
     begun: set[str] = field(default_factory=set)
     setters: dict[int, asyncio.Event] = field(default_factory=dict)
+    traces: dict[str, int] = field(default_factory=dict)
+    """For each trace key, a sequence number that its own endpoint has read."""
+
+
+def _trace(sequence: int) -> str:
+    """Has the shape of NCCL's values, but the number is text."""
+    return f"{sequence:08}ALLREDUCE\0"
 
 
 class StoreConnection:
@@ -83,23 +93,35 @@ class StoreConnection:
 
 
 class StoreUser(Program):
-    """An endpoint and its clients: three use a few keys at random, one waits for new keys, one sets those, and two meet."""
+    """An endpoint and its clients: three use a few keys at random, one waits for new keys, one sets those, two meet, and one traces."""
 
     kind = "tcpstore"
     waits_without_limit = True
     handovers: Handovers
 
     async def main(self) -> None:
-        async with serve(self.client, Namespace("store", "1"), lazy=self.rng.random() < 0.5), asyncio.TaskGroup() as tasks:
+        async with serve(self.client, NAMESPACE, lazy=self.rng.random() < 0.5), asyncio.TaskGroup() as tasks:
             self._connections = [StoreConnection(self) for _ in range(3)]
             tasks.create_task(self._wait_for_keys(StoreConnection(self)))
             tasks.create_task(self._set_keys(StoreConnection(self)))
             tasks.create_task(self._meet(StoreConnection(self), StoreConnection(self)))
+            tasks.create_task(self._set_traces(StoreConnection(self)))
             await super().main()
 
     async def act(self) -> None:
         """Requests that arrive together share a batch of the endpoint."""
-        await asyncio.gather(*map(self._use, self._connections[: self.rng.choice((1, 1, 3))]))
+        if self.rng.random() < 0.1:
+            await asyncio.gather(*map(self._get_all, self._connections))
+        else:
+            await asyncio.gather(*map(self._use, self._connections[: self.rng.choice((1, 1, 3))]))
+
+    async def _get_all(self, connection: StoreConnection) -> None:
+        """Clients that wait for the same keys share their reads."""
+        await asyncio.sleep(self.rng.uniform(0.0, GET_TIMEOUT_S / 2))
+        process = self.unique()
+        self.recorder.note("invoke", process, "tcpstore", (Query.MULTI_GET.name, KEYS, ()))
+        result = await self._request(connection, Query.MULTI_GET, KEYS, ())
+        self.recorder.note("fail" if result is None else "ok", process, "tcpstore", result)
 
     async def _use(self, connection: StoreConnection) -> None:
         rng, process = self.rng, self.unique()
@@ -112,6 +134,8 @@ class StoreUser(Program):
             count = len(keys) if query is Query.MULTI_SET else 1
             self.recorder.note("invoke", unsettled, "tcpstore", (query.name, keys[:count], values[:count]))
             connection.send(query, keys[:count], values[:count])
+        if rng.random() < 0.3:  # NCCL's watchdog shares the connection
+            connection.send(Query.SET, [f"/0//cuda//NCCL_{self.number}_trace_end"], [_trace(0)])
         query = rng.choice(WITH_RESPONSE)
         keys = tuple(rng.sample(KEYS, rng.randint(1, len(KEYS)) if query in {Query.MULTI_GET, Query.CHECK} else 1))
         keys = (OWN_KEYS[query],) if query in OWN_KEYS else keys
@@ -174,8 +198,70 @@ class StoreUser(Program):
             if not await one.number() or await one.value() != "first":
                 raise ViolationError("tcpstore wait", f"the queue {key}q has lost its first item after a wait")
             await self._race(one, other, f"{key}r")
+            await self._gather(one, other, [f"{key}g/{rank}" for rank in range(3)])
             await self._connect_group(one, other, f"{key}//cpu//0/")
             await asyncio.sleep(self.rng.expovariate(1 / 3.0))
+
+    async def _gather(self, one: StoreConnection, other: StoreConnection, keys: Sequence[str]) -> None:
+        """Both wait for the same keys. Before the second begins, it overwrites or deletes a key that the first may have seen."""
+        one.send(Query.SET, keys[:1], ["old"])
+        await one.settle()
+        first = self.loop.create_task(one.wait(keys, GET_TIMEOUT_S))
+        await asyncio.sleep(self.rng.uniform(0.0, 4 * RACE_S))
+        is_deleted = self.rng.random() < 0.5
+        if is_deleted:
+            other.send(Query.DELETE_KEY, keys[:1])
+            await other.number()
+        else:
+            other.send(Query.SET, keys[:1], ["new"])
+        other.send(Query.SET, keys[1:2], [keys[1]])
+        self.handovers.unset.append(keys[2])
+        for setter in self.handovers.setters.values():
+            setter.set()
+        if await other.wait(keys, GET_TIMEOUT_S):
+            if is_deleted:
+                raise ViolationError("tcpstore wait", f"a wait has found {keys[0]}, which was deleted before it")
+            other.send(Query.MULTI_GET, keys)
+            if (values := [await other.value() for _ in keys]) != ["new", *keys[1:]]:
+                raise ViolationError("tcpstore", f"an all-gather of {keys} returns {values}")
+        await first
+
+    async def _set_traces(self, connection: StoreConnection) -> None:
+        """Sets a trace key as NCCL's watchdog does. Then it reads it, deletes it, or rests until the cluster has it."""
+        key, sequence = f"/{self.unique()}//cuda//NCCL_0_trace_start", 0
+        while self.busy:
+            for _ in range(self.rng.randint(1, 4)):
+                sequence += 1
+                connection.send(Query.SET, [key], [_trace(sequence)])
+                await asyncio.sleep(self.rng.uniform(0.0, 0.2))
+            ending = self.rng.choice(("read", "read", "delete", "rest"))
+            if ending == "delete" and key not in self.handovers.traces:
+                connection.send(Query.DELETE_KEY, [key])
+                if not await connection.number() or await self._read_trace(connection, key):
+                    raise ViolationError("tcpstore trace", f"the deletion of {key} has overtaken a set")
+                continue
+            if ending == "rest":
+                await self._until_stored(key, _trace(sequence))
+            if (found := await self._read_trace(connection, key)) != sequence:
+                raise ViolationError("tcpstore trace", f"{key} was set to {sequence}, but its endpoint reads {found}")
+            self.handovers.traces[key] = sequence
+            foreign, at_least = self.rng.choice(list(self.handovers.traces.items()))
+            if (found := await self._read_trace(connection, foreign)) < at_least:
+                raise ViolationError("tcpstore trace", f"{foreign} has gone back from {at_least} to {found}")
+
+    async def _read_trace(self, connection: StoreConnection, key: str) -> int:
+        """Returns the sequence number; 0: the key does not exist."""
+        connection.send(Query.GET, [key])
+        return int((await connection.value())[:8] or 0)
+
+    async def _until_stored(self, key: str, value: str) -> None:
+        """Reads past the endpoint, which would write the value for a read."""
+        await asyncio.sleep(REST_S)
+        while True:
+            stored = await self.client.range(NAMESPACE.key(to_bytes(key)))
+            if [kv.value for kv in stored.kvs] == [to_bytes(value)]:
+                return
+            await asyncio.sleep(10 * POLL_INTERVAL_S)
 
     async def _connect_group(self, one: StoreConnection, other: StoreConnection, folder: str) -> None:
         """Both set and read addresses as gloo does. A third rank comes from any endpoint. Then `other` changes its address."""
