@@ -3,6 +3,7 @@
 Clients are threads of a few processes, because torch's client releases the interpreter's lock while it waits. `set` has no
 response, so each one is followed by a `check` of its key, whose response shows that the set is done. The ranks of the
 process groups are processes, and use gloo. Each measurement has a new server or endpoint and new keys; the two alternate.
+The last tables are those of `nccl_options`, which also runs by itself.
 """
 
 import argparse
@@ -23,6 +24,7 @@ from typing import Any, NamedTuple
 
 import torch.distributed as dist
 
+from benchmarks import nccl_options
 from benchmarks.large_group import ADDRESSES, address_bytes
 from benchmarks.machine import cpu_seconds
 from benchmarks.section import write_section
@@ -314,6 +316,7 @@ def main() -> None:
     print("\n".join(lines))
     if options.write:
         write_section(DOCUMENT, "stores", "\n".join(lines))
+    nccl_options.report(options.rounds, write=options.write)
 
 
 if __name__ == "__main__":
