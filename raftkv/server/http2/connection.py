@@ -64,6 +64,8 @@ code.
 """
 DRAIN_PING: Final = b"raftkv-d"
 ALIVE_PING: Final = b"raftkv-a"
+BDP_PING: Final = bytes([2, 4, 16, 16, 9, 14, 7, 7])
+"""With this PING, grpc-go measures the bandwidth-delay product to size its windows. Its keepalives have another payload."""
 
 
 class ServerConnection:
@@ -483,7 +485,10 @@ class ServerConnection:
                 self._final_goaway_sent = True
                 self.outbox.control(frames.goaway(self._ids.last, ErrorCode.NO_ERROR, b"graceful_stop"))
             return
-        self.outbox.deferrable_reply(frames.ping(payload, ack=True))
+        if payload == BDP_PING:
+            self.outbox.hold_ack(frames.ping(payload, ack=True))
+        else:
+            self.outbox.reply(frames.ping(payload, ack=True))
         traffic, self.outbox.traffic = self.outbox.traffic, False
         if not self._pings.allow(traffic=traffic, calls=len(self.streams), now=self._now()):
             raise ConnectionProtocolError(ErrorCode.ENHANCE_YOUR_CALM, "too_many_pings")

@@ -34,6 +34,8 @@ GATHERED_WRITE_BYTES: Threshold = 64 * 1024
 """
 MAX_UNSENT_REPLIES: Final = 1000
 """Responses to PING, SETTINGS and protocol errors that the client has not read. More of them are a flood."""
+MEASURED_BYTES: Final = DEFAULT_WINDOW // 4
+"""With less data than this, a BDP ping changes nothing: the client enlarges its window only when two thirds of it were used."""
 
 
 class Outbox:
@@ -44,17 +46,18 @@ class Outbox:
     """
 
     __slots__ = (
-        "_deferrable",
         "_load",
         "_parts",
         "_pumping",
         "_ready",
         "_replies",
+        "_since_ack",
         "_size",
         "_table_size_update",
         "congested",
         "dequeued",
         "finished",
+        "held_ack",
         "initial_window",
         "max_frame",
         "queued",
@@ -69,7 +72,9 @@ class Outbox:
         self._parts: list[bytes | memoryview] = []
         self._size = 0
         self._replies = 0
-        self._deferrable = 0
+        self._since_ack = 0
+        """Bytes taken since the last acknowledgement of a BDP ping."""
+        self.held_ack = b""
         self._table_size_update = b""
         self._ready: OrderedDict[int, Stream] = OrderedDict()
         """The streams that wait for their turn. Not a dict, which takes linear time to find its first item after many deletions."""
@@ -92,11 +97,6 @@ class Outbox:
         return bool(self._parts)
 
     @property
-    def urgent(self) -> bool:
-        """Whether there are frames that must not wait."""
-        return len(self._parts) > self._deferrable
-
-    @property
     def unread(self) -> int:
         """Bytes that the client has not read: queued, ready or in the transport."""
         return self.queued + self._size + self.unsent
@@ -112,8 +112,11 @@ class Outbox:
 
     def take_pieces(self) -> list[bytes | memoryview]:
         """As `take`, without joining the pieces."""
+        self._since_ack += self._size
+        if self._since_ack >= MEASURED_BYTES:
+            self.release_ack()
         pieces, self._parts = self._parts, []
-        self._size = self._deferrable = 0
+        self._size = 0
         if not self.congested:
             self._replies = 0
         return pieces
@@ -131,10 +134,24 @@ class Outbox:
         self._size += len(frame)
         self._parts.append(frame)
 
-    def deferrable_reply(self, frame: bytes) -> None:
-        """As `reply`, for a response that may wait a little for another write."""
-        self.reply(frame)
-        self._deferrable += 1
+    def hold_ack(self, frame: bytes) -> None:
+        """As `reply`, for the acknowledgement of a BDP ping, which waits for MEASURED_BYTES of responses or for `release_ack`.
+
+        The client sends its next such ping with the first data after the acknowledgement. So prompt ones would add two writes
+        and two wake-ups to each small response.
+        """
+        if self.held_ack:
+            self.reply(frame)
+            return
+        self.held_ack = frame
+        if self._since_ack >= MEASURED_BYTES:
+            self.release_ack()
+
+    def release_ack(self) -> None:
+        """Adds the held acknowledgement, if there is one."""
+        if self.held_ack:
+            self.control(self.held_ack)
+            self.held_ack, self._since_ack = b"", 0
 
     def respond(self, stream: Stream, headers: bytes, data: bytes, trailers: bytes) -> None:
         """Sends a whole response. Each header block fits into a frame."""

@@ -31,10 +31,8 @@ from raftkv.wire import frame_message, frame_prefix
 
 log = structlog.get_logger(__name__)
 
-PING_ACK_DELAY_SECONDS: Final = 0.002
-"""How long the acknowledgement of a PING waits for a response that can share its write. Go's clients send a PING with nearly
-every lone request.
-"""
+PING_ACK_DELAY_SECONDS: Final = 0.1
+"""The longest time for which the acknowledgement of a BDP ping is held (Outbox.hold_ack)."""
 SHARED_BODY_BYTES: Threshold = 16 * 1024
 """Messages above this size are not copied for each recipient."""
 CLOSE_DELAY_SECONDS: Final = 1.0
@@ -77,7 +75,7 @@ class GrpcProtocol(asyncio.Protocol):
         self._transport: asyncio.Transport | None = None
         self._flusher = shared.flusher
         self._flush_scheduled = False
-        self._late_flush_scheduled = False
+        self._ack_timer: asyncio.TimerHandle | None = None
         self._closing = False
         self._aborted = False
         """Whether the server closed the connection because the client does not respond."""
@@ -111,15 +109,10 @@ class GrpcProtocol(asyncio.Protocol):
         self._received_data = True
         scheduled, self._flush_scheduled = self._flush_scheduled, True
         self._connection.receive_data(data)
-        if scheduled:
-            return
-        if self._outbox.urgent or not self._connection.streams or self._connection.closed:
+        if self._outbox.held_ack and self._ack_timer is None:
+            self._ack_timer = self._loop.call_later(PING_ACK_DELAY_SECONDS, self._release_ack)
+        if not scheduled:
             self._flush()
-            return
-        self._flush_scheduled = False
-        if self._outbox and not self._late_flush_scheduled:
-            self._late_flush_scheduled = True
-            self._loop.call_later(PING_ACK_DELAY_SECONDS, self._flush_late)
 
     def eof_received(self) -> bool:
         """Closes the connection: gRPC has no half-closed connections."""
@@ -128,7 +121,7 @@ class GrpcProtocol(asyncio.Protocol):
     def connection_lost(self, exc: Exception | None) -> None:
         """Ends all calls. Calls get CONNECTION_LOST if the client's end has closed, as after a crash of its process."""
         self._transport = None
-        for timer in (self._deadline_timer, self._alive_timer, self._stalled_timer):
+        for timer in (self._deadline_timer, self._alive_timer, self._stalled_timer, self._ack_timer):
             if timer is not None:
                 timer.cancel()
         self._count_unsent(0)
@@ -184,11 +177,10 @@ class GrpcProtocol(asyncio.Protocol):
             log.warning("client connection closed: the client does not read responses", peer=self.peer, unsent_bytes=size)
             self._abort(transport)
 
-    def _flush_late(self) -> None:
-        """Sends acknowledgements of PINGs that no response has shared a write with."""
-        self._late_flush_scheduled = False
-        if self._outbox:
-            self._flush_soon()
+    def _release_ack(self) -> None:
+        self._ack_timer = None
+        self._outbox.release_ack()
+        self._flush_soon()
 
     def _flush_soon(self) -> None:
         if not self._flush_scheduled:

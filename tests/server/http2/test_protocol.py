@@ -8,6 +8,7 @@ import pytest
 
 from raftkv.pb.rpc import PutRequest
 from raftkv.server.http2 import Hooks, ServerOptions, frames
+from raftkv.server.http2.connection import BDP_PING
 from raftkv.server.http2.protocol import GrpcProtocol
 from raftkv.server.http2.server_context import ServerContext
 from raftkv.server.rpc.method import Kind, RpcMethod
@@ -94,21 +95,40 @@ async def test_all_responses_of_a_turn_are_one_write() -> None:
     assert sum(frame.kind == frames.DATA for frame in connected.transport.frames()) == 20
 
 
-async def test_a_ping_acknowledgement_waits_briefly_for_a_pending_response() -> None:
+def pings(connected: Connected) -> int:
+    return sum(frame.kind == frames.PING for frame in connected.transport.frames())
+
+
+async def test_a_keepalive_is_acknowledged_at_once_while_a_bdp_ping_waits() -> None:
     connected = Connected()
-    connected.protocol.data_received(call(1, "Later") + frames.ping(b"12345678"))
-    assert connected.transport.writes == []
-    await connected.settle()
-    assert [frame.kind for frame in connected.transport.frames()] == [frames.PING, frames.HEADERS, frames.DATA, frames.HEADERS]
-    connected.protocol.data_received(call(3, "Later", PutRequest(key=b"wait")) + frames.ping(b"12345678"))
+    connected.protocol.data_received(call(1, "Later", PutRequest(key=b"wait")) + frames.ping(BDP_PING) + frames.ping(bytes(8)))
+    assert connected.transport.writes == [frames.ping(bytes(8), ack=True)]
+
+
+async def test_a_bdp_ping_among_small_responses_is_acknowledged_only_after_a_delay() -> None:
+    connected = Connected()
+    connected.protocol.data_received(call(1, "Future") + frames.ping(BDP_PING))
+    connected.protocol.data_received(call(3, "Future"))
+    assert pings(connected) == 0
     await connected.transport.written.wait()
-    assert [frame.kind for frame in connected.transport.frames()] == [frames.PING]
+    assert connected.transport.writes == [frames.ping(BDP_PING, ack=True)]
 
 
-async def test_a_ping_is_acknowledged_at_once_if_no_call_is_in_progress() -> None:
+async def test_bdp_pings_are_acknowledged_at_once_during_a_large_transfer() -> None:
     connected = Connected()
-    connected.protocol.data_received(frames.ping(b"12345678"))
-    assert [frame.kind for frame in connected.transport.frames()] == [frames.PING]
+    large = PutRequest(value=bytes(10_000))
+    connected.protocol.data_received(frames.ping(BDP_PING))
+    connected.protocol.data_received(call(1, "Future", large) + call(3, "Future", large))
+    assert pings(connected) == 1
+    connected.protocol.data_received(call(5, "Future", large) + call(7, "Future", large))
+    connected.protocol.data_received(frames.ping(BDP_PING))
+    assert pings(connected) == 1
+
+
+async def test_a_flood_of_bdp_pings_ends_the_connection() -> None:
+    connected = Connected()
+    connected.protocol.data_received(frames.ping(BDP_PING) * 10)
+    assert connected.transport.frames()[-1].kind == frames.GOAWAY
 
 
 async def test_a_streaming_handler_that_never_awaits_is_paused_when_its_client_lags() -> None:
