@@ -23,7 +23,7 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 from urllib.parse import quote, quote_from_bytes, unquote_to_bytes
 
-from raftkv.client import Client
+from raftkv.client import Client, Watch
 from raftkv.errors import Code, CompactedError, LeaseExistsError, LeaseLostError, RaftKVError, RequestError, WriteTooCostlyError
 from raftkv.pb.kv import KeyValue
 from raftkv.pb.rpc import RangeResponse, TxnRequest, TxnResponse
@@ -150,9 +150,7 @@ class Space:
         self._key_watches = KeyWatches(client, self._read_first, tasks, self._prefix)
         self.gloo_addresses = GlooAddresses(client, self._key, tasks)
         self._shared_waits: dict[tuple[bytes, ...], _SharedWait] = {}
-        self._polled_watches = KeyWatches(client, self._read_first, tasks, self._prefix)
-        """Separate, because so many lasting watches would move every wait to the watch of the round."""
-        self._polled_keys = PolledKeys(self._wait_for_polled)
+        self._polled_keys = PolledKeys(self._watch_puts, tasks)
         self.trace_keys = TraceKeys(lambda name, value: self.write(Change.SET, name, value)[0])
         self._used = asyncio.Event()
         self._leased: asyncio.Event | None = None
@@ -169,7 +167,9 @@ class Space:
         key = _quoted(name)
         change = Change(kind=kind, key=key, value=value, expected=expected, amount=amount)
         size = len(key) + len(value) + len(expected)
-        return self._writes.submit(change, size, name, shared=kind == Change.SET, apart=kind == Change.DELETE)
+        batch, place = self._writes.submit(change, size, name, shared=kind == Change.SET, apart=kind == Change.DELETE)
+        self._polled_keys.on_write(name, batch)
+        return batch, place
 
     def keep_together(self, names: Sequence[bytes], values: Sequence[bytes]) -> None:
         """Makes the following writes of these keys one revision, if they fit into a batch."""
@@ -233,10 +233,9 @@ class Space:
             self._polled_keys.watch(names[0], found[0].revision)
         return all(each.is_there for each in found)
 
-    def _wait_for_polled(self, name: bytes, revision: int) -> "asyncio.Future[KeyValue]":
-        """With a condition the wait has a watch of its key, and never keeps that of the round open."""
+    def _watch_puts(self, name: bytes, start_revision: int) -> Watch:
         key = self._key(name)
-        return self._polled_watches.wait_for_put(key, key + _AFTER, revision, lambda _: True)
+        return self._client.watch(key, key + _AFTER, start_revision=start_revision, deletes=False)
 
     async def _read_earlier(self, names: Sequence[bytes], found: list[Found], indexes: list[int]) -> None:
         """Replaces some results by those at the revision of the earliest one. Raises CompactedError."""

@@ -15,6 +15,7 @@ Sources: ProcessGroupNCCL.cpp and TraceUtils.h in torch/csrc/distributed/c10d.
 """
 
 import asyncio
+import math
 import re
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -23,8 +24,8 @@ from typing import NamedTuple
 
 import structlog
 
-from raftkv.errors import RaftKVError
-from raftkv.pb.kv import KeyValue
+from raftkv.client import Watch
+from raftkv.errors import RaftKVError, WatchCompactedError
 from raftkv.pb.update import Change, UpdateResponse
 from raftkv.tcpstore.batcher import RequestBatch
 
@@ -37,9 +38,11 @@ MAX_POLLED = 1024
 """Watches of such keys at one endpoint: one for each group with a rank on the node. Further keys are read."""
 UNPOLLED_S = 60.0
 """After this time without a poll, as for a destroyed group, the next new key ends the watch."""
+REFUSED_S = 60.0
+"""After the cluster has refused a watch, polls of new keys are reads for this time."""
 
-TRACE = re.compile(rb"//cuda//NCCL_[0-9]+_trace_(?:start|end)\Z")
-"""The end of a key such as /default_pg/0//1//cuda//NCCL_7_trace_start: the group, its type of device, the rank."""
+TRACE = re.compile(rb"//NCCL_[0-9]+_trace_(?:start|end)\Z")
+"""The end of a key such as /default_pg/0//1//cuda//NCCL_7_trace_start. The prefix of a group from `split_group` names no device."""
 TRACE_VALUE = re.compile(rb".{8}\w{1,64}\0", re.DOTALL)
 """The sequence number and the name of the collective (traceUpdate)."""
 MAX_DEFERRED = 4096
@@ -53,49 +56,69 @@ log = structlog.get_logger()
 
 
 class _Absent(NamedTuple):
-    put: "asyncio.Future[KeyValue]"
+    watching: "asyncio.Task[None]"
     polled_at: float
 
 
 class PolledKeys:
-    """The polled keys that do not exist as far as their watches know. `wait_for_put` takes a name and the revision of its read."""
+    """The polled keys that do not exist as far as their watches know. `watch_puts` takes a name and the first revision.
 
-    def __init__(self, wait_for_put: "Callable[[bytes, int], asyncio.Future[KeyValue]]") -> None:
-        self._wait_for_put = wait_for_put
+    They are not in `KeyWatches`, where so many lasting watches would move every wait to the watch of the round.
+    """
+
+    def __init__(self, watch_puts: Callable[[bytes, int], Watch], tasks: asyncio.TaskGroup) -> None:
+        self._watch_puts = watch_puts
+        self._tasks = tasks
         self._now = asyncio.get_running_loop().time
         self._absent: dict[bytes, _Absent] = {}
         """The least recently polled first."""
+        self._paused_until = -math.inf
 
     def poll(self, name: bytes) -> bool:
         """Returns True if the key is absent, and False if the caller has to read it."""
         absent = self._absent.pop(name, None)
-        if absent is None or absent.put.done():
+        if absent is None or absent.watching.done():
             return False
-        self._absent[name] = _Absent(absent.put, self._now())
+        self._absent[name] = _Absent(absent.watching, self._now())
         return True
 
     def watch(self, name: bytes, revision: int) -> None:
         """Call it when a `check` has not found a key at this revision. Ignores keys that are not in POLLED."""
-        if name in self._absent or len(name) > MAX_NAME_BYTES or not POLLED.search(name):
+        if name in self._absent or len(name) > MAX_NAME_BYTES or not POLLED.search(name) or self._now() < self._paused_until:
             return
         while self._absent:
             oldest = next(iter(self._absent))
             if self._now() - self._absent[oldest].polled_at < UNPOLLED_S:
                 break
-            self._absent.pop(oldest).put.cancel()
+            self._forget(oldest)
         if len(self._absent) < MAX_POLLED:
-            put = self._wait_for_put(name, revision)
-            put.add_done_callback(lambda _: self._forget(name, put))
-            self._absent[name] = _Absent(put, self._now())
+            self._absent[name] = _Absent(self._tasks.create_task(self._until_put(name, revision)), self._now())
+
+    def on_write(self, name: bytes, batch: RequestBatch[Change, UpdateResponse]) -> None:
+        """A poll after a write of this endpoint is a read, because the watch may report that write later than its response."""
+        if name in self._absent:
+            batch.response.add_done_callback(lambda _: self._forget(name))
 
     def close(self) -> None:
-        for absent in self._absent.values():
-            absent.put.cancel()
+        self._paused_until = math.inf
+        for name in list(self._absent):
+            self._forget(name)
 
-    def _forget(self, name: bytes, put: "asyncio.Future[KeyValue]") -> None:
-        """Frees the value of the put, which may be large."""
-        if name in self._absent and self._absent[name].put is put:
-            del self._absent[name]
+    def _forget(self, name: bytes) -> None:
+        if name in self._absent:
+            self._absent.pop(name).watching.cancel()
+
+    async def _until_put(self, name: bytes, revision: int) -> None:
+        """Also ends with the watch. The next poll is then a read, which reports a lasting error by itself."""
+        try:
+            async with self._watch_puts(name, revision + 1) as watch:
+                async for batch in watch:
+                    if batch.events:
+                        return
+        except WatchCompactedError:
+            pass
+        except RaftKVError:
+            self._paused_until = max(self._paused_until, self._now() + REFUSED_S)
 
 
 class _Deferred(NamedTuple):

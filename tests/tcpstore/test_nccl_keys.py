@@ -9,19 +9,19 @@ from typing import cast
 import pytest
 
 from raftkv.client import Client
-from raftkv.errors import NoSpaceError
-from raftkv.pb.kv import KeyValue
+from raftkv.errors import NoSpaceError, TooManyRequestsError
 from raftkv.pb.update import Change, UpdateResponse
 from raftkv.tcpstore import Endpoint, Namespace, nccl_keys, protocol, serve
 from raftkv.tcpstore.batcher import RequestBatcher
-from raftkv.tcpstore.nccl_keys import MAX_DEFERRED, MAX_NAME_BYTES, MAX_POLLED, UNPOLLED_S, PolledKeys, TraceKeys
+from raftkv.tcpstore.nccl_keys import MAX_DEFERRED, MAX_NAME_BYTES, TraceKeys
 from raftkv.tcpstore.protocol import Query
 from raftkv_chaos.sim.machine.loop import VirtualLoop
 from tests.tcpstore.test_shared_requests import Recorded, commit
 from tests.tcpstore.wire_client import WireClient, connected
 
 START = b"/default_pg/0//cuda//NCCL_0_trace_start"
-END = b"/default_pg/0//cuda//NCCL_0_trace_end"
+END = b"/default_pg/0//1//NCCL_0_trace_end"
+"""Of a group from `split_group`."""
 
 
 def trace(sequence: int) -> bytes:
@@ -63,13 +63,14 @@ async def test_collectives_cost_no_request_until_the_endpoint_reads_a_trace_key(
         (b"/my_trace_start", trace(1)),
         (b"/NCCL_0_trace_start", trace(1)),
         (b"/default_pg/0//cuda//NCCL_x_trace_end", trace(1)),
+        (b"/mine/NCCL_0_trace_start", trace(1)),
         (START + b"ed", trace(1)),
         (START + b"\n", trace(1)),
         (b"/" * MAX_NAME_BYTES + START, trace(1)),
         (START, b"a value of the program"),
         (START, bytes(8) + b"A" * 1000 + b"\0"),
     ],
-    ids=range(8),
+    ids=range(9),
 )
 async def test_a_set_that_only_resembles_a_trace_is_committed_before_the_next_response(one, other, key, value):
     one.set(key, value)
@@ -264,16 +265,30 @@ async def test_watches_of_polled_keys_do_not_move_a_wait_to_the_watch_of_the_rou
     assert recorded.watches[-1] == namespace.key(b"/a")
 
 
-@in_virtual_time
-async def test_watches_of_polled_keys_are_bounded_and_those_of_destroyed_groups_make_room() -> None:
-    puts: dict[bytes, asyncio.Future[KeyValue]] = {}
-    polled = PolledKeys(lambda name, _: puts.setdefault(name, asyncio.get_running_loop().create_future()))
-    polled.watch(b"/" * MAX_NAME_BYTES + error_key(0), 1)
-    for group in range(MAX_POLLED + 1):
-        polled.watch(error_key(group), 1)
-    assert list(puts) == [error_key(group) for group in range(MAX_POLLED)]
-    await asyncio.sleep(UNPOLLED_S + 1)
-    assert polled.poll(error_key(0))
-    polled.watch(error_key(MAX_POLLED), 1)
-    assert [name for name, put in puts.items() if not put.cancelled()] == [error_key(0), error_key(MAX_POLLED)]
-    assert not polled.poll(error_key(1))
+async def test_a_poll_sees_the_set_of_its_own_endpoint_before_the_watch_does(recorded, one, monkeypatch):
+    monkeypatch.setattr(recorded, "watch", lambda *_, **__: recorded.client.watch("never written"))
+    assert not await one.check(error_key(0))
+    await commit(one, {error_key(0): b"rank"})
+    assert await one.check(error_key(0))
+
+
+async def test_polls_are_reads_after_the_cluster_has_refused_a_watch(recorded, one, other, monkeypatch):
+    def refuse(key: bytes, *_: object, **__: object) -> None:
+        recorded.watches.append(key)
+        raise TooManyRequestsError
+
+    monkeypatch.setattr(recorded, "watch", refuse)
+    assert not any([await one.check(error_key(0)) for _ in range(3)])
+    await commit(other, {error_key(0): b"rank"})
+    assert await one.check(error_key(0))
+    assert len(recorded.watches) == 1
+
+
+async def test_watches_of_polled_keys_are_bounded_and_those_of_destroyed_groups_make_room(recorded, one, monkeypatch):
+    monkeypatch.setattr(nccl_keys, "MAX_POLLED", 3)
+    for key in [b"/" * MAX_NAME_BYTES + error_key(9), *map(error_key, range(5))]:
+        assert not await one.check(key)
+    assert [key[-1:] for key in recorded.watches] == [b"0", b"1", b"2"]
+    monkeypatch.setattr(nccl_keys, "UNPOLLED_S", 0)
+    assert not await one.check(error_key(4))
+    await recorded.until(watches=4)
