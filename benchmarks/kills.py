@@ -23,7 +23,7 @@ from benchmarks.section import write_section
 from raftkv.clock import SystemClock
 from raftkv.testing.ports import Ports
 from raftkv_chaos.rigs.raftkv import RaftkvCluster
-from raftkv_chaos.rigs.torchrun import PRELOADED, TORCHRUN, Torchrun, TorchrunJob, rendezvous_flags
+from raftkv_chaos.rigs.torchrun import TORCHRUN, Torchrun, TorchrunJob, rendezvous_flags
 
 AGENTS = 3
 LIMIT_S = 180.0
@@ -97,8 +97,7 @@ def job(target: str, folder: Path) -> Iterator[list[Torchrun]]:
         else:
             cluster = stack.enter_context(RaftkvCluster(folder / "cluster", size=3))
             torchrun += rendezvous_flags("bench", ",".join(cluster.endpoints))
-        program = [*PRELOADED, WORKER] if target == "preloaded" else [WORKER]
-        agents = stack.enter_context(TorchrunJob(folder, torchrun, program, environment))
+        agents = stack.enter_context(TorchrunJob(folder, torchrun, [WORKER], environment))
         for number in range(AGENTS):
             agents.add(conf={"c10d": f"is_host={int(not number)}", "preloaded": "preload=torch;torch._dynamo"}.get(target, ""))
         yield [*agents.agents.values()]

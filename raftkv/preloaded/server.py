@@ -1,5 +1,6 @@
 """The server from which workers are forked. It ends when its standard input does, and then kills them."""
 
+import builtins
 import contextlib
 import gc
 import json
@@ -13,9 +14,11 @@ import subprocess
 import sys
 import tempfile
 from collections.abc import Sequence
+from importlib.machinery import SourceFileLoader
 from pathlib import Path
 from select import select
-from typing import NamedTuple
+from types import ModuleType
+from typing import NamedTuple, NoReturn
 
 from raftkv.log_line import log_line
 from raftkv.preloaded import ADDRESS, passed_signals
@@ -94,18 +97,35 @@ class Program(NamedTuple):
                 f"this worker starts without preloaded modules, because they {obstacle} when they are imported."
                 " Leave the module that does so out of --rdzv-conf preload"
             )
-            os.execve(sys.executable, [sys.executable, "-u", *self.arguments], self.environment)  # noqa: S606  # as the proxy would
+            self._start_python()
+        is_module = self.arguments[0] == "-m"
+        if not is_module and not os.access(self.arguments[0], os.R_OK):
+            self._start_python()  # for its message and its exit code
         imports.renew(environment)
         observer.observe(self.environment.get(observer.ADDRESS, ""), self.environment.get(observer.IMPORTS_ADDRESS, ""))
-        is_module = self.arguments[0] == "-m"
         sys.argv = self.arguments[is_module:]
         if not sys.flags.safe_path:
             own = self.directory if is_module else str(Path(sys.argv[0]).resolve().parent)
             sys.path[:] = [own if entry is path_entry else entry for entry in sys.path]
-        if is_module:
-            runpy.run_module(sys.argv[0], run_name="__main__", alter_sys=True)
-        else:
-            runpy.run_path(sys.argv[0], run_name="__main__")
+        _run_as_main(sys.argv[0], is_module=is_module)
+
+    def _start_python(self) -> NoReturn:
+        os.execve(sys.executable, [sys.executable, "-u", *self.arguments], self.environment)  # noqa: S606  # as the proxy would
+
+
+def _run_as_main(target: str, *, is_module: bool) -> None:
+    """Keeps `__main__` after the program's end, unlike runpy's public functions: threads and `atexit` may still pickle its classes."""
+    main = sys.modules["__main__"] = ModuleType("__main__")
+    vars(main).update(__builtins__=builtins, __annotations__={})
+    path = str(Path(target).absolute())
+    if is_module:
+        runpy._run_module_as_main(target)  # type: ignore[attr-defined]  # noqa: SLF001 (the function that `python -m` calls)
+    elif path.endswith(".py"):
+        loader = SourceFileLoader("__main__", path)
+        vars(main).update(__file__=path, __cached__=None, __loader__=loader)
+        exec(compile(loader.get_data(path), path, "exec", dont_inherit=True), vars(main))  # noqa: S102 (the user's program)
+    else:  # it may be a folder, an archive or bytecode
+        runpy.run_path(target, run_name="__main__")
 
 
 class Server:

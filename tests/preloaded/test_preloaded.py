@@ -29,6 +29,8 @@ if len(sys.argv) > 1:
     exec(sys.argv[1])
 """
 
+PICKLES_AT_EXIT = "import atexit; atexit.register(lambda: print(pickle.dumps(Kept()), sys.argv[0]))"
+
 Start = Callable[..., subprocess.Popen[str]]
 
 
@@ -73,6 +75,9 @@ def start(tmp_path: Path) -> Iterator[Start]:
         ["program.py", "sys.exit('no data')"],
         ["program.py", "os.kill(os.getpid(), signal.SIGKILL)"],
         ["program.py", "os.abort()"],
+        ["program.py", "print(__file__, __spec__, __cached__, __builtins__)"],
+        ["program.py", PICKLES_AT_EXIT],
+        ["-m", "program", PICKLES_AT_EXIT],
     ],
 )
 def test_program_sees_and_returns_what_it_would_under_python(start: Start, command: list[str]) -> None:
@@ -81,6 +86,13 @@ def test_program_sees_and_returns_what_it_would_under_python(start: Start, comma
     assert (preloaded.returncode, same_errors) == (usual.returncode, errors)
     assert same_output == output.replace("false]", "true]")
     assert same_output != output
+
+
+@pytest.mark.usefixtures("server")
+@pytest.mark.parametrize("command", [["missing.py"], ["-m", "missing"]])
+def test_missing_program_fails_as_under_python(start, command):
+    usual, preloaded = start(*command), start("-m", "raftkv.preloaded", *command)
+    assert (preloaded.communicate(), preloaded.returncode) == (usual.communicate(), usual.returncode)
 
 
 WAITS = (
@@ -175,6 +187,15 @@ def test_modules_with_state_that_a_fork_would_share_are_imported_by_each_worker(
     for worker in preload(source, "print(beside.value)"):
         assert (worker.preloaded, worker.line) == (False, printed)
         assert reason in worker.errors
+
+
+@pytest.mark.parametrize(("module", "preloaded"), [("tqdm.utils", True), ("mine", False)])
+def test_copy_of_all_variables_prevents_the_fork_unless_the_module_is_known_to_use_only_its_own(
+    preload, monkeypatch, module, preloaded
+):
+    monkeypatch.setenv("RANK", "0")  # that of the node, as under Kubeflow
+    source = f"import os; exec('dict(os.environ.items())', {{'__name__': {module!r}, 'os': os}})"
+    assert preload(source, "pass")[0].preloaded == preloaded
 
 
 @pytest.mark.usefixtures("server")

@@ -1,6 +1,7 @@
 """Runs torchrun under one backend, and records what its workers ran. Each launcher is forked from a preloaded process."""
 
 import os
+import re
 import signal
 from contextlib import ExitStack, suppress
 from pathlib import Path
@@ -15,6 +16,7 @@ MODULES = ["torch.distributed.launcher.api", "raftkv.torch._launch.handler"]
 AT_IMPORT = {"OMP_NUM_THREADS": "1", "PYTHONUNBUFFERED": "1", "PYTEST_CURRENT_TEST": ""}
 """torch reads these when it is imported, so launchers are forked only if they have the values of the preloaded process."""
 FORKED = ("-m", "raftkv.preloaded", "-m", "torch.distributed.run")
+PROXY = "-m raftkv.preloaded "
 SCRIPT = """#!/bin/sh
 note() { echo "$1" >> "$LAUNCHER.ran"; }
 await() { until [ -e "$1" ]; do sleep 0.05; done; }
@@ -23,6 +25,11 @@ note "$RANK/$WORLD_SIZE"
 eval "$WORK"
 """
 """The work is in a variable, so that nodes can behave differently with the same command."""
+PYTHON_SCRIPT = """import os, sys
+assert "wave" in sys.modules, "this worker is not preloaded"
+os.execv(sys.argv[0].removesuffix(".py"), sys.argv)
+"""
+"""Stands before each of those scripts if the agents preload."""
 
 
 class Launcher(Agent):
@@ -52,8 +59,10 @@ class Launcher(Agent):
 class Launches(ExitStack):
     """The launchers of one situation, which share an id. Their nodes are named by letters, and `a` hosts the store of c10d."""
 
-    def __init__(self, backend, folder, endpoints):
+    def __init__(self, backend, folder, endpoints, *, preloading=False):
+        """`preloading`: all workers are Python programs, which the agents preload because of the option alone."""
         super().__init__()
+        self._preloading = preloading
         self.backend, self.folder, self.id = backend, folder / backend, folder.name
         self.launchers = []
         ports = self.enter_context(Ports())
@@ -68,10 +77,14 @@ class Launches(ExitStack):
         for name in ("train", "evaluate"):
             (self.folder / name).write_text(SCRIPT)
             (self.folder / name).chmod(0o755)
+            if preloading:
+                (self.folder / f"{name}.py").write_text(PYTHON_SCRIPT)
 
     def flags(self, node, conf="", ours=""):
         """`conf` is for all backends, and `ours` for raftkv."""
         options = [f"is_host={node == 'a'}"] if self.backend == C10D else [f"machine={node}", "success_delay=0", ours]
+        if self._preloading and "preload=" not in ours:
+            options.append("preload=wave")
         if self.backend == EMBEDDED:
             options.append(f"embed=true,embed_dir={self.folder}/raftkv-embed,embed_peer_port={self._peer_port}")
         return {
@@ -96,6 +109,10 @@ class Launches(ExitStack):
         **variables,
     ):
         name = f"{len(self.launchers)}{node}"
+        if self._preloading and program.startswith(PROXY):
+            program, ours = program.removeprefix(PROXY), "preload=torch"
+        elif self._preloading:
+            program = re.sub(r"--no-python (\S+)", r"\1.py", program)
         flags = self.flags(node, conf, ours) if flags is None else flags
         arguments = [*(f"--{flag}={value}" for flag, value in flags.items()), *options.split(), *program.split()]
         environment = {**AT_IMPORT, "LAUNCHER": name, "WORK": work, **variables}

@@ -4,6 +4,7 @@ import pytest
 
 from raftkv.client import BlockingClient
 from raftkv.pb import rendezvous as pb
+from tests.campaigns import campaign
 from tests.torch.agents import Agent, agents, wait_until
 from tests.torch.recipes import recipe, words, write_stoppable_program
 
@@ -12,22 +13,28 @@ pytestmark = pytest.mark.frameworks
 ACCELERATE = ("-m", "accelerate.commands.launch")
 
 
-def test_two_machines_save_on_sigterm_and_the_job_stays_open(endpoints, tmp_path):
+@pytest.mark.parametrize("preload", campaign([True], [False, True]))
+def test_two_machines_save_on_sigterm_and_the_job_stays_open(endpoints, tmp_path, preload):
     write_stoppable_program(tmp_path)
-    export, _, command = recipe("schedulers", "accelerate launch", endpoints).replace("$RUN", "accelerate").partition("\n")
+    script = tmp_path / "train.py"
+    script.write_text(f"import sys\nprint('preloaded', 'torch' in sys.modules)\n{script.read_text()}")
+    export, _, command = recipe("schedulers", "accelerate launch", endpoints).replace("$RUN", tmp_path.name).partition("\n")
     variables = dict(word.split("=") for word in words(export)[1:])
     command = command.replace("--num_processes 16", "--num_processes 2")
+    if preload:
+        command = command.replace("--rdzv_conf ", "--rdzv_conf preload=torch,")
     commands = [words(command.replace("--machine_rank 0", f"--machine_rank {rank}"))[2:] for rank in range(2)]
     made = [
         Agent(str(rank), each, folder=tmp_path, environment=variables, launcher=ACCELERATE)
         for rank, each in enumerate(commands)
     ]
     with agents(*made), BlockingClient(endpoints, timeout=20) as client:
-        job = client.rendezvous("accelerate")
+        job = client.rendezvous(tmp_path.name)
         wait_until(lambda: job.status().stoppable and all(each.said("begins") for each in made), made[0])
         for each in made:
             each.process.terminate()
         for each in made:
             each.wait()
         assert [each.said(r"saved step (\d+)") for each in made] == [[str(job.latest().step)]] * 2
+        assert [each.said(r"preloaded (True|False)") for each in made] == [[str(preload)]] * 2
         assert job.status().phase != pb.CLOSED

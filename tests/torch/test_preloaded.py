@@ -16,8 +16,8 @@ PROGRAM = Path(__file__).parent / "programs" / "preloaded.py"
 def test_preloaded_workers_train_and_restart(endpoints: str, tmp_path: Path) -> None:
     arguments = ["--nnodes", "1", "--nproc-per-node", "2", "--max-restarts", "1", "--rdzv-backend", "raftkv"]
     arguments += ["--rdzv-endpoint", endpoints, "--rdzv-id", "preloaded", "--rdzv-conf", "preload=torch;numpy.random"]
-    arguments += ["-m", "raftkv.preloaded", str(PROGRAM)]
-    agent = Agent("preloaded", arguments, folder=tmp_path, environment={})
+    arguments += [str(PROGRAM)]
+    agent = Agent("preloaded", arguments, folder=tmp_path, environment={"RANK": "0", "MASTER_PORT": "1"})  # as under Kubeflow
     with agents(agent), BlockingClient(endpoints.split(","), timeout=20) as client:
         assert agent.wait() == 0
         checkpoints = client.rendezvous("preloaded").checkpoints()

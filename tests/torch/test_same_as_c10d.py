@@ -17,6 +17,7 @@ import pytest
 
 from raftkv.preloaded.server import PreloadedServer
 from raftkv.testing.ports import Ports
+from tests.campaigns import campaign
 from tests.torch.agents import EXAMPLES, wait_until
 from tests.torch.launches import AT_IMPORT, BACKENDS, C10D, EMBEDDED, MODULES, STANDING, Launches
 
@@ -341,6 +342,17 @@ def test_outcome_is_that_of_c10d_or_the_guide_has_the_difference(play, expected,
     with ThreadPoolExecutor() as threads:
         list(threads.map(check, BACKENDS))
     assert len(set(expected.values())) == 1 or f"\n| {row} |" in GUIDE.read_text()
+
+
+@pytest.mark.sampled(8)
+@pytest.mark.timeout(300)
+@pytest.mark.parametrize("backend", campaign([STANDING], [STANDING, EMBEDDED]))
+@pytest.mark.parametrize(("play", "expected", "row"), SITUATIONS)
+def test_outcome_is_the_same_with_preloading_by_the_option_alone(*, play, expected, row, backend, endpoints, tmp_path):
+    with Launches(backend, tmp_path, endpoints, preloading=True) as on:
+        play(on)
+        assert on.outcome() == expected[backend]
+        assert not any(each.said("without preloaded modules|as new processes|is not preloaded") for each in on.launchers)
 
 
 # --- situations that c10d has no options for, or in which it waits for minutes

@@ -115,7 +115,7 @@ class ImportHint:
         """Logs a hint that is still waiting for further modules. Idempotent."""
         os.environ.pop(observer.IMPORTS_ADDRESS, None)
         with suppress(OSError):
-            self._socket.shutdown(socket.SHUT_RD)
+            self._socket.sendto(b"", self._socket.getsockname())  # ends the thread
         self._thread.join()
         self._socket.close()
 

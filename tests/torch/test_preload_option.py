@@ -1,0 +1,116 @@
+"""`--rdzv-conf preload` alone: the commands that the agent changes, the reasons for the others, and the hint at the option."""
+
+import os
+import sys
+from contextlib import closing
+from pathlib import Path
+from unittest.mock import patch
+
+import pytest
+
+from raftkv.preloaded.server import PreloadedServer
+from tests.torch.launches import AT_IMPORT, MODULES, STANDING, Launches
+
+SHOWS = """import os, sys
+with open(os.environ["LAUNCHER"] + ".ran", "a") as notes:
+    print("wave" in sys.modules, *sys.argv[1:], sep=",", file=notes)
+"""
+REASON = "raftkv: --rdzv-conf preload: the agent starts the workers as new processes, because (.*)"
+HINT = "raftkv: the imports of a restarted worker took more than 10 s.*'(preload=.*)'"
+SLOW_IMPORT = """import sys
+timer = next((each for each in sys.meta_path if type(each).__name__ == "_ImportTimer"), None)
+if timer is not None:
+    timer._called_at -= {seconds}  # in place of a sleep
+import {then}
+"""
+FAILS_TWICE = """
+import os, sys
+assert "RAFTKV_IMPORT_TIMES" not in os.environ
+sys.exit(os.environ["TORCHELASTIC_RESTART_COUNT"] != "2")
+"""
+
+
+@pytest.fixture(scope="module", autouse=True)
+def _preloaded():
+    with patch.dict(os.environ, AT_IMPORT), closing(PreloadedServer(MODULES)):
+        yield
+
+
+@pytest.fixture
+def on(endpoints, tmp_path):
+    with Launches(STANDING, tmp_path, endpoints) as launches:
+        (launches.folder / "shows.py").write_text(SHOWS)
+        yield launches
+
+
+@pytest.mark.parametrize("program", ["shows.py", "-m shows", "-m raftkv.preloaded shows.py", "-m raftkv.preloaded -m shows"])
+def test_script_or_module_is_preloaded_with_or_without_the_proxy_in_its_command(on, program):
+    on.run(program=f"{program} -u 1", ours="preload=wave")
+    assert on.outcome() == "True,-u,1 exit 0"
+    assert not on.launchers[0].said(REASON)
+
+
+def test_python_exec_may_be_another_name_of_the_agents_python(on):
+    on.run(program="shows.py", ours="preload=wave", PYTHON_EXEC=str(Path(sys.executable).with_name("python3")))
+    assert on.outcome() == "True exit 0"
+
+
+def test_python_of_another_environment_runs_the_workers_although_it_is_the_same_file(on):
+    (other := on.folder / "python").symlink_to(sys.executable)
+    on.run(program="shows.py", ours="preload=wave", PYTHON_EXEC=str(other))
+    assert on.outcome() == "False exit 0"
+    assert on.launchers[0].said(REASON)[0].startswith(f"PYTHON_EXEC is {other}")
+
+
+@pytest.mark.parametrize(
+    ("program", "ran", "reason"),
+    [
+        ("--no-python ./train", "0/1", "they run the program ./train"),
+        (f"--no-python {sys.executable} -O shows.py", "False", "their Python has the flag -O"),
+        pytest.param("--run-path shows.py", "False", "they run a function", marks=pytest.mark.exhaustive),
+    ],
+    ids=["program", "flag", "function"],
+)
+def test_other_workers_start_as_without_the_option_and_the_agent_has_the_reason(on, program, ran, reason):
+    on.run(program=program, ours="preload=wave")
+    assert on.outcome() == f"{ran} exit 0"
+    (said,) = on.launchers[0].said(REASON)
+    assert said.startswith(reason)
+
+
+def test_wrapper_that_runs_the_proxy_itself_is_preloaded(on):
+    on.run(work=f"exec {sys.executable} -m raftkv.preloaded shows.py", ours="preload=wave")
+    assert on.outcome() == "0/1 True exit 0"
+
+
+def test_option_does_not_make_a_command_another_run(on):
+    on.run(program="shows.py")
+    on.run(program="shows.py", ours="preload=wave")
+    assert on.outcome() == "False exit 0; exit 0"
+
+
+@pytest.mark.parametrize(
+    ("imports", "option", "hints"),
+    [
+        ("slow, quick, mine", "", ["preload=slow;inner"]),
+        ("slow, trains", "", []),
+        ("slow, lightning", "preload=wave", ["preload=wave;slow;inner"]),
+        ("slow, inner", "preload=missing;slow", []),
+    ],
+    ids=["libraries", "own module", "further modules", "failed preloading"],
+)
+def test_agent_names_the_slow_libraries_of_a_restart_once(on, imports, option, hints):
+    (libraries := on.folder / "site-packages").mkdir()
+    for name, seconds, then in (
+        ("slow", 6, "colorsys"),
+        ("quick", 0, "sched"),
+        ("inner", 6, "netrc"),
+        ("lightning", 6, "inner"),
+    ):
+        (libraries / f"{name}.py").write_text(SLOW_IMPORT.format(seconds=seconds, then=then))
+    (on.folder / "mine.py").write_text("import inner")
+    (on.folder / "trains.py").write_text(SLOW_IMPORT.format(seconds=3600, then="netrc"))
+    (on.folder / "fails.py").write_text(f"import sys\nsys.path.insert(0, 'site-packages')\nimport {imports}{FAILS_TWICE}")
+    on.run("a", "--max-restarts=2", program="fails.py", ours=option)
+    assert on.outcome() == "exit 0"
+    assert on.launchers[0].said(HINT) == hints
