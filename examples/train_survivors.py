@@ -4,7 +4,7 @@ r"""A training with DDP whose workers outlive the failures of others, so that no
     torchrun --nnodes 1:4 --nproc-per-node 2 --max-restarts 100 \
         --rdzv-backend raftkv --rdzv-endpoint 127.0.0.1:2379 --rdzv-id survivors \
         --rdzv-conf 'last_call_timeout=1,preload=torch._dynamo;raftkv.torch.checkpoint' \
-        -m raftkv.preloaded examples/train_survivors.py /tmp/survivors
+        examples/train_survivors.py /tmp/survivors
 
 Kill workers, or start and stop further agents. The final loss stays the same.
 """

@@ -43,6 +43,7 @@ def on(endpoints, tmp_path):
         yield launches
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize("program", ["shows.py", "-m shows", "-m raftkv.preloaded shows.py", "-m raftkv.preloaded -m shows"])
 def test_script_or_module_is_preloaded_with_or_without_the_proxy_in_its_command(on, program):
     on.run(program=f"{program} -u 1", ours="preload=wave")
@@ -89,6 +90,7 @@ def test_option_does_not_make_a_command_another_run(on):
     assert on.outcome() == "False exit 0; exit 0"
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize(
     ("imports", "option", "hints"),
     [

@@ -259,6 +259,7 @@ def test_program_and_command_of_the_guide(endpoints, environment, tmp_path):
     )
     arguments = words(recipe("custom-loop", "--rdzv-id stay", endpoints))[1:]
     arguments = [each.partition(",preload=")[0] for each in arguments]  # the tests' own process has done the imports
+    arguments[-1:-1] = PRELOADED
     agent = Agent("guide", arguments, folder=tmp_path, environment=environment, launcher=TORCHRUN)
     with agents(agent):
         assert agent.wait() == 0
