@@ -31,6 +31,7 @@ CLIENTS_PER_PROCESS = 4500
 POLL_S = 0.25
 HEARTBEAT, CHECKPOINT = "a heartbeat of each worker", "a checkpoint"
 FAILURE, STOP = "a failure, with survivors", "a planned stop"
+STANDSTILL = "a standstill, and its end"
 DOCUMENT = Path(__file__).parent.parent / "docs" / "reference/training-benchmarks.md"
 CLOCK = SystemClock()
 
@@ -110,6 +111,9 @@ class JobLife:
         async with self._phase(CHECKPOINT):
             await self._all("save", self._step)
             await self._check_checkpoint(writers=self._size)
+        if not self._plan.direct:
+            async with self._phase(STANDSTILL):
+                await self._stand_still()
         async with self._phase(FAILURE):
             await self._fail()
         await self._start_workers()
@@ -127,6 +131,13 @@ class JobLife:
         await self._all("start_workers", self._step)
         await self._until(lambda status: status.stoppable and status.handover.token == status.token)
         await self._until_step_is_reported()
+
+    async def _stand_still(self) -> None:
+        await self._all("stand_still")
+        waiting = self._size * self._plan.workers - 1
+        await self._until(lambda status: status.standstill.startswith(f"{waiting} ranks wait in a collective for rank 0 on "))
+        await self._all("move_on")
+        await self._until(lambda status: not status.standstill)
 
     async def _fail(self) -> None:
         self._step += 1
@@ -296,7 +307,8 @@ def _needs(nodes: int, phases: Mapping[str, Cost], mark: str) -> dict[str, str]:
         "memory of a member, MiB": f"{mark}{max(cost.memory_bytes for cost in phases.values()) / 2**20:,.0f}",
         **{
             f"{name}: CPU of a member, s": f"{mark}{phases[name].member_cpu_s:.2f}"
-            for name in (HEARTBEAT, CHECKPOINT, FAILURE, STOP)
+            for name in (HEARTBEAT, CHECKPOINT, STANDSTILL, FAILURE, STOP)
+            if name in phases
         },
         "stored by a failure, MB": f"{mark}{phases[FAILURE].stored_bytes / 1e6:.2f}",
     }

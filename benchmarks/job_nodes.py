@@ -30,6 +30,7 @@ from raftkv.client.jobs import steps
 from raftkv.client.jobs.agent import NodeAgent
 from raftkv.client.jobs.settings import job_settings
 from raftkv.errors import PreemptedError
+from raftkv.pb import rendezvous as pb
 from raftkv.pb.update import Change
 from raftkv.tcpstore import Namespace, serve
 from raftkv.tcpstore.keyspace import Space, changed_during
@@ -217,6 +218,28 @@ class SimulatedNode:
     async def save(self, step: int) -> None:
         """Announces a checkpoint."""
         await asyncio.gather(*(worker.save(step) for worker in self._workers))
+
+    async def stand_still(self) -> None:
+        """Reports what an agent reads when all ranks wait for rank 0, with three groups for each worker."""
+        from raftkv.client.jobs.participant import channel_of  # noqa: PLC0415 (as in `_open_relay`)
+
+        world, count = self._world, self._plan.workers
+        request = pb.ReportRequest(token=world.token, kind=pb.ReportRequest.READINGS, readings={"host": self._name})
+        for worker in range(count):
+            rank = world.rank * count + worker
+            place = "train.py:80 in step" if rank else "data.py:12 in load"
+            reading = request.readings.workers.add(rank=rank, state="RUNNING", place=place, current=True, on_device=True)
+            reading.groups.add(name="0", size=world.world_size * count, sequence=1000)
+            reading.groups.add(name=str(1 + worker), size=world.world_size, sequence=50_000 + (rank > 0))
+            reading.groups.add(name=str(1 + count + world.rank), size=count, sequence=900_000 + (rank > 0))
+        await channel_of(self._participant).report(request, together=True)
+
+    async def move_on(self) -> None:
+        """Withdraws those readings."""
+        from raftkv.client.jobs.participant import channel_of  # noqa: PLC0415 (as in `_open_relay`)
+
+        request = pb.ReportRequest(token=self._world.token, kind=pb.ReportRequest.READINGS)
+        await channel_of(self._participant).report(request, together=True)
 
     async def fail_collective(self) -> None:
         """Lets a collective fail on all workers."""

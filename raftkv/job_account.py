@@ -14,8 +14,10 @@ EVIDENCE_STEP_MS = 1 << 38
 """The earliest failure is the cause of a round. So each level of weaker evidence is reported as this much later, about nine years."""
 CONNECTION_ERROR = " after a connection error"
 SAME_ERROR = " raised the same error: "
-"""Parts of reasons."""
+THEN = "; then "
+"""Parts of reasons. THEN separates a wait for other ranks from the failure that has ended it."""
 MAX_NAMED = 8
+_WAIT = re.compile(r"(worker failed: |more than \d+ restarts: |no progress in \d+ rounds: )?\d+ ranks? waited ")
 _OWN_STORE_TIMEOUT = re.compile(
     r"waiting for clients|timed out after \S+ while trying to connect to \((127\.0\.0\.1|localhost),"
 )
@@ -40,7 +42,7 @@ class Evidence(IntEnum):
 
 def account(status: pb.JobStatus, history: pb.HistoryResponse) -> list[Finding]:
     """All findings about a job. They are notes, because the cluster itself works."""
-    return [*why_waiting(status, history), *why_failed(status)]
+    return [*why_waiting(status, history), *why_still(status), *why_failed(status)]
 
 
 def why_waiting(status: pb.JobStatus, history: pb.HistoryResponse) -> Iterator[Finding]:
@@ -73,17 +75,33 @@ def _end_of_wait(status: pb.JobStatus) -> str:
     return f"The round forms within last_call_timeout={status.settings.last_call_ms / 1000:g} s."
 
 
+def why_still(status: pb.JobStatus) -> Iterator[Finding]:
+    """Yields nothing while the collectives of a job go on."""
+    if status.standstill:
+        advice = f"A long save or evaluation looks the same. `raftkv job stacks {status.job}` shows where all ranks are now."
+        yield _note(status, "job-standstill", status.standstill, advice)
+
+
+def first_cause(reason: str) -> str:
+    """A reason without the failure of a rank that has only waited."""
+    wait, then, _ = reason.partition(THEN)
+    return wait.removeprefix("worker failed: ") if then and _WAIT.match(wait) else reason
+
+
 def why_failed(status: pb.JobStatus) -> Iterator[Finding]:
     """Yields the problems of the network, and last the cause of a failed job."""
     yield from broken_links(status)
     yield from loopback_names(status)
     yield from own_stores(status)
     if status.outcome == pb.FAILED and status.reason:
+        if status.places:
+            yield _note(status, "job-places", status.places, "")
+        cause = first_cause(status.reason)
         advice = f"`raftkv job history {status.job}` shows all rounds." if status.round > 1 else ""
-        if CONNECTION_ERROR in status.reason and not status.link_problem and " died; " not in status.reason:
+        if CONNECTION_ERROR in cause and not status.link_problem and " died; " not in status.reason:
             has_hint = status.loopback or _OWN_STORE_TIMEOUT.search(status.reason)
             advice = "No node has reported another error" + ("." if has_hint else ", so its cause is unknown.")
-        yield _note(status, "job-failed", f"first cause: {status.reason}", advice)
+        yield _note(status, "job-failed", f"first cause: {cause}", advice)
 
 
 def broken_links(status: pb.JobStatus) -> Iterator[Finding]:

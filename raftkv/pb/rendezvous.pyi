@@ -216,7 +216,7 @@ class LeaveRequest(_message.Message):
     def __init__(self, job: _Optional[str] = ..., node: _Optional[str] = ..., incarnation: _Optional[str] = ..., reason: _Optional[str] = ..., preempted: _Optional[bool] = ...) -> None: ...
 
 class ReportRequest(_message.Message):
-    __slots__ = ("job", "node", "token", "kind", "step", "reason", "failed_at_ms", "incarnation", "sizes", "error", "error_on_all_workers", "link_tests", "stacks_lease", "trained_sizes", "going_back", "script", "exit_code")
+    __slots__ = ("job", "node", "token", "kind", "step", "reason", "failed_at_ms", "incarnation", "sizes", "error", "error_on_all_workers", "link_tests", "stacks_lease", "trained_sizes", "going_back", "script", "exit_code", "readings")
     class Kind(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
         __slots__ = ()
         PROGRESS: _ClassVar[ReportRequest.Kind]
@@ -229,6 +229,7 @@ class ReportRequest(_message.Message):
         STACKS: _ClassVar[ReportRequest.Kind]
         TRAINING: _ClassVar[ReportRequest.Kind]
         SCRIPT: _ClassVar[ReportRequest.Kind]
+        READINGS: _ClassVar[ReportRequest.Kind]
     PROGRESS: ReportRequest.Kind
     SUCCESS: ReportRequest.Kind
     FAILURE: ReportRequest.Kind
@@ -239,6 +240,7 @@ class ReportRequest(_message.Message):
     STACKS: ReportRequest.Kind
     TRAINING: ReportRequest.Kind
     SCRIPT: ReportRequest.Kind
+    READINGS: ReportRequest.Kind
     JOB_FIELD_NUMBER: _ClassVar[int]
     NODE_FIELD_NUMBER: _ClassVar[int]
     TOKEN_FIELD_NUMBER: _ClassVar[int]
@@ -256,6 +258,7 @@ class ReportRequest(_message.Message):
     GOING_BACK_FIELD_NUMBER: _ClassVar[int]
     SCRIPT_FIELD_NUMBER: _ClassVar[int]
     EXIT_CODE_FIELD_NUMBER: _ClassVar[int]
+    READINGS_FIELD_NUMBER: _ClassVar[int]
     job: str
     node: str
     token: int
@@ -273,7 +276,85 @@ class ReportRequest(_message.Message):
     going_back: bool
     script: str
     exit_code: int
-    def __init__(self, job: _Optional[str] = ..., node: _Optional[str] = ..., token: _Optional[int] = ..., kind: _Optional[_Union[ReportRequest.Kind, str]] = ..., step: _Optional[int] = ..., reason: _Optional[str] = ..., failed_at_ms: _Optional[int] = ..., incarnation: _Optional[str] = ..., sizes: _Optional[_Iterable[int]] = ..., error: _Optional[str] = ..., error_on_all_workers: _Optional[bool] = ..., link_tests: _Optional[_Iterable[_Union[LinkTest, _Mapping]]] = ..., stacks_lease: _Optional[int] = ..., trained_sizes: _Optional[_Iterable[int]] = ..., going_back: _Optional[bool] = ..., script: _Optional[str] = ..., exit_code: _Optional[int] = ...) -> None: ...
+    readings: Readings
+    def __init__(self, job: _Optional[str] = ..., node: _Optional[str] = ..., token: _Optional[int] = ..., kind: _Optional[_Union[ReportRequest.Kind, str]] = ..., step: _Optional[int] = ..., reason: _Optional[str] = ..., failed_at_ms: _Optional[int] = ..., incarnation: _Optional[str] = ..., sizes: _Optional[_Iterable[int]] = ..., error: _Optional[str] = ..., error_on_all_workers: _Optional[bool] = ..., link_tests: _Optional[_Iterable[_Union[LinkTest, _Mapping]]] = ..., stacks_lease: _Optional[int] = ..., trained_sizes: _Optional[_Iterable[int]] = ..., going_back: _Optional[bool] = ..., script: _Optional[str] = ..., exit_code: _Optional[int] = ..., readings: _Optional[_Union[Readings, _Mapping]] = ...) -> None: ...
+
+class Readings(_message.Message):
+    __slots__ = ("host", "workers", "final")
+    HOST_FIELD_NUMBER: _ClassVar[int]
+    WORKERS_FIELD_NUMBER: _ClassVar[int]
+    FINAL_FIELD_NUMBER: _ClassVar[int]
+    host: str
+    workers: _containers.RepeatedCompositeFieldContainer[WorkerReading]
+    final: bool
+    def __init__(self, host: _Optional[str] = ..., workers: _Optional[_Iterable[_Union[WorkerReading, _Mapping]]] = ..., final: _Optional[bool] = ...) -> None: ...
+
+class WorkerReading(_message.Message):
+    __slots__ = ("rank", "state", "place", "groups", "current", "blocked", "gave_up", "may_send", "on_device", "still_ms", "pause")
+    class State(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+        __slots__ = ()
+        UNKNOWN: _ClassVar[WorkerReading.State]
+        RUNNING: _ClassVar[WorkerReading.State]
+        SILENT: _ClassVar[WorkerReading.State]
+        STOPPED: _ClassVar[WorkerReading.State]
+        FINISHED: _ClassVar[WorkerReading.State]
+        LOST_PEER: _ClassVar[WorkerReading.State]
+        CRASHED: _ClassVar[WorkerReading.State]
+    UNKNOWN: WorkerReading.State
+    RUNNING: WorkerReading.State
+    SILENT: WorkerReading.State
+    STOPPED: WorkerReading.State
+    FINISHED: WorkerReading.State
+    LOST_PEER: WorkerReading.State
+    CRASHED: WorkerReading.State
+    class Pause(_message.Message):
+        __slots__ = ("place", "length_ms", "ended_ms")
+        PLACE_FIELD_NUMBER: _ClassVar[int]
+        LENGTH_MS_FIELD_NUMBER: _ClassVar[int]
+        ENDED_MS_FIELD_NUMBER: _ClassVar[int]
+        place: str
+        length_ms: int
+        ended_ms: int
+        def __init__(self, place: _Optional[str] = ..., length_ms: _Optional[int] = ..., ended_ms: _Optional[int] = ...) -> None: ...
+    RANK_FIELD_NUMBER: _ClassVar[int]
+    STATE_FIELD_NUMBER: _ClassVar[int]
+    PLACE_FIELD_NUMBER: _ClassVar[int]
+    GROUPS_FIELD_NUMBER: _ClassVar[int]
+    CURRENT_FIELD_NUMBER: _ClassVar[int]
+    BLOCKED_FIELD_NUMBER: _ClassVar[int]
+    GAVE_UP_FIELD_NUMBER: _ClassVar[int]
+    MAY_SEND_FIELD_NUMBER: _ClassVar[int]
+    ON_DEVICE_FIELD_NUMBER: _ClassVar[int]
+    STILL_MS_FIELD_NUMBER: _ClassVar[int]
+    PAUSE_FIELD_NUMBER: _ClassVar[int]
+    rank: int
+    state: WorkerReading.State
+    place: str
+    groups: _containers.RepeatedCompositeFieldContainer[GroupReading]
+    current: bool
+    blocked: bool
+    gave_up: bool
+    may_send: bool
+    on_device: bool
+    still_ms: int
+    pause: WorkerReading.Pause
+    def __init__(self, rank: _Optional[int] = ..., state: _Optional[_Union[WorkerReading.State, str]] = ..., place: _Optional[str] = ..., groups: _Optional[_Iterable[_Union[GroupReading, _Mapping]]] = ..., current: _Optional[bool] = ..., blocked: _Optional[bool] = ..., gave_up: _Optional[bool] = ..., may_send: _Optional[bool] = ..., on_device: _Optional[bool] = ..., still_ms: _Optional[int] = ..., pause: _Optional[_Union[WorkerReading.Pause, _Mapping]] = ...) -> None: ...
+
+class GroupReading(_message.Message):
+    __slots__ = ("name", "size", "sequence", "collectives", "operation", "counts_sends")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    SIZE_FIELD_NUMBER: _ClassVar[int]
+    SEQUENCE_FIELD_NUMBER: _ClassVar[int]
+    COLLECTIVES_FIELD_NUMBER: _ClassVar[int]
+    OPERATION_FIELD_NUMBER: _ClassVar[int]
+    COUNTS_SENDS_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    size: int
+    sequence: int
+    collectives: int
+    operation: str
+    counts_sends: bool
+    def __init__(self, name: _Optional[str] = ..., size: _Optional[int] = ..., sequence: _Optional[int] = ..., collectives: _Optional[int] = ..., operation: _Optional[str] = ..., counts_sends: _Optional[bool] = ...) -> None: ...
 
 class CloseRequest(_message.Message):
     __slots__ = ("job", "outcome", "reason")
@@ -672,7 +753,7 @@ class Hang(_message.Message):
     def __init__(self, nodes: _Optional[_Iterable[str]] = ..., workers: _Optional[int] = ..., whole_job: _Optional[bool] = ..., step: _Optional[int] = ..., still_ms: _Optional[int] = ..., section: _Optional[_Union[Section, str]] = ..., suspects: _Optional[int] = ...) -> None: ...
 
 class JobStatus(_message.Message):
-    __slots__ = ("job", "phase", "round", "token", "role", "rank", "world_size", "master_node", "master_address", "master_data", "ready", "waiting", "spares", "reason", "outcome", "restarts", "step", "preemption", "settings", "awaited", "hang", "incarnation", "rules", "paused", "planned_stop", "preempted", "stoppable", "growth_delayed", "hangs", "warning", "answered", "handover", "handover_answers", "sizes", "identical_workers", "other_run", "cooling_down", "link_tests", "on_link_panel", "link_problem", "unreachable_node", "loopback", "stacks_lease", "trial", "exit_code")
+    __slots__ = ("job", "phase", "round", "token", "role", "rank", "world_size", "master_node", "master_address", "master_data", "ready", "waiting", "spares", "reason", "outcome", "restarts", "step", "preemption", "settings", "awaited", "hang", "incarnation", "rules", "paused", "planned_stop", "preempted", "stoppable", "growth_delayed", "hangs", "warning", "answered", "handover", "handover_answers", "sizes", "identical_workers", "other_run", "cooling_down", "link_tests", "on_link_panel", "link_problem", "unreachable_node", "loopback", "stacks_lease", "trial", "exit_code", "standstill", "needs_readings", "places")
     JOB_FIELD_NUMBER: _ClassVar[int]
     PHASE_FIELD_NUMBER: _ClassVar[int]
     ROUND_FIELD_NUMBER: _ClassVar[int]
@@ -718,6 +799,9 @@ class JobStatus(_message.Message):
     STACKS_LEASE_FIELD_NUMBER: _ClassVar[int]
     TRIAL_FIELD_NUMBER: _ClassVar[int]
     EXIT_CODE_FIELD_NUMBER: _ClassVar[int]
+    STANDSTILL_FIELD_NUMBER: _ClassVar[int]
+    NEEDS_READINGS_FIELD_NUMBER: _ClassVar[int]
+    PLACES_FIELD_NUMBER: _ClassVar[int]
     job: str
     phase: Phase
     round: int
@@ -763,7 +847,10 @@ class JobStatus(_message.Message):
     stacks_lease: int
     trial: bool
     exit_code: int
-    def __init__(self, job: _Optional[str] = ..., phase: _Optional[_Union[Phase, str]] = ..., round: _Optional[int] = ..., token: _Optional[int] = ..., role: _Optional[_Union[Role, str]] = ..., rank: _Optional[int] = ..., world_size: _Optional[int] = ..., master_node: _Optional[str] = ..., master_address: _Optional[str] = ..., master_data: _Optional[str] = ..., ready: _Optional[int] = ..., waiting: _Optional[int] = ..., spares: _Optional[int] = ..., reason: _Optional[str] = ..., outcome: _Optional[_Union[Outcome, str]] = ..., restarts: _Optional[int] = ..., step: _Optional[int] = ..., preemption: _Optional[_Union[Preemption, _Mapping]] = ..., settings: _Optional[_Union[JobSettings, _Mapping]] = ..., awaited: _Optional[int] = ..., hang: _Optional[_Union[Hang, _Mapping]] = ..., incarnation: _Optional[str] = ..., rules: _Optional[int] = ..., paused: _Optional[bool] = ..., planned_stop: _Optional[bool] = ..., preempted: _Optional[bool] = ..., stoppable: _Optional[bool] = ..., growth_delayed: _Optional[bool] = ..., hangs: _Optional[int] = ..., warning: _Optional[str] = ..., answered: _Optional[bool] = ..., handover: _Optional[_Union[HandoverStatus, _Mapping]] = ..., handover_answers: _Optional[_Union[HandoverAnswers, _Mapping]] = ..., sizes: _Optional[_Iterable[int]] = ..., identical_workers: _Optional[bool] = ..., other_run: _Optional[bool] = ..., cooling_down: _Optional[bool] = ..., link_tests: _Optional[_Iterable[_Union[LinkTest, _Mapping]]] = ..., on_link_panel: _Optional[bool] = ..., link_problem: _Optional[str] = ..., unreachable_node: _Optional[str] = ..., loopback: _Optional[str] = ..., stacks_lease: _Optional[int] = ..., trial: _Optional[bool] = ..., exit_code: _Optional[int] = ...) -> None: ...
+    standstill: str
+    needs_readings: bool
+    places: str
+    def __init__(self, job: _Optional[str] = ..., phase: _Optional[_Union[Phase, str]] = ..., round: _Optional[int] = ..., token: _Optional[int] = ..., role: _Optional[_Union[Role, str]] = ..., rank: _Optional[int] = ..., world_size: _Optional[int] = ..., master_node: _Optional[str] = ..., master_address: _Optional[str] = ..., master_data: _Optional[str] = ..., ready: _Optional[int] = ..., waiting: _Optional[int] = ..., spares: _Optional[int] = ..., reason: _Optional[str] = ..., outcome: _Optional[_Union[Outcome, str]] = ..., restarts: _Optional[int] = ..., step: _Optional[int] = ..., preemption: _Optional[_Union[Preemption, _Mapping]] = ..., settings: _Optional[_Union[JobSettings, _Mapping]] = ..., awaited: _Optional[int] = ..., hang: _Optional[_Union[Hang, _Mapping]] = ..., incarnation: _Optional[str] = ..., rules: _Optional[int] = ..., paused: _Optional[bool] = ..., planned_stop: _Optional[bool] = ..., preempted: _Optional[bool] = ..., stoppable: _Optional[bool] = ..., growth_delayed: _Optional[bool] = ..., hangs: _Optional[int] = ..., warning: _Optional[str] = ..., answered: _Optional[bool] = ..., handover: _Optional[_Union[HandoverStatus, _Mapping]] = ..., handover_answers: _Optional[_Union[HandoverAnswers, _Mapping]] = ..., sizes: _Optional[_Iterable[int]] = ..., identical_workers: _Optional[bool] = ..., other_run: _Optional[bool] = ..., cooling_down: _Optional[bool] = ..., link_tests: _Optional[_Iterable[_Union[LinkTest, _Mapping]]] = ..., on_link_panel: _Optional[bool] = ..., link_problem: _Optional[str] = ..., unreachable_node: _Optional[str] = ..., loopback: _Optional[str] = ..., stacks_lease: _Optional[int] = ..., trial: _Optional[bool] = ..., exit_code: _Optional[int] = ..., standstill: _Optional[str] = ..., needs_readings: _Optional[bool] = ..., places: _Optional[str] = ...) -> None: ...
 
 class RendezvousResponse(_message.Message):
     __slots__ = ("header", "standing")
@@ -881,7 +968,7 @@ class LostTime(_message.Message):
     def __init__(self, gathering: _Optional[float] = ..., startup: _Optional[float] = ..., restoring: _Optional[float] = ..., repeating: _Optional[float] = ..., hanging: _Optional[float] = ..., paused: _Optional[float] = ...) -> None: ...
 
 class HistoryResponse(_message.Message):
-    __slots__ = ("header", "rounds", "missing", "excluded", "working_seconds", "lost_by_cause", "spans", "closed_seconds", "joined", "similar_jobs", "without_steps")
+    __slots__ = ("header", "rounds", "missing", "excluded", "working_seconds", "lost_by_cause", "spans", "closed_seconds", "joined", "similar_jobs", "without_steps", "exclusions")
     HEADER_FIELD_NUMBER: _ClassVar[int]
     ROUNDS_FIELD_NUMBER: _ClassVar[int]
     MISSING_FIELD_NUMBER: _ClassVar[int]
@@ -893,6 +980,7 @@ class HistoryResponse(_message.Message):
     JOINED_FIELD_NUMBER: _ClassVar[int]
     SIMILAR_JOBS_FIELD_NUMBER: _ClassVar[int]
     WITHOUT_STEPS_FIELD_NUMBER: _ClassVar[int]
+    EXCLUSIONS_FIELD_NUMBER: _ClassVar[int]
     header: _rpc_pb2.ResponseHeader
     rounds: _containers.RepeatedCompositeFieldContainer[RoundEnd]
     missing: _containers.RepeatedScalarFieldContainer[str]
@@ -904,7 +992,20 @@ class HistoryResponse(_message.Message):
     joined: _containers.RepeatedScalarFieldContainer[str]
     similar_jobs: _containers.RepeatedScalarFieldContainer[str]
     without_steps: bool
-    def __init__(self, header: _Optional[_Union[_rpc_pb2.ResponseHeader, _Mapping]] = ..., rounds: _Optional[_Iterable[_Union[RoundEnd, _Mapping]]] = ..., missing: _Optional[_Iterable[str]] = ..., excluded: _Optional[_Iterable[str]] = ..., working_seconds: _Optional[float] = ..., lost_by_cause: _Optional[_Union[LostTime, _Mapping]] = ..., spans: _Optional[_Iterable[_Union[Goodput.Span, _Mapping]]] = ..., closed_seconds: _Optional[float] = ..., joined: _Optional[_Iterable[str]] = ..., similar_jobs: _Optional[_Iterable[str]] = ..., without_steps: _Optional[bool] = ...) -> None: ...
+    exclusions: _containers.RepeatedCompositeFieldContainer[Exclusion]
+    def __init__(self, header: _Optional[_Union[_rpc_pb2.ResponseHeader, _Mapping]] = ..., rounds: _Optional[_Iterable[_Union[RoundEnd, _Mapping]]] = ..., missing: _Optional[_Iterable[str]] = ..., excluded: _Optional[_Iterable[str]] = ..., working_seconds: _Optional[float] = ..., lost_by_cause: _Optional[_Union[LostTime, _Mapping]] = ..., spans: _Optional[_Iterable[_Union[Goodput.Span, _Mapping]]] = ..., closed_seconds: _Optional[float] = ..., joined: _Optional[_Iterable[str]] = ..., similar_jobs: _Optional[_Iterable[str]] = ..., without_steps: _Optional[bool] = ..., exclusions: _Optional[_Iterable[_Union[Exclusion, _Mapping]]] = ...) -> None: ...
+
+class Exclusion(_message.Message):
+    __slots__ = ("node", "reason", "ends", "remaining_seconds")
+    NODE_FIELD_NUMBER: _ClassVar[int]
+    REASON_FIELD_NUMBER: _ClassVar[int]
+    ENDS_FIELD_NUMBER: _ClassVar[int]
+    REMAINING_SECONDS_FIELD_NUMBER: _ClassVar[int]
+    node: str
+    reason: str
+    ends: bool
+    remaining_seconds: float
+    def __init__(self, node: _Optional[str] = ..., reason: _Optional[str] = ..., ends: _Optional[bool] = ..., remaining_seconds: _Optional[float] = ...) -> None: ...
 
 class ListRequest(_message.Message):
     __slots__ = ()
@@ -1225,6 +1326,7 @@ class JobTimer(_message.Message):
         SWEEP: _ClassVar[JobTimer.Kind]
         DROP: _ClassVar[JobTimer.Kind]
         RETRY_SIZE: _ClassVar[JobTimer.Kind]
+        READINGS: _ClassVar[JobTimer.Kind]
     LAST_CALL: JobTimer.Kind
     GATHER: JobTimer.Kind
     COOL_DOWN: JobTimer.Kind
@@ -1236,6 +1338,7 @@ class JobTimer(_message.Message):
     SWEEP: JobTimer.Kind
     DROP: JobTimer.Kind
     RETRY_SIZE: JobTimer.Kind
+    READINGS: JobTimer.Kind
     JOB_FIELD_NUMBER: _ClassVar[int]
     KIND_FIELD_NUMBER: _ClassVar[int]
     SUBJECT_FIELD_NUMBER: _ClassVar[int]

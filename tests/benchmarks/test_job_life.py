@@ -1,6 +1,6 @@
 """`benchmarks.job_life` with a tiny job."""
 
-from benchmarks.job_life import CHECKPOINT, FAILURE, HEARTBEAT, STOP, Cost, Result, measure, sizes_table
+from benchmarks.job_life import CHECKPOINT, FAILURE, HEARTBEAT, STANDSTILL, STOP, Cost, Result, measure, sizes_table
 from benchmarks.job_nodes import Plan
 from benchmarks.large_group import group_rows, measure_group
 
@@ -9,6 +9,7 @@ def test_each_phase_has_its_outcome_and_is_counted() -> None:
     result = measure(Plan(nodes=5, workers=2))
     assert result.elections >= 1
     assert 5 <= result.phases[HEARTBEAT].connections < 15, "the workers have none; an election can add some"
+    assert 0 < result.phases[STANDSTILL].entries <= 2 * 5 + 2
     checkpoint = result.phases[CHECKPOINT]
     assert min(checkpoint.entries, checkpoint.stored_bytes, checkpoint.member_cpu_s) > 0
 

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 import click
 
 from raftkv.errors import JobInUseError, JobNotFoundError, RaftKVError, RoundOverError, UnimplementedError
-from raftkv.job_account import listed
+from raftkv.job_account import listed, printable
 from raftkv.membership import loss_warning
 from raftkv.pb import rendezvous as pb
 from raftkv_cli.cli_context import CliContext, with_cli_context
@@ -142,7 +142,8 @@ def stacks(cli: CliContext, /, *, name: str, wait: float) -> None:
     from raftkv.client.jobs.live_stacks import collect_stacks
 
     async def fetch(client: "Client") -> JobStacks:
-        await _existing(client, name)
+        if standstill := (await _existing(client, name)).standstill:
+            echo(f"Note: {printable(standstill)}", err=True)
         world = await client.rendezvous(name).world()
         if not world.nodes:
             raise click.ClickException(f"job {name} has no workers yet. `raftkv job show {name}` shows what it waits for")

@@ -6,7 +6,7 @@ from datetime import datetime, timedelta
 from typing import Any
 
 from raftkv.client.jobs.stacks import format_stacks
-from raftkv.job_account import account, line_of
+from raftkv.job_account import account, first_cause, line_of, printable
 from raftkv.pb import rendezvous as pb
 from raftkv_cli.formats.printable import Field, OutputStyle, Tabular, columns, message_value
 
@@ -77,6 +77,19 @@ def history_fields(history: pb.HistoryResponse) -> Iterator[Field]:
         yield "LostTo", ", ".join(f"{cause} {seconds:.1f}s" for cause, seconds in lost.items())
 
 
+def exclusion_of(exclusion: pb.Exclusion) -> str:
+    """Returns the node, the reason, and the end of an exclusion."""
+    end = "until it is readmitted"
+    if exclusion.ends:
+        try:
+            end = (
+                f"until about {datetime.now().astimezone() + timedelta(seconds=exclusion.remaining_seconds):%Y-%m-%d %H:%M:%S}"
+            )
+        except OverflowError:
+            end = "for thousands of years"
+    return printable(f"{exclusion.node}: {exclusion.reason or 'no reason was given'} ({end})")
+
+
 WORKER_COLUMNS = ("STEP", "STEP TIME", "SCORE", "NOTE")
 
 
@@ -129,10 +142,12 @@ class JobDetails(Tabular):
     history: pb.HistoryResponse | None = None
 
     def table(self) -> tuple[list[str], Rows]:
-        return ["FIELD", "VALUE"], [[name, str(value)] for name, value in self._with_account(for_people=True)]
+        fields = self._with_account(for_people=True, at_terminal=False)
+        return ["FIELD", "VALUE"], [[name, str(value)] for name, value in fields]
 
     def lines(self, style: OutputStyle) -> Iterator[bytes]:
-        yield from columns([[f"{name}:", str(value)] for name, value in self._with_account(for_people=style.at_terminal)])
+        fields = self._with_account(for_people=style.at_terminal, at_terminal=style.at_terminal)
+        yield from columns([[f"{name}:", str(value)] for name, value in fields])
         if self.world is not None and self.message.world_size:
             yield b""
             if self.steps is not None and self.steps.workers:
@@ -143,15 +158,31 @@ class JobDetails(Tabular):
                 ranks = [[str(rank), node.node, node.address, _done(node)] for rank, node in enumerate(self.world.nodes)]
                 yield from columns(style.cells([["RANK", "NODE", "ADDRESS", "NOTE"], *ranks]))
 
-    def _with_account(self, *, for_people: bool) -> Iterator[Field]:
+    def _with_account(self, *, for_people: bool, at_terminal: bool) -> Iterator[Field]:
         """Without steps, a job that hangs would seem to work all the time, so people get no goodput."""
-        without_steps = for_people and self.history is not None and self.history.without_steps
+        history = self.history
+        if history is None:
+            yield from self.fields()
+            return
+        hidden = {"Goodput", "TimeLost", "BetweenFailures"} if for_people and history.without_steps else set()
+        fields = self._at_terminal(history) if at_terminal else self.fields()
+        yield from (each for each in fields if each[0] not in hidden)
+        if not at_terminal:  # scripts read the line `Excluded`
+            yield from (("Note", f"excluded: {exclusion_of(each)}") for each in history.exclusions)
+        for finding in account(self.message, history):
+            yield "Diagnosis", line_of(finding)
+
+    def _at_terminal(self, history: pb.HistoryResponse) -> Iterator[Field]:
+        job = self.message
         for name, value in self.fields():
-            if not (without_steps and name in {"Goodput", "TimeLost", "BetweenFailures"}):
+            if name == "Step" and history.without_steps and not value:
+                yield name, "-"
+            elif name == "Excluded" and history.exclusions:
+                yield from ((name, exclusion_of(each)) for each in history.exclusions)
+            elif name == "Reason" and job.phase == pb.FORMED:
+                yield "Last round", first_cause(job.reason)
+            elif name != "Reason" or job.outcome != pb.FAILED:  # the diagnosis of a failed job has its reason
                 yield name, value
-        if self.history is not None:
-            for finding in account(self.message, self.history):
-                yield "Diagnosis", line_of(finding)
 
     def _workers(self, world: pb.WorldResponse, steps: pb.JobSteps) -> Iterator[list[str]]:
         """Yields rows by rank. If the list of workers is complete, nodes without heartbeats get a row, too."""

@@ -1,4 +1,4 @@
-"""Finds the training jobs that lack nodes, have broken links, or have just failed."""
+"""Finds the training jobs that lack nodes, stand still, have broken links, or have just failed."""
 
 from contextlib import suppress
 
@@ -31,4 +31,5 @@ async def inspect_jobs(cli: CliContext) -> list[Finding]:
 
 
 def _is_troubled(job: pb.JobStatus) -> bool:
-    return bool((lacks_nodes(job) and job.ready + job.awaited) or job.link_problem or job.loopback or job.outcome == pb.FAILED)
+    has_findings = job.link_problem or job.loopback or job.standstill or job.outcome == pb.FAILED
+    return bool(has_findings or (lacks_nodes(job) and job.ready + job.awaited))

@@ -1,11 +1,13 @@
 """Runs inside each Python worker, and sends its stack and its exception to the agent: on request, and when it exits.
 
 The program must not notice it. So it restores the environment, runs the `sitecustomize` that it hides, and installs no hook for
-exceptions or signals. It imports only built-in modules, because the program may have a `json.py` or an older Python.
+exceptions or signals; it only wraps `sys.exit`, because Python drops a SystemExit before it runs `atexit`.
+It imports only built-in modules, because the program may have a `json.py` or an older Python.
 Its thread starts only with the import of torch, which may start threads too, and ends before a call that needs a single thread.
 
-The first packet is the local rank. Each further one has texts with NUL between them: the time, EXITING or RUNNING, the stack, UNCAUGHT or
-HANDLED, and then type, message and place of each exception, from the last to the one that began the chain.
+The first packet is the local rank. Each further one has texts with NUL between them: the time, EXITING or RUNNING, the reading of the
+collectives (collectives.py), the stack, UNCAUGHT or HANDLED, and then type, message and place of each exception, from the last to the
+one that began the chain. The answer to POLL has the state POLLED, and ends after the reading.
 
 After a restart it also times the imports of libraries, and sends the names of slow ones to another socket (torch/_launch/preloading.py).
 """
@@ -17,9 +19,13 @@ import _thread
 import atexit
 import os
 import sys
-from _thread import start_new_thread  # these three lines bind the functions before gevent replaces them
+from _thread import allocate_lock, start_new_thread  # these three lines bind the functions before gevent replaces them
 from os import read, write
 from time import monotonic, sleep, time  # noqa: TID251 (raftkv.clock would be an import)
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any
 
 ADDRESS = "RAFTKV_OBSERVER"
 """The variable with the agent's address and the worker's local rank."""
@@ -31,11 +37,16 @@ SLOW_MODULE_S = 0.2
 READ_THEIR_RANK = ("lightning", "lightning_fabric", "pytorch_lightning", "torchmetrics")
 """Libraries that cannot be preloaded. The ones that they import can."""
 FOLDER = os.path.dirname(__file__)
+LIBRARIES = (os.path.dirname(os.__file__), os.path.dirname(os.path.dirname(FOLDER)) + os.sep, "<frozen")
 EXITING, RUNNING, UNCAUGHT, HANDLED = "exiting", "running", "uncaught", "handled"
+POLLED = "polled"
+POLL, STACK, RECORDER = b"p", b"?", b"r"
+"""The agent's requests. The last is as STACK, but also reads gloo's flight recorder, which takes up to 50 ms."""
 MAX_FRAMES = 24
 MAX_STACK = 4000
 MAX_CHAIN = 4
 MAX_TEXT = 1000
+EXIT_WAIT_S = 5.0
 SINGLE_THREADED_CALLS = ("unshare", "setns")
 
 
@@ -131,9 +142,15 @@ class _Observer:
         self._may_start_thread = True
         self._task: str | None = None
         """The thread's folder in /proc; empty while the thread starts."""
+        self._collectives: Any = None
+        self._reading = allocate_lock()
+        """Held during a reading, and from the exit on: a thread that is inside torch when the interpreter ends aborts the process."""
+        self._exit_chain: list[str] = []
+        """The exceptions at the last `sys.exit`, if that was a failing one in an `except` block."""
 
     def start(self) -> None:
-        atexit.register(self._send, EXITING)
+        atexit.register(self._at_exit)
+        self._watch_exits()
         for name in SINGLE_THREADED_CALLS:
             self._guard_in_os(name)
         self._guard_in_ctypes()
@@ -148,6 +165,39 @@ class _Observer:
             self._start_thread()
         elif fullname == "ctypes._endian":  # the last import of ctypes
             self._guard_in_ctypes()
+
+    def _watch_exits(self) -> None:
+        leave = sys.exit
+
+        def watched(*args: "Any") -> None:
+            self._note_exit(args[0] if args else None)
+            leave(*args)
+
+        watched.__module__, watched.__doc__ = "sys", leave.__doc__
+        watched.__name__ = watched.__qualname__ = "exit"
+        sys.exit = watched  # type: ignore[assignment]
+        quitter = type(getattr(sys.modules["builtins"], "exit", None))
+        if quitter.__name__ == "Quitter":
+            quit_ = quitter.__call__
+
+            def watched_quit(own: object, code: object = None) -> None:
+                self._note_exit(code)
+                quit_(own, code)
+
+            quitter.__call__ = watched_quit  # type: ignore[method-assign]
+
+    def _note_exit(self, code: object) -> None:
+        """Keeps only texts, because an exception holds the frames with all their tensors."""
+        try:
+            if _thread.get_ident() == self._main:
+                handled = sys.exc_info()[1]
+                while isinstance(handled, SystemExit):
+                    handled = handled.__context__
+                self._exit_chain = []
+                if handled is not None and code not in (None, 0):
+                    self._exit_chain = ["SystemExit", str(int(code)) if isinstance(code, int) else "1", "", *_chain(handled)]
+        except Exception:
+            pass
 
     def _guard_in_os(self, name: str) -> None:
         if not hasattr(os, name):  # before Python 3.12
@@ -218,18 +268,39 @@ class _Observer:
     def _serve(self) -> None:
         self._task = f"/proc/self/task/{_thread.get_native_id()}"
         try:
-            while self._is_connected() and read(self._descriptor, 1):
-                self._send(RUNNING)
+            while self._is_connected() and (request := read(self._descriptor, 1)):
+                with self._reading:
+                    self._send(POLLED if request == POLL else RUNNING, recorder=request == RECORDER)
         except Exception:
             pass
 
-    def _send(self, state: str) -> None:
+    def _at_exit(self) -> None:
+        if os.getpid() == self._pid:
+            self._reading.acquire(timeout=EXIT_WAIT_S)
+            self._send(EXITING, recorder=True)
+
+    def _send(self, state: str, *, recorder: bool) -> None:
         try:
             if self._is_connected():
-                texts = [str(time()), state, self._stack(), *self._exceptions()]
+                texts = [str(time()), state, self._read_collectives(recorder=recorder)]
+                if state != POLLED:
+                    texts += [self._stack(), *self._exceptions(exiting=state == EXITING)]
                 write(self._descriptor, "\0".join(each.replace("\0", " ") for each in texts).encode(errors="replace"))
         except Exception:
             pass
+
+    def _read_collectives(self, *, recorder: bool) -> str:
+        """Empty if that fails. The module is not imported, so that it is in nothing that the program sees."""
+        try:
+            if "torch" not in sys.modules:
+                return ""
+            if self._collectives is None:
+                names: dict[str, Any] = {"__name__": "collectives"}
+                exec(__loader__.__class__("collectives", f"{FOLDER}/collectives.py").get_code("collectives"), names)  # type: ignore[name-defined]  # noqa: S102
+                self._collectives = names["Collectives"](_is_library)
+            return str(self._collectives.read(sys._current_frames().get(self._main), recorder=recorder))
+        except Exception:
+            return ""
 
     def _stack(self) -> str:
         lines: list[str] = []
@@ -239,19 +310,16 @@ class _Observer:
             frame = frame.f_back
         return "\n".join(reversed(lines))[-MAX_STACK:]
 
-    def _exceptions(self) -> "list[str]":
+    def _exceptions(self, *, exiting: bool) -> "list[str]":
         error = getattr(sys, "last_value", None)
+        if error is None and exiting and self._exit_chain:
+            return [HANDLED, *self._exit_chain]
         texts = [HANDLED if error is None else UNCAUGHT]
         if error is None and hasattr(sys, "_current_exceptions"):
             error = sys._current_exceptions().get(self._main)
         if isinstance(error, tuple):  # before Python 3.12
             error = error[1]
-        for _ in range(MAX_CHAIN):
-            if error is None:
-                break
-            texts += [shortened(each, MAX_TEXT) for each in (type(error).__name__, _message(error), _place(error))]
-            error = error.__context__ if error.__cause__ is None else error.__cause__
-        return texts
+        return texts + _chain(error)
 
 
 class _GuardedSymbol:
@@ -272,6 +340,16 @@ def shortened(text: str, limit: int) -> str:
     return text if len(text) <= limit else f"{text[: limit // 2]} ... {text[-(limit // 2) :]}"
 
 
+def _chain(error: "BaseException | None") -> "list[str]":
+    texts: list[str] = []
+    for _ in range(MAX_CHAIN):
+        if error is None:
+            break
+        texts += [shortened(each, MAX_TEXT) for each in (type(error).__name__, _message(error), _place(error))]
+        error = error.__context__ if error.__cause__ is None else error.__cause__
+    return texts
+
+
 def _message(error: BaseException) -> str:
     try:
         return str(error)
@@ -281,16 +359,19 @@ def _message(error: BaseException) -> str:
 
 def _place(error: BaseException) -> str:
     """The innermost call outside of libraries, or else the innermost one."""
-    libraries = (os.path.dirname(os.__file__), os.path.dirname(os.path.dirname(FOLDER)) + os.sep, "<frozen")
     own = innermost = ""
     trace = error.__traceback__
     while trace is not None:
         code = trace.tb_frame.f_code
         innermost = f"{code.co_filename.rpartition(os.sep)[2]}:{trace.tb_lineno} in {code.co_name}"
-        if "-packages/" not in code.co_filename and not code.co_filename.startswith(libraries):
+        if not _is_library(code.co_filename):
             own = innermost
         trace = trace.tb_next
     return own or innermost
+
+
+def _is_library(file: str) -> bool:
+    return "-packages/" in file or file.startswith(LIBRARIES)
 
 
 def _at_startup() -> None:

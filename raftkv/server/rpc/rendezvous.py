@@ -39,7 +39,7 @@ from raftkv.server.state.command import RENDEZVOUS, body
 from raftkv.server.state.jobs import Job, check_change, ranks_of, rules
 from raftkv.server.state.jobs.barriers import barrier_topic
 from raftkv.server.state.jobs.keys import check_name, job_prefix
-from raftkv.server.state.jobs.status import MAX_SIMILAR_JOBS, attendance, job_status, node_status, similar_jobs
+from raftkv.server.state.jobs.status import MAX_SIMILAR_JOBS, attendance, exclusions, job_status, node_status, similar_jobs
 from raftkv.server.state.jobs.validation import check_report
 from raftkv.server.state.mvcc.sliced_work import SlicedWork, begin
 from raftkv.server.stragglers import goodput
@@ -293,6 +293,7 @@ class RendezvousService:
                 response.lost_by_cause.CopyFrom(pb.LostTime(**lost_s))
                 response.rounds.extend(self._rendezvous.history(job))
                 response.spans.extend(job.progress.goodput.spans)
+                response.exclusions.extend(exclusions(job, nodes.excluded))
             return response
 
         return self._replica.read(work)

@@ -141,7 +141,7 @@ def summary(job: Job) -> Json:
         "name": job.name,
         "phase": Phase.Name(job.rounds.phase).lower(),
         "outcome": Outcome.Name(job.rounds.outcome).lower(),
-        "reason": job.ending.reason,
+        "reason": job.reason,
         "round": job.rounds.number,
         "token": job.rounds.token,
         "world_size": job.rounds.world_size,

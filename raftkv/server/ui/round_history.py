@@ -149,9 +149,9 @@ class RoundHistory:
         """Updates the reason of the last round's end if a more likely one has become known, such as the death of a node."""
         ended = job.rounds.number if job.rounds.phase == Phase.CLOSED else job.rounds.number - 1
         last = next((times for times in self._rounds.get(job.name, ()) if times.round == ended), None)
-        if last is not None and last.ended_at is not None and last.reason != job.ending.reason:
-            last.reason = job.ending.reason
-            self._event_log.record(JOB, WARN, job.name, f"round {last.round} ended: {job.ending.reason}")
+        if last is not None and last.ended_at is not None and last.reason != job.reason:
+            last.reason = job.reason
+            self._event_log.record(JOB, WARN, job.name, f"round {last.round} ended: {job.reason}")
 
     def _form(self, job: Job, times: RoundTimes, now: float) -> None:
         assert job.rounds.world is not None, "a formed round has a world"
@@ -163,13 +163,13 @@ class RoundHistory:
     def _end(self, job: Job, times: RoundTimes, now: float) -> None:
         if times.ended_at is not None:
             return
-        times.ended_at, times.step, times.reason = now, job.progress.step, job.ending.reason
+        times.ended_at, times.step, times.reason = now, job.progress.step, job.reason
         if job.rounds.phase == Phase.CLOSED:
             severity = _SEVERITIES.get(job.rounds.outcome, BAD)
             outcome = Outcome.Name(job.rounds.outcome).lower()
-            self._event_log.record(JOB, severity, job.name, f"{outcome}: {job.ending.reason}" if job.ending.reason else outcome)
+            self._event_log.record(JOB, severity, job.name, f"{outcome}: {job.reason}" if job.reason else outcome)
         else:
-            why = f": {job.ending.reason}" if job.ending.reason else ""
+            why = f": {job.reason}" if job.reason else ""
             self._event_log.record(JOB, WARN, job.name, f"round {times.round} ended{why}; round {job.rounds.number} is open")
 
     def _begin(self, job: Job, known: tuple[int, int] | None) -> "deque[RoundTimes]":

@@ -268,6 +268,7 @@ class AgentHooks:
             return pids
         self.state = State.RUNNING
         self._diagnosis.running = lambda: _running(workers)
+        self._diagnosis.workers.exit_codes = lambda: _exit_codes(workers)
         are_programs = hasattr(workers, "subprocess_handlers")  # not functions: each has a process group
         if are_programs and sys.platform == "linux":
             self._release_lifelines(self._lifelines.keys() - pids.values())  # of kept workers that have died since
@@ -290,6 +291,8 @@ class AgentHooks:
         self._report_fatal_exit()
         if self.failure is None and (failure := self._diagnosis.workers.first_failure(failed, self._diagnosis.running())):
             self._report_failure(failure)
+            if self._node is not None and self.state not in {*_ENDED, State.SIGNALLED}:
+                self._diagnosis.report_readings(self._node.participant, failure)
 
     def _report_fatal_exit(self) -> None:
         """Fails the job if a worker exits with a fatal code. What a worker does after a signal of its agent does not count."""
@@ -486,7 +489,7 @@ def _running(workers: Any) -> dict[int, int]:
 def _exit_codes(workers: Any) -> dict[int, int]:
     """Of the processes of torch's PContext that have ended, by local rank."""
     if hasattr(workers, "subprocess_handlers"):
-        codes = {local: each.proc.poll() for local, each in workers.subprocess_handlers.items()}
+        codes = {local: each.proc.poll() for local, each in dict(workers.subprocess_handlers).items()}
     else:
         codes = {local: each.exitcode for local, each in enumerate(workers._pc.processes)}
     return {local: code for local, code in codes.items() if code is not None}

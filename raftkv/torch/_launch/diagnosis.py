@@ -13,13 +13,23 @@ from raftkv.client.jobs.options import Options
 from raftkv.client.jobs.participant import Participant, channel_of
 from raftkv.client.loop_thread import run_on_loop
 from raftkv.errors import RaftKVError
-from raftkv.job_account import CONNECTION_ERROR, SAME_ERROR, Evidence, line_of, loopback_names, printable, why_failed
+from raftkv.job_account import (
+    CONNECTION_ERROR,
+    SAME_ERROR,
+    Evidence,
+    first_cause,
+    line_of,
+    loopback_names,
+    printable,
+    why_failed,
+)
 from raftkv.log_line import log_line
 from raftkv.pb import rendezvous as pb
 from raftkv.preloaded.server import worker_behind
 from raftkv.torch._launch.failures import WorkerDiagnosis, WorkerFailure
 from raftkv.torch._launch.launcher import under_torchrun
 from raftkv.torch._launch.listeners import listening_hosts
+from raftkv.torch._launch.readings import CollectiveReader
 
 RESOLVE_S = 1.0
 CAUSE_S = 5.0
@@ -42,6 +52,9 @@ class Diagnosis:
         """Returns the ids of the workers' processes that have not ended, by local rank."""
         self.suspicion: WorkerFailure | None = None
         """What the workers showed when another node ended their round. It uses up no restart."""
+        self._reader = CollectiveReader(
+            self.workers, self._processes, options["standstill_after"], shares_places=self._shares_texts
+        )
         self._printed = ""
         self._hinted = False
         self._concluded = False
@@ -53,7 +66,7 @@ class Diagnosis:
 
     @asynccontextmanager
     async def serving(self, client: Client, participant: Participant) -> AsyncIterator[None]:
-        """Tests links, and answers `raftkv job stacks`. Enter it before the first join."""
+        """Tests links, reports standstills, and answers `raftkv job stacks`. Enter it before the first join."""
         async with AsyncExitStack() as stack:
             if self._tests_links:
                 with suppress(OSError, ValueError):  # the node stays untested
@@ -63,7 +76,13 @@ class Diagnosis:
             if self._shares_texts:
                 answering = answer_requests(client, participant, lambda: self.workers.stacks(self.running()))
                 stack.callback(asyncio.get_running_loop().create_task(answering, name="requests for stacks").cancel)
+            if self._enabled:
+                watching = self._reader.watch(participant)
+                stack.callback(asyncio.get_running_loop().create_task(watching, name="readings of collectives").cancel)
             yield
+
+    def _processes(self) -> Mapping[int, int]:
+        return self.running()
 
     def _listening(self) -> set[str]:
         return listening_hosts([worker_behind(pid) for pid in self.running().values()])
@@ -75,7 +94,18 @@ class Diagnosis:
         self.workers.begin_round(ranks)
 
     def examine(self, participant: Participant) -> None:
-        """Sets `suspicion` if the worker of another node has ended the round. Blocks."""
+        """Sets `suspicion` if the worker of another node has ended the round, and reports the readings if no cause is known. Blocks."""
+        self._find_suspicion(participant)
+        status, world = participant.status, participant.round
+        if status is not None and world is not None and status.token != world.token and status.needs_readings:
+            self.report_readings(participant, self.suspicion)
+
+    def report_readings(self, participant: Participant, own: WorkerFailure | None) -> None:
+        """Call it after a failure, before the workers are stopped. No-op if this node has a clear cause. Blocks."""
+        if self._enabled and (own is None or own.evidence >= Evidence.ABORT):
+            self._reader.report_final(participant)
+
+    def _find_suspicion(self, participant: Participant) -> None:
         status, world = participant.status, participant.round
         if status is None or world is None or status.token == world.token or self.suspicion is not None:
             return
@@ -115,7 +145,7 @@ class Diagnosis:
     def explain_end(self, number: int, status: pb.JobStatus) -> None:
         """Prints the reason of a round as it is known so far."""
         self._printed = status.reason
-        log_line(f"round {number} has ended: {printable(status.reason)}")
+        log_line(f"round {number} has ended: {printable(first_cause(status.reason))}")
 
     def explain_cause(self, status: pb.JobStatus | None) -> None:
         """Call it when the next world has formed, because all nodes have then reported."""
@@ -124,7 +154,9 @@ class Diagnosis:
         if status.reason != self._printed and (
             status.reason.startswith("worker failed") or SAME_ERROR in status.reason or " died" in status.reason
         ):
-            log_line(f"first cause: {printable(status.reason)}")
+            log_line(f"first cause: {printable(first_cause(status.reason))}")
+        if status.places:
+            log_line(printable(status.places))
         self._printed = ""
         for finding in why_failed(status):
             log_line(line_of(finding))
@@ -148,6 +180,8 @@ class Diagnosis:
         is_known = own is None or own.evidence is Evidence.LOST_PEER or (own.error or own.summary) in status.reason
         if own is not None and own.evidence is not Evidence.EARLY_END and (status.outcome != pb.FAILED or not is_known):
             lines.insert(0, f"on this node: {own.text}")
+        if own_places := self._reader.private_places(status):
+            lines.insert(0, f"on this node: {own_places}")
         if lines and under_torchrun():
             atexit.register(log_line, "\nraftkv: ".join(lines))
         elif lines:
@@ -156,4 +190,5 @@ class Diagnosis:
 
 def _lacks_cause(status: pb.JobStatus) -> bool:
     is_consequence = CONNECTION_ERROR in status.reason or status.reason.endswith("SIGABRT")
+    is_consequence |= status.needs_readings and not status.places and first_cause(status.reason) == status.reason
     return is_consequence and " died; " not in status.reason and not status.link_problem

@@ -7,7 +7,7 @@ its connections, and its peers fail and exit while it still runs. So running wor
 import re
 import signal
 import sys
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
@@ -73,8 +73,15 @@ class WorkerDiagnosis:
     def __init__(self, host: str) -> None:
         self.host = host
         self.observers: Observers | None = None
+        self.exit_codes: Callable[[], Mapping[int, int]] = dict
+        """Returns those of the workers that have ended."""
         self._ranks: Sequence[int] = ()
         self._oom_kills = 0
+
+    @property
+    def ranks(self) -> Sequence[int]:
+        """The global ones."""
+        return self._ranks
 
     def open(self) -> None:
         """Without this, only exit codes and the files of @record are known."""
@@ -90,6 +97,9 @@ class WorkerDiagnosis:
     def begin_round(self, ranks: Sequence[int]) -> None:
         """`ranks`: the global ones."""
         self._ranks = ranks
+        self.exit_codes = dict
+        if self.observers is not None:
+            self.observers.forget_tracks()
         self._oom_kills = oom_kills()
 
     def first_failure(
@@ -97,9 +107,9 @@ class WorkerDiagnosis:
     ) -> WorkerFailure | None:
         """None: no worker shows a sign of one. `search`: other nodes have found no clear cause."""
         if failed:
-            known = self._failures(failed, self._observe((), 0))
+            known = self._failures(failed, self.observe((), 0))
             search = all(each.evidence > Evidence.ERROR or each.summary.endswith(UNEXPLAINED) for each in known)
-        found = self._failures(failed, self._observe(running, SEARCH_S if search else ANSWER_S))
+        found = self._failures(failed, self.observe(running, SEARCH_S if search else ANSWER_S))
         if not found:
             return None
         first = min(found, key=lambda each: each.failed_at)
@@ -110,19 +120,19 @@ class WorkerDiagnosis:
 
     def exiting(self, running: Collection[int]) -> set[int]:
         """Those of these workers that have called `sys.exit`, or whose program has ended otherwise."""
-        seen = self._observe(running, ANSWER_S)
+        seen = self.observe(running, ANSWER_S)
         return {worker for worker, each in seen.items() if each.exiting or any(one.kind == "SystemExit" for one in each.chain)}
 
     def fatal_failure(self, worker: int, code: int) -> WorkerFailure:
         """For a worker that has exited with one of `fatal_exit_codes`. It is the cause, whatever the others show."""
         summary = f"rank {self._ranks[worker]} on {self.host}, exit code {code}"
-        seen = self._observe((), 0).get(worker)
+        seen = self.observe((), 0).get(worker)
         failure = _of_exception(summary, seen) if seen is not None and seen.chain else WorkerFailure(summary, unix_time())
         return failure._replace(evidence=Evidence.ERROR, fatal_code=code)
 
     def stacks(self, running: Collection[int]) -> dict[int, str]:
         """By global rank. Blocks."""
-        seen = self._observe(running, 2 * SEARCH_S)
+        seen = self.observe(running, 2 * SEARCH_S)
         stacks = {}
         for worker, rank in enumerate(self._ranks):
             if worker not in running or (worker in seen and seen[worker].exiting):
@@ -138,8 +148,14 @@ class WorkerDiagnosis:
                 stacks[rank] = seen[worker].stack
         return stacks
 
-    def _observe(self, running: Collection[int], timeout_s: float) -> dict[int, Observation]:
-        return {} if self.observers is None else self.observers.observe(running, timeout_s)
+    def observe(self, running: Collection[int], timeout_s: float, *, recorder: bool = False) -> dict[int, Observation]:
+        """As `Observers.observe`, without the exceptions of a `sys.exit` that the program has caught."""
+        seen = {} if self.observers is None else self.observers.observe(running, timeout_s, recorder=recorder)
+        for worker, code in self.exit_codes().items():
+            each = seen.get(worker)
+            if each is not None and each.exiting and each.chain and _is_other_exit(each.chain[0], code):
+                seen[worker] = each._replace(chain=[])
+        return seen
 
     def _failures(self, failed: Mapping[int, ProcessFailure], seen: Mapping[int, Observation]) -> list[WorkerFailure]:
         found = []
@@ -172,6 +188,10 @@ class WorkerDiagnosis:
         if seen is not None:
             return WorkerFailure(summary + UNEXPLAINED, seen.at)
         return WorkerFailure(summary, unix_time() - POLL_S)
+
+
+def _is_other_exit(raised: Raised, code: int) -> bool:
+    return raised.kind == "SystemExit" and code >= 0 and raised.message.isdecimal() and int(raised.message) % 256 != code
 
 
 def _of_exception(summary: str, seen: Observation) -> WorkerFailure:

@@ -15,6 +15,7 @@ from typing import NamedTuple
 from raftkv.client.jobs.relay_frames import user_of
 from raftkv.clock import SystemClock
 from raftkv.preloaded.observer import sitecustomize as observer
+from raftkv.torch._launch.tracks import Track
 
 MAX_PACKET_BYTES = 1 << 17
 CLOCK = SystemClock()
@@ -53,6 +54,9 @@ class Observers:
         self._connections: dict[socket.socket, int | None] = {}
         """With their workers, once those have sent their numbers."""
         self._seen: dict[int, Observation] = {}
+        self._tracks: dict[int, Track] = {}
+        self._polled: set[int] = set()
+        """The workers that have not answered their last poll."""
 
     def expect(
         self, worker: int, program: str, environment: dict[str, str], arguments: Collection[object] = ()
@@ -64,6 +68,7 @@ class Observers:
         with self._lock:
             self._receive()
             self._seen.pop(worker, None)
+            self._tracks.pop(worker, None)
             for connection in self._connections_of([worker]):
                 self._drop(connection)
         if program != sys.executable and not re.fullmatch(r"python(3[\d.]*)?", Path(program).name):
@@ -73,15 +78,44 @@ class Observers:
             return {}  # the observer would not run, so its variables would stay
         return observer.additions(environment, f"{self._name}/{worker}")
 
-    def observe(self, running: Collection[int], timeout_s: float) -> dict[int, Observation]:
-        """Returns the last words of the workers that have exited, and the state of those that respond in time."""
+    def forget_tracks(self) -> None:
+        """For a new world, in which workers may have stayed."""
+        with self._lock:
+            self._receive()
+            self._tracks = {}
+
+    def poll(self) -> dict[int, Track]:
+        """Requests the counters of all workers, and returns what they have answered so far. Does not block."""
+        with self._lock:
+            self._receive()
+            for connection, worker in self._connections.items():
+                if worker is None or (worker in self._seen and self._seen[worker].exiting):
+                    continue
+                if worker not in self._polled:
+                    with suppress(OSError):
+                        connection.send(observer.POLL)
+                        self._polled.add(worker)
+                elif worker in self._tracks:
+                    self._tracks[worker] = self._tracks[worker].unanswered()
+            return dict(self._tracks)
+
+    def tracks(self) -> dict[int, Track]:
+        """Of the workers that have ever answered."""
+        with self._lock:
+            return dict(self._tracks)
+
+    def observe(self, running: Collection[int], timeout_s: float, *, recorder: bool = False) -> dict[int, Observation]:
+        """Returns the last words of the workers that have exited, and the state of those that respond in time.
+
+        `recorder`: the tracks also get what gloo's flight recorder has.
+        """
         deadline = CLOCK.now() + timeout_s
         with self._lock:
             self._receive()
             self._seen = {worker: each for worker, each in self._seen.items() if each.exiting}
             for connection in self._connections_of(set(running) - self._seen.keys()):
                 with suppress(OSError):
-                    connection.send(b"?")
+                    connection.send(observer.RECORDER if recorder else observer.STACK)
         while True:
             poller = select.poll()
             with self._lock:
@@ -134,11 +168,18 @@ class Observers:
                 return False
 
     def _take(self, worker: int, packet: str) -> None:
-        at, state, stack, caught, *texts = packet.split("\0")
+        at, state, reading, *rest = packet.split("\0")
+        if reading:
+            self._tracks[worker] = self._tracks.get(worker, Track()).after(reading, CLOCK.now())
+        if state == observer.POLLED:
+            self._polled.discard(worker)
+            return
+        stack, caught, *texts = rest
         chain = [Raised(*each) for each in zip(texts[::3], texts[1::3], texts[2::3], strict=True)]
         if worker not in self._seen or not self._seen[worker].exiting:
             self._seen[worker] = Observation(float(at), state == observer.EXITING, stack, caught == observer.UNCAUGHT, chain)
 
     def _drop(self, connection: socket.socket) -> None:
-        del self._connections[connection]
+        if (worker := self._connections.pop(connection)) is not None:
+            self._polled.discard(worker)
         connection.close()

@@ -10,7 +10,7 @@ from heapq import heappop, heappush
 from itertools import count, islice
 
 from raftkv.clock import Clock
-from raftkv.pb.rendezvous import JobRules, JobTimeouts
+from raftkv.pb.rendezvous import JobRules, JobTimeouts, JobTimer
 from raftkv.server.replica.known_commands import KnownCommands
 from raftkv.server.replica.leader.leader_task import LeaderTask
 from raftkv.server.replica.leader.straggler_monitor import StragglerMonitor
@@ -75,6 +75,8 @@ class JobTimers:
         self._task = LeaderTask(replica, clock, loop, interval_s=POLL_INTERVAL_S, begin=self._begin, tick=self._tick)
         self._timers = replica.machine.rendezvous.timers
         self._queue: list[tuple[float, int, Timer]] = []
+        self._cooling_since: dict[Timer, float] = {}
+        """On all members, for clients that ask when an exclusion ends."""
         self._order = count()
         """A tie-breaker, because timers cannot be compared."""
         self._proposed = False
@@ -85,6 +87,7 @@ class JobTimers:
     def start(self) -> None:
         """Starts to check the timers, while this node leads."""
         self._timers.observer = self
+        self._restart_cool_downs()
         self.stragglers.register()
         self._task.start()
 
@@ -95,11 +98,22 @@ class JobTimers:
     # --- from the state machine (TimerObserver) ------------------------------------------------------------------------
 
     def armed(self, timer: Timer, duration_ms: int) -> None:
+        if timer.kind == JobTimer.COOL_DOWN:
+            self._cooling_since[timer] = self._task.now()
         if self._task.term:
             self._run(timer, duration_ms)
 
     def disarmed(self, timer: Timer) -> None:
-        """No-op: an expired timer is skipped if it is no longer running."""
+        """It stays in the queue: an expired timer is skipped if it is no longer running."""
+        self._cooling_since.pop(timer, None)
+
+    def elapsed_s(self, timer: Timer) -> float:
+        now = self._task.now()
+        return now - self._cooling_since.get(timer, now)
+
+    def _restart_cool_downs(self) -> None:
+        cool_downs = [timer for timer in self._timers.running if timer.kind == JobTimer.COOL_DOWN]
+        self._cooling_since = {timer: self._task.now() for timer in cool_downs}
 
     # --- time and leadership ---------------------------------------------------------------------------------------
 
@@ -109,6 +123,7 @@ class JobTimers:
     def _begin(self, term: int) -> None:
         self._queue, self._proposed = [], False
         self.stragglers.begin(term)
+        self._restart_cool_downs()
         if term:
             for timer, duration_ms in self._timers.running.items():
                 self._run(timer, duration_ms)

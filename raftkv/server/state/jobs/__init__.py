@@ -23,6 +23,7 @@ An entry passes these modules from top to bottom:
     handovers     the state of survivors                    its Handover, when a world forms
     barriers      barriers of the world                     when a world ends
     diagnosis     hangs, stacks, tests of links             when a world forms
+    waits         readings of collectives (awaited)         when a world forms
 """
 
 from raftkv.server.state.jobs.barriers import ranks_of

@@ -39,6 +39,8 @@ def _report(job: Job, request: ReportRequest) -> None:
             state_machine.count_error(job, node, request.error, on_all_workers=request.error_on_all_workers)
     elif request.kind == ReportRequest.SCRIPT and in_last_world and rules >= 7:
         job.runs.record_script(job.nodes.members[node], request.script)
+    elif request.kind == ReportRequest.READINGS and rules >= 7:
+        _report_readings(job, request)
     elif request.kind == ReportRequest.LINKS and rules >= 6:
         job.diagnosis.record_tests(node, request.link_tests)
     elif request.kind == ReportRequest.STACKS and rules >= 6:
@@ -65,6 +67,13 @@ def _report_in_world(job: Job, request: ReportRequest, why: str) -> None:
         state_machine.fail_round(job, node, why)
     elif request.kind == ReportRequest.STOPPABLE and not job.config.legacy:
         job.stop.make_stoppable()
+
+
+def _report_readings(job: Job, request: ReportRequest) -> None:
+    """Accepted until the next world forms, also from a node that has finished and is no member any more."""
+    if request.token != job.rounds.last_token or request.node not in job.rounds.last.ranks:
+        raise RoundOverError
+    state_machine.record_readings(job, request.node, request.readings)
 
 
 def _report_sizes(job: Job, request: ReportRequest) -> None:
@@ -203,6 +212,8 @@ def expire(job: Job, timer: Timer) -> None:
     elif timer.kind == pb.JobTimer.RETRY_SIZE:
         job.trials.retry(int(timer.subject))
         job.publish()
+    elif timer.kind == pb.JobTimer.READINGS:
+        state_machine.judge_readings(job)
     elif timer.kind == pb.JobTimer.STOP:
         late = f"not all nodes had stopped within {job.stop.timeout_ms / 1000:g} s"
         state_machine.open_round(job, f"{job.stop.reason()}; {late}", None)

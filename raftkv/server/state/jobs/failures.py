@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from raftkv.job_account import EVIDENCE_STEP_MS, ROUND_START_MS, SAME_ERROR, Evidence
+from raftkv.job_account import EVIDENCE_STEP_MS, ROUND_START_MS, SAME_ERROR, THEN, Evidence
 from raftkv.pb.rendezvous import RESTORING, SAVING, STARTUP, Hang
 from raftkv.server.state.jobs.config import Config
 from raftkv.server.state.jobs.nodes import JobNode
@@ -43,7 +43,7 @@ DIED, REPORTED, WORKER_FAILED = range(3)
 
 
 class Ending(RoundPart):
-    """The end of the last round. Only its reason outlives the next world's beginning. The caller writes the job's head after a change."""
+    """The end of the last round. Only its reason and its places outlive the next world's beginning. The caller writes the job's head after a change."""
 
     def __init__(self, rounds: Rounds, stored: Stored) -> None:
         super().__init__(rounds)
@@ -59,12 +59,26 @@ class Ending(RoundPart):
         """The limit that has failed the job."""
         self.exit_code: int = head.get("exit_code", 0)
         """The fatal exit code of a worker that has failed the job."""
+        self.places: str = head.get("places", "")
+        """While the next world runs: as Standing.places."""
 
-    def in_next_world(self) -> "Ending":
-        return Ending(self._rounds, Stored({"reason": self.reason}))
+    @property
+    def lacks_cause(self) -> bool:
+        """Whether the known failure may only follow from a wait for another rank."""
+        return self._config.rules >= 7 and self.cause is not None and self.cause.evidence >= Evidence.ABORT
 
-    def reopened(self) -> "Ending":
-        reason = f"{self.reason}; reopened" if self.reason else "reopened"
+    def after_wait(self, wait: str) -> str:
+        """The reason, as the consequence of a wait. Agents of 0.5 parse its beginning and its end, so both stay."""
+        if self.exceeded:
+            return f"{self.exceeded}: {wait}{THEN}{self.reason.removeprefix(f'{self.exceeded}: ')}"
+        beginning = "worker failed: " if self.reason.startswith("worker failed") else ""
+        return f"{beginning}{wait}{THEN}{self.reason}"
+
+    def in_next_world(self, reason: str, places: str) -> "Ending":
+        return Ending(self._rounds, Stored({"reason": reason, "places": places}))
+
+    def reopened(self, reason: str) -> "Ending":
+        reason = f"{reason}; reopened" if reason else "reopened"
         return Ending(self._rounds, Stored({"reason": reason, "same_error": self.same_error}))
 
     def is_caused_by(self, kind: int) -> bool:
@@ -77,6 +91,7 @@ class Ending(RoundPart):
 
     def replace(self, reason: str, cause: Cause | None) -> None:
         self.reason, self.cause = reason, cause
+        self.places = ""
 
     def correct(self, reason: str, cause: Cause) -> None:
         """As `replace`, but the reason still begins with the limit that has failed the job."""

@@ -28,6 +28,7 @@ from raftkv.server.state.jobs.rounds import Rounds
 from raftkv.server.state.jobs.runs import Runs
 from raftkv.server.state.jobs.stops import Stop
 from raftkv.server.state.jobs.trials import Trials
+from raftkv.server.state.jobs.waits import Waits
 from raftkv.server.state.jobs.writer import JobWriter
 from raftkv.server.state.mvcc.sliced_work import SLICE_ROWS, SlicedWork
 
@@ -50,6 +51,7 @@ class Job(Part):
         self.handovers = Handovers(rounds, self.progress, self.checkpoints, stored)
         self.barriers = Barriers(rounds, stored)
         self.diagnosis = Diagnosis(rounds, stored)
+        self.waits = Waits(rounds, stored)
 
     # --- queries of several parts ----------------------------------------------------------------------------------
 
@@ -58,6 +60,22 @@ class Job(Part):
         """Whether the nodes outside the running world would make a larger one."""
         size = self.rounds.world_size
         return self.trials.size_with(size + len(self.nodes.ready)) > size
+
+    @property
+    def reason(self) -> str:
+        """Why the last round ended. It begins with the ranks that the others waited for, unless a clearer cause is known."""
+        return self.ending.after_wait(self.waits.verdict.text) if self.has_awaited_ranks else self.ending.reason
+
+    @property
+    def has_awaited_ranks(self) -> bool:
+        """Whether the failed worker of the last world has only waited for others."""
+        return self.waits.verdict.awaited and self.ending.lacks_cause
+
+    @property
+    def places(self) -> str:
+        """As Standing.places."""
+        verdict = self.waits.verdict
+        return verdict.text if self.ending.lacks_cause and not verdict.awaited else self.ending.places
 
     def works(self, node: str) -> bool:
         """Whether a node is in the running world, and has neither succeeded nor stopped."""
@@ -74,7 +92,8 @@ class Job(Part):
     # --- what ends when ---------------------------------------------------------------------------------------------
 
     def begin_world(self, members: Sequence[JobNode]) -> None:
-        self.ending = self.ending.in_next_world()
+        self.ending = self.ending.in_next_world(self.reason, self.places if self.ending.lacks_cause else "")
+        self.waits = self.waits.ended()
         self.diagnosis = self.diagnosis.in_next_world(members)
 
     def end_world(self) -> None:
@@ -90,7 +109,8 @@ class Job(Part):
         self.stop.drop_notices()
         self.stop = Stop(self.rounds, self.checkpoints, NOTHING_STORED)
         self.exclusions = Exclusions(self.rounds, NOTHING_STORED)
-        self.ending = self.ending.reopened()
+        self.ending = self.ending.reopened(self.reason)
+        self.waits = self.waits.ended()
         self.diagnosis = self.diagnosis.reopened()
 
     def resume(self) -> None:
@@ -98,11 +118,12 @@ class Job(Part):
         for part in (self.nodes, self.stop, self.handovers, self.rounds, self.barriers, self.exclusions, self.trials):
             part.resume()
         self.checkpoints.resume()
+        self.waits.resume()
 
     def detach(self) -> None:
         """Undoes `resume` for a job that is being removed."""
         self.nodes.detach()
-        for part in (self.rounds, self.stop, self.handovers, self.exclusions, self.checkpoints):
+        for part in (self.rounds, self.stop, self.handovers, self.exclusions, self.checkpoints, self.waits):
             part.disarm()
         self.barriers = self.barriers.ended()
         self.forget_sizes()
@@ -150,6 +171,7 @@ class Job(Part):
             "trial_warning": trials.warning, "training_token": trials.training_token, "went_back": progress.went_back,
             "failed_sizes": [asdict(each) for each in trials.failed_sizes.values()],
             "scripts": self.runs.scripts, "exit_code": ending.exit_code,
+            "places": ending.places, "waits": self.waits.row(),
         }  # fmt: skip
         return row | {name: value for name, value in unless_empty.items() if value}
 

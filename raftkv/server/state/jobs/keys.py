@@ -137,6 +137,11 @@ def announced_key(job: str, step: int, group: int) -> str:
     return f"{PREFIX}{job}/announced/{step:020d}/{group}"
 
 
+def readings_key(job: str, node: str) -> str:
+    """The name of the row with a node's readings of its collectives. It has no key."""
+    return f"{PREFIX}{job}/readings/{node}"
+
+
 def dropped_key(job: str, shards: str) -> str:
     """The name of the row that marks the shards under a prefix as dropped. It has no key."""
     return f"{PREFIX}{job}/dropped/{shards}"

@@ -58,6 +58,10 @@ class TimerObserver(Protocol):
         """A timeout is canceled, or has expired."""
         ...
 
+    def elapsed_s(self, timer: Timer) -> float:
+        """For how long a cool-down has run, as far as this member knows."""
+        ...
+
 
 class _NoObserver:
     def armed(self, timer: Timer, duration_ms: int) -> None:
@@ -65,6 +69,9 @@ class _NoObserver:
 
     def disarmed(self, timer: Timer) -> None:
         """No-op."""
+
+    def elapsed_s(self, timer: Timer) -> float:  # noqa: ARG002 (the protocol's)
+        return 0.0
 
 
 class Timers:

@@ -11,7 +11,7 @@
     5   runs, ranks by name in a world of new agents, `cooling_down`, no exclusion when all nodes have failed
     6   later attempts, longer cool-downs after failed returns, early returns, the same error on all nodes, tests of links,
         requests for stacks, trials of sizes
-    7   submissions and the texts of scripts, fatal exit codes
+    7   submissions and the texts of scripts, fatal exit codes, readings of collectives
 
 All members must apply an entry alike, also during an upgrade. So a cluster follows a version only when its leader has seen that all
 members know it, and has written that to the log (JobRules). Until then
@@ -67,6 +67,7 @@ def clear_newer_fields(message: Message, version: int = 0) -> None:
 def _clear_report(request: ReportRequest, version: int) -> None:
     if version < 7:
         request.script, request.exit_code = "", 0
+        request.ClearField("readings")
     if version < 6:
         request.error = ""
 

@@ -14,7 +14,7 @@ A handover delays both until its write has ended. Until the last call ends, no n
 
 from collections.abc import Sequence
 
-from raftkv.pb.rendezvous import CLOSED, FORMED, GATHERING, Hang, JoinRequest, Outcome, Stack
+from raftkv.pb.rendezvous import CLOSED, FORMED, GATHERING, Hang, JoinRequest, Outcome, Readings, Stack
 from raftkv.server.state.jobs import history
 from raftkv.server.state.jobs.failures import DIED, REPORTED, WORKER_FAILED, Cause, reason_of
 from raftkv.server.state.jobs.job import Job
@@ -53,9 +53,11 @@ def drop(job: Job, node: str, why: str, *, failed: bool) -> None:
     limit = _deferred_limit(job) if failed and survived else ""
     has_own_failure = cause is not None and (cause.kind, cause.node) == (WORKER_FAILED, node)
     if has_own_failure and rounds.phase == GATHERING and not job.config.legacy:  # count it while its machine is still known
-        job.ending.mark_counted()
-        job.exclusions.count_and_exclude(node)
-        job.save()
+        judge_readings(job)
+        if _counted_node(job, node) == node:
+            job.ending.mark_counted()
+            job.exclusions.count_and_exclude(node)
+            job.save()
     _forget(job, node)
     _touch(job, node)
     if stopped:
@@ -71,6 +73,13 @@ def drop(job: Job, node: str, why: str, *, failed: bool) -> None:
         if survived:
             _lose(job, node, why, failed=failed)
         consider(job)
+
+
+def _counted_node(job: Job, failed: str) -> str:
+    """The node for which the failure of a worker on this one counts; empty: for none."""
+    if not job.has_awaited_ranks:
+        return failed
+    return job.waits.verdict.node if job.waits.verdict.node in job.nodes.members else ""
 
 
 def _lose(job: Job, node: str, why: str, *, failed: bool) -> None:
@@ -120,7 +129,7 @@ def _exclude_failing(job: Job, name: str, node: str) -> None:
 def _dismiss(job: Job, node: str, why: str) -> None:
     """Excludes a newcomer that has failed. That counts for no limit of the job."""
     if job.ending.is_caused_by(WORKER_FAILED):
-        _forgive_round(job, job.ending.reason)
+        _forgive_round(job, job.reason)
     job.exclusions.dismiss(node, why)
     job.trials.retry_without(node)
     job.save()
@@ -162,6 +171,7 @@ def consider(job: Job) -> None:
 
 def form(job: Job) -> None:
     """Makes a world of the ready nodes, at most max_nodes of them. The others become spares."""
+    judge_readings(job)
     if not _judge_last_world(job) or _turn_away_other_scripts(job):
         return
     config, nodes, has_failed_sizes = job.config, job.nodes, bool(job.trials.failed_sizes)
@@ -171,7 +181,7 @@ def form(job: Job) -> None:
     job.ending.add_missing(missing)
     for node in missing:  # if it joins later, it is a newcomer
         _forget(job, node)
-    history.record(job.rounds, job.ending.reason)
+    history.record(job.rounds, job.reason)
     job.handovers.begin_world(world)
     if has_failed_sizes:
         nodes.make_newcomers(members)
@@ -192,17 +202,20 @@ def _judge_last_world(job: Job) -> bool:
     cause = job.ending.cause
     if cause is None:
         return True
+    counted = _counted_node(job, cause.node)
     if job.trials.has_failed(cause):
         _end_trial(job, cause)
     elif job.nodes.awaited and (limit := _deferred_limit(job)):
         _exceed(job, limit, job.ending.reason, cause)
-    elif job.progress.failed_at_start(cause):
+    elif job.progress.failed_at_start(cause) and not job.has_awaited_ranks:
         _dismiss(job, cause.node, "failed before its first step")
-    elif cause.kind == WORKER_FAILED and (name := job.exclusions.count(cause.node)):
+    elif job.progress.failed_at_start(cause) and (limit := job.progress.exceeded_limit()):  # the newcomer has only waited
+        _exceed(job, limit, job.ending.reason, cause)
+    elif cause.kind == WORKER_FAILED and counted and (name := job.exclusions.count(counted)):
         if not job.config.legacy:
             job.ending.mark_counted()
             job.save()
-        _exclude_failing(job, name, cause.node)
+        _exclude_failing(job, name, counted)
     else:
         return True
     return job.rounds.phase == GATHERING and len(job.nodes.ready) >= job.config.min_nodes
@@ -210,10 +223,10 @@ def _judge_last_world(job: Job) -> bool:
 
 def _end_trial(job: Job, cause: Cause) -> None:
     """Counts a failed trial for its size, unless it excludes a node."""
-    trials = job.trials
-    _forgive_round(job, job.ending.reason)
+    trials, has_waited = job.trials, job.has_awaited_ranks
+    _forgive_round(job, job.reason)
     is_newcomer = job.progress.is_dispensable(cause.node)
-    suspect = trials.suspect_of(cause, job.ending, is_newcomer=is_newcomer)
+    suspect = "" if has_waited else trials.suspect_of(cause, job.ending, is_newcomer=is_newcomer)
     is_charged = bool(suspect) and not (is_newcomer and trials.stays_a_spare(cause))
     if is_charged and is_newcomer and trials.follows(suspect):
         _dismiss(job, suspect, "failed before its first step")
@@ -290,6 +303,20 @@ def hang(job: Job, found: Hang, stacks: Sequence[Stack]) -> None:
         job.publish()
 
 
+def record_readings(job: Job, node: str, readings: Readings) -> None:
+    """Judges them when those of all nodes are there. Otherwise a timer does."""
+    if job.waits.record(node, readings):
+        judge_readings(job)
+
+
+def judge_readings(job: Job) -> None:
+    """No-op unless readings have arrived since the last call."""
+    if job.waits.judge():
+        if not job.rounds.token and job.has_awaited_ranks:
+            history.record(job.rounds, job.reason)
+        job.publish()
+
+
 # --- the end of a world --------------------------------------------------------------------------------------------
 
 
@@ -357,7 +384,7 @@ def count_error(job: Job, node: str, error: str, *, on_all_workers: bool) -> Non
 
 def _publish_correction(job: Job) -> None:
     if job.config.rules >= 6:
-        history.record(job.rounds, job.ending.reason)
+        history.record(job.rounds, job.reason)
     job.publish()
 
 
@@ -426,7 +453,7 @@ def _exceed(job: Job, limit: str, reason: str, cause: Cause) -> None:
 
 def close(job: Job, outcome: Outcome, reason: str, cause: Cause | None = None) -> None:
     """Ends a job. `cause`: the failure that `reason` describes; an earlier one replaces it."""
-    history.record(job.rounds, reason if job.rounds.phase == FORMED else job.ending.reason)
+    history.record(job.rounds, reason if job.rounds.phase == FORMED else job.reason)
     job.end_world()
     job.handovers.clear()
     job.forget_sizes()
@@ -434,6 +461,8 @@ def close(job: Job, outcome: Outcome, reason: str, cause: Cause | None = None) -
     job.nodes.close()
     job.rounds.close(outcome)
     job.exclusions.close()
+    if job.has_awaited_ranks:  # all readings may have arrived before the failure
+        history.record(job.rounds, job.reason)
     job.publish()
 
 

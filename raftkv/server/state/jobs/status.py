@@ -1,6 +1,6 @@
 """Status messages of jobs, as clients receive them."""
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from heapq import nsmallest
 from itertools import islice
 
@@ -9,6 +9,7 @@ from raftkv.pb import rendezvous as pb
 from raftkv.pb.rendezvous import CLOSED, GATHERING, Standing
 from raftkv.server.state.jobs.handovers import Handover
 from raftkv.server.state.jobs.job import Job
+from raftkv.server.state.jobs.part import Timer
 
 MAX_JOBS_SHOWN = 100
 MAX_NAMED = 100
@@ -48,7 +49,7 @@ def fill_job_status(status: Standing, job: Job) -> None:
     status.round = rounds.number
     status.token = rounds.token
     status.world_size = rounds.world_size
-    status.reason = job.ending.reason
+    status.reason = job.reason
     status.outcome = rounds.outcome
     status.restarts = job.progress.restarts
     status.step = job.progress.step
@@ -93,11 +94,17 @@ def _fill_diagnosis(status: Standing, job: Job) -> None:
         status.warning = ". ".join(filter(None, [job.config.warning, job.trials.warning]))
     if job.ending.exit_code:
         status.exit_code = job.ending.exit_code
+    if job.waits.standstill and job.rounds.token:
+        status.standstill = job.waits.standstill
+    if job.ending.lacks_cause:
+        status.needs_readings = True
+    if places := job.places:
+        status.places = places
     if job.diagnosis.stacks_lease:
         status.stacks_lease = job.diagnosis.stacks_lease
     if job.diagnosis.links:
         status.link_problem, status.unreachable_node = job.diagnosis.verdict(job.progress)
-    if job.diagnosis.loopback and CONNECTION_ERROR in job.ending.reason:
+    if job.diagnosis.loopback and CONNECTION_ERROR in job.ending.reason and not job.has_awaited_ranks:
         status.loopback = job.diagnosis.loopback
 
 
@@ -108,6 +115,17 @@ def attendance(job: Job) -> pb.HistoryResponse:
         missing=job.rounds.missing()[:MAX_NAMED],
         excluded=sorted(job.exclusions.excluded)[:MAX_NAMED],
     )
+
+
+def exclusions(job: Job, nodes: Iterable[str]) -> Iterator[pb.Exclusion]:
+    """Why these nodes are excluded, and for how long. The times differ between members, so only reads may use them."""
+    for node in nodes:
+        each = job.exclusions.excluded[node]
+        elapsed_s = job.effects.timers.observer.elapsed_s(Timer(job.name, pb.JobTimer.COOL_DOWN, node, each.number))
+        remaining_s = max(0.0, each.duration_ms / 1000 - elapsed_s)
+        if not job.nodes.too_few:
+            remaining_s += each.repeats * each.duration_ms / 1000
+        yield pb.Exclusion(node=node, reason=each.reason, ends=each.cool_down_ms > 0, remaining_seconds=remaining_s)
 
 
 def similar_jobs(job: Job, jobs: Iterable[Job]) -> list[str]:

@@ -119,7 +119,7 @@ class JobStore:
         """Returns why the last rounds ended, the oldest first."""
         rounds = list(history.read(job.rounds))
         if rounds and job.rounds.phase == GATHERING:
-            rounds[-1].reason = job.ending.reason  # it may change until the next world forms
+            rounds[-1].reason = job.reason  # it may change until the next world forms
         return rounds
 
     def disconnected(self, is_disconnected: Callable[[int], bool]) -> Iterator[Timer]:

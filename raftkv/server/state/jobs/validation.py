@@ -17,6 +17,7 @@ MAX_SIZES = 1024
 MAX_SEGMENTS = 8
 MAX_CHECKPOINTS = 1000
 MAX_WORKERS_OF_NODE = 64
+MAX_READINGS_BYTES = 1 << 16
 MAX_STEP = 1 << 62
 """Upper limit of steps and of times in milliseconds."""
 _TEXTS = (
@@ -59,6 +60,8 @@ def _check_kind(request: Any) -> None:
         _check_digests(request.script)
         if request.exit_code > MAX_EXIT_CODE:
             raise InvalidArgumentError(f"raftkv: an exit code is at most {MAX_EXIT_CODE}")
+        if request.HasField("readings") and request.readings.ByteSize() > MAX_READINGS_BYTES:
+            raise InvalidArgumentError(f"raftkv: the readings of a node have at most {MAX_READINGS_BYTES} bytes")
     elif type(request) is HandOverRequest and (
         request.origin > request.token or request.kind > HandOverRequest.COLLECTIVE_FAILED or request.kind < 0
     ):

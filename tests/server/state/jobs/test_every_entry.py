@@ -47,7 +47,7 @@ class Observer:
             status.ClearField(counter)  # these are not worth a message to every node
         if status.HasField("preemption"):
             status.preemption.answers = status.preemption.stopped = 0
-        status.loopback = ""  # it goes with the reason
+        status.loopback, status.places, status.needs_readings = "", "", False  # they go with the reason
         status.answered = False  # the node learns it from the response
         return status
 

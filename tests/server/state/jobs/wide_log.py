@@ -36,6 +36,8 @@ class WideLog(RandomLog):
             self.change(
                 report=pb.ReportRequest(job=self.name, node="a", token=job.rounds.last_token, kind="SIZES", sizes=sizes)
             )
+        elif self.version >= 7 and job is not None and job.rounds.world is not None and self.chance(0.1):
+            self.read_collectives(job)
         elif job is None or not (job.rounds.token or job.handovers.current) or self.chance(0.35):
             super().step()
         elif not job.rounds.token or self.chance(0.3):
@@ -50,6 +52,17 @@ class WideLog(RandomLog):
     def worker(self, job):
         node, worker = self.rng.choice(job.rounds.world.nodes), self.rng.randrange(self.workers or 1)
         return {"job": self.name, "token": job.rounds.last_token, "node": node, "worker": worker, "workers": self.workers}
+
+    def read_collectives(self, job):
+        final = self.chance()
+        for node in job.rounds.world.nodes[self.chance(0.2) :]:
+            request = pb.ReportRequest(job=self.name, node=node, token=job.rounds.last_token, kind="READINGS")
+            request.readings.final = final
+            if final or self.chance(0.8):
+                state = self.rng.choice(("RUNNING", "LOST_PEER", self.rng.choice(pb.WorkerReading.State.keys())))
+                worker = request.readings.workers.add(state=state, current=True, gave_up=state == "LOST_PEER")
+                worker.groups.add(name="0", sequence=7 + (state == "LOST_PEER"))
+            self.change(report=request)
 
     def hand_over(self, job):
         kind = (

@@ -1,0 +1,141 @@
+"""Reads how many collectives a worker has begun in each process group. It runs inside the worker, under the rules of `sitecustomize`.
+
+    source                            is read                            because
+    a group's sequence number         in each reading                    it is a plain integer. gloo's also counts send and recv
+    gloo's flight recorder            on request, if all groups are gloo it has only collectives, and shows whether the last is open
+    NCCL's flight recorder            never                              it queries CUDA events, which can block in a hang
+
+All of these are private to torch. Nothing is read before the first group exists, because that would fix the size of the recorder.
+No group is kept, because its connections close only with its last reference.
+
+A reading is the `repr` of a dictionary with the fields of WorkerReading (proto/raftkv/rendezvous.proto).
+"""
+# ruff: noqa: SLF001 (see above)
+
+import sys
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from types import CodeType, FrameType
+    from typing import Any
+
+NEW_GROUP = "new_group"
+MAX_GROUPS = 32
+MAX_TEXT = 120
+MAX_CODES = 10_000
+SAME_SIZES = ("all_reduce", "broadcast", "reduce", "all_gather")
+"""The operations to which all members pass tensors of the same sizes."""
+MESSAGES = frozenset(
+    ("isend", "irecv", "batch_isend_irecv", "send_object_list", "recv_object_list", "recv_forward", "recv_backward")
+)
+
+
+class Collectives:
+    """For one worker. Only one thread at a time may use it."""
+
+    def __init__(self, is_library: "Callable[[str], bool]") -> None:
+        self._is_library = is_library
+        self._uses_messages = False
+        """Whether the code of a frame has ever named a call that sends or receives."""
+        self._checked: set[tuple[str, int, str]] = set()
+        self._sizes: dict[str, int] = {}
+        """Of the last groups, by name."""
+        self._on_device = False
+
+    def read(self, frame: "FrameType | None", *, recorder: bool) -> "dict[str, Any]":
+        """`frame`: the innermost one of the main thread."""
+        code = None if frame is None else frame.f_code
+        in_torch = code is not None and code.co_filename.endswith("distributed_c10d.py") and "destroy" not in code.co_name
+        reading = {"place": self._place(frame), "blocked": in_torch, "may_send": self._uses_messages}
+        c10d = sys.modules.get("torch.distributed.distributed_c10d")
+        if not hasattr(c10d, "_default_pg_init_method"):  # it is still being imported
+            return reading
+        groups = self._groups(c10d)
+        if recorder and not self._on_device and (self._sizes or c10d._default_pg_init_method):  # type: ignore[union-attr]
+            self._add_records(reading, groups)
+        world = c10d._world  # type: ignore[union-attr]
+        if "0" in groups and world.group_count and all(name.isdecimal() for name in list(world.pg_names.values())):
+            # All ranks must call `new_group`, so it is a collective, too. Names are hashes if only the members call it.
+            groups[NEW_GROUP] = {"name": NEW_GROUP, "size": groups["0"]["size"], "sequence": world.group_count}
+        return {**reading, "groups": list(groups.values()), "on_device": self._on_device}
+
+    def _groups(self, c10d: "Any") -> "dict[str, dict[str, Any]]":
+        groups: dict[str, dict[str, Any]] = {}
+        for group, name in list(c10d._world.pg_names.items()):
+            try:
+                size, sequence = group.size(), group._get_sequence_number_for_group()
+            except RuntimeError:  # a backend without numbers
+                continue
+            is_gloo = group._get_backend_name() == "gloo"
+            self._on_device |= not is_gloo
+            if size > 1 and len(groups) < MAX_GROUPS:
+                counts_sends = is_gloo and self._uses_messages
+                groups[name] = {"name": str(name), "size": size, "sequence": sequence, "counts_sends": counts_sends}
+        if groups:
+            self._sizes = {name: each["size"] for name, each in groups.items()}
+        return groups
+
+    def _add_records(self, reading: "dict[str, Any]", groups: "dict[str, dict[str, Any]]") -> None:
+        """The recorder outlives the groups. It exists from torch 2.8 on, and is off by default before 2.10."""
+        dump = getattr(sys.modules["torch"]._C._distributed_c10d, "_dump_fr_trace", None)
+        entries = [] if dump is None else sys.modules["pickle"].loads(dump(True, False, False)).get("entries")
+        if not entries:
+            return
+        last = {each["process_group"][0]: each for each in entries}
+        if not groups:
+            for name in self._sizes or list(last)[:MAX_GROUPS]:
+                if name in last:
+                    groups[name] = {"name": str(name), "size": self._sizes.get(name, 0), "sequence": last[name]["op_id"]}
+        may_send = False
+        for name, group in groups.items():
+            entry = last.get(name)
+            if entry is not None and entry["op_id"] <= group["sequence"]:  # otherwise it is of an earlier group of this name
+                group["collectives"], group["operation"] = entry["collective_seq_id"], _operation(entry)
+                reading["blocked"] |= not entry["retired"]
+                may_send |= group["sequence"] > entry["op_id"]
+            elif not group["sequence"] or entries[0]["record_id"] == 0:
+                group["collectives"] = 0
+                may_send |= group["sequence"] > 0
+            else:  # newer entries have replaced those of this group
+                may_send |= self._uses_messages
+            if "collectives" in group:
+                group["counts_sends"] = group["sequence"] != group["collectives"]
+        reading["may_send"] = may_send
+
+    def _place(self, frame: "FrameType | None") -> str:
+        """The innermost call outside of libraries, or else the innermost one."""
+        own = innermost = ""
+        while frame is not None:
+            code = frame.f_code
+            is_own = not self._is_library(code.co_filename) and not code.co_filename.startswith("<")
+            place = f"{code.co_filename.rpartition('/')[2]}:{frame.f_lineno} in {code.co_name}"
+            innermost = innermost or place
+            if is_own and not own:
+                own = place
+            key = (code.co_filename, code.co_firstlineno, code.co_name)
+            if key not in self._checked and len(self._checked) < MAX_CODES:
+                self._checked.add(key)
+                self._uses_messages |= _names_messages(code, nested=is_own)
+            frame = frame.f_back
+        return (own or innermost)[-MAX_TEXT:]
+
+
+def _names_messages(code: "CodeType", *, nested: bool) -> bool:
+    """Without the recorder, only the program's text shows that it sends and receives. `nested`: also the functions that it defines."""
+    names = set(code.co_names)
+    if "/distributed/pipelining/" in code.co_filename:
+        return code.co_name != "<module>"
+    if code.co_name == "<module>" and not nested:  # a library that is being imported
+        return False
+    if names & MESSAGES or (names & {"send", "recv"} and names & {"dist", "distributed"}):
+        return True
+    if code.co_filename.endswith("distributed_c10d.py") and code.co_name in {"send", "recv", "monitored_barrier"}:
+        return True
+    return nested and any(_names_messages(each, nested=True) for each in code.co_consts if isinstance(each, type(code)))
+
+
+def _operation(entry: "dict[str, Any]") -> str:
+    name = str(entry["profiling_name"]).rpartition(":")[2]
+    sizes = " and ".join(str(list(each)) for each in entry["input_sizes"][:2])
+    return f"{name} of {sizes}"[:MAX_TEXT] if name in SAME_SIZES and sizes else name[:MAX_TEXT]

@@ -1,0 +1,64 @@
+"""What an agent remembers of the readings of one worker: the last one, and how its counters have moved."""
+
+from ast import literal_eval
+from typing import NamedTuple
+
+from raftkv.pb.rendezvous import WorkerReading
+
+
+class Pause(NamedTuple):
+    """A time in which a worker has neither begun a collective nor been seen in one."""
+
+    place: str = ""
+    length_s: float = 0.0
+    ended_at: float = 0.0
+
+
+class Track(NamedTuple):
+    """Times are those at which the agent has received readings."""
+
+    reading: WorkerReading = WorkerReading()
+    """Never changed. Its groups are the last ones that the worker had."""
+    moved_at: float = 0.0
+    read_at: float = 0.0
+    pause: Pause = Pause()
+    """The last one that was longer than the rest of the one before."""
+    missed_polls: int = 0
+
+    @property
+    def counters(self) -> dict[str, int]:
+        """The sequence numbers, by group."""
+        return _counters(self.reading)
+
+    @property
+    def still_s(self) -> float:
+        return self.read_at - self.moved_at
+
+    def unanswered(self) -> "Track":
+        return self._replace(missed_polls=self.missed_polls + 1)
+
+    def after(self, text: str, now: float) -> "Track":
+        """`text`: a reading, as raftkv.preloaded.observer.collectives sends it."""
+        reading, last = WorkerReading(**literal_eval(text)), self.reading
+        reading.current = bool(reading.groups)
+        if not reading.current:
+            reading.groups.extend(last.groups)
+        if self.read_at and _counters(reading) == self.counters:
+            if not _has_records(reading) and _has_records(last):  # they hold while the counters stand still
+                del reading.groups[:]
+                reading.groups.extend(last.groups)
+                reading.may_send = last.may_send
+                reading.blocked |= last.blocked and reading.place == last.place
+            return Track(reading, self.moved_at, now, self.pause)
+        pause = self.pause
+        if not last.blocked and self.still_s > max(0.0, pause.length_s - (now - pause.ended_at)):
+            pause = Pause(last.place, self.still_s, now)
+        return Track(reading, now, now, pause)
+
+
+def _counters(reading: WorkerReading) -> dict[str, int]:
+    return {each.name: each.sequence for each in reading.groups}
+
+
+def _has_records(reading: WorkerReading) -> bool:
+    return any(each.HasField("collectives") for each in reading.groups)

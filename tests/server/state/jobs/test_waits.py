@@ -1,0 +1,196 @@
+"""Which ranks the cluster names from the readings of collectives, and for which node the round then counts."""
+
+import pytest
+
+from raftkv.errors import InvalidArgumentError, RoundOverError
+from raftkv.job_account import CONNECTION_ERROR, EVIDENCE_STEP_MS, ROUND_START_MS, Evidence, why_failed
+from raftkv.pb import rendezvous as pb
+from raftkv.server.state.jobs.awaited import judge
+from tests.server.state.jobs.jobs import Jobs, settings
+
+LOST = {"failure": f"rank 0{CONNECTION_ERROR}", "failed_at_ms": ROUND_START_MS + Evidence.LOST_PEER * EVIDENCE_STEP_MS}
+
+
+def rank(state="RUNNING", *, operation="", recorded=True, counts_sends=False, size=0, **fields):
+    """Names in upper case are groups."""
+    counts = {name: fields.pop(name) for name in list(fields) if name.isupper()}
+    reading = pb.WorkerReading(**{"state": state, "place": "a.py:1 in f", "current": True, **fields})
+    for name, count in counts.items():
+        group = reading.groups.add(name=name, size=size, sequence=count, operation=operation, counts_sends=counts_sends)
+        if recorded:
+            group.collectives = count
+    return reading
+
+
+def timed_out(**fields):
+    return rank("LOST_PEER", gave_up=True, **fields)
+
+
+def nccl(state="RUNNING", **fields):
+    return rank(state, recorded=False, on_device=True, **fields)
+
+
+def aborted(**fields):
+    return nccl("CRASHED", current=False, gave_up=True, **fields)
+
+
+def of_node(node, worker, *, final=True):
+    readings = pb.Readings(host=node, workers=[worker], final=final)
+    readings.workers[0].rank = "abcd".index(node)
+    return readings
+
+
+def verdict(*ranks, succeeded="", ended=True):
+    readings = {node: each and of_node(node, each, final=ended) for node, each in zip("abcd", ranks, strict=False)}
+    return judge(readings, succeeded, ended=ended)
+
+
+NOBODY = "the collectives point at no rank: "
+LATE = {"place": "a.py:9 in save", "length_ms": 9000, "ended_ms": 500}
+EARLY = LATE | {"ended_ms": 4000}
+
+
+@pytest.mark.parametrize(
+    ("ranks", "text", "node"),
+    [
+        ([timed_out(G=8), rank(G=7), rank(G=8, blocked=True)], "2 ranks waited in a collective for rank 1 on b, which is at a", "b"),
+        ([timed_out(G=8), rank(G=7), rank(G=7)], "for rank 1 on b and rank 2 on c, which are at", ""),
+        ([timed_out(G=8), rank(G=7), None], "for rank 1 on b, which is at a.py:1 in f; rank 0 on a is in torch", ""),
+        ([timed_out(G=8), rank(G=7), rank("UNKNOWN")], "for rank 1 on b, which is at", ""),
+        ([timed_out(G=8), rank("STOPPED", G=8, current=False)], "rank 1 on b, which does not answer and is stopped", "b"),
+        ([timed_out(G=8), rank(G=7), rank("SILENT", G=8, current=False)], "2 ranks waited in a collective for rank 1 on", "b"),
+        ([timed_out(G=8), rank(G=7, H=5, blocked=True), rank(H=4)], "2 ranks waited in a collective for rank 2 on c,", "c"),
+        ([aborted(G=8), nccl(G=7, H=5), nccl(H=4)], "2 ranks waited in a collective for rank 2 on c,", ""),
+        ([aborted(G=8, blocked=True), nccl(G=7)], "for rank 1 on b, which is at", ""),
+        ([aborted(G=8), nccl(G=7, H=5, size=2), None], "collective; at most a suspect", ""),
+        ([timed_out(G=8), rank(G=7, may_send=True)], "collective; at most a suspect", ""),
+        ([timed_out(G=3, recorded=False, counts_sends=True), rank(G=6, recorded=False)], "collective; at most a suspect", ""),
+        ([rank("LOST_PEER", G=8), rank("FINISHED", G=7), rank(G=7)], "for rank 1 on b, which had already finished;", ""),
+        ([rank("LOST_PEER", current=False), rank("FINISHED", current=False)], "probably for rank 1 on b, which had", ""),
+        ([timed_out(G=8, still_ms=9000), rank("LOST_PEER", G=8, pause=LATE)], "rank 1 on b, which arrived too late from a", ""),
+        ([timed_out(G=8, H=1), rank(G=7, H=2, blocked=True)], "2 ranks waited for each other", ""),
+        ([timed_out(G=8, operation="barrier"), timed_out(G=8, operation="gather")], "rank 1 on b is in gather at", ""),
+    ],
+)  # fmt: skip
+def test_awaited_ranks_are_named_and_the_round_counts_only_for_a_certain_node(ranks, text, node):
+    found = verdict(*ranks)
+    assert text in found.text
+    assert (found.awaited, found.node) == (True, node)
+
+
+@pytest.mark.parametrize(
+    "ranks",
+    [
+        pytest.param([timed_out(G=8), timed_out(G=8)], id="broken link"),
+        pytest.param([timed_out(G=8), timed_out(G=7, H=5), timed_out(H=5)], id="broken link in a mesh"),
+        pytest.param([timed_out(G=8), rank("FINISHED", G=8), timed_out(G=8)], id="finished after the collective"),
+        pytest.param([rank("LOST_PEER", G=8), rank(G=7)], id="reset beside a slow rank"),
+        pytest.param([rank("CRASHED", G=3, current=False), rank("LOST_PEER", G=8), rank(G=7)], id="crash beside a slow rank"),
+        pytest.param([aborted(G=7), rank("LOST_PEER", G=8), rank(G=7)], id="crash in a long step"),
+        pytest.param([rank("CRASHED", G=3, current=False), rank("LOST_PEER", G=8), rank("FINISHED")], id="crash at the end"),
+        pytest.param([timed_out(G=8, still_ms=9000), timed_out(G=8, pause=EARLY)], id="broken link after a save"),
+        pytest.param([timed_out(G=8, size=2), rank(G=7), rank(G=3)], id="groups with one name"),
+        pytest.param([aborted(G=7, still_ms=9000), rank("LOST_PEER", G=8, pause=LATE)], id="crash after a pause of all"),
+        pytest.param([aborted(G=7), nccl("SILENT", G=7, current=False)], id="crash beside a long call"),
+        pytest.param([timed_out(G=8), None], id="no readings"),
+    ],
+)
+def test_in_doubt_the_text_only_says_who_is_where(ranks):
+    found = verdict(*ranks)
+    assert found.text.startswith(NOBODY)
+    assert (found.awaited, found.node) == (False, "")
+
+
+def test_text_is_bounded_and_printable():
+    workers = [rank(G=7 + (number == 0), place=f"\x1b{number}" * 999, rank=number) for number in range(64)]
+    text = judge({"a": pb.Readings(host="h" * 999, workers=workers)}, (), ended=False).text
+    assert text.isprintable()
+    assert len(text) < 4000
+
+
+def world(**limits):
+    jobs = Jobs(settings(1, 3, **limits))
+    return jobs, jobs.join_all(*"abc").token
+
+
+def report(jobs, token, *, final=True, **ranks):
+    for node, each in ranks.items():
+        jobs.report(node, "READINGS", token, readings=of_node(node, each, final=final))
+    return jobs.restarted()
+
+
+@pytest.mark.parametrize(
+    ("ranks", "remaining"),
+    [
+        ({"a": timed_out(G=8), "b": rank(G=7), "c": timed_out(G=8)}, "ac"),
+        ({"a": timed_out(G=8), "b": rank(G=7)}, "abc"),
+        ({"a": aborted(G=8), "b": nccl(G=7), "c": nccl(G=8)}, "abc"),
+        ({"a": timed_out(G=8), "b": timed_out(G=8), "c": timed_out(G=8)}, "bc"),
+        ({}, "bc"),
+    ],
+)
+@pytest.mark.parametrize("leaves", [False, True])
+def test_round_counts_for_the_awaited_node_for_none_or_as_without_readings(ranks, remaining, leaves):
+    jobs, token = world(max_node_failures=1)
+    assert jobs.join("a", after=token, **LOST).needs_readings
+    jobs = report(jobs, token, **ranks)
+    if leaves:
+        jobs.leave("a")
+    jobs.join_all("b", "c", after=token)
+    assert {"a", "b", "c"} - set(jobs.rendezvous.jobs["job"].exclusions.excluded) == set(remaining)
+    assert jobs.world()
+    assert not jobs.restarted().rendezvous.timers.running
+    assert (" waited " in jobs.keys()["history/00000001"]["reason"]) == (remaining != "bc")
+
+
+def test_reason_keeps_its_beginning_and_its_end_for_earlier_agents():
+    jobs, token = world()
+    jobs.join("a", after=token, **LOST)
+    reason = report(jobs, token, a=timed_out(G=8), b=rank(G=7), c=timed_out(G=8)).look().reason
+    wait = "2 ranks waited in a collective for rank 1 on b, which is at a.py:1 in f"
+    assert reason == f"worker failed: {wait}; then worker failed on a: {LOST['failure']}"
+
+
+def test_real_error_outranks_the_awaited_rank():
+    jobs, token = world(max_node_failures=1)
+    jobs.join("a", after=token, **LOST)
+    jobs = report(jobs, token, a=timed_out(G=8), b=rank(G=7), c=timed_out(G=8))
+    jobs.join("c", after=token, failure="no data", failed_at_ms=ROUND_START_MS + 9)
+    assert jobs.look().reason == "worker failed on c: no data"
+    jobs.join("b", after=token)
+    assert jobs.world() == ["a", "b"]
+
+
+def test_failed_job_names_a_finished_node_that_has_sent_no_readings():
+    jobs, token = world()
+    jobs.report("c", "SUCCESS")
+    jobs.report("a", "FATAL", reason=LOST["failure"], failed_at_ms=LOST["failed_at_ms"])
+    jobs = report(jobs, token, a=rank("LOST_PEER", G=8), b=rank("LOST_PEER", G=8))
+    jobs.ring("READINGS")
+    (finding,) = why_failed(jobs.look())
+    assert finding.problem.startswith("first cause: 2 ranks waited in a collective, probably for c, which had already finished")
+    assert not finding.advice
+
+
+def test_standstill_lasts_until_a_node_moves_and_reports_change_no_key():
+    jobs, token = world()
+    jobs = report(jobs, token, final=False, a=rank(G=8))
+    revision = jobs.log.machine.store.revision
+    jobs = report(jobs, token, final=False, b=rank(G=7))
+    assert (jobs.look().standstill, jobs.log.machine.store.revision) == ("", revision)
+    jobs = report(jobs, token, final=False, c=rank(G=8))
+    assert jobs.look().standstill == "2 ranks wait in a collective for rank 1 on b, which is at a.py:1 in f"
+    assert not jobs.report("b", "READINGS").standstill
+    jobs.ring("READINGS")
+    assert (jobs.look().standstill, jobs.look().token) == ("", token)
+
+
+def test_readings_need_the_world_a_bounded_size_and_the_rules():
+    jobs, token = world()
+    with pytest.raises(RoundOverError):
+        report(jobs, token - 1, a=rank(G=8))
+    with pytest.raises(InvalidArgumentError):
+        report(jobs, token, a=rank(place="x" * 70_000))
+    jobs = Jobs(settings(1, 1), legacy=True)
+    jobs.set_rules(version=6)
+    assert not report(jobs, jobs.join("a").token, final=False, a=rank(G=8)).look().standstill

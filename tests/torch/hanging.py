@@ -1,0 +1,207 @@
+"""A program for four ranks that hangs in the way that its argument names. It knows nothing of raftkv."""
+# ruff: noqa: TID251 (see above)
+
+import ctypes
+import os
+import resource
+import signal
+import socket
+import sys
+import time
+from contextlib import suppress
+from datetime import timedelta
+from pathlib import Path
+
+import torch
+import torch.distributed as dist
+
+RANK = int(os.environ["RANK"])
+TIMEOUT_S = float(os.environ.get("TIMEOUT_S", "3"))
+
+
+def load():
+    signal.pause()
+
+
+def save(seconds):
+    time.sleep(seconds)
+
+
+def reduce(group=None, size=2):
+    dist.all_reduce(torch.ones(size), group=group)
+
+
+def reduce_as_nccl(group=None):
+    """Waits outside of torch, and aborts as the watchdog does."""
+    work = dist.all_reduce(torch.ones(2), group=group, async_op=True)
+    deadline = time.monotonic() + TIMEOUT_S - 0.5
+    while not work.is_completed():
+        time.sleep(0.02)
+        if time.monotonic() > deadline:
+            os.abort()
+
+
+def train(steps, before=lambda step: None):
+    model = torch.nn.parallel.DistributedDataParallel(torch.nn.Linear(2, 2))
+    for step in range(steps):
+        before(step)
+        model(torch.ones(2)).sum().backward()
+
+
+def mesh():
+    rows, columns = [[0, 1], [2, 3]], [[0, 2], [1, 3]]
+    groups = [dist.new_group(each, timeout=timedelta(seconds=TIMEOUT_S)) for each in rows + columns]
+    return groups[RANK // 2], groups[2 + RANK % 2]
+
+
+def loader():
+    train(5, lambda step: (RANK, step) == (2, 3) and load())
+
+
+def stopped():
+    time.sleep(1)
+    if RANK == 2:
+        os.kill(os.getpid(), signal.SIGSTOP)
+    reduce()
+
+
+def holds_the_lock():
+    time.sleep(1)
+    if RANK == 2:
+        ctypes.PyDLL(None).pause()
+    reduce()
+
+
+def saves():
+    if RANK == 0:
+        save(600)
+    dist.barrier()
+
+
+def arrives_late():
+    if RANK == 0:
+        save(TIMEOUT_S + 0.05)
+    dist.barrier()
+
+
+def misses_a_new_group():
+    if RANK == 2:
+        load()
+    dist.new_group(timeout=timedelta(seconds=TIMEOUT_S))
+
+
+def skips():
+    for step in range(5):
+        if (RANK, step) != (2, 1):
+            reduce()
+    save(600)
+
+
+def skips_into_another_group():
+    other = dist.new_group(timeout=timedelta(seconds=TIMEOUT_S))
+    if RANK != 2:
+        reduce()
+    reduce(other)
+
+
+def other_operation():
+    if RANK == 2:
+        dist.broadcast(torch.ones(2), 0)
+    else:
+        reduce()
+
+
+def other_size():
+    reduce(size=4096 if RANK == 2 else 8)
+
+
+def chained(collective=reduce):
+    row, column = mesh()
+    if RANK == 3:
+        load()
+    collective(row)
+    collective(column)
+    collective()
+
+
+def chained_as_nccl():
+    chained(reduce_as_nccl)
+
+
+def aborts():
+    if RANK == 2:
+        load()
+    reduce_as_nccl()
+
+
+def ends_early():
+    train(3 if RANK >= 2 else 4)
+
+
+def ends_early_and_destroys():
+    try:
+        ends_early()
+    finally:
+        dist.destroy_process_group()
+
+
+def loses_its_link():
+    """Rank 2 shuts its TCP connections down while all ranks are in the same collective."""
+    if RANK != 2:
+        reduce()
+    save(1)
+    for file in list(Path("/proc/self/fd").iterdir()):
+        with suppress(OSError), socket.socket(fileno=os.dup(int(file.name))) as connection:
+            if connection.family != socket.AF_UNIX and connection.getpeername():
+                connection.shutdown(socket.SHUT_WR)
+    reduce()
+
+
+def crashes_beside_a_slow_rank():
+    time.sleep(1)
+    if RANK == 2:
+        save(600)
+    if RANK == 0:
+        os.abort()
+    reduce()
+
+
+def raises_after_a_wait():
+    if RANK == 2:
+        load()
+    if RANK == 1:
+        save(1)
+        raise ValueError("no data")
+    reduce()
+
+
+def catches():
+    try:
+        if RANK == 2:
+            raise ValueError("no data")  # noqa: TRY301 (as Hydra's program does)
+        reduce()
+    except Exception:  # noqa: BLE001 (likewise)
+        sys.exit(1)
+
+
+def evaluates():
+    dist.new_group([1, 2])  # it stays idle
+    for _ in range(2):
+        reduce()
+        while RANK == 0 and not Path("evaluated").exists():
+            save(0.05)
+        dist.barrier()
+    has_ended = torch.zeros(1)
+    while not has_ended:
+        has_ended += Path("end").exists()
+        dist.all_reduce(has_ended)
+        save(0.05)
+
+
+if __name__ == "__main__":
+    resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
+    dist.init_process_group("gloo")
+    dist.barrier()
+    dist.distributed_c10d._set_pg_timeout(timedelta(seconds=TIMEOUT_S))
+    if os.environ["RAFTKV_RESTARTS"] == "0":
+        globals()[sys.argv[1]]()

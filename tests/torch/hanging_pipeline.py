@@ -1,0 +1,37 @@
+"""A pipeline of four ranks. It is no part of hanging.py, because a program that names send and recv has only suspects."""
+
+import os
+import signal
+import sys
+import time
+from datetime import timedelta
+
+import torch
+import torch.distributed as dist
+
+RANK = int(os.environ["RANK"])
+
+
+def load():
+    signal.pause()
+
+
+def receive():
+    if sys.argv[1] == "irecv":
+        dist.irecv(torch.ones(2), RANK - 1).wait(timedelta(seconds=600))
+    else:
+        dist.recv(torch.ones(2), RANK - 1)
+
+
+dist.init_process_group("gloo")
+dist.barrier()
+dist.distributed_c10d._set_pg_timeout(timedelta(seconds=3))
+for step in range(40 if sys.argv[1] == "healthy" else 3):
+    if RANK:
+        receive()
+    time.sleep(0.05)
+    if (RANK, step) == (1, 2) and sys.argv[1] != "healthy":
+        load()
+    if RANK < 3:
+        dist.send(torch.ones(2), RANK + 1)
+dist.barrier()

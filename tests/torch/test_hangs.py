@@ -1,0 +1,187 @@
+"""Which rank real agents name when an unchanged script hangs. Node a has the ranks 0 and 1, and node b has 2 and 3."""
+
+import json
+import os
+import re
+import subprocess
+import sys
+from contextlib import closing
+from pathlib import Path
+from unittest.mock import patch
+
+import pytest
+import torch
+
+from raftkv.client import BlockingClient
+from raftkv.preloaded.server import PreloadedServer
+from raftkv.torch._launch.observers import Observers
+from tests.campaigns import campaign
+from tests.torch.agents import wait_until
+from tests.torch.launches import AT_IMPORT, MODULES, STANDING, Launches
+
+HERE = Path(__file__).parent
+HAS_RECORDER = torch.__version__ >= "2.10"
+WITHOUT_RECORDER = {"TORCH_FR_BUFFER_SIZE": "0"}
+B = r"127\.0\.0\.2"
+IN_LOAD = r"which is at hanging\.py:\d+ in load"
+WAITED = "first cause: 3 ranks waited in a collective for"
+NOBODY = "the collectives point at no rank: "
+CAMPS = "first cause: 4 ranks waited for each other in different collectives: "
+
+
+@pytest.fixture(scope="module", autouse=True)
+def _preloaded():
+    with patch.dict(os.environ, AT_IMPORT), closing(PreloadedServer(MODULES)):
+        yield
+
+
+@pytest.fixture
+def on(endpoints, tmp_path):
+    with Launches(STANDING, tmp_path, endpoints) as launches:
+        yield launches
+
+
+def start(on, program, options="--nnodes=2", ours="", **variables):
+    script, _, case = program.rpartition(" ")
+    command = f"-m raftkv.preloaded {HERE / (script or 'hanging.py')} {case}"
+    conf = f"shutdown_timeout=1,standstill_after=1,{ours}".rstrip(",")
+    return [on.start(node, f"{options} --nproc-per-node=2", program=command, ours=conf, **variables) for node in "ab"]
+
+
+def last_lines(launcher):
+    assert launcher.wait() == 1
+    text = launcher.log.read_text()
+    return "\n".join(re.search(r"(^raftkv: .*\n)+\Z", text, re.MULTILINE)[0].splitlines()[-3:])
+
+
+def cli(on, *arguments):
+    command = [sys.executable, "-m", "raftkv_cli", "--endpoints", on.endpoint, *arguments]
+    return subprocess.run(command, text=True, capture_output=True, check=False)
+
+
+@pytest.mark.sampled(20)
+@pytest.mark.parametrize(
+    ("program", "variables", "expected"),
+    [
+        ("chained_as_nccl", WITHOUT_RECORDER, rf"{WAITED} rank 3 on {B}, {IN_LOAD}$"),
+        ("loader", {}, rf"{WAITED} rank 2 on {B}, {IN_LOAD}$"),
+        ("misses_a_new_group", {}, rf"{WAITED} rank 2 on {B}, {IN_LOAD}$"),
+        ("saves", {}, rf"{WAITED} rank 0 on 127.0.0.1, which is at hanging.py:\d+ in save$"),
+        ("arrives_late", {"TIMEOUT_S": "8"}, rf"{WAITED} rank 0 on 127.0.0.1, which .* hanging.py:\d+ in save$"),
+        ("stopped", {}, rf"{WAITED} rank 2 on {B}, which does not answer and is stopped by a signal"),
+        ("holds_the_lock", {}, rf"{WAITED} rank 2 on {B}, which does not answer and may hold the interpreter's lock"),
+        ("skips", {}, rf"{WAITED} rank 2 on {B}, which is at hanging.py:\d+ in save$"),
+        ("skips_into_another_group", {}, rf"{CAMPS}rank 2 on {B} is in "),
+        ("other_operation", {}, rf"{CAMPS}rank 2 on {B} is in broadcast" if HAS_RECORDER else NOBODY),
+        ("other_size", {}, rf"{NOBODY}|waited for each other .* of \[4096\]"),
+        ("chained", {}, rf"{WAITED} rank 3 on {B}, {IN_LOAD}$"),
+        ("chained_as_nccl", {}, rf"{WAITED} rank 3 on {B}, {IN_LOAD}$"),
+        ("aborts", WITHOUT_RECORDER, rf"{WAITED} rank 2 on {B}, {IN_LOAD}$"),
+        ("ends_early", {}, rf"first cause: 2 ranks waited .* ranks 2, 3 on {B}, which had already finished"),
+        ("ends_early_and_destroys", {}, rf"first cause: 2 ranks waited .* ranks 2, 3 on {B}, which had already finished"),
+        ("loses_its_link", {}, rf"{NOBODY}.*\n.*No node has reported another error"),
+        (
+            "hanging_pipeline.py recv",
+            {},
+            r"first cause: [^;]*; at most a suspect, [^;]*: rank 1 on 127.0.0.1, which [^,]* in load$",
+        ),
+        ("hanging_pipeline.py irecv", {}, r"first cause: [^;]*collective; at most a suspect, .*rank 1 on 127.0.0.1"),
+        ("crashes_beside_a_slow_rank", {}, r"first cause: \S+ failed: rank 0 on 127.0.0.1, SIGABRT$"),
+        ("raises_after_a_wait", {}, r"first cause: \S+ failed: rank 1 on .*ValueError: no data"),
+        ("catches", {}, rf"first cause: \S+ failed: rank 2 on {B}, (exit code 1, )?while handling: ValueError: no data"),
+    ],
+)
+def test_last_lines_of_every_node_name_the_awaited_rank_or_none(on, program, variables, expected):
+    for launcher in start(on, program, **variables):
+        assert re.search(expected, last_lines(launcher))
+
+
+@pytest.mark.sampled(3)
+@pytest.mark.parametrize(
+    ("program", "variables", "excluded"), [("loader", {}, ["b"]), ("aborts", WITHOUT_RECORDER, []), ("ends_early", {}, [])]
+)
+def test_round_counts_only_for_a_node_whose_ranks_were_seen_to_be_awaited(on, program, variables, excluded):
+    first, _ = start(on, program, "--nnodes=1:2 --max-restarts=1", "max_node_failures=1,exit_when_excluded=true", **variables)
+    wait_until(lambda: first.said("ranks waited"), first)
+    assert first.wait() == 0
+    assert on.job.history().rounds[0].reason.startswith("worker failed: ")
+    assert ["b"] * bool(on.launchers[1].said("is excluded")) == excluded
+    assert not first.said("is excluded")
+
+
+def test_long_evaluation_gets_one_neutral_note_that_ends_with_it(on):
+    launchers = start(on, "evaluates", ours="max_node_failures=1", TIMEOUT_S="600")
+    note = r"3 ranks wait in a collective for rank 0 on 127.0.0.1, which is at hanging.py:\d+ in (save|evaluates)"
+    wait_until(lambda: all(each.said(f"raftkv: note: {note}") for each in launchers), launchers[0])
+    assert re.search(f"Diagnosis: +{note}", cli(on, "job", "show", on.id).stdout)
+    assert re.search(f"Note: {note}", cli(on, "job", "stacks", on.id, "--wait=60s").stderr)
+    findings = [each for each in json.loads(cli(on, "doctor", "-w", "json").stdout) if each["subject"] == f"job {on.id}"]
+    assert [(each["severity"], each["check"]) for each in findings] == [("note", "job-standstill")]
+    on.touch("evaluated")
+    wait_until(lambda: not on.job.status().standstill, launchers[0])
+    on.touch("end")
+    assert [each.wait() for each in launchers] == [0, 0]
+    assert [len(each.said("raftkv: .* in save")) for each in launchers] == [1, 1]
+
+
+@pytest.mark.exhaustive
+def test_healthy_pipeline_names_no_rank(on):
+    for launcher in start(on, "hanging_pipeline.py healthy"):
+        assert launcher.wait() == 0
+        assert not launcher.said("raftkv: (?!note: )|collective for")
+
+
+@pytest.mark.exhaustive
+def test_local_diagnosis_keeps_the_place_on_its_node(on):
+    _, second = launchers = start(on, "loader", ours="diagnosis=local")
+    for launcher in launchers:
+        assert re.search(rf"{WAITED} rank 2 on {B}, which is elsewhere in the program$", last_lines(launcher))
+    assert second.said(r"on this node: rank 2 at hanging.py:\d+ in load")
+    with BlockingClient(on.endpoint) as client:
+        assert "hanging.py:" not in str(client.range(f"/raftkv/rendezvous/{on.id}/", prefix=True))
+
+
+@pytest.mark.exhaustive
+def test_diagnosis_that_is_off_reads_nothing(on):
+    assert [each.wait() for each in start(on, "loader", ours="diagnosis=off")] == [1, 1]
+    assert "waited" not in on.job.status().reason
+
+
+@pytest.mark.parametrize(
+    ("ending", "kinds"),
+    [
+        ("sys.exit(1)", ["SystemExit", "ZeroDivisionError"]),
+        ("exit('failed')", ["SystemExit", "ZeroDivisionError"]),
+        ("sys.exit()", []),
+    ],
+)
+def test_exception_that_is_handled_at_a_failing_exit_is_reported(ending, kinds):
+    command = [sys.executable, "-c", f"import sys\ntry: 1 / 0\nexcept Exception: {ending}"]
+    with closing(Observers()) as observers:
+        observed = subprocess.run(command, env=observers.expect(0, sys.executable, {}), capture_output=True, check=False)
+        assert [each.kind for each in observers.observe((), 0)[0].chain] == kinds
+    alone = subprocess.run(command, env={}, capture_output=True, check=False)
+    assert (observed.returncode, observed.stderr) == (alone.returncode, alone.stderr)
+
+
+@pytest.mark.timeout(900)
+def test_short_programs_exit_as_usual_while_they_are_polled_without_a_pause(tmp_path):
+    (tmp_path / "short.py").write_text(
+        "import os, sys, torch, torch.distributed as dist\n"
+        "os.environ['TORCH_FR_BUFFER_SIZE'] = '3'\n"
+        "dist.init_process_group('gloo', store=dist.HashStore(), rank=0, world_size=1)\n"
+        "for _ in range(20): dist.barrier()\n"
+        "if dump := getattr(torch._C._distributed_c10d, '_dump_fr_trace_json', None): assert dump().count(b'retired') == 3\n"
+        "int(sys.argv[1]) % 2 and dist.destroy_process_group()\n"
+        "sys.exit(int(sys.argv[1]))"
+    )
+    with closing(Observers()) as observers:
+        for number in range(campaign(4, 200)):
+            variables = os.environ | observers.expect(0, sys.executable, dict(os.environ))
+            command = [sys.executable, "-m", "raftkv.preloaded", "short.py", str(number % 4)]
+            with subprocess.Popen(command, env=variables, cwd=tmp_path, stderr=subprocess.PIPE) as worker:
+                while worker.poll() is None:
+                    observers.poll()
+                    observers.observe([0], 0.01, recorder=True)
+                assert (worker.returncode, worker.stderr.read()) == (number % 4, b"")
+            assert observers.tracks()
