@@ -91,9 +91,13 @@ def test_a_suspended_holder_is_safe_only_if_its_clock_counts_the_suspension(monk
 
 def test_a_wait_that_misses_a_put_is_found(monkeypatch):
     wait_for_put = KeyWatches.wait_for_put
-    monkeypatch.setattr(
-        KeyWatches, "wait_for_put", lambda self, key, end, seen, *more: wait_for_put(self, key, end, seen + 1, *more)
-    )
+
+    def miss_a_put(self, key, end, seen, condition=None):
+        """Only for the keys of hand-overs, so that no barrier or queue hangs first."""
+        is_handover = condition is None and re.search(rb"/t\d+-\d+\Z", key) is not None
+        return wait_for_put(self, key, end, seen + is_handover, condition)
+
+    monkeypatch.setattr(KeyWatches, "wait_for_put", miss_a_put)
     seed = seed_with(
         lambda setup: (
             setup.training_traffic.store_users == 2
@@ -102,7 +106,7 @@ def test_a_wait_that_misses_a_put_is_found(monkeypatch):
         ),
         TRAINING,
     )
-    result = run_seed(seed, workload=TRAINING, nodes=1, kinds=(), duration_s=1.0, keep=True)
+    result = run_seed(seed, workload=TRAINING, nodes=1, kinds=(), duration_s=3.0, keep=True)
     assert result.found_by == "program hangs", str(result)
     assert re.search(r"waits in StoreUser._wait_for_keys:\d+ > StoreConnection.wait:", result.node_logs)
     assert "waits for the keys" in result.text
