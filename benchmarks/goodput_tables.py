@@ -9,13 +9,13 @@ from statistics import fmean, median
 from benchmarks.goodput_account import Account
 
 TARGETS = {
-    "c10d": "c10d",
+    "c10d": "keep c10d",
     "plain": "change the backend",
     "option": "change the backend, add `preload`",
     "raftkv": "use `checkpoint.steps`",
     "preloaded": "use `checkpoint.steps`, add `preload`",
-    "save": "also pass `survivors_save=True`",
-    "stay": "also use `in_each_world`",
+    "save": "use `checkpoint.steps` with `survivors_save`, add `preload`",
+    "stay": "use `checkpoint.steps` and `in_each_world`, add `preload`",
 }
 """The names of the rows: what the user must do."""
 HANG_S = 3
