@@ -229,7 +229,7 @@ class SimulatedNode:
             rank = world.rank * count + worker
             place = "train.py:80 in step" if rank else "data.py:12 in load"
             reading = request.readings.workers.add(rank=rank, state="RUNNING", place=place, current=True, on_device=True)
-            reading.groups.add(name="0", size=world.world_size * count, sequence=1000)
+            reading.groups.add(name="0", size=world.world_size * count, sequence=1000 + (rank > 0))
             reading.groups.add(name=str(1 + worker), size=world.world_size, sequence=50_000 + (rank > 0))
             reading.groups.add(name=str(1 + count + world.rank), size=count, sequence=900_000 + (rank > 0))
         await channel_of(self._participant).report(request, together=True)

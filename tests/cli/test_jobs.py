@@ -1,23 +1,29 @@
 """job, barrier, checkpoint: what operators and scripts ask of a training job."""
 
 import json
+import re
 import socket
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from datetime import datetime
 from pathlib import Path
 from urllib.request import urlopen
 
 import pytest
 
 from raftkv.client import BlockingClient, BlockingParticipant
+from raftkv.pb import rendezvous as pb
 from raftkv.pb.rendezvous import JobSettings
 from raftkv_chaos.rigs.server_cluster import ServerCluster
+from raftkv_cli.formats.job import JobDetails
+from raftkv_cli.formats.printable import OutputStyle
 from tests.cli.interactive_process import RAFTKV, CommandLine
 from tests.embed.leftovers import until
 from tests.harness.preloaded import run_raftkv
 from tests.harness.raftkv import RaftkvCluster
 
 SETTINGS = JobSettings(min_nodes=2, max_nodes=2, last_call_ms=100)
+STYLES = OutputStyle(width=200), OutputStyle()
 Pair = tuple[BlockingParticipant, BlockingParticipant]
 
 
@@ -291,3 +297,29 @@ def test_remove_goes_on_after_a_job_that_is_in_use(cluster, pair):
     code, output = raftkv(cluster, "job", "remove", "one", "mnist", "two")
     assert code == 1
     assert output.startswith("Job one removed\nJob two removed\nError: mnist: ")
+
+
+def test_exclusion_has_its_reason_and_its_end_and_scripts_keep_their_line(cluster: ServerCluster, pair: Pair) -> None:
+    raftkv(cluster, "job", "exclude", "mnist", "x", "--reason", "ECC errors", "--cool-down", "1h")
+    raftkv(cluster, "job", "exclude", "mnist", "y")
+    shown = raftkv(cluster, "job", "show", "mnist")[1]
+    assert re.search(r"^Excluded: +x, y$", shown, re.MULTILINE)
+    assert "excluded: y: no reason was given (until it is readmitted)" in shown
+    (end,) = re.findall(r"excluded: x: ECC errors \(until about (.*)\)", shown)
+    assert 3400 < (datetime.fromisoformat(end).astimezone() - datetime.now().astimezone()).total_seconds() <= 3600
+
+
+@pytest.mark.parametrize(
+    ("status", "at_terminal"),
+    [
+        ({"phase": "FORMED"}, ["Step: -", "Excluded: x: bad (until it is readmitted)", "Last round: why"]),
+        ({"phase": "CLOSED", "outcome": "FAILED"}, ["Diagnosis: first cause: why"]),
+    ],
+)
+def test_terminal_gets_other_words_than_a_script(status, at_terminal) -> None:
+    history = pb.HistoryResponse(without_steps=True, excluded=["x"], exclusions=[{"node": "x", "reason": "bad"}])
+    details = JobDetails(pb.Standing(job="mnist", reason="why", **status), history=history)
+    people, scripts = ({" ".join(line.decode().split()) for line in details.lines(style)} for style in STYLES)
+    assert set(at_terminal) <= people
+    assert "Reason: why" in scripts - people
+    assert {"Step: 0", "Excluded: x"} <= scripts
