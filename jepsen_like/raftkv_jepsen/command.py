@@ -20,7 +20,7 @@ from raftkv_jepsen.benchmark import HEADING, measure
 from raftkv_jepsen.checkers import CHECKERS, CheckRequest
 from raftkv_jepsen.checking import check_history
 from raftkv_jepsen.errors import HistoryError, JepsenError
-from raftkv_jepsen.history import History
+from raftkv_jepsen.history import History, count_operations
 from raftkv_jepsen.linearizability.budget import Budget
 from raftkv_jepsen.verdict import Validity, Verdict
 from raftkv_jepsen.workers import worker_pool
@@ -126,7 +126,7 @@ def _show(verdict: Verdict, history: History, seconds: float) -> None:
     if verdict.validity is Validity.UNKNOWN:
         click.echo("  the search reached its limit: try a higher --timeout or --max-steps")
     if verdict.impossible is not None:
-        click.echo(f"longest linearizable prefix: {len(verdict.prefix)} operations")
+        click.echo(f"longest linearizable prefix: {count_operations(len(verdict.prefix))}")
     for part in history.skipped[:MAX_SHOWN]:
         echo(f"skipped: {part}")
     if len(history.skipped) > MAX_SHOWN:

@@ -76,9 +76,9 @@ class Operation:
     end_time: float | None = None
 
     def __str__(self) -> str:
-        key = "" if self.key is None else f"{self.key} "
-        outcome = "?" if self.end is None else repr(self.outcome)
-        return f"process {self.process}: {self.f} {key}{self.argument!r} -> {outcome}"
+        key = "" if self.key is None else f"{self.key if isinstance(self.key, str) else as_json(self.key)} "
+        outcome = "?" if self.end is None else as_json(self.outcome)
+        return f"process {self.process}: {self.f} {key}{as_json(self.argument)} -> {outcome}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -109,13 +109,36 @@ class History:
         return self.places[position] if self.places else f"event {position + 1}"
 
 
+class FrozenObject(tuple[tuple[str, Any], ...]):
+    """The sorted pairs of a JSON object. It equals the plain tuple; only `as_json` distinguishes it from a list of pairs."""
+
+    __slots__ = ()
+
+
 def freeze(value: Any) -> Any:
     """Converts JSON lists to tuples and objects to sorted pairs, so that values are hashable."""
     if isinstance(value, (list, tuple)):
-        return tuple(freeze(item) for item in value)
+        return value if isinstance(value, FrozenObject) else tuple(freeze(item) for item in value)
     if isinstance(value, dict):
-        return tuple(sorted((str(name), freeze(item)) for name, item in value.items()))
+        return FrozenObject(sorted((str(name), freeze(item)) for name, item in value.items()))
     return value
+
+
+def as_json(value: Any) -> str:
+    """Formats a frozen value for a message, as the JSON from which it was read. Values that JSON lacks appear as their repr."""
+    if isinstance(value, FrozenObject):
+        return "{" + ", ".join(f"{as_json(name)}: {as_json(item)}" for name, item in value) + "}"
+    if isinstance(value, (list, tuple)):
+        return "[" + ", ".join(map(as_json, value)) + "]"
+    if value is None or isinstance(value, (str, int, float)):
+        text = json.dumps(value, ensure_ascii=False)
+        return text if text.isprintable() else json.dumps(value)
+    return repr(value)
+
+
+def count_operations(count: int) -> str:
+    """Returns "1 operation" or "2 operations"."""
+    return f"{count} operation{'' if count == 1 else 's'}"
 
 
 class HistoryWriter:

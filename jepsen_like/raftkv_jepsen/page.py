@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from html import escape
 from itertools import pairwise
 
-from raftkv_jepsen.history import LEADER, FaultPeriod, History, Operation, Process, message_at
+from raftkv_jepsen.history import LEADER, FaultPeriod, History, Operation, Process, as_json, count_operations, message_at
 from raftkv_jepsen.verdict import Verdict
 
 MAX_DRAWN = 2_000
@@ -263,8 +263,8 @@ def _bar(operation: Operation, scale: TimeScale, row: int, number: int | None, c
 
 
 def _label(operation: Operation) -> str:
-    argument = "" if operation.argument is None else f" {operation.argument!r}"
-    seen = "" if operation.end is None or operation.outcome in {None, operation.argument} else f" {operation.outcome!r}"
+    argument = "" if operation.argument is None else f" {as_json(operation.argument)}"
+    seen = "" if operation.end is None or operation.outcome in {None, operation.argument} else f" {as_json(operation.outcome)}"
     return f"{operation.f}{argument}{seen}"
 
 
@@ -283,5 +283,5 @@ def _prefix(verdict: Verdict) -> str:
     end = ""
     if verdict.impossible is not None:
         end = f"<p>First impossible operation: <code>{escape(str(verdict.impossible))}</code></p>"
-    size = len(verdict.prefix)
-    return f"<h2>Longest linearizable prefix: {size} operations</h2><p class=soft>Its last ones:</p><table>{rows}</table>{end}"
+    size = count_operations(len(verdict.prefix))
+    return f"<h2>Longest linearizable prefix: {size}</h2><p class=soft>Its last ones:</p><table>{rows}</table>{end}"

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from typing import Any, NamedTuple
 
 from raftkv_jepsen.errors import HistoryError
-from raftkv_jepsen.history import freeze
+from raftkv_jepsen.history import as_json, freeze
 
 Response = dict[str, Any]
 FROM_KEY_ON = "\0"
@@ -135,7 +135,7 @@ def parse_request(f: str, value: Any) -> Request:
         compare = tuple(Compare(*condition) for condition in fields.pop("compare", ()))
         return Txn(compare, *branches, **fields)
     except (TypeError, ValueError, KeyError) as error:
-        raise HistoryError(f"invalid request: {f} {value!r:.80} ({error})") from error
+        raise HistoryError(f"invalid request: {f} {as_json(value):.80} ({error})") from error
 
 
 def _nested(step: tuple[str, Any]) -> Request:

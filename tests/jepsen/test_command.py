@@ -33,13 +33,28 @@ def test_a_valid_history_is_ok(tmp_path: Path, capsys: pytest.CaptureFixture[str
         assert line in output
 
 
+def test_a_violation_quotes_the_json_of_the_history(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    file = tmp_path / "h"
+    file.write_text(
+        '{"type": "invoke", "process": 0, "f": "write", "value": [["a", 1]]}\n'
+        '{"type": "ok", "process": 0, "f": "write", "value": [["a", 1]]}\n'
+        '{"type": "invoke", "process": 0, "f": "read", "value": null}\n'
+        '{"type": "ok", "process": 0, "f": "read", "value": {"a": [["é", true]], "b": {}, "c": []}}\n',
+        encoding="utf-8",
+    )
+    assert run(["check", str(file), "--model", "register"]) == 1
+    output = capsys.readouterr().out
+    assert 'read null -> {"a": [["é", true]], "b": {}, "c": []}\n' in output
+    assert "longest linearizable prefix: 1 operation\n" in output
+
+
 def test_a_violation_is_reported_with_a_page(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     page = tmp_path / "page.html"
     assert run(["check", written(tmp_path / "h", INVALID), "--model", "register", "--html", str(page)]) == 1
-    assert "no order of the operations on 'x' explains process 1: read x None -> 4" in capsys.readouterr().out
+    assert "no order of the operations on 'x' explains process 1: read x null -> 4" in capsys.readouterr().out
     text = page.read_text()
     assert "prefers-color-scheme: dark" in text
-    assert "First impossible operation: <code>process 1: read x None -&gt; 4</code>" in text
+    assert "First impossible operation: <code>process 1: read x null -&gt; 4</code>" in text
     assert "Longest linearizable prefix: 2 operations" in text
     assert 'class="bad"' in text
     assert 'class="fault"' in text

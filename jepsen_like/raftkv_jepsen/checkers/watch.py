@@ -38,7 +38,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from raftkv_jepsen.errors import HistoryError
-from raftkv_jepsen.history import Event, Operation, Process, message_at
+from raftkv_jepsen.history import Event, Operation, Process, as_json, message_at
 from raftkv_jepsen.replay import Change, Replay
 from raftkv_jepsen.store import Row, within
 from raftkv_jepsen.verdict import Finding, Validity, Verdict, judged
@@ -122,7 +122,9 @@ def check_watches(events: Iterable[Event], replay: Replay) -> Verdict:
             try:
                 checker.process_message(message_at(place, event))
             except (KeyError, TypeError, ValueError) as error:
-                raise HistoryError(f"missing or invalid field of a watch event: {error}: {event.value!r:.120}") from error
+                raise HistoryError(
+                    f"missing or invalid field of a watch event: {error}: {as_json(event.value):.120}"
+                ) from error
     return checker.verdict()
 
 
