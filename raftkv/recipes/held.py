@@ -416,7 +416,8 @@ class Held:
     def _log_long_wait(self) -> None:
         if not self._over.done():
             _OVERLAP_LOG.warning(
-                "%s: still stopping after %g s, and keeps its key for %s. End that work when `ended` is set, or pass stop_timeout",
+                "%s: still stopping after %g s, and keeps its key for %s. End that work when `ended` is set. "
+                "If it polls `is_leader`, put each job into `with elector.working()` instead",
                 self.name,
                 LONG_WAIT_S,
                 self._work.describe(),
