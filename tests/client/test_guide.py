@@ -1,6 +1,7 @@
 """The examples of the client's guides, run from top to bottom."""
 
 import ast
+import doctest
 import re
 import subprocess
 import sys
@@ -15,6 +16,7 @@ pytestmark = pytest.mark.builtin_transport
 DOCS = Path(__file__).parents[2] / "docs"
 GUIDE = DOCS / "applications/client.md"
 EXAMPLE = re.compile(r"^```python\n(.*?)^```", re.MULTILINE | re.DOTALL)
+OUTPUT = re.compile(r"\n\n```text\n(.*?)^```", re.MULTILINE | re.DOTALL)
 
 
 @pytest.fixture(scope="module", params=TARGETS)
@@ -27,12 +29,28 @@ def cluster(request, tmp_path_factory):
         yield cluster
 
 
+def output_of(example: re.Match[str]) -> str:
+    """The `text` block directly below an example. An example without one prints nothing."""
+    found = OUTPUT.match(example.string, example.end())
+    return found[1] if found else ""
+
+
+def assert_shown(shown: str, printed: str) -> None:
+    """Tokens and process ids differ from run to run."""
+    pattern = re.sub(r"\b(token|process) \d+", r"\1 ...", shown)
+    assert doctest.OutputChecker().check_output(pattern, printed, doctest.ELLIPSIS), f"{printed}--- not ---\n{shown}"
+
+
+def runs_at(example: re.Match[str], *, at_etcd: bool) -> bool:
+    return not (at_etcd and "client.update(" in example[1])
+
+
 def program(guide: Path, endpoint: str, *, at_etcd: bool = False) -> str:
     """The examples as one program, each on the lines where it stands in the guide."""
     text = guide.read_text().replace("127.0.0.1:2379", endpoint)
     lines: list[str] = []
     for example in EXAMPLE.finditer(text):
-        if at_etcd and "client.update(" in example[1]:
+        if not runs_at(example, at_etcd=at_etcd):
             continue
         lines += [""] * (text[: example.start(1)].count("\n") - len(lines))
         lines += example[1].splitlines()
@@ -52,16 +70,23 @@ def run(guide: Path, endpoint: str) -> None:
     run_program(program(guide, endpoint), name=str(guide))
 
 
-def run_program(text: str, *, name: str) -> None:
-    """In a process of its own, for it may fork."""
+def check_output(guide: Path, endpoint: str, *, at_etcd: bool = False) -> None:
+    """Runs the examples as one program, which must print what the guide shows below them."""
+    shown = [output_of(example) for example in EXAMPLE.finditer(guide.read_text()) if runs_at(example, at_etcd=at_etcd)]
+    assert_shown("".join(shown), run_program(program(guide, endpoint, at_etcd=at_etcd), name=str(guide)))
+
+
+def run_program(text: str, *, name: str) -> str:
+    """Runs it in a process of its own, because it may fork. Returns its output."""
     command = [sys.executable, "-W", "error", "-c", RUN, name]
     result = subprocess.run(command, input=text, capture_output=True, text=True, timeout=90, check=False)
     assert (result.stderr, result.returncode) == ("", 0)
+    return result.stdout
 
 
 @pytest.mark.slow
 def test_examples_of_the_guide_work(cluster, endpoint: str) -> None:
-    run_program(program(GUIDE, endpoint, at_etcd=cluster.target == "etcd"), name=str(GUIDE))
+    check_output(GUIDE, endpoint, at_etcd=cluster.target == "etcd")
 
 
 def test_guide_has_examples() -> None:

@@ -1,34 +1,134 @@
 """The guides to elections and recipes, and the example programs, at real servers."""
 
+import os
+import re
 import subprocess
 import sys
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
 
 from raftkv.client import BlockingClient
-from tests.client import programs
 from tests.client.targets import at_raftkv
-from tests.client.test_guide import DOCS, EXAMPLE, cluster, run  # noqa: F401 - a fixture
+from tests.client.test_guide import EXAMPLE, assert_shown, check_output, cluster, output_of  # noqa: F401 - a fixture
 from tests.conftest import StartCluster
+from tests.docs.pages import Example, blocks, examples, page_named
+from tests.docs.shell import Shell
 from tests.harness.raftkv import RaftkvCluster
 
 pytestmark = [pytest.mark.builtin_transport, pytest.mark.slow]
 
 EXAMPLES = Path(__file__).parents[2] / "examples"
+SAVED = re.compile(
+    r"[Ss]ave (?:this|the following program) as\s`(\w+\.py)`[^`]*(?:`[^`]+`[^`]*)?```python\n(.*?)^```",
+    re.MULTILINE | re.DOTALL,
+)
+ALL_MEMBERS = "127.0.0.1:2379,127.0.0.1:22379,127.0.0.1:32379"
+SERVE = """
+import asyncio, app
+
+async def main():
+    async with app.app.router.lifespan_context(app.app):
+        await asyncio.Event().wait()
+
+asyncio.run(main())
+"""
+
+
+def read(name: str, endpoint: str, folder: Path) -> str:
+    """Returns the page for this cluster, and writes the programs that its reader saves into the folder."""
+    text = page_named(name).read_text().replace(ALL_MEMBERS, endpoint).replace("127.0.0.1:2379", endpoint)
+    for file, code in SAVED.findall(text):
+        (folder / file).write_text(code)
+    return text
+
+
+def commands(name: str) -> list[Example]:
+    return [example for block in blocks(page_named(name)) if block.language == "console" for example in examples(block.text)]
+
+
+def first_shown(name: str, beginning: str) -> str:
+    """The first line of the first `text` block with this beginning."""
+    texts = (block.text for block in blocks(page_named(name)) if block.language == "text")
+    return next(text for text in texts if text.startswith(beginning)).splitlines(keepends=True)[0]
+
+
+@contextmanager
+def running(folder: Path, *arguments: str) -> Iterator["subprocess.Popen[str]"]:
+    with subprocess.Popen([sys.executable, "-u", *arguments], cwd=folder, stdout=subprocess.PIPE, text=True) as process:
+        try:
+            yield process
+        finally:
+            process.kill()
 
 
 def test_examples_of_the_guide_work(endpoint: str) -> None:
-    run(DOCS / "applications/recipes.md", endpoint)
+    check_output(page_named("recipes"), endpoint)
 
 
 @at_raftkv
-def test_each_example_runs_when_pasted_into_a_file(endpoint: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv("RAFTKV_ENDPOINTS", endpoint)
-    examples = EXAMPLE.findall((DOCS / "applications/leader-election.md").read_text())
-    assert examples
-    for example in examples:
-        programs.run(example.replace("127.0.0.1:2379", endpoint))
+@pytest.mark.parametrize("name", ["leader-election", "leases", "locks", "periodic-jobs", "watches"])
+def test_each_example_runs_when_pasted_into_a_file(name: str, endpoint: str, tmp_path: Path) -> None:
+    """The tests below run the programs that a page names, which do not end by themselves."""
+    text = read(name, endpoint, tmp_path)
+    saved = [code for _, code in SAVED.findall(text)]
+    pasted = [example for example in EXAMPLE.finditer(text) if example[1] not in saved]
+    assert pasted
+    for example in pasted:
+        command = [sys.executable, "-u", "-W", "error", "-c", example[1]]
+        done = subprocess.run(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=90, check=False)
+        assert_shown(output_of(example), done.stdout)
+        assert done.returncode == 0
+
+
+@at_raftkv
+@pytest.mark.parametrize("name", ["locks", "watches"])
+def test_commands_print_what_the_page_shows(name: str, endpoint: str, shell_path: str, tmp_path: Path) -> None:
+    read(name, endpoint, tmp_path)
+    assert commands(name)
+    with Shell(tmp_path, os.environ | {"PATH": shell_path, "RAFTKV_ENDPOINTS": endpoint}) as shell:
+        try:
+            for command, output in commands(name):
+                shell.type(command, output)
+        finally:
+            shell.type("kill -CONT $(jobs -p)", "...")  # a stopped job would not end with the shell
+
+
+def test_the_election_is_that_of_the_readme() -> None:
+    ours, readme = (EXAMPLE.findall(page_named(name).read_text())[0] for name in ("leader-election", "README"))
+    assert ours == readme
+
+
+@at_raftkv
+def test_the_election_is_described_handed_over_and_survives_a_kill(endpoint: str, shell_path: str, tmp_path: Path) -> None:
+    def words(text: str) -> list[str]:
+        return re.sub(r"\d+", "0", re.sub(r"\S+ scheduler.py", "scheduler.py", text)).split()
+
+    read("leader-election", endpoint, tmp_path)
+    leading = first_shown("leader-election", "leading")
+    environment = os.environ | {"PATH": shell_path, "RAFTKV_ENDPOINTS": endpoint}
+    with BlockingClient(endpoint, timeout=30.0) as client, running(tmp_path, "scheduler.py") as first:
+        first_term = first.stdout.readline()
+        assert_shown(leading, first_term)
+        with running(tmp_path, "scheduler.py") as second:
+            while [bool(each.pid) for each in client.election("scheduler").contenders()] != [True, True]:
+                assert second.poll() is None
+                time.sleep(0.1)
+            for command, output in commands("leader-election"):
+                printed = subprocess.check_output(["bash", "-c", command], env=environment, text=True)
+                assert words(printed) == words(output)
+            assert_shown(leading, second.stdout.readline())
+        assert_shown(leading, next(line for line in first.stdout if line != first_term))
+
+
+@at_raftkv
+def test_the_lifespan_of_the_web_application_runs_its_job(endpoint: str, tmp_path: Path) -> None:
+    read("periodic-jobs", endpoint, tmp_path)
+    with running(tmp_path, "-c", SERVE) as worker:
+        assert_shown(first_shown("periodic-jobs", "process"), worker.stdout.readline())
 
 
 def start(example: str, *arguments: str) -> "subprocess.Popen[str]":

@@ -56,7 +56,7 @@ RUN_BY = {
     "jax": "jax/test_processes.py",
     "job-api": "server/state/jobs/test_rendezvous_guide.py",
     "replacing-etcd": "kubernetes/test_documentation.py",
-    "leader-election": "client/test_recipe_guides.py",
+    **dict.fromkeys(("leader-election", "leases", "locks", "periodic-jobs", "watches"), "client/test_recipe_guides.py"),
     "embedded": "embed/test_member.py",
     "production": "deploy/test_production.py",
     "recipes": "client/test_recipe_guides.py",

@@ -100,4 +100,4 @@ def test_used(raftkv_client):
     command = [sys.executable, "-m", "pytest", "-p", "raftkv.testing.fixtures", "--strict-markers", "-W", "error"]
     environment = {**os.environ, "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "RAFTKV_TRANSPORT": "builtin"}
     done = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True, check=False, timeout=100)
-    assert " 4 passed in" in done.stdout, done.stdout + done.stderr
+    assert " 6 passed in" in done.stdout, done.stdout + done.stderr
