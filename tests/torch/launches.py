@@ -114,6 +114,8 @@ class Launches(ExitStack):
         elif self._preloading:
             program = re.sub(r"--no-python (\S+)", r"\1.py", program)
         flags = self.flags(node, conf, ours) if flags is None else flags
+        if self._preloading and "preload=" not in flags.get("rdzv-conf", "preload="):  # the situation has replaced the options
+            flags = flags | {"rdzv-conf": f"{flags['rdzv-conf']},preload=wave"}
         arguments = [*(f"--{flag}={value}" for flag, value in flags.items()), *options.split(), *program.split()]
         environment = {**AT_IMPORT, "LAUNCHER": name, "WORK": work, **variables}
         launcher = Launcher(name, arguments, folder=self.folder, environment=environment, launcher=python)
