@@ -16,7 +16,7 @@ import torch
 import torch.distributed as dist
 
 RANK = int(os.environ["RANK"])
-TIMEOUT_S = float(os.environ.get("TIMEOUT_S", "3"))
+TIMEOUT_S = float(os.environ.get("TIMEOUT_S", "4"))
 
 
 def load():
@@ -41,13 +41,6 @@ def reduce_as_nccl(group=None):
             os.abort()
 
 
-def train(steps, before=lambda step: None):
-    model = torch.nn.parallel.DistributedDataParallel(torch.nn.Linear(2, 2))
-    for step in range(steps):
-        before(step)
-        model(torch.ones(2)).sum().backward()
-
-
 def mesh():
     rows, columns = [[0, 1], [2, 3]], [[0, 2], [1, 3]]
     groups = [dist.new_group(each, timeout=timedelta(seconds=TIMEOUT_S)) for each in rows + columns]
@@ -55,7 +48,11 @@ def mesh():
 
 
 def loader():
-    train(5, lambda step: (RANK, step) == (2, 3) and load())
+    model = torch.nn.parallel.DistributedDataParallel(torch.nn.Linear(2, 2))
+    for step in range(5):
+        if (RANK, step) == (2, 3):
+            load()
+        model(torch.ones(2)).sum().backward()
 
 
 def stopped():
@@ -135,7 +132,8 @@ def aborts():
 
 
 def ends_early():
-    train(3 if RANK >= 2 else 4)
+    for _ in range(3 if RANK >= 2 else 4):
+        reduce()
 
 
 def ends_early_and_destroys():
@@ -200,8 +198,12 @@ def evaluates():
 
 if __name__ == "__main__":
     resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
-    dist.init_process_group("gloo")
+    if sys.argv[1] == "loader":
+        import torch._dynamo  # otherwise DDP does, which may take longer than the timeout
+    Path(f"started.{os.environ['RAFTKV_RESTARTS']}.{RANK}").touch()
+    while len(list(Path().glob(f"started.{os.environ['RAFTKV_RESTARTS']}.*"))) < int(os.environ["WORLD_SIZE"]):
+        time.sleep(0.02)  # the short timeout also holds for the creation of the group
+    dist.init_process_group("gloo", timeout=timedelta(seconds=TIMEOUT_S))
     dist.barrier()
-    dist.distributed_c10d._set_pg_timeout(timedelta(seconds=TIMEOUT_S))
     if os.environ["RAFTKV_RESTARTS"] == "0":
         globals()[sys.argv[1]]()

@@ -5,6 +5,7 @@ import signal
 import sys
 import time
 from datetime import timedelta
+from pathlib import Path
 
 import torch
 import torch.distributed as dist
@@ -23,9 +24,11 @@ def receive():
         dist.recv(torch.ones(2), RANK - 1)
 
 
-dist.init_process_group("gloo")
+Path(f"started.{RANK}").touch()
+while len(list(Path().glob("started.*"))) < 4:
+    time.sleep(0.02)
+dist.init_process_group("gloo", timeout=timedelta(seconds=4))
 dist.barrier()
-dist.distributed_c10d._set_pg_timeout(timedelta(seconds=3))
 for step in range(40 if sys.argv[1] == "healthy" else 3):
     if RANK:
         receive()

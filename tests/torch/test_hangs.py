@@ -59,7 +59,7 @@ def cli(on, *arguments):
     return subprocess.run(command, text=True, capture_output=True, check=False)
 
 
-@pytest.mark.sampled(20)
+@pytest.mark.sampled(30)
 @pytest.mark.parametrize(
     ("program", "variables", "expected"),
     [
@@ -98,7 +98,7 @@ def test_last_lines_of_every_node_name_the_awaited_rank_or_none(on, program, var
 
 @pytest.mark.sampled(3)
 @pytest.mark.parametrize(
-    ("program", "variables", "excluded"), [("loader", {}, ["b"]), ("aborts", WITHOUT_RECORDER, []), ("ends_early", {}, [])]
+    ("program", "variables", "excluded"), [("chained", {}, ["b"]), ("aborts", WITHOUT_RECORDER, []), ("ends_early", {}, [])]
 )
 def test_round_counts_only_for_a_node_whose_ranks_were_seen_to_be_awaited(on, program, variables, excluded):
     first, _ = start(on, program, "--nnodes=1:2 --max-restarts=1", "max_node_failures=1,exit_when_excluded=true", **variables)
@@ -133,7 +133,7 @@ def test_healthy_pipeline_names_no_rank(on):
 
 @pytest.mark.exhaustive
 def test_local_diagnosis_keeps_the_place_on_its_node(on):
-    _, second = launchers = start(on, "loader", ours="diagnosis=local")
+    _, second = launchers = start(on, "misses_a_new_group", ours="diagnosis=local")
     for launcher in launchers:
         assert re.search(rf"{WAITED} rank 2 on {B}, which is elsewhere in the program$", last_lines(launcher))
     assert second.said(r"on this node: rank 2 at hanging.py:\d+ in load")
@@ -143,7 +143,7 @@ def test_local_diagnosis_keeps_the_place_on_its_node(on):
 
 @pytest.mark.exhaustive
 def test_diagnosis_that_is_off_reads_nothing(on):
-    assert [each.wait() for each in start(on, "loader", ours="diagnosis=off")] == [1, 1]
+    assert [each.wait() for each in start(on, "saves", ours="diagnosis=off")] == [1, 1]
     assert "waited" not in on.job.status().reason
 
 

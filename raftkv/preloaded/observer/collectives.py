@@ -118,7 +118,7 @@ class Collectives:
                 self._checked.add(key)
                 self._uses_messages |= _names_messages(code, nested=is_own)
             frame = frame.f_back
-        return (own or innermost)[-MAX_TEXT:]
+        return (own or innermost)[-MAX_TEXT:].encode(errors="replace").decode()
 
 
 def _names_messages(code: "CodeType", *, nested: bool) -> bool:

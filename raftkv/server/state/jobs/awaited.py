@@ -38,11 +38,77 @@ class Verdict(NamedTuple):
     """The node for which the round counts."""
 
 
+class _Group(NamedTuple):
+    """As GroupReading."""
+
+    name: str
+    size: int
+    sequence: int
+    collectives: int
+    """-1: unknown."""
+    operation: str
+    counts_sends: bool
+
+
+class _Reading(NamedTuple):
+    """As WorkerReading."""
+
+    rank: int
+    state: int
+    place: str
+    groups: tuple[_Group, ...]
+    current: bool
+    blocked: bool
+    """Also after a failed collective, but not if it is only known from an earlier moment."""
+    gave_up: bool
+    may_send: bool
+    on_device: bool
+    still_ms: int
+    pause_place: str
+    pause_ms: int
+    resumed_ms: int
+
+
+class NodeReadings(NamedTuple):
+    """As Readings. The fields of messages are slow to read, so each report does that, and not the verdict for all at once."""
+
+    host: str
+    workers: tuple[_Reading, ...]
+    final: bool
+
+    @classmethod
+    def of(cls, readings: Readings) -> "NodeReadings":
+        return cls(readings.host, tuple(map(_reading_of, readings.workers)), readings.final)
+
+
+def _reading_of(worker: WorkerReading) -> _Reading:
+    return _Reading(
+        rank=worker.rank,
+        state=worker.state,
+        place=worker.place,
+        groups=tuple(map(_group_of, worker.groups)),
+        current=worker.current,
+        blocked=worker.state == _LOST_PEER or (worker.blocked and (worker.state == _RUNNING or worker.gave_up)),
+        gave_up=worker.gave_up,
+        may_send=worker.may_send,
+        on_device=worker.on_device,
+        still_ms=worker.still_ms,
+        pause_place=worker.pause.place,
+        pause_ms=worker.pause.length_ms,
+        resumed_ms=worker.pause.ended_ms,
+    )
+
+
+def _group_of(group: GroupReading) -> _Group:
+    collectives = group.collectives if group.HasField("collectives") else -1
+    return _Group(group.name, group.size, group.sequence, collectives, group.operation, group.counts_sends)
+
+
 @dataclass(slots=True, eq=False)
 class _Rank:
     node: str
     host: str
-    reading: WorkerReading
+    reading: _Reading
     state: int
     blocked: bool
     ahead: str = ""
@@ -60,10 +126,7 @@ class _Rank:
         return self.blocked or bool(self.ahead)
 
 
-_Members = Sequence[tuple[_Rank, GroupReading]]
-
-
-def judge(readings: Mapping[str, Readings | None], succeeded: Collection[str], *, ended: bool) -> Verdict:
+def judge(readings: Mapping[str, NodeReadings | None], succeeded: Collection[str], *, ended: bool) -> Verdict:
     """`readings`: of each node of the world, by rank. `ended`: a worker has failed; otherwise the world stands still."""
     ranks = _compared(readings)
     finished = [node for node, each in readings.items() if each is None and node in succeeded]
@@ -98,56 +161,63 @@ def judge(readings: Mapping[str, Readings | None], succeeded: Collection[str], *
     return Verdict(words.places(finished) if has_groups and (ended or not missing) else "")
 
 
-def _compared(readings: Mapping[str, Readings | None]) -> list[_Rank]:
+def _compared(readings: Mapping[str, NodeReadings | None]) -> list[_Rank]:
     ranks = []
-    groups: dict[str, list[tuple[_Rank, GroupReading]]] = defaultdict(list)
+    members: dict[str, list[_Rank]] = defaultdict(list)
+    groups: dict[str, list[_Group]] = defaultdict(list)
     for node, of_node in readings.items():
         if of_node is None:
             continue
         for reading in of_node.workers:
-            state = reading.state
-            blocked = state == _LOST_PEER or (reading.blocked and (state == _RUNNING or reading.gave_up))
-            ranks.append(_Rank(node, of_node.host, reading, state, blocked))
+            rank = _Rank(node, of_node.host, reading, reading.state, reading.blocked)
+            ranks.append(rank)
             for group in reading.groups:
-                groups[group.name].append((ranks[-1], group))
-    for members in groups.values():
-        _compare(members)
+                members[group.name].append(rank)
+                groups[group.name].append(group)
+    for name, of_group in members.items():
+        _compare(name, of_group, groups[name])
     return ranks
 
 
-def _compare(members: _Members) -> None:
-    """Marks the members of one group."""
-    size = max(group.size for _, group in members)
+def _compare(name: str, members: Sequence[_Rank], groups: Sequence[_Group]) -> None:
+    """Marks the members of one group. Most have equal readings of it, so it visits them only if it must."""
+    distinct = set(groups)
+    size = max(each.size for each in distinct)
     if 0 < size < len(members):  # several groups have this name
         return
-    has_blocked = any(rank.blocked for rank, _ in members)
-    if all(group.HasField("collectives") for _, group in members):
-        counts = [group.collectives for _, group in members]
-        _compare_operations(members)
-    elif any(group.counts_sends for _, group in members):  # so the numbers of healthy ranks differ
-        for rank, _ in members:
-            rank.beside_blocked |= has_blocked
+    has_blocked = any(rank.blocked for rank in members)
+    for rank in members if has_blocked else ():
+        rank.beside_blocked = True
+    for rank in members if len(members) < size else ():
+        rank.doubtful |= all(each.collectives < 0 for each in rank.reading.groups)
+    if all(each.collectives >= 0 for each in distinct):
+        if len(distinct) > 1:
+            _compare_counts(name, members, [each.collectives for each in groups])
+            _compare_operations(members, groups)
+    elif any(each.counts_sends for each in distinct):  # so the numbers of healthy ranks differ
+        for rank in members:
             rank.behind |= has_blocked and rank.state == _RUNNING and not rank.blocked
             rank.doubtful = True
-        return
-    else:
-        counts = [group.sequence for _, group in members]
-    counted = [(rank, count) for (rank, _), count in zip(members, counts, strict=True)]
-    highest = max((count for rank, count in counted if rank.state != _FINISHED), default=0)
-    lowest = min((count for rank, count in counted if rank.reading.current or rank.state in _MUTE), default=highest)
-    for (rank, group), count in zip(members, counts, strict=True):
-        rank.beside_blocked |= has_blocked
-        rank.behind |= count < highest
+    elif len(distinct) > 1:
+        _compare_counts(name, members, [each.sequence for each in groups])
+
+
+def _compare_counts(name: str, members: Sequence[_Rank], counts: Sequence[int]) -> None:
+    counted = list(zip(members, counts, strict=True))
+    highest = max([count for rank, count in counted if rank.state != _FINISHED], default=0)
+    lowest = min([count for rank, count in counted if rank.reading.current or rank.state in _MUTE], default=highest)
+    for rank, count in counted:
+        if count < highest:
+            rank.behind = True
         if count > lowest and rank.state != _FINISHED:
-            rank.ahead = group.name
-    if len(members) < size:
-        for rank, _ in members:
-            rank.doubtful |= not any(group.HasField("collectives") for group in rank.reading.groups)
+            rank.ahead = name
 
 
-def _compare_operations(members: _Members) -> None:
-    last = max(group.collectives for _, group in members)
-    begun = [(rank, group.operation) for rank, group in members if rank.blocked and group.collectives == last]
+def _compare_operations(members: Sequence[_Rank], groups: Sequence[_Group]) -> None:
+    last = max(each.collectives for each in groups)
+    begun = [
+        (rank, each.operation) for rank, each in zip(members, groups, strict=True) if rank.blocked and each.collectives == last
+    ]
     if len({operation for _, operation in begun if operation}) > 1:
         for rank, operation in begun:
             rank.operation = operation
@@ -168,8 +238,8 @@ def _counted_node(ranks: Sequence[_Rank], named: Sequence[_Rank]) -> str:
 def _late(ranks: Sequence[_Rank]) -> list[_Rank]:
     """The ranks that have caught up only when the others gave up."""
     waited_ms = max((each.reading.still_ms for each in ranks if each.reading.gave_up and each.blocked), default=0)
-    paused = [each for each in ranks if waited_ms and 2 * each.reading.pause.length_ms >= waited_ms]
-    return [each for each in paused if LATE_SHARE * each.reading.pause.ended_ms <= waited_ms and not each.reading.may_send]
+    paused = [each for each in ranks if waited_ms and 2 * each.reading.pause_ms >= waited_ms]
+    return [each for each in paused if LATE_SHARE * each.reading.resumed_ms <= waited_ms and not each.reading.may_send]
 
 
 def _is_deadlock(ranks: Sequence[_Rank]) -> bool:
@@ -206,7 +276,7 @@ class _Words:
         return text + self._missing
 
     def late(self, late: Sequence[_Rank]) -> str:
-        place = late[0].reading.pause.place
+        place = late[0].reading.pause_place
         where = f" from {_shown(place)}" if place else ""
         return f"{self._wait(self._waiting(late))} in a collective for {_names(late)}, which arrived too late{where}"
 

@@ -4,7 +4,7 @@ from collections.abc import Iterable, Iterator
 from heapq import nsmallest
 from itertools import islice
 
-from raftkv.job_account import CONNECTION_ERROR
+from raftkv.job_account import CONNECTION_ERROR, first_cause
 from raftkv.pb import rendezvous as pb
 from raftkv.pb.rendezvous import CLOSED, GATHERING, Standing
 from raftkv.server.state.jobs.handovers import Handover
@@ -104,8 +104,13 @@ def _fill_diagnosis(status: Standing, job: Job) -> None:
         status.stacks_lease = job.diagnosis.stacks_lease
     if job.diagnosis.links:
         status.link_problem, status.unreachable_node = job.diagnosis.verdict(job.progress)
-    if job.diagnosis.loopback and CONNECTION_ERROR in job.ending.reason and not job.has_awaited_ranks:
+    if job.diagnosis.loopback and CONNECTION_ERROR in job.ending.reason and not _follows_wait(job):
         status.loopback = job.diagnosis.loopback
+
+
+def _follows_wait(job: Job) -> bool:
+    """Whether the reason names awaited ranks, also after the next world has formed."""
+    return job.config.rules >= 7 and first_cause(job.reason) != job.reason
 
 
 def attendance(job: Job) -> pb.HistoryResponse:

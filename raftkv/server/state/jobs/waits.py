@@ -8,7 +8,7 @@ when JUDGE_MS have passed since the first new one, or when the next world forms.
 """
 
 from raftkv.pb.rendezvous import JobTimer, Readings
-from raftkv.server.state.jobs.awaited import Verdict, judge
+from raftkv.server.state.jobs.awaited import NodeReadings, Verdict, judge
 from raftkv.server.state.jobs.keys import readings_key
 from raftkv.server.state.jobs.part import NOTHING_STORED, Json, Stored, encode
 from raftkv.server.state.jobs.rounds import RoundPart, Rounds
@@ -22,7 +22,9 @@ class Waits(RoundPart):
     def __init__(self, rounds: Rounds, stored: Stored) -> None:
         super().__init__(rounds)
         head = stored.head.get("waits", {})
-        self._readings = {node: Readings.FromString(bytes.fromhex(row)) for node, row in stored.rows("readings")}
+        self._readings = {
+            node: NodeReadings.of(Readings.FromString(bytes.fromhex(row))) for node, row in stored.rows("readings")
+        }
         self._finals = sum(each.final for each in self._readings.values())
         self._timer: int = head.get("timer", 0)
         """Its number; 0: no readings have arrived since the last verdict."""
@@ -57,10 +59,9 @@ class Waits(RoundPart):
         if not readings.workers:
             self._withdraw(node)
             return False
-        encoded = readings.SerializeToString()
-        self._readings[node] = Readings.FromString(encoded)
+        self._readings[node] = NodeReadings.of(readings)
         self._finals += readings.final
-        self._writer.put_row(readings_key(self.name, node), encode(encoded.hex()))
+        self._writer.put_row(readings_key(self.name, node), encode(readings.SerializeToString().hex()))
         if self._finals:
             return self._finals == len(self._rounds.last.ranks)
         return known is None and len(self._readings) == len(self._rounds.last.ranks)

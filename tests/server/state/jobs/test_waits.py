@@ -5,7 +5,7 @@ import pytest
 from raftkv.errors import InvalidArgumentError, RoundOverError
 from raftkv.job_account import CONNECTION_ERROR, EVIDENCE_STEP_MS, ROUND_START_MS, Evidence, why_failed
 from raftkv.pb import rendezvous as pb
-from raftkv.server.state.jobs.awaited import judge
+from raftkv.server.state.jobs.awaited import NodeReadings, judge
 from tests.server.state.jobs.jobs import Jobs, settings
 
 LOST = {"failure": f"rank 0{CONNECTION_ERROR}", "failed_at_ms": ROUND_START_MS + Evidence.LOST_PEER * EVIDENCE_STEP_MS}
@@ -41,7 +41,9 @@ def of_node(node, worker, *, final=True):
 
 
 def verdict(*ranks, succeeded="", ended=True):
-    readings = {node: each and of_node(node, each, final=ended) for node, each in zip("abcd", ranks, strict=False)}
+    readings = {
+        node: each and NodeReadings.of(of_node(node, each, final=ended)) for node, each in zip("abcd", ranks, strict=False)
+    }
     return judge(readings, succeeded, ended=ended)
 
 
@@ -103,7 +105,7 @@ def test_in_doubt_the_text_only_says_who_is_where(ranks):
 
 def test_text_is_bounded_and_printable():
     workers = [rank(G=7 + (number == 0), place=f"\x1b{number}" * 999, rank=number) for number in range(64)]
-    text = judge({"a": pb.Readings(host="h" * 999, workers=workers)}, (), ended=False).text
+    text = judge({"a": NodeReadings.of(pb.Readings(host="h" * 999, workers=workers))}, (), ended=False).text
     assert text.isprintable()
     assert len(text) < 4000
 
