@@ -18,7 +18,7 @@ from raftkv.client.blocking_recipes import BlockingLeadership, off_loop
 from raftkv.client.exit_handlers import HELD_LEASES
 from raftkv.client.loop_thread import ThreadedCallback, close_on_loop, process_ends
 from raftkv.client.transport.dispatcher import CallDispatcher
-from raftkv.errors import ClientClosedError, LostError, RaftKVError
+from raftkv.errors import ClientClosedError, LostError, RaftKVError, RequestError
 from raftkv.recipes import _compat, arguments
 from raftkv.recipes.caller import CALLING_THREAD
 from raftkv.recipes.dropped_cancellations import repeat_if_dropped
@@ -216,7 +216,7 @@ class Elector:
         finally:
             if process_ends():  # only daemon threads are left
                 term._work.excuse(lambda _: True)
-            await _finished(asyncio.get_running_loop().create_task(term._release_after_work()))
+            await _finished(asyncio.get_running_loop().create_task(_resign(term)))
         if not self._stopping:
             await term._work.stopped(also_overdue=True)
         term.check_lost()
@@ -268,6 +268,11 @@ class Elector:
             await _call(self._on_stopped)
         except Exception:  # noqa: BLE001   # any exception of the callback
             _LOG.exception("%s: on_stopped_leading failed", self.name)
+
+
+async def _resign(term: Leadership) -> None:
+    with suppress(RequestError):  # the session logs a refusal, and deletes the key later
+        await term._release_after_work()
 
 
 async def _call(callback: Callable[..., object] | None, *args: object) -> None:

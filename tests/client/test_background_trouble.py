@@ -1,6 +1,7 @@
 """Holds, caches and observers while the cluster refuses them, and afterwards, under virtual time."""
 
 import asyncio
+import gc
 from contextlib import aclosing
 
 import pytest
@@ -74,6 +75,23 @@ def test_a_refused_release_raises_and_deletes_the_key_later():
         assert not cluster.keys()
 
     simulate(scenario)
+
+
+def test_an_elector_whose_resignation_is_refused_logs_that_once_and_deletes_the_key_later(caplog):
+    async def scenario(cluster, client):
+        elector = client.elector("x")
+        await elector.start()
+        await asyncio.sleep(1)
+        assert cluster.keys()
+        with cluster.refusing(DENIED, BOTH):
+            await elector.stop()
+        await asyncio.sleep(1)
+        assert not cluster.keys()
+
+    simulate(scenario)
+    gc.collect()
+    assert caplog.text.count("cannot delete the key") == 1
+    assert "never retrieved" not in caplog.text
 
 
 def test_an_elector_that_is_always_refused_leaves_no_tasks_behind():
