@@ -5,7 +5,7 @@ import os
 import re
 import subprocess
 import sys
-from contextlib import closing
+from contextlib import closing, suppress
 from pathlib import Path
 from unittest.mock import patch
 
@@ -107,6 +107,7 @@ def test_round_counts_only_for_a_node_whose_ranks_were_seen_to_be_awaited(on, pr
     assert on.job.history().rounds[0].reason.startswith("worker failed: ")
     assert ["b"] * bool(on.launchers[1].said("is excluded")) == excluded
     assert not first.said("is excluded")
+    assert not excluded or re.search(rf"last round: 3 ranks waited .* rank 3 on {B}, {IN_LOAD}$", last_lines(on.launchers[1]))
 
 
 def test_long_evaluation_gets_one_neutral_note_that_ends_with_it(on):
@@ -164,24 +165,26 @@ def test_exception_that_is_handled_at_a_failing_exit_is_reported(ending, kinds):
     assert (observed.returncode, observed.stderr) == (alone.returncode, alone.stderr)
 
 
-@pytest.mark.timeout(900)
-def test_short_programs_exit_as_usual_while_they_are_polled_without_a_pause(tmp_path):
+@pytest.mark.parametrize("batch", range(campaign(1, 50)))
+def test_short_programs_exit_as_usual_while_they_are_polled_all_the_time(tmp_path, batch):
     (tmp_path / "short.py").write_text(
         "import os, sys, torch, torch.distributed as dist\n"
         "os.environ['TORCH_FR_BUFFER_SIZE'] = '3'\n"
-        "dist.init_process_group('gloo', store=dist.HashStore(), rank=0, world_size=1)\n"
+        "dist.init_process_group('gloo', f'file://{os.getcwd()}/{sys.argv[1]}', rank=0, world_size=1)\n"
         "for _ in range(20): dist.barrier()\n"
         "if dump := getattr(torch._C._distributed_c10d, '_dump_fr_trace_json', None): assert dump().count(b'retired') == 3\n"
         "int(sys.argv[1]) % 2 and dist.destroy_process_group()\n"
         "sys.exit(int(sys.argv[1]))"
     )
     with closing(Observers()) as observers:
-        for number in range(campaign(4, 200)):
-            variables = os.environ | observers.expect(0, sys.executable, dict(os.environ))
-            command = [sys.executable, "-m", "raftkv.preloaded", "short.py", str(number % 4)]
+        for number in range(4 * batch, 4 * batch + 4):
+            variables = os.environ | AT_IMPORT | observers.expect(0, sys.executable, dict(os.environ))
+            command = [sys.executable, "-m", "raftkv.preloaded", "short.py", str(number)]
             with subprocess.Popen(command, env=variables, cwd=tmp_path, stderr=subprocess.PIPE) as worker:
                 while worker.poll() is None:
                     observers.poll()
+                    with suppress(subprocess.TimeoutExpired):
+                        worker.wait(0.001)
                     observers.observe([0], 0.01, recorder=True)
-                assert (worker.returncode, worker.stderr.read()) == (number % 4, b"")
+                assert (worker.returncode, worker.stderr.read()) == (number, b"")
             assert observers.tracks()

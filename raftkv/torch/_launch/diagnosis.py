@@ -178,7 +178,10 @@ class Diagnosis:
         self._concluded = True
         lines = [line_of(each) for each in why_failed(status)]
         is_known = own is None or own.evidence is Evidence.LOST_PEER or (own.error or own.summary) in status.reason
-        if own is not None and own.evidence is not Evidence.EARLY_END and (status.outcome != pb.FAILED or not is_known):
+        cause = first_cause(status.reason)
+        if cause != status.reason and (own is None or own.evidence >= Evidence.ABORT):  # its failed worker has only waited
+            lines += [] if status.outcome == pb.FAILED else [f"first cause of the last round: {printable(cause)}"]
+        elif own is not None and own.evidence is not Evidence.EARLY_END and (status.outcome != pb.FAILED or not is_known):
             lines.insert(0, f"on this node: {own.text}")
         if own_places := self._reader.private_places(status):
             lines.insert(0, f"on this node: {own_places}")

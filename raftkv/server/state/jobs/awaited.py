@@ -205,7 +205,9 @@ def _compare(name: str, members: Sequence[_Rank], groups: Sequence[_Group]) -> N
 def _compare_counts(name: str, members: Sequence[_Rank], counts: Sequence[int]) -> None:
     counted = list(zip(members, counts, strict=True))
     highest = max([count for rank, count in counted if rank.state != _FINISHED], default=0)
-    lowest = min([count for rank, count in counted if rank.reading.current or rank.state in _MUTE], default=highest)
+    # The earlier reading of a rank that has stood still since is as good as a current one.
+    known = [count for rank, count in counted if rank.reading.current or rank.reading.gave_up or rank.state in _MUTE]
+    lowest = min(known, default=highest)
     for rank, count in counted:
         if count < highest:
             rank.behind = True

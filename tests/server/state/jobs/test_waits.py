@@ -63,6 +63,7 @@ EARLY = LATE | {"ended_ms": 4000}
         ([timed_out(G=8), rank(G=7), rank("SILENT", G=8, current=False)], "2 ranks waited in a collective for rank 1 on", "b"),
         ([timed_out(G=8), rank(G=7, H=5, blocked=True), rank(H=4)], "2 ranks waited in a collective for rank 2 on c,", "c"),
         ([aborted(G=8), nccl(G=7, H=5), nccl(H=4)], "2 ranks waited in a collective for rank 2 on c,", ""),
+        ([nccl(F=3), nccl(F=2, G=8), aborted(G=7, H=5), nccl(H=4)], "3 ranks waited in a collective for rank 3 on d,", ""),
         ([aborted(G=8, blocked=True), nccl(G=7)], "for rank 1 on b, which is at", ""),
         ([aborted(G=8), nccl(G=7, H=5, size=2), None], "collective; at most a suspect", ""),
         ([timed_out(G=8), rank(G=7, may_send=True)], "collective; at most a suspect", ""),
