@@ -58,7 +58,7 @@ def job_options() -> Iterator[str]:
 
 TABLES: Mapping[str, Callable[[], Iterator[str]]] = {
     "reference/configuration.md": settings,
-    "operations/replacing-etcd.md": etcd_flags,
+    "reference/etcd-differences.md": etcd_flags,
     "reference/job-options.md": job_options,
 }
 

@@ -1,7 +1,9 @@
-"""The steps of docs/operations/runbooks.md for the worst moments, typed on a cluster of real processes."""
+"""The steps of the runbooks for the worst moments, typed on a cluster of real processes."""
 
+import doctest
 import re
 import shlex
+import textwrap
 from pathlib import Path
 
 import pytest
@@ -17,18 +19,20 @@ from raftkv.server.storage.overlay import Overlay
 from raftkv.server.storage.snapshot_file import snapshot_file_blobs
 from raftkv_chaos.rigs.server_cluster import ServerCluster, ServerNode
 from raftkv_cli.main import run
-from tests.docs.pages import FENCE, ROOT
+from tests.docs.pages import FENCE, page_named
 from tests.harness.raftkv import RaftkvCluster
 
 pytestmark = pytest.mark.slow
 
-PAGE = (ROOT / "docs" / "operations/runbooks.md").read_text()
+
+def blocks_of(page: str, heading: str, language: str) -> list[str]:
+    section = page_named(page).read_text().partition(f"# {heading}\n")[2].partition("\n## ")[0]
+    return [textwrap.dedent(found[3]) for found in FENCE.finditer(section) if found[2] == language]
 
 
-def commands(heading: str) -> list[list[str]]:
+def commands(page: str, heading: str) -> list[list[str]]:
     """The commands of a section, in order."""
-    section = PAGE.partition(f"\n## {heading}\n")[2].partition("\n## ")[0]
-    text = "".join(found[3] for found in FENCE.finditer(section)).replace("\\\n", " ")
+    text = "".join(blocks_of(page, heading, "bash")).replace("\\\n", " ")
     return [words for line in text.splitlines() if (words := shlex.split(line, comments=True))]
 
 
@@ -40,6 +44,15 @@ def here(command: list[str], nodes: dict[str, ServerNode], directory: Path) -> l
         known |= {f"10.0.0.{number}:2379": node.endpoint, f"10.0.0.{number}:2380": node.peer_url.removeprefix("http://")}
     pattern = "|".join(map(re.escape, known))
     return [re.sub(pattern, lambda found: known[found[0]], word) for word in command]
+
+
+def check_printed(shown: str, printed: str, nodes: dict[str, ServerNode], directory: Path) -> None:
+    """Each line that a page shows was printed, with other ids and addresses. `...` matches anything."""
+    lines = here(re.sub(r"\b[0-9a-f]{16}\b", "...", shown).splitlines(), nodes, directory)
+    assert lines
+    matches = doctest.OutputChecker().check_output
+    for line in filter(None, lines):
+        assert any(matches(line, each, doctest.ELLIPSIS) for each in printed.splitlines()), f"{line}\n{printed}"
 
 
 def start(node: ServerNode, command: list[str]) -> None:
@@ -68,7 +81,7 @@ def save_backup(file: Path) -> None:
 def test_backup_is_restored_to_three_members(tmp_path: Path) -> None:
     save_backup(tmp_path / "backup")
     new = RaftkvCluster(tmp_path, size=3)
-    status, restore, serve, health = commands("Restore a backup")
+    status, restore, serve, health = commands("backups", "Restore a backup")
     try:
         follow(new, status)
         for number, name in enumerate("abc", 1):
@@ -89,7 +102,7 @@ def test_backup_is_restored_to_three_members(tmp_path: Path) -> None:
 
 
 def test_the_last_member_continues_after_the_loss_of_the_quorum(tmp_path: Path) -> None:
-    status, serve, health = commands("Loss of the quorum")
+    status, serve, health = commands("quorum-loss", "Recover from the loss of the quorum")
     cluster = RaftkvCluster(tmp_path, size=3)
     nodes = dict(zip("abc", cluster.nodes, strict=True))
     for name, node in nodes.items():
@@ -115,8 +128,8 @@ def test_the_last_member_continues_after_the_loss_of_the_quorum(tmp_path: Path) 
         assert [member.name for member in nodes["b"].caller.ask(rpc.MemberListRequest()).members] == ["b"]
 
 
-def test_a_dead_member_is_replaced_by_one_at_another_address(tmp_path):
-    before, listing, remove, add, serve, after = commands("Replace a member")
+def test_a_dead_member_is_replaced_by_one_at_another_address(tmp_path, capfd):
+    before, listing, remove, add, serve, after = commands("replace-member", "Replace the machine")
     with RaftkvCluster(tmp_path, size=3) as cluster:
         a, b, c = cluster.nodes
         d = cluster._node(4, tmp_path)
@@ -138,3 +151,19 @@ def test_a_dead_member_is_replaced_by_one_at_another_address(tmp_path):
         cluster.wait_until(lambda: type_in(after) == 0, "all three are healthy")
         assert d.caller.ask(rpc.RangeRequest(key=b"k")).kvs[0].value == b"v"
         assert {member.name for member in d.caller.ask(rpc.MemberListRequest()).members} == {a.name, b.name, "d"}
+        shown = "".join(blocks_of("replace-member", "Replace the machine", "text"))
+        check_printed(shown.replace(", c,", f", {c.name},"), "".join(capfd.readouterr()), nodes, tmp_path)
+
+
+def test_troubleshooting_quotes_what_a_cluster_without_one_or_two_members_prints(tmp_path, capfd):
+    headings = ("What is wrong with the cluster", '"no endpoint is reachable"', '"context deadline exceeded"')
+    shown = "".join(text for heading in headings for text in blocks_of("troubleshooting", heading, "text"))
+    with RaftkvCluster(tmp_path, size=3) as cluster:
+        a, b, c = cluster.nodes
+        c.kill()
+        cluster.wait_ready([a, b])
+        assert run(["doctor", f"--endpoints={a.endpoint}"]) == run(["get", "k", f"--endpoints={c.endpoint}"]) == 1
+        b.kill()
+        options = [f"--endpoints={a.endpoint}", "--command-timeout=1s"]
+        assert run(["put", "k", "v", *options]) == run(["doctor", *options]) == 1
+        check_printed(shown.replace(": c:", f": {c.name}:"), "".join(capfd.readouterr()), {"a": a, "b": b, "c": c}, tmp_path)

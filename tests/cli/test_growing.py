@@ -1,4 +1,4 @@
-"""A cluster of real processes grows from one node to five and shrinks back, by the commands of docs/operations/runbooks.md."""
+"""A cluster of real processes grows from one node to five and shrinks back, by the commands of docs/operations/members.md."""
 
 import re
 import shlex
@@ -9,14 +9,13 @@ import pytest
 from raftkv.pb import rpc
 from raftkv_chaos.rigs.server_cluster import ServerNode
 from raftkv_cli.main import run
-from tests.docs.pages import FENCE, ROOT
+from tests.docs.pages import blocks, page_named
 from tests.harness.raftkv import RaftkvCluster
 
 pytestmark = pytest.mark.slow
 
 EXIT_S = 60.0
-SECTION = (ROOT / "docs" / "operations/runbooks.md").read_text().partition("\n## Members\n")[2].partition("\n## ")[0]
-GROW, SHRINK = (found[3] for found in FENCE.finditer(SECTION))
+GROW, SHRINK = (block.text for block in blocks(page_named("members")) if re.match("raftkv member (add b|remove)", block.text))
 ADD, SERVE = (shlex.split(line) for line in GROW.replace("\\\n", " ").splitlines() if not line.startswith("#"))
 REMOVE = shlex.split(SHRINK)
 

@@ -1,4 +1,4 @@
-"""What a reader of docs/operations/replacing-etcd.md types, on free ports."""
+"""What a reader of docs/operations/kube-apiserver.md types, on free ports."""
 
 import os
 
@@ -13,7 +13,7 @@ pytestmark = pytest.mark.exhaustive
 
 
 def test_the_examples_of_kubernetes_print_what_the_page_says(tmp_path, shell_path):
-    (walk,) = (block.text for block in blocks(ROOT / "docs" / "operations/replacing-etcd.md") if block.language == "console")
+    (walk,) = (block.text for block in blocks(ROOT / "docs" / "operations/kube-apiserver.md") if block.language == "console")
     with Ports() as ports, Shell(tmp_path, os.environ | {"PATH": f"{PROGRAMS}:{shell_path}"}) as shell:
         first, secure = ports.take_row(6), ports.take()
         walk = walk.replace("raftkv dev", f"raftkv dev --base-port={first}")

@@ -1,4 +1,4 @@
-"""The data of a running control plane moves from etcd to raftkv and back, as docs/operations/replacing-etcd.md says."""
+"""The data of a running control plane moves from etcd to raftkv and back, as docs/operations/kube-apiserver.md says."""
 
 import subprocess
 

@@ -1,4 +1,4 @@
-"""Runs the examples of docs/operations/security.md."""
+"""Runs the examples of docs/operations/users.md."""
 
 import doctest
 import os
@@ -14,7 +14,7 @@ from tests.harness.raftkv import RaftkvCluster
 
 pytestmark = pytest.mark.slow
 
-GUIDE = Path(__file__).parents[4] / "docs" / "operations/security.md"
+GUIDE = Path(__file__).parents[4] / "docs" / "operations/users.md"
 BLOCK = re.compile(r"^```console\n(.*?)^```", re.DOTALL | re.MULTILINE)
 
 
@@ -30,7 +30,7 @@ def test_examples_of_the_guide_work(start_cluster: StartCluster, shell_path: str
     raftkv_node = start_cluster(RaftkvCluster, options={"bcrypt-cost": "4"})
     compare = doctest.OutputChecker().check_output
     ran = 0
-    for text in BLOCK.findall(GUIDE.read_text().partition("\n## Quotas")[0]):
+    for text in BLOCK.findall(GUIDE.read_text()):
         for part in re.split(r"^\$ ", text, flags=re.MULTILINE)[1:]:
             command, _, expected = part.partition("\n")
             printed = run("bash", "-c", command, cluster=raftkv_node, path=shell_path)

@@ -1,4 +1,4 @@
-"""Quotas on a real node: the examples of docs/operations/security.md, watches, permissions, the gateway, metrics."""
+"""Quotas on a real node: the examples of docs/operations/quotas.md, watches, permissions, the gateway, metrics."""
 
 import doctest
 import json
@@ -21,7 +21,7 @@ from raftkv_chaos.rigs.server_cluster import ServerCluster
 from tests.conftest import StartCluster
 from tests.harness.raftkv import RaftkvCluster
 
-GUIDE = Path(__file__).parents[4] / "docs" / "operations/security.md"
+GUIDE = Path(__file__).parents[4] / "docs" / "operations/quotas.md"
 BLOCK = re.compile(r"^```(console|python)\n(.*?)^```", re.DOTALL | re.MULTILINE)
 
 
@@ -37,7 +37,7 @@ def run(*command: str, endpoint: str, path: str) -> str:
 def test_examples_of_the_guide_work(raftkv_node: ServerCluster, shell_path: str) -> None:
     endpoint, ran = raftkv_node.endpoints[0], 0
     compare = doctest.OutputChecker().check_output
-    for _, text in BLOCK.findall(GUIDE.read_text().partition("\n## Quotas")[2]):
+    for _, text in BLOCK.findall(GUIDE.read_text()):
         for part in re.split(r"^\$ ", text, flags=re.MULTILINE)[1:]:
             command, _, expected = part.partition("\n")
             printed = run("bash", "-c", command, endpoint=endpoint, path=shell_path)
