@@ -82,6 +82,22 @@ $(VENV)/.applications: $(VENV)/.dev
 applications: $(VENV)/.applications  # the client inside Celery, Django, gunicorn and uvicorn, under faults for five minutes each
 	RAFTKV_CAMPAIGNS=full RAFTKV_APPLICATION_SECONDS=300 $(BIN)/pytest -s -o faulthandler_timeout=0 tests/applications
 
+# These programs listen on all interfaces, so they get a network that has only loopback.
+SOFTWARE ?= $(VENV)/software
+test-software: $(VENV)/.dev $(SOFTWARE)/.done  # Dynamo's runtime and Mooncake through a kill of the leader; needs ip and user namespaces
+	RAFTKV_SOFTWARE="$(abspath $(SOFTWARE))" LD_LIBRARY_PATH="$(abspath $(SOFTWARE))/debian/lib" $(SCRATCH) \
+	  unshare --user --map-root-user --net sh -c 'ip link set lo up && exec "$$@"' sh $(BIN)/pytest $(OPTIONS) --suite software tests/software
+
+# Mooncake links Debian's libibverbs, also where it uses only TCP.
+IBVERBS = apt-get download -qq libibverbs1 libnl-3-200 libnl-route-3-200 libnuma1
+$(SOFTWARE)/.done: $(BIN)/uv tests/software/requirements.txt
+	$(BIN)/python -m venv --without-pip $(SOFTWARE)
+	$(call install,$(SOFTWARE),-r tests/software/requirements.txt)
+	mkdir -p $(SOFTWARE)/debian/lib
+	cd $(SOFTWARE)/debian && { $(IBVERBS) || { apt-get update -qq && $(IBVERBS); }; } \
+	  && for package in *.deb; do dpkg -x $$package files && rm $$package || exit; done && find files -name '*.so.*' -exec cp -P {} lib ';'
+	touch $@
+
 compilable: $(VENV)/.dev  # whether mypyc takes the hot path; `make native` compiles it
 	$(BIN)/python hatch_build.py --check
 
@@ -93,7 +109,7 @@ tools:
 
 test-all: tools  ## the gate with every test in its full length, then the other environments and every planted bug (hours)
 	RAFTKV_CAMPAIGNS=full PYTEST_TIMEOUT=1800 .ci/run
-	$(MAKE) test-versions test-oldest-torch test-newest-torch interop applications mutants
+	$(MAKE) test-versions test-oldest-torch test-newest-torch interop applications test-software mutants
 
 docs: $(VENV)/.dev  ## the tables of settings and of etcd's flags, then the site, in build/site; while writing: .venv/bin/mkdocs serve
 	$(BIN)/python docs/generate.py

@@ -23,6 +23,7 @@ ENVIRONMENTS = {
     "torch": find_spec("torch"),
     "ui": os.environ.get("RAFTKV_BROWSER"),
     "kubernetes": os.environ.get("RAFTKV_KUBERNETES"),
+    "software": os.environ.get("RAFTKV_SOFTWARE"),
     "installed": os.environ.get("RAFTKV_INSTALLED"),
     "client": os.environ.get("RAFTKV_CLIENT_INSTALLED"),
 }
@@ -36,6 +37,7 @@ MARKED_FOLDERS = {
     "torch": "torch",
     "ui": "ui_browser",
     "kubernetes": "kubernetes",
+    "software": "software",
     "installed": "installed",
     "slow": "applications benchmarks chaos deploy docs etcd_clients examples mutants packaging sim surface"
     " client/daily client/in_programs conformance jepsen server/node",
@@ -63,6 +65,10 @@ def suite_of(markers):
 def pytest_addoption(parser):
     parser.addoption("--suite", choices=SUITES, action="append", help="Run only the tests of this suite. Can be repeated.")
     parser.addoption("--no-skips", action="store_true", help="Fail a skipped test, unless the machine cannot run it.")
+
+
+def pytest_configure(config):
+    config.addinivalue_line("markers", "software: needs Dynamo's runtime and Mooncake; only `make test-all` runs it")
 
 
 def pytest_ignore_collect(collection_path, config):
