@@ -206,7 +206,7 @@ def dev(count: int, base_port: int | None, data_dir: Path) -> None:
     with locked(data_dir):
         check_ports(nodes)
         check_layout(nodes, data_dir)
-        click.echo(f"{count} nodes, data in {data_dir}. Stop with Ctrl-C. Try, in another terminal:")
+        click.echo(f"{count} member{'s' * (count > 1)}, data in {data_dir}. Stop with Ctrl-C. Try, in another terminal:")
         click.echo(f"  raftkv --endpoints {','.join(node.endpoint for node in nodes)} member list")
         click.echo(f"Dashboard: http://{nodes[0].endpoint}/ui")
         asyncio.run(DevCluster(nodes, data_dir).run())
