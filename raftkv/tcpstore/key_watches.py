@@ -3,15 +3,16 @@
 Creating and cancelling a watch costs as much as dozens of events. So while MANY_KEYS keys have watches, further waits share one
 watch of the whole round. That one also gets the puts that no caller here waits for, and so would the same watch of every other
 endpoint. It therefore has a budget of events, to which each wait adds; when that is spent, its waits get watches of their keys.
+
+While a quota refuses the watch of a key, each retry also reads the key, because other endpoints may keep their watches for good.
 """
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
-from contextlib import suppress
 from typing import NamedTuple
 
 from raftkv.client import Client
-from raftkv.errors import WatchCompactedError
+from raftkv.errors import QuotaExceededError, RaftKVError, WatchCompactedError
 from raftkv.pb.kv import KeyValue
 
 Condition = Callable[[KeyValue], bool]
@@ -25,6 +26,8 @@ EVENT_BYTES = 1024
 """A put counts as one more event for each of these."""
 RECENT_EVENTS = 4096
 """The watch of the round keeps this many, for reads whose response arrives after a later put."""
+FIRST_RETRY_S = 0.05
+MAX_RETRY_S = 1.0
 
 
 class _Waiter(NamedTuple):
@@ -96,9 +99,12 @@ class _RoundWatch:
 
 
 class KeyWatches:
-    """All pending waits of an endpoint. `prefix`: that of all keys of the round."""
+    """All pending waits of an endpoint. `prefix`: that of all keys of the round. `on_refusal`: frees other watches."""
 
-    def __init__(self, client: Client, read: Read, tasks: asyncio.TaskGroup, prefix: bytes) -> None:
+    def __init__(
+        self, client: Client, read: Read, tasks: asyncio.TaskGroup, prefix: bytes, on_refusal: Callable[[], None] = lambda: None
+    ) -> None:
+        self._on_refusal = on_refusal
         self._client = client
         self._read = read
         self._tasks = tasks
@@ -131,12 +137,15 @@ class KeyWatches:
             self._round = None
 
     async def _follow_round(self, round_watch: _RoundWatch) -> None:
-        with suppress(WatchCompactedError):  # the watches of the keys get the same error, and read them
+        try:
             async with self._client.watch(self._prefix, prefix=True, start_revision=round_watch.start, deletes=False) as watch:
                 async for batch in watch:
                     round_watch.report([event.kv for event in batch.events])
                     if round_watch.budget < 0:
                         break
+        except RaftKVError as error:  # the watches of the keys get the same error, and read them
+            if not isinstance(error, WatchCompactedError) and not _is_over_quota(error):
+                raise
         self._round = None
         for key, waiters in round_watch.waiters.items():
             for waiter in waiters:
@@ -166,7 +175,7 @@ class KeyWatches:
                 self._many_keys = MANY_KEYS
 
     async def _follow(self, key: bytes, end: bytes, key_watch: _KeyWatch) -> None:
-        start = key_watch.start
+        start, retry_s = key_watch.start, FIRST_RETRY_S
         while True:
             try:
                 async with self._client.watch(key, end, start_revision=start, deletes=False) as watch:
@@ -178,6 +187,21 @@ class KeyWatches:
                 if found is not None:
                     _notify(key_watch, [found], revision)
                 start = revision + 1
+            except RaftKVError as error:
+                if not _is_over_quota(error):
+                    raise
+                self._on_refusal()
+                await asyncio.sleep(retry_s)
+                retry_s = min(2 * retry_s, MAX_RETRY_S)
+                found, revision = await self._read(key)
+                if found is not None:  # otherwise `start` stays, so that a later watch reports a put that was deleted
+                    _notify(key_watch, [found], revision)
+                    start = revision + 1
+
+
+def _is_over_quota(error: RaftKVError) -> bool:
+    """The refusal of a watch has only a text."""
+    return str(error).startswith(QuotaExceededError.START)
 
 
 def _notify(key_watch: _KeyWatch, puts: Sequence[KeyValue], revision: int) -> None:

@@ -130,6 +130,8 @@ class _SharedWait:
 
     ended: asyncio.Event = field(default_factory=asyncio.Event)
     is_joined: bool = False
+    found: list[Found] = field(default_factory=list)
+    """The results of the first wait so far; empty until it has read the keys."""
 
 
 class Space:
@@ -147,10 +149,10 @@ class Space:
         self._reads: RequestBatcher[bytes, TxnResponse] = RequestBatcher(
             self._read, max_items=READS, max_bytes=BATCH_BYTES, max_in_flight=MAX_READ_BATCHES, expected=self.expected
         )
-        self._key_watches = KeyWatches(client, self._read_first, tasks, self._prefix)
+        self._polled_keys = PolledKeys(self._watch_puts, tasks)
+        self._key_watches = KeyWatches(client, self._read_first, tasks, self._prefix, self._polled_keys.give_way)
         self.gloo_addresses = GlooAddresses(client, self._key, tasks)
         self._shared_waits: dict[tuple[bytes, ...], _SharedWait] = {}
-        self._polled_keys = PolledKeys(self._watch_puts, tasks)
         self.trace_keys = TraceKeys(lambda name, value: self.write(Change.SET, name, value)[0])
         self._used = asyncio.Event()
         self._leased: asyncio.Event | None = None
@@ -295,7 +297,8 @@ class Space:
         """
         shared = self._shared_waits[tuple(names)] = _SharedWait()
         try:
-            found = await self._wait_for_missing(names, await self._read_each(names))
+            shared.found = await self._read_each(names)
+            found = await self._wait_for_missing(names, shared.found)
             for batch in self._writes.in_flight():
                 if not batch.last.keys().isdisjoint(names):  # the last rank begins its wait after the response to its set
                     await asyncio.wait([batch.response])
@@ -309,7 +312,9 @@ class Space:
         return found
 
     async def _wait_behind(self, shared: _SharedWait, names: Sequence[bytes]) -> list[Found]:
-        """A key that is missing in the end may have been deleted during this wait, so it is read again as of the wait's start."""
+        """A key that is missing in the end may have been deleted during this wait, so it counts if the first wait has seen it since
+        this one's start. Otherwise it is read again as of that start, unless the cluster has compacted that revision.
+        """
         start, place = self._submit_read(b"")  # only for its revision
         shared.is_joined = True
         await shared.ended.wait()
@@ -317,6 +322,9 @@ class Space:
         missing = [index for index, each in enumerate(found) if not each.is_there]
         if missing:
             revision = (await start.wait()).responses[place].response_range.header.revision
+            seen = {index: each for index, each in enumerate(shared.found) if each.is_there and each.revision >= revision}
+            found = [each if each.is_there else seen.get(index, each) for index, each in enumerate(found)]
+            missing = [index for index in missing if index not in seen]
             for first in range(0, len(missing), READS):
                 part = missing[first : first + READS]
                 keys = [self._key(names[index]) for index in part]
@@ -327,6 +335,7 @@ class Space:
         return await self._wait_for_missing(names, found)
 
     async def _wait_for_missing(self, names: Sequence[bytes], found: list[Found]) -> list[Found]:
+        """With several keys, it also enters those that have arrived into `found` if it is cancelled."""
         if len(found) == 1:  # the usual case
             if found[0].is_there:
                 return found
@@ -340,11 +349,14 @@ class Space:
         keys = {name: self._key(name) for name in missing}
         futures = {name: self._key_watches.wait_for_put(key, key + _AFTER, missing[name]) for name, key in keys.items()}
         try:
-            arrived = {name: _arrived(keys[name], await future) for name, future in futures.items()}
+            for future in futures.values():
+                await future
         finally:
             for future in futures.values():
                 future.cancel()
-        return [arrived.get(name, held) for name, held in zip(names, found, strict=True)]
+            arrived = {name: _arrived(keys[name], each.result()) for name, each in futures.items() if not each.cancelled()}
+            found[:] = [arrived.get(name, held) for name, held in zip(names, found, strict=True)]
+        return list(found)
 
     async def count_to(self, name: bytes, goal: int) -> None:
         """Waits until the number in a key has reached `goal`."""

@@ -39,7 +39,7 @@ MAX_POLLED = 1024
 UNPOLLED_S = 60.0
 """After this time without a poll, as for a destroyed group, the next new key ends the watch."""
 REFUSED_S = 60.0
-"""After the cluster has refused a watch, polls of new keys are reads for this time."""
+"""After the cluster has refused a watch of this endpoint, polls are reads for this time."""
 
 TRACE = re.compile(rb"//NCCL_[0-9]+_trace_(?:start|end)\Z")
 """The end of a key such as /default_pg/0//1//cuda//NCCL_7_trace_start. The prefix of a group from `split_group` names no device."""
@@ -99,10 +99,15 @@ class PolledKeys:
         if name in self._absent:
             batch.response.add_done_callback(lambda _: self._forget(name))
 
-    def close(self) -> None:
-        self._paused_until = math.inf
+    def give_way(self) -> None:
+        """Ends all watches for REFUSED_S. Call it when the cluster refuses a watch, because waits need theirs more."""
+        self._paused_until = max(self._paused_until, self._now() + REFUSED_S)
         for name in list(self._absent):
             self._forget(name)
+
+    def close(self) -> None:
+        self._paused_until = math.inf
+        self.give_way()
 
     def _forget(self, name: bytes) -> None:
         if name in self._absent:
@@ -118,7 +123,7 @@ class PolledKeys:
         except WatchCompactedError:
             pass
         except RaftKVError:
-            self._paused_until = max(self._paused_until, self._now() + REFUSED_S)
+            self.give_way()
 
 
 class _Deferred(NamedTuple):

@@ -13,6 +13,7 @@ from raftkv.errors import NoSpaceError, TooManyRequestsError
 from raftkv.pb.update import Change, UpdateResponse
 from raftkv.tcpstore import Endpoint, Namespace, nccl_keys, protocol, serve
 from raftkv.tcpstore.batcher import RequestBatcher
+from raftkv.tcpstore.key_watches import MANY_KEYS
 from raftkv.tcpstore.nccl_keys import MAX_DEFERRED, MAX_NAME_BYTES, TraceKeys
 from raftkv.tcpstore.protocol import Query
 from raftkv_chaos.sim.machine.loop import VirtualLoop
@@ -282,6 +283,26 @@ async def test_polls_are_reads_after_the_cluster_has_refused_a_watch(recorded, o
     await commit(other, {error_key(0): b"rank"})
     assert await one.check(error_key(0))
     assert len(recorded.watches) == 1
+
+
+@pytest.mark.parametrize("keys", [1, 2 * MANY_KEYS])
+@pytest.mark.parametrize("polls_at", ["this endpoint", "another endpoint"])
+async def test_waits_end_although_polled_keys_have_taken_all_watches_of_a_quota(
+    recorded, endpoint, one, other, namespace, *, polls_at, keys
+):
+    await recorded.client.quota_set(namespace.prefix, max_watches=3)
+    for group in range(3):
+        assert not await (one if polls_at == "this endpoint" else other).check(error_key(group))
+    await commit(other, {b"/a round trip": b""})
+    names = [b"/%d" % number for number in range(keys)]
+    async with asyncio.timeout(10), asyncio.TaskGroup() as tasks:
+        tasks.create_task(endpoint.space.wait(names))
+        while max(map(recorded.watches.count, map(namespace.key, names))) < 2:  # until a refused watch is retried
+            await recorded.until(watches=len(recorded.watches) + 1)
+        await commit(other, dict.fromkeys(names, b""))
+    reads = len(recorded.reads)
+    assert not any([await one.check(error_key(0)) for _ in range(2)])
+    assert len(recorded.reads) == reads + 2, "polls have given way"
 
 
 async def test_watches_of_polled_keys_are_bounded_and_those_of_destroyed_groups_make_room(recorded, one, monkeypatch):

@@ -267,6 +267,24 @@ async def test_a_later_wait_outlasts_the_timeout_of_the_first_and_a_compaction(r
     assert values(second.result()) == [b"1", b"2"]
 
 
+@pytest.mark.parametrize("first_times_out", [False, True])
+async def test_a_later_wait_gets_a_key_that_was_set_deleted_and_compacted_during_it(recorded, space, other, first_times_out):
+    async with asyncio.timeout(10), asyncio.TaskGroup() as tasks:
+        first = tasks.create_task(space.wait([b"/b", b"/a"]))
+        await recorded.until(watches=2)
+        second = tasks.create_task(space.wait([b"/b", b"/a"]))
+        marker = tasks.create_task(space.wait([b"/a"]))
+        await recorded.until(reads=2)
+        await commit(other, {b"/a": b"1"})
+        await marker
+        await other.delete(b"/a")
+        await recorded.client.compact((await recorded.client.put("elsewhere", "")).header.revision)
+        if first_times_out:
+            first.cancel()
+        await commit(other, {b"/b": b"2"})
+    assert values(second.result()) == [b"2", b"1"]
+
+
 # --- writes
 
 
