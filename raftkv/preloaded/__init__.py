@@ -9,14 +9,19 @@ signal. Without a server, it runs the program itself. The guide is docs/training
 """
 
 import os
-import signal
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    import signal
 
 ADDRESS = "RAFTKV_PRELOADED"
 """The environment variable with the path of the server's socket."""
 
 
-def passed_signals() -> set[signal.Signals]:
+def passed_signals() -> "set[signal.Signals]":
     """The signals that torchrun can send to its workers, with those of a notice. The agent has checked the variable."""
+    import signal  # noqa: PLC0415 (this package is imported while the working directory is still in the proxy's path)
+
     chosen = os.environ.get("RAFTKV_NOTICE_SIGNALS", "").split(",")
     usual = {signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT, signal.SIGUSR1, signal.SIGUSR2}
     return usual | {each for each in signal.Signals if each.name in chosen}

@@ -6,6 +6,11 @@
 Keep its imports few, because every worker waits for them.
 """
 
+import sys
+
+if not sys.flags.safe_path:
+    del sys.path[0]  # the working directory, which may have a `resource` or a `signal` of its own
+
 import contextlib
 import json
 import os
@@ -13,7 +18,6 @@ import resource
 import signal
 import socket
 import struct
-import sys
 
 from raftkv.preloaded import ADDRESS, passed_signals
 

@@ -34,6 +34,7 @@ class Imports:
     """Imports the modules, and records their effects."""
 
     def __init__(self, modules: Sequence[str]) -> None:
+        self.modules = modules
         self._before = dict(os.environ)
         self._read: set[str] = set()
         self._unseeded: weakref.WeakSet[random.Random] = weakref.WeakSet()
@@ -49,6 +50,10 @@ class Imports:
         """Does the imports. The constructor calls it."""
         for module in modules:
             importlib.import_module(module)
+
+    def has_read(self, variable: str) -> bool:
+        """Whether the imports have read it through `os.environ`."""
+        return variable in self._read
 
     def obstacle(self, environment: Mapping[str, str]) -> str:
         """In a forked process with this environment: what the imports have done that it must not inherit; "": nothing."""

@@ -21,7 +21,7 @@ from types import ModuleType
 from typing import NamedTuple, NoReturn
 
 from raftkv.log_line import log_line
-from raftkv.preloaded import ADDRESS, passed_signals
+from raftkv.preloaded import ADDRESS, passed_signals, plain_start
 from raftkv.preloaded.imports import Imports
 from raftkv.preloaded.observer import sitecustomize as observer
 
@@ -34,9 +34,10 @@ class PreloadedServer:
     """Runs a server until it is closed or this process ends, and puts its address into the environment.
 
     If the server ends early, for example because it cannot import a module, workers start without it.
+    `by_option`: the user's command lacks the proxy, so a program that would notice the preloading starts as a new process.
     """
 
-    def __init__(self, modules: Sequence[str]) -> None:
+    def __init__(self, modules: Sequence[str], *, by_option: bool = False) -> None:
         parent = None if len(tempfile.gettempdirb()) <= MAX_FOLDER_BYTES else "/tmp"  # noqa: S108 (for mkdtemp)
         address = str(
             Path(tempfile.mkdtemp(prefix="raftkv-", dir=parent)) / "socket"
@@ -45,8 +46,8 @@ class PreloadedServer:
             listener.bind(address)
             listener.listen(socket.SOMAXCONN)  # workers that start while the server imports modules wait for it
             descriptor = listener.fileno()
-            self._process = subprocess.Popen(  # noqa: S603  # this module
-                [sys.executable, "-u", "-m", __name__, str(descriptor), *modules],
+            self._process = subprocess.Popen(  # noqa: S603  # this package
+                [sys.executable, "-u", "-m", "raftkv.preloaded.server_main", str(descriptor), str(by_option), *modules],
                 stdin=subprocess.PIPE,
                 env=os.environ,  # as for the workers: without variables that C code has set, such as readline's COLUMNS
                 pass_fds=[descriptor],
@@ -87,7 +88,7 @@ class Program(NamedTuple):
     """Its process id."""
     cpus: list[int]
 
-    def run(self, imports: Imports, path_entry: str) -> None:
+    def run(self, imports: Imports, path_entry: str, *, by_option: bool = False) -> None:
         """Runs it as `python` would. `path_entry`: what Python has put first in sys.path for the server."""
         os.chdir(self.directory)
         os.sched_setaffinity(0, self.cpus)
@@ -101,12 +102,15 @@ class Program(NamedTuple):
         is_module = self.arguments[0] == "-m"
         if not is_module and not os.access(self.arguments[0], os.R_OK):
             self._start_python()  # for its message and its exit code
-        imports.renew(environment)
-        observer.observe(self.environment.get(observer.ADDRESS, ""), self.environment.get(observer.IMPORTS_ADDRESS, ""))
         sys.argv = self.arguments[is_module:]
         if not sys.flags.safe_path:
             own = self.directory if is_module else str(Path(sys.argv[0]).resolve().parent)
             sys.path[:] = [own if entry is path_entry else entry for entry in sys.path]
+        if by_option and (difference := plain_start.difference(self.arguments, sys.path, imports, environment)):
+            log_line(f"this worker starts without preloaded modules, because {difference}")
+            self._start_python()
+        imports.renew(environment)
+        observer.observe(self.environment.get(observer.ADDRESS, ""), self.environment.get(observer.IMPORTS_ADDRESS, ""))
         _run_as_main(sys.argv[0], is_module=is_module)
 
     def _start_python(self) -> NoReturn:
@@ -116,6 +120,8 @@ class Program(NamedTuple):
 def _run_as_main(target: str, *, is_module: bool) -> None:
     """Keeps `__main__` after the program's end, unlike runpy's public functions: threads and `atexit` may still pickle its classes."""
     main = sys.modules["__main__"] = ModuleType("__main__")
+    if "__mp_main__" in sys.modules:  # multiprocessing's alias, by which spawned children name the program's classes
+        sys.modules["__mp_main__"] = main
     vars(main).update(__builtins__=builtins, __annotations__={})
     path = str(Path(target).absolute())
     if is_module:
@@ -222,7 +228,7 @@ def _received(proxy: socket.socket) -> tuple[Program, list[int]]:
 
 def main() -> None:
     """Returns in the server at its end, and in each worker at the end of its program."""
-    descriptor, *modules = sys.argv[1:]
+    descriptor, by_option, *modules = sys.argv[1:]
     listener = socket.socket(fileno=int(descriptor))
     address = Path(listener.getsockname())
     program, path_entry = None, sys.path[0]
@@ -237,8 +243,4 @@ def main() -> None:
             shutil.rmtree(address.parent)
     if program is not None:
         signal.pthread_sigmask(signal.SIG_SETMASK, mask)
-        program.run(imports, path_entry)
-
-
-if __name__ == "__main__":
-    main()
+        program.run(imports, path_entry, by_option=by_option == "True")

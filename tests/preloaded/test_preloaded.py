@@ -205,3 +205,29 @@ def test_agent_can_signal_a_worker_without_its_group(start):
     assert (worker != proxy.pid, worker_behind(worker)) == (True, worker)
     os.kill(worker, signal.SIGTERM)
     assert proxy.wait() == 7
+
+
+SPAWNS = """import multiprocessing
+class Sample: pass
+def make(): return Sample()
+if __name__ == "__main__":
+    with multiprocessing.get_context("spawn").Pool(1) as pool:
+        print(type(pool.apply_async(make).get(10)) is Sample)
+"""
+
+
+def test_spawned_children_return_the_classes_of_the_script(start, tmp_path):
+    (tmp_path / "spawns.py").write_text(SPAWNS)
+    with closing(PreloadedServer(["multiprocessing"])):
+        assert start("-m", "raftkv.preloaded", "spawns.py").communicate() == ("True\n", "")
+
+
+def test_proxy_and_server_import_nothing_of_their_own_from_the_working_directory(start, tmp_path, monkeypatch):
+    for name in ("resource", "signal", "json", "tempfile"):
+        (tmp_path / f"{name}.py").write_text("raise SystemExit(__file__)")
+    (tmp_path / "tools").mkdir()
+    (tmp_path / "tools/shows.py").write_text("import os, sys; print(sys.path, sorted(os.environ), 'beside' in sys.modules)")
+    monkeypatch.chdir(tmp_path)
+    with closing(PreloadedServer(["beside"])):
+        usual, preloaded = (start(*proxy, "tools/shows.py").communicate() for proxy in ((), ("-m", "raftkv.preloaded")))
+    assert preloaded == (usual[0].replace("False", "True"), "")

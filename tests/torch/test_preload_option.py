@@ -9,7 +9,7 @@ from unittest.mock import patch
 import pytest
 
 from raftkv.preloaded.server import PreloadedServer
-from tests.torch.launches import AT_IMPORT, MODULES, STANDING, Launches
+from tests.torch.launches import AT_IMPORT, FORKED, MODULES, STANDING, Launches
 
 SHOWS = """import os, sys
 with open(os.environ["LAUNCHER"] + ".ran", "a") as notes:
@@ -77,6 +77,23 @@ def test_other_workers_start_as_without_the_option_and_the_agent_has_the_reason(
     assert on.outcome() == f"{ran} exit 0"
     (said,) = on.launchers[0].said(REASON)
     assert said.startswith(reason)
+
+
+@pytest.mark.sampled(2)
+@pytest.mark.parametrize(("program", "preloaded"), [("sets.py", False), ("-m raftkv.preloaded sets.py", True)])
+def test_script_that_sets_a_variable_of_the_imports_is_preloaded_only_with_the_proxy_in_its_command(on, program, preloaded):
+    (on.folder / "sets.py").write_text(f"import os; os.environ['OMP_NUM_THREADS'] = '77'\n{SHOWS}")
+    on.run(program=program, ours="preload=wave")
+    assert on.outcome() == f"{preloaded} exit 0"
+
+
+def test_workers_start_as_new_processes_if_the_working_directory_hides_a_module_that_starts_the_proxy(on):
+    (on.folder / "tools").mkdir()
+    (on.folder / "tools/shows.py").write_text(SHOWS)
+    (on.folder / "keyword.py").touch()
+    on.run(program="tools/shows.py", ours="preload=wave", python=("-P", *FORKED))
+    assert on.outcome() == "False exit 0"
+    assert "keyword.py" in on.launchers[0].said(REASON)[0]
 
 
 def test_wrapper_that_runs_the_proxy_itself_is_preloaded(on):

@@ -13,6 +13,7 @@ import sys
 import threading
 from collections.abc import Sequence
 from contextlib import suppress
+from importlib.machinery import PathFinder
 from pathlib import Path
 
 from torch.distributed.elastic.agent.server.api import SimpleElasticAgent
@@ -24,6 +25,19 @@ from raftkv.torch._launch.identity import program_of
 from raftkv.torch._launch.launcher import calling_agent
 
 PROXY = ("-m", "raftkv.preloaded")
+BEFORE_PROXY = (
+    "collections",
+    "contextlib",
+    "functools",
+    "importlib",
+    "keyword",
+    "operator",
+    "reprlib",
+    "threading",
+    "types",
+    "warnings",
+)
+"""`python -m` may import these before the proxy can remove the working directory from its path."""
 QUIET_S = 10.0
 """The hint waits this long for further modules. torch imports some only when the program has built its model."""
 MAX_PACKET_BYTES = 4096
@@ -43,9 +57,9 @@ class Preloading:
         agent = calling_agent()
         obstacle = "" if agent is None else _obstacle(agent)
         if self._modules and self._server is None:
-            self._server = PreloadedServer(self._modules)  # also with an obstacle: a wrapper may run the proxy itself
-            if agent is not None:
-                _use_proxy(agent, obstacle)
+            by_option = agent is not None and _add_proxy(agent, obstacle)
+            # Also with an obstacle, because a wrapper may run the proxy itself.
+            self._server = PreloadedServer(self._modules, by_option=by_option)
         # The first start reads the modules from the disk, so its time is not that of a restart.
         if self._has_begun and self._hint is None and agent is not None and not obstacle:
             self._hint = ImportHint(self._modules)
@@ -60,15 +74,17 @@ class Preloading:
             self._server = None
 
 
-def _use_proxy(agent: SimpleElasticAgent, obstacle: str) -> None:
+def _add_proxy(agent: SimpleElasticAgent, obstacle: str) -> bool:
+    """Returns whether it has changed the command."""
     spec = agent.get_worker_group().spec
     if any(isinstance(each, str) and each == PROXY[-1] for each in spec.args):
-        return
+        return False
     if obstacle:
         log_line(f"--rdzv-conf preload: the agent starts the workers as new processes, because {obstacle}")
     else:
         first = int(spec.args[0] == "-u")
         spec.args = (*spec.args[:first], *PROXY, *spec.args[first:])
+    return not obstacle
 
 
 def _obstacle(agent: SimpleElasticAgent) -> str:
@@ -85,6 +101,13 @@ def _obstacle(agent: SimpleElasticAgent) -> str:
         return f"PYTHON_EXEC is {entrypoint}, and the agent runs {sys.executable}. Unset it, or start torchrun with that Python"
     if program.target.startswith("-"):
         return f"their Python has the flag {program.target}. Remove it, or set its variable instead"
+    return _obstacle_in_directory()
+
+
+def _obstacle_in_directory() -> str:
+    for name in BEFORE_PROXY:
+        if (own := PathFinder.find_spec(name, [str(Path.cwd())])) is not None and own.origin is not None:
+            return f"`python -m` would import {own.origin} in place of Python's module. Rename it"
     return ""
 
 
