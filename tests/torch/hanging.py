@@ -140,6 +140,7 @@ def ends_early_and_destroys():
     try:
         ends_early()
     finally:
+        time.sleep(0.3)  # torch 2.6 deadlocks if gloo's thread still holds the last tensor
         dist.destroy_process_group()
 
 
