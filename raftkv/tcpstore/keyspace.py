@@ -306,6 +306,7 @@ class Space:
             del self._shared_waits[tuple(names)]
             shared.ended.set()
         if shared.is_joined and changed_during(found):
+            await asyncio.sleep(0)  # the others resume now, so no batch is sent between their reads and this one
             again = await self._read_each(names)
             if all(each.is_there for each in again):
                 return again
