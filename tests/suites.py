@@ -67,10 +67,6 @@ def pytest_addoption(parser):
     parser.addoption("--no-skips", action="store_true", help="Fail a skipped test, unless the machine cannot run it.")
 
 
-def pytest_configure(config):
-    config.addinivalue_line("markers", "software: needs Dynamo's runtime and Mooncake; only `make test-all` runs it")
-
-
 def pytest_ignore_collect(collection_path, config):
     """Imports only the modules that may have tests of the suite."""
     chosen = config.getoption("suite")

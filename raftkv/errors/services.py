@@ -181,7 +181,7 @@ class WriteTimeoutError(OutcomeUnknownError, DeadlineExceededError):
     code = Code.DEADLINE_EXCEEDED
 
 
-# --- quotas of tenants (docs/operations/security.md)
+# --- quotas of tenants (docs/operations/quotas.md)
 
 
 class QuotaExceededError(RequestError):

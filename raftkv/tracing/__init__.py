@@ -1,4 +1,4 @@
-"""Distributed tracing: where a request spends its time, from the client through the log to the response (docs/operations/monitoring.md).
+"""Distributed tracing: where a request spends its time, from the client through the log to the response (docs/operations/slow-requests.md).
 
     context    W3C's traceparent, and its binary form in the log
     recorder   the interface for spans, sampling, and the creation of a recorder

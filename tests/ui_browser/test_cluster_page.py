@@ -15,7 +15,7 @@ from tests.ui_browser.test_views import VIEWS
 TOO_WIDE = """[...document.querySelectorAll('.scroll, html')].filter((one) => one.scrollWidth > one.clientWidth)
     .map((one) => `${one.ariaLabel}: ${one.scrollWidth} of ${one.clientWidth}`)"""
 AS_IN_PRODUCTION = """for (const row of document.querySelectorAll('[aria-label="Members of the cluster"] tbody tr')) {
-    const texts = ['raftkv-0.eu-west-1.example.org (this node)', null, '1,234', '1,234,567,890', '12,345', '120 ms', null, '120 ms',
+    const texts = ['raftkv-0.eu-west-1.example.org (this member)', null, '1,234', '1,234,567,890', '12,345', '120 ms', null, '120 ms',
         '123,456', '999.9 MiB', '999.9 MiB', 'silent 59 min 59 s'];
     texts.forEach((text, at) => text && (row.cells[at].textContent = text));
 }"""

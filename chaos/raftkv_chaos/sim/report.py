@@ -14,7 +14,7 @@ CASE = "case.json"
 
 
 def write_report(folder: Path, case: Case, result: SeedResult) -> None:
-    """Writes the files that docs/internals/simulator.md describes. `result` must have its history and its log (`Case.run(keep=True)`)."""
+    """Writes the files that docs/internals/failed-seeds.md describes. `result` must have its history and its log (`Case.run(keep=True)`)."""
     folder.mkdir(parents=True, exist_ok=True)
     (folder / CASE).write_text(case.to_json() + "\n", encoding="utf-8")
     (folder / "verdict.json").write_text(json.dumps(_verdict(case, result, folder), indent=1) + "\n", encoding="utf-8")

@@ -1,6 +1,6 @@
 """ETCD_FLAGS lists every flag of etcd 3.5, 3.6 and 3.7, and what `raftkv serve` does with it.
 
-It applies to the variables ETCD_<FLAG> and to the keys of a configuration file, too. docs/operations/replacing-etcd.md has the table.
+It applies to the variables ETCD_<FLAG> and to the keys of a configuration file, too. docs/reference/etcd-differences.md has the table.
 """
 
 from collections.abc import Iterator, Mapping

@@ -128,7 +128,7 @@ function frame() {
     { class: "side" },
     h("a", { class: "brand", href: "#/cluster" }, h("img", { src: "icon.svg", alt: "" }), "raftkv"),
     h("nav", { class: "nav", "aria-label": "Views" }, h("ul", {}, links.map((link) => h("li", {}, link)))),
-    h("footer", { class: "side-foot" }, h("dl", {}, h("dt", {}, "Node"), node, h("dt", {}, "Version"), version), user && h("dl", { class: "who" }, user), themeSwitch()),
+    h("footer", { class: "side-foot" }, h("dl", {}, h("dt", {}, "Member"), node, h("dt", {}, "Version"), version), user && h("dl", { class: "who" }, user), themeSwitch()),
   );
   const main = h("main", { class: "main", id: "main", tabindex: "-1" }, h("header", { class: "head" }, title, nodeStatus), notice, content);
   const skip = h("a", { class: "skip", href: "#main", onclick: (event) => (event.preventDefault(), title.focus()) }, "Skip to the content");

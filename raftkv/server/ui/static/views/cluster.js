@@ -87,7 +87,7 @@ export const cluster = {
       key: (member) => member.id,
       faded: (member) => !member.responds,
       columns: [
-        { title: "Member", head: true, kind: "wrap", sign: (one) => `${one.name}${one.id}${one.id === snapshot.node}`, cell: (one) => [name(one.name || "unnamed"), one.id === snapshot.node ? h("span", { class: "muted small" }, " (this node)") : null] },
+        { title: "Member", head: true, kind: "wrap", sign: (one) => `${one.name}${one.id}${one.id === snapshot.node}`, cell: (one) => [name(one.name || "unnamed"), one.id === snapshot.node ? h("span", { class: "muted small" }, " (this member)") : null] },
         { title: "Role", sign: (one) => `${one.started}${one.responds}${one.id === snapshot.leader}${one.learner}`, cell: (one) => role(one, snapshot) },
         { title: "Term", kind: "number", cell: (one) => known(one, count(one.term)) },
         { title: "Applied", kind: "number", hint: "Index of the last log entry that the member has applied", cell: (one) => known(one, count(one.applied)) },
@@ -119,7 +119,7 @@ export const cluster = {
         { title: "Clients", kind: "wrap", cell: (one) => one.client_urls.join(", ") || NOTHING },
         { title: "Peers", kind: "wrap", cell: (one) => one.peer_urls.join(", ") },
         { title: "Version", cell: (one) => one.version ?? NOTHING },
-        { title: "Clock", kind: "number", hint: "How far it is ahead of the clock of this node", cell: (one) => clock(one, snapshot) },
+        { title: "Clock", kind: "number", hint: "How far it is ahead of the clock of this member", cell: (one) => clock(one, snapshot) },
       ],
     });
     const membersNote = h("span", { class: "note" });

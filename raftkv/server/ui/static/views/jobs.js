@@ -199,7 +199,7 @@ function roundsCard() {
       const last = found.rounds.at(-1)?.round;
       const rounds = found.rounds.map((round) => ({ ...round, current: round.round === last && found.phase !== "closed", won: round.round === last && found.outcome === "succeeded" }));
       const drawn = timeline(rounds, now, found.phase === "closed", picture.clientWidth - 32);
-      picture.replaceChildren(drawn ?? h("p", { class: "muted" }, "No round has begun or ended since this node was started. Earlier rounds have no times."));
+      picture.replaceChildren(drawn ?? h("p", { class: "muted" }, "No round has begun or ended since this member was started. Earlier rounds have no times."));
       legend.hidden = !drawn;
       rows.update(rounds.toReversed());
     },
