@@ -6,11 +6,13 @@
 
 `pip install '.[torch]'` installs both. Run the second command again in another terminal, and the job grows. Kill one of
 them, and the job continues from the last checkpoint without it; each failure uses one of --max-restarts. Kill the cluster's
-leader, and training continues without interruption. A job that has ended cannot be restarted, so another run needs another
---rdzv-id.
+leader, and training continues without interruption.
 
-This file does not use raftkv; train_registered.py also keeps its checkpoints in the cluster's registry. `@record` is torch's:
-with it, `raftkv job show demo` has the last line of a failed worker's traceback.
+The checkpoint is `checkpoint.pt`, or the file that the first argument names. To train again after a success, delete it, and run
+`raftkv job remove demo` or use another --rdzv-id. After a failure, `raftkv job reopen demo` lets the same command go on.
+
+This file does not use raftkv; train_registered.py also keeps its checkpoints in the cluster's registry. `@record` is optional:
+it adds the traceback to torchrun's own summary, and raftkv reports a worker's exception without it.
 """
 # ruff: noqa: INP001, T201 (a program, not a package, and it prints)
 
@@ -41,6 +43,8 @@ def main(checkpoint: Path) -> None:
     optimizer = torch.optim.SGD(model.parameters(), lr=0.05)
     first = restore(checkpoint, model, optimizer)
     print(f"rank {rank} of {world_size} begins at step {first}", flush=True)
+    if rank == 0 and first >= STEPS:
+        print(f"{checkpoint} already has the last step: delete it to train again", flush=True)
     for step in range(first, STEPS):
         inputs, wanted = batch(step)
         mine = slice(rank * BATCH // world_size, (rank + 1) * BATCH // world_size)

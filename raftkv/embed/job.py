@@ -229,7 +229,7 @@ class JobMembers:
 
     def _describe(self, state: RunState, *, first: bool) -> None:
         if first and state.history == state.run and not self._settings.checkpoint_list:
-            self._print(f"job {self._settings.job} has new members, which know no checkpoints of earlier runs")
+            self._print(f"job {self._settings.job} starts its own cluster, with new members and an empty list of checkpoints")
         if self._folders and self.access.tls is None and not all(map(is_loopback, self._hosts)):
             self._print(f"every host that reaches {', '.join(self._folders)} can read and change this job: set {SECRET}")
         if self._folders and len(self._hosts) == 2:

@@ -1,4 +1,4 @@
-"""The picture of a job's states, and the table in docs/training/jobs.md, show what the state machine does."""
+"""The picture of a job's states, and the table in docs/reference/job-rules.md, show what the state machine does."""
 
 from itertools import product
 from xml.etree import ElementTree as ET
@@ -106,7 +106,9 @@ def states(label):
 
 
 def test_the_table_of_the_guide_has_these_transitions():
-    table = (ROOT / "docs/training/jobs.md").read_text().partition("| state | event | next state |")[2].partition("\n\n")[0]
+    table = (
+        (ROOT / "docs/reference/job-rules.md").read_text().partition("| state | event | next state |")[2].partition("\n\n")[0]
+    )
     rows = [line.strip("| ").split(" | ") for line in table.splitlines()[2:]]
     assert {(state, after.partition(",")[0]) for before, _, after in rows for state in states(before)} == EDGES
 

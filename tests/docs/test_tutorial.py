@@ -17,6 +17,7 @@ from tests.campaigns import FULL
 from tests.docs.pages import ROOT, Example, blocks, examples
 from tests.docs.shell import TIMEOUT_S, Shell
 
+TUTORIAL = ROOT / "docs" / "start/tutorial.md"
 USUAL_PORTS = ("2379", "22379", "32379")
 LEADER = "4243"  # the leader's process in the pages' examples
 
@@ -91,9 +92,8 @@ def commands_of(page: Path) -> list[Example]:
 
 @pytest.mark.timeout(300)  # installs raftkv with its dependencies
 def test_the_tutorial_from_an_empty_directory(tmp_path: Path, reader: dict[str, str]) -> None:
-    page = ROOT / "docs" / "start/tutorial.md"
-    commands = commands_of(page)
-    (program,) = (block.text for block in blocks(page) if block.language == "python")
+    """`test_the_readme` runs its election, and tests/torch/test_guides.py its training job."""
+    commands = commands_of(TUTORIAL)
     start = next(number for number, example in enumerate(commands) if example.command == "raftkv dev --data-dir cluster")
     installed = tmp_path / "venv" / "bin"
     if not FULL:  # installing takes a minute, so the short form skips it
@@ -103,7 +103,6 @@ def test_the_tutorial_from_an_empty_directory(tmp_path: Path, reader: dict[str, 
             if FULL or "venv" not in example.command or example.command.startswith("export"):
                 shell.type(example.command, example.output)
         with dev(installed / "raftkv", tmp_path, reader) as leader_and_ports:
-            (tmp_path / "scheduler.py").write_text(adapt(program, *leader_and_ports))
             for example in commands[start + 1 :]:
                 shell.type(adapt(example.command, *leader_and_ports), adapt(example.output, *leader_and_ports))
         if FULL:  # the installed package is complete: nothing is imported from the source tree
@@ -111,6 +110,11 @@ def test_the_tutorial_from_an_empty_directory(tmp_path: Path, reader: dict[str, 
                 f"{installed}/python -c 'import raftkv.server.node, raftkv_chaos.sim, raftkv_jepsen; print(raftkv.__file__)'",
                 f"{installed.parent}...\n",
             )
+
+
+def test_the_election_of_the_tutorial_is_that_of_the_readme() -> None:
+    ours, readme = (next(each for each in blocks(page) if each.language == "python") for page in (TUTORIAL, ROOT / "README.md"))
+    assert ours == readme
 
 
 def test_the_readme(tmp_path: Path, reader: dict[str, str]) -> None:

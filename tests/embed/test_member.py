@@ -80,7 +80,9 @@ def test_three_copies_of_the_example_elect_another_leader_after_a_kill(tmp_path,
 @pytest.mark.slow
 def test_programs_of_the_guide(tmp_path, endpoints, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    whole, steps = (block.text for block in blocks(ROOT / "docs" / "training/embedded.md") if block.language == "python")
+    whole, steps = (
+        block.text for block in blocks(ROOT / "docs" / "training/embed-in-a-program.md") if block.language == "python"
+    )
     program = whole.replace("127.0.0.1:4001,127.0.0.1:4003,127.0.0.1:4005", endpoints[0])
     program = program.replace("await asyncio.Event().wait()", "pass") + steps
     printed = subprocess.check_output([sys.executable, "-c", program, endpoints[0]], text=True)

@@ -47,8 +47,8 @@ def run_fragments(page, marks):
 @pytest.mark.parametrize(
     ("page", "marks", "last_step"),
     [
-        ("frameworks", ["GPT2"], 40),
-        ("frameworks", ["BoringModel"], 64),
+        ("frameworks", ["GPT2"], 80),
+        ("lightning", ["BoringModel"], 64),
         ("custom-loop", ["steps_per_epoch", "loop.evaluating"], 400),
         ("custom-loop", ["Accelerator"], 2),
         ("resuming", ["async_save", "AsyncCheckpointIO", "for total"], 500),

@@ -1,4 +1,4 @@
-"""The programs and commands of docs/training/torchrun.md and docs/training/schedulers.md, for a cluster on this machine."""
+"""The programs and commands of the guides in docs/training, for a cluster on this machine."""
 
 import re
 import shlex

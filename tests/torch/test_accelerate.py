@@ -1,4 +1,4 @@
-"""The recipe for accelerate in docs/training/schedulers.md."""
+"""The recipe for accelerate in docs/training/launchers.md."""
 
 import pytest
 
@@ -18,7 +18,7 @@ def test_two_machines_save_on_sigterm_and_the_job_stays_open(endpoints, tmp_path
     write_stoppable_program(tmp_path)
     script = tmp_path / "train.py"
     script.write_text(f"import sys\nprint('preloaded', 'torch' in sys.modules)\n{script.read_text()}")
-    export, _, command = recipe("schedulers", "accelerate launch", endpoints).replace("$RUN", tmp_path.name).partition("\n")
+    export, _, command = recipe("launchers", "accelerate launch", endpoints).replace("$RUN", tmp_path.name).partition("\n")
     variables = dict(word.split("=") for word in words(export)[1:])
     command = command.replace("--num_processes 16", "--num_processes 2")
     if preload:

@@ -126,7 +126,7 @@ def test_second_launch(on, launch, first, text):
 
 
 def test_the_table_and_the_manual_have_every_scheduler():
-    manual = page_named("torchrun").read_text()
+    manual = page_named("runs").read_text()
     for scheduler in identity.SCHEDULERS:
         assert scheduler.variable in SUBMITTED_AGAIN[scheduler.name].variables
         assert f"\n| {scheduler.name} | `{scheduler.variable}` |" in manual

@@ -21,7 +21,7 @@ from tests.campaigns import campaign
 from tests.torch.agents import EXAMPLES, wait_until
 from tests.torch.launches import AT_IMPORT, BACKENDS, C10D, EMBEDDED, MODULES, STANDING, Launches
 
-GUIDE = EXAMPLES.parent / "docs" / "training" / "torchrun.md"
+GUIDE = EXAMPLES.parent / "docs" / "training" / "from-c10d.md"
 SITUATIONS = []
 TWO = "0/2 exit 0; 1/2 exit 0"
 TWICE = "0/1 exit 0; 0/1 exit 0"

@@ -1,4 +1,4 @@
-"""The recipe for submitit in docs/training/schedulers.md, with its local executor."""
+"""The recipe for submitit in docs/training/launchers.md, with its local executor."""
 
 import os
 import re
@@ -24,7 +24,7 @@ HERE = {
 
 def test_sigusr2_saves_and_then_submitit_requeues(endpoints, tmp_path):
     write_stoppable_program(tmp_path)
-    program = recipe("schedulers", "import submitit", endpoints)
+    program = recipe("launchers", "import submitit", endpoints)
     for written, here in HERE.items():
         program = program.replace(written, here)
     (tmp_path / "submit.py").write_text(program)

@@ -253,11 +253,11 @@ def test_model_that_is_ahead_of_every_state_is_not_taken_for_a_new_one(job_of):
 
 
 def test_program_and_command_of_the_guide(endpoints, environment, tmp_path):
-    program = recipe("custom-loop", "has trained step", "").replace("total=600", "total=10")
+    program = recipe("survivors", "has trained step", "").replace("total=600", "total=10")
     (tmp_path / "train.py").write_text(
         program.replace("time.sleep(0.1)", "step == 3 and kill_once()").replace("\n\n\n", KILL_ONCE, 1)
     )
-    arguments = words(recipe("custom-loop", "--rdzv-id stay", endpoints))[1:]
+    arguments = words(recipe("survivors", "--rdzv-id stay", endpoints))[1:]
     arguments = [each.partition(",preload=")[0] for each in arguments]  # the tests' own process has done the imports
     arguments[-1:-1] = PRELOADED
     agent = Agent("guide", arguments, folder=tmp_path, environment=environment, launcher=TORCHRUN)

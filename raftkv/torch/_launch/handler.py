@@ -535,7 +535,7 @@ def _translated() -> Iterator[None]:
     except errors.RendezvousTimeoutError as error:
         raise RendezvousTimeoutError(str(error)) from None
     except (NodeExcludedError, NodeReplacedError, NodeUnfitError) as error:
-        raise RendezvousStateError(str(error)) from None
+        raise without_traceback(RendezvousStateError(str(error))) from None
     except (ConfigError, errors.InvalidArgumentError) as error:
         raise without_traceback(RendezvousConnectionError(str(error))) from None
     except RaftKVError as error:
