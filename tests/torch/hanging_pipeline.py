@@ -24,11 +24,22 @@ def receive():
         dist.recv(torch.ones(2), RANK - 1)
 
 
+def deadlock_beside_a_healthy_group():
+    groups = [dist.new_group(each, timeout=timedelta(seconds=4)) for each in ([0, 1], [2, 3])]
+    if RANK >= 2:
+        dist.recv(torch.ones(1), 5 - RANK, group=groups[1])
+    while True:
+        time.sleep(0.5 * (RANK == 0))
+        dist.all_reduce(torch.ones(2), group=groups[0])
+
+
 Path(f"started.{RANK}").touch()
 while len(list(Path().glob("started.*"))) < 4:
     time.sleep(0.02)
 dist.init_process_group("gloo", timeout=timedelta(seconds=4))
 dist.barrier()
+if sys.argv[1] == "deadlock":
+    deadlock_beside_a_healthy_group()
 for step in range(40 if sys.argv[1] == "healthy" else 3):
     if RANK:
         receive()

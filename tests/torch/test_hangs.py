@@ -79,6 +79,7 @@ def cli(on, *arguments):
         ("aborts", WITHOUT_RECORDER, rf"{WAITED} rank 2 on {B}, {IN_LOAD}$"),
         ("ends_early", {}, rf"first cause: 2 ranks waited .* ranks 2, 3 on {B}, which had already finished"),
         ("ends_early_and_destroys", {}, rf"first cause: 2 ranks waited .* ranks 2, 3 on {B}, which had already finished"),
+        ("hanging_pipeline.py deadlock", {}, NOBODY if HAS_RECORDER else f"{NOBODY}|collective; at most a suspect"),
         ("loses_its_link", {}, rf"{NOBODY}.*\n.*No node has reported another error"),
         (
             "hanging_pipeline.py recv",

@@ -6,12 +6,15 @@ awaited if it is behind in a group and does not wait itself. In this mesh only r
     group of 0 and 2    rank 0 has begun 8 collectives, rank 2 has begun 7
     group of 2 and 3    rank 2 has begun 5, rank 3 has begun 4
 
+After a failure, such a chain must begin at a rank that gave up, because in groups that still move some rank is always behind.
+
 The texts are replicated, so a change of a rule or of a word needs a new version of the rules.
 """
 
 from collections import defaultdict
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from operator import itemgetter
 from typing import NamedTuple
 
 from raftkv.job_account import printable
@@ -115,7 +118,6 @@ class _Rank:
     """A group in which it has begun more collectives than another member."""
     behind: bool = False
     """Than a member that has not finished. Unless its reading is current, it may have caught up since."""
-    beside_blocked: bool = False
     doubtful: bool = False
     """It may wait for a rank without a reading, or for a message."""
     operation: str = ""
@@ -126,31 +128,37 @@ class _Rank:
         return self.blocked or bool(self.ahead)
 
 
+_Order = list[tuple[int, _Rank]]
+"""Members of one group. Each may wait for those with lower numbers."""
+
+
 def judge(readings: Mapping[str, NodeReadings | None], succeeded: Collection[str], *, ended: bool) -> Verdict:
     """`readings`: of each node of the world, by rank. `ended`: a worker has failed; otherwise the world stands still."""
-    ranks = _compared(readings)
+    ranks, orders = _compared(readings)
     finished = [node for node, each in readings.items() if each is None and node in succeeded]
     missing = [node for node, each in readings.items() if each is None and node not in succeeded]
     words = _Words(ranks, missing, ended=ended)
     # After a crash or a lost connection, a rank that is merely slower than the others is behind, too.
-    has_waited = not ended or any(each.reading.gave_up and each.waits for each in ranks)
+    first = [each for each in ranks if each.waits and (each.reading.gave_up or not ended)]
+    has_waited = bool(first) or not ended
     has_crashed = not has_waited and any(each.state == _CRASHED for each in ranks)
 
     if any(each.operation for each in ranks):
         return Verdict(words.camps(), awaited=True)
+    reached = _follow(first, orders)
     behind = [each for each in ranks if each.behind and each.reading.current and not each.waits]
     named = [
-        each for each in behind if (each.state == _RUNNING and has_waited) or (each.state == _FINISHED and not has_crashed)
+        each for each in behind if (each.state == _RUNNING and each in reached) or (each.state == _FINISHED and not has_crashed)
     ]
-    if has_waited:
-        mute = [each for each in ranks if each.state in _MUTE and not each.ahead]
-        named += [each for each in mute if each.behind or (not named and each.beside_blocked)]
+    mute = [each for each in ranks if each.state in _MUTE and not each.ahead and each in reached]
+    named += [each for each in mute if each.behind or not named]
     if named:
         is_complete = all(each is not None and each.final for each in readings.values())
-        return Verdict(words.awaited(named), awaited=True, node=_counted_node(ranks, named) if is_complete else "")
+        text = words.awaited(named, _follow(named, orders, backwards=True))
+        return Verdict(text, awaited=True, node=_counted_node(ranks, named) if is_complete else "")
     if ended and (late := _late(ranks)):
         return Verdict(words.late(late), awaited=True)
-    if has_waited and not missing and _is_deadlock(ranks):
+    if not missing and _is_deadlock(reached):
         for each in ranks:
             each.operation = each.ahead and f"group {each.ahead}"
         return Verdict(words.camps(), awaited=True)
@@ -161,7 +169,7 @@ def judge(readings: Mapping[str, NodeReadings | None], succeeded: Collection[str
     return Verdict(words.places(finished) if has_groups and (ended or not missing) else "")
 
 
-def _compared(readings: Mapping[str, NodeReadings | None]) -> list[_Rank]:
+def _compared(readings: Mapping[str, NodeReadings | None]) -> tuple[list[_Rank], list[_Order]]:
     ranks = []
     members: dict[str, list[_Rank]] = defaultdict(list)
     groups: dict[str, list[_Group]] = defaultdict(list)
@@ -174,45 +182,64 @@ def _compared(readings: Mapping[str, NodeReadings | None]) -> list[_Rank]:
             for group in reading.groups:
                 members[group.name].append(rank)
                 groups[group.name].append(group)
-    for name, of_group in members.items():
-        _compare(name, of_group, groups[name])
-    return ranks
+    return ranks, [order for name, of_group in members.items() for order in _compare(name, of_group, groups[name])]
 
 
-def _compare(name: str, members: Sequence[_Rank], groups: Sequence[_Group]) -> None:
-    """Marks the members of one group. Most have equal readings of it, so it visits them only if it must."""
+def _compare(name: str, members: Sequence[_Rank], groups: Sequence[_Group]) -> Iterator[_Order]:
+    """Marks the members of one group, and yields their waits. Most have equal readings, so it visits them only if it must."""
     distinct = set(groups)
     size = max(each.size for each in distinct)
     if 0 < size < len(members):  # several groups have this name
         return
-    has_blocked = any(rank.blocked for rank in members)
-    for rank in members if has_blocked else ():
-        rank.beside_blocked = True
+    if mute := [(0, rank) for rank in members if rank.state in _MUTE]:
+        yield mute + [(1, rank) for rank in members if rank.blocked]
+    if senders := [(int(rank.blocked), rank) for rank in members if rank.reading.may_send]:
+        yield senders
     for rank in members if len(members) < size else ():
         rank.doubtful |= all(each.collectives < 0 for each in rank.reading.groups)
     if all(each.collectives >= 0 for each in distinct):
         if len(distinct) > 1:
-            _compare_counts(name, members, [each.collectives for each in groups])
+            yield _compare_counts(name, members, [each.collectives for each in groups])
             _compare_operations(members, groups)
     elif any(each.counts_sends for each in distinct):  # so the numbers of healthy ranks differ
+        has_blocked = any(rank.blocked for rank in members)
         for rank in members:
             rank.behind |= has_blocked and rank.state == _RUNNING and not rank.blocked
             rank.doubtful = True
+        yield [(rank.blocked, rank) for rank in members]
     elif len(distinct) > 1:
-        _compare_counts(name, members, [each.sequence for each in groups])
+        yield _compare_counts(name, members, [each.sequence for each in groups])
 
 
-def _compare_counts(name: str, members: Sequence[_Rank], counts: Sequence[int]) -> None:
-    counted = list(zip(members, counts, strict=True))
-    highest = max([count for rank, count in counted if rank.state != _FINISHED], default=0)
+def _compare_counts(name: str, members: Sequence[_Rank], counts: Sequence[int]) -> _Order:
+    counted = list(zip(counts, members, strict=True))
+    highest = max([count for count, rank in counted if rank.state != _FINISHED], default=0)
     # The earlier reading of a rank that has stood still since is as good as a current one.
-    known = [count for rank, count in counted if rank.reading.current or rank.reading.gave_up or rank.state in _MUTE]
+    known = [count for count, rank in counted if rank.reading.current or rank.reading.gave_up or rank.state in _MUTE]
     lowest = min(known, default=highest)
-    for rank, count in counted:
+    for count, rank in counted:
         if count < highest:
             rank.behind = True
         if count > lowest and rank.state != _FINISHED:
             rank.ahead = name
+    return counted
+
+
+def _follow(first: Iterable[_Rank], orders: Iterable[_Order], *, backwards: bool = False) -> set[_Rank]:
+    """Returns the ranks that these wait for, also through others. `backwards`: the ranks that wait for these."""
+    unreached: dict[_Rank, list[tuple[int, _Order]]] = defaultdict(list)
+    for order in orders:
+        stack = sorted(order, key=itemgetter(0), reverse=not backwards)
+        for number, rank in stack:
+            if number != stack[-1][0]:
+                unreached[rank].append((number, stack))
+    pending, reached = list(first), set()
+    while pending:
+        for number, stack in unreached.pop(pending.pop(), ()):
+            while stack and (stack[-1][0] > number if backwards else stack[-1][0] < number):
+                pending.append(stack.pop()[1])
+                reached.add(pending[-1])
+    return reached
 
 
 def _compare_operations(members: Sequence[_Rank], groups: Sequence[_Group]) -> None:
@@ -244,7 +271,7 @@ def _late(ranks: Sequence[_Rank]) -> list[_Rank]:
     return [each for each in paused if LATE_SHARE * each.reading.resumed_ms <= waited_ms and not each.reading.may_send]
 
 
-def _is_deadlock(ranks: Sequence[_Rank]) -> bool:
+def _is_deadlock(ranks: Iterable[_Rank]) -> bool:
     """Whether each rank that is behind in one group is ahead in another."""
     behind = [each for each in ranks if each.behind and each.reading.current]
     return bool(behind) and all(each.ahead for each in behind)
@@ -264,8 +291,9 @@ class _Words:
         self._ranks, self._ended = ranks, ended
         self._missing = f"; no readings from {_few(missing)}" if missing else ""
 
-    def awaited(self, named: Sequence[_Rank]) -> str:
-        waiting = self._waiting(named)
+    def awaited(self, named: Sequence[_Rank], before: Collection[_Rank]) -> str:
+        """`before`: the ranks from which a chain of waits leads to them."""
+        waiting = [each for each in self._waiting(named) if each in before]
         text = f"{self._wait(waiting)} in a collective"
         certain = [each for each in named if not _is_suspect(each)]
         if certain:

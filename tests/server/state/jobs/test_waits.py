@@ -64,8 +64,10 @@ EARLY = LATE | {"ended_ms": 4000}
         ([timed_out(G=8), rank(G=7, H=5, blocked=True), rank(H=4)], "2 ranks waited in a collective for rank 2 on c,", "c"),
         ([aborted(G=8), nccl(G=7, H=5), nccl(H=4)], "2 ranks waited in a collective for rank 2 on c,", ""),
         ([nccl(F=3), nccl(F=2, G=8), aborted(G=7, H=5), nccl(H=4)], "3 ranks waited in a collective for rank 3 on d,", ""),
+        ([rank(F=4), rank(F=5, blocked=True), timed_out(G=8), rank(G=7)], "1 rank waited in a collective for rank 3 on d, which", "d"),
         ([aborted(G=8, blocked=True), nccl(G=7)], "for rank 1 on b, which is at", ""),
         ([aborted(G=8), nccl(G=7, H=5, size=2), None], "collective; at most a suspect", ""),
+        ([rank(G=8, blocked=True), rank(G=7, may_send=True), timed_out(G=7, may_send=True)], "collective; at most a suspect", ""),
         ([timed_out(G=8), rank(G=7, may_send=True)], "collective; at most a suspect", ""),
         ([timed_out(G=3, recorded=False, counts_sends=True), rank(G=6, recorded=False)], "collective; at most a suspect", ""),
         ([rank("LOST_PEER", G=8), rank("FINISHED", G=7), rank(G=7)], "for rank 1 on b, which had already finished;", ""),
@@ -96,6 +98,8 @@ def test_awaited_ranks_are_named_and_the_round_counts_only_for_a_certain_node(ra
         pytest.param([aborted(G=7, still_ms=9000), rank("LOST_PEER", G=8, pause=LATE)], id="crash after a pause of all"),
         pytest.param([aborted(G=7), nccl("SILENT", G=7, current=False)], id="crash beside a long call"),
         pytest.param([timed_out(G=8), None], id="no readings"),
+        pytest.param([rank(F=4), rank(F=5, blocked=True), timed_out(G=8), timed_out(G=8)], id="slow rank in another group"),
+        pytest.param([rank("SILENT", F=5), rank(F=5, blocked=True), timed_out(G=8)], id="long call in another group"),
     ],
 )
 def test_in_doubt_the_text_only_says_who_is_where(ranks):
