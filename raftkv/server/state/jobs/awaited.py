@@ -14,6 +14,7 @@ The texts are replicated, so a change of a rule or of a word needs a new version
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from itertools import accumulate
 from operator import itemgetter
 from typing import NamedTuple
 
@@ -23,6 +24,8 @@ from raftkv.pb.rendezvous import GroupReading, Readings, WorkerReading
 MAX_NAMED = 4
 """Ranks at one place, places, and nodes in a text."""
 MAX_TEXT = 120
+MAX_READINGS = 50_000
+"""Of workers and of their groups, together. A verdict is part of one entry of the log, so more would block the loop."""
 LATE_SHARE = 4
 """A rank has arrived too late if the others had then waited for all but a quarter of their time."""
 
@@ -134,6 +137,9 @@ _Order = list[tuple[int, _Rank]]
 
 def judge(readings: Mapping[str, NodeReadings | None], succeeded: Collection[str], *, ended: bool) -> Verdict:
     """`readings`: of each node of the world, by rank. `ended`: a worker has failed; otherwise the world stands still."""
+    sizes = (1 + len(worker.groups) for each in readings.values() if each is not None for worker in each.workers)
+    if any(total > MAX_READINGS for total in accumulate(sizes)):
+        return Verdict()
     ranks, orders = _compared(readings)
     finished = [node for node, each in readings.items() if each is None and node in succeeded]
     missing = [node for node, each in readings.items() if each is None and node not in succeeded]

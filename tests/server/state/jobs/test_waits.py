@@ -5,7 +5,7 @@ import pytest
 from raftkv.errors import InvalidArgumentError, RoundOverError
 from raftkv.job_account import CONNECTION_ERROR, EVIDENCE_STEP_MS, ROUND_START_MS, Evidence, why_failed
 from raftkv.pb import rendezvous as pb
-from raftkv.server.state.jobs.awaited import NodeReadings, judge
+from raftkv.server.state.jobs.awaited import NodeReadings, Verdict, judge
 from tests.server.state.jobs.jobs import Jobs, settings
 
 LOST = {"failure": f"rank 0{CONNECTION_ERROR}", "failed_at_ms": ROUND_START_MS + Evidence.LOST_PEER * EVIDENCE_STEP_MS}
@@ -113,6 +113,12 @@ def test_text_is_bounded_and_printable():
     text = judge({"a": NodeReadings.of(pb.Readings(host="h" * 999, workers=workers))}, (), ended=False).text
     assert text.isprintable()
     assert len(text) < 4000
+
+
+@pytest.mark.parametrize("excess", [0, 1])
+def test_too_many_readings_get_no_verdict(monkeypatch, excess):
+    monkeypatch.setattr("raftkv.server.state.jobs.awaited.MAX_READINGS", 5 - excess)
+    assert (verdict(timed_out(G=8), rank(G=7, H=1)) == Verdict()) == bool(excess)
 
 
 def world(**limits):
