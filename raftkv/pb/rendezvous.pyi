@@ -300,6 +300,7 @@ class WorkerReading(_message.Message):
         FINISHED: _ClassVar[WorkerReading.State]
         LOST_PEER: _ClassVar[WorkerReading.State]
         CRASHED: _ClassVar[WorkerReading.State]
+        DESTROYED: _ClassVar[WorkerReading.State]
     UNKNOWN: WorkerReading.State
     RUNNING: WorkerReading.State
     SILENT: WorkerReading.State
@@ -307,6 +308,7 @@ class WorkerReading(_message.Message):
     FINISHED: WorkerReading.State
     LOST_PEER: WorkerReading.State
     CRASHED: WorkerReading.State
+    DESTROYED: WorkerReading.State
     class Pause(_message.Message):
         __slots__ = ("place", "length_ms", "ended_ms")
         PLACE_FIELD_NUMBER: _ClassVar[int]

@@ -144,6 +144,11 @@ def ends_early_and_destroys():
         dist.destroy_process_group()
 
 
+def saves_after_fewer_batches():
+    ends_early_and_destroys()
+    save(600)
+
+
 def loses_its_link():
     """Rank 2 shuts its TCP connections down while all ranks are in the same collective."""
     if RANK != 2:

@@ -80,6 +80,7 @@ def cli(on, *arguments):
         ("ends_early", {}, rf"first cause: 2 ranks waited .* ranks 2, 3 on {B}, which had already finished"),
         ("ends_early_and_destroys", {}, rf"first cause: 2 ranks waited .* ranks 2, 3 on {B}, which had already finished"),
         ("hanging_pipeline.py deadlock", {}, NOBODY if HAS_RECORDER else f"{NOBODY}|collective; at most a suspect"),
+        ("saves_after_fewer_batches", {}, rf"first cause: 2 ranks waited .* ranks 2, 3 on {B}, which .* process groups"),
         ("loses_its_link", {}, rf"{NOBODY}.*\n.*No node has reported another error"),
         (
             "hanging_pipeline.py recv",
@@ -109,6 +110,13 @@ def test_round_counts_only_for_a_node_whose_ranks_were_seen_to_be_awaited(on, pr
     assert ["b"] * bool(on.launchers[1].said("is excluded")) == excluded
     assert not first.said("is excluded")
     assert not excluded or re.search(rf"last round: 3 ranks waited .* rank 3 on {B}, {IN_LOAD}$", last_lines(on.launchers[1]))
+
+
+@pytest.mark.exhaustive
+def test_excluded_node_prints_who_was_where(on):
+    launchers = start(on, "loses_its_link", "--nnodes=1:2 --max-restarts=1", "max_node_failures=1,exit_when_excluded=true")
+    (excluded,) = [each for each in launchers if each.wait()]
+    assert NOBODY in last_lines(excluded)
 
 
 def test_long_evaluation_gets_one_neutral_note_that_ends_with_it(on):

@@ -52,9 +52,12 @@ class Collectives:
         if not hasattr(c10d, "_default_pg_init_method"):  # it is still being imported
             return reading
         groups = self._groups(c10d)
-        if recorder and not self._on_device and (self._sizes or c10d._default_pg_init_method):  # type: ignore[union-attr]
+        had_groups = self._sizes or c10d._default_pg_init_method  # type: ignore[union-attr]
+        if recorder and not self._on_device and had_groups:
             self._add_records(reading, groups)
         world = c10d._world  # type: ignore[union-attr]
+        if had_groups and not world.pg_names:
+            reading["state"] = "DESTROYED"
         if "0" in groups and world.group_count and all(name.isdecimal() for name in list(world.pg_names.values())):
             # All ranks must call `new_group`, so it is a collective, too. Names are hashes if only the members call it.
             groups[NEW_GROUP] = {"name": NEW_GROUP, "size": groups["0"]["size"], "sequence": world.group_count}

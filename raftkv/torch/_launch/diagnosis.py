@@ -183,6 +183,8 @@ class Diagnosis:
             lines += [] if status.outcome == pb.FAILED else [f"first cause of the last round: {printable(cause)}"]
         elif own is not None and own.evidence is not Evidence.EARLY_END and (status.outcome != pb.FAILED or not is_known):
             lines.insert(0, f"on this node: {own.text}")
+        if status.places and status.outcome != pb.FAILED:
+            lines.append(printable(status.places))
         if own_places := self._reader.private_places(status):
             lines.insert(0, f"on this node: {own_places}")
         if lines and under_torchrun():

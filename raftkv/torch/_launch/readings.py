@@ -160,7 +160,8 @@ def _add_observation(reading: WorkerReading, seen: Observation, code: int | None
         reading.state, reading.place = WorkerReading.LOST_PEER, losses[-1].place[-120:]
         reading.gave_up = any(_TIMEOUT.search(each.message) for each in losses)
     elif not seen.exiting:
-        reading.state = WorkerReading.RUNNING
+        if reading.state != WorkerReading.DESTROYED or seen.chain or reading.blocked:
+            reading.state = WorkerReading.RUNNING
     elif code or seen.chain:
         reading.state, reading.place = WorkerReading.CRASHED, ""
     else:

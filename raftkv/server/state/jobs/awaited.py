@@ -30,7 +30,7 @@ LATE_SHARE = 4
 """A rank has arrived too late if the others had then waited for all but a quarter of their time."""
 
 _RUNNING, _FINISHED = WorkerReading.RUNNING, WorkerReading.FINISHED
-_LOST_PEER, _CRASHED = WorkerReading.LOST_PEER, WorkerReading.CRASHED
+_LOST_PEER, _CRASHED, _DESTROYED = WorkerReading.LOST_PEER, WorkerReading.CRASHED, WorkerReading.DESTROYED
 _MUTE = (WorkerReading.SILENT, WorkerReading.STOPPED)
 
 
@@ -116,6 +116,7 @@ class _Rank:
     host: str
     reading: _Reading
     state: int
+    """A rank that has destroyed its groups counts as finished."""
     blocked: bool
     ahead: str = ""
     """A group in which it has begun more collectives than another member."""
@@ -183,7 +184,8 @@ def _compared(readings: Mapping[str, NodeReadings | None]) -> tuple[list[_Rank],
         if of_node is None:
             continue
         for reading in of_node.workers:
-            rank = _Rank(node, of_node.host, reading, reading.state, reading.blocked)
+            state = _FINISHED if reading.state == _DESTROYED else reading.state
+            rank = _Rank(node, of_node.host, reading, state, reading.blocked)
             ranks.append(rank)
             for group in reading.groups:
                 members[group.name].append(rank)
@@ -323,7 +325,8 @@ class _Words:
     def gone(self, ranks: Sequence[_Rank], nodes: Sequence[str]) -> str:
         waiting = self._waiting(ranks)
         names = " and ".join(filter(None, [_names(ranks), _few(nodes)]))
-        return f"{self._wait(waiting)} in a collective, probably for {names}, which had already finished; {_listed(waiting)}"
+        done = "left the process groups" if any(each.reading.state == _DESTROYED for each in ranks) else "finished"
+        return f"{self._wait(waiting)} in a collective, probably for {names}, which had already {done}; {_listed(waiting)}"
 
     def places(self, finished: Sequence[str]) -> str:
         beginning = "the collectives point at no rank" if self._ended else "the collectives stand still, and point at no rank"
@@ -344,7 +347,7 @@ def _by_place(ranks: Iterable[_Rank]) -> list[tuple[str, list[_Rank]]]:
     """Returns a predicate such as `is at data.py:12 in load` with its ranks, the rarest first."""
     places: dict[tuple[int, str, str], list[_Rank]] = defaultdict(list)
     for rank in ranks:
-        state = _LOST_PEER if rank.state == _RUNNING and rank.blocked else rank.state
+        state = _LOST_PEER if rank.state == _RUNNING and rank.blocked else rank.reading.state
         places[state, "" if state == _FINISHED else rank.reading.place, rank.operation].append(rank)
     rarest = sorted(places.values(), key=len)[: MAX_NAMED + 1]
     return [(_predicate(each[0], several=len(each) > 1), each) for each in rarest]
@@ -353,6 +356,8 @@ def _by_place(ranks: Iterable[_Rank]) -> list[tuple[str, list[_Rank]]]:
 def _predicate(rank: _Rank, *, several: bool) -> str:
     be, do, have = ("are", "do", "have") if several else ("is", "does", "has")
     at = f" at {_shown(rank.reading.place)}" if rank.reading.place else ""
+    if rank.reading.state == _DESTROYED:
+        return f"{have} destroyed {'their' if several else 'its'} process groups" + (at and f" and {be}{at}")
     if rank.state == _FINISHED:
         return "had already finished"
     if rank.state in _MUTE:
