@@ -52,47 +52,100 @@ nav:
       - Installation: start/install.md
       - Tutorial: start/tutorial.md
       - Concepts: start/concepts.md
-  - Training:
-      - torchrun: training/torchrun.md
-      - Trainer and Lightning: training/frameworks.md
-      - Custom training loop: training/custom-loop.md
-      - Jobs and failures: training/jobs.md
-      - Embedded members: training/embedded.md
-      - Rehearsals: training/rehearse.md
-      - Slurm and Kubernetes: training/schedulers.md
+  - Run a training:
+      - Train with torchrun: training/torchrun.md
+      - Switch from c10d: training/from-c10d.md
+      - Train without a cluster: training/embedded.md
+      - Run a job again: training/run-again.md
+      - Run on Slurm: training/slurm.md
+      - Run in Kubernetes: training/kubernetes.md
+      - Use another launcher: training/launchers.md
       - JAX: training/jax.md
-      - torchft: training/torchft.md
+      - torchft's lighthouse: training/torchft.md
+  - Lose less work:
+      - Stop a job without losing work: training/schedulers.md
+      - Hugging Face's Trainer: training/frameworks.md
+      - Lightning: training/lightning.md
+      - A custom training loop: training/custom-loop.md
+      - Grow and shrink a training: training/sizes.md
+      - Restart faster: training/restart-faster.md
+      - Lose no step at a failure: training/survivors.md
+      - Rehearse a training: training/rehearse.md
+  - When a job goes wrong:
+      - When a job fails, waits or hangs: training/jobs.md
+      - Exclude a bad node, and bring it back: training/bad-nodes.md
+      - Troubleshooting training jobs: training/troubleshooting-jobs.md
   - Applications:
-      - Python client: applications/client.md
-      - Leader election and locks: applications/leader-election.md
-      - Queues and other recipes: applications/recipes.md
+      - The Python client: applications/client.md
+      - Leader election: applications/leader-election.md
+      - Run a periodic job in one of several workers: applications/periodic-jobs.md
+      - Locks: applications/locks.md
+      - Watch and cache keys: applications/watches.md
+      - Leases: applications/leases.md
+      - Queues, barriers and service discovery: applications/recipes.md
       - Command line: applications/cli.md
       - Containers and proxies: applications/containers.md
-      - Testing: applications/testing.md
+      - Run members in your own program: training/embed-in-a-program.md
+      - Testing your application: applications/testing.md
   - Operations:
-      - Production: operations/production.md
-      - Deployment: operations/deployment.md
+      - From empty machines to production: operations/production.md
+      - Run a member as a service: operations/deployment.md
+      - Run a cluster in Kubernetes: operations/helm.md
+      - Secure a cluster with TLS: operations/security.md
+      - Add users and roles: operations/users.md
+      - Limit a tenant with a quota: operations/quotas.md
+      - Monitor a cluster: operations/monitoring.md
+      - Back up and restore: operations/backups.md
+      - Compact the history: operations/compaction.md
+      - Upgrade a cluster: operations/upgrades.md
+      - Add, remove and move members: operations/members.md
+      - A game day on your own cluster: operations/game-days.md
+  - When a cluster goes wrong:
       - Runbooks: operations/runbooks.md
-      - Security: operations/security.md
-      - Monitoring: operations/monitoring.md
-      - Replacing etcd: operations/replacing-etcd.md
       - Troubleshooting: operations/troubleshooting.md
-      - Game days: operations/game-days.md
-  - Reference:
-      - Guarantees and limits: reference/guarantees-and-limits.md
-      - Configuration: reference/configuration.md
-      - Job options: reference/job-options.md
+      - Replace a dead member: operations/replace-member.md
+      - Recover from the loss of the quorum: operations/quorum-loss.md
+      - Recover from damaged data: operations/damaged-data.md
+      - Find out why requests are slow: operations/slow-requests.md
+  - In place of etcd:
+      - Replacing etcd: operations/replacing-etcd.md
+      - Software that runs on raftkv: operations/software.md
+      - Kubernetes on raftkv: operations/kube-apiserver.md
+  - Reference for training:
+      - Options of a job: reference/job-options.md
+      - Rules of jobs: reference/job-rules.md
+      - Runs of a job: reference/runs.md
+      - Diagnosis: reference/diagnosis.md
       - Resuming: reference/resuming.md
+      - Embedded members: reference/embedded-members.md
+      - Rehearsals: reference/rehearsals.md
       - The API of jobs: reference/job-api.md
-      - Undeclared work: reference/undeclared-work.md
-      - HTTP and JSON: reference/gateway.md
-      - Benchmarks of the store: reference/benchmarks.md
+      - Rules for JAX: reference/jax-rules.md
+      - Rules of the lighthouse: reference/lighthouse.md
       - Benchmarks of training: reference/training-benchmarks.md
+  - Reference for applications:
+      - Holds and leases: reference/holds.md
+      - Rules of the Python client: reference/client-rules.md
+      - Rules of the recipes: reference/recipe-rules.md
+      - Rules of the command line: reference/cli-rules.md
+      - "HTTP: JSON, health and metrics": reference/gateway.md
+      - Upgrading from 0.3: reference/undeclared-work.md
       - Commands: reference/cli.md
       - Python API: reference/python.md
       - gRPC services: reference/services.md
+  - Reference for clusters:
+      - Guarantees and limits: reference/guarantees-and-limits.md
+      - Configuration: reference/configuration.md
+      - Members and their data: reference/member-rules.md
+      - Permissions, tokens and quotas: reference/permissions.md
+      - Metrics and live views: reference/metrics.md
+      - Differences from etcd: reference/etcd-differences.md
+      - Benchmarks of the store: reference/benchmarks.md
   - Internals:
-      - Architecture: architecture.md
       - Chaos tests: internals/chaos.md
+      - Check a history: internals/histories.md
+      - Formats of histories: reference/history-formats.md
       - Simulator: internals/simulator.md
+      - Find out why a seed failed: internals/failed-seeds.md
+      - Architecture: architecture.md
       - Changelog: changelog.md

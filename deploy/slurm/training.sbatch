@@ -4,7 +4,7 @@
 #     sbatch training.sbatch [OPTIONS OF TORCHRUN] train.py [ARGUMENTS]
 #
 # With TRAINING_ENDPOINTS it uses that cluster. Otherwise the agents of its first three nodes run the members.
-# docs/training/schedulers.md has the variables.
+# docs/training/slurm.md has the variables.
 #SBATCH --job-name=training
 #SBATCH --nodes=8
 #SBATCH --ntasks-per-node=1

@@ -1,6 +1,6 @@
 """Settings of a JAX process, from its environment, which all launchers can set. Each process is a node of the job.
 
-docs/training/jax.md lists the variables. Each option of client/jobs/options.py that is not torchrun's is RAFTKV_ and its name in capitals.
+docs/reference/jax-rules.md lists the variables. Each option of client/jobs/options.py that is not torchrun's is RAFTKV_ and its name in capitals.
 """
 
 import os

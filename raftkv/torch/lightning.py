@@ -1,4 +1,4 @@
-"""Lightning's Trainer in a job: `raftkv.torch.lightning.attach(trainer)`. The guide is docs/training/frameworks.md.
+"""Lightning's Trainer in a job: `raftkv.torch.lightning.attach(trainer)`. The guide is docs/training/lightning.md.
 
 Lightning counts the batches of one worker, and what it does after a restart depends on the hook that saved the checkpoint. So a
 resumed training enters its epoch as a new one, and then moves to the step that the manifest has:

@@ -1,6 +1,7 @@
 """The pages work where most people read them, in the repository. test_site.py checks the site."""
 
 import re
+import subprocess
 from itertools import pairwise
 from urllib.parse import unquote, urlsplit
 
@@ -8,6 +9,7 @@ import pytest
 from markdown_it import MarkdownIt
 
 from tests.docs.pages import ROOT
+from tests.surface.releases import RELEASES
 
 PAGES = sorted(
     [*ROOT.glob("*.md"), *(page for folder in ("docs", "deploy", "examples") for page in (ROOT / folder).rglob("*.md"))]
@@ -39,6 +41,24 @@ def is_broken(page, link):
 def test_links_lead_to_files_and_headings(page):
     broken = [link for link in links(page) if is_broken(page, link)]
     assert not broken, " ".join(broken)
+
+
+def git(*arguments):
+    return subprocess.check_output(["git", *arguments], cwd=ROOT, text=True).split()
+
+
+def test_the_pages_of_the_last_release_keep_their_addresses():
+    released = [name for name in git("ls-tree", "-r", "--name-only", RELEASES[-1], "docs") if name.endswith(".md")]
+    assert released
+    assert [name for name in released if not (ROOT / name).exists()] == []
+
+
+@pytest.mark.parametrize("tree", [(), RELEASES[-1:]], ids=["today", "released"])
+def test_messages_and_alerts_name_pages_and_headings_that_exist(tree):
+    pattern, folders = r"docs/[a-z/-]+\.md(#[a-z0-9-]+)?", ("raftkv", "cli", "chaos", "jepsen_like", "deploy", "examples")
+    named = set(git("grep", "-ohIE", pattern, *tree, "--", *folders))
+    assert named
+    assert sorted(link for link in named if is_broken(ROOT / "README.md", link)) == []
 
 
 def test_nothing_advises_to_install_raftkv_from_a_package_index():

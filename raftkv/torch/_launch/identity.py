@@ -48,7 +48,7 @@ SCHEDULERS = (
     Scheduler("AWS Batch", "AWS_BATCH_JOB_ID", "[^#:]+"),  # the rest is the index of a node, or of an array's element
     Scheduler("Flux", "FLUX_JOB_ID"),
 )
-"""The first one that matches counts. docs/training/torchrun.md has the same table."""
+"""The first one that matches counts. docs/reference/runs.md has the same table."""
 
 
 def scheduler_job_of(run_id: str, max_nodes: int) -> str:

@@ -11,7 +11,7 @@ r"""The phase of a job, its last world, and the two timeouts of an open round.
     timers  run only in an open round that is not paused: gather_timeout_ms from its opening, last_call_ms while min_nodes are ready
 
 A closed job can be reopened: it is then paused. A paused job is GATHERING with `paused` set, because clients of earlier versions know
-no other phase. docs/training/jobs.md has the table of all states and events.
+no other phase. docs/reference/job-rules.md has the table of all states and events.
 """
 
 from collections.abc import Mapping

@@ -1,4 +1,4 @@
-"""The table of docs/training/jobs.md on a state machine: planned stops, pauses, checkpoints, newcomers, machines, retention."""
+"""The table of docs/reference/job-rules.md on a state machine: planned stops, pauses, checkpoints, newcomers, machines, retention."""
 
 import pytest
 
