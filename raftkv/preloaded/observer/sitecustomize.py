@@ -1,7 +1,7 @@
 """Runs inside each Python worker, and sends its stack and its exception to the agent: on request, and when it exits.
 
 The program must not notice it. So it restores the environment, runs the `sitecustomize` that it hides, and installs no hook for
-exceptions or signals; it only wraps `sys.exit`, because Python drops a SystemExit before it runs `atexit`.
+exceptions or signals; it only watches `sys.exit` and `exit`, because Python drops a SystemExit before it runs `atexit`.
 It imports only built-in modules, because the program may have a `json.py` or an older Python.
 Its thread starts only with the import of torch, which may start threads too, and ends before a call that needs a single thread.
 
@@ -25,6 +25,7 @@ from time import monotonic, sleep, time  # noqa: TID251 (raftkv.clock would be a
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from collections.abc import Callable
     from typing import Any
 
 ADDRESS = "RAFTKV_OBSERVER"
@@ -167,24 +168,12 @@ class _Observer:
             self._guard_in_ctypes()
 
     def _watch_exits(self) -> None:
-        leave = sys.exit
+        def noted(code: object) -> SystemExit:
+            self._note_exit(code)
+            return SystemExit(code)
 
-        def watched(*args: "Any") -> None:
-            self._note_exit(args[0] if args else None)
-            leave(*args)
-
-        watched.__module__, watched.__doc__ = "sys", leave.__doc__
-        watched.__name__ = watched.__qualname__ = "exit"
-        sys.exit = watched  # type: ignore[assignment]
-        quitter = type(getattr(sys.modules["builtins"], "exit", None))
-        if quitter.__name__ == "Quitter":
-            quit_ = quitter.__call__
-
-            def watched_quit(own: object, code: object = None) -> None:
-                self._note_exit(code)
-                quit_(own, code)
-
-            quitter.__call__ = watched_quit  # type: ignore[method-assign]
+        sys.exit = _watched(sys.exit, self._note_exit)
+        vars(sys.modules["_sitebuiltins"])["SystemExit"] = noted  # `exit` and `quit` raise what this name returns
 
     def _note_exit(self, code: object) -> None:
         """Keeps only texts, because an exception holds the frames with all their tensors."""
@@ -333,6 +322,34 @@ class _GuardedSymbol:
             return self
         self._observer.end_thread()
         raise AttributeError
+
+
+def _watched(leave: "Any", note: "Callable[[object], None]") -> "Any":
+    """Returns a `sys.exit` that first calls `note` with the code. A function would bind as a method, and add a frame to tracebacks."""
+
+    class Call:
+        """Python runs `__new__`, and after its return `__init__`, with the same arguments."""
+
+        def __new__(cls, *args: object, **_: object) -> "Any":
+            note(args[0] if args else None)
+            return object.__new__(cls)
+
+        __init__ = staticmethod(leave)
+
+    class Exit:
+        __call__ = Call
+        __module__, __doc__, __wrapped__ = "sys", leave.__doc__, staticmethod(leave)
+
+        def __getattr__(self, name: str) -> object:
+            return getattr(leave, name)
+
+        def __repr__(self) -> str:
+            return repr(leave)
+
+        def __reduce__(self) -> str:
+            return "exit"
+
+    return Exit()
 
 
 def shortened(text: str, limit: int) -> str:
