@@ -13,6 +13,7 @@ ROUND_START_MS = 1 << 41
 EVIDENCE_STEP_MS = 1 << 38
 """The earliest failure is the cause of a round. So each level of weaker evidence is reported as this much later, about nine years."""
 CONNECTION_ERROR = " after a connection error"
+HANDLING = ", while handling"
 SAME_ERROR = " raised the same error: "
 THEN = "; then "
 """Parts of reasons. THEN separates a wait for other ranks from the failure that has ended it."""
@@ -83,9 +84,11 @@ def why_still(status: pb.JobStatus) -> Iterator[Finding]:
 
 
 def first_cause(reason: str) -> str:
-    """A reason without the failure of a rank that has only waited."""
-    wait, then, _ = reason.partition(THEN)
-    return wait.removeprefix("worker failed: ") if then and _WAIT.match(wait) else reason
+    """A reason without the failure of a rank that has only waited. An error that a rank was handling stays."""
+    wait, then, failure = reason.partition(THEN)
+    if not then or not _WAIT.match(wait):
+        return reason
+    return wait.removeprefix("worker failed: ") + (f"; {failure}" if HANDLING in failure else "")
 
 
 def why_failed(status: pb.JobStatus) -> Iterator[Finding]:

@@ -179,6 +179,16 @@ def raises_after_a_wait():
     reduce()
 
 
+def is_slow_after_an_error():
+    try:
+        if RANK == 2:
+            raise ValueError("no data")
+        reduce()
+    finally:
+        if RANK == 2:
+            load()
+
+
 def catches():
     try:
         if RANK == 2:

@@ -179,9 +179,11 @@ class Diagnosis:
         lines = [line_of(each) for each in why_failed(status)]
         is_known = own is None or own.evidence is Evidence.LOST_PEER or (own.error or own.summary) in status.reason
         cause = first_cause(status.reason)
-        if cause != status.reason and (own is None or own.evidence >= Evidence.ABORT):  # its failed worker has only waited
-            lines += [] if status.outcome == pb.FAILED else [f"first cause of the last round: {printable(cause)}"]
-        elif own is not None and own.evidence is not Evidence.EARLY_END and (status.outcome != pb.FAILED or not is_known):
+        follows_wait = cause != status.reason
+        if follows_wait and status.outcome != pb.FAILED:
+            lines.append(f"first cause of the last round: {printable(cause)}")
+        no_errors = (Evidence.EARLY_END, Evidence.ABORT, Evidence.LOST_PEER) if follows_wait else (Evidence.EARLY_END,)
+        if own is not None and own.evidence not in no_errors and (status.outcome != pb.FAILED or not is_known):
             lines.insert(0, f"on this node: {own.text}")
         if status.places and status.outcome != pb.FAILED:
             lines.append(printable(status.places))

@@ -139,8 +139,11 @@ _Order = list[tuple[int, _Rank]]
 def judge(readings: Mapping[str, NodeReadings | None], succeeded: Collection[str], *, ended: bool) -> Verdict:
     """`readings`: of each node of the world, by rank. `ended`: a worker has failed; otherwise the world stands still."""
     sizes = (1 + len(worker.groups) for each in readings.values() if each is not None for worker in each.workers)
-    if any(total > MAX_READINGS for total in accumulate(sizes)):
-        return Verdict()
+    is_too_large = any(total > MAX_READINGS for total in accumulate(sizes))
+    return Verdict() if is_too_large else _verdict(readings, succeeded, ended=ended)
+
+
+def _verdict(readings: Mapping[str, NodeReadings | None], succeeded: Collection[str], *, ended: bool) -> Verdict:
     ranks, orders = _compared(readings)
     finished = [node for node, each in readings.items() if each is None and node in succeeded]
     missing = [node for node, each in readings.items() if each is None and node not in succeeded]
@@ -356,10 +359,9 @@ def _by_place(ranks: Iterable[_Rank]) -> list[tuple[str, list[_Rank]]]:
 def _predicate(rank: _Rank, *, several: bool) -> str:
     be, do, have = ("are", "do", "have") if several else ("is", "does", "has")
     at = f" at {_shown(rank.reading.place)}" if rank.reading.place else ""
-    if rank.reading.state == _DESTROYED:
-        return f"{have} destroyed {'their' if several else 'its'} process groups" + (at and f" and {be}{at}")
     if rank.state == _FINISHED:
-        return "had already finished"
+        destroyed = f"{have} destroyed {'their' if several else 'its'} process groups" + (at and f" and {be}{at}")
+        return destroyed if rank.reading.state == _DESTROYED else "had already finished"
     if rank.state in _MUTE:
         why = f"{be} stopped by a signal" if rank.state == WorkerReading.STOPPED else "may hold the interpreter's lock"
         return f"{do} not answer and {why}" + (f" (last seen{at})" if at else "")

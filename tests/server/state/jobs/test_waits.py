@@ -177,6 +177,15 @@ def test_real_error_outranks_the_awaited_rank():
     assert jobs.world() == ["a", "b"]
 
 
+def test_error_that_the_awaited_rank_handles_stays_in_the_first_cause():
+    jobs, token = world()
+    error = "rank 1 on b, while handling: ValueError: no data"
+    jobs.report("b", "FATAL", reason=error, failed_at_ms=ROUND_START_MS + Evidence.OTHER_HANDLER * EVIDENCE_STEP_MS)
+    (finding,) = why_failed(report(jobs, token, a=timed_out(G=8), b=rank(G=7), c=timed_out(G=8)).look())
+    assert finding.problem.startswith("first cause: 2 ranks waited")
+    assert finding.problem.endswith(error)
+
+
 def test_failed_job_names_a_finished_node_that_has_sent_no_readings():
     jobs, token = world()
     jobs.report("c", "SUCCESS")
