@@ -7,14 +7,17 @@ import subprocess
 import sys
 from contextlib import closing, suppress
 from pathlib import Path
+from types import SimpleNamespace
 from unittest.mock import patch
 
 import pytest
 import torch
 
 from raftkv.client import BlockingClient
+from raftkv.clock import unix_time
 from raftkv.preloaded.server import PreloadedServer
-from raftkv.torch._launch.observers import Observers
+from raftkv.torch._launch.failures import WorkerDiagnosis
+from raftkv.torch._launch.observers import Observation, Observers, Raised
 from tests.campaigns import campaign
 from tests.torch.agents import wait_until
 from tests.torch.launches import AT_IMPORT, MODULES, STANDING, Launches
@@ -90,6 +93,7 @@ def cli(on, *arguments):
         ("hanging_pipeline.py irecv", {}, r"first cause: [^;]*collective; at most a suspect, .*rank 1 on 127.0.0.1"),
         ("crashes_beside_a_slow_rank", {}, r"first cause: \S+ failed: rank 0 on 127.0.0.1, SIGABRT$"),
         ("raises_after_a_wait", {}, r"first cause: \S+ failed: rank 1 on .*ValueError: no data"),
+        ("is_slow_after_an_error", {}, rf"{WAITED} rank 2 on {B}, {IN_LOAD}; .*while handling: ValueError: no data"),
         ("catches", {}, rf"first cause: \S+ failed: rank 2 on {B}, (exit code 1, )?while handling: ValueError: no data"),
     ],
 )
@@ -152,6 +156,13 @@ def test_local_diagnosis_keeps_the_place_on_its_node(on):
 
 
 @pytest.mark.exhaustive
+def test_local_diagnosis_prints_the_error_of_an_awaited_rank_on_its_node(on):
+    first, second = start(on, "is_slow_after_an_error", ours="diagnosis=local")
+    assert "ValueError" not in last_lines(first)
+    assert "while handling: ValueError: no data" in last_lines(second)
+
+
+@pytest.mark.exhaustive
 def test_diagnosis_that_is_off_reads_nothing(on):
     assert [each.wait() for each in start(on, "saves", ours="diagnosis=off")] == [1, 1]
     assert "waited" not in on.job.status().reason
@@ -172,6 +183,34 @@ def test_exception_that_is_handled_at_a_failing_exit_is_reported(ending, kinds):
         assert [each.kind for each in observers.observe((), 0)[0].chain] == kinds
     alone = subprocess.run(command, env={}, capture_output=True, check=False)
     assert (observed.returncode, observed.stderr) == (alone.returncode, alone.stderr)
+
+
+@pytest.mark.parametrize(
+    "program",
+    [
+        "class App: leave = sys.exit\nApp().leave(0)",
+        "import signal; signal.signal(15, sys.exit); signal.raise_signal(15)",
+        "import traceback\ntry: sys.exit(3)\nexcept BaseException: traceback.print_exc()",
+        "try: exit(3)\nfinally: 1 / 0",
+        "import atexit; atexit.register(sys.exit, 2); sys.exit(code=1)",
+        "import pickle; print(pickle.loads(pickle.dumps(sys.exit)) is sys.exit, sys.exit, sys.exit.__name__, sys.exit.__doc__)",
+    ],
+)
+def test_program_does_not_notice_that_its_exits_are_watched(program):
+    command = [sys.executable, "-c", f"import sys\n{program}"]
+    with closing(Observers()) as observers:
+        environments = (observers.expect(0, sys.executable, {}), {})
+        observed, alone = (subprocess.run(command, env=each, capture_output=True, check=False) for each in environments)
+    assert (observed.returncode, observed.stdout, observed.stderr) == (alone.returncode, alone.stdout, alone.stderr)
+
+
+def test_kill_outranks_a_later_exit_with_a_caught_error(monkeypatch):
+    workers = WorkerDiagnosis("h")
+    workers.begin_round([0, 1])
+    chain = [Raised("SystemExit", "1", ""), Raised("EOFError", "", "")]
+    seen = Observation(unix_time(), exiting=True, stack="", uncaught=False, chain=chain)
+    monkeypatch.setattr(workers, "observe", lambda *_: {0: seen})
+    assert workers.first_failure({1: SimpleNamespace(exitcode=-9, error_file="<N/A>")}, [0]).text == "rank 1 on h, SIGKILL"
 
 
 @pytest.mark.parametrize("batch", range(campaign(1, 50)))

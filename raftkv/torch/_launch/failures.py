@@ -15,7 +15,7 @@ from typing import NamedTuple
 from torch.distributed.elastic.multiprocessing.errors import ProcessFailure
 
 from raftkv.clock import unix_time
-from raftkv.job_account import CONNECTION_ERROR, EVIDENCE_STEP_MS, Evidence, printable
+from raftkv.job_account import CONNECTION_ERROR, EVIDENCE_STEP_MS, HANDLING, Evidence, printable
 from raftkv.preloaded.observer.sitecustomize import shortened
 from raftkv.torch._launch.observers import Observation, Observers, Raised
 
@@ -205,11 +205,12 @@ def _of_exception(summary: str, seen: Observation) -> WorkerFailure:
     if seen.uncaught and not losses:
         return WorkerFailure(summary, seen.at, _described(chain[0]))
     if len(chain) > 1 and not losses and chain[0].kind == "SystemExit" and chain[0].message not in {"", "0"}:
-        return WorkerFailure(f"{summary}, while handling", seen.at - EXIT_LEAD_S, _described(chain[1]))
+        lead_s = 0.0 if seen.exiting else EXIT_LEAD_S
+        return WorkerFailure(f"{summary}{HANDLING}", seen.at - lead_s, _described(chain[1]))
     handled = chain[max(losses, default=-1) + 1]
     uses_group = losses or "distributed_c10d.py" in seen.stack
     evidence = Evidence.HANDLED_ERROR if uses_group else Evidence.OTHER_HANDLER
-    return WorkerFailure(f"{summary}, while handling", seen.at, _described(handled), evidence)
+    return WorkerFailure(f"{summary}{HANDLING}", seen.at, _described(handled), evidence)
 
 
 def is_connection_error(raised: Raised) -> bool:
