@@ -145,7 +145,7 @@ NODE_OPTIONS: Mapping[str, Option] = {
     "segments": Option(SEGMENTS, "location of the node, from the largest unit to the smallest: `rack1/switch3`"),
     "ttl": Option(TTL, "time without a keepalive after which the cluster counts a node as dead; JAX needs at least 2 seconds", "10s"),
     "requeue_exit_code": Option(_number(MAX_EXIT_CODE), "[exit code](../training/schedulers.md#exit-codes) of a node that should be started again", "0"),
-    "reopen": Option(FLAG, "[reopens](../training/jobs.md#resume-a-failed-job) a job that failed before this node started", "false"),
+    "reopen": Option(FLAG, "[reopens](../training/run-again.md#after-a-failure) a job that failed before this node started", "false"),
 }
 """For all launchers."""
 
