@@ -186,7 +186,7 @@ class Diagnosis:
         if own is not None and own.evidence not in no_errors and (status.outcome != pb.FAILED or not is_known):
             lines.insert(0, f"on this node: {own.text}")
         if status.places and status.outcome != pb.FAILED:
-            lines.append(printable(status.places))
+            lines.insert(0, printable(status.places))
         if own_places := self._reader.private_places(status):
             lines.insert(0, f"on this node: {own_places}")
         if lines and under_torchrun():
