@@ -24,6 +24,7 @@ from raftkv.clock import SystemClock
 from raftkv.config import ServerConfig
 from raftkv.pb.rendezvous import JobStatus
 from raftkv.server.node.descriptors import RESERVED
+from raftkv.server.state.jobs.awaited import MAX_READINGS
 from raftkv.testing import Cluster
 
 CLIENTS_PER_PROCESS = 4500
@@ -111,7 +112,7 @@ class JobLife:
         async with self._phase(CHECKPOINT):
             await self._all("save", self._step)
             await self._check_checkpoint(writers=self._size)
-        if not self._plan.direct:
+        if not self._plan.direct and 4 * self._size * self._plan.workers <= MAX_READINGS:  # otherwise there is no verdict
             async with self._phase(STANDSTILL):
                 await self._stand_still()
         async with self._phase(FAILURE):
