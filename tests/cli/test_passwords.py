@@ -86,7 +86,7 @@ def test_the_way_back_from_a_lockout(start_cluster, tmp_path, monkeypatch):
     raftkv(nodes, "auth", "enable", "--force")
     raftkv(nodes, "auth", "disable", code=1)
     *certificates, serve, disable = (
-        [word.replace("127.0.0.1:2379", node.endpoint) for word in command[1:]] for command in commands("Locked out")
+        [word.replace("127.0.0.1:2379", node.endpoint) for word in command[1:]] for command in commands("users", "Locked out")
     )
     for command in certificates:
         raftkv([], *command)
